@@ -285,8 +285,8 @@ mod tests {
     use super::*;
 
     /// The folders `new` and `target`, each with a file that has its name.
-    fn folders() -> (tempfile::TempDir, PathBuf, PathBuf) {
-        let place = tempfile::tempdir().unwrap();
+    fn folders() -> (hedgerow_testkit::TempDir, PathBuf, PathBuf) {
+        let place = hedgerow_testkit::temp_dir();
         let [new, target] = ["new", "target"].map(|name| place.path().join(name));
         for (folder, name) in [(&new, "new"), (&target, "target")] {
             fs::create_dir_all(folder).unwrap();

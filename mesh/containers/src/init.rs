@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn it_finds_the_program_and_ends_as_that_does() {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = hedgerow_testkit::temp_dir();
         fs::write(folder.path().join("bytes"), PROGRAM).unwrap();
         // A file that this process has written may still be open in the child of another test.
         let make = "install bytes init && echo 'exit $1' >only-text && install only-text bare";

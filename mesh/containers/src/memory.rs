@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn memory_is_used_once_and_only_with_its_own_settings() {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = hedgerow_testkit::temp_dir();
         let service = scratch.path().join("service");
         let first = Plan { memory: true, ..Plan::default() };
         let files = BTreeMap::from([("config/a".to_owned(), "changed".to_owned())]);

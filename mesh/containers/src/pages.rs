@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn images_come_back_and_a_new_page_changes_only_its_own_block() {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = hedgerow_testkit::temp_dir();
         let home = scratch.path().join("home");
         let [from, packed, back] = ["from", "packed", "back"].map(|name| home.join(name));
         let base = 0x7000_0000;

@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn only_a_changed_text_replaces_the_file_of_a_program() {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = hedgerow_testkit::temp_dir();
         let service = scratch.path().join("service");
         let all = Folder::open(scratch.path()).unwrap();
         let volumes = all.make_folders(Path::new("service").join(VOLUMES), 0o755).unwrap();

@@ -276,7 +276,7 @@ mod tests {
     fn group(name: &str) -> Option<Cgroup> {
         let name = format!("{name}-{}", std::process::id());
         let group = Cgroup::create(&name, Limits::default());
-        group.inspect_err(|error| eprintln!("SKIPPED: no cgroup here: {error}")).ok()
+        group.inspect_err(|error| hedgerow_testkit::skip(&format!("no cgroup here: {error}"))).ok()
     }
 
     #[test]

@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn lines_of_the_two_streams_do_not_mix_and_long_ones_are_cut() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = hedgerow_testkit::temp_dir();
         let mut logs = Logs::open(dir.path(), &[]);
         logs.take(Stream::Out, b"one ");
         logs.take(Stream::Err, b"bad\n");
@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn a_flood_stays_within_the_files() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = hedgerow_testkit::temp_dir();
         let mut logs = Logs::open(dir.path(), &[]);
         for _ in 0..200 {
             logs.take(Stream::Out, "\n".repeat(1_000).as_bytes());
@@ -270,7 +270,7 @@ mod tests {
 
     #[test]
     fn a_noisy_container_leaves_the_log_of_a_quiet_one_alone() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = hedgerow_testkit::temp_dir();
         let mut logs = Logs::open(dir.path(), &["db".to_owned(), "web".to_owned()]);
         logs.take(Stream::Err, b"db | ready\nother | line\n");
         let long = format!("web | {}\n", "db | ".repeat(2_000));
@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn a_file_that_cannot_be_written_costs_lines_only() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = hedgerow_testkit::temp_dir();
         let folder = dir.path().join("late");
         let mut logs = Logs::open(&folder, &[]);
         logs.take(Stream::Out, b"a\nb\n");

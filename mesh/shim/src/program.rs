@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn a_program_is_looked_up_where_it_will_be_started_from() {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = hedgerow_testkit::temp_dir();
         let folder = scratch.path();
         let at = folder.join("tool");
         let found = |command: &str| find(command, folder, Some("state"), None);
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn what_comes_with_the_state_is_not_looked_for() {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = hedgerow_testkit::temp_dir();
         let folder = scratch.path();
         let found = |state| find("./state/bin/tool", folder, state, None);
         found(Some("state")).unwrap();

@@ -152,6 +152,8 @@ mod tests {
             fs::create_dir(place.join("other")).unwrap();
             std::os::unix::fs::chown(place.join("other"), Some(54_321), None).unwrap();
             assert!(open_in(&place, "other").is_err());
+        } else {
+            hedgerow_testkit::skip("only root can create a folder of another user");
         }
         fs::create_dir(place.join("open")).unwrap();
         let own = open_in(&place, "open").unwrap();

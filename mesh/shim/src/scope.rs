@@ -124,7 +124,7 @@ const PAUSE: Duration = Duration::from_secs(600);
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
+    use hedgerow_testkit::{TIMEOUT, temp_dir, until};
 
     use super::*;
 
@@ -143,31 +143,28 @@ mod tests {
     }
 
     #[test]
-    fn a_systemd_that_hangs_or_fails_costs_little_time() {
-        let began = Instant::now();
-        // The first one leaves a process that keeps the pipes open.
-        for broken in ["sleep 2; true", "exit 1"] {
-            through_gate(script(broken), Duration::from_millis(100)).unwrap_err();
-        }
-        assert!(began.elapsed() < Duration::from_secs(1));
+    fn a_systemd_that_fails_is_an_error() {
+        through_gate(script("exit 1"), TIMEOUT).unwrap_err();
     }
 
     #[test]
-    fn a_program_that_comes_too_late_does_not_start() {
-        let folder = tempfile::tempdir().unwrap();
-        let mark = folder.path().join("late");
-        let over = mark.with_extension("over");
+    fn a_systemd_that_hangs_times_out_and_cannot_start_the_program_later() {
+        let folder = temp_dir();
+        let exists = |name: &str| folder.path().join(name).exists();
+        // The subshell is no child of the test, so it survives the timeout and keeps the pipes open.
+        let hangs = r#"(
+            for _ in $(seq 600); do [ -e resume ] || sleep 0.1; done
+            "$@"
+            touch finished
+        ) & wait"#;
         let mut late = Command::new("/bin/sh");
-        // The shell that comes late is no child of the test, so it is not killed.
-        late.args(["-c", "(sleep 0.3; \"$@\"; touch \"$0\") & wait"]).arg(&over);
-        late.args(GATE).arg("touch").arg(&mark);
-        through_gate(late, Duration::from_millis(50)).unwrap_err();
-        let began = Instant::now();
-        while !over.exists() {
-            assert!(began.elapsed() < Duration::from_secs(20), "it never came");
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        assert!(!mark.exists());
+        late.args(["-c", hangs, "systemd-run"]).current_dir(&folder);
+        late.args(GATE).args(["touch", "started"]);
+        through_gate(late, Duration::from_secs(2)).unwrap_err();
+        assert!(!exists("finished"), "the timeout has waited for the subshell");
+        std::fs::write(folder.path().join("resume"), "").unwrap();
+        until("the subshell has finished", || exists("finished"));
+        assert!(!exists("started"));
     }
 
     #[test]

@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn a_script_without_its_interpreter_is_told_from_one_that_can_run() {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = hedgerow_testkit::temp_dir();
         let path = folder.path().join("it's a script");
         let told = |text: &str| {
             fs::write(&path, text).unwrap();

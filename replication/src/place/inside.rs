@@ -113,8 +113,8 @@ mod tests {
     }
 
     /// A folder with the old file, and the next content in a folder of this name.
-    fn folder(next: &str) -> tempfile::TempDir {
-        let scratch = tempfile::tempdir().unwrap();
+    fn folder(next: &str) -> hedgerow_testkit::TempDir {
+        let scratch = hedgerow_testkit::temp_dir();
         let folder = scratch.path();
         fs::create_dir_all(folder.join(LOST_AND_FOUND)).unwrap();
         fs::create_dir_all(folder.join(next).join("sub")).unwrap();

@@ -1,11 +1,10 @@
-//! What the tests share: noise, states in memory, scratch folders.
-#![allow(dead_code, reason = "each test file uses its part")]
+//! What the tests share: states in memory, transfers and temporary folders.
+#![allow(dead_code, reason = "each test program uses its part")]
 
 pub(crate) mod writes;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use hedgerow_replication::chunk::{ChunkSource, MemChunks};
 use hedgerow_replication::delta::{Delta, DeltaError, DeltaReceiver, Effort, Index};
@@ -16,18 +15,10 @@ use hedgerow_replication::vfs::Vfs;
 use hedgerow_replication::{
     Ancestor, CkptId, Durable, Layer, Receiver, SealedManifest, Store, StoreConfig, Transfer,
 };
+use hedgerow_testkit::{TempDir, temp_dir};
 
 pub(crate) const SHOP: &str = "shop";
 pub(crate) const CHUNK: usize = 16 << 10;
-
-/// `len` bytes that do not compress, the same for the same seed.
-pub(crate) fn noise(seed: u64, len: usize) -> Vec<u8> {
-    let mut bytes = vec![0; len];
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&seed.to_le_bytes());
-    hasher.finalize_xof().fill(&mut bytes);
-    bytes
-}
 
 pub(crate) fn path(text: &str) -> RelPath {
     RelPath::new(text).unwrap()
@@ -103,28 +94,22 @@ pub(crate) fn content(store: &Store, seq: u64, name: &str) -> Vec<u8> {
     bytes
 }
 
-/// A folder of its own, removed when dropped. In memory where the system has such a place.
-pub(crate) struct Scratch(PathBuf);
+/// A temporary folder in memory, if the system has `/dev/shm`. It may contain read-only folders.
+pub(crate) struct MemoryDir(TempDir);
 
-impl Scratch {
+impl MemoryDir {
     pub(crate) fn new() -> Self {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let memory = Path::new("/dev/shm");
-        let base = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let folder = base.join(format!("hedgerow-test-{}-{number}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
-        Self(folder)
+        Self(TempDir::with_prefix_in("hedgerow-test-", "/dev/shm").unwrap_or_else(|_| temp_dir()))
     }
 
     pub(crate) fn join(&self, name: &str) -> PathBuf {
-        self.0.join(name)
+        self.0.path().join(name)
     }
 }
 
-impl Drop for Scratch {
+impl Drop for MemoryDir {
     fn drop(&mut self) {
-        _ = std::process::Command::new("chmod").args(["-R", "u+rwX"]).arg(&self.0).status();
-        _ = std::fs::remove_dir_all(&self.0);
+        // Without root, `TempDir` cannot empty a read-only folder.
+        _ = std::process::Command::new("chmod").args(["-R", "u+rwX"]).arg(self.0.path()).status();
     }
 }

@@ -10,11 +10,12 @@ use std::time::{Duration, SystemTime};
 
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::{CaptureOptions, Layer, SealedManifest, capture};
+use hedgerow_testkit::{Rng, random_bytes};
 use memmap2::MmapMut;
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{ckpt, noise};
+use super::ckpt;
 
 /// How many states each program is captured in.
 pub(crate) const STATES: u64 = 60;
@@ -24,50 +25,39 @@ const FOLDER: &str = "HEDGEROW_TEST_WRITES";
 const NAMES: u64 = 6;
 const PAGE: usize = 4096;
 
-/// Small reproducible choices.
-pub(crate) struct Dice(pub(crate) u64);
-
-impl Dice {
-    pub(crate) fn below(&mut self, limit: u64) -> u64 {
-        self.0 =
-            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % limit
-    }
-}
-
 /// The program. It keeps some files open and mapped, and goes on until it is killed.
 #[test]
 fn program() {
     let Ok(what) = std::env::var(FOLDER) else { return };
     let (seed, root) = what.split_once(' ').unwrap();
-    let (mut dice, root) = (Dice(seed.parse().unwrap()), PathBuf::from(root));
+    let (mut rng, root) = (Rng::new(seed.parse().unwrap()), PathBuf::from(root));
     let mut kept: Vec<(File, Option<MmapMut>)> = Vec::new();
     loop {
         // Any call may fail, because another one has removed its file.
-        let _ = write_somehow(&mut dice, &root, &mut kept);
-        if dice.below(8) == 0 {
-            std::thread::sleep(Duration::from_micros(dice.below(3_000)));
+        let _ = write_somehow(&mut rng, &root, &mut kept);
+        if rng.below(8) == 0 {
+            std::thread::sleep(Duration::from_micros(rng.below(3_000)));
         }
     }
 }
 
 #[expect(clippy::too_many_lines, reason = "a list of calls")]
 fn write_somehow(
-    dice: &mut Dice,
+    rng: &mut Rng,
     root: &Path,
     kept: &mut Vec<(File, Option<MmapMut>)>,
 ) -> std::io::Result<()> {
-    let any = |dice: &mut Dice| {
+    let any = |rng: &mut Rng| {
         let folder =
-            if dice.below(3) == 0 { format!("folder{}/", dice.below(2)) } else { String::new() };
-        root.join(format!("{folder}{}", dice.below(NAMES)))
+            if rng.below(3) == 0 { format!("folder{}/", rng.below(2)) } else { String::new() };
+        root.join(format!("{folder}{}", rng.below(NAMES)))
     };
-    let (path, other) = (any(dice), any(dice));
-    let bytes = noise(dice.below(u64::MAX >> 33), 1 + dice.below(3 * PAGE as u64) as usize);
-    let at = dice.below(10 * PAGE as u64);
+    let (path, other) = (any(rng), any(rng));
+    let bytes = random_bytes(rng.below(u64::MAX >> 33), 1 + rng.below(3 * PAGE as u64) as usize);
+    let at = rng.below(10 * PAGE as u64);
     let open =
         || OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
-    match dice.below(21) {
+    match rng.below(21) {
         0 | 1 => open()?.write_all_at(&bytes, at)?,
         2 => {
             let file = open()?;
@@ -80,13 +70,13 @@ fn write_somehow(
         // Through a mapping that may be old: the most usual way to change a file without a trace.
         3..=6 => {
             let count = kept.len().max(1) as u64;
-            if let Some((file, Some(map))) = kept.get_mut(dice.below(count) as usize) {
+            if let Some((file, Some(map))) = kept.get_mut(rng.below(count) as usize) {
                 let end = (file.metadata()?.len() as usize).min(map.len());
-                let at = dice.below(end.saturating_sub(8).max(1) as u64) as usize;
+                let at = rng.below(end.saturating_sub(8).max(1) as u64) as usize;
                 map.get_mut(at..at + 8).unwrap_or_default().fill(bytes[0]);
             }
         }
-        7 if !kept.is_empty() => drop(kept.swap_remove(dice.below(kept.len() as u64) as usize)),
+        7 if !kept.is_empty() => drop(kept.swap_remove(rng.below(kept.len() as u64) as usize)),
         // The mapping ends, and the file stays open.
         8 => drop(kept.last_mut().and_then(|(_, map)| map.take())),
         9 => {
@@ -117,7 +107,7 @@ fn write_somehow(
         16 => fs::remove_file(&path)?,
         17 => {
             let (from, to) = (root.join("folder0"), root.join("folder1"));
-            match dice.below(4) {
+            match rng.below(4) {
                 0 => fs::rename(from, to)?,
                 1 => fs::remove_dir_all(to)?,
                 _ => {
@@ -126,9 +116,7 @@ fn write_somehow(
                 }
             }
         }
-        18 => {
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o600 + dice.below(64) as u32))?
-        }
+        18 => fs::set_permissions(&path, fs::Permissions::from_mode(0o600 + rng.below(64) as u32))?,
         19 => symlink(OsStr::from_bytes(b"nowhere"), &path)?,
         // A file that gets its name when it is open already.
         _ => {
@@ -145,7 +133,7 @@ fn write_somehow(
         }
     }
     if let Some((file, None)) = kept.last_mut()
-        && dice.below(4) == 0
+        && rng.below(4) == 0
     {
         file.write_all_at(&bytes, at)?;
     }

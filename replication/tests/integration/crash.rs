@@ -12,9 +12,10 @@ use hedgerow_replication::store::{State, StoreError};
 use hedgerow_replication::transfer::TransferError;
 use hedgerow_replication::vfs::{Listed, Loss, MemVfs, Vfs, VfsFile};
 use hedgerow_replication::{SealedManifest, Store, StoreConfig, Transfer};
+use hedgerow_testkit::random_bytes;
 
 use crate::common::{
-    self, CHUNK, SHOP, ckpt, content, delta, encode, noise, receive, receive_delta, state,
+    self, CHUNK, SHOP, ckpt, content, delta, encode, receive, receive_delta, state,
 };
 
 /// Six states of 16 chunks. Each changes the same ten and one other, so that most of every old pack
@@ -31,12 +32,12 @@ struct Script {
 impl Script {
     fn new() -> Self {
         let mut chunks = MemChunks::default();
-        let mut db = noise(0, 16 * CHUNK);
+        let mut db = random_bytes(0, 16 * CHUNK);
         let (mut states, mut contents) = (Vec::new(), Vec::new());
         for seq in 1..=6u64 {
             for changed in (0..10).chain([10 + seq % 6]) {
                 let at = usize::try_from(changed).unwrap() * CHUNK;
-                db[at..at + CHUNK].copy_from_slice(&noise(seq * 100 + changed, CHUNK));
+                db[at..at + CHUNK].copy_from_slice(&random_bytes(seq * 100 + changed, CHUNK));
             }
             states.push(state(seq, &[("db", &db)], &mut chunks));
             contents.push(db.clone());

@@ -11,10 +11,11 @@ use hedgerow_replication::manifest::{Extent, FileBody, Kind, ManifestBuilder, Me
 use hedgerow_replication::store::{ScrubCursor, StoreError};
 use hedgerow_replication::vfs::{MemVfs, Vfs};
 use hedgerow_replication::{ChunkId, Layer};
+use hedgerow_testkit::random_bytes;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use crate::common::{CHUNK, SHOP, ckpt, content, delta, noise, open, path, receive_delta, state};
+use crate::common::{CHUNK, SHOP, ckpt, content, delta, open, path, receive_delta, state};
 
 type Files<'a> = &'a [(&'a str, &'a [u8])];
 
@@ -32,20 +33,20 @@ fn cost(old: Files<'_>, new: Files<'_>) -> usize {
 
 #[test]
 fn content_that_moved_to_another_file_is_not_sent() {
-    let db = noise(1, 40 * CHUNK);
+    let db = random_bytes(1, 40 * CHUNK);
     let wal = [&db[500_001..], b"between", &db[77..200_000]].concat();
     assert!(cost(&[("db", &db)], &[("db", &db), ("wal", &wal)]) < 300);
 }
 
 #[test]
 fn new_content_is_sent_once() {
-    let page = noise(1, 20 * CHUNK);
+    let page = random_bytes(1, 20 * CHUNK);
     assert!(cost(&[], &[("db", &page), ("wal", &page[7..])]) < page.len() + 1000);
 }
 
 #[test]
 fn neither_names_of_chunks_nor_values_of_counters_are_sent() {
-    let old = noise(1, 100 * CHUNK);
+    let old = random_bytes(1, 100 * CHUNK);
     let mut new = old.clone();
     new.iter_mut().step_by(512).for_each(|byte| *byte = byte.wrapping_add(3));
     assert!(cost(&[("db", &old)], &[("db", &new)]) < 600);
@@ -53,7 +54,7 @@ fn neither_names_of_chunks_nor_values_of_counters_are_sent() {
 
 #[test]
 fn old_bytes_help_where_pieces_are_too_short_for_the_index() {
-    let old = noise(1, 4 * CHUNK);
+    let old = random_bytes(1, 4 * CHUNK);
     let new: Vec<u8> = old.chunks(24).rev().flatten().copied().collect();
     assert!(cost(&[("db", &old)], &[("db", &new)]) < new.len() / 4);
 }
@@ -70,11 +71,11 @@ impl ChunkSource for Counted<'_> {
 #[test]
 fn a_kept_index_reads_only_changes_and_stays_good_for_many_rounds_and_two_receivers() {
     let (mut chunks, mut index) = (MemChunks::default(), Index::default());
-    let (db, mut fresh) = (noise(0, 50 * CHUNK), noise(1, 4000));
+    let (db, mut fresh) = (random_bytes(0, 50 * CHUNK), random_bytes(1, 4000));
     let mut old = state(0, &[("db", &db), ("wal", &fresh)], &mut chunks);
     Delta::make(&old, None, &chunks, &mut index, Effort::Fastest).unwrap();
     for seq in 2..300 {
-        let moved = std::mem::replace(&mut fresh, noise(seq, 4000));
+        let moved = std::mem::replace(&mut fresh, random_bytes(seq, 4000));
         let wal = [&fresh, &db[seq as usize * 2001..][..4000], &moved].concat();
         let new = state(seq, &[("db", &db), ("wal", &wal)], &mut chunks);
         for _receiver in 0..2 {
@@ -100,7 +101,7 @@ fn the_index_of_a_huge_state_keeps_its_limit() {
 
 #[test]
 fn a_rotten_old_chunk_of_the_sender_is_passed_over() {
-    let (mut sender, db) = (MemChunks::default(), noise(1, 3 * CHUNK));
+    let (mut sender, db) = (MemChunks::default(), random_bytes(1, 3 * CHUNK));
     let old = state(1, &[("db", &db)], &mut sender);
     let mut receiver = sender.clone();
     let new = state(2, &[("db", &db[9..])], &mut sender);
@@ -129,7 +130,7 @@ fn a_sender_with_faulty_memory_gets_no_state_stored() {
 #[test]
 fn every_flipped_bit_of_a_delta_is_refused_and_the_right_frame_is_taken_afterwards() {
     let (mut chunks, mut store) = (MemChunks::default(), open(&MemVfs::new(0)));
-    let sent = delta(&state(1, &[("db", &noise(1, 200))], &mut chunks), None, &chunks);
+    let sent = delta(&state(1, &[("db", &random_bytes(1, 200))], &mut chunks), None, &chunks);
     let flips = |bytes: Vec<u8>| {
         (0..bytes.len() * 8).map(move |bit| {
             let mut flipped = bytes.clone();
@@ -151,7 +152,7 @@ fn every_flipped_bit_of_a_delta_is_refused_and_the_right_frame_is_taken_afterwar
 
 #[test]
 fn a_flipped_bit_in_any_byte_of_a_pack_is_named_and_the_state_is_fetched_again() {
-    let (mut chunks, sound, db) = (MemChunks::default(), MemVfs::new(0), noise(1, 100));
+    let (mut chunks, sound, db) = (MemChunks::default(), MemVfs::new(0), random_bytes(1, 100));
     let sent = delta(&state(1, &[("db", &db)], &mut chunks), None, &chunks);
     let _durable = receive_delta(&mut open(&sound), &sent).unwrap();
     let (pack, mut unread) = (sound.list(SHOP).unwrap().remove(0), 0);
@@ -176,7 +177,8 @@ fn a_flipped_bit_in_any_byte_of_a_pack_is_named_and_the_state_is_fetched_again()
 
 #[test]
 fn after_restarts_of_both_sides_a_delta_goes_on_behind_its_last_good_frame() {
-    let (mut chunks, disk, db) = (MemChunks::default(), MemVfs::new(0), noise(1, 44 * CHUNK));
+    let (mut chunks, disk, db) =
+        (MemChunks::default(), MemVfs::new(0), random_bytes(1, 44 * CHUNK));
     let (new, mut places) = (state(1, &[("db", &db)], &mut chunks), Vec::new());
     for effort in Effort::ALL.into_iter().cycle().take(20) {
         let (mut store, mut encoder) = (open(&disk), Encoder::new(&new, None));
@@ -224,7 +226,7 @@ fn edit(db: &mut Vec<u8>, (kind, at, from, len): (u8, usize, usize, usize)) {
     match kind {
         0 => drop(db.drain(target)),
         1 => drop(db.splice(at..at, source)),
-        2 => drop(db.splice(at..at, noise(from as u64, len))),
+        2 => drop(db.splice(at..at, random_bytes(from as u64, len))),
         3 => db[target].fill(from as u8 % 2),
         _ => db[target]
             .iter_mut()
@@ -244,7 +246,7 @@ proptest! {
             prop::sample::select(&[4096u32, 4096, 65536][..]),
         ), 2..5),
     ) {
-        let mut db: Vec<u8> = noise(1, 5 * CHUNK).iter().map(|byte| byte & mask).collect();
+        let mut db: Vec<u8> = random_bytes(1, 5 * CHUNK).iter().map(|byte| byte & mask).collect();
         let (mut chunks, mut index, mut old) = (MemChunks::default(), Index::default(), None);
         let mut store = open(&MemVfs::new(0));
         for (seq, (edits, page_bytes)) in (1..).zip(rounds) {

@@ -12,9 +12,10 @@ use hedgerow_replication::manifest::{Extent, Kind};
 use hedgerow_replication::restore::{RestoreError, RestoreOptions};
 use hedgerow_replication::vfs::MemVfs;
 use hedgerow_replication::{CaptureOptions, Captured, Layer, SealedManifest, capture, restore};
+use hedgerow_testkit::{random_bytes, skip};
 use proptest::prelude::*;
 
-use crate::common::{CHUNK, SHOP, Scratch, ckpt, encode, noise, open, path, receive};
+use crate::common::{CHUNK, MemoryDir, SHOP, ckpt, encode, open, path, receive};
 
 /// A day after every file time of these tests: hints may be trusted.
 const LATER_NS: i64 = 86_400_000_000_000;
@@ -77,11 +78,11 @@ fn through(state: &SealedManifest, from: Option<&SealedManifest>, chunks: &MemCh
 
 #[test]
 fn a_tree_with_everything_in_it_comes_back() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let live = scratch.join("live");
     fs::create_dir_all(live.join("a/empty")).unwrap();
-    fs::write(live.join("a/exact"), noise(1, 2 * CHUNK)).unwrap();
-    fs::write(live.join("a/odd"), noise(2, 3 * CHUNK + 77)).unwrap();
+    fs::write(live.join("a/exact"), random_bytes(1, 2 * CHUNK)).unwrap();
+    fs::write(live.join("a/odd"), random_bytes(2, 3 * CHUNK + 77)).unwrap();
     fs::write(live.join("a-before-slash"), b"").unwrap();
     fs::write(live.join("setuid"), b"#!").unwrap();
     fs::set_permissions(live.join("setuid"), Permissions::from_mode(0o4751)).unwrap();
@@ -122,7 +123,7 @@ fn a_tree_with_everything_in_it_comes_back() {
 
 #[test]
 fn sockets_and_fifos_are_skipped_and_listed() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let live = scratch.join("live");
     fs::create_dir(&live).unwrap();
     let _socket = std::os::unix::net::UnixListener::bind(live.join("socket")).unwrap();
@@ -136,13 +137,13 @@ fn sockets_and_fifos_are_skipped_and_listed() {
 
 #[test]
 fn a_whiteout_is_part_of_a_state() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let live = scratch.join("live");
     fs::create_dir(&live).unwrap();
     let kind = rustix::fs::FileType::CharacterDevice;
     let place = live.join("gone");
     if rustix::fs::mknodat(rustix::fs::CWD, &place, kind, rustix::fs::Mode::empty(), 0).is_err() {
-        eprintln!("SKIPPED: this kernel or container forbids whiteouts; nothing was tested");
+        skip("this kernel or container forbids whiteouts");
         return;
     }
     let mut chunks = MemChunks::default();
@@ -156,10 +157,10 @@ fn a_whiteout_is_part_of_a_state() {
 
 #[test]
 fn unchanged_files_are_not_read_again() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let live = scratch.join("live");
     fs::create_dir(&live).unwrap();
-    fs::write(live.join("big"), noise(1, 40 * CHUNK)).unwrap();
+    fs::write(live.join("big"), random_bytes(1, 40 * CHUNK)).unwrap();
     fs::write(live.join("small"), b"1").unwrap();
     let mut chunks = MemChunks::default();
     let first = take(&live, 1, None, &mut chunks);
@@ -172,7 +173,7 @@ fn unchanged_files_are_not_read_again() {
 
 #[test]
 fn a_file_touched_around_the_last_capture_is_read_again() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let live = scratch.join("live");
     fs::create_dir(&live).unwrap();
     fs::write(live.join("file"), b"racy").unwrap();
@@ -189,7 +190,7 @@ fn a_file_touched_around_the_last_capture_is_read_again() {
 
 #[test]
 fn a_change_that_hides_behind_its_old_mtime_is_seen() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let live = scratch.join("live");
     fs::create_dir(&live).unwrap();
     let file = live.join("file");
@@ -206,10 +207,10 @@ fn a_change_that_hides_behind_its_old_mtime_is_seen() {
 
 #[test]
 fn a_full_capture_reads_everything() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let live = scratch.join("live");
     fs::create_dir(&live).unwrap();
-    fs::write(live.join("file"), noise(1, 5 * CHUNK)).unwrap();
+    fs::write(live.join("file"), random_bytes(1, 5 * CHUNK)).unwrap();
     let mut chunks = MemChunks::default();
     let first = take(&live, 1, None, &mut chunks);
     let full = CaptureOptions { full: true, ..options(2, Some(&first)) };
@@ -220,10 +221,10 @@ fn a_full_capture_reads_everything() {
 
 #[test]
 fn a_chunk_the_sink_has_lost_is_read_again() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let live = scratch.join("live");
     fs::create_dir(&live).unwrap();
-    fs::write(live.join("file"), noise(1, 5 * CHUNK)).unwrap();
+    fs::write(live.join("file"), random_bytes(1, 5 * CHUNK)).unwrap();
     let first = take(&live, 1, None, &mut MemChunks::default());
     let second = take(&live, 2, Some(&first), &mut MemChunks::default());
     assert_eq!(second.report.read_bytes, 5 * CHUNK as u64);
@@ -249,10 +250,10 @@ fn a_file_that_changes_while_it_is_read_is_said() {
             Ok(())
         }
     }
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let live = scratch.join("live");
     fs::create_dir(&live).unwrap();
-    fs::write(live.join("log"), noise(1, 100)).unwrap();
+    fs::write(live.join("log"), random_bytes(1, 100)).unwrap();
     for (writes, unsettled) in [(2, 0), (u32::MAX, 1)] {
         let file = File::options().write(true).open(live.join("log")).unwrap();
         let captured = capture(&live, &options(1, None), &mut Meddler(file, writes)).unwrap();
@@ -262,7 +263,7 @@ fn a_file_that_changes_while_it_is_read_is_said() {
 
 #[test]
 fn a_failed_restore_leaves_the_old_folder_alone() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let (live, target) = (scratch.join("live"), scratch.join("target"));
     fs::create_dir(&live).unwrap();
     fs::write(live.join("a"), b"new").unwrap();
@@ -286,7 +287,7 @@ fn a_memory_image_is_a_file_keyed_by_address() {
     use hedgerow_replication::chunk::ChunkSink;
     use hedgerow_replication::manifest::{FileBody, ManifestBuilder, Meta};
     let mut chunks = MemChunks::default();
-    let page = noise(1, CHUNK);
+    let page = random_bytes(1, CHUNK);
     let id = hedgerow_replication::ChunkId::of(&page);
     chunks.put(id, &page).unwrap();
     let mut builder = ManifestBuilder::new(ckpt(1), Layer::Instance, 4096);
@@ -338,7 +339,7 @@ fn apply(root: &Path, change: &Change) {
         Change::Write(name, seed, len) => {
             let place = place(root, *name);
             if !fs::symlink_metadata(&place).is_ok_and(|meta| meta.is_symlink()) {
-                _ = fs::write(place, noise(*seed, *len as usize));
+                _ = fs::write(place, random_bytes(*seed, *len as usize));
             }
         }
         Change::Patch(name, at, value) => on_file(root, *name, |file| {
@@ -380,7 +381,7 @@ proptest! {
         first in proptest::collection::vec(change(), 0..20),
         second in proptest::collection::vec(change(), 0..10),
     ) {
-        let scratch = Scratch::new();
+        let scratch = MemoryDir::new();
         let live = scratch.join("live");
         fs::create_dir(&live).unwrap();
         let mut chunks = MemChunks::default();

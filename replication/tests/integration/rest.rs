@@ -13,6 +13,7 @@ use hedgerow_replication::capture::{
     Look, OpenFiles, RACY_NS, RACY_OPEN_NS, TrackedFolder, shared_mappings,
 };
 use hedgerow_replication::chunk::MemChunks;
+use hedgerow_testkit::{TempDir, temp_dir};
 use memmap2::MmapMut;
 
 use crate::common::ckpt;
@@ -23,12 +24,13 @@ struct Service {
     open: File,
     folder: TrackedFolder,
     chunks: MemChunks,
+    _temp: TempDir,
 }
 
 impl Service {
-    fn new(name: &str) -> Self {
-        let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("rest-{name}"));
-        let _ = fs::remove_dir_all(&root);
+    fn new() -> Self {
+        let temp = temp_dir();
+        let root = temp.path().join("state");
         fs::create_dir_all(root.join("inner")).unwrap();
         for name in ["inner/open", "closed"] {
             fs::write(root.join(name), [1; 4096]).unwrap();
@@ -39,6 +41,7 @@ impl Service {
             root,
             folder,
             chunks: MemChunks::default(),
+            _temp: temp,
         }
     }
 
@@ -67,12 +70,6 @@ impl Service {
     fn notices(&mut self, what: &str) {
         assert!(!self.folder.is_unchanged(), "{what} has left no trace");
         assert!(self.capture(0), "{what} is in no state");
-    }
-}
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.root);
     }
 }
 
@@ -115,7 +112,7 @@ fn each_write_ends_the_rest_and_no_read_does() {
             fs::create_dir(&it.root).unwrap();
         }),
     ];
-    let mut service = Service::new("writes");
+    let mut service = Service::new();
     for (what, write) in writes {
         assert!(service.comes_to_rest(), "before {what}");
         fs::read(service.root.join("closed")).unwrap();
@@ -130,7 +127,7 @@ fn a_store_into_a_new_mapping_ends_the_rest_and_a_mapped_file_has_none() {
     if !in_own_process() {
         return;
     }
-    let mut service = Service::new("mapped");
+    let mut service = Service::new();
     assert!(service.comes_to_rest());
     let mut mapped = map(&writable(&service.root.join("closed")));
     mapped[0] = 2;

@@ -8,8 +8,9 @@ use hedgerow_replication::store::{ScrubCursor, StoreError};
 use hedgerow_replication::transfer::TransferError;
 use hedgerow_replication::vfs::{Loss, MemVfs, OsVfs, Vfs};
 use hedgerow_replication::{CkptId, Receiver, Store, StoreConfig};
+use hedgerow_testkit::{random_bytes, temp_dir};
 
-use crate::common::{CHUNK, SHOP, ckpt, content, encode, noise, open, path, receive, state};
+use crate::common::{CHUNK, SHOP, ckpt, content, encode, open, path, receive, state};
 
 fn seqs(store: &Store) -> Vec<u64> {
     store.states(SHOP).iter().map(|state| state.ckpt.seq).collect()
@@ -17,11 +18,11 @@ fn seqs(store: &Store) -> Vec<u64> {
 
 /// Commits states of `count` checkpoints, each of which changes one of eight chunks.
 fn fill(store: &mut Store, count: u64) -> Vec<Vec<u8>> {
-    let mut db = noise(0, 8 * CHUNK);
+    let mut db = random_bytes(0, 8 * CHUNK);
     let mut all = Vec::new();
     for seq in 1..=count {
         let at = usize::try_from(seq % 8).unwrap() * CHUNK;
-        db[at..at + CHUNK].copy_from_slice(&noise(seq, CHUNK));
+        db[at..at + CHUNK].copy_from_slice(&random_bytes(seq, CHUNK));
         commit(store, seq, &db);
         all.push(db.clone());
     }
@@ -60,13 +61,13 @@ fn the_last_two_states_and_the_pinned_ones_stay() {
 fn hundreds_of_checkpoints_neither_fill_the_disk_nor_wear_it_out() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
-    let mut db = noise(0, 64 * CHUNK);
+    let mut db = random_bytes(0, 64 * CHUNK);
     let (mut stored, mut rewritten) = (db.len() as u64, 0);
     for seq in 1..=300 {
         // A growing part and a hot spot: the worst for one pack per checkpoint.
         let at = usize::try_from(seq * 13 % 50).unwrap() * CHUNK;
-        db[at..at + CHUNK].copy_from_slice(&noise(seq, CHUNK));
-        db[60 * CHUNK..61 * CHUNK].copy_from_slice(&noise(seq + 10_000, CHUNK));
+        db[at..at + CHUNK].copy_from_slice(&random_bytes(seq, CHUNK));
+        db[60 * CHUNK..61 * CHUNK].copy_from_slice(&random_bytes(seq + 10_000, CHUNK));
         commit(&mut store, seq, &db);
         stored += 2 * CHUNK as u64;
         rewritten += store.gc(SHOP, &[]).unwrap().rewritten_bytes;
@@ -85,11 +86,11 @@ fn hundreds_of_checkpoints_neither_fill_the_disk_nor_wear_it_out() {
 fn states_that_are_kept_for_long_stay_whole_while_hundreds_come_and_go() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
-    let mut db = noise(0, 64 * CHUNK);
+    let mut db = random_bytes(0, 64 * CHUNK);
     let mut kept: Vec<(u64, Vec<u8>)> = Vec::new();
     for seq in 1..=400 {
         let at = usize::try_from(seq * 13 % 64).unwrap() * CHUNK;
-        db[at..at + CHUNK].copy_from_slice(&noise(seq, CHUNK));
+        db[at..at + CHUNK].copy_from_slice(&random_bytes(seq, CHUNK));
         commit(&mut store, seq, &db);
         if seq % 10 == 0 {
             kept.push((seq, db.clone()));
@@ -115,7 +116,8 @@ fn states_that_are_kept_for_long_stay_whole_while_hundreds_come_and_go() {
 
 #[test]
 fn a_store_is_read_while_its_process_goes_on_and_nothing_on_the_disk_changes() {
-    let folder = std::env::temp_dir().join(format!("hedgerow-still-{}", std::process::id()));
+    let temp = temp_dir();
+    let folder = temp.path().join("store");
     let mut store = open(&OsVfs::new(&folder).unwrap());
     let contents = fill(&mut store, 6);
     let names = || {
@@ -128,7 +130,7 @@ fn a_store_is_read_while_its_process_goes_on_and_nothing_on_the_disk_changes() {
     assert!(still.arrived(SHOP, ckpt(6)).is_some());
     // The process removes the packs that are being read.
     for seq in 7..60 {
-        commit(&mut store, seq, &noise(seq, 8 * CHUNK));
+        commit(&mut store, seq, &random_bytes(seq, 8 * CHUNK));
         store.gc(SHOP, &[]).unwrap();
     }
     assert!(names().is_disjoint(&before));
@@ -136,15 +138,15 @@ fn a_store_is_read_while_its_process_goes_on_and_nothing_on_the_disk_changes() {
     for (seq, content_then) in (1..).zip(&contents) {
         assert_eq!(content(&still, seq, "db"), *content_then);
     }
-    std::fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]
 fn the_ancestor_of_an_unfinished_transfer_stays() {
     let mut store = open(&MemVfs::new(0));
     let mut chunks = MemChunks::default();
-    let all: Vec<_> =
-        (1..=5u64).map(|seq| state(seq, &[("db", &noise(seq, 3 * CHUNK))], &mut chunks)).collect();
+    let all: Vec<_> = (1..=5u64)
+        .map(|seq| state(seq, &[("db", &random_bytes(seq, 3 * CHUNK))], &mut chunks))
+        .collect();
     let _ = receive(&mut store, &encode(&all[0], None, &chunks)).unwrap();
     let slow = encode(&all[4], Some(&all[0]), &chunks);
     let mut receiver = Receiver::open(&mut store, SHOP, slow.header.bytes()).unwrap();
@@ -212,8 +214,8 @@ fn a_quota_refuses_clearly_and_before_writing() {
     let config = StoreConfig { quota_bytes: 200_000, ..StoreConfig::default() };
     let mut store = Store::open(Arc::new(vfs.clone()), config).unwrap();
     let mut chunks = MemChunks::default();
-    let small = state(1, &[("db", &noise(1, 60_000))], &mut chunks);
-    let large = state(2, &[("db", &noise(2, 150_000))], &mut chunks);
+    let small = state(1, &[("db", &random_bytes(1, 60_000))], &mut chunks);
+    let large = state(2, &[("db", &random_bytes(2, 150_000))], &mut chunks);
     let _ = receive(&mut store, &encode(&small, None, &chunks)).unwrap();
     let before = vfs.used_bytes();
     let error = receive(&mut store, &encode(&large, None, &chunks)).unwrap_err();
@@ -234,7 +236,7 @@ fn a_full_disk_is_said_and_passes() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
     let mut chunks = MemChunks::default();
-    let one = state(1, &[("db", &noise(1, 100_000))], &mut chunks);
+    let one = state(1, &[("db", &random_bytes(1, 100_000))], &mut chunks);
     let transfer = encode(&one, None, &chunks);
     vfs.set_capacity_bytes(150_000);
     let error = receive(&mut store, &transfer).unwrap_err();
@@ -330,7 +332,7 @@ fn a_rotten_manifest_is_noticed_by_the_scrub() {
 fn a_damaged_pack_is_reported_and_its_state_can_be_sent_again() {
     let vfs = MemVfs::new(0);
     let mut chunks = MemChunks::default();
-    let one = state(1, &[("db", &noise(1, 5 * CHUNK))], &mut chunks);
+    let one = state(1, &[("db", &random_bytes(1, 5 * CHUNK))], &mut chunks);
     let transfer = encode(&one, None, &chunks);
     let _ = receive(&mut open(&vfs), &transfer).unwrap();
     let pack = format!("{SHOP}/{}", vfs.list(SHOP).unwrap()[0].name);
@@ -348,7 +350,7 @@ fn a_long_manifest_is_written_in_pieces_and_only_what_changed_in_it() {
     let vfs = MemVfs::new(3);
     let mut store = open(&vfs);
     // 3,000 chunks: a manifest of 96 kB.
-    let mut db = noise(1, 3_000 * CHUNK);
+    let mut db = random_bytes(1, 3_000 * CHUNK);
     commit(&mut store, 1, &db);
     let first = store.used_bytes();
     assert!(first > db.len() as u64 + (90 << 10));
@@ -373,7 +375,7 @@ fn a_long_manifest_is_written_in_pieces_and_only_what_changed_in_it() {
 fn a_rotten_piece_of_a_manifest_is_not_used_again() {
     let vfs = MemVfs::new(3);
     let mut store = open(&vfs);
-    let db = noise(1, 3_000 * CHUNK);
+    let db = random_bytes(1, 3_000 * CHUNK);
     commit(&mut store, 1, &db);
     let manifest = store.manifest(SHOP, ckpt(1)).unwrap();
     let pack = format!("{SHOP}/{}", vfs.list(SHOP).unwrap()[0].name);
@@ -431,7 +433,7 @@ fn forgetting_an_instance_frees_its_room() {
 #[test]
 fn a_state_whose_chunks_are_not_here_is_not_committed() {
     let mut chunks = MemChunks::default();
-    let one = state(1, &[("db", &noise(1, 3 * CHUNK))], &mut chunks);
+    let one = state(1, &[("db", &random_bytes(1, 3 * CHUNK))], &mut chunks);
     let mut store = open(&MemVfs::new(0));
     let error = store.begin(SHOP).unwrap().commit(&one).unwrap_err();
     assert!(matches!(error, StoreError::Incomplete { missing: 3, .. }), "{error}");

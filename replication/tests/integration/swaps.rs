@@ -12,14 +12,14 @@ use hedgerow_replication::restore::{RestoreOptions, settle, update};
 use hedgerow_replication::{Layer, restore};
 use rustix::fs::{CWD, FileType, Mode, RenameFlags, makedev, mknodat, renameat_with};
 
-use crate::common::{Scratch, ckpt, state};
+use crate::common::{MemoryDir, ckpt, state};
 
 const SECRET: &str = "only for the board";
 const OPTIONS: RestoreOptions = RestoreOptions { ignore_owners: true };
 
 /// The folders `state` and `outside`. Both have `file`.
-fn scene() -> Scratch {
-    let scratch = Scratch::new();
+fn scene() -> MemoryDir {
+    let scratch = MemoryDir::new();
     for (folder, content) in [("state", "own"), ("outside", SECRET)] {
         fs::create_dir(scratch.join(folder)).unwrap();
         fs::write(scratch.join(folder).join("file"), content).unwrap();

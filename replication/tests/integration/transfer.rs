@@ -8,14 +8,15 @@ use hedgerow_replication::transfer::{
 };
 use hedgerow_replication::vfs::{Loss, MemVfs, Vfs};
 use hedgerow_replication::{ChunkId, Receiver, Transfer};
+use hedgerow_testkit::random_bytes;
 use proptest::prelude::*;
 
-use crate::common::{CHUNK, SHOP, ckpt, content, encode, noise, open, path, receive, state};
+use crate::common::{CHUNK, SHOP, ckpt, content, encode, open, path, receive, state};
 
 /// A transfer of several segments.
 fn big() -> (Transfer, Vec<u8>) {
     let mut chunks = MemChunks::default();
-    let bytes = noise(1, 2 << 20);
+    let bytes = random_bytes(1, 2 << 20);
     let state = state(1, &[("db", &bytes)], &mut chunks);
     (encode(&state, None, &chunks), bytes)
 }
@@ -72,7 +73,7 @@ fn after_a_crash_only_missing_segments_are_asked_for() {
 #[test]
 fn synced_progress_survives_a_power_loss() {
     let mut chunks = MemChunks::default();
-    let state = state(1, &[("db", &noise(1, 6 << 20))], &mut chunks);
+    let state = state(1, &[("db", &random_bytes(1, 6 << 20))], &mut chunks);
     let transfer = encode(&state, None, &chunks);
     let vfs = MemVfs::new(3);
     let mut store = open(&vfs);
@@ -130,9 +131,9 @@ fn a_segment_that_rots_on_the_disk_is_asked_for_again() {
 #[test]
 fn a_delta_is_small_and_rebuilds_the_state() {
     let mut chunks = MemChunks::default();
-    let mut db = noise(1, 4 << 20);
+    let mut db = random_bytes(1, 4 << 20);
     let first = state(1, &[("db", &db), ("log", b"one\n")], &mut chunks);
-    db[5 * CHUNK + 100..5 * CHUNK + 150].copy_from_slice(&noise(2, 50));
+    db[5 * CHUNK + 100..5 * CHUNK + 150].copy_from_slice(&random_bytes(2, 50));
     let second = state(2, &[("db", &db), ("copy", &db), ("log", b"one\ntwo\n")], &mut chunks);
     let delta = encode(&second, Some(&first), &chunks);
     // "copy" repeats 256 chunk names in the manifest: one match. "db" lends it its base.
@@ -205,9 +206,9 @@ fn a_new_header_replaces_an_unfinished_transfer() {
 #[test]
 fn segments_keep_their_limits_whatever_the_content() {
     let mut chunks = MemChunks::default();
-    let mut mixed = noise(1, 1 << 20);
+    let mut mixed = random_bytes(1, 1 << 20);
     mixed.extend(b"compressible ".repeat(300_000));
-    mixed.extend(noise(2, 1 << 20));
+    mixed.extend(random_bytes(2, 1 << 20));
     let state = state(1, &[("db", &mixed)], &mut chunks);
     let transfer = encode(&state, None, &chunks);
     for (segment, declared) in transfer.segments.iter().zip(&transfer.header.segments) {
@@ -236,7 +237,7 @@ fn a_chunk_that_is_not_what_the_manifest_says_is_refused() {
         }
     }
     let mut chunks = MemChunks::default();
-    let bytes = noise(1, 5 * CHUNK);
+    let bytes = random_bytes(1, 5 * CHUNK);
     let state = state(1, &[("db", &bytes)], &mut chunks);
     let victim = state.file(&path("db")).unwrap().chunks(state.chunk_bytes).nth(3).unwrap().id;
     let transfer = encode(&state, None, &Liar(chunks, victim));

@@ -9,18 +9,19 @@ use hedgerow_replication::capture::{Look, OpenFiles, TrackedFolder};
 use hedgerow_replication::chunk::{ChunkId, ChunkSink, MemChunks};
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{Layer, SealedManifest};
+use hedgerow_testkit::{Rng, temp_dir};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::common::writes::{Dice, STATES, are_same, as_it_is, now_ns, stand_still, start};
-use crate::common::{Scratch, ckpt};
+use crate::common::writes::{STATES, are_same, as_it_is, now_ns, stand_still, start};
+use crate::common::{MemoryDir, ckpt};
 
 fn states_are_exact(place: &Path, seed: u64) {
     let mut program = start(place, seed);
     let mut chunks = MemChunks::default();
     let mut folder = TrackedFolder::new(place, 4096, true).unwrap();
-    let (mut dice, mut last) = (Dice(seed), None::<SealedManifest>);
+    let (mut rng, mut last) = (Rng::new(seed), None::<SealedManifest>);
     for seq in 1..=STATES {
-        std::thread::sleep(Duration::from_millis(dice.below(30)));
+        std::thread::sleep(Duration::from_millis(rng.below(30)));
         if program.0.try_wait().unwrap().is_some() {
             program = start(place, seed + seq);
             continue;
@@ -46,17 +47,13 @@ fn states_are_exact(place: &Path, seed: u64) {
 #[test]
 fn a_state_is_what_the_folder_holds_however_it_was_written() {
     for seed in 1..=4 {
-        let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("writes-{seed}"));
-        let _ = fs::remove_dir_all(&place);
-        fs::create_dir_all(&place).unwrap();
-        states_are_exact(&place, seed);
-        fs::remove_dir_all(&place).unwrap();
+        states_are_exact(temp_dir().path(), seed);
     }
 }
 
 #[test]
 fn in_memory_too_where_times_tell_less() {
-    let place = Scratch::new();
+    let place = MemoryDir::new();
     states_are_exact(&place.join(""), 11);
 }
 
@@ -78,7 +75,7 @@ impl ChunkSink for Full {
 
 #[test]
 fn after_a_look_that_failed_no_file_is_forgotten() {
-    let place = Scratch::new();
+    let place = MemoryDir::new();
     let root = place.join("");
     for name in ["a", "b", "c"] {
         fs::write(root.join(name), name).unwrap();

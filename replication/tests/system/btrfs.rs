@@ -16,9 +16,10 @@ use hedgerow_replication::btrfs::{
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_replication::{CaptureOptions, Layer, SealedManifest};
+use hedgerow_testkit::random_bytes;
 use rustix::fs::{CWD, FallocateFlags, RenameFlags, fallocate, ioctl_ficlone, renameat_with};
 
-use crate::common::{CHUNK, ckpt, noise, path};
+use crate::common::{CHUNK, ckpt, path};
 use crate::disk::{Disk, open};
 
 /// The kernel frees a loop device a moment after the last unmount.
@@ -96,7 +97,7 @@ fn an_image_grows_while_it_is_used() {
     assert_eq!(disk.image.room().unwrap().total, before.total, "it has room");
 
     let busy = File::create(disk.at("busy")).unwrap();
-    busy.write_all_at(&noise(1, 50 << 20), 0).unwrap();
+    busy.write_all_at(&random_bytes(1, 50 << 20), 0).unwrap();
     busy.sync_all().unwrap();
     disk.image.keep_room(0).unwrap();
     let after = disk.image.room().unwrap();
@@ -104,7 +105,7 @@ fn an_image_grows_while_it_is_used() {
     disk.image.keep_room(230 << 20).unwrap();
     let after = disk.image.room().unwrap();
     assert_eq!(after.total, 486 << 20);
-    busy.write_all_at(&noise(2, 50 << 20), 50 << 20).unwrap();
+    busy.write_all_at(&random_bytes(2, 50 << 20), 50 << 20).unwrap();
     busy.sync_all().unwrap();
 
     // A process that was killed after the file had grown.
@@ -142,7 +143,8 @@ fn an_image_follows_the_free_space_of_its_disk() {
     // Another program fills the disk. The service gets the usual error, and keeps what it wrote.
     take(&disk.join("other"), free() - (1 << 20));
     image.follow_disk().unwrap();
-    let (log, block) = (File::create(image.folder().join("log")).unwrap(), noise(1, 1 << 20));
+    let (log, block) =
+        (File::create(image.folder().join("log")).unwrap(), random_bytes(1, 1 << 20));
     let failed = (0..1024).find_map(|at| Some((at, log.write_all_at(&block, at << 20).err()?)));
     let (written, error) = failed.unwrap();
     assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
@@ -224,7 +226,7 @@ fn changes_are_named_exactly() {
     subvolume::create(&live).unwrap();
     fs::create_dir_all(live.join("a/b")).unwrap();
     for name in ["a/b/kept", "a/b/big", "dead", "moved", "mode"] {
-        fs::write(live.join(name), noise(1, 1 << 20)).unwrap();
+        fs::write(live.join(name), random_bytes(1, 1 << 20)).unwrap();
     }
     subvolume::snapshot(&live, &old).unwrap();
     let big = OpenOptions::new().write(true).open(live.join("a/b/big")).unwrap();
@@ -272,7 +274,7 @@ fn only_what_was_written_is_read_and_copied() {
     let [active, standby] = snapshots_in(disk.image.folder());
     active.begin_empty().unwrap();
     let big = File::create(active.live().join("big")).unwrap();
-    big.write_all_at(&noise(1, 10 << 20), 0).unwrap();
+    big.write_all_at(&random_bytes(1, 10 << 20), 0).unwrap();
     let mut chunks = MemChunks::default();
     let mut capture = |seq, before: Option<&SealedManifest>| {
         let options = options(seq);
@@ -383,7 +385,7 @@ fn nothing_changes_without_being_named() {
     let mut old = disk.at("0");
     subvolume::snapshot(&live, &old).unwrap();
     for round in 1..=60_u64 {
-        for call in noise(round, 4 * 25).chunks(4) {
+        for call in random_bytes(round, 4 * 25).chunks(4) {
             // Many calls are not possible at this moment.
             _ = random_call(&live, call);
         }
@@ -404,8 +406,8 @@ fn random_call(live: &Path, random: &[u8]) -> std::io::Result<()> {
     let write = || OpenOptions::new().write(true).create(true).truncate(false).open(&one);
     match random[0] % 14 {
         0 | 1 => fs::create_dir(&one),
-        2 | 3 => write()?.write_all_at(&noise(at, 5000), at),
-        4 => write()?.write_all_at(&noise(at, 10), at),
+        2 | 3 => write()?.write_all_at(&random_bytes(at, 5000), at),
+        4 => write()?.write_all_at(&random_bytes(at, 10), at),
         5 => write()?.set_len(at),
         6 => {
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;

@@ -3,9 +3,9 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
 
-use hedgerow_replication::btrfs::{BtrfsError, Image, Unsupported, support};
+use hedgerow_replication::btrfs::{BtrfsError, Image, support};
+use hedgerow_testkit::{TempDir, skip, temp_root};
 use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
@@ -16,26 +16,19 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// `None`, and a word about it, if this board cannot have images.
+    /// None: this computer cannot mount an image, and the test is skipped.
     pub(crate) fn new() -> Option<Self> {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let base = format!("hedgerow btrfs test {}-{number}", std::process::id());
-        let base = std::env::temp_dir().join(base);
-        fs::create_dir_all(&base).unwrap();
-        if let Err(why) = support(&base) {
-            fs::remove_dir_all(&base).unwrap();
-            // Nothing can be installed that gives a container a right, or a kernel btrfs.
-            let installable = matches!(why, Unsupported::NoMkfs);
-            let ci = std::env::var_os("CI").is_some_and(|ci| ci == "true");
-            assert!(!(ci && installable), "in CI this must work: {why}");
-            eprintln!("SKIPPED: {why}; nothing was tested");
+        // The spaces test the escapes in the mount table.
+        let temp = TempDir::with_prefix_in("hedgerow btrfs test ", temp_root()).unwrap();
+        if let Err(why) = support(temp.path()) {
+            skip(&why.to_string());
             return None;
         }
         #[expect(unsafe_code, reason = "unsafe only because of FILES")]
         // SAFETY: the file descriptor table stays shared.
         unsafe { unshare_unsafe(UnshareFlags::NEWNS) }.unwrap();
         mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC).unwrap();
+        let base = temp.keep();
         let image = open(&base).unwrap();
         Some(Self { base, image })
     }

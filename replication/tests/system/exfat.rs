@@ -9,9 +9,10 @@ use std::process::{Child, Command, Stdio};
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_replication::{CaptureOptions, Layer, capture, restore};
+use hedgerow_testkit::{has_programs, skip};
 use rustix::fs::XattrFlags;
 
-use crate::common::{Scratch, ckpt};
+use crate::common::{MemoryDir, ckpt};
 
 /// Mounts the disk for a normal user, as a desktop does, until its input ends.
 const MOUNT: &str = r#"
@@ -26,7 +27,7 @@ const MOUNT: &str = r#"
 /// A disk with exFAT in a mount namespace of its own.
 struct ExFat {
     holder: Child,
-    _image: Scratch,
+    _image: MemoryDir,
     folder: PathBuf,
 }
 
@@ -34,17 +35,13 @@ impl ExFat {
     /// None if this computer cannot mount one, with a message.
     fn mount() -> Option<Self> {
         if fs::metadata("/proc/self").unwrap().uid() != 0 {
-            eprintln!("SKIPPED: only root may mount exFAT; nothing was tested");
+            skip("only root may mount exFAT");
             return None;
         }
-        let installed = |program| Command::new(program).arg("-V").output().is_ok();
-        if !["mkfs.exfat", "mount.exfat-fuse"].into_iter().all(installed) {
-            let in_ci = std::env::var_os("CI").is_some_and(|ci| ci == "true");
-            assert!(!in_ci, "in CI, `.ci/setup` installs exfat-fuse and exfatprogs");
-            eprintln!("SKIPPED: exfat-fuse or exfatprogs is not installed; nothing was tested");
+        if !has_programs(&["mkfs.exfat", "mount.exfat-fuse"]) {
             return None;
         }
-        let image = Scratch::new();
+        let image = MemoryDir::new();
         let mut command = Command::new("unshare");
         command.args(["--mount", "sh", "-c", MOUNT, "sh"]).arg(image.join(""));
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
@@ -55,8 +52,7 @@ impl ExFat {
         let folder = root.join(image.join("disk").strip_prefix("/").unwrap());
         let disk = Self { holder, _image: image, folder };
         if fs::metadata(&disk.folder).map_or(0, |meta| meta.uid()) != 12_345 {
-            // A container without loop devices or FUSE cannot be fixed by installing something.
-            eprintln!("SKIPPED: exFAT cannot be mounted here ({said:?}); nothing was tested");
+            skip(&format!("exFAT cannot be mounted here ({said:?})"));
             return None;
         }
         Some(disk)
@@ -84,7 +80,7 @@ fn replace(live: &Path, target: &Path) -> Result<(), String> {
 #[test]
 fn a_state_is_replaced_on_exfat_and_a_link_is_refused_with_the_reason() {
     let Some(disk) = ExFat::mount() else { return };
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let (live, target) = (scratch.join("live"), disk.folder.join("state"));
     fs::create_dir_all(live.join("shared")).unwrap();
     fs::set_permissions(live.join("shared"), Permissions::from_mode(0o2770)).unwrap();

@@ -8,8 +8,9 @@ use std::process::Command;
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::restore;
 use hedgerow_replication::restore::{RestoreOptions, settle};
+use hedgerow_testkit::skip;
 
-use crate::common::{self, Scratch, state};
+use crate::common::{self, MemoryDir, state};
 
 /// Whether this process has its own mounts. If not, the test runs again in one that has.
 fn has_own_mounts() -> bool {
@@ -24,7 +25,7 @@ fn has_own_mounts() -> bool {
         unshare
     };
     if !unshare().arg("true").status().is_ok_and(|status| status.success()) {
-        eprintln!("SKIPPED: this system lets nobody mount a disk, not even for itself");
+        skip("this system lets nobody mount a disk, not even for itself");
         return false;
     }
     let again = unshare()
@@ -68,7 +69,7 @@ fn what_is_behind_a_link_stays_on_its_disk() {
     if !has_own_mounts() {
         return;
     }
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let (usb, state) = (scratch.join("usb"), scratch.join("state"));
     mount(&usb);
     symlink("usb/data", &state).unwrap();
@@ -92,7 +93,7 @@ fn what_is_at_a_mount_point_stays_on_its_disk() {
     if !has_own_mounts() {
         return;
     }
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let (data, state) = (scratch.join("data"), scratch.join("state"));
     let bind = || Command::new("mount").arg("--bind").args([&data, &state]).status().unwrap();
     mount(&state);
@@ -117,7 +118,7 @@ fn a_disk_inside_the_folder_is_never_emptied() {
     if !has_own_mounts() {
         return;
     }
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let (state, photos) = (scratch.join("state"), scratch.join("state/my photos"));
     mount(&photos);
     fs::write(photos.join("one"), "photo").unwrap();
@@ -133,7 +134,7 @@ fn a_link_with_the_name_of_a_step_moves_no_files_of_others() {
     if !has_own_mounts() {
         return;
     }
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let (outside, state) = (scratch.join("outside"), scratch.join("state"));
     mount(&state);
     fs::create_dir(&outside).unwrap();

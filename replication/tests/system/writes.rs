@@ -8,12 +8,11 @@ use hedgerow_replication::btrfs::{Snapshots, subvolume};
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_replication::{CaptureOptions, Layer};
+use hedgerow_testkit::Rng;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::ckpt;
-use crate::common::writes::{
-    Dice, Program, STATES, are_same, as_it_is, now_ns, stand_still, start,
-};
+use crate::common::writes::{Program, STATES, are_same, as_it_is, now_ns, stand_still, start};
 use crate::disk::Disk;
 
 /// The active and its standby hold states as snapshots, and only what differs is read and written.
@@ -25,10 +24,10 @@ fn a_snapshot_is_what_the_folder_held_on_both_boards() {
         Snapshots::open(&disk.at(board)).unwrap()
     });
     active.begin_empty().unwrap();
-    let (mut program, mut dice) = (start(&active.live(), 21), Dice(21));
+    let (mut program, mut rng) = (start(&active.live(), 21), Rng::new(21));
     let (mut chunks, mut last) = (MemChunks::default(), None);
     for seq in 1..=2 * STATES {
-        std::thread::sleep(Duration::from_millis(dice.below(30)));
+        std::thread::sleep(Duration::from_millis(rng.below(30)));
         if program.0.try_wait().unwrap().is_some() {
             program = start(&active.live(), 21 + seq);
             continue;
@@ -52,7 +51,7 @@ fn a_snapshot_is_what_the_folder_held_on_both_boards() {
         standby.put(last.as_ref(), &state, &chunks, RestoreOptions::default()).unwrap();
         active.keep(&[ckpt(seq)]).unwrap();
         standby.keep(&[ckpt(seq)]).unwrap();
-        if dice.below(8) == 0 {
+        if rng.below(8) == 0 {
             // The standby takes over.
             program = Program(Command::new("true").spawn().unwrap());
             std::mem::swap(&mut active, &mut standby);

@@ -1,6 +1,6 @@
 //! Real repositories in temporary folders. `mesh/cli/tests/system/backup.rs` kills processes and fills disks.
 
-#![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use hedgerow_backup::{Backup, Draft, Error, FaultKind, Keep, Repository, Service};
-use tempfile::TempDir;
+use hedgerow_testkit::{TempDir, temp_dir};
 
 const PASSPHRASE: &str = "tulip and aster";
 const CHUNK_BYTES: usize = 2048;
@@ -74,7 +74,7 @@ fn assert_whole(repository: &Repository, backups: usize) {
 }
 
 fn new() -> (TempDir, Repository) {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = temp_dir();
     let repository = Repository::create(folder.path(), PASSPHRASE).unwrap();
     (folder, repository)
 }
@@ -110,7 +110,7 @@ fn the_committed_repository_of_format_1_is_read() {
             back_up(&repository, numbers);
         }
     }
-    let copy = tempfile::tempdir().unwrap();
+    let copy = temp_dir();
     for file in files(&path) {
         let to = copy.path().join(file.strip_prefix(&path).unwrap());
         fs::create_dir_all(to.parent().unwrap()).unwrap();
@@ -170,7 +170,7 @@ fn a_wrong_passphrase_is_told_from_a_damaged_key_and_can_be_changed() {
 
 #[test]
 fn only_the_last_folder_is_created_and_two_that_create_it_share_one_key() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = temp_dir();
     let create = |path: &str| Repository::create(&folder.path().join(path), PASSPHRASE);
     assert!(matches!(create("disk/backups"), Err(Error::NoParent(_))));
     let both = std::thread::scope(|scope| {

@@ -1,11 +1,11 @@
 //! Small files: what is wrong in them, and how editors save them.
 
 use std::fs;
-use std::path::PathBuf;
 
 use hedgerow_compose::{Compose, Options};
 use hedgerow_core::service::containers::Source;
 use hedgerow_core::service::placement::Placement;
+use hedgerow_testkit::temp_dir;
 
 /// Reads this compose file in a folder of its own.
 fn read(name: &str, content: impl AsRef<[u8]>) -> Result<Compose, String> {
@@ -13,7 +13,8 @@ fn read(name: &str, content: impl AsRef<[u8]>) -> Result<Compose, String> {
 }
 
 fn read_with(name: &str, content: impl AsRef<[u8]>, options: &Options) -> Result<Compose, String> {
-    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name.replace([' ', '/'], "-"));
+    let temp = temp_dir();
+    let folder = temp.path().join(name.replace([' ', '/'], "-"));
     fs::create_dir_all(&folder).unwrap();
     let path = folder.join("compose.yaml");
     fs::write(&path, content).unwrap();
@@ -140,7 +141,8 @@ fn a_key_without_effect_is_named() {
 
 #[test]
 fn labels_come_from_files_and_keys_and_exposed_ports_have_a_protocol() {
-    let file = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("web.labels");
+    let temp = temp_dir();
+    let file = temp.path().join("web.labels");
     fs::write(&file, "a=file\nb.c=file\n").unwrap();
     let lines = format!(
         "label_file: {}\nlabels: [a=x=y, bare]\nexpose: [80, 53-54/UDP]\ndns_search: lan",

@@ -1,14 +1,15 @@
 //! Small files that stand for gigabytes, or for endless work.
 
 use std::fs;
-use std::path::PathBuf;
 
 use hedgerow_compose::{Compose, ComposeError, Options};
+use hedgerow_testkit::temp_dir;
 
 const WEB: &str = "services:\n  web:\n    image: nginx\n";
 
 fn read(compose: &str, env: &str, name: &str) -> Result<Compose, ComposeError> {
-    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let temp = temp_dir();
+    let folder = temp.path().join(name);
     fs::create_dir_all(&folder).unwrap();
     fs::write(folder.join("compose.yaml"), compose).unwrap();
     fs::write(folder.join(".env"), env).unwrap();

@@ -6,19 +6,22 @@ use std::path::PathBuf;
 
 use hedgerow_compose::{Compose, Kept, Known, Options, Reason};
 use hedgerow_core::service::containers::{Container, Source};
+use hedgerow_testkit::{TempDir, temp_dir};
 
 /// A computer with the compose file in the folder `app`. `HERE` in a file is its top.
 struct Computer {
     top: PathBuf,
     options: Options,
     known: Known,
+    _temp: TempDir,
 }
 
 impl Computer {
     fn new(name: &str) -> Self {
-        let top = std::env::temp_dir().join(format!("hedgerow-{name}-{}", std::process::id()));
+        let temp = temp_dir();
+        let top = temp.path().join(name);
         fs::create_dir_all(top.join("app")).unwrap();
-        Self { top, options: Options::default(), known: Known::default() }
+        Self { top, options: Options::default(), known: Known::default(), _temp: temp }
     }
 
     fn file(&self, name: &str, bytes: u64) {
@@ -45,12 +48,6 @@ impl Computer {
     fn decides(&self, volumes: &str) -> (Kept, Reason) {
         let last = self.mounts(volumes).paths.pop().unwrap();
         (last.kept, last.reason)
-    }
-}
-
-impl Drop for Computer {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.top);
     }
 }
 

@@ -10,37 +10,42 @@ use std::path::PathBuf;
 
 use hedgerow_compose::{Compose, Files, Known, Options};
 use hedgerow_core::service::containers::Container;
+use hedgerow_testkit::{TempDir, temp_dir};
 
 /// A folder with files.
-struct Folder(PathBuf);
+struct Folder {
+    path: PathBuf,
+    _temp: TempDir,
+}
 
 impl Folder {
     fn new(name: &str, files: &[(&str, &str)]) -> Self {
-        let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("projects").join(name);
-        let _ = fs::remove_dir_all(&folder);
+        let temp = temp_dir();
+        let folder = temp.path().join(name);
         for (name, text) in files {
             let path = folder.join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        Self(folder)
+        Self { path: folder, _temp: temp }
     }
 
     /// Reads a file or a folder in this one.
     fn read(&self, path: &str) -> Result<Compose, String> {
-        let read = hedgerow_compose::read(&self.0.join(path), &|_| None, &Options::default());
+        let read = hedgerow_compose::read(&self.path.join(path), &|_| None, &Options::default());
         read.map_err(|error| self.short(&error.to_string()))
     }
 
     /// Reads exactly these files.
     fn listed(&self, first: &str, others: &[&str]) -> Compose {
-        let files = Files::listed(self.0.join(first), others.iter().map(|it| self.0.join(it)));
+        let files =
+            Files::listed(self.path.join(first), others.iter().map(|it| self.path.join(it)));
         hedgerow_compose::read_files(&files, &|_| None, &Options::default(), &Known::default())
             .unwrap()
     }
 
     fn short(&self, text: &str) -> String {
-        text.replace(&format!("{}/", self.0.display()), "")
+        text.replace(&format!("{}/", self.path.display()), "")
     }
 }
 

@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_link_cannot_leave_a_writable_folder_that_has_another_name() {
-        let temporary = tempfile::tempdir().unwrap();
+        let temporary = hedgerow_testkit::temp_dir();
         let board = fs::canonicalize(temporary.path()).unwrap();
         fs::create_dir_all(board.join("usb/own")).unwrap();
         symlink("usb", board.join("media")).unwrap();

@@ -15,11 +15,11 @@ use hedgerow_files::wire::{self, Control, Progress, Request};
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_replication::{CkptId, log};
 use hedgerow_sys::beneath::Folder;
+use hedgerow_testkit::{TempDir, skip, temp_root};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::mount::MountPropagationFlags;
 use rustix::net::{RecvFlags, SendFlags};
 use rustix::thread::UnshareFlags;
-use tempfile::TempDir;
 
 use crate::picture::assert_same;
 
@@ -43,8 +43,7 @@ impl Place {
     /// None, with a message, if this computer cannot mount.
     pub(crate) fn new() -> Option<Place> {
         if let Err(why) = hedgerow_files::check() {
-            // The test runner would hide the output of `eprintln!`, since the test passes.
-            let _ = writeln!(std::io::stderr(), "SKIPPED: {why}; nothing was tested");
+            skip(&why.to_string());
             return None;
         }
         #[expect(unsafe_code, reason = "unsafe only because of FILES")]
@@ -52,7 +51,7 @@ impl Place {
         unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNS) }.unwrap();
         let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
         rustix::mount::mount_change("/", private).unwrap();
-        let folder = tempfile::Builder::new().prefix("files test").tempdir().unwrap();
+        let folder = tempfile::Builder::new().prefix("files test").tempdir_in(temp_root()).unwrap();
         let top = folder.path().canonicalize().unwrap();
         rustix::fs::chmod(&top, 0o755.into()).unwrap();
         let (state, log, socket) = (top.join("state"), top.join("log"), top.join("socket"));

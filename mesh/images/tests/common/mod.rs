@@ -4,31 +4,13 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use hedgerow_images::{Blobs, Imported, Store};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tar::{EntryType, Header};
-
-/// A folder that disappears at the end of the test.
-pub struct Folder(pub PathBuf);
-
-impl Folder {
-    pub fn new(name: &str) -> Folder {
-        let path =
-            std::env::temp_dir().join(format!("hedgerow-images-{}-{name}", std::process::id()));
-        fs::create_dir_all(&path).unwrap();
-        Folder(path)
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        _ = fs::remove_dir_all(&self.0);
-    }
-}
 
 /// One entry of an archive. The name can be one that no honest program writes.
 pub fn entry(kind: EntryType, name: &str, link: &str, content: &[u8]) -> Vec<u8> {
@@ -167,19 +149,6 @@ pub fn write(folder: &Path, files: &[(String, Vec<u8>)]) {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, content).unwrap();
     }
-}
-
-/// Whether these programs are there. Says so if not.
-pub fn installed(programs: &[&str]) -> bool {
-    let paths = std::env::var_os("PATH").unwrap_or_default();
-    let missing = programs
-        .iter()
-        .find(|name| !std::env::split_paths(&paths).any(|path| path.join(name).exists()));
-    let Some(missing) = missing else { return true };
-    let text = format!("SKIPPED: {missing} is not installed; nothing was tested");
-    assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "{text}");
-    println!("{text}");
-    false
 }
 
 /// Runs the test in a process of its own, which has no credentials or proxies of the person who runs it. True: this is that

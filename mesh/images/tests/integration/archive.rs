@@ -3,11 +3,12 @@
 use std::fs;
 
 use hedgerow_images::{ImageError, Imported, Store};
+use hedgerow_testkit::{TempDir, temp_dir};
 use serde_json::{Value, json};
 use tar::EntryType;
 
 use crate::common::{
-    self, Folder, Parts, architecture, archive, check_imported, digest, entry, file, gzip, link,
+    self, Parts, architecture, archive, check_imported, digest, entry, file, gzip, link,
 };
 
 fn layout() -> (Parts, String) {
@@ -24,10 +25,10 @@ fn saved(parts: &Parts, image: &str) -> Vec<u8> {
     archive(&entries)
 }
 
-fn import(home: &Folder, content: &[u8]) -> Result<(Store, Imported), ImageError> {
-    let path = home.0.join("image.tar");
+fn import(home: &TempDir, content: &[u8]) -> Result<(Store, Imported), ImageError> {
+    let path = home.path().join("image.tar");
     fs::write(&path, content).unwrap();
-    let store = Store::open(&home.0.join("images"))?;
+    let store = Store::open(&home.path().join("images"))?;
     store.import(&path).map(|imported| (store, imported))
 }
 
@@ -39,15 +40,15 @@ fn takes_in_the_oci_layout_as_file_and_folder() {
     let plain = saved(&parts, &image);
     let zstd = zstd::encode_all(&plain[..], 1).unwrap();
     for (name, content) in [("plain", plain.clone()), ("gzip", gzip(&plain)), ("zstd", zstd)] {
-        let home = Folder::new(&format!("layout-{name}"));
+        let home = temp_dir();
         let (store, imported) = import(&home, &content).unwrap();
         assert_eq!(imported, expected, "{name}");
         check_imported(&store, &imported);
     }
-    let home = Folder::new("layout-folder");
-    common::write(&home.0.join("layout"), &parts.layout(&image, "1"));
-    let store = Store::open(&home.0.join("images")).unwrap();
-    let imported = store.import(&home.0.join("layout")).unwrap();
+    let home = temp_dir();
+    common::write(&home.path().join("layout"), &parts.layout(&image, "1"));
+    let store = Store::open(&home.path().join("images")).unwrap();
+    let imported = store.import(&home.path().join("layout")).unwrap();
     // A tag alone is no name.
     assert_eq!(imported, Imported { name: None, ..expected });
     check_imported(&store, &imported);
@@ -55,7 +56,7 @@ fn takes_in_the_oci_layout_as_file_and_folder() {
 
 #[test]
 fn takes_in_the_old_format_of_docker() {
-    let home = Folder::new("old");
+    let home = temp_dir();
     let layer = archive(&[file("a", "text")]);
     let empty = archive(&[]);
     let plain = [digest(&layer), digest(&empty), digest(&empty)];
@@ -81,7 +82,7 @@ fn takes_in_the_old_format_of_docker() {
 fn explains_what_is_wrong_with_a_file() {
     let (parts, image) = layout();
     let whole = saved(&parts, &image);
-    let home = Folder::new("wrong");
+    let home = temp_dir();
     let fails = |content: &[u8]| {
         import(&home, content).map(|(_, imported)| imported).unwrap_err().to_string()
     };
@@ -97,7 +98,7 @@ fn explains_what_is_wrong_with_a_file() {
     let mut missing = parts;
     missing.0.retain(|_, part| !part.starts_with(&[0x1f, 0x8b]));
     // Parts that are in the store already need not be in the file.
-    let home = Folder::new("missing");
+    let home = temp_dir();
     let error = import(&home, &saved(&missing, &image)).map(|(_, imported)| imported).unwrap_err();
     assert!(error.to_string().contains("is missing"), "{error}");
 }
@@ -115,8 +116,8 @@ fn names_the_processors_of_an_image_for_others() {
     }
     let alone = variants[0]["digest"].as_str().unwrap().to_owned();
     let index = parts.json(&json!({ "schemaVersion": 2, "manifests": variants }));
-    let home = Folder::new("processors");
-    let store = Store::open(&home.0).unwrap();
+    let home = temp_dir();
+    let store = Store::open(home.path()).unwrap();
     let error = store.fetch("", &index, &parts, &|_| {}).unwrap_err().to_string();
     assert!(error.contains("It has: linux/s390x, linux/mips64le"), "{error}");
     let error = store.fetch("", &alone, &parts, &|_| {}).unwrap_err().to_string();
@@ -160,7 +161,7 @@ fn an_attestation_in_an_archive_is_skipped() {
     let marks = json!({ "vnd.docker.reference.type": "attestation-manifest" });
     let manifests = [variant(&parts, &image, architecture()), note(&mut parts, marks)];
     let index = parts.json(&json!({ "schemaVersion": 2, "manifests": manifests }));
-    let home = Folder::new("attestation");
+    let home = temp_dir();
     let (store, imported) = import(&home, &saved(&parts, &index)).unwrap();
     check_imported(&store, &imported);
 }
@@ -173,18 +174,18 @@ fn a_signature_in_an_archive_is_no_second_image() {
     let mut index: Value = serde_json::from_slice(&files[1].1).unwrap();
     index["manifests"].as_array_mut().unwrap().insert(0, signature);
     files[1].1 = index.to_string().into_bytes();
-    let home = Folder::new("signature");
-    common::write(&home.0.join("layout"), &files);
-    let store = Store::open(&home.0.join("images")).unwrap();
-    let imported = store.import(&home.0.join("layout")).unwrap();
+    let home = temp_dir();
+    common::write(&home.path().join("layout"), &files);
+    let store = Store::open(&home.path().join("images")).unwrap();
+    let imported = store.import(&home.path().join("layout")).unwrap();
     assert_eq!(imported.digest, image);
     check_imported(&store, &imported);
 }
 
 #[test]
 fn the_index_tells_the_processor_and_32_bits_are_the_last_choice() {
-    let home = Folder::new("fallback");
-    let store = Store::open(&home.0).unwrap();
+    let home = temp_dir();
+    let store = Store::open(home.path()).unwrap();
     let chosen = |variants: &[(&str, Option<&str>)]| {
         let mut parts = Parts::default();
         let entries = variants.iter().map(|(built_on, listed)| {

@@ -8,17 +8,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use hedgerow_images::copy::{CopyError, Shape, name_of, pack, unpack};
 use hedgerow_sys::beneath::Folder;
+use hedgerow_testkit::temp_dir;
 use tar::{EntryType, Header};
 
 /// A root with some files, and a secret beside it.
 struct Scene {
-    scratch: tempfile::TempDir,
+    scratch: hedgerow_testkit::TempDir,
     root: Folder,
 }
 
 impl Scene {
     fn new() -> Self {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = temp_dir();
         for folder in ["root/src/sub", "root/dest", "outside"] {
             fs::create_dir_all(scratch.path().join(folder)).unwrap();
         }

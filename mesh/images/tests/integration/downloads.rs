@@ -7,9 +7,10 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Mutex;
 
 use hedgerow_images::{Store, resolve};
+use hedgerow_testkit::temp_dir;
 use serde_json::json;
 
-use crate::common::{self, Folder, Parts, architecture, archive, file, in_own_process};
+use crate::common::{self, Parts, architecture, archive, file, in_own_process};
 
 /// Answers one request. The first time, the connection breaks in the middle.
 fn answer(connection: &mut TcpStream, content: &[u8], ranges: &Mutex<Vec<String>>) {
@@ -44,8 +45,8 @@ fn answer(connection: &mut TcpStream, content: &[u8], ranges: &Mutex<Vec<String>
 
 #[test]
 fn a_broken_download_goes_on_where_it_stopped() {
-    let home = Folder::new("broken");
-    if !in_own_process(&home.0) {
+    let home = temp_dir();
+    if !in_own_process(home.path()) {
         return;
     }
     let mut parts = Parts::default();
@@ -68,7 +69,7 @@ fn a_broken_download_goes_on_where_it_stopped() {
                 answer(&mut listener.accept().unwrap().0, layer, &ranges);
             }
         });
-        let store = Store::open(&home.0.join("images")).unwrap();
+        let store = Store::open(&home.path().join("images")).unwrap();
         let root = store.fetch(&name, &image, &parts, &|_| {}).unwrap().root;
         assert_eq!(fs::read_to_string(root.join("a")).unwrap(), "text");
         server.join().unwrap();
@@ -124,8 +125,8 @@ fn answer_with_tokens(mut connection: TcpStream, token: &mut u32) -> std::io::Re
 
 #[test]
 fn tokens_are_renewed_and_no_answer_is_read_without_end() {
-    let home = Folder::new("endless");
-    if !in_own_process(&home.0) {
+    let home = temp_dir();
+    if !in_own_process(home.path()) {
         return;
     }
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

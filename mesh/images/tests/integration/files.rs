@@ -6,14 +6,15 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::os::unix::net::UnixListener;
 
 use hedgerow_images::{ImageError, Store};
+use hedgerow_testkit::temp_dir;
 use rustix::fs::inotify;
 
-use crate::common::{self, Folder, Parts};
+use crate::common::{self, Parts};
 
 #[test]
 fn another_board_gets_the_files_with_their_modes_and_links() {
-    let home = Folder::new("files");
-    let (from, into) = (home.0.join("from"), home.0.join("into"));
+    let home = temp_dir();
+    let (from, into) = (home.path().join("from"), home.path().join("into"));
     let long = format!("deep/{}", "ü".repeat(100));
     let files = [(long.clone(), vec![0xff; 70_000]), (".wh.deep".to_owned(), b"a file".to_vec())];
     common::write(&from, &files);
@@ -21,7 +22,7 @@ fn another_board_gets_the_files_with_their_modes_and_links() {
     symlink("../..", from.join("out")).unwrap();
     let _socket = UnixListener::bind(from.join("socket")).unwrap();
     fs::set_permissions(&from, fs::Permissions::from_mode(0o710)).unwrap();
-    let [one, other] = ["one", "other"].map(|name| Store::open(&home.0.join(name)).unwrap());
+    let [one, other] = ["one", "other"].map(|name| Store::open(&home.path().join(name)).unwrap());
     let packed = one.pack_files(&from).unwrap();
     assert_eq!(one.pack_files(&from).unwrap(), packed);
 
@@ -37,16 +38,16 @@ fn another_board_gets_the_files_with_their_modes_and_links() {
     assert_eq!(fs::metadata(into.join("twin")).unwrap().nlink(), 2);
     assert_eq!(fs::read_link(into.join("out")).unwrap().to_str(), Some("../.."));
     assert_eq!(fs::metadata(&into).unwrap().mode() & 0o777, 0o710);
-    assert!(matches!(one.pack_files(&home.0), Err(ImageError::HoldsTheStore(_))));
+    assert!(matches!(one.pack_files(home.path()), Err(ImageError::HoldsTheStore(_))));
 }
 
 #[test]
 fn files_that_a_program_writes_are_refused() {
-    let home = Folder::new("changing");
-    let from = home.0.join("from");
+    let home = temp_dir();
+    let from = home.path().join("from");
     common::write(&from, &[("table".to_owned(), vec![1; 8 << 20])]);
     let mut journal = File::create(from.join("journal")).unwrap();
-    let store = Store::open(&home.0.join("store")).unwrap();
+    let store = Store::open(&home.path().join("store")).unwrap();
     // On a busy computer, the writer may not run during one attempt.
     let packing = std::thread::spawn(move || (0..50).find_map(|_| store.pack_files(&from).err()));
     while !packing.is_finished() {
@@ -59,8 +60,8 @@ fn files_that_a_program_writes_are_refused() {
 #[test]
 fn a_folder_that_is_swapped_for_a_link_meanwhile_brings_no_other_files() {
     use rustix::fs::{CWD, FileType, Mode, RenameFlags, mknodat, renameat_with};
-    let home = Folder::new("swapped");
-    let (from, outside) = (home.0.join("from"), home.0.join("outside"));
+    let home = temp_dir();
+    let (from, outside) = (home.path().join("from"), home.path().join("outside"));
     common::write(&from, &["deep/folder/file", "deep/file"].map(|it| (it.to_owned(), vec![1])));
     common::write(&outside, &[("secret".to_owned(), vec![2]), ("file".to_owned(), vec![2])]);
     let at = |name: &str| from.join("deep").join(name);
@@ -68,7 +69,7 @@ fn a_folder_that_is_swapped_for_a_link_meanwhile_brings_no_other_files() {
     mknodat(CWD, at("pipe"), FileType::Fifo, Mode::RWXU, 0).unwrap();
     let reads = inotify::init(inotify::CreateFlags::NONBLOCK).unwrap();
     inotify::add_watch(&reads, &outside, inotify::WatchFlags::ACCESS).unwrap();
-    let store = Store::open(&home.0.join("store")).unwrap();
+    let store = Store::open(&home.path().join("store")).unwrap();
     std::thread::scope(|scope| {
         let packer = scope.spawn(|| (0..300).for_each(|_| drop(store.pack_files(&from))));
         for (one, other) in [("folder", "link"), ("file", "pipe")].iter().cycle() {

@@ -4,10 +4,11 @@ use std::cell::Cell;
 use std::fs;
 
 use hedgerow_images::{ImageError, Store};
+use hedgerow_testkit::temp_dir;
 use serde_json::json;
 use tar::EntryType;
 
-use crate::common::{Folder, Parts, architecture, archive, entry, file};
+use crate::common::{Parts, architecture, archive, entry, file};
 
 /// An extended header with one record of this length.
 fn header(key: &str, bytes: usize) -> Vec<u8> {
@@ -18,8 +19,8 @@ fn header(key: &str, bytes: usize) -> Vec<u8> {
 
 #[test]
 fn the_headers_of_a_file_count_together_and_the_image_is_tried_once() {
-    let home = Folder::new("headers");
-    let store = Store::open(&home.0).unwrap();
+    let home = temp_dir();
+    let store = Store::open(home.path()).unwrap();
     let global = entry(EntryType::XGlobalHeader, "g", "", b"");
     for headers in [header("comment", 400_000).repeat(3), global.repeat(3000)] {
         let mut parts = Parts::default();
@@ -35,7 +36,7 @@ fn the_headers_of_a_file_count_together_and_the_image_is_tried_once() {
 
 #[test]
 fn a_configuration_has_a_limited_number_of_values() {
-    let home = Folder::new("values");
+    let home = temp_dir();
     let mut parts = Parts::default();
     let configuration = parts.json(&json!({
         "architecture": architecture(), "os": "linux", "history": vec![json!({}); 60_000],
@@ -43,19 +44,20 @@ fn a_configuration_has_a_limited_number_of_values() {
     }));
     let config = parts.descriptor(&configuration, "application/vnd.oci.image.config.v1+json");
     let image = parts.json(&json!({ "schemaVersion": 2, "config": config, "layers": [] }));
-    let error = Store::open(&home.0).unwrap().fetch("./a", &image, &parts, &|_| {}).unwrap_err();
+    let error =
+        Store::open(home.path()).unwrap().fetch("./a", &image, &parts, &|_| {}).unwrap_err();
     assert!(matches!(error, ImageError::TooLarge { .. }), "{error}");
 }
 
 #[test]
 fn an_archive_has_a_limited_number_of_names() {
-    let home = Folder::new("names");
-    let store = Store::open(&home.0.join("images")).unwrap();
+    let home = temp_dir();
+    let store = Store::open(&home.path().join("images")).unwrap();
     let link = entry(EntryType::Symlink, "a", "b", b"");
     let long = [header("linkpath", 4000), link.clone()].concat();
     for entries in [link.repeat(20_001), long.repeat(1100)] {
-        fs::write(home.0.join("image.tar"), archive(&[entries])).unwrap();
-        let error = store.import(&home.0.join("image.tar")).unwrap_err();
+        fs::write(home.path().join("image.tar"), archive(&[entries])).unwrap();
+        let error = store.import(&home.path().join("image.tar")).unwrap_err();
         assert!(matches!(error, ImageError::TooLarge { .. }), "{error}");
     }
 }

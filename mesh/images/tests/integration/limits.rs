@@ -3,13 +3,14 @@
 use std::fs;
 
 use hedgerow_images::{LAYERS_MAX, Store};
+use hedgerow_testkit::temp_dir;
 
-use crate::common::{Folder, Parts, architecture, archive, file};
+use crate::common::{Parts, architecture, archive, file};
 
 #[test]
 fn thousands_of_layers_become_one_root_and_more_are_refused() {
-    let home = Folder::new("layers");
-    let store = Store::open(&home.0).unwrap();
+    let home = temp_dir();
+    let store = Store::open(home.path()).unwrap();
     let mut layers = vec![archive(&[file("a", "below")]); LAYERS_MAX];
     layers.push(archive(&[file("a", "on top")]));
     let mut parts = Parts::default();

@@ -6,8 +6,9 @@ use std::io::{self, Read};
 use std::sync::Mutex;
 
 use hedgerow_images::{Blobs, ImageError, Store};
+use hedgerow_testkit::temp_dir;
 
-use crate::common::{Folder, Parts, architecture, archive, file};
+use crate::common::{Parts, architecture, archive, file};
 
 #[test]
 fn removes_images_and_then_parts_until_the_quota_fits() {
@@ -16,8 +17,8 @@ fn removes_images_and_then_parts_until_the_quota_fits() {
         .iter()
         .map(|text| parts.image(architecture(), &[archive(&[file("a", text)])]))
         .collect();
-    let home = Folder::new("quota");
-    let store = Store::open(&home.0.join("images")).unwrap();
+    let home = temp_dir();
+    let store = Store::open(&home.path().join("images")).unwrap();
     for image in &images {
         store.fetch("", image, &parts, &|_| {}).unwrap();
     }
@@ -30,19 +31,19 @@ fn removes_images_and_then_parts_until_the_quota_fits() {
     store.keep_only(&[&images[0]], 0).unwrap();
     assert!(store.get(&images[0]).is_some());
     // Its manifest, configuration and layer stay for other boards.
-    assert_eq!(fs::read_dir(home.0.join("images/blobs")).unwrap().count(), 3);
+    assert_eq!(fs::read_dir(home.path().join("images/blobs")).unwrap().count(), 3);
     assert!(matches!(store.fetch("", &images[1], &(), &|_| {}), Err(ImageError::Name { .. })));
 }
 
 #[test]
 fn a_store_has_one_user_and_forgets_what_was_not_complete() {
-    let home = Folder::new("restart");
-    let store = Store::open(&home.0).unwrap();
-    assert!(matches!(Store::open(&home.0), Err(ImageError::InUse(_))));
+    let home = temp_dir();
+    let store = Store::open(home.path()).unwrap();
+    assert!(matches!(Store::open(home.path()), Err(ImageError::InUse(_))));
     drop(store);
-    fs::create_dir_all(home.0.join("work/7/root/etc")).unwrap();
-    let store = Store::open(&home.0).unwrap();
-    assert!(!home.0.join("work/7").exists());
+    fs::create_dir_all(home.path().join("work/7/root/etc")).unwrap();
+    let store = Store::open(home.path()).unwrap();
+    assert!(!home.path().join("work/7").exists());
     assert!(store.blob("sha256:../../etc/passwd").is_none());
 }
 
@@ -62,8 +63,8 @@ fn many_callers_get_each_part_once() {
     let layers: Vec<_> = (0..50).map(|n| archive(&[file(&format!("{n}"), "x")])).collect();
     let image = parts.image(architecture(), &layers);
     let others = Counted(parts.clone(), Mutex::default());
-    let home = Folder::new("callers");
-    let store = Store::open(&home.0).unwrap();
+    let home = temp_dir();
+    let store = Store::open(home.path()).unwrap();
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| store.fetch("", &image, &others, &|_| {}).unwrap());
@@ -84,8 +85,8 @@ fn a_damaged_part_of_a_neighbour_is_not_used() {
     let mut parts = Parts::default();
     let image = parts.image(architecture(), &[archive(&[file("a", "text")])]);
     parts.0.get_mut(&image).unwrap()[0] = b' ';
-    let home = Folder::new("damaged");
-    let store = Store::open(&home.0).unwrap();
+    let home = temp_dir();
+    let store = Store::open(home.path()).unwrap();
     // The next one to ask is the registry, and "" names none.
     assert!(matches!(store.fetch("", &image, &parts, &|_| {}), Err(ImageError::Name { .. })));
     assert!(store.blob(&image).is_none());

@@ -5,15 +5,16 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::PathBuf;
 
 use hedgerow_images::{ImageError, Store};
+use hedgerow_testkit::{TempDir, skip, temp_dir};
 use tar::EntryType;
 
-use crate::common::{Folder, Parts, architecture, archive, entry, file, folder, hard_link, link};
+use crate::common::{Parts, architecture, archive, entry, file, folder, hard_link, link};
 
 /// Unpacks an image. No registry has a name such as "", so nobody is asked.
-fn unpack(home: &Folder, layers: &[Vec<u8>]) -> Result<PathBuf, ImageError> {
+fn unpack(home: &TempDir, layers: &[Vec<u8>]) -> Result<PathBuf, ImageError> {
     let mut parts = Parts::default();
     let image = parts.image(architecture(), layers);
-    let store = Store::open(&home.0.join("images"))?;
+    let store = Store::open(&home.path().join("images"))?;
     store.fetch("", &image, &parts, &|_| {}).map(|image| image.root)
 }
 
@@ -23,7 +24,7 @@ fn read(path: PathBuf) -> String {
 
 #[test]
 fn keeps_modes_times_and_links() {
-    let home = Folder::new("metadata");
+    let home = temp_dir();
     let layer = archive(&[
         folder("etc/"),
         file("etc/a", "text"),
@@ -41,7 +42,7 @@ fn keeps_modes_times_and_links() {
 
 #[test]
 fn whiteouts_concern_the_layers_below_only() {
-    let home = Folder::new("whiteouts");
+    let home = temp_dir();
     let below = archive(&[
         file("gone", "1"),
         file("both", "1"),
@@ -75,7 +76,7 @@ fn whiteouts_concern_the_layers_below_only() {
 
 #[test]
 fn later_layers_write_through_links_and_replace_things() {
-    let home = Folder::new("links");
+    let home = temp_dir();
     let below = archive(&[
         folder("usr/lib"),
         link("lib", "usr/lib"),
@@ -104,8 +105,8 @@ fn later_layers_write_through_links_and_replace_things() {
 /// Each layer tries to write "outside", a folder beside the store.
 #[test]
 fn nothing_is_written_outside_of_the_root() {
-    let home = Folder::new("escapes");
-    let outside = home.0.join("outside");
+    let home = temp_dir();
+    let outside = home.path().join("outside");
     fs::create_dir(&outside).unwrap();
     fs::write(outside.join("secret"), "secret").unwrap();
     let absolute = outside.to_str().unwrap();
@@ -145,13 +146,13 @@ fn nothing_is_written_outside_of_the_root() {
             fs::read_dir(&outside).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(names, ["secret"], "{number}: {result:?}");
         assert_eq!(read(outside.join("secret")), "secret", "{number}");
-        assert_eq!(fs::read_dir(&home.0).unwrap().count(), 2, "{number}");
+        assert_eq!(fs::read_dir(home.path()).unwrap().count(), 2, "{number}");
     }
 }
 
 #[test]
 fn a_layer_that_is_cut_short_is_an_error_and_leaves_nothing() {
-    let home = Folder::new("cut");
+    let home = temp_dir();
     let whole = archive(&[file("a", &"x".repeat(2000)), file("b", "y")]);
     for length in [100, 700, 2600] {
         let error = unpack(&home, &[whole[..length].to_vec()]).unwrap_err();
@@ -160,13 +161,13 @@ fn a_layer_that_is_cut_short_is_an_error_and_leaves_nothing() {
             "{error}"
         );
     }
-    assert_eq!(fs::read_dir(home.0.join("images/work")).unwrap().count(), 0);
-    assert_eq!(fs::read_dir(home.0.join("images/roots")).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(home.path().join("images/work")).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(home.path().join("images/roots")).unwrap().count(), 0);
 }
 
 #[test]
 fn reads_extended_headers_with_binary_values() {
-    let home = Folder::new("pax");
+    let home = temp_dir();
     let long = format!("{}/name", "folder/".repeat(30));
     let mut records = Vec::new();
     for (key, value) in [
@@ -189,9 +190,7 @@ fn reads_extended_headers_with_binary_values() {
     let mut value = [0; 16];
     match rustix::fs::getxattr(root.join(&long), "user.test", &mut value) {
         Ok(length) => assert_eq!(&value[..length], b"a\nb=\xff"),
-        Err(rustix::io::Errno::NOTSUP) => {
-            println!("SKIPPED: this disk has no extended attributes; they were not tested")
-        }
+        Err(rustix::io::Errno::NOTSUP) => skip("this disk has no extended attributes"),
         Err(error) => panic!("{error}"),
     }
     assert!(rustix::fs::getxattr(root.join(&long), "user.overlay.opaque", &mut value).is_err());
@@ -199,7 +198,7 @@ fn reads_extended_headers_with_binary_values() {
 
 #[test]
 fn a_deep_image_can_be_removed() {
-    let home = Folder::new("deep");
+    let home = temp_dir();
     // Too deep to open all folders at the same time.
     let folders = (1..=8).flat_map(|n| {
         let name = format!("{}y", "x/".repeat(n * 150));
@@ -210,7 +209,7 @@ fn a_deep_image_can_be_removed() {
     assert!(root.join("x/".repeat(1200)).is_dir());
     let error = unpack(&home, &[archive(&folders), archive(&[file(".wh.x", "")])]).unwrap_err();
     assert!(matches!(error, ImageError::Disk { .. }), "{error}");
-    let store = Store::open(&home.0.join("images")).unwrap();
+    let store = Store::open(&home.path().join("images")).unwrap();
     assert_eq!(store.keep_only(&[], 0).unwrap().images, 1);
-    assert_eq!(fs::read_dir(home.0.join("images/work")).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(home.path().join("images/work")).unwrap().count(), 0);
 }

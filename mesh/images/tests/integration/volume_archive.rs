@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use hedgerow_images::{ImageError, Store, VolumeArchive};
+use hedgerow_testkit::{skip, temp_dir};
 
-use crate::common::{self, Folder, Parts};
+use crate::common::{self, Parts};
 
 fn archive(home: &Path, words: &str) -> PathBuf {
     let path = home.join("archive");
@@ -28,8 +29,8 @@ fn files(home: &Path) {
 
 #[test]
 fn the_folder_of_the_volume_is_found_as_people_make_archives() {
-    let home = Folder::new("volume-found");
-    files(&home.0);
+    let home = temp_dir();
+    files(home.path());
     let cases = [
         (".", ""),
         ("-z logs", "logs"),
@@ -38,28 +39,28 @@ fn the_folder_of_the_volume_is_found_as_people_make_archives() {
         ("db note", ""),
     ];
     for (words, folder) in cases {
-        let found = find(&archive(&home.0, words), None).unwrap().unwrap();
+        let found = find(&archive(home.path(), words), None).unwrap().unwrap();
         assert_eq!(found.folder(), Path::new(folder), "{words}");
     }
-    let path = archive(&home.0, "logs more");
+    let path = archive(home.path(), "logs more");
     let error = find(&path, None).unwrap_err().to_string();
     assert!(error.contains("no folder for `db`. Its folders: logs, more."), "{error}");
     assert_eq!(find(&path, Some("more")).unwrap().unwrap().folder(), Path::new("more"));
     assert!(matches!(find(&path, Some("more/four")), Err(ImageError::NoVolume { .. })));
 
-    fs::write(home.0.join("from/.hedgerow-order"), "").unwrap();
-    let found = find(&archive(&home.0, "."), None).unwrap().unwrap();
+    fs::write(home.path().join("from/.hedgerow-order"), "").unwrap();
+    let found = find(&archive(home.path(), "."), None).unwrap().unwrap();
     assert_eq!(found.folder(), Path::new("db"));
-    assert!(find(&home.0.join("from/note"), None).unwrap().is_none());
-    fs::rename(home.0.join("from/note"), home.0.join("note.tar.xz")).unwrap();
-    assert!(find(&home.0.join("note.tar.xz"), None).is_err());
+    assert!(find(&home.path().join("from/note"), None).unwrap().is_none());
+    fs::rename(home.path().join("from/note"), home.path().join("note.tar.xz")).unwrap();
+    assert!(find(&home.path().join("note.tar.xz"), None).is_err());
 }
 
 #[test]
 fn an_archive_that_is_cut_short_anywhere_is_refused() {
-    let home = Folder::new("volume-cut");
-    files(&home.0);
-    let path = archive(&home.0, "db logs");
+    let home = temp_dir();
+    files(home.path());
+    let path = archive(home.path(), "db logs");
     // Two folders with one file each have eight blocks.
     for length in (512..=8 * 512).rev().step_by(256) {
         File::options().write(true).open(&path).unwrap().set_len(length).unwrap();
@@ -70,15 +71,15 @@ fn an_archive_that_is_cut_short_anywhere_is_refused() {
 
 #[test]
 fn a_volume_gets_owners_links_and_sparse_files_out_of_a_compressed_archive() {
-    let home = Folder::new("volume-content");
-    files(&home.0);
-    let (db, into) = (home.0.join("from/db"), home.0.join("into"));
+    let home = temp_dir();
+    files(home.path());
+    let (db, into) = (home.path().join("from/db"), home.path().join("into"));
     let sparse = File::create(db.join("s".repeat(120))).unwrap();
     sparse.write_all_at(b"middle", 1 << 20).unwrap();
     sparse.set_len(3 << 20).unwrap();
     fs::hard_link(db.join("two"), db.join("twin")).unwrap();
     symlink("../out", db.join("link")).unwrap();
-    let path = archive(&home.0, "--posix --sparse --owner=70 --group=71 logs db");
+    let path = archive(home.path(), "--posix --sparse --owner=70 --group=71 logs db");
     fs::write(&path, zstd::encode_all(File::open(&path).unwrap(), 1).unwrap()).unwrap();
 
     let (found, mut part) = (find(&path, None).unwrap().unwrap(), Vec::new());
@@ -86,7 +87,7 @@ fn a_volume_gets_owners_links_and_sparse_files_out_of_a_compressed_archive() {
     let mut parts = Parts::default();
     parts.add(part);
     fs::create_dir(&into).unwrap();
-    let store = Store::open(&home.0.join("store")).unwrap();
+    let store = Store::open(&home.path().join("store")).unwrap();
     store.unpack_files(&found.packed().unwrap(), &parts, &into).unwrap();
     assert_eq!(fs::read_dir(&into).unwrap().count(), 4);
     for name in ["s".repeat(120), "two".to_owned()] {
@@ -98,5 +99,7 @@ fn a_volume_gets_owners_links_and_sparse_files_out_of_a_compressed_archive() {
         for found in [&into, &into.join("two")].map(|it| fs::metadata(it).unwrap()) {
             assert_eq!((found.uid(), found.gid()), (70, 71));
         }
+    } else {
+        skip("only root can restore owners");
     }
 }

@@ -4,25 +4,26 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use hedgerow_images::{ImageError, Store};
+use hedgerow_testkit::{skip, temp_dir};
 
-use crate::common::{Folder, Parts, architecture, archive, file};
+use crate::common::{Parts, architecture, archive, file};
 
 #[test]
 fn an_image_without_room_is_refused_and_gives_the_room_back() {
     const DISK: &str = "HEDGEROW_SMALL_DISK";
     let Some(disk) = std::env::var_os(DISK).map(PathBuf::from) else {
         // The test runs again, in a process that has a disk of 80 MiB.
-        let home = Folder::new("room");
+        let home = temp_dir();
         let with_disk = || {
             let mut command = Command::new("unshare");
             let script = format!(r#"mount -t tmpfs -o size=80m disk "${DISK}" && exec "$@""#);
             command
                 .args(["--map-root-user", "--mount", "sh", "-c", &script, "sh"])
-                .env(DISK, &home.0);
+                .env(DISK, home.path());
             command
         };
         if !with_disk().arg("true").status().is_ok_and(|status| status.success()) {
-            return println!("SKIPPED: mount namespaces are not allowed here; nothing was tested");
+            return skip("mount namespaces are not allowed here");
         }
         let again = with_disk()
             .arg(std::env::current_exe().unwrap())

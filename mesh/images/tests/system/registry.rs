@@ -9,12 +9,12 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
 use hedgerow_images::{ImageError, Progress, Store, needed_logins, resolve};
+use hedgerow_testkit::{has_programs, temp_dir};
 use serde_json::json;
 use tar::EntryType;
 
 use crate::common::{
-    self, Folder, Parts, architecture, archive, entry, file, folder, hard_link, in_own_process,
-    installed, link,
+    self, Parts, architecture, archive, entry, file, folder, hard_link, in_own_process, link,
 };
 
 /// Makes a certificate for `nas.test` as the manual of the registry does: it is its own authority. Returns the settings of a
@@ -91,8 +91,9 @@ fn push(layout: &Path, server: &Server, credentials: &[&str]) {
 
 #[test]
 fn fetches_what_skopeo_pushed() {
-    let home = Folder::new("registry");
-    if !installed(&["docker-registry", "skopeo", "busybox", "openssl"]) || !in_own_process(&home.0)
+    let home = temp_dir();
+    if !has_programs(&["docker-registry", "skopeo", "busybox", "openssl"])
+        || !in_own_process(home.path())
     {
         return;
     }
@@ -107,16 +108,16 @@ fn fetches_what_skopeo_pushed() {
     let above = archive(&[file("etc/.wh.old", ""), file("usr/bin/new", "2")]);
     let mut parts = Parts::default();
     let image = parts.image(architecture(), &[below, above]);
-    common::write(&home.0.join("layout"), &parts.layout(&image, "1"));
+    common::write(&home.path().join("layout"), &parts.layout(&image, "1"));
 
     // The user "user" has the password "secret".
-    let users = home.0.join("users");
+    let users = home.path().join("users");
     fs::write(&users, "user:$2b$05$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4Hjl0a\n")
         .unwrap();
-    let tls = certificate(&home.0, "registry");
+    let tls = certificate(home.path(), "registry");
     let server =
-        registry(&home.0, &json!({ "htpasswd": { "realm": "test", "path": users } }), &tls);
-    push(&home.0.join("layout"), &server, &["--dest-creds=user:secret"]);
+        registry(home.path(), &json!({ "htpasswd": { "realm": "test", "path": users } }), &tls);
+    push(&home.path().join("layout"), &server, &["--dest-creds=user:secret"]);
     let name = format!("{}/busybox:1", server.address);
 
     // As with docker, a registry on loopback may have any certificate.
@@ -141,7 +142,8 @@ fn fetches_what_skopeo_pushed() {
     let digest = resolve(&name).unwrap();
     assert_eq!(resolve(&format!("{name}@{digest}")).unwrap(), digest);
     // Another board has the credentials only from the order.
-    let store = Store::open(&home.0.join("images")).unwrap().with_logins(&needed_logins(&name));
+    let store =
+        Store::open(&home.path().join("images")).unwrap().with_logins(&needed_logins(&name));
     login("user", "wrong");
     let progress = Mutex::new(Vec::new());
     let image =

@@ -3,16 +3,17 @@
 use std::process::Command;
 
 use hedgerow_images::Store;
+use hedgerow_testkit::{has_programs, temp_dir};
 
-use crate::common::{self, Folder, check_imported};
+use crate::common::{self, check_imported};
 
 #[test]
 fn takes_in_a_root_folder_that_umoci_has_inserted() {
-    if !common::installed(&["umoci"]) {
+    if !has_programs(&["umoci"]) {
         return;
     }
-    let home = Folder::new("umoci");
-    common::write(&home.0.join("root"), &[("a".to_owned(), b"text".to_vec())]);
+    let home = temp_dir();
+    common::write(&home.path().join("root"), &[("a".to_owned(), b"text".to_vec())]);
     // umoci 0.4 ends the layer right behind the content of the last file.
     for words in [
         "init --layout layout",
@@ -20,9 +21,9 @@ fn takes_in_a_root_folder_that_umoci_has_inserted() {
         "insert --rootless --image layout:1 root /",
         "insert --rootless --opaque --image layout:1 root /",
     ] {
-        let umoci = Command::new("umoci").args(words.split(' ')).current_dir(&home.0).status();
+        let umoci = Command::new("umoci").args(words.split(' ')).current_dir(home.path()).status();
         assert!(umoci.unwrap().success(), "{words}");
     }
-    let store = Store::open(&home.0.join("images")).unwrap();
-    check_imported(&store, &store.import(&home.0.join("layout")).unwrap());
+    let store = Store::open(&home.path().join("images")).unwrap();
+    check_imported(&store, &store.import(&home.path().join("layout")).unwrap());
 }

@@ -569,7 +569,7 @@ async fn a_shutdown_delivers_what_was_queued() {
         let (a, mut b) = members(listen).await;
         assert!(a.swarm.send_control(b.id, b"last words".to_vec()));
         let Node { swarm, events: _events, .. } = a;
-        timeout(Duration::from_secs(5), swarm.shutdown()).await.expect("a shutdown in time");
+        timeout(PATIENCE, swarm.shutdown()).await.expect("a shutdown in time");
         assert_eq!(b.control().await, b"last words");
         b.disconnected().await;
     }

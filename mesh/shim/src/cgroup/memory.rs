@@ -31,7 +31,7 @@ mod tests {
 
     #[test]
     fn inactive_files_do_not_count() {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = hedgerow_testkit::temp_dir();
         let group = Cgroup::left_at(folder.path().to_owned());
         assert_eq!(group.memory_bytes(), None);
         fs::write(folder.path().join("memory.current"), "900\n").unwrap();

@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn old_kernels_find_and_refuse_the_same() {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = hedgerow_testkit::temp_dir();
         let path = |name| scratch.path().join(name);
         std::fs::create_dir_all(path("a/b")).unwrap();
         std::fs::write(path("a/file"), "").unwrap();

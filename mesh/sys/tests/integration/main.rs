@@ -5,12 +5,12 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{PermissionsExt, symlink};
 
 use hedgerow_sys::beneath::{Folder, Refused};
+use hedgerow_testkit::{TempDir, temp_dir};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
-use tempfile::TempDir;
 
 /// `outside/secret`, and beside it the folder `inside` with links to both and with a pipe.
 fn scene() -> (TempDir, Folder) {
-    let scratch = tempfile::tempdir().expect("a scratch folder");
+    let scratch = temp_dir();
     let path = |name: &str| scratch.path().join(name);
     let made = (|| {
         fs::create_dir(path("outside"))?;

@@ -10,10 +10,11 @@ use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{ChunkId, Layer, SealedManifest, restore};
 use hedgerow_sys::beneath::Folder;
+use hedgerow_testkit::temp_dir;
 
 use super::service::Service;
 use super::{assert_same, full_capture, ship, start};
-use crate::common::{Scratch, ckpt};
+use crate::common::{MemoryDir, ckpt};
 
 /// A sink that lets the service run in the middle of a look.
 struct Racing<'a> {
@@ -24,7 +25,7 @@ struct Racing<'a> {
 impl ChunkSink for Racing<'_> {
     fn holds(&self, id: &ChunkId) -> bool {
         let mut service = self.service.borrow_mut();
-        let calls = service.dice.pick(&[0, 0, 0, 1, 1, 6]);
+        let calls = *service.rng.pick(&[0, 0, 0, 1, 1, 6]);
         service.run(calls);
         self.chunks.holds(id)
     }
@@ -48,13 +49,13 @@ fn run_and_capture(
     service.writer.cut(ckpt(0));
     for seq in 1..=5 {
         let mut last = start(seq - 1);
-        let running_looks = if seq == 1 { 1 } else { service.dice.below(3) };
+        let running_looks = if seq == 1 { 1 } else { service.rng.below(3) };
         for left in (0..=running_looks).rev() {
-            let calls = service.dice.pick(&[0, 2, 10, 30]);
+            let calls = *service.rng.pick(&[0, 2, 10, 30]);
             service.run(calls);
             let now = service.writer.flush().unwrap();
             let touched = Touched::between(&service.log, last, now).unwrap();
-            let knows = left == 0 || service.dice.below(6) > 0;
+            let knows = left == 0 || service.rng.below(6) > 0;
             let touched = Some(&touched).filter(|_| knows);
             let looked = match left {
                 0 => folder.look_logged(&root, touched, true, chunks),
@@ -87,9 +88,9 @@ fn run_and_capture(
 fn check(place: &Path, seed: u64) {
     let (mut service, mut chunks) = (Service::new(place, seed), MemChunks::default());
     let states = run_and_capture(&mut service, &mut chunks, seed);
-    let (end, state) = (service.writer.flush().unwrap(), service.dice.pick(&states));
+    let (end, state) = (service.writer.flush().unwrap(), *service.rng.pick(&states));
     let mut inbox = Inbox::open(&place.join("inbox"), states[0].ckpt).unwrap();
-    ship(&service.log, end, service.dice.pick(&[1, 3_000, 1 << 20]), &mut inbox);
+    ship(&service.log, end, *service.rng.pick(&[1, 3_000, 1 << 20]), &mut inbox);
     let (copy, options) = (place.join("copy"), RestoreOptions::default());
     restore(&state, &chunks, &copy, options).unwrap();
     let replayed = replay(&place.join("inbox"), state.ckpt, &copy, options).unwrap();
@@ -105,7 +106,7 @@ fn check(place: &Path, seed: u64) {
 fn logged_captures_and_replays_equal_the_folder() {
     let seeds = std::env::var("HEDGEROW_SEEDS").map_or(40, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
-        check(&Scratch::new().join(""), seed);
+        check(&MemoryDir::new().join(""), seed);
     }
 }
 
@@ -113,6 +114,6 @@ fn logged_captures_and_replays_equal_the_folder() {
 #[test]
 fn they_do_so_on_a_disk() {
     for seed in 1_000..1_004 {
-        check(tempfile::tempdir().unwrap().path(), seed);
+        check(temp_dir().path(), seed);
     }
 }

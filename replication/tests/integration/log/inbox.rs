@@ -5,19 +5,22 @@ use std::sync::Arc;
 
 use hedgerow_replication::log::{INBOX_BYTES_MAX, Inbox, LogError, Position, Writer};
 use hedgerow_replication::vfs::{Loss, MemVfs, Vfs};
+use hedgerow_testkit::random_bytes;
 
 use super::{pieces, segment_of, start, write};
-use crate::common::{Scratch, ckpt, noise};
+use crate::common::{MemoryDir, ckpt};
 
 type Pieces = Vec<(Position, Vec<u8>)>;
 
 /// Three segments, each with writes of these lengths. Each record is a piece.
 fn log(seed: u64, lengths: &[usize]) -> (Pieces, Position) {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let mut writer = Writer::new(&scratch.join("log")).unwrap();
     for seq in 1..=3 {
         writer.cut(ckpt(seq));
-        lengths.iter().for_each(|length| writer.append(&write("db", 0, &noise(seed, *length))));
+        lengths
+            .iter()
+            .for_each(|length| writer.append(&write("db", 0, &random_bytes(seed, *length))));
     }
     let end = writer.flush().unwrap();
     (pieces(&scratch.join("log"), start(1), end, 0), end)
@@ -168,7 +171,7 @@ fn small_syncs_seldom_grow_the_file_and_bulk_data_is_written_once() {
 
 #[test]
 fn a_full_inbox_refuses_until_old_segments_go() {
-    let (scratch, (all, _)) = (Scratch::new(), log(0, &[100]));
+    let (scratch, (all, _)) = (MemoryDir::new(), log(0, &[100]));
     File::create(scratch.join("1.0")).unwrap().set_len(INBOX_BYTES_MAX - 100).unwrap();
     let mut inbox = Inbox::open(&scratch.join(""), ckpt(1)).unwrap();
     inbox.append(all[0].0, &all[0].1).unwrap();

@@ -10,11 +10,11 @@ use hedgerow_replication::log::{Change, NewEntry, Position, Stamp, Touched};
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{ChunkId, CkptId, Layer};
 use hedgerow_sys::beneath::Folder;
-use tempfile::TempDir;
+use hedgerow_testkit::{TempDir, random_bytes, temp_dir};
 
 use super::service::Service;
 use super::{assert_same, full_capture, start};
-use crate::common::{CHUNK, ckpt, noise};
+use crate::common::{CHUNK, ckpt};
 
 /// A service whose file `d/big` has 40 chunks, after its first capture.
 struct Scene {
@@ -27,11 +27,11 @@ struct Scene {
 
 impl Scene {
     fn new() -> Self {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = temp_dir();
         let mut service = Service::new(&scratch.path().canonicalize().unwrap(), 0);
         service.create("d", NewEntry::Folder);
         service.create("d/big", NewEntry::File);
-        service.write("d/big", 0, &noise(0, 40 * CHUNK));
+        service.write("d/big", 0, &random_bytes(0, 40 * CHUNK));
         service.writer.cut(ckpt(1));
         let root = Folder::open(&service.root).unwrap();
         let folder = TrackedFolder::beneath(&root, &service.root, 4096).unwrap();
@@ -86,7 +86,7 @@ fn writes_whose_bytes_are_omitted_are_found() {
     let scratch = CkptId { epoch: 0, seq: 2 };
     scene.service.writer.cut(scratch);
     scene.last = Position::of(scratch);
-    scene.service.write("d/big", 0, &noise(1, 3 * CHUNK));
+    scene.service.write("d/big", 0, &random_bytes(1, 3 * CHUNK));
     assert_eq!(scene.capture(), 3);
     assert!(scene.last.offset < 200);
 }
@@ -121,7 +121,7 @@ fn an_inode_that_is_used_again_or_touched_without_a_name_is_read_whole() {
     let (entry, stamp) = (NewEntry::File, Stamp::default());
     let create = Change::Create { path: b"d/big", inode, entry, stamp };
     for (seed, change) in [(1, create), (2, Change::Touch { inode })] {
-        fs::write(&big, noise(seed, 40 * CHUNK)).unwrap();
+        fs::write(&big, random_bytes(seed, 40 * CHUNK)).unwrap();
         scene.service.writer.append(&change);
         assert_eq!(scene.capture(), 40);
     }
@@ -144,7 +144,7 @@ fn a_written_file_whose_inode_number_has_changed_is_read_whole() {
 fn chunks_that_the_sink_has_lost_are_read_again() {
     let mut scene = Scene::new();
     scene.chunks = MemChunks::default();
-    for bytes in noise(0, 38 * CHUNK).chunks(CHUNK) {
+    for bytes in random_bytes(0, 38 * CHUNK).chunks(CHUNK) {
         scene.chunks.put(ChunkId::of(bytes), bytes).unwrap();
     }
     assert_eq!(scene.capture(), 2);
@@ -220,7 +220,7 @@ fn the_held_look_is_short_with_many_files() {
 #[test]
 #[ignore = "it measures: run it with --ignored --nocapture"]
 fn a_few_writes_to_a_large_file_cost_little() {
-    let (mut scene, bytes) = (Scene::new(), noise(1, 1 << 20));
+    let (mut scene, bytes) = (Scene::new(), random_bytes(1, 1 << 20));
     (0..1 << 10).for_each(|number| scene.service.write("d/big", number << 20, &bytes[..1 << 19]));
     scene.service.writer.cut(ckpt(2));
     scene.last = start(2);

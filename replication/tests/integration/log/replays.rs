@@ -9,11 +9,11 @@ use hedgerow_replication::restore::RestoreOptions;
 use rustix::process::{Uid, geteuid};
 
 use super::{full_capture, start, write};
-use crate::common::{Scratch, ckpt};
+use crate::common::{MemoryDir, ckpt};
 
 const OPTIONS: RestoreOptions = RestoreOptions { ignore_owners: true };
 
-fn run(scratch: &Scratch, changes: &[Change<'_>]) -> Result<Replayed, LogError> {
+fn run(scratch: &MemoryDir, changes: &[Change<'_>]) -> Result<Replayed, LogError> {
     let mut writer = Writer::new(&scratch.join("log")).unwrap();
     writer.cut(ckpt(1));
     changes.iter().for_each(|change| writer.append(change));
@@ -32,7 +32,7 @@ fn create<'a>(path: &'a str, entry: NewEntry<'a>, mode: u32) -> Change<'a> {
 
 #[test]
 fn without_a_segment_nothing_happens() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let done = replay(&scratch.join("log"), ckpt(1), &scratch.join("root"), OPTIONS).unwrap();
     assert_eq!((done.changes, done.end), (0, start(1)));
     assert!(!scratch.join("log").exists());
@@ -40,7 +40,7 @@ fn without_a_segment_nothing_happens() {
 
 #[test]
 fn no_link_is_followed() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     for folder in ["out", "root"] {
         fs::create_dir(scratch.join(folder)).unwrap();
         fs::write(scratch.join(folder).join("file"), "mine").unwrap();
@@ -70,7 +70,7 @@ fn no_link_is_followed() {
 
 #[test]
 fn a_rotten_record_ends_the_replay_and_is_reported() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let changes = [create("db", NewEntry::File, 0o600), write("db", 0, b"a"), write("db", 1, b"b")];
     let sound = run(&scratch, &changes[..1]).unwrap().end;
     fs::remove_file(scratch.join("root/db")).unwrap();
@@ -86,7 +86,7 @@ fn a_rotten_record_ends_the_replay_and_is_reported() {
 
 #[test]
 fn a_user_without_privileges_changes_what_is_read_only() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let changes = [
         Change::Stamp { path: b"", stamp: stamp(0o400) },
         create("d", NewEntry::Folder, 0o000),
@@ -117,7 +117,7 @@ fn a_user_without_privileges_changes_what_is_read_only() {
 
 #[test]
 fn many_small_writes_reach_more_files_than_stay_open() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let names: Vec<String> = (0..200).map(|number| number.to_string()).collect();
     let mut changes: Vec<_> = names.iter().map(|it| create(it, NewEntry::File, 0o600)).collect();
     changes.extend((0..100_000).map(|at| write(&names[at / 50 % 200], at as u64 / 100, &[1; 150])));

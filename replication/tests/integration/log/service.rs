@@ -6,23 +6,23 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use hedgerow_replication::log::{Change, NewEntry, Stamp, Writer};
+use hedgerow_testkit::{Rng, random_bytes};
 use rustix::fs::{CWD, FallocateFlags, FileType, Mode, RenameFlags, XattrFlags};
 
-use super::Dice;
-use crate::common::{CHUNK, noise};
+use crate::common::CHUNK;
 
 pub(crate) struct Service {
     pub(crate) root: PathBuf,
     pub(crate) log: PathBuf,
     pub(crate) writer: Writer,
-    pub(crate) dice: Dice,
+    pub(crate) rng: Rng,
 }
 
 impl Service {
     pub(crate) fn new(folder: &Path, seed: u64) -> Self {
         let (root, log) = (folder.join("live"), folder.join("log"));
         fs::create_dir(&root).unwrap();
-        Self { writer: Writer::new(&log).unwrap(), root, log, dice: Dice(seed) }
+        Self { writer: Writer::new(&log).unwrap(), root, log, rng: Rng::new(seed) }
     }
 
     /// Makes so many calls. Some fail, and log nothing.
@@ -30,17 +30,18 @@ impl Service {
         for _ in 0..calls {
             let mut all = vec![String::new()];
             self.list("", &mut all);
-            let old = self.dice.pick(&all);
+            let old = self.rng.pick(&all).clone();
             let folders: Vec<_> = all.iter().filter(|it| self.meta(it).is_dir()).cloned().collect();
-            let new = join(&self.dice.pick(&folders), self.dice.pick(&["a", "b", "a-b", "c"]));
+            let new =
+                join(self.rng.pick::<String>(&folders), *self.rng.pick(&["a", "b", "a-b", "c"]));
             let files: Vec<_> = all.iter().filter(|it| self.meta(it).is_file()).cloned().collect();
-            let file = (!files.is_empty()).then(|| self.dice.pick(&files));
-            match (self.dice.below(20), file) {
+            let file = (!files.is_empty()).then(|| self.rng.pick(&files).clone());
+            match (self.rng.below(20), file) {
                 (0..=6, Some(file)) => self.change_content(&file),
                 (7 | 8, Some(file)) => self.link(&file, &new),
                 (9..=11, _) => self.rename(&old, &new, false),
                 (12, _) => {
-                    let other = self.dice.pick(&all);
+                    let other = self.rng.pick(&all).clone();
                     self.rename(&old, &other, true);
                 }
                 (13 | 14, _) => self.remove(&old),
@@ -48,7 +49,7 @@ impl Service {
                 _ => {
                     use NewEntry::{File, Folder, Symlink, Whiteout};
                     let sorts = [File, File, File, File, Folder, Folder, Symlink(b"a"), Whiteout];
-                    let entry = self.dice.pick(&sorts);
+                    let entry = *self.rng.pick(&sorts);
                     self.create(&new, entry);
                 }
             }
@@ -124,11 +125,11 @@ impl Service {
 
     fn change_content(&mut self, path: &str) {
         let mut place = || {
-            let within = self.dice.below(CHUNK as u64);
-            self.dice.below(6) * CHUNK as u64 + self.dice.pick(&[0, within])
+            let within = self.rng.below(CHUNK as u64);
+            self.rng.below(6) * CHUNK as u64 + *self.rng.pick(&[0, within])
         };
         let (offset, length) = (place(), place() / 2 + 1);
-        match self.dice.below(8) {
+        match self.rng.below(8) {
             0 | 1 => self.resize(path, offset),
             2 => {
                 let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
@@ -139,7 +140,7 @@ impl Service {
             }
             3 => self.write(path, offset, &vec![0; length as usize]),
             _ => {
-                let bytes = noise(self.dice.below(u64::MAX), length as usize);
+                let bytes = random_bytes(self.rng.below(u64::MAX), length as usize);
                 self.write(path, offset, &bytes);
             }
         }
@@ -147,16 +148,16 @@ impl Service {
 
     fn change_meta(&mut self, path: &str) {
         let (place, meta) = (self.root.join(path), self.meta(path));
-        let name = self.dice.pick(&["user.a", "user.b"]);
-        let value = self.dice.pick(&[None, Some(&b""[..]), Some(b"value")]);
-        let owner = Some(self.dice.below(3) as u32);
-        match self.dice.below(4) {
+        let name = *self.rng.pick(&["user.a", "user.b"]);
+        let value = *self.rng.pick(&[None, Some(&b""[..]), Some(b"value")]);
+        let owner = Some(self.rng.below(3) as u32);
+        match self.rng.below(4) {
             0 if !meta.is_symlink() => {
-                let mode = self.dice.pick(&[0o700, 0o755, 0o1777]);
+                let mode = *self.rng.pick(&[0o700, 0o755, 0o1777]);
                 self.set_mode(path, mode);
             }
             2 if meta.is_file() => {
-                let time = UNIX_EPOCH + Duration::from_nanos(self.dice.below(1 << 60));
+                let time = UNIX_EPOCH + Duration::from_nanos(self.rng.below(1 << 60));
                 self.open(path).set_modified(time).unwrap();
                 self.log_stamp(path);
             }

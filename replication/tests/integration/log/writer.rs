@@ -6,13 +6,14 @@ use hedgerow_replication::log::{
     Change, Inbox, Position, SEGMENT_BYTES_MAX, Touched, WRITE_BYTES_MAX, Writer, read,
     remove_before, segments,
 };
+use hedgerow_testkit::temp_dir;
 
 use super::{pieces, segment_of, start, write};
-use crate::common::{Scratch, ckpt};
+use crate::common::{MemoryDir, ckpt};
 
 #[test]
 fn a_segment_has_the_documented_bytes() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let log = scratch.join("log");
     let mut writer = Writer::new(&log).unwrap();
     writer.append(&write("before", 0, b"the first cut"));
@@ -43,7 +44,7 @@ fn nothing_continues_where_the_log_broke() {
         |writer| writer.append(&Change::Link { from: b"lost+found/12", to: b"db" }),
     ];
     for fault in faults {
-        let scratch = Scratch::new();
+        let scratch = MemoryDir::new();
         let log = scratch.join("log");
         let mut writer = Writer::new(&log).unwrap();
         writer.cut(ckpt(1));
@@ -62,7 +63,7 @@ fn nothing_continues_where_the_log_broke() {
 
 #[test]
 fn what_is_no_part_of_a_state_is_not_logged() {
-    let scratch = Scratch::new();
+    let scratch = MemoryDir::new();
     let mut writer = Writer::new(&scratch.join("log")).unwrap();
     writer.cut(ckpt(1));
     writer.append(&write("lost+found/12", 0, b"x"));
@@ -72,7 +73,7 @@ fn what_is_no_part_of_a_state_is_not_logged() {
 
 #[test]
 fn a_full_segment_goes_on_for_captures_only() {
-    let scratch = tempfile::tempdir().unwrap();
+    let scratch = temp_dir();
     let mut writer = Writer::new(scratch.path()).unwrap();
     writer.cut(ckpt(1));
     let (bytes, mut last) = (vec![1; WRITE_BYTES_MAX], Position::default());

@@ -9,10 +9,11 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use hedgerow_images::{ImageError, Registries, Store};
+use hedgerow_testkit::{TempDir, has_programs, temp_dir};
 use serde_json::{Value, json};
 
 use super::{Server, certificate, push, registry};
-use crate::common::{self, Folder, Parts, architecture, archive, file, in_own_process, installed};
+use crate::common::{self, Parts, architecture, archive, file, in_own_process};
 
 const NAME: &str = "nas.test:5000/busybox:1";
 
@@ -73,10 +74,10 @@ fn pass_on(mut client: TcpStream, to: &str, heads: &Mutex<Vec<String>>) -> io::R
 }
 
 /// A folder for a test that runs in a process of its own. None: this is not that process.
-fn begin() -> Option<Folder> {
-    let home = Folder::new("settings");
+fn begin() -> Option<TempDir> {
+    let home = temp_dir();
     let programs = ["docker-registry", "skopeo", "openssl"];
-    (installed(&programs) && in_own_process(&home.0)).then_some(home)
+    (has_programs(&programs) && in_own_process(home.path())).then_some(home)
 }
 
 /// A registry without TLS that has `busybox:1`. Others in the same folder have the image, too.
@@ -106,7 +107,7 @@ fn fails(settings: &Registries, name: &str, words: &str) {
 #[test]
 fn a_registry_without_tls_must_be_listed() {
     let Some(home) = begin() else { return };
-    let server = filled(&home.0);
+    let server = filled(home.path());
     let proxy = Proxy::to(&server);
     // Loopback needs no setting, no proxy and no certificates on the board.
     proxy.with(json!({})).resolve(&format!("{}/busybox:1", server.address)).unwrap();
@@ -116,13 +117,13 @@ fn a_registry_without_tls_must_be_listed() {
     fails(&proxy.with(json!({})), NAME, advice);
     fails(&proxy.with(json!({ "insecure_registries": ["nas.test"] })), NAME, advice);
     assert!(!proxy.has_seen("GET"));
-    fetch(&home.0, NAME, proxy.with(json!({ "insecure_registries": ["nas.test:5000"] })));
+    fetch(home.path(), NAME, proxy.with(json!({ "insecure_registries": ["nas.test:5000"] })));
 }
 
 #[test]
 fn certificates_are_read_as_docker_reads_them() {
     let Some(home) = begin() else { return };
-    let (home, folder) = (&home.0, home.0.join("certs.d/nas.test:5000"));
+    let (home, folder) = (home.path(), home.path().join("certs.d/nas.test:5000"));
     drop(filled(home));
     let mut tls = certificate(home, "registry");
     let server = registry(home, &Value::Null, &tls);
@@ -168,15 +169,15 @@ fn certificates_are_read_as_docker_reads_them() {
 #[test]
 fn mirrors_are_asked_in_their_order_before_docker_hub() {
     let Some(home) = begin() else { return };
-    let server = filled(&home.0);
-    let repositories = home.0.join("registry/docker/registry/v2/repositories");
+    let server = filled(home.path());
+    let repositories = home.path().join("registry/docker/registry/v2/repositories");
     fs::create_dir(repositories.join("library")).unwrap();
     fs::rename(repositories.join("busybox"), repositories.join("library/busybox")).unwrap();
     let proxy = Proxy::to(&server);
     let mirrors = ["https://broken.test", "http://nas.test:5000/"];
     let settings = proxy.with(json!({ "registry_mirrors": mirrors }));
 
-    fetch(&home.0, "busybox:1", settings.clone());
+    fetch(home.path(), "busybox:1", settings.clone());
     assert!(proxy.has_seen("broken.test") && !proxy.has_seen("docker.io"));
     fails(&settings, "busybox:2", "did not help: the registry broken.test has no TLS");
     assert!(proxy.has_seen("CONNECT index.docker.io:443"));
