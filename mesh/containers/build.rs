@@ -12,8 +12,8 @@ fn main() -> std::io::Result<()> {
     compiler.args(["-fno-pie", "-fno-unwind-tables", "-fno-asynchronous-unwind-tables"]);
     let built = compiler.args(["-Wl,-z,noexecstack", SOURCE, "-o"]).arg(&program).output()?;
     if !built.status.success() {
-        let said = String::from_utf8_lossy(&built.stderr).replace('\n', " ");
-        println!("cargo::warning=`init: true` will have no effect on containers: {said}");
+        let message = String::from_utf8_lossy(&built.stderr).replace('\n', " ");
+        println!("cargo::warning=`init: true` will have no effect on containers: {message}");
         std::fs::write(program, [])?;
     }
     Ok(())

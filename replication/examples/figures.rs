@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Instant, UNIX_EPOCH};
 
-use hedgerow_replication::capture::{Look, OpenFiles, TrackedFolder};
+use hedgerow_replication::capture::{OpenFiles, Scan, TrackedFolder};
 use hedgerow_replication::delta::{Delta, DeltaReceiver, Effort, Index};
 use hedgerow_replication::vfs::OsVfs;
 use hedgerow_replication::{
@@ -70,7 +70,7 @@ fn busy(store: &mut Store, live: &Path, pages: usize) -> Result<(), Box<dyn Erro
     const WRITES: usize = 5;
     println!("-- {STATES} states, {} pages written for each", WRITES + 1);
     let mut folder = TrackedFolder::new(live, 4096, true)?;
-    let (mut written, mut stored, mut stood) = (0, 0, Vec::new());
+    let (mut written, mut stored, mut pauses) = (0, 0, Vec::new());
     for number in 0..=STATES {
         let seq = 3 + number as u64;
         let mut draft = store.begin("shop")?;
@@ -85,9 +85,9 @@ fn busy(store: &mut Store, live: &Path, pages: usize) -> Result<(), Box<dyn Erro
             let now_ns = UNIX_EPOCH.elapsed()?.as_nanos() as i64;
             let start = Instant::now();
             let open = OpenFiles::none();
-            folder.look(Look { now_ns, open: &open, still, full: false }, &mut draft)?;
+            folder.scan(Scan { now_ns, open: &open, still, full: false }, &mut draft)?;
             if still {
-                stood.push(start.elapsed());
+                pauses.push(start.elapsed());
             }
         }
         let state = folder.seal(CkptId { epoch: 1, seq }, Layer::Instance, None)?;
@@ -95,16 +95,16 @@ fn busy(store: &mut Store, live: &Path, pages: usize) -> Result<(), Box<dyn Erro
         let used = store.used_bytes();
         // The first one reads everything.
         if number == 0 {
-            (written, stood) = (0, Vec::new());
+            (written, pauses) = (0, Vec::new());
             stored = used;
         } else if number == STATES {
             stored = used - stored;
         }
     }
-    stood.sort_unstable();
+    pauses.sort_unstable();
     println!("{:32} {:9.1}", "written by the service", kib(written));
     println!("{:32} {:9.1}", "written to the disk for copies", kib(stored));
-    println!("{:32} {:9} {:9.1}", "paused, median", "", stood[STATES / 2].as_secs_f64() * 1000.0);
+    println!("{:32} {:9} {:9.1}", "paused, median", "", pauses[STATES / 2].as_secs_f64() * 1000.0);
     Ok(())
 }
 

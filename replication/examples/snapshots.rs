@@ -80,7 +80,7 @@ fn run(
     active.snapshots.begin_empty()?;
     let big = File::create_new(live.join("big"))?;
     for page in 0..pages {
-        big.write_all_at(&noise(page), page * PAGE)?;
+        big.write_all_at(&random_page(page), page * PAGE)?;
     }
     for number in 0..files {
         fs::write(live.join(format!("idle-{number}")), number.to_string())?;
@@ -91,7 +91,7 @@ fn run(
     for seq in 0..=rounds {
         for write in 0..5 {
             let page = (seq * 5 + write) * 7919 % pages;
-            big.write_all_at(&noise(pages + seq * 5 + write), page * PAGE)?;
+            big.write_all_at(&random_page(pages + seq * 5 + write), page * PAGE)?;
         }
         let options = CaptureOptions {
             ckpt: CkptId { epoch: 1, seq },
@@ -156,7 +156,7 @@ fn print(times: &mut [Vec<Duration>; 4]) {
 }
 
 /// A page that does not compress.
-fn noise(seed: u64) -> Vec<u8> {
+fn random_page(seed: u64) -> Vec<u8> {
     let mut page = vec![0; PAGE as usize];
     blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut page);
     page

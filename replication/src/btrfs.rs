@@ -36,12 +36,12 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use hedgerow_sys::beneath::{Status, Way};
+use hedgerow_sys::beneath::{Resolution, Status};
 use rustix::thread::{CapabilitySet, capabilities};
 use thiserror::Error;
 
 pub use self::changes::{Changes, changes};
-pub use self::image::{IMAGE_BYTES_MIN, Image, Room};
+pub use self::image::{Capacity, IMAGE_BYTES_MIN, Image};
 pub use self::snapshots::{SnapshotError, Snapshots};
 
 /// What `statfs` says of btrfs.
@@ -54,7 +54,7 @@ const SYSTEM_PATH: [&str; 2] = ["/usr/sbin", "/sbin"];
 /// How a folder can get snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Support {
-    /// The folder lies on btrfs: make a [`subvolume`] in it.
+    /// The folder is on btrfs: make a [`subvolume`] in it.
     Native,
     /// Make an [`Image`] in the folder.
     Image,
@@ -76,7 +76,7 @@ pub enum Unsupported {
     /// There are no loop devices.
     #[error("there are no loop devices here: {0}")]
     NoLoopDevices(io::Error),
-    /// The folder cannot be looked at.
+    /// The folder cannot be inspected.
     #[error(transparent)]
     Btrfs(#[from] BtrfsError),
 }
@@ -135,7 +135,7 @@ pub enum BtrfsError {
     Stream(&'static str),
 }
 
-/// Says how `folder` can get snapshots. What this finds, only an attempt can prove: a container may forbid more.
+/// Says how `folder` can get snapshots. Only an attempt proves the result: a container may forbid more.
 ///
 /// # Errors
 /// The reason, for users.
@@ -185,7 +185,7 @@ fn mkfs() -> Option<PathBuf> {
 /// `path` with no links before its last name.
 fn real_above(path: &Path) -> Result<PathBuf, BtrfsError> {
     let whole = std::path::absolute(path).map_err(name("look at", path))?;
-    let above = Way::of(whole.parent().unwrap_or(&whole)).map_err(name("look at", path))?;
+    let above = Resolution::of(whole.parent().unwrap_or(&whole)).map_err(name("look at", path))?;
     Ok(above.real.join(whole.file_name().unwrap_or_default()))
 }
 
@@ -199,10 +199,14 @@ fn owned_by(found: &Status, owner: u32) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::InvalidInput, why))
 }
 
-fn open_both_ways(path: &Path) -> io::Result<File> {
+fn open_read_write(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).open(path)
 }
 
 fn name(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BtrfsError {
     move |source| BtrfsError::Io { doing, path: path.to_owned(), source }
 }
+
+// Released name.
+#[doc(hidden)]
+pub use self::Capacity as Room;

@@ -1,9 +1,8 @@
 //! From a folder to a manifest: finds out what has changed.
 //!
-//! [`capture`] looks at a folder once and writes new chunks into a [`ChunkSink`] (mostly a [`Draft`] of the
-//! store). Freeze the service before you call it. A [`TrackedFolder`] is for services that must not stand
-//! still for long. It reads while the service runs, and then, while the service is paused, only what may
-//! have changed since.
+//! [`capture`] scans a folder once and writes new chunks into a [`ChunkSink`] (mostly a [`Draft`] of the store). Freeze the
+//! service before you call it. A [`TrackedFolder`] is for services that must not be paused for long. It reads while the service
+//! runs, and then, while the service is paused, only what may have changed since.
 //!
 //! Both skip a file whose inode, size, mtime and ctime are the same as at the last capture. That is only a
 //! *hint*, and follows git's racy rule: a file that was touched just before it was read is read again, because
@@ -12,7 +11,7 @@
 //! only if it reads everything (`full`). `full` also reports files whose hint was wrong.
 //!
 //! [`capture_changes`] is for snapshots of [`btrfs`](crate::btrfs), which need no hints. Neither does
-//! [`TrackedFolder::look_logged`], for a folder with a [write log](crate::log).
+//! [`TrackedFolder::scan_logged`], for a folder with a [write log](crate::log).
 //!
 //! If the service runs on, a file that changes while it is read is noticed by its size and times. It is read
 //! again a few times, and then listed as unsettled: its content may be a mixture.
@@ -21,7 +20,7 @@
 //!
 //! Several names of one file stay one file. Several names of one symlink or whiteout become several.
 //!
-//! Not here: the clock (the caller says what time it is, except to a logged look); memory images (a runtime adds them to the manifest
+//! Not here: the clock (the caller says what time it is, except to a logged scan); memory images (a runtime adds them to the manifest
 //! as files keyed by address). Mount points below the folder are captured like other folders.
 //!
 //! [`Draft`]: crate::store::Draft
@@ -45,11 +44,11 @@ use thiserror::Error;
 pub use self::open::{OpenFiles, shared_mappings};
 pub use self::snapshot::capture_changes;
 use self::tracked::Known;
-pub use self::tracked::{Look, TrackedFolder};
+pub use self::tracked::{Scan, TrackedFolder};
 pub(crate) use self::walk::LOST_AND_FOUND;
 pub use self::walk::is_copied_xattr;
 use crate::chunk::ChunkSink;
-use crate::cursor::{Cursor, Spot};
+use crate::cursor::{Cursor, EntryRef};
 use crate::hash::ManifestHash;
 use crate::manifest::{CkptId, FileBody, Layer, ManifestError, Meta, SealedManifest};
 use crate::path::{PathError, RelPath};
@@ -163,7 +162,7 @@ pub(crate) fn capture_in(
     });
     folder.entries = hints.map(|previous| previous.hints.entries.clone()).unwrap_or_default();
     let (now_ns, full, open) = (options.now_ns, options.full, OpenFiles::none());
-    folder.look_in(root, Look { now_ns, open: &open, still: true, full }, sink)?;
+    folder.scan_in(root, Scan { now_ns, open: &open, still: true, full }, sink)?;
     let ancestor = options.previous.map(|previous| previous.manifest.hash());
     let manifest = folder.seal(options.ckpt, options.layer, ancestor)?;
     let (report, entries) = (folder.report, folder.entries);
@@ -178,13 +177,13 @@ pub(crate) fn capture_file(
 ) -> Result<Option<FileBody>, CaptureError> {
     let root = open(path.parent().unwrap_or(path))?;
     let name = path.file_name().unwrap_or_default();
-    let spot = Spot { name, shown: path.to_owned(), ..root.top() };
-    let read = read::read(&spot, chunk_bytes, false, sink)?;
+    let entry_ref = EntryRef { name, shown: path.to_owned(), ..root.top() };
+    let read = read::read(&entry_ref, chunk_bytes, false, sink)?;
     Ok(read.filter(|read| read.settled).map(|read| read.body))
 }
 
 /// The metadata of a folder, as a capture sees it.
-pub(crate) fn meta_of(folder: &Spot<'_>) -> Result<Meta, CaptureError> {
+pub(crate) fn meta_of(folder: &EntryRef<'_>) -> Result<Meta, CaptureError> {
     walk::meta_of(folder, &walk::stat(folder)?)
 }
 
@@ -196,3 +195,7 @@ fn open(root: &Path) -> Result<Cursor, CaptureError> {
 fn name(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CaptureError {
     move |source| CaptureError::Io { doing, path: path.to_owned(), source }
 }
+
+// Released name.
+#[doc(hidden)]
+pub use self::Scan as Look;

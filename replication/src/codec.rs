@@ -1,9 +1,9 @@
 //! Compression: varints, changed runs, XOR, and zstd with limits.
 //!
-//! These are pure functions, each with its inverse. A *run* is a stretch of a chunk that differs from the
-//! same stretch of the ancestor's chunk. Runs closer than [`RUN_GAP_MIN`] are joined, because each run costs
-//! about two bytes. The input of every decoder here comes from peers. A decoder never panics, and never
-//! produces more than the caller allowed, whatever the input claims (no zstd bombs).
+//! These are pure functions, each with its inverse. A *run* is a range of a chunk that differs from the same range of the
+//! ancestor's chunk. Runs closer than [`RUN_GAP_MIN`] are joined, because each run costs about two bytes. The input of every
+//! decoder here comes from peers. A decoder never panics, and never produces more than the caller allowed, whatever the input
+//! claims (no zstd bombs).
 //!
 //! Not here: the choice of a form for each chunk (`transfer/pieces.rs`).
 
@@ -80,7 +80,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The stretches in which two slices of one length differ, as (start, end), ascending.
+/// The ranges in which two slices of one length differ, as (start, end), ascending.
 pub(crate) fn runs(old: &[u8], new: &[u8]) -> Vec<(usize, usize)> {
     let mut all: Vec<(usize, usize)> = Vec::new();
     let mut at = 0;
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn a_prefix_is_worth_its_bytes_at_every_level() {
         let mut random = 1u32;
-        let mut noise = |len: usize| -> Vec<u8> {
+        let mut incompressible = |len: usize| -> Vec<u8> {
             std::iter::repeat_with(|| {
                 random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
                 random.to_be_bytes()[0]
@@ -187,7 +187,7 @@ mod tests {
             .take(len)
             .collect()
         };
-        let old = noise(400 << 10);
+        let old = incompressible(400 << 10);
         let mut new = old[100 << 10..300 << 10].to_vec();
         new[5000] ^= 1;
         for level in [1, 3, 9] {

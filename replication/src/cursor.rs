@@ -1,4 +1,4 @@
-//! Goes from entry to entry of a folder that a service can change.
+//! Walks the entries of a folder that a service can change.
 //!
 //! No link on the way to an entry is followed. The folder of the last entry stays open, so its neighbours cost no further
 //! system call.
@@ -23,7 +23,7 @@ pub(crate) struct Cursor {
 }
 
 /// A name in an open folder. The empty name is the folder itself.
-pub(crate) struct Spot<'a> {
+pub(crate) struct EntryRef<'a> {
     pub(crate) folder: &'a Folder,
     pub(crate) name: &'a OsStr,
     /// The whole path, for messages.
@@ -36,8 +36,8 @@ impl Cursor {
     }
 
     /// The root itself.
-    pub(crate) fn top(&self) -> Spot<'_> {
-        Spot { folder: &self.root, name: OsStr::new(""), shown: self.shown.clone() }
+    pub(crate) fn top(&self) -> EntryRef<'_> {
+        EntryRef { folder: &self.root, name: OsStr::new(""), shown: self.shown.clone() }
     }
 
     /// The whole path of an entry, for messages.
@@ -46,21 +46,21 @@ impl Cursor {
     }
 
     /// The place of an entry, which need not exist.
-    pub(crate) fn at<'a>(&'a mut self, path: &'a RelPath) -> io::Result<Spot<'a>> {
+    pub(crate) fn at<'a>(&'a mut self, path: &'a RelPath) -> io::Result<EntryRef<'a>> {
         let (shown, bytes) = (self.shown(path), path.as_bytes());
         let (above, name) = match bytes.iter().rposition(|&byte| byte == b'/') {
             Some(slash) => (&bytes[..slash], &bytes[slash + 1..]),
             None => (&[][..], bytes),
         };
-        Ok(Spot { folder: self.open(above)?, name: OsStr::from_bytes(name), shown })
+        Ok(EntryRef { folder: self.open(above)?, name: OsStr::from_bytes(name), shown })
     }
 
     /// Opens the folder that has this name now; `None` is the root.
-    pub(crate) fn enter(&mut self, folder: Option<&RelPath>) -> io::Result<Spot<'_>> {
+    pub(crate) fn enter(&mut self, folder: Option<&RelPath>) -> io::Result<EntryRef<'_>> {
         let Some(path) = folder else { return Ok(self.top()) };
         self.last = None;
         let shown = self.shown(path);
-        Ok(Spot { folder: self.open(path.as_bytes())?, name: OsStr::new(""), shown })
+        Ok(EntryRef { folder: self.open(path.as_bytes())?, name: OsStr::new(""), shown })
     }
 
     fn open(&mut self, path: &[u8]) -> io::Result<&Folder> {
@@ -76,7 +76,7 @@ impl Cursor {
     }
 }
 
-impl Spot<'_> {
+impl EntryRef<'_> {
     pub(crate) fn status(&self) -> io::Result<Status> {
         self.folder.status(self.name)
     }

@@ -40,20 +40,20 @@
 //!
 //! # How it works
 //!
-//! Both sides number all chunks in one row: the chunks of the old state, then the chunks of the new state. The last
-//! chunks of each state hold its *outline*, which is the manifest without the names of chunks. A delta describes
-//! each chunk of the new state by earlier bytes of this row:
+//! Both sides number all chunks in one sequence: the chunks of the old state, then the chunks of the new state. The last chunks
+//! of each state hold its *outline*, which is the manifest without the names of chunks. A delta describes each chunk of the new
+//! state by earlier bytes of this sequence:
 //!
-//! - A chunk that is in the row already is *kept*. A run of such chunks costs about two bytes.
-//! - Any other chunk consists of *copies* from anywhere in the row, *differences* to earlier bytes (counters,
-//!   addresses in programs), and *literals*. zstd compresses the literals with similar chunks as its prefix.
+//! - A chunk that is in the sequence already is *kept*. A run of such chunks costs about two bytes.
+//! - Any other chunk consists of *copies* from anywhere in the sequence, *differences* to earlier bytes (counters, addresses in
+//!   programs), and *literals*. zstd compresses the literals with similar chunks as its prefix.
 //!
 //! The receiver computes the names of the chunks, and puts them into the outline. The result must have the hash that
 //! the [`Head`] names. This one comparison verifies the whole state.
 //!
-//! A delta is a head and a series of *frames*. Each frame has a checksum, and describes the next chunks. A frame
-//! depends on earlier chunks, but not on their encoding. So the effort may change with each frame, and a sender can
-//! go on at any chunk, also after a restart.
+//! A delta is a head and a series of *frames*. Each frame has a checksum, and describes the next chunks. A frame depends on
+//! earlier chunks, but not on their encoding. So the effort may change with each frame, and a sender can continue at any chunk,
+//! also after a restart.
 
 mod decode;
 mod effort;
@@ -66,7 +66,7 @@ mod index;
 mod matcher;
 mod outline;
 mod receive;
-mod row;
+mod sequence;
 mod steps;
 
 pub use self::decode::{ChunkStore, Decoder};

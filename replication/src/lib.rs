@@ -21,7 +21,7 @@
 //! | chunk | 16 KiB of content at a fixed place, named by BLAKE3 ([`chunk`]) |
 //! | manifest | everything about a state but the content; its hash *is* the state ([`manifest`]) |
 //! | ancestor | a state both sides have: the last one acknowledged |
-//! | delta | one state on its way: a small head, then frames ([`delta`]) |
+//! | delta | one state in transit: a small head, then frames ([`delta`]) |
 //! | transfer | the same in the format that older boards read ([`transfer`]) |
 //! | log | the changes that a folder has had since a state ([`log`]) |
 //! | pack | what one checkpoint added, in one file that never changes ([`store`]) |

@@ -34,7 +34,7 @@ pub use self::error::LogError;
 pub use self::inbox::Inbox;
 pub use self::replay::{Replayed, replay, replay_from};
 pub use self::segment::{read, remove_before, segments};
-pub(crate) use self::touched::Parts;
+pub(crate) use self::touched::Ranges;
 pub use self::touched::Touched;
 pub use self::writer::{Writer, is_lost_and_found};
 pub use crate::capture::is_copied_xattr;
@@ -44,7 +44,7 @@ use crate::manifest::CkptId;
 pub const WRITE_BYTES_MAX: usize = 1 << 20;
 /// Longest record, with its length and its checksum.
 pub const RECORD_BYTES_MAX: usize = WRITE_BYTES_MAX + (8 << 10);
-/// How much of a segment can be sent. Behind that, the log goes on for the next capture only.
+/// How much of a segment can be sent. Behind that, the log continues for the next capture only.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 /// Most bytes of all segments of an [`Inbox`] together.
 pub const INBOX_BYTES_MAX: u64 = 2 << 30;

@@ -1,9 +1,8 @@
 //! Paths inside a state: relative, bounded, and never outside of the state's folder.
 //!
-//! A manifest comes from another board. Its paths are always [`RelPath`]s, and the only way to make a
-//! [`RelPath`] is the check below, so no later code must remember to check. Paths are bytes, as on Linux: a
-//! name that is not UTF-8 survives replication. This file does *not* look at symlinks. The manifest does
-//! that, because it knows what each parent is.
+//! A manifest comes from another board. Its paths are always [`RelPath`]s, and the only way to make a [`RelPath`] is the check
+//! below, so no later code must remember to check. Paths are bytes, as on Linux: a name that is not UTF-8 survives replication.
+//! This file does *not* inspect symlinks. The manifest does that, because it knows what each parent is.
 
 use core::fmt;
 use core::ops::Range;
@@ -40,7 +39,7 @@ impl RelPath {
     /// Checks `bytes`.
     pub fn new(bytes: impl Into<Vec<u8>>) -> Result<Self, PathError> {
         let bytes = bytes.into();
-        match flaw(&bytes) {
+        match defect(&bytes) {
             None => Ok(Self(bytes)),
             Some(why) => {
                 let path = String::from_utf8_lossy(&bytes).chars().take(80).collect();
@@ -78,7 +77,7 @@ impl RelPath {
 }
 
 /// Why `bytes` are not a path.
-pub(crate) fn flaw(bytes: &[u8]) -> Option<&'static str> {
+pub(crate) fn defect(bytes: &[u8]) -> Option<&'static str> {
     if bytes.len() > PATH_BYTES_MAX {
         return Some("is longer than 4095 bytes");
     }

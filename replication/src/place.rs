@@ -1,9 +1,9 @@
 //! Puts a folder in the place of another one, so that a crash leaves one of them there.
 //!
-//! Most file systems exchange two folders in one step. Others, such as exFAT and some network file systems,
-//! need two renames. Between them, the old folder has a name that tells [`settle`] how to go on after a crash.
+//! Most file systems exchange two folders in one step. Others, such as exFAT and some network file systems, need two renames.
+//! Between them, the old folder has a name that tells [`settle`] how to continue after a crash.
 //!
-//! People keep data where they have room for it, and it stays there ([`Place`]):
+//! The data stays on the disk that the user has chosen ([`Place`]):
 //!
 //! | the folder is | the next content is written | and gets there |
 //! |---|---|---|
@@ -31,10 +31,10 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-/// The attribute by which the owner of a folder knows it again. It belongs to the folder in its place and is no
-/// part of a state: a capture leaves it out, and [`Place::put`] gives it to the next folder.
+/// The attribute by which the owner of a folder knows it again. It belongs to the folder in its place and is not part of a state:
+/// a capture leaves it out, and [`Place::put`] gives it to the next folder.
 pub const MARK: &str = "user.hedgerow";
-/// The most bytes of that attribute.
+/// The maximum number of bytes of that attribute.
 const MARK_BYTES_MAX: usize = 256;
 /// As many links as the kernel follows.
 const LINKS_MAX: usize = 40;
@@ -187,8 +187,7 @@ fn is_fixed(folder: &Path) -> bool {
 /// then. Both must be in one folder.
 ///
 /// # Errors
-/// The file system refuses. `target` is a whole folder all the same: the old one, or the new one if only the last
-/// sync failed.
+/// The file system refuses. `target` is still a complete folder: the old one, or the new one if only the last sync failed.
 pub fn put(new: &Path, target: &Path) -> io::Result<bool> {
     let (from, new) = open_above(new)?;
     let (folder, target) = open_above(target)?;
@@ -296,16 +295,16 @@ mod tests {
     }
 
     #[test]
-    fn both_ways_exchange_the_folders() {
+    fn both_methods_exchange_the_folders() {
         type Put = fn(&Path, &Path) -> io::Result<()>;
-        let ways: [(&str, Put); 2] = [
+        let methods: [(&str, Put); 2] = [
             ("once", |new, target| put(new, target).map(|old| assert!(old))),
             ("steps", |new, target| {
                 let ((folder, new), target) = (open_above(new)?, last(target)?);
                 put_in_steps((&folder, new), (&folder, target))
             }),
         ];
-        for (name, put) in ways {
+        for (name, put) in methods {
             let (_place, new, target) = folders();
             put(&new, &target).unwrap();
             assert!(target.join("new").exists() && new.join("target").exists(), "{name}");

@@ -61,7 +61,7 @@ impl Receiver {
         header: impl Into<Vec<u8>>,
     ) -> Result<Self, TransferError> {
         let header = TransferHeader::open(header)?;
-        store.ensure_shelf(instance)?;
+        store.ensure_pack_set(instance)?;
         store.check_conflict(instance, header.ckpt, header.to)?;
         let done = store.durable(instance, header.ckpt).filter(|done| done.hash() == header.to);
         let mut places = Vec::with_capacity(header.segments.len());
@@ -162,8 +162,8 @@ impl Receiver {
 
     fn ancestor(&self, store: &Store) -> Result<Option<SealedManifest>, TransferError> {
         let Some(from) = self.header.from else { return Ok(None) };
-        let shelf = store.shelf_if_there(&self.instance);
-        let state = shelf.and_then(|shelf| shelf.state_of(from));
+        let pack_set = store.find_pack_set(&self.instance);
+        let state = pack_set.and_then(|pack_set| pack_set.state_of(from));
         let state = state.ok_or(TransferError::AncestorMissing { from })?;
         match store.manifest(&self.instance, state.ckpt) {
             // An ancestor that cannot be read counts as missing. Asked again without it, the sender sends the
@@ -251,9 +251,9 @@ impl Receiver {
     fn open_files(&mut self, store: &mut Store) -> Result<(), TransferError> {
         self.ancestor(store)?;
         let id = self.header.id();
-        let shelf = store.ensure_shelf(&self.instance)?;
-        let (head, part) = (shelf.head_path(id), shelf.part_path(id));
-        if shelf.incoming.contains_key(&id) {
+        let pack_set = store.ensure_pack_set(&self.instance)?;
+        let (head, part) = (pack_set.head_path(id), pack_set.part_path(id));
+        if pack_set.incoming.contains_key(&id) {
             self.part = match self.disk.open_if_there(&part)? {
                 Some(file) => Some(file),
                 None => Some(self.disk.create(&part)?),
@@ -294,8 +294,8 @@ impl Receiver {
     }
 }
 
-/// Stores a verified chunk. If another state has brought this chunk already, it is kept if it is still sound,
-/// and replaced if not.
+/// Stores a verified chunk. If another state has brought this chunk already, it is kept if it is still intact, and replaced if
+/// not.
 pub(crate) fn keep(draft: &mut Draft<'_>, id: ChunkId, bytes: &[u8]) -> Result<(), StoreError> {
     if !draft.holds(&id) {
         return draft.put(id, bytes);

@@ -26,7 +26,7 @@ use thiserror::Error;
 pub(crate) use self::apply::{may_refuse_meta, set_meta};
 pub use self::update::update;
 use crate::chunk::ChunkSource;
-use crate::cursor::Spot;
+use crate::cursor::EntryRef;
 use crate::manifest::{Meta, SealedManifest};
 use crate::path::RelPath;
 use crate::place::{Place, mount_below, remove_tree};
@@ -140,7 +140,7 @@ pub fn settle(target: &Path) -> io::Result<()> {
 }
 
 /// Gives an existing folder the metadata of a captured one.
-pub(crate) fn resemble(folder: &Spot<'_>, meta: &Meta) -> Result<(), RestoreError> {
+pub(crate) fn copy_metadata(folder: &EntryRef<'_>, meta: &Meta) -> Result<(), RestoreError> {
     set_meta(meta, folder, None, RestoreOptions::default())
 }
 

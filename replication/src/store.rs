@@ -26,8 +26,8 @@ mod error;
 mod gc;
 mod incoming;
 mod pack;
+mod pack_set;
 mod scrub;
-mod shelf;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -40,13 +40,13 @@ pub use self::draft::Draft;
 pub use self::error::StoreError;
 pub use self::gc::GcReport;
 use self::incoming::Incoming;
+pub(crate) use self::pack_set::PackSet;
 pub use self::scrub::{Rotten, ScrubCursor, ScrubReport};
-pub(crate) use self::shelf::Shelf;
 use crate::chunk::ChunkSource;
 use crate::hash::{ChunkId, ManifestHash, TransferId};
 use crate::manifest::{CkptId, SealedManifest};
 use crate::transfer::TransferHeader;
-use crate::vfs::{StillVfs, Vfs};
+use crate::vfs::{ReadOnlyVfs, Vfs};
 
 /// How the store behaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -117,26 +117,26 @@ pub struct OpenReport {
 pub struct Store {
     disk: Disk,
     config: StoreConfig,
-    shelves: BTreeMap<String, Shelf>,
+    pack_sets: BTreeMap<String, PackSet>,
     report: OpenReport,
     /// The disk is nearly full.
-    saves_room: bool,
+    saves_space: bool,
 }
 
 impl Store {
-    /// Opens the store on `vfs`, also after a crash at any point. It removes leftovers, makes sure that every
-    /// name it relies on is durable, and builds the index. An earlier process may have ended because a sync
-    /// failed. So a name that may not be durable is made again; see `shelf.rs`.
+    /// Opens the store on `vfs`, also after a crash at any point. It removes leftovers, makes sure that every name it relies on
+    /// is durable, and builds the index. An earlier process may have ended because a sync failed. So a name that may not be
+    /// durable is made again; see `pack_set.rs`.
     ///
     /// Reads every pack's footer and every manifest; costs about 70 bytes of memory a chunk. A
     /// damaged pack is reported, not an error.
     pub fn open(vfs: Arc<dyn Vfs>, config: StoreConfig) -> Result<Self, StoreError> {
         let disk = Disk::new(vfs);
         let mut report = OpenReport::default();
-        let mut shelves = BTreeMap::new();
+        let mut pack_sets = BTreeMap::new();
         let mut names = Vec::new();
         for found in disk.list("")? {
-            if !found.folder || shelf::check_name(&found.name).is_err() {
+            if !found.folder || pack_set::check_name(&found.name).is_err() {
                 report.foreign.push(found.name);
             } else if disk.list(&found.name)?.is_empty() {
                 // Files are put into a folder only after its name is durable. So the name of this empty one
@@ -148,10 +148,10 @@ impl Store {
         }
         disk.sync_folder("")?;
         for name in names {
-            let shelf = Shelf::load(&disk, &name, &mut report)?;
-            shelves.insert(name, shelf);
+            let pack_set = PackSet::load(&disk, &name, &mut report)?;
+            pack_sets.insert(name, pack_set);
         }
-        Ok(Self { disk, config, shelves, report, saves_room: false })
+        Ok(Self { disk, config, pack_sets, report, saves_space: false })
     }
 
     /// Opens the store in a folder of the real file system only to read it. It shows the states of this moment.
@@ -159,13 +159,19 @@ impl Store {
     pub fn open_to_read(folder: &Path) -> Result<Self, StoreError> {
         let failed =
             |source| StoreError::Io { doing: "read", path: folder.display().to_string(), source };
-        let packs = StillVfs::of(folder).map_err(failed)?;
+        let packs = ReadOnlyVfs::of(folder).map_err(failed)?;
         Self::open(Arc::new(packs), StoreConfig::default())
     }
 
-    /// While the disk is nearly full, [`Store::gc`] leaves less that no state needs, and rewrites more for it.
+    /// While the disk is nearly full, [`Store::gc`] leaves fewer dead bytes, at the cost of more rewriting.
+    pub fn save_space(&mut self, saves: bool) {
+        self.saves_space = saves;
+    }
+
+    /// The released name of [`Self::save_space`].
+    #[doc(hidden)]
     pub fn save_room(&mut self, saves: bool) {
-        self.saves_room = saves;
+        self.save_space(saves)
     }
 
     /// What [`Store::open`] found.
@@ -175,13 +181,13 @@ impl Store {
 
     /// The instances that have a folder, in order.
     pub fn instances(&self) -> impl Iterator<Item = &str> {
-        self.shelves.keys().map(String::as_str)
+        self.pack_sets.keys().map(String::as_str)
     }
 
     /// The complete states of an instance, oldest first; empty for an unknown one.
     pub fn states(&self, instance: &str) -> Vec<State> {
-        let shelf = self.shelves.get(instance);
-        shelf.map(|shelf| shelf.states().keys().copied().collect()).unwrap_or_default()
+        let pack_set = self.pack_sets.get(instance);
+        pack_set.map(|pack_set| pack_set.states().keys().copied().collect()).unwrap_or_default()
     }
 
     /// Proof that a state is durable, for acknowledging it again after a restart.
@@ -193,19 +199,19 @@ impl Store {
     /// When a complete state came here, by the clock of that time. `None` if there is no such state, or if the disk
     /// does not know.
     pub fn arrived(&self, instance: &str, ckpt: CkptId) -> Option<SystemTime> {
-        let shelf = self.shelves.get(instance)?;
-        let (_, serial) = shelf.states().into_iter().find(|(state, _)| state.ckpt == ckpt)?;
+        let pack_set = self.pack_sets.get(instance)?;
+        let (_, serial) = pack_set.states().into_iter().find(|(state, _)| state.ckpt == ckpt)?;
         // The pack with its manifest is never written again.
-        self.disk.open(&shelf.pack_path(serial)).ok()?.modified()
+        self.disk.open(&pack_set.pack_path(serial)).ok()?.modified()
     }
 
     /// Reads and verifies a stored manifest.
     pub fn manifest(&self, instance: &str, ckpt: CkptId) -> Result<SealedManifest, StoreError> {
-        let shelf = self.shelf(instance, ckpt)?;
-        let states = shelf.states();
+        let pack_set = self.pack_set(instance, ckpt)?;
+        let states = pack_set.states();
         let found = states.iter().find(|(state, _)| state.ckpt == ckpt);
         let (_, serial) = found.ok_or_else(|| unknown(instance, ckpt))?;
-        shelf.read_manifest(&self.disk, *serial)
+        pack_set.read_manifest(&self.disk, *serial)
     }
 
     /// The two states of a delta: the state `ckpt`, and the newest other state that the receiver has too. An
@@ -231,31 +237,31 @@ impl Store {
 
     /// Begins a state: first the chunks, then [`Draft::commit`]. Creates the instance's folder if necessary.
     pub fn begin(&mut self, instance: &str) -> Result<Draft<'_>, StoreError> {
-        self.ensure_shelf(instance)?;
+        self.ensure_pack_set(instance)?;
         Draft::new(self, instance, 0)
     }
 
     /// Bytes of all packs, and the bytes that unfinished transfers may still write.
     pub fn used_bytes(&self) -> u64 {
-        self.shelves.values().map(Shelf::used_bytes).sum()
+        self.pack_sets.values().map(PackSet::used_bytes).sum()
     }
 
     pub(crate) fn disk(&self) -> &Disk {
         &self.disk
     }
 
-    pub(crate) fn shelf_if_there(&self, instance: &str) -> Option<&Shelf> {
-        self.shelves.get(instance)
+    pub(crate) fn find_pack_set(&self, instance: &str) -> Option<&PackSet> {
+        self.pack_sets.get(instance)
     }
 
     /// The folder of an instance. It is created and synced if necessary.
-    pub(crate) fn ensure_shelf(&mut self, instance: &str) -> Result<&mut Shelf, StoreError> {
-        shelf::check_name(instance)?;
-        if !self.shelves.contains_key(instance) {
+    pub(crate) fn ensure_pack_set(&mut self, instance: &str) -> Result<&mut PackSet, StoreError> {
+        pack_set::check_name(instance)?;
+        if !self.pack_sets.contains_key(instance) {
             self.disk.create_folder(instance)?;
             self.disk.sync_folder("")?;
         }
-        Ok(self.shelves.entry(instance.to_owned()).or_insert_with(|| Shelf::new(instance)))
+        Ok(self.pack_sets.entry(instance.to_owned()).or_insert_with(|| PackSet::new(instance)))
     }
 
     /// Refuses a write that would exceed the quota.
@@ -274,7 +280,7 @@ impl Store {
         ckpt: CkptId,
         offered: ManifestHash,
     ) -> Result<(), StoreError> {
-        let stored = self.shelves.get(instance).and_then(|shelf| shelf.hash_of(ckpt));
+        let stored = self.pack_sets.get(instance).and_then(|pack_set| pack_set.hash_of(ckpt));
         match stored.filter(|stored| *stored != offered) {
             None => Ok(()),
             Some(stored) => {
@@ -287,12 +293,12 @@ impl Store {
     /// The headers of an instance's unfinished transfers, for resuming after a restart: open a
     /// [`crate::receive::Receiver`] with one and ask it what is missing.
     pub fn unfinished(&self, instance: &str) -> Result<Vec<TransferHeader>, StoreError> {
-        let Some(shelf) = self.shelves.get(instance) else { return Ok(Vec::new()) };
+        let Some(pack_set) = self.pack_sets.get(instance) else { return Ok(Vec::new()) };
         let mut all = Vec::new();
-        for id in shelf.incoming.keys() {
+        for id in pack_set.incoming.keys() {
             all.extend(TransferHeader::open(incoming::read_head(
                 &self.disk,
-                &shelf.head_path(*id),
+                &pack_set.head_path(*id),
             )?));
         }
         Ok(all)
@@ -300,23 +306,23 @@ impl Store {
 
     /// Counts a transfer's bytes against the quota, and keeps its ancestor.
     pub(crate) fn note_transfer(&mut self, instance: &str, id: TransferId, incoming: Incoming) {
-        if let Some(shelf) = self.shelves.get_mut(instance) {
-            shelf.incoming.insert(id, incoming);
+        if let Some(pack_set) = self.pack_sets.get_mut(instance) {
+            pack_set.incoming.insert(id, incoming);
         }
     }
 
     /// Removes the files of an instance's transfers. A leftover file does no harm, so nothing is synced.
     pub(crate) fn drop_transfers(&mut self, instance: &str) -> Result<(), StoreError> {
-        let Some(shelf) = self.shelves.get_mut(instance) else { return Ok(()) };
-        for id in std::mem::take(&mut shelf.incoming).into_keys() {
-            self.disk.remove(&shelf.part_path(id))?;
-            self.disk.remove(&shelf.head_path(id))?;
+        let Some(pack_set) = self.pack_sets.get_mut(instance) else { return Ok(()) };
+        for id in std::mem::take(&mut pack_set.incoming).into_keys() {
+            self.disk.remove(&pack_set.part_path(id))?;
+            self.disk.remove(&pack_set.head_path(id))?;
         }
         Ok(())
     }
 
-    fn shelf(&self, instance: &str, ckpt: CkptId) -> Result<&Shelf, StoreError> {
-        self.shelves.get(instance).ok_or_else(|| unknown(instance, ckpt))
+    fn pack_set(&self, instance: &str, ckpt: CkptId) -> Result<&PackSet, StoreError> {
+        self.pack_sets.get(instance).ok_or_else(|| unknown(instance, ckpt))
     }
 }
 
@@ -335,7 +341,7 @@ pub struct StoreChunks<'a> {
 impl ChunkSource for StoreChunks<'_> {
     fn read_chunk(&self, id: &ChunkId) -> Result<Vec<u8>, StoreError> {
         let missing = StoreError::ChunkMissing { id: *id };
-        let shelf = self.store.shelves.get(self.instance).ok_or(missing)?;
-        shelf.read_chunk(&self.store.disk, &mut self.open.borrow_mut(), id)
+        let pack_set = self.store.pack_sets.get(self.instance).ok_or(missing)?;
+        pack_set.read_chunk(&self.store.disk, &mut self.open.borrow_mut(), id)
     }
 }

@@ -17,7 +17,7 @@
 //! directly.
 
 mod mem;
-mod still;
+mod read_only;
 
 use std::fmt::Debug;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -27,7 +27,7 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 pub use self::mem::{Loss, MemVfs};
-pub(crate) use self::still::StillVfs;
+pub(crate) use self::read_only::ReadOnlyVfs;
 
 /// A disk. Object-safe; all methods take `&self` and may be called from several threads.
 pub trait Vfs: Send + Sync + Debug {

@@ -5,13 +5,13 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::error::if_whole;
+use crate::error::if_intact;
 use crate::inventory::{INVENTORY, Inventory};
 use crate::key::KeyFiles;
 use crate::pack::{DATA, Pack};
+use crate::pack_set::Health;
 use crate::repository::{BACKUPS, KEYS};
-use crate::shelf::Health;
-use crate::{Backup, Repository, Result, Shelf};
+use crate::{Backup, PackSet, Repository, Result};
 
 /// The result of a check.
 #[derive(Debug, Default, Serialize)]
@@ -25,7 +25,7 @@ pub struct Checked {
     pub faults: Vec<Fault>,
 }
 
-/// A file that is not as it was written.
+/// A damaged or missing file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[non_exhaustive]
 pub struct Fault {
@@ -33,7 +33,7 @@ pub struct Fault {
     pub file: String,
     /// What is wrong with it.
     pub kind: FaultKind,
-    /// What cannot be restored. Several faults in one shelf share this list.
+    /// What cannot be restored. Several faults in one pack set share this list.
     pub affected: Vec<Affected>,
 }
 
@@ -44,7 +44,7 @@ pub struct Fault {
 pub enum FaultKind {
     /// Its bytes have changed, or cannot be read.
     Damaged,
-    /// It is gone.
+    /// The file does not exist.
     Missing,
 }
 
@@ -72,8 +72,9 @@ impl Repository {
         if inventory.files.is_empty() && !listing.backups.is_empty() {
             harmless(INVENTORY.to_owned(), FaultKind::Missing);
         }
-        let mut folders: BTreeSet<_> = self.items_by_shelf(&listing.backups).into_keys().collect();
-        folders.extend(self.shelf_folders()?);
+        let mut folders: BTreeSet<_> =
+            self.items_by_pack_set(&listing.backups).into_keys().collect();
+        folders.extend(self.pack_set_folders()?);
         let (mut bytes, mut of) = (0, 0);
         for folder in &folders {
             let size = |it: &Pack| self.path().join(it.file()).metadata().map_or(0, |it| it.len());
@@ -93,10 +94,16 @@ impl Repository {
         Ok(Checked { backups: listing.backups.len(), bytes, faults })
     }
 
-    /// The same for the packs of one shelf.
-    pub fn check_shelf(&self, name: &str) -> Result<Vec<Fault>> {
-        let (folder, backups) = (self.key().shelf_folder(name), self.list()?.backups);
+    /// The same for the packs of one pack set.
+    pub fn check_pack_set(&self, name: &str) -> Result<Vec<Fault>> {
+        let (folder, backups) = (self.key().pack_set_folder(name), self.list()?.backups);
         self.check_folder(&folder, &backups, &Inventory::read(self)?, &mut |_| {})
+    }
+
+    /// The released name of [`Self::check_pack_set`].
+    #[doc(hidden)]
+    pub fn check_shelf(&self, name: &str) -> Result<Vec<Fault>> {
+        self.check_pack_set(name)
     }
 
     fn check_folder(
@@ -106,22 +113,22 @@ impl Repository {
         inventory: &Inventory,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Vec<Fault>> {
-        let mut shelf = Shelf::load(self, folder, |_| true)?;
-        let mut order: Vec<u32> = (0..).take(shelf.entries.len()).collect();
+        let mut pack_set = PackSet::load(self, folder, |_| true)?;
+        let mut order: Vec<u32> = (0..).take(pack_set.entries.len()).collect();
         order.sort_unstable_by_key(|at| {
-            let entry = &shelf.entries[*at as usize];
+            let entry = &pack_set.entries[*at as usize];
             (entry.pack, entry.row.offset)
         });
         for at in order {
-            if_whole(shelf.read_entry(at as usize))?;
-            progress(shelf.entries[at as usize].row.length.into());
+            if_intact(pack_set.read_entry(at as usize))?;
+            progress(pack_set.entries[at as usize].row.length.into());
         }
         let mut affected = Vec::new();
         for backup in backups {
             let mut services = BTreeSet::new();
             for (service, item) in backup.items() {
-                if self.key().shelf_folder(&item.shelf) == folder
-                    && shelf.survey(item)? != Health::Whole
+                if self.key().pack_set_folder(&item.shelf) == folder
+                    && pack_set.survey(item)? != Health::Whole
                 {
                     services.insert(service.to_owned());
                 }
@@ -130,12 +137,13 @@ impl Repository {
             affected.extend((!services.is_empty()).then_some(Affected { backup, services }));
         }
         let damaged: BTreeSet<_> =
-            shelf.entries.iter().filter(|it| it.is_damaged).map(|it| it.pack).collect();
-        let damaged = damaged.iter().map(|at| &shelf.packs[*at as usize]).chain(&shelf.unreadable);
+            pack_set.entries.iter().filter(|it| it.is_damaged).map(|it| it.pack).collect();
+        let damaged =
+            damaged.iter().map(|at| &pack_set.packs[*at as usize]).chain(&pack_set.unreadable);
         let mut files: Vec<_> = damaged.map(|it| (it.file(), FaultKind::Damaged)).collect();
         if !affected.is_empty() {
             let present: BTreeSet<_> =
-                shelf.packs.iter().chain(&shelf.unreadable).map(|it| &it.name).collect();
+                pack_set.packs.iter().chain(&pack_set.unreadable).map(|it| &it.name).collect();
             let gone =
                 inventory.packs.iter().filter(|it| it.contains(folder) && !present.contains(it));
             files.extend(gone.map(|name| (name.clone(), FaultKind::Missing)));

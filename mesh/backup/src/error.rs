@@ -16,7 +16,7 @@ pub enum Error {
     /// A new repository needs a folder of its own.
     #[error("{0} holds other files. Give an empty or a new folder")]
     NotEmpty(PathBuf),
-    /// The key files are whole, and the passphrase opens none.
+    /// The key files are intact, and the passphrase opens none.
     #[error("the passphrase for {0} is wrong")]
     WrongPassphrase(PathBuf),
     /// A new passphrase is empty.
@@ -30,7 +30,7 @@ pub enum Error {
     /// A newer release wrote the repository.
     #[error("the backups have format {0}, which this release cannot read. Update hedgerow")]
     Newer(u32),
-    /// A file is not as it was written.
+    /// A file has changed since it was written.
     #[error("{0} is damaged")]
     Damaged(PathBuf),
     /// No pack in this folder has a blob that is needed.
@@ -41,7 +41,7 @@ pub enum Error {
         "the disk of {0} is full. The earlier backups are intact. Free some space, or keep fewer backups"
     )]
     Full(PathBuf),
-    /// Another process took this one for dead, and may have removed its data.
+    /// Another process considered this one dead, and may have removed its data.
     #[error(
         "this backup made no progress for so long that another backup cancelled it. Start it again"
     )]
@@ -87,7 +87,7 @@ impl Error {
         }
     }
 
-    /// For a file that is read. A bad sector is damage, and a missing right is not.
+    /// Classifies a read error. A bad sector is damage; a denied permission is not.
     pub(crate) fn reading(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| match source.kind() {
             io::ErrorKind::NotFound => Self::Missing(path.to_owned()),
@@ -101,7 +101,7 @@ impl Error {
 }
 
 /// None if the data is damaged or missing. Other errors say nothing about the data, and stay errors.
-pub(crate) fn if_whole<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+pub(crate) fn if_intact<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
         Err(Error::Damaged(_) | Error::Missing(_)) => Ok(None),
         other => other.map(Some),

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use crate::{Error, Result};
 
-/// The most files in one folder.
+/// The maximum number of files in one folder.
 const NAMES_MAX: usize = 1 << 18;
 
-/// A file that gets its name when it is whole. It is removed if it is dropped before.
+/// A temporary file that is renamed when it is complete. Dropping it earlier removes it.
 #[derive(Debug)]
 pub(crate) struct NewFile {
     path: PathBuf,
@@ -43,7 +43,7 @@ impl NewFile {
 impl Drop for NewFile {
     fn drop(&mut self) {
         self.file = None;
-        // After `finish` it is not there. If this fails, the next backup removes it.
+        // After `finish`, the temporary file is gone. If the removal fails, the next backup removes the file.
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -59,7 +59,7 @@ pub(crate) fn create(folder: &Path) -> Result<()> {
     }
 }
 
-/// Makes the names in a folder durable. Shares do that by themselves, and some refuse the call.
+/// Syncs a folder. Network shares do that by themselves, and some refuse the call.
 pub(crate) fn sync(folder: &Path) -> Result<()> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
     match File::open(folder).and_then(|it| it.sync_all()) {
@@ -93,12 +93,12 @@ pub(crate) fn is_hex(name: &str, digits: usize) -> bool {
     name.len() == digits && name.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// The names in a folder that have so many hexadecimal digits.
+/// The names in a folder that have this many hexadecimal digits.
 pub(crate) fn hex_names(folder: &Path, digits: usize) -> Result<Vec<String>> {
     Ok(names(folder)?.into_iter().filter(|name| is_hex(name, digits)).collect())
 }
 
-/// A longer file is cut, so that it fails its check.
+/// A longer file is truncated, so that its check fails.
 pub(crate) fn read(path: &Path, bytes_max: usize) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|it| it.take(bytes_max as u64).read_to_end(&mut bytes));

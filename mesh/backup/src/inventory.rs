@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::key::{NAME_DIGITS, random_name};
-use crate::mark::Mark;
+use crate::marker::Marker;
 use crate::pack::Pack;
 use crate::{Backup, Repository, Result, folder};
 
@@ -53,12 +53,12 @@ impl Inventory {
     }
 
     /// Adds the packs that exist, and replaces the files that were read. Returns the size of the new file.
-    pub(crate) fn write(&mut self, repository: &Repository, mark: &Mark) -> Result<u64> {
-        for shelf in repository.shelf_folders()? {
-            self.packs.extend(Pack::list(repository, &shelf)?.into_iter().map(|it| it.name));
+    pub(crate) fn write(&mut self, repository: &Repository, marker: &Marker) -> Result<u64> {
+        for pack_set in repository.pack_set_folders()? {
+            self.packs.extend(Pack::list(repository, &pack_set)?.into_iter().map(|it| it.name));
         }
         let file = format!("{INVENTORY}/{}", random_name());
-        let bytes = repository.write_document(mark, &file, self)?;
+        let bytes = repository.write_document(marker, &file, self)?;
         self.remove_files(repository)?;
         self.files.push(file);
         Ok(bytes)

@@ -1,7 +1,7 @@
 //! Retention: which backups stay.
 //!
-//! The rule never looks at the present time, and it counts only the periods that have a backup. So a clock that jumps
-//! takes one place of each kind, and a long pause takes none. It is applied to the good copies of each service alone.
+//! The rule ignores the present time, and it counts only the periods that have a backup. So a clock that jumps uses one slot of
+//! each kind of period, and a long pause uses none. The rule applies to the good copies of each service separately.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::{Backup, Item, Service};
 pub struct Keep {
     /// The newest backups.
     pub last: u32,
-    /// The newest backup of each of so many hours.
+    /// The newest backup of each of this many hours.
     pub hourly: u32,
     /// The same for days.
     pub daily: u32,
@@ -36,7 +36,7 @@ struct Series<'a> {
     good: Vec<&'a Backup>,
     /// The newest one that has anything.
     newest: Option<&'a Backup>,
-    /// The one that a restore takes. It may be in doubt.
+    /// The backup that a restore would use. Its data may be outdated.
     restored: Option<&'a Backup>,
 }
 
@@ -83,7 +83,7 @@ impl Keep {
         kept.extend(backups.iter().rfind(|it| it.is_whole_mesh));
         for ((mesh, name, _), Series { good, complete, newest, restored }) in &series {
             kept.extend(self.of_series(good).into_iter().chain(*newest).chain(*restored));
-            // The damage may pass, so it must not cost a backup its place.
+            // The damage may be temporary, so the backup keeps its slot.
             kept.extend(self.of_series(complete));
             if good.is_empty() {
                 // A missing file may come back, and a damaged copy is better than none.
@@ -133,12 +133,18 @@ mod tests {
     /// 2026-01-01, a Thursday.
     const NEW_YEAR: u64 = 1_767_225_600;
 
-    /// The places of the backups that stay. A service with `!` has failed, one with `?` is damaged, and one with `~` is in doubt.
+    /// The indexes of the backups that stay. A service with `!` has failed, one with `?` is damaged, and one with `~` is in doubt.
     fn kept(keep: Keep, backups: &[(u64, &str)]) -> Vec<usize> {
         let service = |text: &str| {
-            let (name, shelf) = (text.to_owned(), String::new());
-            let item =
-                Item { name, shelf, bytes: 0, chunk_bytes: 0, content: [0; 16], chunks: None };
+            let (name, pack_set) = (text.to_owned(), String::new());
+            let item = Item {
+                name,
+                shelf: pack_set,
+                bytes: 0,
+                chunk_bytes: 0,
+                content: [0; 16],
+                chunks: None,
+            };
             let failure = text.ends_with('!').then(String::new);
             Service {
                 failure,

@@ -10,20 +10,20 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::error::if_whole;
+use crate::error::if_intact;
 use crate::{Error, Result, folder};
 
 /// The version of the format.
 const FORMAT: u32 = 1;
 /// The endings of the two equal files with a key.
-const TWINS: [&str; 2] = [".1", ".2"];
+const COPIES: [&str; 2] = [".1", ".2"];
 const FILE_BYTES_MAX: usize = 4096;
 /// Each key file costs one run of Argon2.
 const KEY_FILES_MAX: usize = 16;
 /// The most that a key file may demand of Argon2.
 const MEMORY_KIB_MAX: u32 = 1 << 20;
 const PASSES_MAX: u32 = 16;
-/// The digits of the names of files and shelves.
+/// The digits of the names of files and pack sets.
 pub(crate) const NAME_DIGITS: usize = 32;
 
 /// The name of a blob.
@@ -73,9 +73,9 @@ impl MasterKey {
         *keyed.as_bytes().first_chunk().expect("a hash has 32 bytes")
     }
 
-    /// The name of the folder of a shelf.
-    pub(crate) fn shelf_folder(&self, shelf: &str) -> String {
-        HEXLOWER.encode(&self.derive("hedgerow backup 1 shelf", shelf)[..NAME_DIGITS / 2])
+    /// The name of the folder of a pack set.
+    pub(crate) fn pack_set_folder(&self, pack_set: &str) -> String {
+        HEXLOWER.encode(&self.derive("hedgerow backup 1 shelf", pack_set)[..NAME_DIGITS / 2])
     }
 
     /// The key of the file with this path in the repository. So a file cannot take the place of another one.
@@ -100,7 +100,7 @@ impl MasterKey {
         wrapped.cipher(keys, passphrase)?.seal(0, &[], &mut secret);
         wrapped.key = HEXLOWER.encode(&secret);
         let bytes = serde_json::to_vec(&wrapped).expect("all fields are texts and numbers");
-        let names = TWINS.map(|ending| checksum(&bytes) + ending);
+        let names = COPIES.map(|ending| checksum(&bytes) + ending);
         names.iter().try_for_each(|name| write(keys, name, &bytes))?;
         Ok(names)
     }
@@ -129,20 +129,20 @@ impl FileKey {
 }
 
 impl KeyFiles {
-    /// The name of a key file is its checksum. So damage is told from a wrong passphrase.
+    /// The name of a key file is its checksum. This distinguishes damage from a wrong passphrase.
     pub(crate) fn read(keys: &Path) -> Result<Self> {
         let (mut found, names) = (Self::default(), folder::names(keys)?);
         for name in &names {
-            let stem = TWINS.iter().find_map(|ending| name.strip_suffix(ending));
+            let stem = COPIES.iter().find_map(|ending| name.strip_suffix(ending));
             let Some(stem) = stem.filter(|it| folder::is_hex(it, NAME_DIGITS)) else { continue };
-            let bytes = if_whole(folder::read(&keys.join(name), FILE_BYTES_MAX))?;
+            let bytes = if_intact(folder::read(&keys.join(name), FILE_BYTES_MAX))?;
             match bytes.filter(|bytes| checksum(bytes) == stem) {
                 Some(_) if found.whole.iter().any(|(known, _)| known == stem) => {}
                 Some(bytes) => found.whole.push((stem.to_owned(), bytes)),
                 None => found.damaged.push(name.clone()),
             }
-            let twins = TWINS.iter().map(|ending| format!("{stem}{ending}"));
-            found.missing.extend(twins.filter(|twin| !names.contains(twin)));
+            let copies = COPIES.iter().map(|ending| format!("{stem}{ending}"));
+            found.missing.extend(copies.filter(|copy| !names.contains(copy)));
         }
         Ok(found)
     }
@@ -160,9 +160,9 @@ impl KeyFiles {
                 return Err(Error::Newer(format));
             }
             let wrapped = serde_json::from_slice::<Wrapped>(bytes).ok();
-            let is_modest =
+            let is_within_limits =
                 |it: &Wrapped| it.memory_kib <= MEMORY_KIB_MAX && it.passes <= PASSES_MAX;
-            let Some(wrapped) = wrapped.filter(is_modest) else { continue };
+            let Some(wrapped) = wrapped.filter(is_within_limits) else { continue };
             let Ok(sealed) = HEXLOWER.decode(wrapped.key.as_bytes()) else { continue };
             let mut sealed = Zeroizing::new(sealed);
             let secret = wrapped.cipher(keys, passphrase)?.open(0, &[], &mut sealed);
@@ -174,7 +174,7 @@ impl KeyFiles {
         Err(failure)
     }
 
-    /// Writes each damaged or missing file again from its twin.
+    /// Writes each damaged or missing file again from its second copy.
     pub(crate) fn repair(&self, keys: &Path) -> Result<()> {
         for name in self.damaged.iter().chain(&self.missing) {
             if let Some((_, bytes)) = self.whole.iter().find(|(stem, _)| name.starts_with(stem)) {

@@ -10,10 +10,10 @@
 //! | repository | the folder with all backups |
 //! | blob | at most 1 MiB, compressed and encrypted, named by a keyed hash of its content |
 //! | pack | a file with blobs and their index |
-//! | shelf | a folder of packs. Blobs are shared within one shelf only, so only its index is in memory |
+//! | pack set | a folder of packs. Blobs are shared within one pack set only, so only its index is in memory |
 //! | item | some bytes, such as a manifest, and the chunks that belong to them |
 //! | retired | a pack that can be read, but on which no new backup builds |
-//! | mark | the file that says that a process uses the repository |
+//! | marker | the file that says that a process uses the repository |
 
 mod check;
 mod error;
@@ -22,21 +22,25 @@ mod inventory;
 mod keep;
 mod key;
 mod list;
-mod mark;
+mod marker;
 mod pack;
+mod pack_set;
 mod prune;
 mod record;
 mod repository;
-mod shelf;
 mod write;
 
 pub use self::check::{Affected, Checked, Fault, FaultKind};
 pub use self::error::Error;
 pub use self::keep::Keep;
+pub use self::pack_set::{Content, PackSet};
 pub use self::prune::Pruned;
 pub use self::record::{Backup, Item, Service};
 pub use self::repository::{Listing, Repository};
-pub use self::shelf::{Content, Shelf};
-pub use self::write::{ContentWriter, Draft, ShelfWriter};
+pub use self::write::{ContentWriter, Draft, PackSetWriter};
 
 type Result<T, E = Error> = std::result::Result<T, E>;
+
+// Released names.
+#[doc(hidden)]
+pub use self::{PackSet as Shelf, PackSetWriter as ShelfWriter};

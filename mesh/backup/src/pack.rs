@@ -13,10 +13,10 @@ use std::path::PathBuf;
 
 use crate::folder::{self, NewFile};
 use crate::key::{BlobId, FileKey, NAME_DIGITS, random_name};
-use crate::mark::Mark;
+use crate::marker::Marker;
 use crate::{Error, Repository, Result};
 
-/// The folder with the shelves.
+/// The folder with the pack sets.
 pub(crate) const DATA: &str = "data";
 /// A pack is closed when it has this size.
 pub(crate) const PACK_BYTES: u32 = 16 << 20;
@@ -38,10 +38,10 @@ pub(crate) struct Row {
     pub(crate) length: u32,
 }
 
-/// A pack in a shelf.
+/// A pack in a pack set.
 #[derive(Clone, Debug)]
 pub(crate) struct Pack {
-    /// `data/SHELF/NAME`.
+    /// `data/PACK_SET/NAME`.
     pub(crate) name: String,
     pub(crate) is_retired: bool,
 }
@@ -54,11 +54,11 @@ pub(crate) struct PackReader {
     key: FileKey,
 }
 
-/// Writes blobs into new packs of one shelf.
+/// Writes blobs into new packs of one pack set.
 pub(crate) struct PackWriter<'a> {
     repository: &'a Repository,
-    mark: &'a Mark,
-    shelf: String,
+    marker: &'a Marker,
+    pack_set: String,
     compressor: zstd::bulk::Compressor<'static>,
     open: Option<OpenPack>,
     /// The names of the finished packs.
@@ -77,12 +77,12 @@ struct OpenPack {
 }
 
 impl Pack {
-    /// The packs in the folder of a shelf.
-    pub(crate) fn list(repository: &Repository, shelf: &str) -> Result<Vec<Self>> {
-        let names = folder::names(&repository.path().join(DATA).join(shelf))?;
+    /// The packs in the folder of a pack set.
+    pub(crate) fn list(repository: &Repository, pack_set: &str) -> Result<Vec<Self>> {
+        let names = folder::names(&repository.path().join(DATA).join(pack_set))?;
         let packs = names.iter().filter_map(|file| {
             let name = file.strip_suffix(RETIRED).unwrap_or(file);
-            let pack = Self { name: format!("{DATA}/{shelf}/{name}"), is_retired: name != file };
+            let pack = Self { name: format!("{DATA}/{pack_set}/{name}"), is_retired: name != file };
             folder::is_hex(name, NAME_DIGITS).then_some(pack)
         });
         Ok(packs.collect())
@@ -126,8 +126,9 @@ impl PackReader {
         let end = end.ok_or_else(|| self.damaged())?;
         let length =
             u32::from_le_bytes(self.read_at(end, 4)?.try_into().expect("4 bytes were read"));
-        let is_modest = length as usize <= PACK_BLOBS_MAX * ROW_BYTES + OVERHEAD_BYTES;
-        let start = end.checked_sub(length).filter(|_| is_modest).ok_or_else(|| self.damaged())?;
+        let is_within_limits = length as usize <= PACK_BLOBS_MAX * ROW_BYTES + OVERHEAD_BYTES;
+        let start =
+            end.checked_sub(length).filter(|_| is_within_limits).ok_or_else(|| self.damaged())?;
         let mut sealed = self.read_at(start, length)?;
         let index = self.key.open(start, INDEX, &mut sealed).ok_or_else(|| self.damaged())?;
         let mut next = 0u32;
@@ -166,10 +167,10 @@ impl PackReader {
 }
 
 impl<'a> PackWriter<'a> {
-    pub(crate) fn new(repository: &'a Repository, mark: &'a Mark, shelf: &str) -> Self {
+    pub(crate) fn new(repository: &'a Repository, marker: &'a Marker, pack_set: &str) -> Self {
         let compressor = zstd::bulk::Compressor::new(3).expect("zstd has this level");
-        let shelf = shelf.to_owned();
-        Self { repository, mark, shelf, compressor, open: None, written: Vec::new(), bytes: 0 }
+        let pack_set = pack_set.to_owned();
+        Self { repository, marker, pack_set, compressor, open: None, written: Vec::new(), bytes: 0 }
     }
 
     /// After an error, the blobs since the last finished pack are lost.
@@ -212,15 +213,15 @@ impl<'a> PackWriter<'a> {
     }
 
     fn begin(&self) -> Result<OpenPack> {
-        let name = format!("{DATA}/{}/{}", self.shelf, random_name());
-        let (file, key) = (self.mark.new_file()?, self.repository.key().of_file(&name));
+        let name = format!("{DATA}/{}/{}", self.pack_set, random_name());
+        let (file, key) = (self.marker.new_file()?, self.repository.key().of_file(&name));
         Ok(OpenPack { name, file, key, buffer: Vec::new(), index: Vec::new(), offset: 0 })
     }
 }
 
 impl fmt::Debug for PackWriter<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PackWriter").field("shelf", &self.shelf).finish_non_exhaustive()
+        f.debug_struct("PackWriter").field("shelf", &self.pack_set).finish_non_exhaustive()
     }
 }
 

@@ -1,50 +1,50 @@
 //! Removes backups, and the data that no backup needs.
 //!
-//! A pack goes in two steps. First it is retired, so that no later backup builds on it. Then the prune looks again: no other
-//! process has a mark, no backup is new, and the packs that it counts on are not retired. Only then does it delete. A backup
-//! sets its mark before it lists the packs, so one of the two always sees the other. A retired pack that stays can still be
-//! read, and the next prune goes on with it.
+//! A pack is removed in two steps. First it is retired, so that no later backup builds on it. Then the prune checks again: no
+//! other process has a marker, no backup is new, and the packs that it depends on are not retired. Only then does it delete. A
+//! backup sets its marker before it lists the packs, so one of the two always sees the other. A retired pack that stays can still
+//! be read, and the next prune continues with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use serde::Serialize;
 
-use crate::error::if_whole;
+use crate::error::if_intact;
 use crate::inventory::{INVENTORY, Inventory};
 use crate::key::BlobId;
-use crate::mark::Mark;
+use crate::marker::Marker;
 use crate::pack::{PACK_BYTES, Pack, PackWriter};
+use crate::pack_set::Health;
 use crate::record::short;
 use crate::repository::BACKUPS;
-use crate::shelf::Health;
-use crate::{Backup, Error, Fault, Item, Keep, Repository, Result, Shelf, folder};
+use crate::{Backup, Error, Fault, Item, Keep, PackSet, Repository, Result, folder};
 
-/// A pack is written again if less than so many percent of it are needed.
+/// A pack is written again if less than this many percent of it are needed.
 const NEEDED_PERCENT_MIN: u64 = 80;
-/// Packs below this size are merged when a shelf has more than [`SMALL_PACKS_MAX`] of them.
+/// Packs below this size are merged when a pack set has more than [`SMALL_PACKS_MAX`] of them.
 const SMALL_PACK_BYTES: u64 = PACK_BYTES as u64 / 8;
 const SMALL_PACKS_MAX: usize = 16;
-/// So many bytes are copied before their old packs go. A prune needs little more free space.
+/// Old packs are deleted each time that this many bytes were copied. This limits the free space that a prune needs.
 const BATCH_BYTES: u64 = 2 * PACK_BYTES as u64;
 
 /// What a prune has done.
 #[derive(Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Pruned {
-    /// The short ids of the backups that it has removed.
+    /// The short ids of the backups that the prune has removed.
     pub removed: Vec<String>,
     /// The bytes of the files that it has removed.
     pub removed_bytes: u64,
     /// The bytes that it has copied into new packs.
     pub written_bytes: u64,
-    /// Why it has left something for later.
+    /// Why some work was left for a later prune.
     pub postponed: Option<String>,
 }
 
 struct Prune<'a> {
     repository: &'a Repository,
-    mark: &'a Mark,
+    marker: &'a Marker,
     /// The backups that the prune has taken into account.
     known: BTreeSet<String>,
     inventory: Inventory,
@@ -68,13 +68,13 @@ impl Repository {
         remove: &[String],
         before_retiring: &mut dyn FnMut(),
     ) -> Result<Pruned> {
-        let mark = Mark::set(self)?;
+        let marker = Marker::set(self)?;
         let postponed = |why: String| Ok(Pruned { postponed: Some(why), ..Pruned::default() });
-        if !mark.is_alone()? {
+        if !marker.is_only_user()? {
             return postponed(IN_USE.to_owned());
         }
         let listing = self.list()?;
-        // Nothing tells which data these backups need, and their files may come back.
+        // The data that these backups need is unknown, and their files may come back.
         let lost: Vec<_> = listing.faults.iter().filter_map(Fault::backup).collect();
         if lost.iter().any(|id| !remove.iter().any(|it| it == id)) {
             let flags: String = lost.iter().map(|id| format!(" --remove {}", short(id))).collect();
@@ -95,15 +95,15 @@ impl Repository {
         }
         let known = kept.iter().map(|it| it.id.clone()).collect();
         let (inventory, done) = (Inventory::read(self)?, Pruned::default());
-        let mut prune = Prune { repository: self, mark: &mark, known, inventory, done };
+        let mut prune = Prune { repository: self, marker: &marker, known, inventory, done };
         prune.remove_backups(&Vec::from_iter(going.iter().map(|it| &*it.id).chain(lost)))?;
-        let needs = self.items_by_shelf(&kept);
-        for folder in self.shelf_folders()? {
+        let needs = self.items_by_pack_set(&kept);
+        for folder in self.pack_set_folders()? {
             let items = needs.get(&folder).map_or(&[][..], Vec::as_slice);
-            match prune.shelf(&folder, items, before_retiring) {
+            match prune.pack_set(&folder, items, before_retiring) {
                 Ok(true) => {}
                 Ok(false) => prune.done.postponed = Some(IN_USE.to_owned()),
-                // Another shelf may have packs that go without a copy.
+                // Another pack set may have packs that can be deleted without copying.
                 Err(Error::Full(_)) => {
                     prune.done.postponed = Some("the disk is too full".to_owned())
                 }
@@ -116,16 +116,16 @@ impl Repository {
         Ok(prune.done)
     }
 
-    /// The items of these backups by the folder of their shelf.
-    pub(crate) fn items_by_shelf<'a>(
+    /// The items of these backups by the folder of their pack set.
+    pub(crate) fn items_by_pack_set<'a>(
         &self,
         backups: &'a [Backup],
     ) -> BTreeMap<String, Vec<&'a Item>> {
-        let mut shelves: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut pack_sets: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (_, item) in backups.iter().flat_map(Backup::items) {
-            shelves.entry(self.key().shelf_folder(&item.shelf)).or_default().push(item);
+            pack_sets.entry(self.key().pack_set_folder(&item.shelf)).or_default().push(item);
         }
-        shelves
+        pack_sets
     }
 
     fn whole_items<'a>(
@@ -133,10 +133,10 @@ impl Repository {
         backups: &'a [Backup],
     ) -> Result<BTreeSet<(&'a String, BlobId, Option<BlobId>)>> {
         let mut whole = BTreeSet::new();
-        for (folder, items) in self.items_by_shelf(backups) {
-            let mut shelf = Shelf::load(self, &folder, |_| true)?;
+        for (folder, items) in self.items_by_pack_set(backups) {
+            let mut pack_set = PackSet::load(self, &folder, |_| true)?;
             for item in items {
-                if shelf.survey(item)? == Health::Whole {
+                if pack_set.survey(item)? == Health::Whole {
                     whole.insert((&item.shelf, item.content, item.chunks));
                 }
             }
@@ -170,78 +170,78 @@ impl Prune<'_> {
 
     /// On a full disk, no inventory is better than a wrong one.
     fn write_inventory(&mut self) -> Result<()> {
-        match self.inventory.write(self.repository, self.mark) {
+        match self.inventory.write(self.repository, self.marker) {
             Err(Error::Full(_)) => self.inventory.remove_files(self.repository),
             written => written.map(drop),
         }
     }
 
-    /// Returns false if another process is in the way.
-    fn shelf(
+    /// Returns false if another process prevents the deletion.
+    fn pack_set(
         &mut self,
         folder: &str,
         items: &[&Item],
         before_retiring: &mut dyn FnMut(),
     ) -> Result<bool> {
-        let mut shelf = Shelf::load(self.repository, folder, |_| true)?;
+        let mut pack_set = PackSet::load(self.repository, folder, |_| true)?;
         let mut health = Health::Whole;
         for item in items {
-            health = health.max(shelf.survey(item)?);
+            health = health.max(pack_set.survey(item)?);
         }
         if health == Health::Unknown {
             self.done.postponed = Some("a backup is damaged. `backup check` names it".to_owned());
             return Ok(true);
         }
-        let (unused, sparse) = sort_out(&shelf);
-        let mut going: Vec<_> = unused.iter().map(|at| shelf.packs[*at].clone()).collect();
+        let (unused, sparse) = classify_packs(&pack_set);
+        let mut going: Vec<_> = unused.iter().map(|at| pack_set.packs[*at].clone()).collect();
         if health == Health::Whole {
-            going.append(&mut shelf.unreadable);
+            going.append(&mut pack_set.unreadable);
             self.inventory.packs.retain(|name| !name.contains(folder));
         }
-        shelf.close_packs();
+        pack_set.close_packs();
         before_retiring();
         if !self.delete(folder, going, &[])? {
             return Ok(false);
         }
         if items.is_empty() {
-            // It stays if it has a file.
-            let _ = fs::remove_dir(shelf.path());
+            // A folder that is not empty stays.
+            let _ = fs::remove_dir(pack_set.path());
         }
-        self.repack(&mut shelf, &sparse)
+        self.repack(&mut pack_set, &sparse)
     }
 
     /// Copies the needed blobs out of these packs, and deletes them.
-    fn repack(&mut self, shelf: &mut Shelf, sparse: &BTreeSet<usize>) -> Result<bool> {
-        let mut writer = PackWriter::new(self.repository, self.mark, &shelf.folder);
+    fn repack(&mut self, pack_set: &mut PackSet, sparse: &BTreeSet<usize>) -> Result<bool> {
+        let mut writer = PackWriter::new(self.repository, self.marker, &pack_set.folder);
         let (mut copied, mut counted_on) = (BTreeSet::new(), BTreeSet::new());
         let (mut going, mut waiting_bytes) = (Vec::new(), 0);
         for (place, at) in sparse.iter().enumerate() {
             let mut is_saved = true;
-            for row in shelf.packs[*at].open(self.repository)?.index()? {
-                let copies = shelf.copies(row.id);
-                if !shelf.entries[copies.clone()].iter().any(|it| it.is_needed)
+            for row in pack_set.packs[*at].open(self.repository)?.index()? {
+                let copies = pack_set.copies(row.id);
+                if !pack_set.entries[copies.clone()].iter().any(|it| it.is_needed)
                     || copied.contains(&row.id)
                 {
                     continue;
                 }
-                if let Some(pack) = whole_copy(shelf, row.id, sparse)? {
+                if let Some(pack) = intact_copy(pack_set, row.id, sparse)? {
                     counted_on.insert(pack);
-                } else if let Some(content) = if_whole(shelf.read(row.id))? {
+                } else if let Some(content) = if_intact(pack_set.read(row.id))? {
                     writer.put(row.id, &content)?;
                     waiting_bytes += u64::from(row.length);
-                    // Only a blob that several packs have can come again.
+                    // A blob can only occur twice if several packs have it.
                     copied.extend((copies.len() > 1).then_some(row.id));
                 } else {
                     is_saved = false;
                 }
             }
-            going.extend(is_saved.then(|| shelf.packs[*at].clone()));
+            going.extend(is_saved.then(|| pack_set.packs[*at].clone()));
             if waiting_bytes >= BATCH_BYTES || place + 1 == sparse.len() {
                 writer.flush()?;
                 self.done.written_bytes += std::mem::take(&mut writer.bytes);
-                shelf.close_packs();
+                pack_set.close_packs();
                 let needed: Vec<_> = counted_on.iter().chain(&writer.written).collect();
-                if !self.delete(&shelf.folder, std::mem::take(&mut going), &needed)? {
+                if !self.delete(&pack_set.folder, std::mem::take(&mut going), &needed)? {
                     return Ok(false);
                 }
                 waiting_bytes = 0;
@@ -250,10 +250,10 @@ impl Prune<'_> {
         Ok(true)
     }
 
-    /// The two steps. Returns false if the packs stay retired.
+    /// Retires the packs, then deletes them. Returns false if they are only retired.
     fn delete(
         &mut self,
-        shelf: &str,
+        pack_set: &str,
         mut going: Vec<Pack>,
         counted_on: &[&String],
     ) -> Result<bool> {
@@ -261,15 +261,15 @@ impl Prune<'_> {
             return Ok(true);
         }
         going.iter_mut().try_for_each(|pack| pack.retire(self.repository))?;
-        // The marks come first: a backup writes its file before it removes its mark.
-        if !self.mark.is_alone()?
+        // The markers come first: a backup writes its file before it removes its marker.
+        if !self.marker.is_only_user()?
             || self.repository.backup_ids()?.iter().any(|id| !self.known.contains(id))
         {
             return Ok(false);
         }
-        let sound = Pack::list(self.repository, shelf)?.into_iter().filter(|it| !it.is_retired);
-        let sound: BTreeSet<_> = sound.map(|it| it.name).collect();
-        if counted_on.iter().any(|name| !sound.contains(*name)) {
+        let intact = Pack::list(self.repository, pack_set)?.into_iter().filter(|it| !it.is_retired);
+        let intact: BTreeSet<_> = intact.map(|it| it.name).collect();
+        if counted_on.iter().any(|name| !intact.contains(*name)) {
             return Ok(false);
         }
         for pack in going {
@@ -281,7 +281,7 @@ impl Prune<'_> {
 }
 
 /// The packs without a needed blob, and those that are worth writing again.
-fn sort_out(shelf: &Shelf) -> (Vec<usize>, BTreeSet<usize>) {
+fn classify_packs(pack_set: &PackSet) -> (Vec<usize>, BTreeSet<usize>) {
     #[derive(Clone, Copy, Default)]
     struct Use {
         bytes: u64,
@@ -289,8 +289,8 @@ fn sort_out(shelf: &Shelf) -> (Vec<usize>, BTreeSet<usize>) {
         needed_bytes: u64,
         is_needed: bool,
     }
-    let (mut uses, mut last) = (vec![Use::default(); shelf.packs.len()], None);
-    for entry in &shelf.entries {
+    let (mut uses, mut last) = (vec![Use::default(); pack_set.packs.len()], None);
+    for entry in &pack_set.entries {
         let (of_pack, bytes) = (&mut uses[entry.pack as usize], u64::from(entry.row.length));
         let is_first = last.replace(entry.row.id) != Some(entry.row.id);
         of_pack.bytes += bytes;
@@ -301,7 +301,7 @@ fn sort_out(shelf: &Shelf) -> (Vec<usize>, BTreeSet<usize>) {
     let is_small = |at: usize| uses[at].bytes < SMALL_PACK_BYTES;
     let merges = used.iter().filter(|at| is_small(**at)).count() > SMALL_PACKS_MAX;
     let is_sparse = |at: &usize| {
-        shelf.packs[*at].is_retired
+        pack_set.packs[*at].is_retired
             || uses[*at].needed_bytes * 100 < uses[*at].bytes * NEEDED_PERCENT_MIN
             || (merges && is_small(*at))
     };
@@ -309,14 +309,18 @@ fn sort_out(shelf: &Shelf) -> (Vec<usize>, BTreeSet<usize>) {
 }
 
 /// The pack that stays and has a verified copy of this blob.
-fn whole_copy(shelf: &mut Shelf, id: BlobId, going: &BTreeSet<usize>) -> Result<Option<String>> {
-    for at in shelf.copies(id) {
-        let pack = shelf.entries[at].pack as usize;
+fn intact_copy(
+    pack_set: &mut PackSet,
+    id: BlobId,
+    going: &BTreeSet<usize>,
+) -> Result<Option<String>> {
+    for at in pack_set.copies(id) {
+        let pack = pack_set.entries[at].pack as usize;
         if !going.contains(&pack)
-            && !shelf.packs[pack].is_retired
-            && if_whole(shelf.read_entry(at))?.is_some()
+            && !pack_set.packs[pack].is_retired
+            && if_intact(pack_set.read_entry(at))?.is_some()
         {
-            return Ok(Some(shelf.packs[pack].name.clone()));
+            return Ok(Some(pack_set.packs[pack].name.clone()));
         }
     }
     Ok(None)

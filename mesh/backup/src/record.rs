@@ -13,7 +13,7 @@ pub struct Backup {
     pub id: String,
     /// One more than the highest number before it. This orders backups, because a clock may be wrong.
     pub number: u64,
-    /// When it began, unix seconds.
+    /// When the backup began, unix seconds.
     pub time: u64,
     /// The id of the mesh.
     pub mesh: String,
@@ -35,7 +35,7 @@ pub struct Service {
     pub name: String,
     /// Why items are lacking.
     pub failure: Option<String>,
-    /// Why its data may be older than the backup. It can be restored all the same.
+    /// Why its data may be older than the backup. It can be restored anyway.
     pub doubt: Option<String>,
     /// Whether its images are among the items.
     pub has_images: bool,
@@ -47,9 +47,9 @@ pub struct Service {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Item {
-    /// What it is, in the words of the caller.
+    /// A name that the caller chooses.
     pub name: String,
-    /// The shelf with its blobs.
+    /// The pack set with its blobs.
     pub shelf: String,
     /// The size of its content.
     pub bytes: u64,

@@ -8,10 +8,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::check::{Affected, Fault, FaultKind};
-use crate::error::if_whole;
+use crate::error::if_intact;
 use crate::inventory::Inventory;
 use crate::key::{BlobId, KeyFiles, MasterKey, NAME_DIGITS, random_name};
-use crate::mark::Mark;
+use crate::marker::Marker;
 use crate::pack::{DATA, decompress};
 use crate::record::short;
 use crate::{Backup, Error, Result, folder};
@@ -63,7 +63,7 @@ impl Repository {
         let (key, draft) = (MasterKey::random(), path.join(format!(".{}", random_name())));
         folder::create(&path)?;
         folder::create(&draft)?;
-        // Of two that create at once, only one can give its folder the name: no folder replaces one that has files.
+        // If two processes create it at once, only one rename succeeds: a rename never replaces a folder that has files.
         let stored = key.store(&draft, passphrase).and_then(|_| {
             fs::rename(&draft, path.join(KEYS)).map_err(Error::io("create", &path.join(KEYS)))
         });
@@ -137,7 +137,7 @@ impl Repository {
     /// Keeps prunes from deleting until the result is dropped. On a disk that cannot be written, it does nothing.
     #[must_use]
     pub fn hold(&self) -> impl Send + use<> {
-        Mark::set(self).ok()
+        Marker::set(self).ok()
     }
 
     pub(crate) fn key(&self) -> &MasterKey {
@@ -152,15 +152,15 @@ impl Repository {
         folder::hex_names(&self.path().join(BACKUPS), NAME_DIGITS)
     }
 
-    /// The folders of the shelves that exist.
-    pub(crate) fn shelf_folders(&self) -> Result<Vec<String>> {
+    /// The folders of the pack sets that exist.
+    pub(crate) fn pack_set_folders(&self) -> Result<Vec<String>> {
         folder::hex_names(&self.path().join(DATA), NAME_DIGITS)
     }
 
     /// Writes compressed and encrypted JSON into a new file, and returns its size.
     pub(crate) fn write_document(
         &self,
-        mark: &Mark,
+        marker: &Marker,
         file: &str,
         value: &impl Serialize,
     ) -> Result<u64> {
@@ -171,7 +171,7 @@ impl Repository {
         let path = self.path().join(file);
         let mut bytes = zstd::bulk::compress(&json, 3).map_err(Error::io("compress", &path))?;
         self.key().of_file(file).seal(0, &[], &mut bytes);
-        let mut new = mark.new_file()?;
+        let mut new = marker.new_file()?;
         new.write(&bytes)?;
         new.finish(&path).map(|()| bytes.len() as u64)
     }
@@ -186,6 +186,6 @@ impl Repository {
 
     /// None if the file is damaged or missing.
     pub(crate) fn whole_document<T: DeserializeOwned>(&self, file: &str) -> Result<Option<T>> {
-        if_whole(self.read_document(file))
+        if_intact(self.read_document(file))
     }
 }

@@ -1,20 +1,20 @@
-//! Writes a backup: first its mark, then its packs, and last the file that names its items.
+//! Writes a backup: first its marker, then its packs, and last the file that names its items.
 
 use std::collections::BTreeSet;
 
 use fastcdc::v2020::FastCDC;
 
-use crate::error::if_whole;
+use crate::error::if_intact;
 use crate::inventory::Inventory;
 use crate::key::{BlobId, KeyFiles, random_name};
 use crate::list::ListWriter;
-use crate::mark::Mark;
+use crate::marker::Marker;
 use crate::pack::PackWriter;
+use crate::pack_set::{Health, PACK_SET_BLOBS_MAX};
 use crate::repository::{BACKUPS, KEYS};
-use crate::shelf::{Health, SHELF_BLOBS_MAX};
-use crate::{Backup, Error, Item, Listing, Repository, Result, Shelf, folder};
+use crate::{Backup, Error, Item, Listing, PackSet, Repository, Result, folder};
 
-/// Content is cut where its bytes say, so that a manifest with a new entry shares its other pieces with the old one.
+/// Chunking is content-defined, so a manifest with a new entry shares its other pieces with the old one.
 const PIECE_BYTES_MIN: usize = 4 << 10;
 const PIECE_BYTES: usize = 16 << 10;
 const PIECE_BYTES_MAX: usize = 64 << 10;
@@ -23,14 +23,14 @@ const PIECE_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug)]
 pub struct Draft {
     repository: Repository,
-    mark: Mark,
+    marker: Marker,
     earlier: Listing,
 }
 
-/// Adds items to one shelf. They are durable after [`ShelfWriter::finish`].
+/// Adds items to one pack set. They are durable after [`PackSetWriter::finish`].
 #[derive(Debug)]
-pub struct ShelfWriter<'a> {
-    shelf: Shelf,
+pub struct PackSetWriter<'a> {
+    pack_set: PackSet,
     name: String,
     packs: PackWriter<'a>,
     added: BTreeSet<BlobId>,
@@ -41,7 +41,7 @@ pub struct ShelfWriter<'a> {
 /// Writes the content of one item.
 #[derive(Debug)]
 pub struct ContentWriter<'a, 'b> {
-    shelf: &'b mut ShelfWriter<'a>,
+    pack_set: &'b mut PackSetWriter<'a>,
     waiting: Vec<u8>,
     pieces: ListWriter,
     bytes: u64,
@@ -50,15 +50,15 @@ pub struct ContentWriter<'a, 'b> {
 impl Repository {
     /// Begins a backup, and removes the unfinished files of dead ones.
     pub fn begin(&self) -> Result<Draft> {
-        let mark = Mark::set(self)?;
-        mark.is_alone()?;
+        let marker = Marker::set(self)?;
+        marker.is_only_user()?;
         let keys = self.path().join(KEYS);
         KeyFiles::read(&keys)?.repair(&keys)?;
         let mut inventory = Inventory::read(self)?;
         if inventory.files.is_empty() {
-            inventory.write(self, &mark)?;
+            inventory.write(self, &marker)?;
         }
-        Ok(Draft { repository: self.clone(), earlier: self.list()?, mark })
+        Ok(Draft { repository: self.clone(), earlier: self.list()?, marker })
     }
 }
 
@@ -68,46 +68,52 @@ impl Draft {
         &self.earlier
     }
 
-    /// Reads the index of a shelf, without its retired and unreadable packs.
-    pub fn shelf(&self, name: &str) -> Result<ShelfWriter<'_>> {
-        let folder = self.repository.key().shelf_folder(name);
-        Ok(ShelfWriter {
-            shelf: Shelf::load(&self.repository, &folder, |pack| !pack.is_retired)?,
+    /// Reads the index of a pack set, without its retired and unreadable packs.
+    pub fn pack_set(&self, name: &str) -> Result<PackSetWriter<'_>> {
+        let folder = self.repository.key().pack_set_folder(name);
+        Ok(PackSetWriter {
+            pack_set: PackSet::load(&self.repository, &folder, |pack| !pack.is_retired)?,
             name: name.to_owned(),
-            packs: PackWriter::new(&self.repository, &self.mark, &folder),
+            packs: PackWriter::new(&self.repository, &self.marker, &folder),
             added: BTreeSet::new(),
             is_broken: false,
         })
     }
 
+    /// The released name of [`Self::pack_set`].
+    #[doc(hidden)]
+    pub fn shelf(&self, name: &str) -> Result<PackSetWriter<'_>> {
+        self.pack_set(name)
+    }
+
     /// Gives the backup its id and number, and makes it visible. Returns the bytes that this has written.
     pub fn commit(self, backup: &mut Backup) -> Result<u64> {
-        let Self { repository, mark, earlier } = self;
+        let Self { repository, marker, earlier } = self;
         let listing = repository.list()?;
         let highest = listing.backups.last().map_or(0, |it| it.number);
         backup.number = highest.max(Inventory::read(&repository)?.number) + 1;
         backup.id = random_name();
-        mark.confirm()?;
+        marker.confirm()?;
         let file = format!("{BACKUPS}/{}", backup.id);
-        let bytes = repository.write_document(&mark, &file, backup)?;
-        // A prune removes a mark before it lists the backups. So it has seen this backup, or the mark is gone.
-        mark.confirm()?;
+        let bytes = repository.write_document(&marker, &file, backup)?;
+        // A prune removes a marker before it lists the backups. So it has seen this backup, or the marker is gone.
+        marker.confirm()?;
         let note = || {
             let mut inventory = Inventory::read(&repository)?;
             let present = folder::names(&repository.path().join(BACKUPS))?;
             let known = earlier.backups.iter().filter(|it| present.contains(&it.id));
             known.chain([&*backup]).for_each(|it| inventory.add(it));
-            inventory.write(&repository, &mark)
+            inventory.write(&repository, &marker)
         };
-        // The backup is whole without it.
+        // The backup is complete without the inventory.
         Ok(bytes + note().unwrap_or(0))
     }
 }
 
-impl<'a> ShelfWriter<'a> {
+impl<'a> PackSetWriter<'a> {
     /// Whether the chunk with this BLAKE3 hash need not be put.
     pub fn has_chunk(&self, hash: &[u8; 32]) -> bool {
-        self.has(self.shelf.repository.key().blob_id(hash))
+        self.has(self.pack_set.repository.key().blob_id(hash))
     }
 
     /// Stores a chunk, unless it is there.
@@ -117,14 +123,21 @@ impl<'a> ShelfWriter<'a> {
 
     /// Whether an item of an earlier backup can be a part of this one.
     pub fn has_item(&mut self, item: &Item) -> Result<bool> {
-        let is_whole = if_whole(self.shelf.survey(item))? == Some(Health::Whole);
+        let is_whole = if_intact(self.pack_set.survey(item))? == Some(Health::Whole);
         // A pack that was retired just now has made the survey read its blobs.
-        Ok(item.shelf == self.name && is_whole && self.shelf.packs.iter().all(|it| !it.is_retired))
+        Ok(item.shelf == self.name
+            && is_whole
+            && self.pack_set.packs.iter().all(|it| !it.is_retired))
     }
 
     /// Begins the content of an item.
     pub fn content(&mut self) -> ContentWriter<'a, '_> {
-        ContentWriter { shelf: self, waiting: Vec::new(), pieces: ListWriter::default(), bytes: 0 }
+        ContentWriter {
+            pack_set: self,
+            waiting: Vec::new(),
+            pieces: ListWriter::default(),
+            bytes: 0,
+        }
     }
 
     /// Stores an item whose content is at hand.
@@ -142,9 +155,9 @@ impl<'a> ShelfWriter<'a> {
     ) -> Result<()> {
         let mut list = ListWriter::default();
         for (hash, bytes) in chunks {
-            let id = self.shelf.repository.key().blob_id(&hash);
+            let id = self.pack_set.repository.key().blob_id(&hash);
             if !self.has(id) {
-                return Err(Error::Missing(self.shelf.path()));
+                return Err(Error::Missing(self.pack_set.path()));
             }
             list.push(id, |page| self.put(page))?;
             item.chunk_bytes += u64::from(bytes);
@@ -156,24 +169,24 @@ impl<'a> ShelfWriter<'a> {
     /// Makes everything durable. Returns the bytes that were written.
     pub fn finish(mut self) -> Result<u64> {
         if self.is_broken {
-            return Err(Error::Missing(self.shelf.path()));
+            return Err(Error::Missing(self.pack_set.path()));
         }
         self.packs.flush()?;
         // A process that was killed may not have synced the names of its packs.
-        if self.packs.written.is_empty() && !self.shelf.packs.is_empty() {
-            folder::sync(&self.shelf.path())?;
+        if self.packs.written.is_empty() && !self.pack_set.packs.is_empty() {
+            folder::sync(&self.pack_set.path())?;
         }
         Ok(self.packs.bytes)
     }
 
     fn has(&self, id: BlobId) -> bool {
-        self.shelf.can_build_on(id) || self.added.contains(&id)
+        self.pack_set.can_build_on(id) || self.added.contains(&id)
     }
 
     fn put(&mut self, content: &[u8]) -> Result<BlobId> {
-        let id = self.shelf.repository.name_of(content);
+        let id = self.pack_set.repository.name_of(content);
         if !self.has(id) {
-            if self.shelf.entries.len() + self.added.len() >= SHELF_BLOBS_MAX {
+            if self.pack_set.entries.len() + self.added.len() >= PACK_SET_BLOBS_MAX {
                 return Err(Error::TooLarge(
                     "the backups of one instance have 8 million chunks. Keep fewer backups",
                 ));
@@ -199,19 +212,19 @@ impl ContentWriter<'_, '_> {
     /// Ends the content.
     pub fn finish(mut self, name: &str) -> Result<Item> {
         self.cut(1)?;
-        let content = self.pieces.finish(|page| self.shelf.put(page))?;
-        let (name, shelf) = (name.to_owned(), self.shelf.name.clone());
-        Ok(Item { name, shelf, bytes: self.bytes, chunk_bytes: 0, content, chunks: None })
+        let content = self.pieces.finish(|page| self.pack_set.put(page))?;
+        let (name, pack_set) = (name.to_owned(), self.pack_set.name.clone());
+        Ok(Item { name, shelf: pack_set, bytes: self.bytes, chunk_bytes: 0, content, chunks: None })
     }
 
-    /// Stores pieces while so many bytes wait.
+    /// Stores pieces while this many bytes wait.
     fn cut(&mut self, bytes_min: usize) -> Result<()> {
         while self.waiting.len() >= bytes_min {
             let first =
                 FastCDC::new(&self.waiting, PIECE_BYTES_MIN, PIECE_BYTES, PIECE_BYTES_MAX).next();
             let length = first.map_or(self.waiting.len(), |piece| piece.length);
-            let id = self.shelf.put(&self.waiting[..length])?;
-            self.pieces.push(id, |page| self.shelf.put(page))?;
+            let id = self.pack_set.put(&self.waiting[..length])?;
+            self.pieces.push(id, |page| self.pack_set.put(page))?;
             self.waiting.drain(..length);
         }
         Ok(())

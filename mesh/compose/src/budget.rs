@@ -6,7 +6,7 @@ use crate::disk::Disk;
 use crate::error::{ComposeError, Place};
 use crate::file::Source;
 
-/// The most bytes that are read or copied for one compose file, with the files that it names.
+/// The maximum number of bytes that are read or copied for one compose file, with the files that it names.
 const GROWN_BYTES_MAX: usize = 16 << 20;
 
 /// What was read or copied so far.

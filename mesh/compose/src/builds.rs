@@ -113,7 +113,7 @@ pub(crate) fn read(
             continue;
         }
         BUILD.check(&node, warnings)?;
-        // Anybody can have an image with a made-up name in a registry.
+        // Anybody could publish an image under a generated name.
         let is_named = service.get("image").is_some_and(|it| it.text().map(str::trim) != Ok(""));
         let when = match service.get("pull_policy").map_or(Ok(""), Node::text)? {
             "build" => BuildWhen::Always,
@@ -156,7 +156,7 @@ fn plain_options(
     let mut all = Vec::new();
     let pairs = |key, signs| build.get(key).map_or(Ok(Vec::new()), |it| it.pairs(signs));
     for (at, name, value) in pairs("args", &['='][..])? {
-        // A name alone takes over the variable of the caller, if there is one.
+        // A name alone inherits the variable of the caller, if there is one.
         if let Some(value) = value.or_else(|| paths.variables.get(&name)) {
             paths.variables.budget.spend_at(value.len(), &at)?;
             all.push(format!("--build-arg={name}={value}"));

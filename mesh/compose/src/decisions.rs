@@ -23,15 +23,15 @@ use crate::warnings::Warnings;
 pub struct Known {
     /// The present containers of the service.
     pub before: Containers,
-    /// Whether the service exists, but no board tells its present containers.
+    /// Whether the service exists, but no board reports its present containers.
     pub is_untold: bool,
-    /// The paths that were state at the last run. The order cannot tell `/media` from `./media`: both are the volume `media`.
+    /// The paths that were state at the last run. The order cannot distinguish `/media` from `./media`: both are the volume `media`.
     pub state: Vec<PathBuf>,
     /// The containers of the other services, by their names.
     pub others: BTreeMap<String, Containers>,
     /// The data folder of this board.
     pub data_folder: Option<PathBuf>,
-    /// Whether this computer is no board, so that its disks tell nothing about those of the boards.
+    /// Whether this computer is a client. Its disks then say nothing about the disks of the boards.
     pub is_client: bool,
 }
 
@@ -47,7 +47,7 @@ pub struct Decision {
     pub kept: Kept,
     /// Why.
     pub reason: Reason,
-    /// Whether a board that lacks this path of its own makes a folder.
+    /// Whether a board creates a folder if this local path is missing.
     pub is_made: bool,
     /// Whether this computer has the path.
     pub exists: bool,
@@ -61,17 +61,17 @@ pub enum Kept {
     State,
     /// On each board for itself.
     Local,
-    /// The user must say that. The containers have it as a path of the board meanwhile, and must not be ordered.
+    /// The user must decide. Until then the path counts as local, and the containers must not be ordered.
     Undecided,
 }
 
-/// Why a path is kept in one way.
+/// The reason for a decision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Reason {
     /// One of the [`Options`] names it.
     Given,
-    /// The present order has it so.
+    /// The present order has this decision.
     Earlier,
     /// It is in the folder of the compose file.
     Beside,
@@ -99,7 +99,7 @@ pub enum Reason {
     Everywhere,
     /// The earlier decision is unknown: see [`Known::is_untold`].
     Untold,
-    /// One of the [`Options`] names this path, which covers no mount. It may be a slip.
+    /// One of the [`Options`] names this path, which covers no mount. It may be a typo.
     Stray(PathBuf),
     /// It may mean a path of this client, or one of the boards.
     Client,
@@ -226,13 +226,13 @@ impl Rule<'_> {
         let beside = uses.keys().filter(|path| path.starts_with(self.folder));
         self.taken.extend(beside.map(|path| name_of(self.folder, path)));
         let (mut all, disks) = (Decisions::new(), Disks::of_this_computer());
-        let stray = self.stray_option(&uses, warnings);
+        let stray = self.unused_option(&uses, warnings);
         for (&path, binds) in &uses {
             let is_writable = binds.iter().any(|bind| !bind.read_only);
             let outer = path.ancestors().find_map(|up| all.get(up));
             let (kept, reason) = self.settled(path, outer).unwrap_or_else(|| {
-                match (self.doubt(path, is_writable, (&uses, &disks)), stray) {
-                    // A volume of this name may have the path, and is not dropped unasked.
+                match (self.reason_against_copy(path, is_writable, (&uses, &disks)), stray) {
+                    // A volume of this name may hold the path's data, so the user is asked before it is dropped.
                     (Some(reason), _) if is_writable || self.had_name(path) => {
                         (Kept::Undecided, reason)
                     }
@@ -272,7 +272,7 @@ impl Rule<'_> {
     }
 
     /// Warns of each option that covers no mount, and returns one of them.
-    fn stray_option(&self, uses: &Uses<'_>, warnings: &mut Warnings) -> Option<&Path> {
+    fn unused_option(&self, uses: &Uses<'_>, warnings: &mut Warnings) -> Option<&Path> {
         let mut stray = None;
         for (option, roots) in [("--state", &self.options.state), ("--local", &self.options.local)]
         {
@@ -364,8 +364,8 @@ impl Rule<'_> {
             .or_else(|| self.known.is_untold.then_some((Kept::Undecided, Reason::Untold)))
     }
 
-    /// What speaks against a copy. The slow look at the size comes last.
-    fn doubt(
+    /// A reason not to copy the path. The slow check of the size comes last.
+    fn reason_against_copy(
         &self,
         path: &Path,
         is_writable: bool,
@@ -381,14 +381,16 @@ impl Rule<'_> {
         });
         let is_collection = !path.is_file() && names.any(survey::is_collection);
         let data_folder = self.known.data_folder.as_deref();
-        None.or_else(|| (!is_writable && survey::is_kept_fresh(path)).then_some(Reason::Renewed))
-            .or_else(|| data_folder.is_some_and(overlaps).then_some(Reason::DataFolder))
-            .or_else(|| survey::is_secret(path, self.home.as_deref()).then_some(Reason::Secret))
-            .or_else(|| self.other_writer(path).map(Reason::Shared))
-            .or_else(|| disks.remote(path).map(|kind| Reason::Remote(kind.to_owned())))
-            .or_else(|| disks.missing(path).map(|point| Reason::NotMounted(point.to_owned())))
-            .or_else(|| is_collection.then_some(Reason::Collection))
-            .or_else(|| survey::is_large(path).then_some(Reason::Large))
+        None.or_else(|| {
+            (!is_writable && survey::is_updated_by_board(path)).then_some(Reason::Renewed)
+        })
+        .or_else(|| data_folder.is_some_and(overlaps).then_some(Reason::DataFolder))
+        .or_else(|| survey::is_secret(path, self.home.as_deref()).then_some(Reason::Secret))
+        .or_else(|| self.other_writer(path).map(Reason::Shared))
+        .or_else(|| disks.remote(path).map(|kind| Reason::Remote(kind.to_owned())))
+        .or_else(|| disks.missing(path).map(|point| Reason::NotMounted(point.to_owned())))
+        .or_else(|| is_collection.then_some(Reason::Collection))
+        .or_else(|| survey::is_large(path).then_some(Reason::Large))
     }
 
     /// Another service that writes to the path, or to a part of it: on the board, or in its own copy.
@@ -469,7 +471,7 @@ impl Rule<'_> {
         )
     }
 
-    /// An empty folder cannot stand in for one with files. So such a path keeps the service on the boards that have it.
+    /// An empty folder cannot replace one with files. So such a path keeps the service on the boards that have it.
     fn is_made(&self, path: &Path, binds: &[&Bind]) -> bool {
         if !binds.iter().all(|bind| bind.may_create) || !survey::may_be_made(path) {
             return false;

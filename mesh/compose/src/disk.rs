@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::survey;
 
-/// A pasted project that was never on a computer has a made-up folder in this one.
+/// A pasted project that was never on a computer has a virtual folder in this one.
 pub const PASTED: &str = "/<pasted>";
 
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -63,8 +63,8 @@ impl Disk {
         !self.is_pasted() && survey::is_empty(path)
     }
 
-    /// Whether `text` begins in a made-up folder, which has nothing around it, and leads to a `path` outside.
-    pub(crate) fn is_astray(&self, text: &str, path: &Path) -> bool {
+    /// Whether `text` starts in the virtual folder of a pasted project, and leads to a `path` outside of it.
+    pub(crate) fn escapes_project(&self, text: &str, path: &Path) -> bool {
         let Self::Pasted(it) = self else { return false };
         let begins_inside = !text.starts_with(['/', '~']) || text.starts_with(PASTED);
         begins_inside
@@ -97,7 +97,7 @@ impl fmt::Debug for Disk {
     }
 }
 
-/// The sentence that refuses something of this computer to a pasted file.
+/// The error message for a pasted file that refers to something on this computer.
 pub fn not_pasted(what: impl fmt::Display) -> String {
     format!(
         "a pasted file cannot use {what}, because it gets nothing from the computer that serves the API: use `hedgerow run` on \
@@ -105,12 +105,12 @@ pub fn not_pasted(what: impl fmt::Display) -> String {
     )
 }
 
-/// The made-up folder of a pasted project.
+/// The virtual folder of a pasted project.
 pub(crate) fn folder_for(name: &str) -> PathBuf {
     Path::new(PASTED).join(name)
 }
 
-/// A path for people. A made-up folder is left out.
+/// A path for users. A virtual folder is left out.
 pub(crate) fn shown(path: &Path) -> &Path {
     let Ok(below) = path.strip_prefix(PASTED) else { return path };
     let mut parts = below.components();

@@ -103,7 +103,7 @@ pub(crate) fn add(
             return Err(at.error(FORM));
         }
         let value = match after.strip_prefix(['=', ':']) {
-            // A name alone takes over the value that the variable has outside.
+            // A name alone inherits the value that the variable has outside.
             None => {
                 rest = after;
                 outer.get(name)

@@ -9,7 +9,7 @@ use crate::project::Loader;
 use crate::variables::Variables;
 use crate::yaml::Node;
 
-/// The most services that extend each other in a row.
+/// The longest chain of `extends`.
 const CHAIN_MAX: usize = 64;
 
 /// The `services` of each file that was needed so far. None: the file that is being read.
@@ -35,7 +35,7 @@ pub(crate) fn resolve(
     Ok(())
 }
 
-/// The service that this one extends, the one that that one extends, and so on.
+/// The chain of services that this one extends, nearest first.
 fn bases(
     service: &Node,
     known: &mut Known,

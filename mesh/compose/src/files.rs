@@ -29,7 +29,7 @@ type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 pub struct Files {
     /// At least one.
     pub(crate) paths: Vec<PathBuf>,
-    /// A further folder with a `.env`, whose variables go before those beside the first file.
+    /// A further folder with a `.env`, whose variables override those beside the first file.
     pub(crate) start: Option<PathBuf>,
     pub(crate) warnings: Vec<(Place, String)>,
     pub(crate) disk: Disk,
@@ -53,7 +53,7 @@ impl Files {
     }
 
     /// The same files for the service `name`, but not on this computer. The project can read only `texts`, and only `imports` have
-    /// content to mount. Relative paths begin in the absolute `folder`, or else in a made-up one.
+    /// content to mount. Relative paths begin in the absolute `folder`, or else in a virtual one.
     #[must_use]
     pub fn pasted(
         self,

@@ -6,7 +6,7 @@ use crate::yaml::Node;
 
 /// The keys that one kind of map can have.
 pub(crate) struct Keys {
-    /// Keys that are read, or whose absence nobody notices.
+    /// Keys that are read, or that can be ignored without a warning.
     pub(crate) known: &'static [&'static str],
     /// Keys without effect, and what to know about them.
     pub(crate) no_effect: &'static [(&'static str, &'static str)],
@@ -179,7 +179,7 @@ impl Keys {
     /// Checks the keys of the map.
     ///
     /// # Errors
-    /// A key looks like a typing mistake. Without it, the service would run, but not as its author wants.
+    /// A key looks like a typo. Without it, the service would run, but not as its author wants.
     pub(crate) fn check(&self, map: &Node, warnings: &mut Warnings) -> Result<(), ComposeError> {
         for (key, _) in map.map()? {
             let name = &*key.name;
@@ -191,9 +191,9 @@ impl Keys {
                 continue;
             }
             let all = self.known.iter().chain(self.no_effect.iter().map(|(other, _)| other));
-            // The comparison is slow, and a long text is no typing mistake.
+            // The comparison is slow, and a long text is no typo.
             let all = all.filter(|other| name.len() <= 2 * other.len() + 2);
-            let nearest = all.map(|other| (mistakes(name, other), *other)).min();
+            let nearest = all.map(|other| (edit_distance(name, other), *other)).min();
             match nearest {
                 Some((count, other)) if count <= 1 + usize::from(name.len() > 5) => {
                     return Err(key.at.error(format!("`{name}` is unknown: write `{other}`")));
@@ -206,7 +206,7 @@ impl Keys {
 }
 
 /// How many letters must be added, removed or replaced to make one word of the other.
-pub(crate) fn mistakes(word: &str, other: &str) -> usize {
+pub(crate) fn edit_distance(word: &str, other: &str) -> usize {
     // `Ports`, `env-file` and `envFile` are one mistake.
     let plain = |word: &str| word.to_ascii_lowercase().replace(['-', '_', ' '], "");
     if plain(word) == plain(other) {

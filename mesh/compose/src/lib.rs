@@ -125,7 +125,7 @@ pub fn read(
 }
 
 /// As [`read`], in a mesh with other services or an earlier version. A mounted path keeps its decision, and stays in the volume
-/// that has its data, whatever is mounted above it. An [undecided](Kept::Undecided) path is no error here.
+/// that has its data, whatever is mounted above it. An [undecided](Kept::Undecided) path is not an error here.
 ///
 /// # Errors
 /// As for [`read`].
@@ -246,7 +246,7 @@ fn check_order(services: &[(Key, Node)], containers: &Containers) -> Result<(), 
     })
 }
 
-/// A valid name of a service, as like this one as possible.
+/// The valid service name that is closest to this name.
 fn service_name(name: &str) -> String {
     let valid = |c: char| match c.to_ascii_lowercase() {
         c if c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.') => c,

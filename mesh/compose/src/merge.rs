@@ -132,7 +132,7 @@ fn maps(mut all: Map, own: Map, path: &[&str]) -> Result<Map, ComposeError> {
     Ok(all)
 }
 
-/// The list without the items that a later one stands for.
+/// The list without the items that a later item overrides.
 fn distinct(mut all: Vec<Node>, rule: Rule) -> Vec<Node> {
     let mut seen = HashSet::new();
     match rule {

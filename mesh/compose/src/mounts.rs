@@ -54,7 +54,7 @@ impl Bind {
         }
     }
 
-    /// Whether the author of this mount has a file in mind.
+    /// Whether the names suggest that this mount is a file.
     pub(crate) fn is_named_like_file(&self, source: &Path) -> bool {
         !self.has_slash && survey::is_named_like_file(source, Path::new(&self.target))
     }
@@ -125,7 +125,7 @@ impl Paths<'_> {
             None => self.folders.of(at).unwrap_or(self.folder).join(text),
         };
         let path = plain(&path);
-        if self.disk().is_astray(text, &path) {
+        if self.disk().escapes_project(text, &path) {
             return Err(at.error(not_pasted(shown(Path::new(text)).display())));
         }
         Ok(path)
@@ -176,7 +176,7 @@ pub(crate) fn read(
             binds.push(single_file(item, (key, folder), file, paths, warnings)?);
         }
     }
-    // The last one counts: a service can replace what it takes over from another one with `extends`.
+    // The last one counts: a service can replace what it inherits from another one with `extends`.
     let mut last: Vec<Bind> = Vec::new();
     for bind in binds {
         last.retain(|other| other.target != bind.target);

@@ -10,7 +10,7 @@ use crate::error::ComposeError;
 use crate::warnings::Warnings;
 use crate::yaml::{Key, Node, Value};
 
-/// A network has room for a router and a container only up to this length of its prefix.
+/// The longest prefix that leaves addresses for a router and a container.
 const PREFIX_MAX: u8 = 30;
 /// The label that tells the Docker API the `container_name`. Among the aliases, nothing marks that name.
 pub const NAME_LABEL: &str = "hedgerow.container_name";
@@ -229,7 +229,7 @@ fn share(
     };
     let Some(first) = named(service).transpose()? else { return Ok(()) };
     let mut owner = first;
-    // A circle is refused later, as a circle of containers that wait for each other.
+    // A cycle is refused later, by the check of the start order.
     for _ in services {
         owner = named(&services[owner].1).transpose()?.unwrap_or(owner);
     }
@@ -266,7 +266,7 @@ fn link(
         if alias != name && !other.aliases.iter().any(|it| it == alias) {
             other.aliases.push(alias.to_owned());
         }
-        // Release 0.3.0 takes files whose links go both ways.
+        // Release 0.3.0 accepts containers that link to each other.
         let own = containers[number].name.clone();
         if !waits_for(containers, name, &own) {
             wait_for(&mut containers[number], name.to_owned());

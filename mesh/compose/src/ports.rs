@@ -173,9 +173,9 @@ fn long(item: &Node, warnings: &mut Warnings) -> Result<Entry, ComposeError> {
     let target = item.get("target").ok_or_else(|| {
         item.error("`target` is missing: the port on which the program in the container listens")
     })?;
-    let spoken = item.get("app_protocol").map(Node::text).transpose()?;
+    let http_ports = item.get("app_protocol").map(Node::text).transpose()?;
     let mut entry = Entry {
-        is_http: spoken.is_some_and(|it| it.eq_ignore_ascii_case("http")),
+        is_http: http_ports.is_some_and(|it| it.eq_ignore_ascii_case("http")),
         protocol: item.get("protocol").map_or(Ok(Protocol::Tcp), |it| protocol(it, it.text()?))?,
         numbers: range(target, target.text()?)?,
         published: item.get("published").map_or(Ok(None), |it| given(it, it.text()?))?,

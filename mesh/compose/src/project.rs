@@ -14,11 +14,11 @@ use crate::warnings::Warnings;
 use crate::yaml::{Node, Value};
 use crate::{extends, file, keys, service_name, settings, yaml};
 
-/// The most times that a compose file is read for one project.
+/// The maximum number of times that a compose file is read for one project.
 const FILES_MAX: usize = 256;
-/// The most files that include each other in a row.
+/// The maximum number of files that include each other in a row.
 const INCLUDE_DEPTH_MAX: usize = 16;
-/// The keys at the top of a file that `include` takes over.
+/// The keys at the top of a file that `include` imports.
 const INCLUDED: [&str; 5] = ["services", "volumes", "networks", "secrets", "configs"];
 
 /// All files as one.
@@ -203,10 +203,10 @@ impl Loader<'_> {
         }
         for (_, service) in file.get_mut("services").map_or(&mut [][..], Node::entries_mut) {
             if let Some(names) = service.get_mut("environment") {
-                take_over(names, variables)?;
+                inherit_variables(names, variables)?;
             }
             if let Some(names) = service.get_mut("build").and_then(|it| it.get_mut("args")) {
-                take_over(names, variables)?;
+                inherit_variables(names, variables)?;
             }
         }
         for kind in ["secrets", "configs"] {
@@ -256,7 +256,7 @@ impl Loader<'_> {
 }
 
 /// Gives each name that stands alone the value of its variable.
-fn take_over(names: &mut Node, variables: &Variables<'_>) -> Result<(), ComposeError> {
+fn inherit_variables(names: &mut Node, variables: &Variables<'_>) -> Result<(), ComposeError> {
     *names = merge::pairs(names.clone())?;
     for (key, node) in names.entries_mut() {
         if let (Value::Empty, Some(value)) = (&node.value, variables.get(&key.name)) {

@@ -15,7 +15,7 @@ use crate::warnings::Warnings;
 use crate::yaml::{Key, Node, Value};
 use crate::{builds, env_file, limits, words};
 
-/// The most ports that one range of `expose` gives. A proxy takes the lowest one.
+/// The maximum number of ports that one range of `expose` gives. A proxy takes the lowest one.
 const EXPOSED_RANGE_MAX: usize = 64;
 
 /// The container, without its mounts and ports.
@@ -167,7 +167,7 @@ fn environment(
         if name.is_empty() || name.contains(char::is_whitespace) {
             return Err(at.error("the name of a variable is missing: write `NAME=value`"));
         }
-        // A name alone takes over the variable of the caller.
+        // A name alone inherits the variable of the caller.
         match value.or_else(|| paths.variables.get(&name)) {
             Some(value) => {
                 paths.variables.budget.spend_at(value.len(), &at)?;
@@ -182,7 +182,7 @@ fn environment(
     Ok(all)
 }
 
-/// Those of `labels` come before those of `label_file`.
+/// Those of `labels` override those of `label_file`.
 fn labels(
     service: &Node,
     paths: &Paths<'_>,

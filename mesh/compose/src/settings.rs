@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 
 use crate::error::{ComposeError, Place};
-use crate::keys::mistakes;
+use crate::keys::edit_distance;
 use crate::yaml::{Node, Value};
 
 pub(crate) const KEY: &str = "x-hedgerow";
@@ -103,8 +103,8 @@ impl Settings {
 
 /// The settings of the file. None: it has none.
 pub(crate) fn read(file: &Node) -> Result<Option<Settings>, ComposeError> {
-    // Every other key with `x-` is ignored, so a slip would go unnoticed.
-    let is_meant = |name: &str| name.len() < 2 * KEY.len() && mistakes(name, KEY) <= 2;
+    // Every other key with `x-` is ignored, so a typo would go unnoticed.
+    let is_meant = |name: &str| name.len() < 2 * KEY.len() && edit_distance(name, KEY) <= 2;
     if let Some((key, _)) = file.map()?.iter().find(|it| it.0.name != KEY && is_meant(&it.0.name)) {
         return Err(key.at.error(format!("`{}` is unknown: write `{KEY}`", key.name)));
     }

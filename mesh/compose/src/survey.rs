@@ -47,7 +47,7 @@ const SYSTEM: &[&str] = &[
 const SYSTEM_TOPS: &[&str] = &["/", "/etc", "/tmp", "/usr", "/var", "/var/lib"];
 /// The places of the system at which an empty folder does no harm.
 const MAY_BE_EMPTY: &[&str] = &["/usr/src", "/var/lib/docker", "/var/log"];
-/// Folders in `/run` that the system makes. One that root has made before would be in its way.
+/// Folders in `/run` that the system creates. That could fail if root has created them earlier.
 const RUN_OF_SYSTEM: &[&str] =
     &["containerd", "dbus", "docker", "podman", "systemd", "udev", "user"];
 
@@ -92,7 +92,7 @@ pub(crate) fn may_be_made(path: &Path) -> bool {
 }
 
 /// Whether programs of the board keep these files up to date, so that a copy would be of no use.
-pub(crate) fn is_kept_fresh(path: &Path) -> bool {
+pub(crate) fn is_updated_by_board(path: &Path) -> bool {
     path.iter().any(|part| part == "log" || part == "logs")
         || ending(path) == Some("log")
         || path.starts_with("/etc/letsencrypt")

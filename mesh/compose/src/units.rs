@@ -45,7 +45,7 @@ fn number(text: &str) -> Option<(f64, &str)> {
 }
 
 fn whole(number: f64) -> Option<u64> {
-    // Up to here, every whole number has a value of its own.
+    // Up to this limit, a float represents every integer exactly.
     (number <= 9_007_199_254_740_992.0).then_some(number.round() as u64)
 }
 

@@ -9,13 +9,13 @@ use crate::error::ComposeError;
 use crate::warnings::Warnings;
 use crate::yaml::{Node, Value};
 
-/// The most defaults that lie one in the other, as in `${A:-${B:-c}}`.
+/// The deepest nesting of defaults, as in `${A:-${B:-c}}`.
 const DEPTH_MAX: usize = 32;
 pub(crate) const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
 /// The variables that a compose file can use.
 pub(crate) struct Variables<'a> {
-    /// Those of the caller. They go before those of the file.
+    /// Those of the caller. They override those of the file.
     caller: &'a dyn Fn(&str) -> Option<String>,
     file: BTreeMap<String, String>,
     /// The value of `COMPOSE_PROJECT_NAME`, as soon as the name is decided.

@@ -20,7 +20,7 @@ pub(crate) struct Volumes<'a> {
     options: &'a Options,
     before: &'a Containers,
     decisions: Decisions,
-    /// Each volume, and what it is for people.
+    /// Each volume, with its description for messages.
     names: BTreeMap<String, String>,
     /// Folders and files of this computer, and the volume that each becomes.
     roots: BTreeMap<PathBuf, String>,
@@ -83,8 +83,8 @@ impl<'a> Volumes<'a> {
         for (path, at) in &paths {
             let is_free = |up: &&Path| {
                 let name = all.name_of(up);
-                let is_rival = |other: &Path| other != *up && all.name_of(other) == name;
-                !taken.contains(&name) && !paths.iter().any(|(other, _)| is_rival(other))
+                let conflicts = |other: &Path| other != *up && all.name_of(other) == name;
+                !taken.contains(&name) && !paths.iter().any(|(other, _)| conflicts(other))
             };
             let kept = path.ancestors().filter(|up| all.was_root(up, path)).find(is_free);
             let root = match (kept, all.root_of(path)) {
@@ -120,8 +120,8 @@ impl<'a> Volumes<'a> {
         Ok(())
     }
 
-    /// Adds a mount for each volume that lies in a mounted folder, so that the container sees one tree there. `mounts` are those
-    /// of `binds`, in their order.
+    /// Adds a mount for each volume that is in a mounted folder, so that the container sees one tree there. `mounts` are those of
+    /// `binds`, in their order.
     fn mount_inner(&self, binds: &[Bind], mounts: &mut Vec<Mount>, warnings: &mut Warnings) {
         for (bind, outer) in binds.iter().zip(mounts.clone()) {
             let Origin::Path(path) = &bind.from else { continue };
@@ -202,7 +202,7 @@ impl<'a> Volumes<'a> {
             Origin::Path(path) => match self.root_of(path).filter(|_| self.is_state(path)) {
                 Some((root, name)) => Source::Volume(self.inside(root, name, path)),
                 None => {
-                    // `run` tells about the usual places of this socket.
+                    // `run` reports the usual places of this socket.
                     let is_usual = path.parent().is_some_and(|folder| folder.ends_with("run"));
                     if path.ends_with("docker.sock") && !is_usual {
                         let text = "the container sees the containers of docker on its board, and not those of Hedgerow";

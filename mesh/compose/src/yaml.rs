@@ -1,4 +1,4 @@
-//! Reads YAML into a tree that knows where each value stands. Values stay as they are written, because `1.10` and `022` are
+//! Reads YAML into a tree that knows the position of each value. Values stay as they are written, because `1.10` and `022` are
 //! texts for most programs. Aliases and merge keys are resolved.
 
 use std::collections::HashMap;
@@ -10,9 +10,9 @@ use granit_parser::{Event, Parser, ScalarStyle, ScanError, Span, StrInput};
 use crate::budget::Budget;
 use crate::error::{ComposeError, Place};
 
-/// The most values of a file. A few lines of aliases can stand for billions.
+/// The maximum number of values of a file. A few lines of aliases can stand for billions.
 const NODES_MAX: usize = 100_000;
-/// The most lists and maps that lie one in the other.
+/// The deepest nesting of lists and maps.
 const DEPTH_MAX: usize = 64;
 
 /// A value and its place.
@@ -115,9 +115,9 @@ impl<'a> Tree<'a> {
             let problem = "this line is from a Markdown page: remove the lines with ```";
             return Place { line, column: 1, ..at }.error(problem);
         }
-        // The parser stops before or after a strange space.
+        // The parser stops before or after invalid whitespace.
         let lines = self.text.lines().take(at.line + 1).zip(1..);
-        let strange = lines.filter_map(|(line, number)| Some((number, strange_space(line)?)));
+        let strange = lines.filter_map(|(line, number)| Some((number, invalid_whitespace(line)?)));
         match strange.last() {
             Some((line, problem)) => Place { line, column: 1, ..at }.error(problem),
             None if error.info().contains("while parsing a block") => at.error(format!(
@@ -255,8 +255,8 @@ fn too_deep(at: &Place) -> ComposeError {
     at.error(format!("more than {DEPTH_MAX} lists or maps are nested here"))
 }
 
-/// What is wrong with the spaces of this line, if YAML does not take them for spaces.
-fn strange_space(line: &str) -> Option<&'static str> {
+/// Describes the whitespace in this line that YAML does not accept.
+fn invalid_whitespace(line: &str) -> Option<&'static str> {
     let text = line.trim_start_matches(' ');
     if text.starts_with('\t') && !text.trim().is_empty() {
         return Some("this line begins with a tab: use spaces only");

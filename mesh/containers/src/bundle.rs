@@ -21,7 +21,7 @@ use super::{init, seccomp};
 const ORDINAL: &str = "HEDGEROW_ORDINAL";
 
 /// What a container is given beside its own settings.
-pub(super) struct Surroundings<'a> {
+pub(super) struct Environment<'a> {
     /// The mounted root.
     pub(super) root: &'a Path,
     pub(super) mounts: &'a [Placed],
@@ -109,12 +109,12 @@ const READ_ONLY: [&str; 5] =
 /// Describes a container.
 ///
 /// # Errors
-/// It cannot run on this board, for users.
-pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Value, SetupError> {
+/// The container cannot run on this board. The text is for users.
+pub(super) fn describe(planned: &Planned, given: &Environment<'_>) -> Result<Value, SetupError> {
     let container = &planned.container;
     let user = container.user.as_ref().or(planned.image.user.as_ref());
     let user = User::find(&planned.root, user.map_or("", String::as_str), &container.groups)?;
-    // A setgid program must not be a way to leave the user's own group.
+    // A setgid program must not let the user drop the primary group.
     let groups: BTreeSet<_> = user.groups.iter().chain([&user.gid]).collect();
     let argv = planned.argv();
     if argv.is_empty() {
@@ -162,13 +162,13 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
             "maskedPaths": is_masked.then(|| masked(given.criu.is_some())),
             "readonlyPaths": is_masked.then_some(READ_ONLY),
             "seccomp": is_filtered(container).then(|| seccomp::profile(&capabilities(planned))),
-            // Without this, runc cuts the way back for all mounts.
+            // Without this, runc stops all mounts from propagating back.
             "rootfsPropagation": is_shared.then_some("shared"),
         },
     }))
 }
 
-fn namespaces(container: &Container, given: &Surroundings<'_>) -> Vec<Value> {
+fn namespaces(container: &Container, given: &Environment<'_>) -> Vec<Value> {
     let mut all = ["pid", "ipc", "uts", "mount"].map(|kind| json!({"type": kind})).to_vec();
     all.extend(given.network.iter().map(|path| json!({"type": "network", "path": path})));
     // With cgroup v1, the container has only its own groups mounted anyway.
@@ -184,8 +184,8 @@ fn namespaces(container: &Container, given: &Surroundings<'_>) -> Vec<Value> {
     all
 }
 
-/// The other end of a terminal is runc, which is no part of a checkpoint.
-fn has_terminal(container: &Container, given: &Surroundings<'_>) -> bool {
+/// The other end of a terminal is runc, which is not part of a checkpoint.
+fn has_terminal(container: &Container, given: &Environment<'_>) -> bool {
     let is_wanted = container.options().tty;
     if is_wanted && given.criu.is_some() {
         let name = &container.name;
@@ -295,7 +295,7 @@ fn can_give(capability: &str) -> bool {
         .is_some_and(|it| capability_is_in_bounding_set(it) == Ok(true))
 }
 
-fn mounts(planned: &Planned, given: &Surroundings<'_>) -> Vec<Value> {
+fn mounts(planned: &Planned, given: &Environment<'_>) -> Vec<Value> {
     let mount = |target: &str, kind: &str, source: &str, options: &[&str]| json!({"destination": target, "type": kind, "source": source, "options": options});
     let container = &planned.container;
     let shm = if container.shm_bytes == 0 { SHM_BYTES } else { container.shm_bytes };

@@ -40,7 +40,7 @@ impl Parent {
             return Self { path, controllers };
         }
         // The kernel enforces limits only below a group that has no processes itself.
-        let folder = folder.filter(|folder| cgroup::make_room(folder).is_ok());
+        let folder = folder.filter(|folder| cgroup::move_processes_to_leaf(folder).is_ok());
         let controllers = wanted.filter(|it| folder.as_ref().is_some_and(|own| enable(own, it)));
         Self { path, controllers: controllers.collect() }
     }
@@ -50,7 +50,7 @@ impl Parent {
         self.controllers.contains(&controller)
     }
 
-    /// Each run has a new group: if a container was killed while it was paused, its old group may be frozen for good.
+    /// Each run has a new group: if a container was killed while it was paused, its old group may be frozen permanently.
     pub(super) fn group(&self, container: &str) -> PathBuf {
         self.path.join(format!("{container}-{:x}", clock::now_ns()))
     }

@@ -1,7 +1,7 @@
-//! The life of one container: it waits for the containers that come first, runs, is checked, and is started again.
+//! The lifecycle of one container: it waits for the containers that come first, runs, is checked, and is started again.
 //!
-//! A container fails alone: it is started again after longer and longer pauses, and the others run on. It ends the service only
-//! if that cannot do without it. Then the board starts all containers again, or another board does.
+//! Containers fail independently: one is restarted with a growing backoff while the others keep running. The service ends only if
+//! it cannot work without that container. Then this board or another one restarts all containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -20,8 +20,8 @@ use tokio::time::{sleep, timeout};
 
 use super::error::{HealthError, RuncError};
 use super::failures::Failures;
-use super::news::{Failure, News};
 use super::plan::{Plan, Planned};
+use super::reports::{Failure, Reports};
 use super::runc::{Runc, Streams};
 
 /// A single container that fails within this time at its first start cannot run.
@@ -32,7 +32,7 @@ const FIRST_EVERY: Duration = Duration::from_secs(1);
 const LATE_AFTER: Duration = Duration::from_secs(5);
 /// The exit code of a container that cannot be started, as with docker.
 const NOT_STARTED: u8 = 127;
-/// The most characters of a reason for a failure. The news about all containers have one limit together.
+/// The maximum number of characters of a reason for a failure. The reports about all containers have one limit together.
 const WHY_CHARS_MAX: usize = 200;
 
 /// What a container is doing.
@@ -74,7 +74,7 @@ pub(super) struct Group {
     pub(super) service: PathBuf,
     pub(super) plan: Plan,
     pub(super) states: watch::Sender<States>,
-    /// The containers that keep failing or have failed for good, with a sentence for users.
+    /// The containers that keep failing or have failed permanently, with a sentence for users.
     pub(super) failing: watch::Sender<BTreeMap<String, String>>,
     /// Those of them that fail so quickly that they do not count as working.
     broken: watch::Sender<BTreeSet<String>>,
@@ -130,7 +130,7 @@ impl Group {
     }
 
     /// The result of the service when all containers have ended.
-    pub(super) fn last_words(&self) -> Result<(), Failure> {
+    pub(super) fn final_result(&self) -> Result<(), Failure> {
         let failing = self.failing_text();
         let is_fine = failing.is_empty() || *self.stopping.borrow();
         if is_fine { Ok(()) } else { Err(Failure::Ended(failing)) }
@@ -143,7 +143,7 @@ impl Group {
             .map(|it| &*it.name)
     }
 
-    /// Whether the run of a job ends with this container. The containers that others depend on only help.
+    /// Whether the run of a job ends with this container. The containers that others depend on are sidecars.
     fn is_task(&self, name: &str) -> bool {
         self.plan.is_job && self.dependents(name).next().is_none()
     }
@@ -163,7 +163,7 @@ impl Group {
         self.runs.borrow().get(name).copied().unwrap_or_default()
     }
 
-    /// Lets a container end and start again. That is no failure. Returns the number of its restarts so far.
+    /// Lets a container end and start again. That is not a failure. Returns the number of its restarts so far.
     pub(super) fn restart(&self, name: &str) -> io::Result<u32> {
         let (state, runs) = (self.states.borrow().get(name).copied(), self.runs_of(name));
         let refusal = match state {
@@ -180,7 +180,7 @@ impl Group {
         Err(io::Error::other(refusal))
     }
 
-    /// The containers that had ended for good and shall run again. The caller must [keep](Container::keep) them.
+    /// The containers that had ended permanently and shall run again. The caller must [keep](Container::keep) them.
     pub(super) fn revive(self: &Arc<Self>) -> Vec<Container> {
         let is_due = |planned: &&Planned| {
             let name = &planned.container.name;
@@ -190,7 +190,7 @@ impl Group {
         let all: Vec<_> =
             due.map(|planned| Container::new(self.clone(), planned.clone())).collect();
         for container in &all {
-            container.tell_failing(None);
+            container.report_failing(None);
             container.set(State::Waits);
         }
         all
@@ -255,7 +255,7 @@ impl Container {
     pub(super) async fn keep(self, mut restored: Option<Child>) -> Result<(), Failure> {
         match self.state() {
             State::Ended(code) => {
-                self.end_for_good(code, &End::Code(code));
+                self.end_permanently(code, &End::Code(code));
                 return Ok(());
             }
             State::Runs | State::Healthy => {}
@@ -289,10 +289,10 @@ impl Container {
             let is_unhealthy = matches!(end, End::Unhealthy { .. });
             let starts_again = is_unhealthy || self.starts_again(code);
             if starts_again || matches!(end, End::NotStarted(_)) {
-                self.judge(&end, worked, &failures, was_unhealthy)?;
+                self.handle_exit(&end, worked, &failures, was_unhealthy)?;
             }
             if !starts_again {
-                self.end_for_good(code, &end);
+                self.end_permanently(code, &end);
                 return Ok(());
             }
             was_unhealthy = is_unhealthy;
@@ -305,7 +305,7 @@ impl Container {
                 self.group.broken.send_if_modified(|broken| broken.insert(name.clone()));
             }
             if is_broken || failures.is_shown() {
-                self.tell_failing(Some(format!("container {name} keeps failing ({how})")));
+                self.report_failing(Some(format!("container {name} keeps failing ({how})")));
             }
             tokio::select! {
                 () = sleep(failures.pause()) => {}
@@ -336,7 +336,7 @@ impl Container {
     }
 
     /// Decides whether this end of the container is the end of the service.
-    fn judge(
+    fn handle_exit(
         &self,
         end: &End,
         worked: Duration,
@@ -347,14 +347,15 @@ impl Container {
         let is_only = !self.group.has_several();
         let is_needed = is_only || self.group.dependents(name).next().is_some();
         let none_works = !self.group.one_works();
-        let gives_up = failures.is_hopeless() && (is_needed || none_works);
+        let gives_up = failures.is_crash_looping() && (is_needed || none_works);
         let at_once = is_only && failures.is_first() && worked < AT_ONCE;
         match end {
             End::NotStarted(why) if is_needed || gives_up => {
                 Err(Failure::NotStarted(format!("container {name}: {why}")))
             }
             End::Unhealthy { why, has_passed, .. }
-                if none_works && (failures.is_hopeless() || (was_unhealthy && !has_passed)) =>
+                if none_works
+                    && (failures.is_crash_looping() || (was_unhealthy && !has_passed)) =>
             {
                 Err(Failure::Unhealthy(format!("container {name}: {why}")))
             }
@@ -387,7 +388,7 @@ impl Container {
             self.group.wait_for(&self.runc.name, |state| state == State::Healthy).await;
             self.group.broken.send_if_modified(|broken| broken.remove(&self.runc.name));
             sleep(failures.shown_for().saturating_sub(began.elapsed())).await;
-            self.tell_failing(None);
+            self.report_failing(None);
             pending().await
         };
         let end = tokio::select! {
@@ -400,15 +401,15 @@ impl Container {
         }
     }
 
-    fn end_for_good(&self, code: u8, end: &End) {
+    fn end_permanently(&self, code: u8, end: &End) {
         let (name, how) = (&self.runc.name, end.text());
         let text = format!("container {name} has failed ({how}), and has `restart: \"no\"`");
-        self.tell_failing((code != 0).then_some(text));
+        self.report_failing((code != 0).then_some(text));
         self.set(State::Ended(code));
     }
 
     /// None: the container does not fail.
-    fn tell_failing(&self, text: Option<String>) {
+    fn report_failing(&self, text: Option<String>) {
         let name = &self.runc.name;
         self.group.failing.send_if_modified(|failing| match text {
             Some(text) => failing.insert(name.clone(), text.clone()) != Some(text),
@@ -487,7 +488,7 @@ impl Container {
         }
     }
 
-    /// Checks the container again and again. When it does not work, returns the last error and the time until its last pass.
+    /// Checks the container repeatedly. When it does not work, returns the last error and the time until its last pass.
     async fn check(&self) -> (HealthError, Duration) {
         let Some(health) = self.planned.health() else {
             let all = self.group.plan.containers.iter().map(|planned| &planned.container);
@@ -518,7 +519,7 @@ impl Container {
                 Err(why) if starts && began.elapsed() < counts => {
                     if !is_late && began.elapsed() > LATE_AFTER {
                         is_late = true;
-                        self.tell_late(&why);
+                        self.report_late(&why);
                     }
                 }
                 Err(why) if failures + 1 >= health.retries => return (why, healthy),
@@ -527,7 +528,7 @@ impl Container {
         }
     }
 
-    fn tell_late(&self, why: &HealthError) {
+    fn report_late(&self, why: &HealthError) {
         let name = &self.runc.name;
         let mut text = format!("container {name} has not passed its health check yet: {why}");
         for Planned { container: other, .. } in &self.group.plan.containers {
@@ -536,7 +537,7 @@ impl Container {
             }
         }
         eprintln!("hedgerow: {text}");
-        News::of(&self.group.service).tell_late(name, Some(&text));
+        Reports::of(&self.group.service).report_late(name, Some(&text));
     }
 
     fn state(&self) -> State {
@@ -546,7 +547,7 @@ impl Container {
     fn set(&self, state: State) {
         let name = self.runc.name.clone();
         if self.group.states.send_if_modified(|states| states.insert(name, state) != Some(state)) {
-            News::of(&self.group.service).tell_late(&self.runc.name, None);
+            Reports::of(&self.group.service).report_late(&self.runc.name, None);
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use hedgerow_core::service::networks::Protocol;
-use hedgerow_network::publish::door::{ContainerState, ContainerView, Descriptions};
+use hedgerow_network::publish::supervisor_socket::{ContainerState, ContainerView, Descriptions};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -14,9 +14,10 @@ use super::plan::{Plan, Planned};
 
 /// The label in which the reader of compose files puts `container_name`.
 const NAME_LABEL: &str = "hedgerow.container_name";
-/// The most bytes of the labels of all images of a service. With the labels of the file, they fit into one answer to a neighbour.
+/// The maximum number of bytes of the labels of all images of a service. With the labels of the file, they fit into one answer to
+/// a neighbour.
 const IMAGE_LABELS_BYTES_MAX: usize = 64 * 1024;
-/// The most labels of a container, and the most of its ports.
+/// The maximum number of labels of a container, and the most of its ports.
 const ENTRIES_MAX: usize = 1024;
 /// The longest name of a container or of an image.
 const NAME_BYTES_MAX: usize = 512;
@@ -43,7 +44,7 @@ pub(super) struct Condition {
     pub(super) runs: bool,
     /// Whether it has passed its health check. None: it has no check.
     pub(super) is_healthy: Option<bool>,
-    /// Whether it ends again and again.
+    /// Whether it ends repeatedly.
     pub(super) is_failing: bool,
     /// Its exit code, if it is not started again.
     pub(super) exit_code: Option<u8>,
@@ -62,9 +63,9 @@ impl Description {
         let (container, state) =
             (&planned.container, group.states.borrow()[&planned.container.name]);
         let options = container.options();
-        let mut room = IMAGE_LABELS_BYTES_MAX / group.plan.containers.len();
+        let mut bytes_left = IMAGE_LABELS_BYTES_MAX / group.plan.containers.len();
         let mut fits = |(key, value): &(String, String)| {
-            room.checked_sub(key.len() + value.len()).map(|rest| room = rest).is_some()
+            bytes_left.checked_sub(key.len() + value.len()).map(|rest| bytes_left = rest).is_some()
         };
         let of_image = planned.image.labels.clone().into_iter().filter(|it| fits(it));
         let mut labels: BTreeMap<_, _> = of_image.take(ENTRIES_MAX / 2).collect();

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! own containers ─────────────────────────────┐
-//! neighbours ── their agents ── agent ── door ─┴─▶ view ──▶ routes ──▶ one socket for each container that wants one
+//! neighbours ── their agents ── agent ── socket ─┴─▶ view ──▶ routes ──▶ one socket for each container that wants one
 //! ```
 //!
 //! Each container has its own view, because it sees only what shares a network with it.
@@ -29,12 +29,12 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::routes::Api;
-use super::door::Keeper;
 use super::plan::{FOLDER, Plan};
+use super::supervisor_socket::AgentLink;
 
 /// The folder of the sockets, in that of the supervisor. Only its owner can enter it.
 const SOCKETS: &str = "docker-api";
-/// The most connections of one container. Further ones wait in the kernel.
+/// The maximum number of connections of one container. Further ones wait in the kernel.
 const CONNECTIONS_MAX: usize = 64;
 /// The longest head of a request.
 const REQUEST_BYTES_MAX: usize = 32 * 1024;
@@ -61,10 +61,10 @@ impl Sockets {
     }
 
     /// Answers for as long as the supervisor runs.
-    pub(super) fn serve(self, keeper: &Arc<Keeper>) {
+    pub(super) fn serve(self, agent_link: &Arc<AgentLink>) {
         for (container, listener) in self.0 {
-            let api = Api::new(container.clone(), view::follow(keeper.clone(), container));
-            tokio::spawn(accept(listener, Arc::new(api), keeper.group.is_dumped.subscribe()));
+            let api = Api::new(container.clone(), view::follow(agent_link.clone(), container));
+            tokio::spawn(accept(listener, Arc::new(api), agent_link.group.is_dumped.subscribe()));
         }
     }
 }

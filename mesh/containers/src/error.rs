@@ -1,4 +1,4 @@
-//! The errors of the supervisor. They become text when the agent is told, in a [`Failure`](crate::news::Failure).
+//! The errors of the supervisor. The agent gets them as text, in a [`Failure`](crate::reports::Failure).
 
 use std::io;
 use std::path::PathBuf;

@@ -197,13 +197,13 @@ fn receive_terminal(console: &UnixListener) -> io::Result<OwnedFd> {
     terminal.ok_or_else(|| io::Error::other("runc has sent no terminal"))
 }
 
-/// runc has one exit code for all failures, so its words decide, as they do for docker.
-fn explain(said: Option<String>) -> ExecError {
-    let said = said.unwrap_or_else(|| "runc has failed without a reason".to_owned());
-    let is_missing = said.contains("not found") || said.contains("no such file");
-    match said.strip_prefix("exec: ") {
+/// runc has one exit code for all failures, so its message decides, as it does for docker.
+fn explain(message: Option<String>) -> ExecError {
+    let message = message.unwrap_or_else(|| "runc has failed without a reason".to_owned());
+    let is_missing = message.contains("not found") || message.contains("no such file");
+    match message.strip_prefix("exec: ") {
         Some(why) if is_missing => ExecError::NoProgram(format!("cannot start {why}")),
         Some(why) => ExecError::CannotStart(format!("cannot start {why}")),
-        None => ExecError::CannotStart(said.replace(" set in config.json", "")),
+        None => ExecError::CannotStart(message.replace(" set in config.json", "")),
     }
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 const PAUSES_MS: [u64; 8] = [500, 1_000, 2_000, 4_000, 8_000, 8_000, 16_000, 30_000];
 /// After a run of this length, the pauses begin again. Docker has the same time.
 const LONG_RUN: Duration = Duration::from_secs(10);
-/// After so many short runs in a row, another start on this board is unlikely to help.
+/// After this many short runs in a row, another start on this board is unlikely to help.
 const SHORT_RUNS_MAX: usize = 7;
-/// After so many failures in a row, the operator is told.
-const TOLD_FROM: usize = 3;
-/// After a run of this length, the container counts as working when the fate of its service is decided.
+/// The number of consecutive failures after which the operator is notified.
+const REPORT_AFTER_FAILURES: usize = 3;
+/// After a run of this length, the container counts as working in the decision whether its service must end.
 const GOOD_RUN: Duration = Duration::from_secs(60);
-/// A container that was healthy for so long ends the row of failures that the operator is told of.
+/// A container that was healthy for this long resets the count of reported failures.
 const STEADY_RUN: Duration = Duration::from_secs(600);
 /// A container has recovered when it outlives its last run twice, and by this time.
 const RECOVERED_AFTER: Duration = Duration::from_secs(2);
@@ -20,8 +20,8 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(2);
 /// The recent failures of a container.
 #[derive(Default)]
 pub(super) struct Failures {
-    in_a_row: usize,
-    shown_in_a_row: usize,
+    consecutive: usize,
+    consecutive_shown: usize,
     short_runs: usize,
     last_run: Duration,
 }
@@ -36,8 +36,8 @@ impl Failures {
             true => usize::from(is_error),
             false => row.saturating_add(1),
         };
-        self.in_a_row = next(self.in_a_row, worked >= GOOD_RUN);
-        self.shown_in_a_row = next(self.shown_in_a_row, healthy >= STEADY_RUN);
+        self.consecutive = next(self.consecutive, worked >= GOOD_RUN);
+        self.consecutive_shown = next(self.consecutive_shown, healthy >= STEADY_RUN);
         self.last_run = worked;
     }
 
@@ -47,15 +47,15 @@ impl Failures {
     }
 
     pub(super) fn keeps_failing(&self) -> bool {
-        self.in_a_row >= TOLD_FROM
+        self.consecutive >= REPORT_AFTER_FAILURES
     }
 
-    /// Whether the operator is told. That includes a container that works for minutes between its failures.
+    /// Whether the failures are reported. That includes a container that works for minutes between its failures.
     pub(super) fn is_shown(&self) -> bool {
-        self.shown_in_a_row >= TOLD_FROM
+        self.consecutive_shown >= REPORT_AFTER_FAILURES
     }
 
-    pub(super) fn is_hopeless(&self) -> bool {
+    pub(super) fn is_crash_looping(&self) -> bool {
         self.short_runs >= SHORT_RUNS_MAX
     }
 
@@ -87,7 +87,7 @@ mod tests {
                 failures.count(Duration::from_secs(worked), Duration::from_secs(healthy), true);
             }
             assert!(failures.is_shown() && failures.shown_for() > GOOD_RUN);
-            assert!(!failures.keeps_failing() && !failures.is_hopeless());
+            assert!(!failures.keeps_failing() && !failures.is_crash_looping());
             assert_eq!(failures.recovered_after(), GOOD_RUN);
             failures.count(STEADY_RUN, STEADY_RUN, true);
             assert!(!failures.is_shown());

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! For its shim, the supervisor is a process like any other service. So the lease, the kill, the output and the copies of the
-//! state work as for processes, and all containers die with the shim. Nothing that the supervisor makes outlives it: mounts
-//! and networks are in namespaces, and cables end with their networks.
+//! state work as for processes, and all containers die with the shim. Nothing that the supervisor makes outlives it: mounts and
+//! networks are in namespaces, and veth pairs end with their networks.
 
 #![allow(rustdoc::private_intra_doc_links, reason = "an inner crate: its readers have the source")]
 
@@ -17,7 +17,6 @@ pub mod check;
 mod container;
 mod description;
 mod docker_api;
-mod door;
 mod error;
 pub mod exec;
 mod failures;
@@ -26,22 +25,27 @@ pub mod memory;
 mod mounts;
 mod names;
 mod network;
-pub mod news;
 mod output;
 mod pages;
 pub mod plan;
 mod ports;
+pub mod reports;
 mod root;
 mod runc;
 mod seccomp;
 mod setup;
 mod start;
 mod supervisor;
+mod supervisor_socket;
 mod texts;
 mod user;
 mod volumes;
 
-pub use network::probe::{WayOutError, try_way_out};
+pub use network::probe::{EgressError, probe_egress};
 pub use root::LAYERS;
 pub use supervisor::main;
 pub use texts::NOTES as TEXT_NOTES;
+
+// Released names.
+#[doc(hidden)]
+pub use self::{EgressError as WayOutError, probe_egress as try_way_out, reports as news};

@@ -3,15 +3,15 @@
 //! ```text
 //! agent ── connects ──▶ supervisor: CRIU stops all processes and writes their memory into the state folder
 //!       ◀── "still" ──  (they are paused: the agent reads the files of the same moment)
-//!       ── hangs up ──▶ they go on
+//!       ── hangs up ──▶ they continue
 //! ```
 //!
-//! The images are valid only together with the files of the same moment. So the file [`saved::WHOLE`] is beside them only while the
-//! agent reads: a state has it, and the folder in which the service runs on does not.
+//! The images are valid only together with the files of the same moment. So the file [`saved::CONSISTENT`] is beside them only
+//! while the agent reads: a state has it, and the folder in which the service keeps running does not.
 
+pub mod freeze;
 pub mod probe;
 mod saved;
-pub mod still;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -42,21 +42,21 @@ use super::plan::{FOLDER, Plan};
 use super::runc::{self, Runc, Streams};
 
 const SOCKET: &str = "memory.sock";
-const STILL: &[u8] = b"still\n";
+const FROZEN: &[u8] = b"still\n";
 /// This file appears beside the images when they are complete.
 const DUMPED: &str = "dumped";
 /// Files of a dump that are no images.
 const NOTES: [&str; 5] = [DUMPED, "dump.log", "stats-dump", "restore.log", "stats-restore"];
 /// The longest time in which all processes must stop.
 const DUMP_MAX: Duration = Duration::from_secs(30);
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Connections are closed, since the next board has another address. Databases hold locks and removed files. runc puts the
 /// restored processes into their new control group.
 const SETTINGS: &str = "tcp-close\nskip-in-flight\nnetwork-lock skip\nfile-locks\nghost-limit 64M\nmanage-cgroups=ignore\n";
 
-/// The content of [`saved::WHOLE`].
+/// The content of [`saved::CONSISTENT`].
 #[derive(Serialize, Deserialize)]
-struct Whole {
+struct Consistent {
     /// The digest of the settings with which the containers ran.
     settings: Digest16,
     states: States,
@@ -83,8 +83,9 @@ impl Memory {
     pub(super) fn take_saved(service: &Path, plan: &Plan) -> io::Result<Option<States>> {
         let text = saved::mark(service).unwrap_or_default();
         discard(service)?;
-        let whole = serde_json::from_slice::<Whole>(&text).ok();
-        let Some(Whole { mut states, .. }) = whole.filter(|it| it.settings == settings_of(plan))
+        let whole = serde_json::from_slice::<Consistent>(&text).ok();
+        let Some(Consistent { mut states, .. }) =
+            whole.filter(|it| it.settings == settings_of(plan))
         else {
             // The images would be copied for nothing.
             let _ = saved::remove(service);
@@ -150,17 +151,17 @@ impl Memory {
                 group.running(&states).into_iter().map(|it| (it, None)).collect();
             let written =
                 self.stop_and_write(&mut dumps, states).await.map_err(|it| it.to_string());
-            let answer = written.as_ref().map_or_else(String::as_bytes, |()| STILL);
+            let answer = written.as_ref().map_or_else(String::as_bytes, |()| FROZEN);
             if agent.write_all(answer).await.is_ok() && written.is_ok() {
-                // The agent hangs up when it has read the files, or when it dies.
-                while timeout(LOOK_AGAIN, agent.read(&mut [0; 1])).await.is_err()
+                // The agent disconnects when it has read the files, or when it dies.
+                while timeout(POLL_INTERVAL, agent.read(&mut [0; 1])).await.is_err()
                     && all_hold(&mut dumps)
                 {}
             }
             // An agent that still reads learns from this that its files are not of one moment.
             drop(agent);
             group.is_dumped.send_replace(false);
-            self.go_on(dumps).await;
+            self.resume(dumps).await;
         }
     }
 
@@ -175,7 +176,7 @@ impl Memory {
         if !all_hold(dumps) {
             return Err(DumpError::Killed);
         }
-        let whole = serde_json::json!(Whole { settings: self.settings, states }).to_string();
+        let whole = serde_json::json!(Consistent { settings: self.settings, states }).to_string();
         Ok(saved::set_mark(&self.service, &whole)?)
     }
 
@@ -188,8 +189,8 @@ impl Memory {
         packed.map_err(|source| DumpError::Pack { name: runc.name.clone(), source })
     }
 
-    /// Lets the containers go on, whatever has happened.
-    async fn go_on(&self, dumps: Vec<Dump>) {
+    /// Lets the containers continue, whatever has happened.
+    async fn resume(&self, dumps: Vec<Dump>) {
         let _ = discard(&self.service);
         let _ = fs::remove_file(self.hold());
         for (runc, child) in dumps {
@@ -232,10 +233,10 @@ fn lock(service: &Path, how: FlockOperation) -> io::Result<File> {
     Ok(folder)
 }
 
-/// A container, and the runc that holds it still.
+/// A container, and the runc process that keeps it frozen.
 type Dump = (Runc, Option<Child>);
 
-/// Whether all containers are still paused. The processes go on if their CRIU dies.
+/// Whether all containers are still paused. The processes continue if their CRIU dies.
 fn all_hold(dumps: &mut [Dump]) -> bool {
     let mut commands = dumps.iter_mut().filter_map(|(_, child)| child.as_mut());
     commands.all(|runc| matches!(runc.try_wait(), Ok(None)))
@@ -265,11 +266,15 @@ fn explain(runc: &Runc, log: &Path, why: RuncError) -> InContainer<RuncError> {
 fn first_error(log: &Path) -> Option<String> {
     let text = fs::read_to_string(log).ok()?;
     let errors = text.lines().filter_map(|line| line.split_once("Error (")?.1.split_once("): "));
-    // CRIU tries features of the kernel first, and goes on without those that fail.
-    let mut errors =
-        errors.filter(|(place, said)| !place.contains("kerndat") && !said.starts_with("rlimit"));
-    errors.next().map(|(_, said)| said.to_owned())
+    // CRIU tries features of the kernel first, and continues without those that fail.
+    let mut errors = errors
+        .filter(|(place, message)| !place.contains("kerndat") && !message.starts_with("rlimit"));
+    errors.next().map(|(_, message)| message.to_owned())
 }
+
+// Released name.
+#[doc(hidden)]
+pub use self::freeze as still;
 
 #[cfg(test)]
 mod tests {
@@ -284,7 +289,8 @@ mod tests {
         let other = Plan { memory: true, files, ..Plan::default() };
         let states = |web| States::from([("web".into(), web), ("setup".into(), State::Ended(0))]);
         let save = || {
-            let whole = Whole { settings: settings_of(&first), states: states(State::Healthy) };
+            let whole =
+                Consistent { settings: settings_of(&first), states: states(State::Healthy) };
             fs::create_dir_all(service.join("volumes").join(saved::MEMORY)).unwrap();
             saved::set_mark(&service, &serde_json::json!(whole).to_string()).unwrap();
         };

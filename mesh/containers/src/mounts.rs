@@ -52,7 +52,7 @@ pub(super) struct Placed {
 /// The mounts of a container that is about to start.
 pub(super) struct Ready {
     pub(super) all: Vec<Placed>,
-    /// Whether the way to a target leads through another mount. Then another container may be able to change it.
+    /// Whether the path to a target leads through another mount. Then another container may be able to change it.
     pub(super) has_loose_target: bool,
 }
 

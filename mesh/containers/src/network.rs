@@ -1,8 +1,8 @@
 //! The networks of a service. Each service has a private router, in a network namespace of its own.
 //!
 //! ```text
-//! container: eth0 ──┐                  ┌─ stand-ins: addresses for the members of other services ──▶ door ──▶ agent
-//! container: eth0 ──┴─ bridge net0 ─┬─ router ── one cable ──▶ board: 198.19.0.1 ──▶ other computers
+//! container: eth0 ──┐                  ┌─ virtual IPs: addresses for the members of other services ──▶ supervisor socket ──▶ agent
+//! container: eth0 ──┴─ bridge net0 ─┬─ router ── one veth pair ──▶ board: 198.19.0.1 ──▶ other computers
 //!            eth1 ──── bridge net1 ─┘
 //! ```
 //!
@@ -12,10 +12,10 @@
 mod calls;
 mod layout;
 mod links;
+mod namespace;
 pub(crate) mod probe;
 mod rules;
-mod space;
-mod stand_ins;
+mod virtual_ips;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -26,24 +26,24 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use hedgerow_core::service::containers::is_inside;
 use hedgerow_core::service::networks::{Protocol, hash};
-use hedgerow_network::publish::door::{Call, Visit};
+use hedgerow_network::publish::supervisor_socket::{Call, Visit};
 use ipnet::Ipv4Net;
 use socket2::{Domain, Socket, Type};
 
-pub(super) use self::calls::Catcher;
+pub(super) use self::calls::Interceptor;
 pub(super) use self::layout::{Host, Layout, Net};
+pub(super) use self::namespace::Namespace;
 pub(super) use self::rules::NAME_SERVER;
-pub(super) use self::space::Space;
-pub(super) use self::stand_ins::Peer;
-use self::stand_ins::StandIns;
+pub(super) use self::virtual_ips::Peer;
+use self::virtual_ips::VirtualIps;
 use super::error::NetworkError;
 use super::plan::Plan;
 
-/// The board's end of each router's cable.
+/// The board's end of each router's veth pair.
 pub(super) const BOARD: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
 /// The indexes of interfaces. They are the same on each board, because the memory of a container may refer to them.
 const FIRST_BRIDGE: u32 = 1000;
-const FIRST_CABLE: u32 = 2000;
+const FIRST_VETH: u32 = 2000;
 const FIRST_INSIDE: u32 = 100;
 /// The most called ports that are remembered. A scan of all ports must not fill the memory.
 const VISITED_MAX: usize = 1024;
@@ -54,12 +54,12 @@ const OPEN: [&str; 4] = ["01", "04", "05", "08"];
 #[derive(Debug)]
 pub(super) struct Router {
     pub(super) layout: Layout,
-    /// The router's end of its cable. The board reaches the ports of the first container there, for health checks.
+    /// The router's end of its veth pair. The board reaches the ports of the first container there, for health checks.
     pub(super) address: Ipv4Addr,
-    space: Space,
+    namespace: Namespace,
     /// The namespace of each host of the layout.
-    spaces: Vec<Space>,
-    stand_ins: Mutex<StandIns>,
+    spaces: Vec<Namespace>,
+    virtual_ips: Mutex<VirtualIps>,
     /// The ports of containers that neighbours have called.
     visited: Mutex<BTreeSet<(Ipv4Addr, u16)>>,
 }
@@ -69,28 +69,30 @@ pub(super) type NameSockets = (std::net::UdpSocket, std::net::TcpListener);
 
 impl Router {
     /// Makes all networks. Returns the sockets for calls to neighbours, and those of each host's name server.
-    pub(super) fn build(plan: &Plan) -> Result<(Self, Catcher, Vec<NameSockets>), NetworkError> {
+    pub(super) fn build(
+        plan: &Plan,
+    ) -> Result<(Self, Interceptor, Vec<NameSockets>), NetworkError> {
         let routes = links::Routes::read().map_err(NetworkError::Routes)?;
         let layout = Layout::of(plan, &routes)?;
         let made = || -> io::Result<_> {
-            let router = Self::lay_cables(&plan.service, layout, &routes)?;
-            let catcher = router.space.enter(Catcher::bind)?;
+            let router = Self::add_veths(&plan.service, layout, &routes)?;
+            let interceptor = router.namespace.enter(Interceptor::bind)?;
             let bind = || {
                 let any_port = (NAME_SERVER, 0);
                 Ok((std::net::UdpSocket::bind(any_port)?, std::net::TcpListener::bind(any_port)?))
             };
-            let names = router.spaces.iter().map(|space| space.enter(bind));
+            let names = router.spaces.iter().map(|namespace| namespace.enter(bind));
             let names = names.collect::<io::Result<Vec<_>>>()?;
-            Ok((router, catcher, names))
+            Ok((router, interceptor, names))
         };
-        let (router, catcher, names) = made().map_err(NetworkError::Create)?;
-        rules::load(&router, plan, &catcher, &names)?;
-        Ok((router, catcher, names))
+        let (router, interceptor, names) = made().map_err(NetworkError::Create)?;
+        rules::load(&router, plan, &interceptor, &names)?;
+        Ok((router, interceptor, names))
     }
 
-    fn lay_cables(service: &str, layout: Layout, routes: &links::Routes) -> io::Result<Self> {
-        let space = Space::new()?;
-        space.enter(|| {
+    fn add_veths(service: &str, layout: Layout, routes: &links::Routes) -> io::Result<Self> {
+        let namespace = Namespace::new()?;
+        namespace.enter(|| {
             set(&["ipv4/ip_forward"], "1");
             // A new namespace inherits these from the board. With `src_valid_mark`, which wg-quick sets, each reply to a client
             // would look forged.
@@ -110,41 +112,41 @@ impl Router {
             }
             Ok(())
         })?;
-        let address = uplink(service, &space, routes)?;
-        let mut cables = FIRST_CABLE..;
+        let address = uplink(service, &namespace, routes)?;
+        let mut veths = FIRST_VETH..;
         let mut spaces = Vec::new();
         for host in &layout.hosts {
-            spaces.push(attach(&space, (&layout, host), &mut cables, routes.mtu)?);
+            spaces.push(attach(&namespace, (&layout, host), &mut veths, routes.mtu)?);
         }
-        space.enter(|| (FIRST_BRIDGE..).take(layout.nets.len()).try_for_each(links::up))?;
+        namespace.enter(|| (FIRST_BRIDGE..).take(layout.nets.len()).try_for_each(links::up))?;
         Ok(Self {
             layout,
             address,
-            space,
+            namespace,
             spaces,
-            stand_ins: Mutex::default(),
+            virtual_ips: Mutex::default(),
             visited: Mutex::default(),
         })
     }
 
     /// The namespace of a container, which it may share with others. None: it has that of the board.
-    pub(super) fn space_of(&self, container: &str) -> Option<&Space> {
+    pub(super) fn namespace_of(&self, container: &str) -> Option<&Namespace> {
         self.layout.number_of(container).map(|number| &self.spaces[number])
     }
 
     /// The address under which the containers in a network know a member of another instance.
-    pub(super) fn stand_in(&self, peer: &Peer) -> io::Result<Ipv4Addr> {
-        let make_local = |ip| self.space.enter(|| links::make_local(ip));
-        self.stand_ins().address(&self.layout, peer, make_local)
+    pub(super) fn virtual_ip(&self, peer: &Peer) -> io::Result<Ipv4Addr> {
+        let make_local = |ip| self.namespace.enter(|| links::make_local(ip));
+        self.virtual_ips().address(&self.layout, peer, make_local)
     }
 
     /// The member for which an address stands.
     pub(super) fn peer_at(&self, ip: Ipv4Addr) -> Option<Peer> {
-        self.stand_ins().peer_at(ip)
+        self.virtual_ips().peer_at(ip)
     }
 
-    fn stand_ins(&self) -> MutexGuard<'_, StandIns> {
-        self.stand_ins.lock().unwrap_or_else(PoisonError::into_inner)
+    fn virtual_ips(&self) -> MutexGuard<'_, VirtualIps> {
+        self.virtual_ips.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A socket to a container, from the address under which the container is to see the caller.
@@ -154,7 +156,7 @@ impl Router {
                 let (host, port) =
                     self.layout.port(name, protocol).ok_or(io::ErrorKind::ConnectionRefused)?;
                 let (net, ip) =
-                    self.layout.front_of(host).ok_or(io::ErrorKind::NetworkUnreachable)?;
+                    self.layout.primary_network(host).ok_or(io::ErrorKind::NetworkUnreachable)?;
                 // A container without a route to other computers could not answer the client.
                 let from =
                     client.filter(|_| !net.is_internal).and_then(|it| self.shown_as(it.from.ip()));
@@ -168,7 +170,7 @@ impl Router {
                 if visited.len() < VISITED_MAX {
                     visited.insert((ip, *port));
                 }
-                (self.stand_in(&Peer::new(network, from_instance, from_member))?, (ip, *port))
+                (self.virtual_ip(&Peer::new(network, from_instance, from_member))?, (ip, *port))
             }
         };
         let socket = self.socket(protocol, (from, 0).into())?;
@@ -200,7 +202,7 @@ impl Router {
                 let is_own = self.layout.nets.iter().any(|net| net.subnet.contains(&ip));
                 Some(ip).filter(|ip| !is_own && !ip.is_broadcast())
             }
-            // Containers have no IPv6. In 240.0.0.0/4, the client stays a stranger, and is told apart from others.
+            // Containers have no IPv6. In 240.0.0.0/4, the client stays untrusted, and has a distinct address.
             ip => {
                 let [a, b, c, d] = hash(&[&ip.to_string()]);
                 Some(Ipv4Addr::new(240 | (a & 7), b, c, d))
@@ -210,8 +212,8 @@ impl Router {
 
     /// A socket in the router with any address.
     fn socket(&self, protocol: Protocol, address: SocketAddr) -> io::Result<Socket> {
-        let socket = self.space.enter(|| transparent(protocol))?;
-        // The sockets of a stand-in for the datagrams of several containers have one port.
+        let socket = self.namespace.enter(|| transparent(protocol))?;
+        // The sockets of a virtual IP for the datagrams of several containers have one port.
         socket.set_reuse_address(address.port() > 0)?;
         socket.bind(&address.into())?;
         Ok(socket)
@@ -219,11 +221,11 @@ impl Router {
 
     /// Whether a client or a neighbour is connected to a container.
     pub(super) fn has_clients(&self) -> io::Result<bool> {
-        let table = self.space.enter(|| fs::read_to_string("/proc/thread-self/net/tcp"))?;
+        let table = self.namespace.enter(|| fs::read_to_string("/proc/thread-self/net/tcp"))?;
         let mut ends = self.visited.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for host in &self.layout.hosts {
-            let front = self.layout.front_of(host);
-            ends.extend(host.ports.iter().filter_map(|port| Some((front?.1, port.number))));
+            let primary = self.layout.primary_network(host);
+            ends.extend(host.ports.iter().filter_map(|port| Some((primary?.1, port.number))));
         }
         let text = |(ip, port): (Ipv4Addr, u16)| {
             format!("{:08X}:{port:04X}", u32::from_ne_bytes(ip.octets()))
@@ -247,7 +249,8 @@ fn transparent(protocol: Protocol) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// The agent takes this back when a call has ended in order. So if the agent dies, no container takes half an answer for a whole one.
+/// The agent clears this option when a call has ended cleanly. So if the agent dies, no container mistakes a truncated response for a
+/// complete one.
 fn reset_at_close(socket: impl AsFd) -> io::Result<()> {
     Ok(rustix::net::sockopt::set_socket_linger(socket, Some(std::time::Duration::ZERO))?)
 }
@@ -259,8 +262,8 @@ fn set(settings: &[&str], value: &str) {
     }
 }
 
-/// Lays the cable from the board to the router. Returns the address of the router.
-fn uplink(service: &str, router: &Space, routes: &links::Routes) -> io::Result<Ipv4Addr> {
+/// Creates the veth pair from the board to the router. Returns the address of the router.
+fn uplink(service: &str, router: &Namespace, routes: &links::Routes) -> io::Result<Ipv4Addr> {
     // Services that start at the same moment begin at different places.
     let [a, b, ..] = hash(&[service]);
     let all = (0..u16::MAX).map(|step| u16::from_le_bytes([a, b]).wrapping_add(step));
@@ -270,7 +273,7 @@ fn uplink(service: &str, router: &Space, routes: &links::Routes) -> io::Result<I
             continue;
         }
         let name = format!("hedge-r{host:x}");
-        match links::cable((&name, 0), None, (rules::UPLINK, 0), router, routes.mtu) {
+        match links::add_veth((&name, 0), None, (rules::UPLINK, 0), router, routes.mtu) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
             made => made?,
         }
@@ -291,15 +294,15 @@ fn uplink(service: &str, router: &Space, routes: &links::Routes) -> io::Result<I
     Err(io::Error::other("198.19.0.0/16 has no free address"))
 }
 
-/// Makes the namespace of a container, with a cable to each of its networks.
+/// Makes the namespace of a container, with a veth pair to each of its networks.
 fn attach(
-    router: &Space,
+    router: &Namespace,
     (layout, host): (&Layout, &Host),
-    cables: &mut std::ops::RangeFrom<u32>,
+    veths: &mut std::ops::RangeFrom<u32>,
     mtu: u32,
-) -> io::Result<Space> {
-    let space = Space::new()?;
-    space.enter(|| {
+) -> io::Result<Namespace> {
+    let namespace = Namespace::new()?;
+    namespace.enter(|| {
         // As with docker, each user of the container may listen on low ports, and may ping.
         set(&["ipv4/ip_unprivileged_port_start"], "0");
         set(&["ipv4/ping_group_range"], "0 2147483647");
@@ -308,28 +311,28 @@ fn attach(
         set(&["ipv6/conf/default/disable_ipv6"], "1");
         links::up(links::LOOPBACK)
     })?;
-    let front = layout.front_of(host).filter(|(net, _)| !net.is_internal);
-    for (((number, ip), eth), cable) in host.addresses.iter().zip(0..).zip(cables) {
+    let primary = layout.primary_network(host).filter(|(net, _)| !net.is_internal);
+    for (((number, ip), eth), veth) in host.addresses.iter().zip(0..).zip(veths) {
         let (net, inside) = (&layout.nets[*number], FIRST_INSIDE + eth);
         let bridge = (FIRST_BRIDGE..).nth(*number);
         router.enter(|| {
-            links::cable(
-                (&format!("cable{cable}"), cable),
+            links::add_veth(
+                (&format!("cable{veth}"), veth),
                 bridge,
                 (&format!("eth{eth}"), inside),
-                &space,
+                &namespace,
                 mtu,
             )?;
-            links::up(cable)
+            links::up(veth)
         })?;
-        space.enter(|| {
+        namespace.enter(|| {
             links::address(inside, *ip, net.subnet.prefix_len())?;
             links::up(inside)?;
-            match front.is_some_and(|(_, front)| front == *ip) {
+            match primary.is_some_and(|(_, primary)| primary == *ip) {
                 true => links::default_route(net.gateway, inside),
                 false => Ok(()),
             }
         })?;
     }
-    Ok(space)
+    Ok(namespace)
 }

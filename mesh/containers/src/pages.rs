@@ -1,6 +1,6 @@
 //! Memory images of CRIU in a form that changes little from one checkpoint to the next.
 //!
-//! CRIU writes all pages of a process in a row. A single new page shifts all later ones, and then no part of the file is like
+//! CRIU writes all pages of a process contiguously. A single new page shifts all later ones, and then no part of the file is like
 //! the one before. Here each page has its place in a block of [`BLOCK`] bytes by its address, and each block keeps its
 //! [slot](slots) in the file. So only changed memory is written, and copies to the standby are small.
 
@@ -138,7 +138,7 @@ fn read_blocks(mut packed: File, mut pages: File, runs: &[Run], slots: &Slots) -
     Ok(())
 }
 
-/// Pages in a row: the address of the first one, and their number.
+/// Contiguous pages: the address of the first one, and their number.
 type Run = (u64, u64);
 
 /// The bytes that are moved at once: a page, or a block on a board with larger pages.

@@ -12,7 +12,7 @@ use hedgerow_shim::view::SHARED_LIST;
 use serde::{Deserialize, Serialize};
 
 use super::mounts::{board, targets};
-use super::news::News;
+use super::reports::Reports;
 use super::runc::Runc;
 
 const FILE: &str = "plan.json";
@@ -54,7 +54,7 @@ pub struct Planned {
     pub image: Defaults,
 }
 
-/// The settings of an image. Those of the container come first.
+/// The settings of an image. Those of the container override them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Defaults {
     /// `ENTRYPOINT` of the image.
@@ -102,7 +102,7 @@ impl Plan {
             fs::remove_dir_all(&folder)?;
         }
         fs::create_dir(&folder)?;
-        News::of(service).tell_starting(true);
+        Reports::of(service).report_starting(true);
         let shared = board::shared(self);
         if !shared.is_empty() {
             fs::write(folder.join(SHARED_LIST), serde_json::to_vec(&shared)?)?;

@@ -10,7 +10,7 @@ use hedgerow_network::publish::{self, Places, Task};
 use tokio::sync::watch;
 
 use super::container::States;
-use super::door::Keeper;
+use super::supervisor_socket::AgentLink;
 
 /// Forwards until it is dropped.
 #[derive(Debug)]
@@ -27,8 +27,8 @@ impl Ports {
     ///
     /// An instance with siblings listens only while the container of a port runs. A client that it refuses goes to a sibling,
     /// but one that it has accepted cannot.
-    pub(super) fn open(keeper: &Arc<Keeper>) -> Self {
-        let (plan, layout) = (&keeper.group.plan, &keeper.router.layout);
+    pub(super) fn open(agent_link: &Arc<AgentLink>) -> Self {
+        let (plan, layout) = (&agent_link.group.plan, &agent_link.router.layout);
         let mut places = Vec::new();
         for container in
             plan.containers.iter().map(|it| &it.container).filter(|it| !it.host_network)
@@ -64,11 +64,11 @@ impl Ports {
         }
         let held = places.iter().filter(|_| !plan.has_siblings);
         let held = held.map(|(_, place)| PublishedView { target: None, ..place.clone() });
-        let (sender, told) = watch::channel(Places::new(held.collect(), []));
-        let keeper = keeper.clone();
+        let (sender, variable) = watch::channel(Places::new(held.collect(), []));
+        let agent_link = agent_link.clone();
         let publisher = publish::start_for_containers(
-            told,
-            Arc::new(move |call, protocol| keeper.open(call, protocol)),
+            variable,
+            Arc::new(move |call, protocol| agent_link.open(call, protocol)),
         );
         Self { _publisher: publisher, sender, places, has_siblings: plan.has_siblings }
     }
@@ -81,7 +81,7 @@ impl Ports {
     }
 }
 
-/// The port of the service with this name, as the shim has told it.
+/// The port of the service with this name, as the shim has passed it.
 fn number(name: &str) -> Option<u16> {
     let variable = format!("PORT_{}", name.to_uppercase().replace('-', "_"));
     std::env::var(variable).ok()?.parse().ok()

@@ -59,7 +59,7 @@ pub(super) fn mount(
 /// Puts the files into a mounted root that docker adds to each image. The container must not run.
 ///
 /// They are no mounts, so a board of any release can restore the memory of the container.
-pub(super) fn furnish(root: &Path, planned: &Planned) -> Result<(), SetupError> {
+pub(super) fn add_runtime_files(root: &Path, planned: &Planned) -> Result<(), SetupError> {
     let root = Folder::open_root(root)?;
     let hostname = format!("{}\n", planned.hostname());
     // Most programs run without these, also on a full disk.
@@ -73,7 +73,7 @@ pub(super) fn furnish(root: &Path, planned: &Planned) -> Result<(), SetupError> 
     put(&root, init::PATH.as_ref(), program, 0o755).map_err(SetupError::Init)
 }
 
-/// Writes a file unless it has this content. It need not reach the disk: each start looks at it.
+/// Writes a file unless it has this content. It need not reach the disk: each start checks it.
 fn put(root: &Folder, path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let folder = root.make_folders(path.parent().unwrap_or(path), 0o755)?;
     let name = path.file_name().unwrap_or_default();

@@ -16,7 +16,7 @@ use super::plan::FOLDER;
 
 /// The longest time for a start, also with much memory on a slow board.
 const START_MAX: Duration = Duration::from_secs(120);
-const LOOK_AGAIN: Duration = Duration::from_millis(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 /// One container, as runc knows it.
 #[derive(Clone, Debug)]
@@ -33,7 +33,7 @@ pub(super) struct Runc {
 pub(super) struct Streams {
     /// Whether each line of its output begins with its name.
     pub(super) labelled: bool,
-    /// Whether a read of its input waits for ever. If not, the input is empty.
+    /// Whether a read of its input waits forever. If not, the input is empty.
     pub(super) waits: bool,
 }
 
@@ -52,7 +52,7 @@ impl Runc {
     ) -> Result<Child, RuncError> {
         if self.notes.join(&self.name).exists() {
             // A runc that was killed has left its notes.
-            self.tell(&["delete", "--force", &self.name]).await;
+            self.run_quietly(&["delete", "--force", &self.name]).await;
         }
         let started = self.bundle.join("pid");
         let _ = fs::remove_file(&started);
@@ -99,7 +99,7 @@ impl Runc {
                 kill(runc).await;
                 return Err(RuncError::Timeout(longest));
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -116,7 +116,7 @@ impl Runc {
         let spawned = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let mut runc = spawned?;
         let Ok(ended) = timeout(longest, runc.wait()).await else {
-            // The check is no child of the container, so it would be in the way of each later checkpoint.
+            // The check is not a child of the container, so it would block each later checkpoint.
             let id = fs::read_to_string(&started).ok().and_then(|id| id.trim().parse().ok());
             if let Some(id) = id.and_then(Pid::from_raw) {
                 let _ = kill_process_group(id, Signal::KILL);
@@ -136,8 +136,8 @@ impl Runc {
 
     /// The id of the first process of the container, if that runs.
     pub(super) async fn first_process(&self) -> Option<u64> {
-        let told = self.command().args(["state", &self.name]).output().await.ok()?;
-        let state: serde_json::Value = serde_json::from_slice(&told.stdout).ok()?;
+        let printed = self.command().args(["state", &self.name]).output().await.ok()?;
+        let state: serde_json::Value = serde_json::from_slice(&printed.stdout).ok()?;
         state["pid"]
             .as_u64()
             .filter(|_| state["status"] == "running" || state["status"] == "paused")
@@ -145,21 +145,21 @@ impl Runc {
 
     /// Sends a signal to the first process of the container.
     pub(super) async fn signal(&self, signal: &str) {
-        self.tell(&["kill", &self.name, signal]).await;
+        self.run_quietly(&["kill", &self.name, signal]).await;
     }
 
     /// Freezes the container until [`Runc::resume`].
     pub(super) async fn pause(&self) {
-        self.tell(&["pause", &self.name]).await;
+        self.run_quietly(&["pause", &self.name]).await;
     }
 
     /// Thaws the container if it is paused.
     pub(super) async fn resume(&self) {
-        self.tell(&["resume", &self.name]).await;
+        self.run_quietly(&["resume", &self.name]).await;
     }
 
     /// Runs a command that fails if there is nothing to do.
-    async fn tell(&self, words: &[&str]) {
+    async fn run_quietly(&self, words: &[&str]) {
         let _ = self.command().args(words).output().await;
     }
 
@@ -196,9 +196,9 @@ impl Runc {
     pub(super) fn last_error_in(log: &Path) -> Option<String> {
         let text = fs::read_to_string(log).ok()?;
         let line: serde_json::Value = serde_json::from_str(text.lines().last()?).ok()?;
-        let said = line["msg"].as_str()?.trim_start_matches("runc run failed: ");
-        let said = said.trim_start_matches("exec failed: ");
-        Some(said.trim_start_matches("unable to start container process: ").to_owned())
+        let message = line["msg"].as_str()?.trim_start_matches("runc run failed: ");
+        let message = message.trim_start_matches("exec failed: ");
+        Some(message.trim_start_matches("unable to start container process: ").to_owned())
     }
 }
 

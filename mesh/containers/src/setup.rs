@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::Path;
 
-use super::bundle::{self, Surroundings};
+use super::bundle::{self, Environment};
 use super::cgroup::Parent;
 use super::error::{InContainer, SetupError};
 use super::memory::Memory;
-use super::network::{Router, Space};
+use super::network::{Namespace, Router};
 use super::plan::{Plan, Planned};
 use super::runc::Runc;
 use super::volumes::Volumes;
@@ -50,11 +50,11 @@ impl Setup<'_> {
             fs::write(&path, text).map(|()| path)
         };
         let criu = self.memory.map(|memory| memory.settings(&runc)).transpose();
-        let given = Surroundings {
+        let given = Environment {
             criu: criu?,
             root: &root,
             mounts: &mounts,
-            network: self.router.space_of(&container.name).map(Space::path),
+            network: self.router.namespace_of(&container.name).map(Namespace::path),
             names: [
                 write("hosts", names::hosts(plan, container, &self.router.layout))?,
                 write("resolv.conf", names::resolvers(plan, container))?,

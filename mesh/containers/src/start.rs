@@ -28,13 +28,13 @@ pub(super) async fn start(
     let others: Vec<_> = group.plan.containers.iter().filter(writes_beside).collect();
     {
         let _no_checkpoint = group.starts.read().await;
-        root::furnish(&root, planned)?;
+        root::add_runtime_files(&root, planned)?;
         if !prepare()?.has_loose_target || others.is_empty() {
             return runc.start(None, streams).await;
         }
     }
     // runc looks for the targets again. Until it has found them, the containers that could swap one are paused.
-    let _alone = group.starts.write().await;
+    let _guard = group.starts.write().await;
     let mut running = group.running(&group.states.borrow());
     running.retain(|it| others.iter().any(|other| other.container.name == it.name));
     join_all(running.iter().map(Runc::pause)).await;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hedgerow_network::publish::door;
+use hedgerow_network::publish::supervisor_socket;
 use rustix::fs::Mode;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinSet;
@@ -14,13 +14,13 @@ use tokio::time::timeout;
 
 use super::cgroup::Parent;
 use super::container::{Container, Group, State};
-use super::door::Keeper;
 use super::memory::Memory;
 use super::network::Router;
-use super::news::{Failure, News};
 use super::plan::{FOLDER, Plan};
 use super::ports::Ports;
+use super::reports::{Failure, Reports};
 use super::setup::Setup;
+use super::supervisor_socket::AgentLink;
 use super::{docker_api, mounts, names, texts};
 
 /// A start is over when no container has started or ended for this time.
@@ -44,7 +44,7 @@ pub fn main(service: &Path) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             eprintln!("hedgerow: {failure}");
-            News::of(service).tell_failure(&failure);
+            Reports::of(service).report_failure(&failure);
             ExitCode::FAILURE
         }
     }
@@ -54,8 +54,8 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     let cannot = |what: &str, error| Failure::NotStarted(format!("cannot {what}: {error}"));
     let stop = signal(SignalKind::terminate()).map_err(|error| cannot("get signals", error))?;
     let plan = Plan::load(service).map_err(not_started)?;
-    // The agent takes a service without a door for a process.
-    let listener = door::listen(&service.join(FOLDER))
+    // The agent treats a service without a supervisor socket as a plain process.
+    let listener = supervisor_socket::listen(&service.join(FOLDER))
         .map_err(|error| cannot("listen for the agent", error))?;
     let cgroup = Parent::prepare(&plan);
     let memory = plan.memory.then(|| Memory::prepare(service, &plan)).transpose();
@@ -63,19 +63,19 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     let saved = Memory::take_saved(service, &plan).map_err(|error| cannot("read memory", error))?;
     texts::write(service, &plan.files)
         .map_err(|error| Failure::NotStarted(format!("cannot write {error}")))?;
-    let (router, catcher, name_sockets) = Router::build(&plan).map_err(not_started)?;
+    let (router, interceptor, name_sockets) = Router::build(&plan).map_err(not_started)?;
     let api = docker_api::Sockets::bind(service, &plan)
         .map_err(|error| cannot("listen for the Docker API", error))?;
     let setup = Setup { service, plan: &plan, router: &router, cgroup, memory: memory.as_ref() };
     setup.all().map_err(not_started)?;
-    let news = News::of(service);
-    news.tell_address(router.address);
+    let reports = Reports::of(service);
+    reports.report_address(router.address);
 
     let group = Arc::new(Group::new(service, plan, saved));
-    let keeper = Keeper::start(group.clone(), Arc::new(router), listener, catcher);
-    names::start(&keeper, name_sockets).map_err(|error| cannot("serve names", error))?;
-    api.serve(&keeper);
-    let ports = Ports::open(&keeper);
+    let agent_link = AgentLink::start(group.clone(), Arc::new(router), listener, interceptor);
+    names::start(&agent_link, name_sockets).map_err(|error| cannot("serve names", error))?;
+    api.serve(&agent_link);
+    let ports = Ports::open(&agent_link);
     // No client is served until all memory is back: after a failure, the agent tries another state.
     let mut restored = match &memory {
         Some(memory) => {
@@ -83,7 +83,7 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
         }
         None => Default::default(),
     };
-    keeper.take_clients();
+    agent_link.take_clients();
     let mut running = JoinSet::new();
     for planned in &group.plan.containers {
         let runc = restored.remove(&planned.container.name);
@@ -92,19 +92,19 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     if let Some(memory) = memory {
         tokio::spawn(memory.serve(group.clone()));
     }
-    watch(&group, running, stop, &news, &ports).await
+    watch(&group, running, stop, &reports, &ports).await
 }
 
-/// Tells the agent and the ports how the containers do, until all have ended.
+/// Reports the state of the containers to the agent and to the ports, until all have ended.
 async fn watch(
     group: &Arc<Group>,
     mut running: JoinSet<Result<(), Failure>>,
     mut stop: Signal,
-    news: &News,
+    reports: &Reports,
     ports: &Ports,
 ) -> Result<(), Failure> {
     let (mut states, mut failing) = (group.states.subscribe(), group.failing.subscribe());
-    let mut start = pin!(timeout(START_MAX, come_to_rest(group)));
+    let mut start = pin!(timeout(START_MAX, wait_until_stable(group)));
     let (mut is_starting, mut result) = (true, Ok(()));
     let mut runs = group.runs.subscribe();
     loop {
@@ -112,12 +112,12 @@ async fn watch(
             running.spawn(container.keep(None));
         }
         let works = |state: &State| matches!(state, State::Healthy | State::Ended(0));
-        news.tell_works(states.borrow_and_update().values().all(works));
+        reports.report_works(states.borrow_and_update().values().all(works));
         ports.forward(&states.borrow());
         tokio::select! {
             ended = running.join_next() => match ended {
-                None => return result.and(group.last_words()),
-                // The others cannot do without it.
+                None => return result.and(group.final_result()),
+                // The other containers depend on the one that has failed.
                 Some(Ok(Err(failure))) => {
                     result = result.and(Err(failure));
                     group.stop();
@@ -126,11 +126,11 @@ async fn watch(
             },
             _ = states.changed() => {}
             _ = runs.changed() => {}
-            _ = failing.changed() => news.tell_failing(&group.failing_text()),
+            _ = failing.changed() => reports.report_failing(&group.failing_text()),
             _ = &mut start, if is_starting => {
                 is_starting = false;
-                news.tell_failing(&group.failing_text());
-                news.tell_starting(false);
+                reports.report_failing(&group.failing_text());
+                reports.report_starting(false);
             }
             _ = stop.recv() => group.stop(),
         }
@@ -138,7 +138,7 @@ async fn watch(
 }
 
 /// Returns when no container has started or ended for a while.
-async fn come_to_rest(group: &Group) {
+async fn wait_until_stable(group: &Group) {
     let mut states = group.states.subscribe();
     loop {
         let waits = states.borrow_and_update().values().any(|state| *state == State::Waits);

@@ -49,8 +49,8 @@ impl Volumes {
     fn begin_one(&self, plan: &Plan, name: &str) -> io::Result<()> {
         self.folder.remove_tree(NEW)?;
         let new = self.folder.make_folders(NEW, 0o755)?;
-        for model in plan.containers.iter().flat_map(|planned| models(planned, name)) {
-            copy(&model, &new)?;
+        for template in plan.containers.iter().flat_map(|planned| templates(planned, name)) {
+            copy(&template, &new)?;
             if new.list()?.next().is_some() {
                 // The file server of a write log ignores this call. Its disk is reached through the folder above the mount.
                 for disk in [&new, &Folder::open(self.path.join(".."))?] {
@@ -87,7 +87,7 @@ impl Volumes {
 }
 
 /// The folders of a container's image with which this volume may begin.
-fn models(planned: &Planned, volume: &str) -> Vec<Folder> {
+fn templates(planned: &Planned, volume: &str) -> Vec<Folder> {
     let no_copy = planned.container.options().no_copy;
     let fills = |mount: &Mount| {
         matches!(&mount.source, Source::Volume(name) if name == volume)

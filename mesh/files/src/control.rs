@@ -31,7 +31,7 @@ pub(crate) fn spawn(server: &Arc<Server>, socket: OwnedFd) {
 struct Connection {
     server: Arc<Server>,
     socket: Arc<OwnedFd>,
-    /// While it holds: when it loses the hold, and is closed.
+    /// When the hold of this connection expires. The connection is then closed.
     held_until: Option<Instant>,
 }
 
@@ -51,7 +51,7 @@ impl Connection {
             }
         }
         self.release();
-        self.server.look(|tree| tree.journal.hang_up(&self.socket));
+        self.server.with_tree(|tree| tree.journal.on_disconnect(&self.socket));
     }
 
     /// Under a hold, it waits for the next request. False if the hold has run out first.
@@ -67,7 +67,7 @@ impl Connection {
     fn serve(&mut self, request: Request) -> Result<()> {
         match request {
             Request::Follow => {
-                self.server.look(|tree| tree.journal.follow(self.socket.clone()));
+                self.server.with_tree(|tree| tree.journal.follow(self.socket.clone()));
                 return Ok(());
             }
             Request::Answer { ticket } => {
@@ -77,7 +77,7 @@ impl Connection {
             Request::Cut(_) if self.held_until.is_none() => {
                 return self.refuse("a cut needs a hold");
             }
-            Request::Cut(id) => self.server.look(|tree| tree.journal.cut(id)),
+            Request::Cut(id) => self.server.with_tree(|tree| tree.journal.cut(id)),
             Request::Backing => {}
             Request::Flush => self.server.pages.flush(),
             Request::Hold if self.held_until.is_some() => {}
@@ -87,7 +87,7 @@ impl Connection {
             }
             Request::Release => self.release(),
         }
-        let progress = self.server.look(|tree| tree.journal.publish());
+        let progress = self.server.with_tree(|tree| tree.journal.publish());
         self.send(&Reply::Progress(progress), request == Request::Backing)
     }
 
@@ -124,5 +124,5 @@ impl Drop for Connection {
 }
 
 const CONNECTIONS_MAX: usize = 16;
-/// An agent that is stopped must not block the service for ever. But a held look may have to read many gigabytes.
+/// An agent that is stopped must not block the service forever. But a scan under the hold may have to read many gigabytes.
 const HOLD_TIME_MAX: Duration = Duration::from_secs(600);

@@ -1,7 +1,7 @@
 //! Turns the kernel's requests into calls of the tree.
 //!
-//! What is missing here stays in the kernel: locks, `poll`, the checks of rights, and `copy_file_range`, which becomes
-//! reads and writes.
+//! What is missing here stays in the kernel: locks, `poll`, the checks of permissions, and `copy_file_range`, which becomes reads
+//! and writes.
 
 mod convert;
 
@@ -44,18 +44,18 @@ impl Filesystem for Requests {
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        match self.0.look(|tree| tree.lookup(named(parent, name))) {
+        match self.0.with_tree(|tree| tree.lookup(named(parent, name))) {
             Err(Errno::NOENT) => convert::no_entry(reply),
             result => entry(reply)(result),
         }
     }
 
     fn forget(&self, _: &Request, id: INodeNo, lookups: u64) {
-        drop(self.0.look(|tree| tree.forget(id.0, lookups)));
+        drop(self.0.with_tree(|tree| tree.forget(id.0, lookups)));
     }
 
     fn getattr(&self, _: &Request, id: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        convert::status(id.0, reply)(self.0.look(|tree| tree.status(id.0)));
+        convert::status(id.0, reply)(self.0.with_tree(|tree| tree.status(id.0)));
     }
 
     fn setattr(
@@ -85,7 +85,7 @@ impl Filesystem for Requests {
     }
 
     fn readlink(&self, _: &Request, id: INodeNo, reply: ReplyData) {
-        match self.0.look(|tree| tree.read_link(id.0)) {
+        match self.0.with_tree(|tree| tree.read_link(id.0)) {
             Ok(target) => reply.data(&target),
             Err(error) => reply.error(errno(error)),
         }
@@ -217,7 +217,7 @@ impl Filesystem for Requests {
         // Without `NOFLUSH`, a close waits for the file's dirty pages.
         let own = self.0.pages.is_own(request.pid());
         let flags = if own { FopenFlags::FOPEN_KEEP_CACHE } else { OPEN };
-        match self.0.look(|tree| tree.open(id.0, purpose)) {
+        match self.0.with_tree(|tree| tree.open(id.0, purpose)) {
             Ok(()) => reply.opened(handle(&self.0, purpose), flags),
             Err(error) => reply.error(errno(error)),
         }
@@ -270,7 +270,7 @@ impl Filesystem for Requests {
     ) {
         let unprivileged =
             flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID).then(|| caller(request));
-        // For the pages of a mapping, the kernel would take a part for the whole.
+        // For the pages of a mapping, the kernel would treat a short write as complete.
         let whole = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         self.0.change(
             bytes,
@@ -324,7 +324,7 @@ impl Filesystem for Requests {
     }
 
     fn opendir(&self, _: &Request, id: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        match self.0.look(|tree| tree.open_folder(id.0)) {
+        match self.0.with_tree(|tree| tree.open_folder(id.0)) {
             Ok(fd) => reply.opened(FileHandle(self.0.listings.insert(fd)), FopenFlags::empty()),
             Err(error) => reply.error(errno(error)),
         }
@@ -338,7 +338,7 @@ impl Filesystem for Requests {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let numbers = self.0.look(|tree| tree.numbers);
+        let numbers = self.0.with_tree(|tree| tree.numbers);
         let folder = self.0.listings.folder(handle.0);
         match folder.and_then(|folder| convert::list(&folder, offset, numbers, &mut reply)) {
             Ok(()) => reply.ok(),
@@ -383,7 +383,7 @@ impl Filesystem for Requests {
 
     fn getxattr(&self, _: &Request, id: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         with_buffer(size, |into| {
-            match self.0.look(|tree| tree.xattr(id.0, name.as_bytes(), into)) {
+            match self.0.with_tree(|tree| tree.xattr(id.0, name.as_bytes(), into)) {
                 Ok(length) if size == 0 => reply.size(length as u32),
                 Ok(length) => reply.data(&into[..length]),
                 Err(error) => reply.error(errno(error)),
@@ -392,7 +392,7 @@ impl Filesystem for Requests {
     }
 
     fn listxattr(&self, request: &Request, id: INodeNo, size: u32, reply: ReplyXattr) {
-        match self.0.look(|tree| tree.xattr_names(id.0, request.uid() == Some(0))) {
+        match self.0.with_tree(|tree| tree.xattr_names(id.0, request.uid() == Some(0))) {
             Ok(names) if size == 0 => reply.size(names.len() as u32),
             Ok(names) if names.len() > size as usize => reply.error(errno(Errno::RANGE)),
             Ok(names) => reply.data(&names),

@@ -1,4 +1,4 @@
-//! The log, and what the follower is told about it. The lock of the tree guards all of it.
+//! The log, and the progress reports to the follower. The lock of the tree guards all of it.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -20,8 +20,8 @@ pub(crate) struct Journal {
     tickets: Arc<Tickets>,
     changes: u64,
     follower: Option<Arc<OwnedFd>>,
-    /// The last one that was sent, or would have been with a follower.
-    told: Progress,
+    /// The last progress that was sent, or would have been with a follower.
+    reported: Progress,
     /// The follower's socket was full.
     owed: bool,
     /// Whether a change came after the last flush.
@@ -29,7 +29,7 @@ pub(crate) struct Journal {
     /// When the ticker flushes. An fsync leaves it as it is, or each commit would wake the ticker.
     due: Option<Instant>,
     delay: Duration,
-    bell: Arc<Bell>,
+    waker: Arc<Waker>,
 }
 
 /// The numbers of fsyncs. Answers use them without the lock of the tree.
@@ -40,19 +40,19 @@ pub(crate) struct Tickets {
 }
 
 impl Journal {
-    /// The follower hears of each change after `delay` at most.
+    /// The follower is notified of each change after `delay` at most.
     pub(crate) fn new(writer: Writer, delay: Duration) -> io::Result<Journal> {
         Ok(Journal {
             writer,
             tickets: Arc::default(),
             changes: 0,
             follower: None,
-            told: Progress::default(),
+            reported: Progress::default(),
             owed: false,
             unflushed: false,
             due: None,
             delay,
-            bell: Arc::new(Bell::new()?),
+            waker: Arc::new(Waker::new()?),
         })
     }
 
@@ -66,7 +66,7 @@ impl Journal {
         self.unflushed = true;
         if self.due.is_none() {
             self.due = Some(Instant::now() + self.delay);
-            self.bell.ring();
+            self.waker.wake();
         }
     }
 
@@ -75,7 +75,7 @@ impl Journal {
         self.count();
     }
 
-    /// Breaks the log: it no longer gives the backing folder.
+    /// Marks the log as broken: a replay no longer reproduces the backing folder.
     pub(crate) fn abandon(&mut self) {
         self.writer.abandon();
         self.count();
@@ -88,17 +88,18 @@ impl Journal {
     /// After the last record of a call: tells the follower if the writer has flushed by itself, or broke.
     pub(crate) fn settle(&mut self) {
         let end = self.writer.flushed();
-        if end != self.told.end {
-            self.tell(end);
+        if end != self.reported.end {
+            self.report(end);
         }
     }
 
     /// Flushes, and tells the follower what is new.
     pub(crate) fn publish(&mut self) -> Progress {
         let end = self.writer.flush();
-        let news = Progress { answered: self.told.answered, ..self.progress(end) } != self.told;
-        if news || self.owed || self.unflushed {
-            self.tell(end);
+        let is_new =
+            Progress { answered: self.reported.answered, ..self.progress(end) } != self.reported;
+        if is_new || self.owed || self.unflushed {
+            self.report(end);
         }
         self.unflushed = false;
         self.progress(end)
@@ -126,7 +127,7 @@ impl Journal {
     }
 
     /// Call it when any connection has ended.
-    pub(crate) fn hang_up(&mut self, connection: &Arc<OwnedFd>) {
+    pub(crate) fn on_disconnect(&mut self, connection: &Arc<OwnedFd>) {
         self.follower.take_if(|follower| Arc::ptr_eq(follower, connection));
     }
 
@@ -136,16 +137,16 @@ impl Journal {
         Progress { end, ticket, answered, changes: self.changes }
     }
 
-    fn tell(&mut self, end: Option<Position>) {
-        self.told = self.progress(end);
+    fn report(&mut self, end: Option<Position>) {
+        self.reported = self.progress(end);
         let Some(follower) = &self.follower else { return self.owed = false };
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        match rustix::net::send(follower, &wire::encode(&self.told), flags) {
+        match rustix::net::send(follower, &wire::encode(&self.reported), flags) {
             Ok(_) => self.owed = false,
             Err(Errno::AGAIN) if self.owed => {}
             Err(Errno::AGAIN) => {
                 self.owed = true;
-                self.bell.ring();
+                self.waker.wake();
             }
             // A follower that missed a packet must notice it, and connect again.
             Err(_) => {
@@ -155,7 +156,7 @@ impl Journal {
         }
     }
 
-    /// Does what is due. Returns how long the ticker may sleep, and a socket whose room it must wait for.
+    /// Does what is due. Returns how long the ticker may sleep, and a socket that must become writable.
     fn tick(&mut self) -> (Option<Duration>, Option<Arc<OwnedFd>>) {
         let now = Instant::now();
         if self.due.take_if(|due| *due <= now).is_some() || self.owed {
@@ -167,37 +168,37 @@ impl Journal {
 
 /// The main function of the ticker's thread.
 pub(crate) fn tick(server: &Server) {
-    let bell = server.look(|tree| tree.journal.bell.clone());
+    let waker = server.with_tree(|tree| tree.journal.waker.clone());
     loop {
-        let (sleep, full) = server.look(|tree| tree.journal.tick());
+        let (sleep, full) = server.with_tree(|tree| tree.journal.tick());
         let sleep = sleep.and_then(|sleep| Timespec::try_from(sleep).ok());
-        let mut fds = vec![PollFd::new(&*bell, PollFlags::IN)];
+        let mut fds = vec![PollFd::new(&*waker, PollFlags::IN)];
         fds.extend(full.iter().map(|socket| PollFd::new(socket, PollFlags::OUT)));
         let _ = poll(&mut fds, sleep.as_ref());
         if !fds[0].revents().is_empty() {
-            bell.silence();
+            waker.clear();
         }
     }
 }
 
 /// Wakes a thread that polls it.
-pub(crate) struct Bell(OwnedFd);
+pub(crate) struct Waker(OwnedFd);
 
-impl Bell {
-    pub(crate) fn new() -> io::Result<Bell> {
-        Ok(Bell(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?))
+impl Waker {
+    pub(crate) fn new() -> io::Result<Waker> {
+        Ok(Waker(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?))
     }
 
-    pub(crate) fn ring(&self) {
+    pub(crate) fn wake(&self) {
         let _ = rustix::io::write(&self.0, &1_u64.to_ne_bytes());
     }
 
-    fn silence(&self) {
+    fn clear(&self) {
         let _ = rustix::io::read(&self.0, &mut [0; 8]);
     }
 }
 
-impl AsFd for Bell {
+impl AsFd for Waker {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }

@@ -47,7 +47,7 @@ pub struct Settings {
     pub socket: PathBuf,
     /// Whether an fsync waits for the agent's answer. If not, it waits only for the own disk.
     pub waits: bool,
-    /// How often the pages of mappings are written. The follower hears of a change within a quarter of it.
+    /// How often the pages of mappings are written. The follower is notified of a change within a quarter of it.
     pub every_ms: u32,
 }
 

@@ -51,7 +51,7 @@ pub fn is_mounted(state: &Path) -> bool {
 
 /// Removes all mounts of file servers at `state`, and says whether there was one.
 ///
-/// It aborts their connections first, so it never waits. A server that still lives ends by that.
+/// It aborts their connections first, so it never waits. That also ends a running server.
 pub fn unmount_dead(state: &Path) -> io::Result<bool> {
     for layer in 0..LAYERS_MAX {
         let mut here = mounts()?;
@@ -241,7 +241,7 @@ const FUSECTL_MAGIC: rustix::fs::FsWord = 0x6573_5543;
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
 const LINUX_MIN: (u32, u32) = (5, 10);
 const LAYERS_MAX: u32 = 64;
-/// `FORCE` aborts the connection. Without it, the kernel may wait for pages that are on their way to the server.
+/// `FORCE` aborts the connection. Without it, the kernel may wait for pages that are in flight to the server.
 const AT_ONCE: UnmountFlags = UnmountFlags::DETACH.union(UnmountFlags::FORCE);
 
 #[cfg(test)]

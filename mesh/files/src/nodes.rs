@@ -19,7 +19,7 @@ struct Node {
     uses: u64,
     /// None: the root, or all its known names were removed.
     name: Option<Name>,
-    sort: Sort,
+    sort: NodeKind,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,34 +29,34 @@ pub(crate) struct Name {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Sort {
+pub(crate) enum NodeKind {
     File,
     Folder,
     Symlink,
     Whiteout,
-    /// A socket, a pipe or a device. It is no part of a state.
+    /// A socket, a pipe or a device. It is not part of a state.
     Special,
 }
 
-impl Sort {
-    pub(crate) fn of(mode: u32, device: u64) -> Sort {
+impl NodeKind {
+    pub(crate) fn of(mode: u32, device: u64) -> NodeKind {
         match FileType::from_raw_mode(mode) {
-            FileType::RegularFile => Sort::File,
-            FileType::Directory => Sort::Folder,
-            FileType::Symlink => Sort::Symlink,
-            FileType::CharacterDevice if device == 0 => Sort::Whiteout,
-            _ => Sort::Special,
+            FileType::RegularFile => NodeKind::File,
+            FileType::Directory => NodeKind::Folder,
+            FileType::Symlink => NodeKind::Symlink,
+            FileType::CharacterDevice if device == 0 => NodeKind::Whiteout,
+            _ => NodeKind::Special,
         }
     }
 }
 
 impl Nodes {
     pub(crate) fn new() -> Nodes {
-        let root = Node { uses: 1, name: None, sort: Sort::Folder };
+        let root = Node { uses: 1, name: None, sort: NodeKind::Folder };
         Nodes { by_id: HashMap::from([(ROOT, root)]), aliases: HashMap::new() }
     }
 
-    pub(crate) fn sort(&self, id: u64) -> Option<Sort> {
+    pub(crate) fn sort(&self, id: u64) -> Option<NodeKind> {
         self.by_id.get(&id).map(|node| node.sort)
     }
 
@@ -99,7 +99,7 @@ impl Nodes {
     }
 
     /// Notes that `name` leads to this node, and counts `uses` for it.
-    pub(crate) fn learn(&mut self, id: u64, sort: Sort, name: Name, uses: u64) {
+    pub(crate) fn add_name(&mut self, id: u64, sort: NodeKind, name: Name, uses: u64) {
         let node = self.by_id.entry(id).or_insert(Node { uses: 0, name: None, sort });
         node.uses += uses;
         let parent = name.parent;
@@ -120,7 +120,7 @@ impl Nodes {
     }
 
     /// Notes that `name` no longer leads to this node. Returns the nodes that are gone by that.
-    pub(crate) fn unlearn(&mut self, id: u64, name: &Name) -> Vec<u64> {
+    pub(crate) fn remove_name(&mut self, id: u64, name: &Name) -> Vec<u64> {
         let Some(node) = self.by_id.get_mut(&id) else { return Vec::new() };
         let mut aliases = self.aliases.remove(&id).unwrap_or_default();
         let known = if node.name.as_ref() == Some(name) {
@@ -175,12 +175,12 @@ mod tests {
     #[test]
     fn a_folder_stays_while_a_name_in_it_is_known() {
         let mut nodes = Nodes::new();
-        nodes.learn(2, Sort::Folder, name(ROOT, "ab"), 1);
-        nodes.learn(3, Sort::File, name(2, "cd"), 1);
-        nodes.learn(3, Sort::File, name(ROOT, "e"), 1);
+        nodes.add_name(2, NodeKind::Folder, name(ROOT, "ab"), 1);
+        nodes.add_name(3, NodeKind::File, name(2, "cd"), 1);
+        nodes.add_name(3, NodeKind::File, name(ROOT, "e"), 1);
         assert!(nodes.forget(2, 1).is_empty());
         assert_eq!(nodes.path(3).unwrap(), b"ab/cd");
-        assert_eq!(nodes.unlearn(3, &name(2, "cd")), [2]);
+        assert_eq!(nodes.remove_name(3, &name(2, "cd")), [2]);
         assert_eq!(nodes.path(3).unwrap(), b"e");
         assert_eq!(nodes.forget(3, 2), [3]);
         assert_eq!(nodes.path(ROOT).unwrap(), b"");

@@ -1,4 +1,4 @@
-//! The files and folders that the service has open. Their locks are held only for a look into a table.
+//! The files and folders that the service has open. Their locks are held only for a lookup in a table.
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
@@ -40,7 +40,7 @@ pub(crate) enum Purpose {
 }
 
 impl Opened {
-    /// Counts one more handle, if the file has a descriptor that will do.
+    /// Counts one more handle, if the file has a suitable descriptor.
     pub(crate) fn share(&self, id: u64, purpose: Purpose) -> bool {
         let files = &mut *lock(&self.0);
         let fits = |open: &&mut Open| open.writable || purpose == Purpose::Read;

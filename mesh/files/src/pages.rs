@@ -1,4 +1,4 @@
-//! Has the kernel write the dirty pages of shared mappings.
+//! Makes the kernel write back the dirty pages of shared mappings.
 //!
 //! The server sees neither a mapping nor a store into it. But only a file that is open to read and write can have one.
 //! While there is such a file, a thread calls `syncfs` on the mount, which starts the writing. To wait for the pages, it
@@ -129,7 +129,7 @@ fn write_pages(server: &Server, root: &Path, waits: bool) -> io::Result<()> {
     for id in server.opened.mappable() {
         // The service may rename the file meanwhile.
         for _ in 0..TRIES_MAX {
-            let Some(path) = server.look(|tree| tree.known_path(id)) else { break };
+            let Some(path) = server.with_tree(|tree| tree.known_path(id)) else { break };
             if open_and_close(&root, Path::new(OsStr::from_bytes(&path)), id).is_ok() {
                 break;
             }

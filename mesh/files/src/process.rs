@@ -20,7 +20,7 @@ use rustix::net::SocketFlags;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 
 use crate::fuse::Requests;
-use crate::journal::{self, Bell, Journal};
+use crate::journal::{self, Journal, Waker};
 use crate::mount::{self, Mounted};
 use crate::pages::Flusher;
 use crate::server::Server;
@@ -39,8 +39,8 @@ pub fn serve(settings: &Settings) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let told = writeln!(io::stdout(), "ready {}", running.mounted.connection);
-    match told.and_then(|()| io::stdout().flush()).and_then(|()| running.run()) {
+    let written = writeln!(io::stdout(), "ready {}", running.mounted.connection);
+    match written.and_then(|()| io::stdout().flush()).and_then(|()| running.run()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let _ = writeln!(io::stderr(), "the file server ends: {error}");
@@ -49,13 +49,13 @@ pub fn serve(settings: &Settings) -> ExitCode {
     }
 }
 
-/// The socket goes before the mount, since the next server may start as soon as the mount is gone.
+/// The socket is removed before the mount, since the next server may start as soon as the mount is gone.
 struct Running {
     listener: Listener,
     mounted: Mounted,
     server: Arc<Server>,
-    /// Rings when the connection to the kernel has ended.
-    ended: Arc<Bell>,
+    /// Signalled when the connection to the kernel has ended.
+    ended: Arc<Waker>,
 }
 
 impl Running {
@@ -135,7 +135,7 @@ fn lock_place(socket: &Path) -> io::Result<()> {
 }
 
 fn prepare_process() {
-    // Without one of its threads, the server would let the service wait for ever.
+    // Without one of its threads, the server would let the service wait forever.
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
@@ -150,13 +150,13 @@ fn prepare_process() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-fn spawn_threads(server: &Arc<Server>, device: OwnedFd) -> io::Result<Arc<Bell>> {
+fn spawn_threads(server: &Arc<Server>, device: OwnedFd) -> io::Result<Arc<Waker>> {
     let mut config = Config::default();
     config.acl = SessionACL::All;
     config.n_threads = Some(WORKERS);
     let session = Session::from_fd(Requests(server.clone()), device, SessionACL::All, config)?;
-    let ended = Arc::new(Bell::new()?);
-    let bell = ended.clone();
+    let ended = Arc::new(Waker::new()?);
+    let waker = ended.clone();
     thread::Builder::new().name("session".into()).spawn(move || {
         if let Err(error) = session.run() {
             let _ = writeln!(
@@ -164,7 +164,7 @@ fn spawn_threads(server: &Arc<Server>, device: OwnedFd) -> io::Result<Arc<Bell>>
                 "the file server has lost its connection to the kernel: {error}"
             );
         }
-        bell.ring();
+        waker.wake();
     })?;
     let server = server.clone();
     thread::Builder::new().name("ticker".into()).spawn(move || journal::tick(&server))?;

@@ -56,8 +56,8 @@ impl Server {
         })
     }
 
-    /// For whatever changes nothing in the backing folder.
-    pub(crate) fn look<T>(&self, act: impl FnOnce(&mut Tree) -> T) -> T {
+    /// For operations that do not change the backing folder.
+    pub(crate) fn with_tree<T>(&self, act: impl FnOnce(&mut Tree) -> T) -> T {
         act(&mut lock(&self.ordered).tree)
     }
 
@@ -69,7 +69,7 @@ impl Server {
         reply: impl FnOnce(T) + Send + 'static,
     ) {
         let cost = bytes.len() + HELD_CHANGE_BYTES;
-        let mut ordered = self.wait_for_room(cost);
+        let mut ordered = self.wait_for_capacity(cost);
         if ordered.holds > 0 {
             let bytes = bytes.to_vec();
             ordered.held_bytes += cost;
@@ -82,12 +82,12 @@ impl Server {
         reply(result);
     }
 
-    fn wait_for_room(&self, cost: usize) -> MutexGuard<'_, Ordered> {
+    fn wait_for_capacity(&self, cost: usize) -> MutexGuard<'_, Ordered> {
         let full = |it: &mut Ordered| it.holds > 0 && it.held_bytes + cost > HELD_BYTES_MAX;
         self.released.wait_while(lock(&self.ordered), full).expect("a panic ends the process")
     }
 
-    /// When it returns, no change is under way. Each call needs one of [`Server::release`].
+    /// When it returns, no change is in progress. Each call needs one of [`Server::release`].
     pub(crate) fn hold(&self) {
         lock(&self.ordered).holds += 1;
     }
@@ -104,7 +104,7 @@ impl Server {
         }
     }
 
-    /// Stops all changes for good, and flushes the log. A change that is stuck on the disk does not delay the end.
+    /// Stops all changes permanently, and flushes the log. A change that is stuck on the disk does not delay the end.
     pub(crate) fn finish(&self) {
         let deadline = Instant::now() + FINISH_WAIT;
         while Instant::now() < deadline {

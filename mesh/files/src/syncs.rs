@@ -46,8 +46,8 @@ pub(crate) fn fsync(
     only_data: bool,
     reply: ReplyEmpty,
 ) {
-    // The follower hears of it first, so that the other boards sync while this one does.
-    let ticket = server.look(|tree| tree.journal.ticket());
+    // The follower is notified of it first, so that the other boards sync while this one does.
+    let ticket = server.with_tree(|tree| tree.journal.ticket());
     let syncs = &server.syncs;
     let mut disk = lock(&syncs.disk);
     disk.queue.push_back(Fsync { id, file, only_data, ticket, reply });
@@ -61,7 +61,7 @@ pub(crate) fn fsync(
         let result = sync(file);
         if result.is_err() {
             // The backing file may have lost writes that are in the log.
-            server.look(|tree| tree.change(|tree| tree.journal.abandon()));
+            server.with_tree(|tree| tree.change(|tree| tree.journal.abandon()));
         }
         match server.opened.note_sync(id, result) {
             Ok(()) => syncs.synced(ticket, reply),

@@ -1,7 +1,7 @@
 //! The backing folder: finds its inodes, changes them, and logs each change.
 //!
-//! The server is root, and the service may be hostile. So each call here takes a descriptor, with at most one name that
-//! is not followed. The kernel has checked the caller's rights before a request comes.
+//! The server is root, and the service may be hostile. So each call here takes a descriptor, with at most one name that is not
+//! followed. The kernel has checked the caller's permissions before a request comes.
 
 mod attributes;
 mod caller;
@@ -25,7 +25,7 @@ pub(crate) use self::attributes::{NewAttributes, Status};
 pub(crate) use self::caller::Caller;
 pub(crate) use self::entries::New;
 use crate::journal::Journal;
-use crate::nodes::{Name, Nodes, ROOT, Sort};
+use crate::nodes::{Name, NodeKind, Nodes, ROOT};
 use crate::opened::{Listings, Opened};
 
 pub(crate) struct Tree {
@@ -38,7 +38,7 @@ pub(crate) struct Tree {
     device: u64,
     /// Folders that were used lately.
     folders: HashMap<u64, Arc<OwnedFd>>,
-    /// Nodes that have lost their last known name, until the kernel forgets them. Their numbers are not used again so long.
+    /// Nodes that have lost their last known name, until the kernel forgets them. Until then, their numbers are not reused.
     orphans: HashMap<u64, Arc<OwnedFd>>,
     /// Orphans that have no name in the whole folder.
     nameless: HashSet<u64>,
@@ -98,10 +98,10 @@ impl Tree {
         let status = self.status_at(&name)?;
         let id = self.numbers.swap(status.inode);
         // The inodes of another file system or subvolume may have the same numbers.
-        if id == ROOT || status.sort() == Sort::Folder && status.device != self.device {
+        if id == ROOT || status.sort() == NodeKind::Folder && status.device != self.device {
             return Err(Errno::XDEV);
         }
-        self.learn(id, status.sort(), name, 1);
+        self.add_name(id, status.sort(), name, 1);
         Ok((id, status))
     }
 
@@ -137,14 +137,14 @@ impl Tree {
         self.nodes.path(id)
     }
 
-    fn learn(&mut self, id: u64, sort: Sort, name: Name, uses: u64) {
-        self.nodes.learn(id, sort, name, uses);
+    fn add_name(&mut self, id: u64, sort: NodeKind, name: Name, uses: u64) {
+        self.nodes.add_name(id, sort, name, uses);
         self.orphans.remove(&id);
         self.nameless.remove(&id);
     }
 
-    fn unlearn(&mut self, id: u64, name: &Name) {
-        let gone = self.nodes.unlearn(id, name);
+    fn remove_name(&mut self, id: u64, name: &Name) {
+        let gone = self.nodes.remove_name(id, name);
         self.drop_nodes(&gone);
     }
 
@@ -170,7 +170,7 @@ impl Tree {
         let mut missing = Vec::new();
         let mut at = id;
         let mut fd = loop {
-            match self.at_hand(at) {
+            match self.cached_fd(at) {
                 Some(fd) => break fd,
                 None if missing.len() == DEPTH_MAX => return Err(Errno::NAMETOOLONG),
                 None => missing.push(at),
@@ -179,7 +179,7 @@ impl Tree {
         };
         for id in missing.into_iter().rev() {
             let name = &*self.nodes.name(id).ok_or(Errno::STALE)?.text;
-            if self.nodes.sort(id) != Some(Sort::Folder) {
+            if self.nodes.sort(id) != Some(NodeKind::Folder) {
                 let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                 fd = Arc::new(rustix::fs::openat(&fd, name, flags, Mode::empty())?);
                 continue;
@@ -193,7 +193,7 @@ impl Tree {
         Ok(fd)
     }
 
-    fn at_hand(&self, id: u64) -> Option<Arc<OwnedFd>> {
+    fn cached_fd(&self, id: u64) -> Option<Arc<OwnedFd>> {
         if id == ROOT {
             return Some(self.root.clone());
         }
@@ -204,7 +204,7 @@ impl Tree {
     /// The path under which a change of this node is logged. None: it gets no record, and if it needs one, the log is broken
     /// now.
     fn logged_path(&mut self, id: u64) -> Option<Vec<u8>> {
-        if self.journal.is_broken() || self.nodes.sort(id) == Some(Sort::Special) {
+        if self.journal.is_broken() || self.nodes.sort(id) == Some(NodeKind::Special) {
             return None;
         }
         if id != ROOT && self.nodes.name(id).is_none() {
@@ -223,7 +223,7 @@ impl Tree {
     }
 
     fn has_one_name(&mut self, id: u64) -> bool {
-        self.status(id).is_ok_and(|status| status.links == 1 || status.sort() == Sort::Folder)
+        self.status(id).is_ok_and(|status| status.links == 1 || status.sort() == NodeKind::Folder)
     }
 
     /// As [`Tree::logged_path`], for a name.
@@ -285,6 +285,6 @@ fn or_by_path<T>(
 }
 
 const FOLDERS_MAX: usize = 256;
-/// What the service cannot use up: for the cache of folders, the log, the connections and the requests under way.
+/// What the service cannot use up: for the cache of folders, the log, the connections and the requests in progress.
 const OWN_DESCRIPTORS: u64 = FOLDERS_MAX as u64 + 128;
 const DEPTH_MAX: usize = 1 << 16;

@@ -29,7 +29,7 @@ pub(crate) fn differences(old: &[u8], new: &[u8]) -> Vec<Range<usize>> {
     ranges
 }
 
-/// An equal block of this size parts two ranges. A further record costs less than that.
+/// An equal block of this size separates two ranges. A further record costs less than that.
 const BLOCK_BYTES: usize = 256;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What an agent and a file server say to each other.
+//! The protocol between an agent and a file server.
 //!
 //! The socket is of the type `SOCK_SEQPACKET`. Each packet is one JSON value, because a server may be older than its
 //! agent. A connection is used in one of two ways:
@@ -54,7 +54,7 @@ impl Request {
     }
 }
 
-/// How far a server is. Each one is complete, so only the newest matters.
+/// The progress of a server. Each report is complete, so only the newest matters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Progress {
     /// The log is in its files up to here. None: the log is broken.
@@ -124,7 +124,7 @@ impl Control {
         Ok(self.ask(Request::Flush)?.0)
     }
 
-    /// Returns when no change is under way and the log is flushed. See [`Request::Hold`].
+    /// Returns when no change is in progress and the log is flushed. See [`Request::Hold`].
     pub fn hold(&self) -> io::Result<Progress> {
         Ok(self.ask(Request::Hold)?.0)
     }
@@ -134,7 +134,7 @@ impl Control {
         Ok(self.ask(Request::Cut(id))?.0)
     }
 
-    /// Lets changes go on.
+    /// Lets changes continue.
     pub fn release(&self) -> io::Result<()> {
         self.ask(Request::Release).map(drop)
     }
@@ -152,7 +152,7 @@ impl Control {
                     })
                 });
         let received = received.map_err(|error| {
-            // A late reply would be taken for that to the next request.
+            // A late reply would be mistaken for the reply to the next request.
             let _ = rustix::net::shutdown(&self.0, Shutdown::Both);
             match error {
                 rustix::io::Errno::AGAIN => {
@@ -202,7 +202,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
 
 /// No packet is longer.
 pub const PACKET_BYTES_MAX: usize = 1024;
-/// How long a [`Control`] waits for a reply. A hold waits for the change under way, and so for the disk.
+/// How long a [`Control`] waits for a reply. A hold waits for the change in progress, and so for the disk.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[cfg(test)]

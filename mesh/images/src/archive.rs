@@ -1,4 +1,4 @@
-//! Takes in images from files and folders: the OCI layout, and the older format of `docker save`.
+//! Imports images from files and folders: the OCI layout, and the older format of `docker save`.
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
@@ -14,16 +14,16 @@ use tar::EntryType;
 use crate::busy::Claim;
 use crate::digest::{Digest, Hashed};
 use crate::entries::Entries;
-use crate::recipe::{self, INDEXES_MAX, LAYERS_MAX, Manifest, Part};
-use crate::room::Room;
+use crate::free_space::FreeSpace;
+use crate::recipe::{self, Blob, INDEXES_MAX, LAYERS_MAX, Manifest};
 use crate::store::Folder;
 use crate::tree::{self, Tree};
 use crate::variant::is_image;
 use crate::{ImageError, compression};
 
-/// The most files in an archive with an image.
+/// The maximum number of files in an archive with an image.
 pub const ARCHIVE_FILES_MAX: usize = 20_000;
-/// The most bytes of all their names and links.
+/// The maximum number of bytes of all their names and links.
 const NAMES_BYTES_MAX: usize = 4 << 20;
 /// Old archives have links for layers that occur twice.
 const LINKS_MAX: usize = 8;
@@ -32,12 +32,12 @@ const DOCKER_NAME: &str = "io.containerd.image.name";
 /// Where a descriptor has a tag or a full name, depending on the program that wrote it.
 const NAME: &str = "org.opencontainers.image.ref.name";
 
-/// An image that was taken in.
+/// An image that was imported.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Imported {
     /// Its name, if the archive tells one.
     pub name: Option<String>,
-    /// By this digest, boards fetch it.
+    /// The digest by which boards fetch the image.
     pub digest: String,
 }
 
@@ -62,18 +62,18 @@ pub(crate) fn import(folder: &Folder, path: &Path) -> Result<Imported, ImageErro
 
 struct Import<'a> {
     folder: &'a Folder,
-    /// The path, for people.
+    /// The path, for users.
     what: String,
     source: Source,
-    /// All that was taken in, so that nobody removes it before the end.
+    /// All that was imported, so that nobody removes it before the end.
     claims: Vec<Claim>,
-    /// The parts that were looked at, and whether they are complete. A bad index can name the same part thousands of times.
+    /// The blobs that were inspected, and whether they are complete. A bad index can name the same blob thousands of times.
     seen: HashMap<Digest, bool>,
 }
 
 enum Source {
     Folder(Tree),
-    /// The archive is read once, so all its files are parts already.
+    /// The archive is read once, so all its files are blobs already.
     Archive(HashMap<PathBuf, Content>),
 }
 
@@ -83,7 +83,7 @@ enum Content {
     Link(PathBuf),
 }
 
-/// A file that is a part now.
+/// A file that is a blob now.
 #[derive(Clone)]
 struct Taken {
     digest: Digest,
@@ -137,12 +137,13 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Makes a part of a file.
+    /// Stores a file as a blob.
     fn take(&mut self, content: &mut impl Read) -> Result<Taken, ImageError> {
         let temporary = self.folder.temporary();
         let mut file = temporary.file()?;
         let mut content = Hashed::new(content);
-        let size = Room::of(&self.folder.path, 0)?.copy(&self.what, &mut content, &mut file)?;
+        let size =
+            FreeSpace::of(&self.folder.path, 0)?.copy(&self.what, &mut content, &mut file)?;
         let digest = content.digest();
         self.claims.push(self.folder.busy.claim(&digest));
         if !self.folder.blobs.has(&digest) {
@@ -151,7 +152,7 @@ impl Import<'_> {
         Ok(Taken { digest, size })
     }
 
-    /// Takes in the file with this path. None: there is none.
+    /// Imports the file with this path. None: there is none.
     fn file(&mut self, path: &Path) -> Result<Option<Taken>, ImageError> {
         let mut file = match &self.source {
             Source::Folder(tree) => match tree.file(path) {
@@ -178,7 +179,7 @@ impl Import<'_> {
         self.folder.blobs.small(&file.digest)
     }
 
-    /// The OCI layout: `index.json` tells the images, and `blobs` has their parts.
+    /// The OCI layout: `index.json` lists the images, and `blobs` has their blobs.
     fn layout(&mut self, file: &Taken) -> Result<Imported, ImageError> {
         let Manifest::Index(index) = Manifest::parse(&self.what, &self.read(file)?)? else {
             return Err(self.not_an_image("its index.json has no list of images"));
@@ -194,7 +195,7 @@ impl Import<'_> {
             _ if names.len() == 1 => file.digest.clone(),
             _ => return Err(self.not_an_image("it has several images. Save each image on its own")),
         };
-        if !self.complete(&Part::first(digest.clone()), 0)? {
+        if !self.complete(&Blob::first(digest.clone()), 0)? {
             return Err(self.missing("a part of the image"));
         }
         let name = images.iter().find_map(|image| {
@@ -205,46 +206,46 @@ impl Import<'_> {
         Ok(Imported { name, digest: digest.to_string() })
     }
 
-    /// Takes in a part and all below it. False: some of it is missing, as the variants for other processors often are.
-    fn complete(&mut self, part: &Part, indexes: usize) -> Result<bool, ImageError> {
-        if let Some(complete) = self.seen.get(&part.digest) {
+    /// Imports a blob and all below it. False: some of it is missing, as the variants for other processors often are.
+    fn complete(&mut self, blob: &Blob, indexes: usize) -> Result<bool, ImageError> {
+        if let Some(complete) = self.seen.get(&blob.digest) {
             return Ok(*complete);
         }
-        let complete = self.look_at(part, indexes)?;
-        self.seen.insert(part.digest.clone(), complete);
+        let complete = self.inspect(blob, indexes)?;
+        self.seen.insert(blob.digest.clone(), complete);
         Ok(complete)
     }
 
-    fn look_at(&mut self, part: &Part, indexes: usize) -> Result<bool, ImageError> {
-        self.claims.push(self.folder.busy.claim(&part.digest));
-        if !self.folder.blobs.has(&part.digest) {
-            let path = Path::new("blobs/sha256").join(part.digest.hex());
+    fn inspect(&mut self, blob: &Blob, indexes: usize) -> Result<bool, ImageError> {
+        self.claims.push(self.folder.busy.claim(&blob.digest));
+        if !self.folder.blobs.has(&blob.digest) {
+            let path = Path::new("blobs/sha256").join(blob.digest.hex());
             match self.file(&path)? {
                 None => return Ok(false),
-                Some(file) if file.digest != part.digest => {
+                Some(file) if file.digest != blob.digest => {
                     let cause = format!("the content of {} has another digest", path.display());
                     return Err(ImageError::Damaged { what: self.what.clone(), cause });
                 }
                 Some(_) => {}
             }
         }
-        if !part.manifest {
+        if !blob.manifest {
             return Ok(true);
         }
-        match Manifest::parse(&self.what, &self.folder.blobs.small(&part.digest)?)? {
+        match Manifest::parse(&self.what, &self.folder.blobs.small(&blob.digest)?)? {
             Manifest::Index(_) if indexes == INDEXES_MAX => {
                 Err(self.not_an_image("it has too many indexes"))
             }
             Manifest::Index(index) => {
                 let mut any = false;
                 for variant in index.manifests().iter().filter(|it| is_image(it)) {
-                    any |= self.complete(&Part::new(variant, true)?, indexes + 1)?;
+                    any |= self.complete(&Blob::new(variant, true)?, indexes + 1)?;
                 }
                 Ok(any)
             }
             Manifest::Image(manifest) => {
-                for part in manifest.layers().iter().chain([manifest.config()]) {
-                    if !self.complete(&Part::new(part, false)?, indexes)? {
+                for blob in manifest.layers().iter().chain([manifest.config()]) {
+                    if !self.complete(&Blob::new(blob, false)?, indexes)? {
                         return Ok(false);
                     }
                 }

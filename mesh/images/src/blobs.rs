@@ -1,4 +1,4 @@
-//! The parts of images, as registries give them: one file for each, with its digest as the name.
+//! The image blobs, as registries give them: one file for each, with its digest as the name.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek};
@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use crate::ImageError;
 use crate::digest::{self, Digest};
-use crate::recipe::{MANIFEST_BYTES_MAX, Part};
+use crate::recipe::{Blob, MANIFEST_BYTES_MAX};
 
-/// Where else the parts of images are: on the other boards.
+/// Where else the image blobs are: on the other boards.
 pub trait Blobs {
     /// Writes the blob with this digest to `to`. False: nobody has it, or none answers. It has at most `size` bytes: stop after
     /// them. The store checks the digest.
@@ -28,14 +28,14 @@ impl Blobs for () {
 /// The name of a download that is not complete yet ends so.
 const INCOMPLETE: &str = "part";
 
-/// The folder with the parts that are here.
-pub(crate) struct Shelf {
+/// The folder with the blobs that are here.
+pub(crate) struct BlobStore {
     folder: PathBuf,
 }
 
-impl Shelf {
-    pub(crate) fn new(folder: PathBuf) -> Shelf {
-        Shelf { folder }
+impl BlobStore {
+    pub(crate) fn new(folder: PathBuf) -> BlobStore {
+        BlobStore { folder }
     }
 
     fn path(&self, digest: &Digest) -> PathBuf {
@@ -76,7 +76,7 @@ impl Shelf {
         Ok((path.clone(), file.map_err(ImageError::disk("create", &path))?))
     }
 
-    /// Takes in a file from the same disk, if it has this digest. False: it has another one.
+    /// Imports a file from the same disk, if it has this digest. False: it has another one.
     pub(crate) fn keep(
         &self,
         path: &Path,
@@ -91,7 +91,7 @@ impl Shelf {
         Ok(true)
     }
 
-    /// Takes in a file from the same disk. The caller knows that it has this digest.
+    /// Imports a file from the same disk. The caller knows that it has this digest.
     pub(crate) fn keep_checked(
         &self,
         path: &Path,
@@ -110,7 +110,7 @@ impl Shelf {
         }
     }
 
-    /// All files: path, digest, whether it is complete, and what the disk says.
+    /// All files: path, digest, whether it is complete, and its metadata.
     pub(crate) fn list(&self) -> io::Result<Vec<(PathBuf, Digest, fs::Metadata)>> {
         let mut list = Vec::new();
         for entry in fs::read_dir(&self.folder)? {
@@ -126,8 +126,8 @@ impl Shelf {
 }
 
 /// Refuses a manifest or configuration that would take too much memory.
-pub(crate) fn check_small(part: &Part) -> Result<(), ImageError> {
-    if part.size > MANIFEST_BYTES_MAX { Err(too_large(&part.digest)) } else { Ok(()) }
+pub(crate) fn check_small(blob: &Blob) -> Result<(), ImageError> {
+    if blob.size > MANIFEST_BYTES_MAX { Err(too_large(&blob.digest)) } else { Ok(()) }
 }
 
 fn too_large(digest: &Digest) -> ImageError {

@@ -24,7 +24,7 @@ use tar::Builder;
 pub use self::unpack::{Shape, unpack};
 use crate::{ENTRIES_MAX, files};
 
-/// The most folders, one in the other. Each of them needs an open file.
+/// The deepest nesting of folders. Each level needs an open file.
 const DEPTH_MAX: usize = 256;
 /// As in the kernel.
 const LINKS_MAX: usize = 40;

@@ -1,19 +1,19 @@
 //! Reads tar archives entry by entry.
 //!
 //! The `tar` crate splits extended headers at line ends. The value of `security.capability` is binary and can have one. This
-//! reader goes by the lengths that the headers tell, and it limits the memory that the headers of an entry take.
+//! reader uses the lengths in the headers, and it limits the memory that the headers of an entry take.
 
 use std::io::{self, ErrorKind, Read};
 
 use tar::{EntryType, Header};
 
-/// The most bytes of all extended headers of one entry. They have long names and extended attributes.
+/// The maximum number of bytes of all extended headers of one entry. They have long names and extended attributes.
 pub const HEADER_BYTES_MAX: u64 = 1024 * 1024;
 /// No system has longer names.
 const NAME_BYTES_MAX: usize = 4096;
 pub(crate) const BLOCK: u64 = 512;
 
-/// What the archive says of an entry. The content is read from [`Entries`].
+/// The metadata of an entry. The content is read from [`Entries`].
 pub(crate) struct Entry {
     pub(crate) name: Vec<u8>,
     pub(crate) link: Vec<u8>,
@@ -51,7 +51,7 @@ impl<R: Read> Entries<R> {
         Entries { needs_padding: false, ..self }
     }
 
-    /// Takes sparse files in GNU tar's format 1.0, which `export` writes. The caller must heed [`Entry::sparse_size`].
+    /// Takes sparse files in GNU tar's format 1.0, which `export` writes. The caller must handle [`Entry::sparse_size`].
     pub(crate) fn with_sparse_files(self) -> Entries<R> {
         Entries { takes_sparse: true, ..self }
     }
@@ -207,7 +207,7 @@ impl Extended {
             kind => kind,
         };
         let id = |id: u64| match u32::try_from(id) {
-            // The system takes the largest number for "leave it as it is".
+            // To `chown`, the largest id means "no change".
             Ok(id) if id != u32::MAX => Ok(id),
             _ => Err(invalid("the number of an owner or group is too large")),
         };
@@ -217,7 +217,7 @@ impl Extended {
             link,
             sparse_size: self.sparse_size,
             size: match (kind, self.size) {
-                // These have no content, even if the header tells a size.
+                // These have no content, even if the header has a size.
                 (
                     EntryType::Link
                     | EntryType::Symlink

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::room::ROOM_LEFT_FREE;
+use crate::free_space::RESERVED_BYTES;
 
 /// Why an image is not here. Each text says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -184,7 +184,7 @@ pub enum ImageError {
     /// The image exceeds one of the limits of this crate.
     #[error("{what} is too large: at most {limit} are allowed")]
     TooLarge {
-        /// The image or a part of it.
+        /// The image or a blob of it.
         what: String,
         /// The limit, with its unit.
         limit: String,
@@ -212,7 +212,7 @@ impl ImageError {
             let source = source.into();
             if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
                 let folder = path.to_owned();
-                return ImageError::NoRoom { folder, free: 0, needed: ROOM_LEFT_FREE };
+                return ImageError::NoRoom { folder, free: 0, needed: RESERVED_BYTES };
             }
             ImageError::Disk { what: format!("{what} {}", path.display()), source }
         }

@@ -1,4 +1,4 @@
-//! Makes an image be here: gets its parts and unpacks them.
+//! Fetches the blobs of an image, and unpacks them.
 
 use std::cell::{OnceCell, RefCell};
 use std::fs;
@@ -10,9 +10,9 @@ use std::time::Instant;
 use crate::blobs::{self, Blobs};
 use crate::busy::{Claim, lock};
 use crate::digest::{self, Digest, Hashed};
-use crate::recipe::{Part, Recipe};
+use crate::free_space::FreeSpace;
+use crate::recipe::{Blob, Recipe};
 use crate::registry::{Registry, Sources};
-use crate::room::Room;
 use crate::store::{Access, Folder, Image};
 use crate::unpack::Unpacker;
 use crate::{ImageError, compression};
@@ -45,7 +45,7 @@ pub(crate) struct Fetch<'a> {
     progress: &'a dyn Fn(Progress),
     /// Only a fetch that needs the registry connects to it.
     sources: OnceCell<Sources>,
-    /// All parts of the image, so that nobody removes them before it is unpacked.
+    /// All blobs of the image, so that nobody removes them before it is unpacked.
     claims: RefCell<Vec<Claim>>,
 }
 
@@ -92,15 +92,17 @@ impl<'a> Fetch<'a> {
         if self.folder.root(&recipe.manifest).exists() { Ok(()) } else { self.layers(&recipe) }
     }
 
-    /// Unpacks a part that [`crate::files`] has made. No registry has such a part.
-    pub(crate) fn files(&self, part: &Part, into: &Path) -> Result<(), ImageError> {
-        self.packed_files(part)?;
+    /// Unpacks a blob that [`crate::files`] has made. No registry has such a blob.
+    pub(crate) fn files(&self, blob: &Blob, into: &Path) -> Result<(), ImageError> {
+        self.packed_files(blob)?;
         let what = "the archive of the files";
-        let mut packed = Hashed::new(self.folder.blobs.open(&part.digest)?);
+        let mut packed = Hashed::new(self.folder.blobs.open(&blob.digest)?);
         let plain = compression::plain(&mut packed).map_err(ImageError::damaged(what))?;
-        Unpacker::new(into, Room::of(into, part.size)?)?.without_whiteouts().layer(what, plain)?;
-        if packed.digest() != part.digest {
-            self.folder.blobs.remove(&part.digest);
+        Unpacker::new(into, FreeSpace::of(into, blob.size)?)?
+            .without_whiteouts()
+            .layer(what, plain)?;
+        if packed.digest() != blob.digest {
+            self.folder.blobs.remove(&blob.digest);
             return Err(ImageError::Damaged {
                 what: what.into(),
                 cause: "its content has another digest".into(),
@@ -110,11 +112,11 @@ impl<'a> Fetch<'a> {
     }
 
     /// Gets packed files from other boards, unless they are here.
-    pub(crate) fn packed_files(&self, part: &Part) -> Result<(), ImageError> {
-        self.claim(&part.digest);
-        if !self.folder.blobs.has(&part.digest) {
-            Room::of(&self.folder.path, part.size)?;
-            if !self.copy_from_others(part)? {
+    pub(crate) fn packed_files(&self, blob: &Blob) -> Result<(), ImageError> {
+        self.claim(&blob.digest);
+        if !self.folder.blobs.has(&blob.digest) {
+            FreeSpace::of(&self.folder.path, blob.size)?;
+            if !self.copy_from_others(blob)? {
                 return Err(ImageError::FilesGone);
             }
         }
@@ -122,10 +124,10 @@ impl<'a> Fetch<'a> {
     }
 
     fn recipe(&self, digest: &Digest) -> Result<Recipe, ImageError> {
-        Recipe::read(self.name, digest, &mut |part| {
-            blobs::check_small(part)?;
-            self.part(part, &|_| {})?;
-            self.folder.blobs.small(&part.digest)
+        Recipe::read(self.name, digest, &mut |blob| {
+            blobs::check_small(blob)?;
+            self.blob(blob, &|_| {})?;
+            self.folder.blobs.small(&blob.digest)
         })
     }
 
@@ -136,49 +138,49 @@ impl<'a> Fetch<'a> {
     }
 
     fn layers(&self, recipe: &Recipe) -> Result<(), ImageError> {
-        let of = recipe.layers.iter().map(|(part, _)| part.size).sum();
+        let of = recipe.layers.iter().map(|(blob, _)| blob.size).sum();
         let mut before = 0;
-        for (part, _) in &recipe.layers {
-            self.part(part, &|bytes| {
+        for (blob, _) in &recipe.layers {
+            self.blob(blob, &|bytes| {
                 (self.progress)(Progress::Loading { bytes: before + bytes, of })
             })?;
-            before += part.size;
+            before += blob.size;
             (self.progress)(Progress::Loading { bytes: before, of });
         }
         Ok(())
     }
 
-    /// Gets one part, if it is not here.
-    fn part(&self, part: &Part, progress: &dyn Fn(u64)) -> Result<(), ImageError> {
-        let working = self.claim(&part.digest);
-        if self.folder.blobs.has(&part.digest) {
+    /// Gets one blob, if it is not here.
+    fn blob(&self, blob: &Blob, progress: &dyn Fn(u64)) -> Result<(), ImageError> {
+        let working = self.claim(&blob.digest);
+        if self.folder.blobs.has(&blob.digest) {
             return Ok(());
         }
         let _working = lock(&working);
-        if self.folder.blobs.has(&part.digest) {
+        if self.folder.blobs.has(&blob.digest) {
             return Ok(());
         }
-        Room::of(&self.folder.path, part.size)?;
-        if self.copy_from_others(part)? {
+        FreeSpace::of(&self.folder.path, blob.size)?;
+        if self.copy_from_others(blob)? {
             return Ok(());
         }
-        self.sources()?.ask(|registry| self.download(registry, part, progress))
+        self.sources()?.ask(|registry| self.download(registry, blob, progress))
     }
 
-    fn copy_from_others(&self, part: &Part) -> Result<bool, ImageError> {
+    fn copy_from_others(&self, blob: &Blob) -> Result<bool, ImageError> {
         let temporary = self.folder.temporary();
         let mut file = temporary.file()?;
-        match self.others.copy(&part.digest.to_string(), part.size, &mut file) {
+        match self.others.copy(&blob.digest.to_string(), blob.size, &mut file) {
             Ok(true) => {}
             Ok(false) => return Ok(false),
             Err(error) => {
-                tracing::debug!(digest = %part.digest, %error, "no other board gives this part of an image");
+                tracing::debug!(digest = %blob.digest, %error, "no other board gives this part of an image");
                 return Ok(false);
             }
         }
-        let kept = self.folder.blobs.keep(&temporary.0, &mut file, &part.digest)?;
+        let kept = self.folder.blobs.keep(&temporary.0, &mut file, &blob.digest)?;
         if !kept {
-            tracing::warn!(digest = %part.digest, "another board gave a damaged part of an image");
+            tracing::warn!(digest = %blob.digest, "another board gave a damaged part of an image");
         }
         Ok(kept)
     }
@@ -186,29 +188,29 @@ impl<'a> Fetch<'a> {
     fn download(
         &self,
         registry: &Registry,
-        part: &Part,
+        blob: &Blob,
         progress: &dyn Fn(u64),
     ) -> Result<(), ImageError> {
-        if part.manifest {
-            let manifest = registry.manifest(&part.digest)?;
+        if blob.manifest {
+            let manifest = registry.manifest(&blob.digest)?;
             let temporary = self.folder.temporary();
             let mut file = temporary.file()?;
             file.write_all(&manifest).map_err(ImageError::disk("write", &temporary.0))?;
-            if self.folder.blobs.keep(&temporary.0, &mut file, &part.digest)? {
+            if self.folder.blobs.keep(&temporary.0, &mut file, &blob.digest)? {
                 return Ok(());
             }
         } else {
-            let (path, mut file) = self.folder.blobs.download(&part.digest)?;
+            let (path, mut file) = self.folder.blobs.download(&blob.digest)?;
             // An earlier attempt may have left damaged bytes, so a second attempt starts from nothing.
             for _ in 0..2 {
-                registry.download(part, &path, &mut file, progress)?;
-                if self.folder.blobs.keep(&path, &mut file, &part.digest)? {
+                registry.download(blob, &path, &mut file, progress)?;
+                if self.folder.blobs.keep(&path, &mut file, &blob.digest)? {
                     return Ok(());
                 }
                 file.set_len(0).map_err(ImageError::disk("write", &path))?;
             }
         }
-        let what = format!("{} in the registry", part.digest);
+        let what = format!("{} in the registry", blob.digest);
         Err(ImageError::Damaged { what, cause: "its content has another digest".into() })
     }
 
@@ -230,22 +232,22 @@ impl<'a> Fetch<'a> {
             fs::create_dir_all(&root).and_then(|()| fs::set_permissions(&root, open_to_all));
         created.map_err(ImageError::disk("create", &root))?;
         // Unpacked layers are larger than packed ones.
-        let packed = recipe.layers.iter().map(|(part, _)| part.size).sum();
-        let mut unpacker = Unpacker::new(&root, Room::of(&self.folder.path, packed)?)?;
+        let packed = recipe.layers.iter().map(|(blob, _)| blob.size).sum();
+        let mut unpacker = Unpacker::new(&root, FreeSpace::of(&self.folder.path, packed)?)?;
         let of = recipe.layers.len();
-        for (layers, (part, plain)) in recipe.layers.iter().enumerate() {
+        for (layers, (blob, plain)) in recipe.layers.iter().enumerate() {
             (self.progress)(Progress::Unpacking { layers, of });
-            let what = format!("the layer {}", part.digest);
-            let packed = self.folder.blobs.open(&part.digest)?;
+            let what = format!("the layer {}", blob.digest);
+            let packed = self.folder.blobs.open(&blob.digest)?;
             let layer = compression::plain(packed).map_err(ImageError::damaged(&what))?;
             let mut layer = Hashed::new(layer);
             let unpacked = unpacker.layer(&what, &mut layer);
             let damaged = matches!(unpacked, Err(ImageError::Damaged { .. }));
             if damaged || (unpacked.is_ok() && layer.digest() != *plain) {
                 // Another download helps only if the disk has damaged the layer since it came.
-                let now = digest::of(self.folder.blobs.open(&part.digest)?);
-                if !now.is_ok_and(|now| now == part.digest) {
-                    self.folder.blobs.remove(&part.digest);
+                let now = digest::of(self.folder.blobs.open(&blob.digest)?);
+                if !now.is_ok_and(|now| now == blob.digest) {
+                    self.folder.blobs.remove(&blob.digest);
                 }
                 unpacked?;
                 return Err(ImageError::Damaged {

@@ -1,6 +1,6 @@
-//! Packs files of this board as one part, so that another board can begin a volume with them.
+//! Packs files of this board as one blob, so that another board can begin a volume with them.
 //!
-//! The part is a tar archive, compressed with zstd. It keeps owners, modes, times and links. The same files give the same digest.
+//! The blob is a tar archive, compressed with zstd. It keeps owners, modes, times and links. The same files give the same digest.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -13,7 +13,7 @@ use hedgerow_sys::beneath::{self, Kind, Status};
 use rustix::fs::FileType;
 use tar::{Builder, EntryType, Header};
 
-use crate::room::Room;
+use crate::free_space::FreeSpace;
 use crate::store::Folder;
 use crate::{ImageError, digest};
 
@@ -24,9 +24,9 @@ pub(crate) const GIGABYTES_MAX: u64 = 16;
 /// Packed files that other boards can get.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Packed {
-    /// The digest of the part.
+    /// The digest of the blob.
     pub digest: String,
-    /// The size of the part.
+    /// The size of the blob.
     pub bytes: u64,
 }
 
@@ -60,7 +60,7 @@ impl Packed {
 }
 
 impl Packed {
-    /// Writes the part to a file, for [`Store::take_files`](crate::Store::take_files) on another computer. The files must not
+    /// Writes the blob to a file, for [`Store::take_files`](crate::Store::take_files) on another computer. The files must not
     /// contain the folder `private`.
     ///
     /// # Errors
@@ -70,10 +70,10 @@ impl Packed {
     }
 }
 
-pub(crate) fn take(folder: &Folder, mut part: fs::File) -> Result<Packed, ImageError> {
+pub(crate) fn take(folder: &Folder, mut blob: fs::File) -> Result<Packed, ImageError> {
     let temporary = folder.temporary();
     let mut file = temporary.file()?;
-    let bytes = Room::of(&folder.path, 0)?.copy("the upload", &mut part, &mut file)?;
+    let bytes = FreeSpace::of(&folder.path, 0)?.copy("the upload", &mut blob, &mut file)?;
     let digest = file.rewind().and_then(|()| digest::of(&mut file));
     let digest = digest.map_err(ImageError::disk("write", &temporary.0))?;
     folder.blobs.keep_checked(&temporary.0, &file, &digest)?;
@@ -82,7 +82,7 @@ pub(crate) fn take(folder: &Folder, mut part: fs::File) -> Result<Packed, ImageE
 
 pub(crate) fn pack(folder: &Folder, path: &Path) -> Result<Packed, ImageError> {
     let listed = Listed::of(path, &folder.path)?;
-    Room::of(&folder.path, listed.entries.iter().map(|(_, meta)| meta.blocks * 512).sum())?;
+    FreeSpace::of(&folder.path, listed.entries.iter().map(|(_, meta)| meta.blocks * 512).sum())?;
     let temporary = folder.temporary();
     let mut file = temporary.file()?;
     let unwritten = || ImageError::disk::<io::Error>("write", &temporary.0);
@@ -191,13 +191,13 @@ pub(crate) fn append(
             return archive.append_link(&mut header, name, first);
         }
     }
-    archive.append_data(&mut header, name, Whole(root.file(below(path))?.take(meta.len)))
+    archive.append_data(&mut header, name, ExactLength(root.file(below(path))?.take(meta.len)))
 }
 
-/// A file that must have the length that its header tells.
-struct Whole(io::Take<fs::File>);
+/// A file that must have the length in its header.
+struct ExactLength(io::Take<fs::File>);
 
-impl Read for Whole {
+impl Read for ExactLength {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.0.read(buffer)? {
             0 if self.0.limit() > 0 && !buffer.is_empty() => {
@@ -208,7 +208,7 @@ impl Read for Whole {
     }
 }
 
-/// The same bytes as `Header::set_metadata` writes: they are a part of the digest.
+/// The same bytes as `Header::set_metadata` writes: they are covered by the digest.
 fn header_of(meta: &Status) -> io::Result<Header> {
     let (entry, sort, len) = match meta.kind {
         Kind::Folder => (EntryType::Directory, FileType::Directory, 0),

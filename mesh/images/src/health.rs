@@ -15,7 +15,7 @@ pub struct HealthCheck {
     pub timeout: Option<Duration>,
     /// Failures do not count during this time after the start.
     pub start_period: Option<Duration>,
-    /// So many failures in a row mean that the program does not work.
+    /// This many failures in a row mean that the program does not work.
     pub retries: Option<u32>,
 }
 

@@ -1,10 +1,10 @@
 //! The container images of a board.
 //!
-//! An image comes from a registry, from an archive or from another board. It is unpacked once into one folder, which
-//! containers share as their read-only root. Its compressed parts stay, too, so that other boards can get them from here,
-//! until the space is needed.
+//! An image comes from a registry, from an archive or from another board. It is unpacked once into one folder, which containers
+//! share as their read-only root. Its compressed blobs stay, too, so that other boards can get them from here, until the space is
+//! needed.
 //!
-//! The files with which a volume begins travel between boards as such a part, too.
+//! The files with which a volume begins travel between boards as such a blob, too.
 //!
 //! Unpacking needs Linux 5.6 or later. Only root can keep owners and devices.
 
@@ -18,11 +18,11 @@ mod entries;
 mod error;
 mod fetch;
 mod files;
+mod free_space;
 mod health;
 mod recipe;
 mod refusals;
 mod registry;
-mod room;
 mod store;
 mod tree;
 mod unpack;
@@ -35,6 +35,7 @@ pub use entries::HEADER_BYTES_MAX;
 pub use error::ImageError;
 pub use fetch::Progress;
 pub use files::Packed;
+pub use free_space::RESERVED_BYTES;
 pub use health::HealthCheck;
 pub use oci_spec::image::ImageConfiguration;
 pub use recipe::{LAYERS_MAX, MANIFEST_BYTES_MAX};
@@ -42,7 +43,10 @@ pub use registry::{
     ATTEMPTS_MAX, Logins, MANIFEST_TIME_MAX, Registries, SILENCE_MAX, is_path, needed_logins,
     resolve,
 };
-pub use room::ROOM_LEFT_FREE;
 pub use store::{Image, Removed, Store};
 pub use unpack::{ENTRIES_MAX, UNPACKED_BYTES_MAX};
 pub use volume_archive::VolumeArchive;
+
+// Released name.
+#[doc(hidden)]
+pub use self::RESERVED_BYTES as ROOM_LEFT_FREE;

@@ -1,4 +1,4 @@
-//! What an image is made of: its manifest tells the layers, its configuration how the program starts.
+//! What an image is made of: its manifest lists the layers, and its configuration says how the program starts.
 
 use oci_spec::image::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest, MediaType};
 use serde::Deserialize;
@@ -10,36 +10,36 @@ use crate::{HealthCheck, ImageError, variant};
 
 /// The largest manifest, and the largest configuration, bytes.
 pub const MANIFEST_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// The most layers of an image.
+/// The maximum number of layers of an image.
 pub const LAYERS_MAX: usize = 4096;
-/// The most values in a manifest or configuration. Three bytes of JSON can take hundreds in memory.
+/// The maximum number of values in a manifest or configuration. Three bytes of JSON can take hundreds in memory.
 const VALUES_MAX: usize = 100_000;
 /// How many indexes can lie one in the other.
 pub(crate) const INDEXES_MAX: usize = 3;
 
-/// A part of an image.
+/// A blob of an image.
 #[derive(Clone, Debug)]
-pub(crate) struct Part {
+pub(crate) struct Blob {
     pub(crate) digest: Digest,
-    /// The bytes that it has. For the first manifest, nobody tells them before: it has at most so many.
+    /// The size in bytes. For the first manifest, the size is unknown, and this is an upper limit.
     pub(crate) size: u64,
-    /// Registries keep manifests apart from the other parts.
+    /// Registries keep manifests apart from the other blobs.
     pub(crate) manifest: bool,
 }
 
-impl Part {
-    /// The part from which all others follow.
-    pub(crate) fn first(digest: Digest) -> Part {
-        Part { digest, size: MANIFEST_BYTES_MAX, manifest: true }
+impl Blob {
+    /// The blob from which all others follow.
+    pub(crate) fn first(digest: Digest) -> Blob {
+        Blob { digest, size: MANIFEST_BYTES_MAX, manifest: true }
     }
 
-    pub(crate) fn new(descriptor: &Descriptor, manifest: bool) -> Result<Part, ImageError> {
+    pub(crate) fn new(descriptor: &Descriptor, manifest: bool) -> Result<Blob, ImageError> {
         let digest = Digest::parse(descriptor.digest().as_ref())?;
         if descriptor.size() > UNPACKED_BYTES_MAX {
             let (what, limit) = (digest.to_string(), format!("{UNPACKED_BYTES_MAX} bytes"));
             return Err(ImageError::TooLarge { what, limit });
         }
-        Ok(Part { digest, size: descriptor.size(), manifest })
+        Ok(Blob { digest, size: descriptor.size(), manifest })
     }
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct Recipe {
     pub(crate) configuration: ImageConfiguration,
     pub(crate) health: Option<HealthCheck>,
     /// The layers, lowest first, each with the digest of its plain content.
-    pub(crate) layers: Vec<(Part, Digest)>,
+    pub(crate) layers: Vec<(Blob, Digest)>,
     /// Manifests and configuration. They are small, and the unpacked image is of no use without them.
     pub(crate) small: Vec<Digest>,
 }
@@ -63,29 +63,29 @@ pub(crate) enum Manifest {
 }
 
 impl Recipe {
-    /// Reads the image `digest`, which people know as `name`. `read` gives the content of small parts.
+    /// Reads the image `digest`, which messages call `name`. `read` gives the content of small blobs.
     pub(crate) fn read(
         name: &str,
         digest: &Digest,
-        read: &mut dyn FnMut(&Part) -> Result<Vec<u8>, ImageError>,
+        read: &mut dyn FnMut(&Blob) -> Result<Vec<u8>, ImageError>,
     ) -> Result<Recipe, ImageError> {
-        let mut part = Part::first(digest.clone());
+        let mut blob = Blob::first(digest.clone());
         let mut small = Vec::new();
         let what = format!("the image {name}");
         // A build for another processor often writes its own into the configuration, so docker believes the index.
         let mut index_has_chosen = false;
         for _ in 0..=INDEXES_MAX {
-            small.push(part.digest.clone());
-            match Manifest::parse(&what, &read(&part)?)? {
+            small.push(blob.digest.clone());
+            match Manifest::parse(&what, &read(&blob)?)? {
                 Manifest::Index(index) => {
                     let variant = variant::choose(index.manifests()).map_err(|there| {
                         ImageError::NoVariant { image: what.clone(), here: variant::here(), there }
                     })?;
                     index_has_chosen = variant.platform().is_some();
-                    part = Part::new(variant, true)?;
+                    blob = Blob::new(variant, true)?;
                 }
                 Manifest::Image(manifest) => {
-                    let configuration = Part::new(manifest.config(), false)?;
+                    let configuration = Blob::new(manifest.config(), false)?;
                     small.push(configuration.digest.clone());
                     let json = read(&configuration)?;
                     let (configuration, health) = (parse(&what, &json)?, HealthCheck::of(&json));
@@ -94,7 +94,7 @@ impl Recipe {
                     }
                     let layers = layers(&what, &manifest, &configuration)?;
                     return Ok(Recipe {
-                        manifest: part.digest,
+                        manifest: blob.digest,
                         configuration,
                         health,
                         layers,
@@ -108,7 +108,7 @@ impl Recipe {
 }
 
 impl Manifest {
-    /// Reads a manifest of either kind. `what` names it for people.
+    /// Reads a manifest of either kind. `what` names it in messages.
     pub(crate) fn parse(what: &str, json: &[u8]) -> Result<Manifest, ImageError> {
         /// Media types are optional, so the fields tell the kind.
         #[derive(Deserialize)]
@@ -144,7 +144,7 @@ impl Manifest {
     }
 }
 
-/// Reads JSON of an image. `what` names it for people.
+/// Reads JSON of an image. `what` names it in messages.
 pub(crate) fn parse<T: DeserializeOwned>(what: &str, json: &[u8]) -> Result<T, ImageError> {
     // One of these stands before each value. In texts they are too rare to matter.
     if json.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() > VALUES_MAX {
@@ -169,12 +169,12 @@ fn layers(
     what: &str,
     manifest: &ImageManifest,
     configuration: &ImageConfiguration,
-) -> Result<Vec<(Part, Digest)>, ImageError> {
+) -> Result<Vec<(Blob, Digest)>, ImageError> {
     let plain = configuration.rootfs().diff_ids();
     if plain.len() != manifest.layers().len() {
         let cause = "its manifest and its configuration have different numbers of layers".into();
         return Err(ImageError::NotAnImage { what: what.into(), cause });
     }
     let layers = manifest.layers().iter().zip(plain);
-    layers.map(|(layer, plain)| Ok((Part::new(layer, false)?, Digest::parse(plain)?))).collect()
+    layers.map(|(layer, plain)| Ok((Blob::new(layer, false)?, Digest::parse(plain)?))).collect()
 }

@@ -10,9 +10,9 @@ use crate::digest::Digest;
 
 /// The pause after a fault of the image itself, and the longest one after others.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
-/// After a fault of the board, such as a full disk, the pause is so many times as long as the attempt.
+/// After a fault of the board, such as a full disk, the pause is the duration of the attempt times this factor.
 const PAUSE_FACTOR: u32 = 5;
-/// The most images that are remembered.
+/// The maximum number of images that are remembered.
 const REFUSALS_MAX: usize = 256;
 
 /// The error of each such image, by the digest of its manifest, and the end of its pause.

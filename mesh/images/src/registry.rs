@@ -24,13 +24,13 @@ pub use self::settings::Registries;
 pub(crate) use self::sources::Sources;
 use crate::ImageError;
 use crate::digest::{self, Digest};
-use crate::recipe::Part;
+use crate::recipe::Blob;
 
-/// A registry that sends nothing for so long counts as silent.
+/// The read timeout for a registry.
 pub const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// The longest time for a manifest.
 pub const MANIFEST_TIME_MAX: Duration = Duration::from_secs(60);
-/// So often a download may break in a row without one byte more.
+/// The maximum number of consecutive attempts of a download that make no progress.
 pub const ATTEMPTS_MAX: u32 = 5;
 
 /// [`Registries::resolve`] with the default settings.
@@ -107,7 +107,7 @@ struct Asked {
 
 /// How a download went.
 enum Pause {
-    /// It broke, but it can go on.
+    /// The download was interrupted, and can be resumed.
     Broken(String),
     Failed(ImageError),
 }
@@ -154,7 +154,7 @@ impl Registry {
             Registry::log_in(image, (host, &url), credentials.clone(), client)
         };
         // As docker does: what stays on this board needs no encryption.
-        let may_be_plain = is_insecure || is_here(without_port(host));
+        let may_be_plain = is_insecure || is_loopback_host(without_port(host));
         match log_in("https") {
             Err(ImageError::Unreachable { .. } | ImageError::NoTls { .. }) if may_be_plain => {
                 log_in("http")
@@ -192,10 +192,10 @@ impl Registry {
         self.wait_for(self.repository.manifest(&digest.to_string()))
     }
 
-    /// Writes the rest of the part to `to`, the file `path`, which has its beginning. `progress` gets the bytes that are there.
+    /// Writes the rest of the blob to `to`, the file `path`, which has its beginning. `progress` gets the bytes that are there.
     pub(crate) fn download(
         &self,
-        part: &Part,
+        blob: &Blob,
         path: &Path,
         to: &mut File,
         progress: &dyn Fn(u64),
@@ -203,7 +203,7 @@ impl Registry {
         let mut attempts = 0;
         let mut best = 0;
         loop {
-            let pause = match self.runtime.block_on(self.attempt(part, path, to, progress)) {
+            let pause = match self.runtime.block_on(self.attempt(blob, path, to, progress)) {
                 Ok(()) => return Ok(()),
                 Err(Pause::Failed(error)) => return Err(error),
                 Err(Pause::Broken(cause)) => cause,
@@ -214,28 +214,28 @@ impl Registry {
             if attempts == ATTEMPTS_MAX {
                 return Err(unreachable(&self.asked.host, pause));
             }
-            tracing::debug!(digest = %part.digest, have, cause = pause, "the download was interrupted, and continues");
+            tracing::debug!(digest = %blob.digest, have, cause = pause, "the download was interrupted, and continues");
             std::thread::sleep(Duration::from_millis(200) * attempts * attempts);
         }
     }
 
     async fn attempt(
         &self,
-        part: &Part,
+        blob: &Blob,
         path: &Path,
         to: &mut File,
         progress: &dyn Fn(u64),
     ) -> Result<(), Pause> {
         let disk = |error| Pause::Failed(ImageError::disk("write", path)(error));
         let mut have = to.seek(SeekFrom::End(0)).map_err(disk)?;
-        if have >= part.size {
+        if have >= blob.size {
             return Ok(());
         }
-        let digest = part.digest.to_string();
+        let digest = blob.digest.to_string();
         let answer = self.repository.blob(&digest, have).await;
         let mut content = answer.map_err(|error| self.pause(error))?;
         if content.status() != StatusCode::PARTIAL_CONTENT {
-            // The registry cannot go on in the middle.
+            // The registry cannot continue in the middle.
             to.set_len(0).and_then(|()| to.rewind()).map_err(disk)?;
             have = 0;
         }
@@ -243,14 +243,14 @@ impl Registry {
             content.chunk().await.map_err(|error| Pause::Broken(innermost(&error)))?
         {
             have += bytes.len() as u64;
-            if have > part.size {
+            if have > blob.size {
                 let cause = "the registry sends more bytes than the manifest declares".into();
                 return Err(Pause::Failed(ImageError::Damaged { what: digest, cause }));
             }
             to.write_all(&bytes).map_err(disk)?;
             progress(have);
         }
-        if have < part.size {
+        if have < blob.size {
             Err(Pause::Broken("the connection ended too early".into()))
         } else {
             Ok(())
@@ -261,7 +261,7 @@ impl Registry {
         match error {
             HttpError::Request(error) => Pause::Broken(innermost(&error)),
             HttpError::Status(status, words) if status.is_server_error() => {
-                Pause::Broken(said(status, &words))
+                Pause::Broken(message(status, &words))
             }
             error => Pause::Failed(self.asked.explain(error)),
         }
@@ -317,7 +317,7 @@ impl Asked {
             HttpError::Refused => ImageError::CredentialsRefused { registry, name },
             HttpError::NotFound => ImageError::NoSuchImage { registry, name },
             HttpError::Status(status, words) => {
-                ImageError::Registry { registry, name, cause: said(status, &words) }
+                ImageError::Registry { registry, name, cause: message(status, &words) }
             }
             HttpError::TooLarge(bytes) => ImageError::TooLarge {
                 what: format!("an answer of the registry {registry} about {name}"),
@@ -338,7 +338,7 @@ fn unreachable(host: &str, cause: String) -> ImageError {
 }
 
 /// Whether this host, without a port, is the board itself.
-fn is_here(host: &str) -> bool {
+fn is_loopback_host(host: &str) -> bool {
     host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
@@ -346,7 +346,7 @@ fn without_port(host: &str) -> &str {
     host.rsplit_once(':').map_or(host, |(name, _)| name)
 }
 
-fn said(status: StatusCode, words: &str) -> String {
+fn message(status: StatusCode, words: &str) -> String {
     if words.is_empty() { status.to_string() } else { format!("{words} ({status})") }
 }
 

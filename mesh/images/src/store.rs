@@ -1,6 +1,6 @@
 //! The folder with the images of a board.
 //!
-//! - `blobs/DIGEST`: the parts of images, as registries give them.
+//! - `blobs/DIGEST`: the image blobs, as registries give them.
 //! - `roots/DIGEST/root`: an unpacked image, by the digest of its manifest. The folder gets its name when it is complete and on
 //!   the disk.
 //! - `work`: what is being made. Nothing in it survives a restart.
@@ -17,16 +17,16 @@ use oci_spec::image::ImageConfiguration;
 use rustix::fs::FlockOperation;
 
 use crate::archive::{self, Imported};
-use crate::blobs::{Blobs, Shelf};
+use crate::blobs::{BlobStore, Blobs};
 use crate::busy::Busy;
 use crate::digest::Digest;
 use crate::fetch::{Fetch, Progress};
 use crate::files::{self, Packed};
-use crate::recipe::{Part, Recipe};
+use crate::recipe::{Blob, Recipe};
 use crate::refusals::Refusals;
 use crate::{HealthCheck, ImageError, Logins, Registries, blobs, tree};
 
-/// The images of one board. Clones share them. All methods block: call them from a thread that may.
+/// The images of one board. Clones share them. All methods block: call them from a thread that may block.
 #[derive(Clone)]
 pub struct Store {
     folder: Arc<Folder>,
@@ -60,7 +60,7 @@ pub struct Image {
 pub struct Removed {
     /// Unpacked images.
     pub images: usize,
-    /// The bytes of these images, and of parts of images.
+    /// The bytes of these images, and of image blobs.
     pub bytes: u64,
 }
 
@@ -101,8 +101,8 @@ impl Store {
         self.folder.root(&recipe.manifest).exists().then(|| self.folder.image(&digest, recipe))
     }
 
-    /// Makes the image be here. Each part comes from this board, else from `others`, else from the registry that `name` means.
-    /// Two calls at the same time get each part once. After an error, the next call goes on with what is here. An image
+    /// Fetches and unpacks the image. Each blob comes from this board, else from `others`, else from the registry that `name`
+    /// means. Two calls at the same time get each blob once. After an error, the next call continues with what is here. An image
     /// that could not be unpacked gives the same error for a while, without another attempt.
     ///
     /// # Errors
@@ -117,7 +117,7 @@ impl Store {
         Fetch::new(&self.folder, &self.access, name, others, progress).run(&Digest::parse(digest)?)
     }
 
-    /// Gets the parts of the image as [`Store::fetch`] does, and does not unpack them.
+    /// Gets the blobs of the image as [`Store::fetch`] does, and does not unpack them.
     ///
     /// # Errors
     /// See [`ImageError`].
@@ -131,7 +131,7 @@ impl Store {
         Fetch::new(&self.folder, &self.access, name, others, progress).load(&Digest::parse(digest)?)
     }
 
-    /// Packs a file, or the content of a folder, as a part that other boards can get.
+    /// Packs a file, or the content of a folder, as a blob that other boards can get.
     ///
     /// # Errors
     /// The files cannot be read, change meanwhile, or have no space.
@@ -139,12 +139,12 @@ impl Store {
         files::pack(&self.folder, path)
     }
 
-    /// Keeps the part that [`Packed::write`] has made on another computer.
+    /// Keeps the blob that [`Packed::write`] has made on another computer.
     ///
     /// # Errors
     /// It cannot be read, or has no space.
-    pub fn take_files(&self, part: File) -> Result<Packed, ImageError> {
-        files::take(&self.folder, part)
+    pub fn take_files(&self, blob: File) -> Result<Packed, ImageError> {
+        files::take(&self.folder, blob)
     }
 
     /// Writes the files that this board or one of the `others` has packed into a folder.
@@ -157,9 +157,9 @@ impl Store {
         others: &dyn Blobs,
         into: &Path,
     ) -> Result<(), ImageError> {
-        let part =
-            Part { digest: Digest::parse(&packed.digest)?, size: packed.bytes, manifest: false };
-        Fetch::new(&self.folder, &self.access, "", others, &|_| {}).files(&part, into)
+        let blob =
+            Blob { digest: Digest::parse(&packed.digest)?, size: packed.bytes, manifest: false };
+        Fetch::new(&self.folder, &self.access, "", others, &|_| {}).files(&blob, into)
     }
 
     /// Gets the archive that [`Store::unpack_files`] will need, and checks that the disk has at least its size free after that.
@@ -167,13 +167,13 @@ impl Store {
     /// # Errors
     /// See [`ImageError`].
     pub fn fetch_files(&self, packed: &Packed, others: &dyn Blobs) -> Result<(), ImageError> {
-        let part =
-            Part { digest: Digest::parse(&packed.digest)?, size: packed.bytes, manifest: false };
-        Fetch::new(&self.folder, &self.access, "", others, &|_| {}).packed_files(&part)?;
-        crate::room::Room::of(&self.folder.path, packed.bytes).map(drop)
+        let blob =
+            Blob { digest: Digest::parse(&packed.digest)?, size: packed.bytes, manifest: false };
+        Fetch::new(&self.folder, &self.access, "", others, &|_| {}).packed_files(&blob)?;
+        crate::free_space::FreeSpace::of(&self.folder.path, packed.bytes).map(drop)
     }
 
-    /// Opens a part of an image that is here, for another board.
+    /// Opens a blob of an image that is here, for another board.
     #[must_use]
     pub fn blob(&self, digest: &str) -> Option<File> {
         self.folder.blobs.open(&Digest::parse(digest).ok()?).ok()
@@ -183,7 +183,7 @@ impl Store {
     #[must_use]
     pub fn parts_of(&self, digest: &str) -> Option<Vec<Packed>> {
         let Recipe { small, layers, .. } = self.folder.recipe(&Digest::parse(digest).ok()?)?;
-        let all = small.into_iter().chain(layers.into_iter().map(|(part, _)| part.digest));
+        let all = small.into_iter().chain(layers.into_iter().map(|(blob, _)| blob.digest));
         let with_size = |digest: Digest| {
             let bytes = self.folder.blobs.open(&digest).ok()?.metadata().ok()?.len();
             Some(Packed { digest: digest.to_string(), bytes })
@@ -191,15 +191,15 @@ impl Store {
         all.map(with_size).collect()
     }
 
-    /// The number of bytes that are here of a part that is being fetched now. None: nobody fetches it.
+    /// The number of bytes that are here of a blob that is being fetched now. None: nobody fetches it.
     #[must_use]
     pub fn arriving(&self, digest: &str) -> Option<u64> {
         let digest = Digest::parse(digest).ok()?;
         self.folder.busy.is_worked_on(&digest).then(|| self.folder.blobs.downloaded(&digest))
     }
 
-    /// Takes in the image in a file or folder: what `docker save`, `podman save` or `skopeo copy` write, also compressed with
-    /// gzip or zstd. [`Store::fetch`] with the digest then unpacks it, on this board or another one.
+    /// Imports the image in a file or folder: what `docker save`, `podman save` or `skopeo copy` write, also compressed with gzip
+    /// or zstd. [`Store::fetch`] with the digest then unpacks it, on this board or another one.
     ///
     /// # Errors
     /// See [`ImageError`].
@@ -207,7 +207,7 @@ impl Store {
         archive::import(&self.folder, path)
     }
 
-    /// Removes all unpacked images but these. Then removes the parts of other images, until all images together have at most
+    /// Removes all unpacked images but these. Then removes the blobs of other images, until all images together have at most
     /// `quota` bytes. An image that is being fetched stays. A digest may also be that of packed files.
     ///
     /// Containers that use an image must have ended before: their files would disappear.
@@ -230,7 +230,7 @@ impl Store {
 /// The folder, for the modules that fill it.
 pub(crate) struct Folder {
     pub(crate) path: PathBuf,
-    pub(crate) blobs: Shelf,
+    pub(crate) blobs: BlobStore,
     pub(crate) busy: Busy,
     pub(crate) refusals: Refusals,
     temporaries: AtomicU64,
@@ -256,7 +256,7 @@ impl Folder {
             drop(Temporary(old.path()));
         }
         Ok(Folder {
-            blobs: Shelf::new(path.join("blobs")),
+            blobs: BlobStore::new(path.join("blobs")),
             path: path.to_owned(),
             busy: Busy::default(),
             refusals: Refusals::default(),
@@ -305,9 +305,9 @@ impl Folder {
 
     /// What an image is made of, if its manifest is here.
     fn recipe(&self, digest: &Digest) -> Option<Recipe> {
-        let read = &mut |part: &Part| {
-            blobs::check_small(part)?;
-            self.blobs.small(&part.digest)
+        let read = &mut |blob: &Blob| {
+            blobs::check_small(blob)?;
+            self.blobs.small(&blob.digest)
         };
         Recipe::read(digest.hex(), digest, read).ok()
     }
@@ -319,7 +319,7 @@ impl Folder {
         removes: bool,
     ) -> Result<Removed, ImageError> {
         let mut roots = HashSet::new();
-        // An image from a file has no registry, so the next standby needs its parts from here.
+        // An image from a file has no registry, so the next standby needs its blobs from here.
         let mut needed = HashSet::new();
         for digest in digests {
             let digest = Digest::parse(digest)?;
@@ -328,10 +328,10 @@ impl Folder {
             let Some(recipe) = recipe else { continue };
             roots.insert(recipe.manifest);
             needed.extend(recipe.small);
-            needed.extend(recipe.layers.into_iter().map(|(part, _)| part.digest));
+            needed.extend(recipe.layers.into_iter().map(|(blob, _)| blob.digest));
         }
         let mut removed = Removed::default();
-        // The files go after the claims are free again: that can take long.
+        // The files are deleted after the lock of the claims is released, because that can take long.
         let mut trash = Vec::new();
         let mut remove = |busy: &dyn Fn(&Digest) -> bool| -> std::io::Result<()> {
             let mut bytes = 0;

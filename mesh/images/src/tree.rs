@@ -16,7 +16,7 @@ use hedgerow_sys::beneath::Folder;
 use rustix::fs::{AtFlags, Dir, Mode, OFlags};
 use rustix::io::Errno;
 
-/// How many folders, one in the other, a layer can remove. Each of them needs an open file and some of the stack.
+/// The deepest nesting of folders that a layer can remove. Each level needs an open file and some of the stack.
 const DEPTH_MAX: u32 = 256;
 const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 

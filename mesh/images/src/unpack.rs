@@ -16,16 +16,16 @@ use tar::EntryType;
 
 use crate::ImageError;
 use crate::entries::{Entries, Entry};
-use crate::room::Room;
+use crate::free_space::FreeSpace;
 use crate::tree::{self, Removal, Tree};
 
-/// The most files, folders and links of one image.
+/// The maximum number of files, folders and links of one image.
 pub const ENTRIES_MAX: u64 = 2_000_000;
-/// The most bytes that the files of one image have together.
+/// The maximum number of bytes that the files of one image have together.
 pub const UNPACKED_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
-/// The most bytes of the plain archives of one image, with their headers and with what is not unpacked.
+/// The maximum number of bytes of the plain archives of one image, with their headers and with what is not unpacked.
 const ARCHIVE_BYTES_MAX: u64 = UNPACKED_BYTES_MAX + ENTRIES_MAX * 2048;
-/// The most folders whose times wait in memory, and the most bytes of their paths.
+/// The maximum number of folders whose times wait in memory, and the most bytes of their paths.
 const TIMES_MAX: usize = 10_000;
 const TIMES_BYTES_MAX: usize = 2 << 20;
 
@@ -40,7 +40,7 @@ const NOTE: &[u8] = b".wh..wh.";
 pub(crate) struct Unpacker {
     folder: PathBuf,
     tree: Tree,
-    room: Room,
+    free_space: FreeSpace,
     /// Only root can give files to others and create devices.
     root: bool,
     whiteouts: bool,
@@ -68,13 +68,13 @@ impl Layer {
 }
 
 impl Unpacker {
-    pub(crate) fn new(folder: &Path, room: Room) -> Result<Unpacker, ImageError> {
+    pub(crate) fn new(folder: &Path, free_space: FreeSpace) -> Result<Unpacker, ImageError> {
         let tree = Tree::open(folder).map_err(ImageError::disk("open", folder))?;
         let root = rustix::process::geteuid().is_root();
         Ok(Unpacker {
             folder: folder.to_owned(),
             tree,
-            room,
+            free_space,
             root,
             whiteouts: true,
             entries: 0,
@@ -93,7 +93,7 @@ impl Unpacker {
         self.bytes
     }
 
-    /// Applies a plain tar, whose digest the caller checks. `what` names it for people.
+    /// Applies a plain tar, whose digest the caller checks. `what` names it in messages.
     pub(crate) fn layer(&mut self, what: &str, archive: impl Read) -> Result<(), ImageError> {
         let mut archive = archive.take(self.archive_left);
         let applied = self.apply(what, &mut archive);
@@ -158,10 +158,10 @@ impl Unpacker {
         let number = rustix::fs::fstat(&folder).map_err(self.failed(&path))?.st_ino;
         layer.names.insert(layer.hash(number, &name));
         if let Created::File(mut file) = file {
-            self.bytes += self.room.copy(what, content, &mut file)?;
+            self.bytes += self.free_space.copy(what, content, &mut file)?;
         }
         if kind != FileType::Unknown {
-            self.describe(kind, entry, folder.as_fd(), &name).map_err(self.failed(&path))?;
+            self.set_metadata(kind, entry, folder.as_fd(), &name).map_err(self.failed(&path))?;
         }
         if kind == FileType::Directory {
             layer.times_bytes += path.as_os_str().len();
@@ -274,7 +274,7 @@ impl Unpacker {
     }
 
     /// Sets owner, attributes, mode and time, in this order: a new owner clears some of the others.
-    fn describe(
+    fn set_metadata(
         &self,
         kind: FileType,
         entry: &Entry,
@@ -317,7 +317,7 @@ fn attributes(entry: &Entry, folder: BorrowedFd<'_>, name: &OsStr) -> rustix::io
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = rustix::fs::openat(folder, name, flags, Mode::empty())?;
     for (key, value) in &entry.xattrs {
-        // The root becomes a part of an overlay, where these attributes would show other files than the image has.
+        // The root becomes a layer of an overlay, where these attributes would show other files than the image has.
         if key.starts_with(b"trusted.overlay.") || key.starts_with(b"user.overlay.") {
             continue;
         }

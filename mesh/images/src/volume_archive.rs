@@ -1,6 +1,6 @@
 //! Takes the files of one volume out of a tar archive: an exported state, or an archive of a volume of Docker.
 //!
-//! The result is a part like that of [`files`](crate::files). Nothing is unpacked here, so owners need no privilege.
+//! The result is a blob like that of [`files`](crate::files). Nothing is unpacked here, so owners need no privilege.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -14,9 +14,9 @@ use crate::entries::{BLOCK, Entries, Entry};
 use crate::files::{ENTRIES_MAX, GIGABYTES_MAX, too_large};
 use crate::{ImageError, Packed, compression};
 
-/// The most folders that are remembered as candidates, and named in an error.
+/// The maximum number of folders that are remembered as candidates, and named in an error.
 const CANDIDATES_MAX: usize = 256;
-/// The most runs of data in a sparse file: one for every other chunk of the largest state.
+/// The maximum number of runs of data in a sparse file: one for every other chunk of the largest state.
 const RUNS_MAX: u64 = 1 << 20;
 /// Hedgerow's own notes in a state, and its own attributes, begin so.
 const OWN_NAME: &[u8] = b".hedgerow";
@@ -38,7 +38,7 @@ struct Outline {
     /// Whether it is a state of a service, with one folder for each volume.
     is_state: bool,
     has_files: bool,
-    /// The folders that lie in no other folder of the archive.
+    /// The folders that are in no other folder of the archive.
     folders: Vec<PathBuf>,
     /// Whether it has anything in the folder that the user has named.
     has_named: bool,
@@ -97,7 +97,7 @@ impl VolumeArchive {
         Packed::of_written(&self.path, |to| self.write(to))
     }
 
-    /// Writes the part with which a volume begins. The same archive gives the same bytes.
+    /// Writes the blob with which a volume begins. The same archive gives the same bytes.
     ///
     /// # Errors
     /// The archive is damaged, or too large for a volume.

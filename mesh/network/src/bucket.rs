@@ -20,25 +20,24 @@ impl Bucket {
         self.try_charge(time(tokens), time(rate.burst), now)
     }
 
-    /// Takes the tokens of the time `price` from a bucket that holds those of the time `burst`, if there are enough.
-    pub fn try_charge(&mut self, price: Duration, burst: Duration, now: Instant) -> bool {
+    /// Takes `cost` from a bucket of the size `burst`, if it has enough tokens. Both are given as the time to refill them.
+    pub fn try_charge(&mut self, cost: Duration, burst: Duration, now: Instant) -> bool {
         let mut after = *self;
-        let has_enough = after.charge(price, burst, now).is_none();
+        let has_enough = after.charge(cost, burst, now).is_none();
         if has_enough {
             *self = after;
         }
         has_enough
     }
 
-    /// Takes the tokens of the time `price` from a bucket that holds those of the time `burst`, even if there are
-    /// not enough. Then it returns when the debt is paid.
+    /// As [`Bucket::try_charge`], but the bucket may go into debt. Then it returns the time at which the debt is paid.
     pub(crate) fn charge(
         &mut self,
-        price: Duration,
+        cost: Duration,
         burst: Duration,
         now: Instant,
     ) -> Option<Instant> {
-        let full = self.0.map_or(now, |full| full.max(now)) + price;
+        let full = self.0.map_or(now, |full| full.max(now)) + cost;
         self.0 = Some(full);
         (full > now + burst).then(|| full - burst)
     }

@@ -27,8 +27,8 @@ const QUESTIONS: usize = 3;
 const QUESTION_TIME: Duration = Duration::from_millis(300);
 /// The pause between two probes for a name that is in use.
 const PROBE_PAUSE: Duration = Duration::from_millis(500);
-/// So long the former board of the service, or a cache in an access point, can be what answers. Later the name is left alone:
-/// a probe while its owner restarts would take it away.
+/// For this long, an answer may come from the service's former board, or from a cache in an access point. Later the name is left
+/// alone: a probe while its owner restarts would take it away.
 const PROBES_FOR: Duration = Duration::from_secs(TTL_SECONDS as u64 + 5);
 
 /// Answers for the names of services until it is dropped.
@@ -74,7 +74,7 @@ pub fn start<F: Future<Output = Vec<String>> + Send>(
         true => vec![IfKind::All],
         false => hosts.into_iter().map(IfKind::Addr).collect(),
     };
-    let speaker = Arc::new(Speaker { interfaces, daemon: Mutex::default(), conflicts });
+    let responder = Arc::new(Responder { interfaces, daemon: Mutex::default(), conflicts });
     let task = tokio::spawn(async move {
         let mut claims: BTreeMap<String, (Claim, Task)> = BTreeMap::new();
         loop {
@@ -92,7 +92,7 @@ pub fn start<F: Future<Output = Vec<String>> + Send>(
             }
             for (service, claim) in wanted {
                 claims.entry(service.clone()).or_insert_with(|| {
-                    let holder = Holder { speaker: speaker.clone(), service, full_name: None };
+                    let holder = Holder { responder: responder.clone(), service, full_name: None };
                     (claim.clone(), Task(tokio::spawn(holder.hold(claim))))
                 });
             }
@@ -139,7 +139,7 @@ fn label(service: &str) -> String {
 
 /// Holds the name of one service. Dropping it withdraws the name.
 struct Holder {
-    speaker: Arc<Speaker>,
+    responder: Arc<Responder>,
     service: String,
     /// What was registered.
     full_name: Option<String>,
@@ -148,7 +148,9 @@ struct Holder {
 impl Holder {
     async fn hold(mut self, claim: Claim) {
         match claim {
-            Claim::LeftToBoard => self.speaker.conflicts.note(&self.service, "a board of the mesh"),
+            Claim::LeftToBoard => {
+                self.responder.conflicts.note(&self.service, "a board of the mesh")
+            }
             Claim::Here { port_name, port } => {
                 if let Err(error) = self.announce(&port_name, port).await {
                     tracing::warn!(%error, service = self.service, "this service has no name on the LAN");
@@ -159,26 +161,26 @@ impl Holder {
     }
 
     async fn announce(&mut self, port_name: &str, port: u16) -> mdns_sd::Result<()> {
-        let Self { speaker, service, .. } = self;
+        let Self { responder, service, .. } = self;
         let (host, began) = (format!("{}.local.", label(service)), Instant::now());
-        while let Some(owner) = speaker.probe(&host).await? {
-            speaker.conflicts.note(service, &format!("the machine at {owner}"));
+        while let Some(owner) = responder.probe(&host).await? {
+            responder.conflicts.note(service, &format!("the machine at {owner}"));
             if began.elapsed() > PROBES_FOR {
                 return Ok(());
             }
             sleep(PROBE_PAUSE).await;
         }
-        speaker.conflicts.all().remove(service);
+        responder.conflicts.all().remove(service);
         // Browsers list `_http`. Other services are found by their own type.
         let kind = if port_name == "http" { "_http" } else { "_hedgerow" };
         let kind = format!("{kind}._tcp.local.");
         let mut info = ServiceInfo::new(&kind, service, &host, "", port, None)?.enable_addr_auto();
-        info.set_interfaces(speaker.interfaces.clone());
+        info.set_interfaces(responder.interfaces.clone());
         info.set_host_ttl(TTL_SECONDS)?;
         info.set_other_ttl(TTL_SECONDS)?;
         info.set_requires_probe(false);
         let full_name = info.get_fullname().to_owned();
-        speaker.daemon()?.0.register(info)?;
+        responder.daemon()?.0.register(info)?;
         self.full_name = Some(full_name);
         Ok(())
     }
@@ -186,23 +188,23 @@ impl Holder {
 
 impl Drop for Holder {
     fn drop(&mut self) {
-        self.speaker.conflicts.all().remove(&self.service);
+        self.responder.conflicts.all().remove(&self.service);
         let Some(full_name) = &self.full_name else { return };
-        if let Err(error) = self.speaker.daemon().and_then(|it| it.0.unregister(full_name)) {
+        if let Err(error) = self.responder.daemon().and_then(|it| it.0.unregister(full_name)) {
             tracing::warn!(%error, service = self.service, "the name of this service stays on the LAN for some seconds");
         }
     }
 }
 
 /// What all names of this board share.
-struct Speaker {
+struct Responder {
     interfaces: Vec<IfKind>,
     /// Started for the first name.
     daemon: Mutex<Option<Arc<Daemon>>>,
     conflicts: Conflicts,
 }
 
-impl Speaker {
+impl Responder {
     fn daemon(&self) -> mdns_sd::Result<Arc<Daemon>> {
         let mut daemon = self.daemon.lock().unwrap_or_else(PoisonError::into_inner);
         match &*daemon {

@@ -1,10 +1,10 @@
-//! How many bytes of a transfer may be on their way.
+//! How many bytes of a transfer may be in flight.
 //!
-//! Chunks share a connection with heartbeats, and a heartbeat waits for every byte that is queued between the
-//! two boards. So the window follows the delay that this transfer itself causes, as LEDBAT does (RFC 6817).
-//! The delay is the time from sending bytes until the peer says that it has consumed them, minus the smallest
-//! such time of late. Below half of [`TARGET_NS`] the window grows, and doubles each round until a delay
-//! first shows. Above [`TARGET_NS`] it shrinks at once to the size that would have met the target.
+//! Chunks share a connection with heartbeats, and a heartbeat waits for every byte that is queued between the two boards. So the
+//! window follows the delay that this transfer itself causes, as LEDBAT does (RFC 6817). The delay is the time from sending bytes
+//! until the peer says that it has consumed them, minus the smallest recent such time. Below half of [`TARGET_NS`] the window
+//! grows, and doubles each round until a delay first shows. Above [`TARGET_NS`] it shrinks at once to the size that would have
+//! met the target.
 //!
 //! This module does no input or output: the caller says what time it is. A slow disk at the other end looks
 //! like a slow network. That is right: it gets less.
@@ -74,11 +74,17 @@ impl Pace {
     }
 
     /// Bytes that may be sent now.
-    pub fn room(&self) -> u64 {
+    pub fn available(&self) -> u64 {
         self.window.saturating_sub(self.sent - self.consumed)
     }
 
-    /// Bytes that may be on their way at most.
+    /// The released name of [`Self::available`].
+    #[doc(hidden)]
+    pub fn room(&self) -> u64 {
+        self.available()
+    }
+
+    /// Bytes that may be in flight at most.
     pub fn window(&self) -> u64 {
         self.window
     }
@@ -88,7 +94,7 @@ impl Pace {
         self.sent
     }
 
-    /// Notes that so many bytes are sent now.
+    /// Notes that this many bytes are sent now.
     pub fn on_sent(&mut self, bytes: u64, now_ns: u64) {
         self.sent += bytes;
         self.pieces.push_back((self.sent, now_ns));
@@ -101,7 +107,7 @@ impl Pace {
         }
         let fresh = total.saturating_sub(self.consumed);
         // Whether the window was the limit, and not a lack of data.
-        let was_full = self.room() < self.window_min / 4;
+        let was_full = self.available() < self.window_min / 4;
         self.consumed = self.consumed.max(total);
         let mut newest = None;
         while let Some((end, at)) = self.pieces.front().copied()

@@ -1,28 +1,28 @@
 //! Published ports: every board answers on them and forwards to the boards that run the service.
 //!
 //! ```text
-//! places (from the node) ──▶ one front for each port ──▶ tcp: a connection waits until the service can be reached
+//! places (from the node) ──▶ one frontend per port   ──▶ tcp: a connection waits until the service can be reached
 //!                                                   ├──▶ http: each request goes to an instance of its own
 //!                                                   └──▶ udp: a session for each client
 //! ```
 //!
 //! A board answers on the addresses on which it listens for other boards. Its clients go through a [`tunnel`] to the board that
 //! runs the service, which takes the [`local`] step. Only a board of wire version 3 on the same LAN is called at the port that it
-//! has announced. Several instances of a service share its clients: see [`pick`]. [`neighbours`] take the same way.
+//! has announced. Several instances of a service share its clients: see [`pick`]. [`neighbours`] use the same path.
 
-pub mod door;
-mod front;
+mod frontend;
 #[cfg(feature = "services")]
 mod http;
 mod local;
 mod neighbours;
 mod pick;
 mod routes;
+pub mod supervisor_socket;
 mod tcp;
 mod traffic;
 mod tunnel;
 mod udp;
-mod way;
+mod upstream;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -38,19 +38,19 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 
-use self::front::Front;
+use self::frontend::Frontend;
 pub use self::local::{Folders, Router};
 pub use self::pick::{Choice, FreeCpu, Picker, Place};
 pub use self::routes::{RouteTarget, RouteView};
 use self::traffic::Traffic;
 pub use self::traffic::{LATENCY_BOUNDS_US, PortTraffic};
 pub use self::tunnel::Tunnels;
-use self::way::{Destination, Way, takes};
-pub use self::way::{Places, service_of};
+use self::upstream::{Destination, Upstream, takes};
+pub use self::upstream::{Places, service_of};
 
-/// The most connections that can wait to be accepted, for each socket.
+/// The maximum number of connections that can wait to be accepted, for each socket.
 const BACKLOG: u32 = 1024;
-/// The most TCP connections of all ports at once, and the most UDP sessions.
+/// The maximum number of TCP connections of all ports at once, and the most UDP sessions.
 const CLIENTS_MAX: usize = 4096;
 
 /// A task that ends when this is dropped.
@@ -69,9 +69,9 @@ impl Drop for Task {
     }
 }
 
-/// The room for clients. Datagrams are easy to forge, so they have their own, and cannot keep connections out.
+/// The permits for clients. Datagrams are easy to forge, so they have separate permits, and cannot starve connections.
 #[derive(Clone)]
-struct Room {
+struct Capacity {
     connections: Arc<Semaphore>,
     sessions: Arc<Semaphore>,
     traffic: Traffic,
@@ -79,7 +79,7 @@ struct Room {
     balancer: http::Balancer,
 }
 
-impl Room {
+impl Capacity {
     fn new(clients: usize) -> Self {
         let [connections, sessions] = [(); 2].map(|()| Arc::new(Semaphore::new(clients)));
         Self {
@@ -132,9 +132,10 @@ pub fn start(
 ) -> Task {
     Task::spawn(async move {
         let _neighbours = neighbours::start(tunnels.clone());
-        let room = Room { traffic: tunnels.traffic.clone(), ..Room::new(clients_max()) };
-        answer(&hosts, places, faults, room, |to, places| {
-            Way::new(to, places, Some(tunnels.clone()))
+        let capacity =
+            Capacity { traffic: tunnels.traffic.clone(), ..Capacity::new(clients_max()) };
+        answer(&hosts, places, faults, capacity, |to, places| {
+            Upstream::new(to, places, Some(tunnels.clone()))
         })
         .await;
     })
@@ -143,9 +144,13 @@ pub fn start(
 /// In a supervisor: answers on the own ports of its service until the result is dropped.
 pub fn start_for_containers(places: watch::Receiver<Places>, router: Router) -> Task {
     Task::spawn(async move {
-        let way = |to, places| Way { router: Some(router.clone()), ..Way::new(to, places, None) };
-        let room = Room::new(clients_max());
-        answer(&[Ipv6Addr::UNSPECIFIED.into()], places, Faults::default(), room, way).await;
+        let upstream = |to, places| Upstream {
+            router: Some(router.clone()),
+            ..Upstream::new(to, places, None)
+        };
+        let capacity = Capacity::new(clients_max());
+        answer(&[Ipv6Addr::UNSPECIFIED.into()], places, Faults::default(), capacity, upstream)
+            .await;
     })
 }
 
@@ -153,16 +158,18 @@ async fn answer(
     hosts: &[IpAddr],
     mut places: watch::Receiver<Places>,
     faults: Faults,
-    room: Room,
-    way: impl Fn(Destination, watch::Receiver<Places>) -> Way,
+    capacity: Capacity,
+    upstream: impl Fn(Destination, watch::Receiver<Places>) -> Upstream,
 ) {
-    let mut fronts = BTreeMap::<Socket, Front>::new();
+    let mut frontends = BTreeMap::<Socket, Frontend>::new();
     loop {
         let wanted = wanted(hosts, &places.borrow_and_update());
-        fronts.retain(|at, front| wanted.get(at) == Some(&front.to));
+        frontends.retain(|at, frontend| wanted.get(at) == Some(&frontend.to));
         for (at, to) in wanted {
-            let open = || Front::open(at, None, way(to, places.clone()), faults.clone(), &room);
-            fronts.entry(at).or_insert_with(open);
+            let open = || {
+                Frontend::open(at, None, upstream(to, places.clone()), faults.clone(), &capacity)
+            };
+            frontends.entry(at).or_insert_with(open);
         }
         if places.changed().await.is_err() {
             return;
@@ -176,13 +183,13 @@ fn wanted(hosts: &[IpAddr], places: &[PublishedView]) -> BTreeMap<Socket, Destin
     let all = places.iter().flat_map(|place| [(place, Protocol::Tcp), (place, Protocol::Udp)]);
     for (place, protocol) in all.filter(|(place, protocol)| takes(place, *protocol)) {
         let to = Destination::of(place, protocol);
-        let is_rival = |other: &PublishedView| {
+        let conflicts = |other: &PublishedView| {
             other.port == place.port
                 && other.scope.host.is_none()
                 && takes(other, protocol)
                 && !to.includes(other)
         };
-        let is_shared = places.iter().any(is_rival);
+        let is_shared = places.iter().any(conflicts);
         // A socket for all addresses serves the floating ones, too.
         let is_covered = |ip: &IpAddr| {
             let covers = |host: &IpAddr| host.is_ipv6() || host.is_ipv4() == ip.is_ipv4();
@@ -198,8 +205,8 @@ fn wanted(hosts: &[IpAddr], places: &[PublishedView]) -> BTreeMap<Socket, Destin
     wanted
 }
 
-/// The most clients of each protocol at once. Each one takes two of the files that this process may open, and services
-/// need some, too.
+/// The maximum number of clients of each protocol at once. Each one takes two of the files that this process may open, and
+/// services need some, too.
 fn clients_max() -> usize {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     usize::try_from(files / 8).unwrap_or(CLIENTS_MAX).min(CLIENTS_MAX)
@@ -255,6 +262,10 @@ pub fn hosts_of(listen: &[String]) -> Vec<IpAddr> {
 
 #[cfg(test)]
 mod spreading_tests;
+
+// Released name.
+#[doc(hidden)]
+pub use self::supervisor_socket as door;
 
 #[cfg(test)]
 mod tests {

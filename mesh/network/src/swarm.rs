@@ -1,12 +1,12 @@
-//! The swarm: connections to other nodes, and what may pass over them.
+//! The swarm: connections to other nodes, and what they may carry.
 //!
 //! libp2p provides transport, security, multiplexing, relays and discovery on the LAN. The protocols in
 //! [`protocol`] are our own. Hello and control carry frames: a u32 LE length and the bytes, which `proto::wire`
 //! understands. The others are plain streams. [`paths`] crosses NATs.
 //! No libp2p type leaves this module.
 //!
-//! A stranger gets nothing. Until the driver calls [`Swarm::admit`], a connection carries only hello frames,
-//! and it is closed if that takes too long. An admission belongs to the peer, and lasts as long as any
+//! A *stranger*, which is a peer that is not admitted, gets nothing. Until the driver calls [`Swarm::admit`], a connection
+//! carries only hello frames, and it is closed if that takes too long. An admission belongs to the peer, and lasts as long as any
 //! connection to it is open. A stranger may instead open one stream as a [`client`]; it is never admitted then.
 //!
 //! ```text
@@ -89,8 +89,8 @@ const BULK_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 const BULK_INBOUND_MAX: usize = 2;
 /// Inbound remote commands at once, per peer. Those of all clients of a gateway come from that one peer.
 const REMOTE_INBOUND_MAX: usize = 24;
-/// Inbound substreams for parts of images open at once, per peer.
-const PARTS_INBOUND_MAX: usize = 4;
+/// Inbound substreams for image blobs open at once, per peer.
+const BLOBS_INBOUND_MAX: usize = 4;
 /// Inbound substreams for write logs open at once, per peer: one for each service.
 const LOGS_INBOUND_MAX: usize = 32;
 /// Questions about paths that are answered at once, per peer.
@@ -130,7 +130,7 @@ pub struct SwarmConfig {
     pub listen: Vec<String>,
     /// Announce ourselves on the LAN, and emit [`SwarmEvent::Discovered`]. False: open no socket for mDNS.
     pub mdns: bool,
-    /// Name and version, told to every peer that connects, admitted or not.
+    /// Name and version, sent to every peer that connects, admitted or not.
     pub agent: String,
 }
 
@@ -195,7 +195,7 @@ pub enum SwarmEvent {
     Bulk { peer: NodeId, stream: BulkStream },
     /// An admitted peer opened a stream for a remote command.
     Remote { peer: NodeId, stream: BulkStream },
-    /// An admitted peer opened a stream for a part of an image.
+    /// An admitted peer opened a stream for an image blob.
     Parts { peer: NodeId, stream: BulkStream },
     /// An admitted peer opened a stream for messages about updates.
     Updates { peer: NodeId, stream: BulkStream },
@@ -251,9 +251,8 @@ async fn start_with(
 }
 
 impl Swarm {
-    /// Dials a peer at these addresses, several at once, and accepts no other peer there. The result is
-    /// `Connected` or `DialFailed`. Nothing happens if the peer is connected, or if a dial to it is under
-    /// way. False: try again later.
+    /// Dials a peer at these addresses, several at once, and accepts no other peer there. The result is `Connected` or
+    /// `DialFailed`. Nothing happens if the peer is connected, or if a dial to it is in progress. False: try again later.
     pub fn dial(&self, peer: NodeId, addresses: Vec<String>) -> bool {
         self.hub.peer(&peer).is_some()
             || self.commands.try_send(Command::Dial { peer, addresses }).is_ok()
@@ -282,13 +281,13 @@ impl Swarm {
     /// Lets a client keep its one stream for as long as it wants. False if it has gone, or if there are too many.
     pub fn admit_client(&self, peer: NodeId) -> bool {
         let peers = self.hub.peers();
-        let clients = peers.iter().filter(|it| it.standing().client == Some(Claim::Proven));
+        let clients = peers.iter().filter(|it| it.peer_status().client == Some(Claim::Proven));
         clients.count() < CLIENTS_MAX && self.hub.peer(&peer).is_some_and(|it| it.admit_client())
     }
 
     /// Counts a control frame of this peer that cannot be read. Too many lead to a ban.
     pub fn note_garbled(&self, peer: NodeId) {
-        self.hub.conduct().note_garbled(peer, std::time::Instant::now());
+        self.hub.rate_limiter().note_garbled(peer, std::time::Instant::now());
     }
 
     /// Queues a hello frame. False if it is too long, if it is the fifth one, or if the peer is not
@@ -336,8 +335,8 @@ impl Swarm {
         self.open(peer, StreamKind::Remote).await
     }
 
-    /// Opens a stream for a part of an image to an admitted peer, within 10 s. A board that does not know this
-    /// protocol refuses at once.
+    /// Opens a stream for an image blob to an admitted peer, within 10 s. A board that does not know this protocol refuses at
+    /// once.
     pub async fn open_parts(&self, peer: NodeId) -> Result<BulkStream, BulkError> {
         self.open(peer, StreamKind::Parts).await
     }

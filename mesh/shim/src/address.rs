@@ -3,9 +3,9 @@
 //! The *keeper* does this, a process beside the shim, or a thread beside a service that runs inside a program. The shim
 //! cannot do it, because the kernel may let a request about addresses wait, and the shim must never wait.
 //!
-//! An address is off the board when the lease is over. Three parts see to that, and each one works without the others:
-//! the shim says when the service ends, the keeper knows when the lease ends, and the kernel removes the address by
-//! itself. For the last one, the keeper gives the address a lifetime that ends with the lease, and renews it.
+//! An address is off the board when the lease is over. Three mechanisms ensure that, and each one works without the others: the
+//! shim says when the service ends, the keeper knows when the lease ends, and the kernel removes the address by itself. For the
+//! last one, the keeper gives the address a lifetime that ends with the lease, and renews it.
 
 mod announce;
 mod error;
@@ -35,11 +35,11 @@ const ANSWER_NS: u64 = 100 * MS;
 const LATE_ANSWER_NS: u64 = SECOND;
 /// The next attempt after another machine has said so. The kernel of the former active may still be removing it.
 const RETRY_TAKEN_NS: u64 = 200 * MS;
-/// After this time, the address belongs to another machine for good.
+/// After this time, the address belongs to another machine permanently.
 const TAKEN_AFTER_NS: u64 = 2 * SECOND;
 /// The pause after a failure that only a person can fix.
 const RETRY_FAULT_NS: u64 = 3 * SECOND;
-/// When the LAN is told who has the address, counted from the start. Wireless networks lose such messages.
+/// When the address is announced on the LAN, counted from the start. Wireless networks lose such messages.
 const ANNOUNCE_AT_NS: [u64; 6] = [0, 100 * MS, 500 * MS, 1500 * MS, 4000 * MS, 8000 * MS];
 /// The time between two questions whether another machine has taken the address meanwhile.
 const ASK_AGAIN_NS: u64 = 10 * SECOND;
@@ -48,10 +48,10 @@ const ABANDONED_NS: u64 = 30 * SECOND;
 
 /// All floating addresses of one service. Dropping it removes them from this board.
 #[derive(Debug)]
-pub(crate) struct Floating(Vec<One>);
+pub(crate) struct Floating(Vec<AddressState>);
 
 #[derive(Debug)]
-struct One {
+struct AddressState {
     address: FloatingAddress,
     stage: Stage,
     /// When there is something to do next.
@@ -59,7 +59,7 @@ struct One {
     /// Since when another machine has the address.
     taken_since: Option<u64>,
     /// How long an answer is waited for.
-    patience: u64,
+    timeout: u64,
     fault: Option<AddressError>,
 }
 
@@ -72,7 +72,7 @@ enum Stage {
         link: Link,
         since: u64,
         renew_at: u64,
-        /// How often the LAN was told.
+        /// The number of announcements so far.
         announced: usize,
         /// When the LAN is asked again who has the address.
         ask_at: u64,
@@ -81,12 +81,12 @@ enum Stage {
 
 impl Floating {
     pub(crate) fn new(addresses: impl IntoIterator<Item = FloatingAddress>) -> Self {
-        let one = |address| One {
+        let one = |address| AddressState {
             address,
             stage: Stage::Away,
             next: 0,
             taken_since: None,
-            patience: ANSWER_NS,
+            timeout: ANSWER_NS,
             fault: None,
         };
         Self(addresses.into_iter().map(one).collect())
@@ -103,7 +103,7 @@ impl Floating {
     /// Asks the LAN who has the addresses, so that the answer is there when the service starts.
     fn ask(&mut self, now: u64) {
         for one in &mut self.0 {
-            // A problem is told when the service runs.
+            // A problem is reported when the service runs.
             let _ = one.act(now, now);
         }
     }
@@ -120,11 +120,11 @@ impl Floating {
 
 impl Drop for Floating {
     fn drop(&mut self) {
-        self.0.iter_mut().for_each(One::leave);
+        self.0.iter_mut().for_each(AddressState::leave);
     }
 }
 
-impl One {
+impl AddressState {
     fn step(&mut self, now: u64, valid_until: u64) {
         if now >= valid_until {
             if matches!(self.stage, Stage::Here { .. }) {
@@ -148,7 +148,7 @@ impl One {
                 let link = lan::find(&self.address)?;
                 lan::ask_for_owner(&link, self.address.ip)?;
                 self.stage = Stage::Asked(link);
-                self.next = now + self.patience;
+                self.next = now + self.timeout;
                 Ok(())
             }
             Stage::Asked(link) => {
@@ -176,7 +176,7 @@ impl One {
         Ok(())
     }
 
-    /// Renews the lifetime of the address, and tells the LAN.
+    /// Renews the lifetime of the address, and announces it.
     fn stay(&mut self, now: u64, valid_until: u64) -> Result<(), AddressError> {
         let Stage::Here { link, since, renew_at, announced, ask_at } = &mut self.stage else {
             return Ok(());
@@ -196,7 +196,7 @@ impl One {
         }
         // The kernel repeats the question for a while, so an answer can be there at any time.
         if let Some(owner) = lan::owner(link, ip)? {
-            self.patience = LATE_ANSWER_NS;
+            self.timeout = LATE_ANSWER_NS;
             return self.on_taken(now, &owner);
         }
         if now >= *ask_at {
@@ -230,11 +230,11 @@ impl One {
 pub struct Keeper(#[allow(dead_code, reason = "its end stops the thread")] mpsc::Sender<()>);
 
 impl Keeper {
-    /// `valid_until` says how long the service may run, and `tell` hears why an address does not lead to it.
+    /// `valid_until` says how long the service may run, and `report` receives the reason why an address does not lead to it.
     pub fn start(
         addresses: impl IntoIterator<Item = FloatingAddress>,
         valid_until: impl Fn() -> u64 + Send + 'static,
-        tell: impl Fn(String) + Send + 'static,
+        report: impl Fn(String) + Send + 'static,
     ) -> std::io::Result<Self> {
         let (stop, stopped) = mpsc::channel::<()>();
         let mut floating = Floating::new(addresses);
@@ -245,7 +245,7 @@ impl Keeper {
                 let next = floating.step(now, valid_until());
                 let fault = floating.fault();
                 if fault != last_fault {
-                    tell(fault.clone());
+                    report(fault.clone());
                     last_fault = fault;
                 }
                 let wait = Duration::from_nanos(next.saturating_sub(now).max(MS));
@@ -289,7 +289,7 @@ fn keep(dir: &Path) -> Result<(), KeeperError> {
     loop {
         match keep_with(&files, &lease, &mut floating, began) {
             Ok(()) | Err(ClientError::NobodyThere { .. }) => return Ok(()),
-            // The shim hangs up if this process could not read for a while.
+            // The shim disconnects if this process could not read for a while.
             Err(error) => eprintln!("the process that keeps the floating address: {error}"),
         }
         std::thread::sleep(Duration::from_millis(100));

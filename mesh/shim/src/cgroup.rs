@@ -39,7 +39,7 @@ impl Cgroup {
     pub(crate) fn create(name: &str, limits: Limits) -> io::Result<Self> {
         let parent = own().ok_or(io::ErrorKind::NotFound)?;
         if is_scope(&parent) {
-            make_room(&parent)?;
+            move_processes_to_leaf(&parent)?;
         }
         let path = parent.join(format!("{PREFIX}{name}"));
         fs::create_dir(&path)?;
@@ -213,7 +213,7 @@ pub fn thaw_left(files: &Files) {
 }
 
 /// Moves all processes of a group into one below it.
-pub fn make_room(group: &Path) -> io::Result<()> {
+pub fn move_processes_to_leaf(group: &Path) -> io::Result<()> {
     let below = group.join(MOVED);
     fs::create_dir(&below)?;
     for _ in 0..MOVES_MAX {
@@ -229,7 +229,7 @@ pub fn make_room(group: &Path) -> io::Result<()> {
     Err(io::ErrorKind::ResourceBusy.into())
 }
 
-/// The group that has the processes of this one. It is another one after [`make_room`].
+/// The group that has the processes of this one. It is another one after [`move_processes_to_leaf`].
 pub(crate) fn with_processes(group: PathBuf) -> PathBuf {
     Some(group.join(MOVED)).filter(|it| it.exists()).unwrap_or(group)
 }
@@ -261,10 +261,14 @@ fn mount() -> Option<PathBuf> {
 const FREEZER: &str = "/sys/fs/cgroup/freezer";
 /// All groups of this program begin with it.
 pub const PREFIX: &str = "hedgerow-";
-/// The group into which [`make_room`] moves processes.
+/// The group into which [`move_processes_to_leaf`] moves processes.
 const MOVED: &str = "shim";
 /// More than the few processes around a shim ever need.
 const MOVES_MAX: usize = 16;
+
+// Released name.
+#[doc(hidden)]
+pub use self::move_processes_to_leaf as make_room;
 
 #[cfg(test)]
 mod tests {
@@ -305,11 +309,11 @@ mod tests {
     }
 
     #[test]
-    fn in_a_scope_the_processes_make_room_for_limits() {
+    fn in_a_scope_the_processes_move_to_a_leaf_group() {
         let Some(scope) = group("room") else { return };
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
         scope.add(Pid::from_child(&child)).unwrap();
-        make_room(scope.path()).unwrap();
+        move_processes_to_leaf(scope.path()).unwrap();
         assert_eq!(fs::read_to_string(scope.path().join("cgroup.procs")).unwrap(), "");
         let below = Cgroup::left_at(scope.path().join("shim"));
         assert!(below.is_populated());

@@ -68,7 +68,9 @@ pub(super) fn enter(init: Pid) -> io::Result<()> {
             spaces.push(File::open(path)?);
         }
     }
-    Ok(spaces.iter().try_for_each(|space| move_into_link_name_space(space.as_fd(), None))?)
+    Ok(spaces
+        .iter()
+        .try_for_each(|namespace| move_into_link_name_space(namespace.as_fd(), None))?)
 }
 
 /// Waits for the command or for the end of standard input. Nothing that the command has started stays.

@@ -1,4 +1,4 @@
-//! `control.sock`: the socket on which the service asks for a commit and is told the result.
+//! `control.sock`: the socket on which the service asks for a commit and gets the result.
 //!
 //! ```text
 //! service: commit\n
@@ -77,7 +77,7 @@ impl Commits {
     }
 
     /// The connection has ended. Its waiting commit is removed.
-    pub(crate) fn hang_up(&mut self, id: ClientId) {
+    pub(crate) fn on_disconnect(&mut self, id: ClientId) {
         self.list.retain(|client| client.id != id);
     }
 
@@ -87,7 +87,7 @@ impl Commits {
         let client =
             self.list.iter_mut().find(|client| client.waits_for == Some(commit)).ok_or(())?;
         client.waits_for = None;
-        client.tell(&text(result));
+        client.send_line(&text(result));
         let id = client.id;
         let next = self.begin(id);
         self.list.retain(|client| !client.broken);
@@ -107,7 +107,7 @@ impl Commits {
         self.fenced = true;
         for client in self.list.iter_mut().filter(|client| client.waits_for.is_some()) {
             client.waits_for = None;
-            client.tell(&text(CommitResult::Unknown));
+            client.send_line(&text(CommitResult::Unknown));
         }
         self.list.retain(|client| !client.broken);
     }
@@ -117,14 +117,14 @@ impl Commits {
         let client = self.list.iter_mut().find(|client| client.id == id)?;
         while let Some(line) = client.next_line() {
             match line.as_slice() {
-                b"commit" if fenced => client.tell(&text(CommitResult::Fenced)),
+                b"commit" if fenced => client.send_line(&text(CommitResult::Fenced)),
                 b"commit" => {
                     client.waits_for = Some(self.next_commit);
                     self.next_commit += 1;
                     return client.waits_for;
                 }
                 _ => {
-                    client.tell("error\n");
+                    client.send_line("error\n");
                     client.broken = true;
                 }
             }
@@ -158,7 +158,7 @@ impl Client {
     }
 
     /// Sends a dozen bytes to a service that waits for them. If they do not fit, it does not read at all.
-    fn tell(&mut self, text: &str) {
+    fn send_line(&mut self, text: &str) {
         self.broken |= self.stream.write_all(text.as_bytes()).is_err();
     }
 }

@@ -66,18 +66,19 @@ impl Own {
     pub(crate) fn take(view: Option<&View>) -> io::Result<Self> {
         let mut own = Self::none(view);
         let mut shared = None;
-        let alone = unshare(UnshareFlags::NEWNS).and_then(|()| {
+        let unshared = unshare(UnshareFlags::NEWNS).and_then(|()| {
             shared = view.map(View::copy_shared);
             Ok(mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?)
         });
         // Without that, each mount would be one on the whole board.
-        if alone.is_ok() {
+        if unshared.is_ok() {
             let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
             own.proc = mount("proc", "/proc", "proc", flags, None).is_ok();
             own.view = view.map(|view| {
                 // This goes to the log of the service.
-                let told = |error: &_| eprintln!("hedgerow: cannot hide the data folder: {error}");
-                view.apply().inspect_err(told).is_ok()
+                let output =
+                    |error: &_| eprintln!("hedgerow: cannot hide the data folder: {error}");
+                view.apply().inspect_err(output).is_ok()
             });
             shared.into_iter().flatten().for_each(Shared::put);
         }
@@ -89,7 +90,7 @@ impl Own {
         Ok(own)
     }
 
-    /// Without a PID namespace there is nothing to be had.
+    /// Without a PID namespace the init gets no isolation.
     pub(crate) fn none(view: Option<&View>) -> Self {
         Self { proc: false, view: view.map(|_| false) }
     }
@@ -166,12 +167,12 @@ fn make_user_namespace() -> io::Result<()> {
     fs::write("/proc/self/setgroups", "deny")?;
     fs::write("/proc/self/uid_map", format!("{uid} {uid} 1"))?;
     fs::write("/proc/self/gid_map", format!("{gid} {gid} 1"))?;
-    let _ = hand_down_sys_admin();
+    let _ = inherit_sys_admin();
     Ok(())
 }
 
 /// Lets the init keep, over `exec`, the capability (in this namespace only) to mount its `/proc`.
-fn hand_down_sys_admin() -> io::Result<()> {
+fn inherit_sys_admin() -> io::Result<()> {
     let mut sets = capabilities(None)?;
     sets.inheritable |= CapabilitySet::SYS_ADMIN;
     set_capabilities(None, sets)?;

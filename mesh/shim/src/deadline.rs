@@ -24,7 +24,7 @@ pub(crate) enum Expiry {
         /// The deadline that ran out.
         until: u64,
     },
-    /// Report it and go on.
+    /// Report it and continue.
     Isolate {
         /// The deadline that ran out.
         until: u64,

@@ -1,9 +1,9 @@
 //! The files of an instance that belong on disk, and the process that writes them.
 //!
-//! An SD card can stall for seconds, and a process that writes to it waits all that time. The shim must not
-//! wait, since it holds the deadline of the lease. So another process, the *writer*, writes the output of the
-//! service and its exit. The launcher starts both, joined by a socket. The writer is no child of the shim:
-//! everything below the shim belongs to the service and dies with it.
+//! An SD card can stall for seconds, and a process that writes to it waits all that time. The shim must not wait, since it holds
+//! the deadline of the lease. So another process, the *writer*, writes the output of the service and its exit. The launcher
+//! starts both, joined by a socket. The writer is not a child of the shim: everything below the shim belongs to the service and
+//! dies with it.
 //!
 //! While the disk stalls, the socket fills up. Then the shim reads no further output, and the service waits
 //! when it writes more.
@@ -44,7 +44,7 @@ pub(crate) struct Disk {
     /// Lines that the writer could not write.
     lost: u64,
     /// Lines that came when the writer was gone.
-    unheard: u64,
+    unread: u64,
     gone: bool,
 }
 
@@ -64,7 +64,7 @@ impl Disk {
         let socket = gate()?;
         socket.set_nonblocking(true)?;
         let (unsent, gone) = (Vec::new(), false);
-        let mut disk = Self { socket, unsent, lost: 0, unheard: 0, gone };
+        let mut disk = Self { socket, unsent, lost: 0, unread: 0, gone };
         disk.push(BEGIN, &[]);
         if !ready_before(&disk.socket, PollFlags::IN, after(PREPARE_WAIT))? {
             return Err(DiskError::Timeout);
@@ -87,14 +87,14 @@ impl Disk {
     /// Passes output on.
     pub(crate) fn take(&mut self, stream: Stream, bytes: &[u8]) {
         if self.gone {
-            self.unheard += bytes.iter().filter(|byte| **byte == b'\n').count() as u64;
+            self.unread += bytes.iter().filter(|byte| **byte == b'\n').count() as u64;
             return;
         }
         self.push(if stream == Stream::Out { OUT } else { ERR }, bytes);
-        self.hear();
+        self.read_reports();
     }
 
-    /// Sends what waits, as far as there is room.
+    /// Sends as many queued bytes as the socket accepts.
     pub(crate) fn flush(&mut self) {
         while !self.unsent.is_empty() {
             match self.socket.write(&self.unsent) {
@@ -110,11 +110,11 @@ impl Disk {
 
     /// Output lines that are in no file.
     pub(crate) fn lines_lost(&mut self) -> u64 {
-        self.hear();
-        self.lost + self.unheard
+        self.read_reports();
+        self.lost + self.unread
     }
 
-    /// Passes the exit on, and waits a moment until all files are written. The writer goes on if they are not.
+    /// Passes the exit on, and waits a moment until all files are written. The writer continues if they are not.
     pub(crate) fn close(&mut self, exit: &[u8]) {
         self.push(EXIT, exit);
         let give_up_at = after(CLOSE_WAIT);
@@ -123,7 +123,7 @@ impl Disk {
         }
         let _ = self.socket.shutdown(Shutdown::Write);
         while !self.gone && ready_before(&self.socket, PollFlags::IN, give_up_at).unwrap_or(false) {
-            self.hear();
+            self.read_reports();
         }
     }
 
@@ -150,7 +150,7 @@ impl Disk {
     }
 
     /// Reads how many lines were lost.
-    fn hear(&mut self) {
+    fn read_reports(&mut self) {
         let mut count = [0; COUNT_BYTES];
         loop {
             match self.socket.read(&mut count) {
@@ -191,7 +191,7 @@ fn write(dir: &Path) -> io::Result<()> {
     let _ = fs::remove_file(files.exit());
     let mut logs = Logs::open(files.disk(), &containers);
     shim.write_all(&0_u64.to_le_bytes())?;
-    let (mut told, mut exit) = (0, None);
+    let (mut report, mut exit) = (0, None);
     while let Some(piece) = receive(&mut shim, &mut frames)? {
         match piece.split_first() {
             Some((&OUT, bytes)) => logs.take(Stream::Out, bytes),
@@ -199,10 +199,10 @@ fn write(dir: &Path) -> io::Result<()> {
             Some((&EXIT, bytes)) => exit = Some(bytes.to_vec()),
             _ => {}
         }
-        if logs.lines_lost() != told {
-            told = logs.lines_lost();
-            // If there is no room, the shim has not read the last numbers either.
-            let _ = send(&shim, &told.to_le_bytes(), SendFlags::DONTWAIT);
+        if logs.lines_lost() != report {
+            report = logs.lines_lost();
+            // If the socket is full, the shim has not read the last numbers either.
+            let _ = send(&shim, &report.to_le_bytes(), SendFlags::DONTWAIT);
         }
     }
     logs.finish();
@@ -211,7 +211,7 @@ fn write(dir: &Path) -> io::Result<()> {
 
 /// How long a start waits for the disk. It is less than the agent waits for the shim.
 const PREPARE_WAIT: Duration = Duration::from_secs(8);
-/// How long the news of an exit may wait for the disk. All processes of the service are dead by then.
+/// How long the report of an exit may wait for the disk. All processes of the service are dead by then.
 const CLOSE_WAIT: Duration = Duration::from_millis(300);
 /// How long the last output may wait for the disk. After that, it is lost.
 const HAND_OVER_WAIT: Duration = Duration::from_secs(60);

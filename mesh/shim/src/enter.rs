@@ -22,11 +22,11 @@ use super::instance::{Beside, Files, Instance, InstanceError};
 use super::owner::Owner;
 use super::{cgroup, check, tree, view};
 
-/// The word by which the first process is started.
+/// The subcommand by which the first process is started.
 pub const ENTERS: &str = "shim-enter";
-/// The word by which the second process is started.
+/// The subcommand by which the second process is started.
 pub(crate) const JOINS: &str = "shim-join";
-/// The word by which the third process is started. The program of the board has it.
+/// The subcommand by which the third process is started. The program of the board has it.
 pub const INSIDE: &str = "shim-inside";
 
 /// How the program of a running service was started.
@@ -76,8 +76,8 @@ fn enter(dir: &Path, shim: &str) -> Result<(), Box<dyn Error>> {
     let init = init_of(Pid::from_raw(shim.parse()?).ok_or("no shim")?)?;
     let group = fs::read_to_string(Files::find(dir)?.cgroup()).ok().map(PathBuf::from);
     let group = group.filter(|it| it.exists()).map(cgroup::with_processes);
-    let space = |of: &str| fs::read_link(format!("/proc/{of}/ns/pid"));
-    if space(&init.to_string())? == space("self")? {
+    let namespace = |of: &str| fs::read_link(format!("/proc/{of}/ns/pid"));
+    if namespace(&init.to_string())? == namespace("self")? {
         return Err("the service has no PID namespace on this board, so a further program would \
                     outlive its lease: allow namespaces"
             .into());

@@ -1,7 +1,7 @@
-//! The shim's hold on the file server of a service with the write log.
+//! The shim's handle to the file server of a service with the write log.
 //!
-//! The server waits for disks, so it is a process of its own. It is no child of the shim: everything below the shim belongs
-//! to the service. A socket joins the two, and each sees the end of the other there.
+//! The server waits for disks, so it is a process of its own. It is not a child of the shim: everything below the shim belongs to
+//! the service. A socket joins the two, and each sees the end of the other there.
 //!
 //! A process that waits for the server cannot die. So the shim can abort the mount, through a file that it opens beforehand.
 
@@ -54,9 +54,9 @@ impl FileServer {
         let (input, output) = (OwnedFd::from(theirs.try_clone()?), OwnedFd::from(theirs));
         part(files.dir(), "--files").stdin(input).stdout(output).status()?;
         socket.set_read_timeout(Some(MOUNT_WAIT))?;
-        let mut said = String::new();
-        BufReader::new(&socket).read_line(&mut said)?;
-        let connection = match said.trim().split_once(' ') {
+        let mut message = String::new();
+        BufReader::new(&socket).read_line(&mut message)?;
+        let connection = match message.trim().split_once(' ') {
             Some(("ready", number)) => number.parse().map_err(io::Error::other)?,
             Some((_, why)) => return Err(io::Error::other(why)),
             None => return Err(io::Error::other("its file server has ended at once")),

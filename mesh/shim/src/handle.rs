@@ -55,12 +55,12 @@ impl Handle {
     /// Stops all processes of the service. Returns when all are stopped.
     ///
     /// # Errors
-    /// Refused if they do not stop within a second. Then they go on.
+    /// Refused if they do not stop within a second. Then they continue.
     pub fn freeze(&mut self) -> Result<(), ClientError> {
         self.expect_ok(Request::Freeze, START_WAIT)
     }
 
-    /// Lets the processes go on.
+    /// Lets the processes continue.
     ///
     /// # Errors
     /// Refused if nothing runs.

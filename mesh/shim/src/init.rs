@@ -139,8 +139,8 @@ fn init(contained: bool) -> io::Result<()> {
     }
     drop(held);
     if !contained {
-        let lifeline = shim.try_clone()?;
-        thread::Builder::new().stack_size(LIFELINE_STACK_BYTES).spawn(|| outlive(lifeline))?;
+        let watchdog = shim.try_clone()?;
+        thread::Builder::new().stack_size(WATCHDOG_STACK_BYTES).spawn(|| watch_shim(watchdog))?;
     }
     let status = reap_until(service)?;
     // The shim may be gone already.
@@ -220,11 +220,11 @@ fn become_service(release: &Release) -> Report {
     }
     let error = command.exec();
     // A relative program is looked up from a folder that operators rarely see, so the error names the folder.
-    let looked = match program.contains('/') && !program.starts_with('/') {
+    let searched = match program.contains('/') && !program.starts_with('/') {
         true => format!(" (looked up in {})", release.folder.display()),
         false => String::new(),
     };
-    Report::Failed(format!("cannot run {program}{looked}: {error}"))
+    Report::Failed(format!("cannot run {program}{searched}: {error}"))
 }
 
 /// Waits for the service, and reaps all orphans meanwhile.
@@ -246,8 +246,8 @@ fn report_of(status: WaitStatus) -> Report {
     }
 }
 
-/// The lifeline thread of an uncontained init: when the shim is gone, it kills everything.
-fn outlive(mut shim: UnixStream) {
+/// The watchdog thread of an uncontained init: when the shim is gone, it kills everything.
+fn watch_shim(mut shim: UnixStream) {
     let mut byte = [0; 1];
     while !matches!(shim.read(&mut byte), Ok(0)) {}
     kill_everything_below();
@@ -279,7 +279,7 @@ pub(crate) fn receive(from: &mut UnixStream, frames: &mut Frames) -> io::Result<
             Ok(0) => return Ok(None),
             Ok(count) => frames.push(&bytes[..count]),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            // A peer that died with unread bytes resets the connection. It is gone all the same.
+            // A peer that died with unread bytes resets the connection. It is gone anyway.
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return Ok(None),
             Err(error) => return Err(error),
         }
@@ -295,6 +295,6 @@ fn send(to: &mut UnixStream, body: &[u8]) -> io::Result<()> {
 pub(crate) const GATE_BYTES_MAX: usize = 512 * 1024;
 /// The same code as shells use.
 const EXIT_CANNOT_EXEC: u8 = 127;
-const LIFELINE_STACK_BYTES: usize = 64 * 1024;
-/// A service that forks faster than so many walks escapes. It was uncontained anyway.
+const WATCHDOG_STACK_BYTES: usize = 64 * 1024;
+/// A service that forks faster than this many walks escapes. It was uncontained anyway.
 const KILL_ROUNDS_MAX: u32 = 1_000;

@@ -21,7 +21,7 @@ pub(super) const LOCK: &str = "shim.lock";
 
 /// The beginning of the variables that tell a job about its run. The agent sets them.
 pub const JOB_VARIABLES: &str = "HEDGEROW_JOB_";
-/// The variables with figures of the board. The agent sets those that the command of a service names.
+/// The variables with metrics of the board. The agent sets those that the command of a service names.
 pub const BOARD_VARIABLES: [&str; 3] =
     ["HEDGEROW_ADDRESS", "HEDGEROW_SLOTS", "HEDGEROW_MEMORY_MIB"];
 
@@ -146,7 +146,7 @@ pub enum InstanceError {
     Json {
         /// Which file.
         path: PathBuf,
-        /// Where it stopped making sense.
+        /// The error of the parser.
         source: serde_json::Error,
     },
     /// A field is out of range.
@@ -247,7 +247,7 @@ impl Instance {
     /// The command with every `${NAME}` replaced from `environment`.
     ///
     /// # Errors
-    /// If it names a variable that does not exist. So a typing mistake is found here and not by the service.
+    /// If it names a variable that does not exist. So a typo is found here and not by the service.
     pub fn argv(
         &self,
         environment: &BTreeMap<String, String>,

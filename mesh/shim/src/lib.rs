@@ -33,9 +33,9 @@
 //! (`run_folder`), and a process of its own writes the output and the exit to the disk (`disk`). The names are
 //! in [`instance::Files`].
 //!
-//! **What not.** The shim has no policy: the agent decides whether, where and with which state to restart.
-//! One shim is one run: a restart is a new shim in the same folder. It checks no health and makes no
-//! checkpoints. It freezes the service, but does not copy its files. The agent feeds the board's watchdog.
+//! **Out of scope.** The shim has no policy: the agent decides whether, where and with which state to restart. One shim is one
+//! run: a restart is a new shim in the same folder. It checks no health and makes no checkpoints. It freezes the service, but
+//! does not copy its files. The agent feeds the board's watchdog.
 
 #![allow(rustdoc::private_intra_doc_links, reason = "an inner crate: its readers have the source")]
 
@@ -56,6 +56,7 @@ mod commits;
 pub mod contain;
 mod deadline;
 mod disk;
+mod dry_run;
 pub mod enter;
 pub mod file_server;
 mod frames;
@@ -64,7 +65,6 @@ pub mod netlink;
 pub mod overlay;
 pub mod owner;
 mod peers;
-mod rehearsal;
 mod run;
 mod scope;
 mod script;
@@ -78,7 +78,7 @@ use std::process::ExitCode;
 
 use rustix::process::Pid;
 
-pub use self::rehearsal::CheckError;
+pub use self::dry_run::CheckError;
 
 /// Runs one of the hidden subcommands (`shim`, `shim-init`, `shim-exec`), if `args` names one, and returns its exit code.
 pub fn dispatch(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
@@ -93,7 +93,7 @@ pub fn dispatch(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     Some(match command.as_str() {
         "shim" if flag("--probe") => contain::probe_main(),
         "shim" if flag("--try") => contain::try_main(),
-        "shim" if flag("--rehearse") => rehearsal::main(),
+        "shim" if flag("--rehearse") => dry_run::main(),
         "shim" => match dir() {
             Some(dir) if flag("--serve") => shim::launch::serve_main(&dir),
             Some(dir) if flag("--address") => address::keeper_main(&dir),

@@ -185,7 +185,7 @@ pub fn path_of(folder: &Path, container: Option<&str>) -> PathBuf {
     folder.join(container.map_or(Files::LOG.to_owned(), |name| format!("container.{name}.log")))
 }
 
-/// The file that was the newest one so many rotations ago.
+/// The file that was the newest one this many rotations ago.
 pub fn older(newest: &Path, age: u32) -> PathBuf {
     let mut path = newest.as_os_str().to_owned();
     if age > 0 {

@@ -3,8 +3,8 @@
 //! The agent looks the user up, since that may ask a server (LDAP) and take a while. The shim is given numbers.
 //! They differ between boards, so each board looks up the name itself.
 //!
-//! Only root can start a process as another user. A service gives up the old user for good, together with its
-//! groups and capabilities. It keeps the right to bind ports below 1024 if its file names such a port.
+//! Only root can start a process as another user. A service gives up the old user permanently, together with its groups and
+//! capabilities. It keeps the right to bind ports below 1024 if its file names such a port.
 
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
@@ -145,8 +145,7 @@ impl Owner {
         [("HOME", home), ("USER", self.name.clone()), ("LOGNAME", self.name.clone())]
     }
 
-    /// Makes this process, which must have one thread, one of this user for good. `low_ports`: it may bind
-    /// ports below 1024.
+    /// Makes this process, which must have one thread, one of this user permanently. `low_ports`: it may bind ports below 1024.
     pub fn assume(&self, low_ports: bool) -> io::Result<()> {
         if !geteuid().is_root() {
             // It is the agent's own user.
@@ -181,9 +180,9 @@ impl Owner {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             _ => return Ok(()),
         }
-        let mut way: Vec<&Path> = folder.ancestors().collect();
-        way.reverse();
-        let closed = way.into_iter().find(|at| access(*at, Access::EXEC_OK).is_err());
+        let mut ancestors: Vec<&Path> = folder.ancestors().collect();
+        ancestors.reverse();
+        let closed = ancestors.into_iter().find(|at| access(*at, Access::EXEC_OK).is_err());
         let closed = closed.unwrap_or(folder);
         let user = self.name.clone();
         Err(match data.is_some_and(|data| closed.starts_with(data)) {
@@ -249,8 +248,8 @@ mod tests {
             ("daemon", "no-such-group", "no group `no-such-group`"),
             ("4294967295", "", "no user `4294967295`"),
         ] {
-            let told = Owner::look_up(user, group).unwrap_err().to_string();
-            assert!(told.contains(lacks), "{told}");
+            let message = Owner::look_up(user, group).unwrap_err().to_string();
+            assert!(message.contains(lacks), "{message}");
         }
         assert_eq!(Owner::find("", "").unwrap(), None);
     }

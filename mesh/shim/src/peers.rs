@@ -2,8 +2,8 @@
 //!
 //! Only the same user may connect, and no process of a service: whoever speaks here can extend the lease.
 //!
-//! An agent that does not read is dropped when its buffer is full. An agent that sends invalid data is told
-//! so and dropped. Neither can delay the shim, since every call here returns at once.
+//! An agent that does not read is dropped when its buffer is full. An agent that sends invalid data gets an error and is dropped.
+//! Neither can delay the shim, since every call here returns at once.
 
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -87,7 +87,7 @@ impl Peers {
     pub(crate) fn read(&mut self, id: PeerId) -> Vec<Call> {
         let Some(peer) = self.list.iter_mut().find(|peer| peer.id == id) else { return Vec::new() };
         let calls = peer.read();
-        self.bury();
+        self.remove_closed();
         calls
     }
 
@@ -96,7 +96,7 @@ impl Peers {
         if let Some(peer) = self.list.iter_mut().find(|peer| peer.id == id) {
             peer.flush();
         }
-        self.bury();
+        self.remove_closed();
     }
 
     /// Answers one call. Does nothing if the peer is gone.
@@ -104,7 +104,7 @@ impl Peers {
         if let Some(peer) = self.list.iter_mut().find(|peer| peer.id == id) {
             peer.send(&Message::Reply { id: call, reply });
         }
-        self.bury();
+        self.remove_closed();
     }
 
     pub(crate) fn subscribe(&mut self, id: PeerId) {
@@ -118,7 +118,7 @@ impl Peers {
         if let Some(peer) = self.list.iter_mut().find(|peer| peer.id == id) {
             peer.send(&Message::Notice(notice));
         }
-        self.bury();
+        self.remove_closed();
     }
 
     /// Sends a notice to every subscriber.
@@ -127,7 +127,7 @@ impl Peers {
         for peer in self.list.iter_mut().filter(|peer| peer.subscribed) {
             peer.send(&message);
         }
-        self.bury();
+        self.remove_closed();
     }
 
     /// Whether all waiting bytes were written to every peer.
@@ -135,7 +135,7 @@ impl Peers {
         self.list.iter().all(|peer| peer.out.is_empty())
     }
 
-    fn bury(&mut self) {
+    fn remove_closed(&mut self) {
         self.list.retain(|peer| !peer.broken);
     }
 }
@@ -155,16 +155,16 @@ impl Peer {
                 Ok(Some(body)) => body,
                 Ok(None) => break,
                 Err(oversized) => {
-                    self.dismiss(0, Refusal::Malformed { what: oversized.to_string() });
+                    self.reject(0, Refusal::Malformed { what: oversized.to_string() });
                     break;
                 }
             };
-            calls.extend(self.understand(&body));
+            calls.extend(self.parse_call(&body));
         }
         calls
     }
 
-    fn understand(&mut self, body: &[u8]) -> Option<Call> {
+    fn parse_call(&mut self, body: &[u8]) -> Option<Call> {
         let call: Call = match serde_json::from_slice(body) {
             Ok(call) => call,
             Err(error) => {
@@ -178,20 +178,20 @@ impl Peer {
         match call.request {
             Request::Hello { version } if version < VERSION_OLDEST => {
                 let refusal = Refusal::Version { oldest: VERSION_OLDEST, newest: VERSION };
-                self.dismiss(call.id, refusal);
+                self.reject(call.id, refusal);
             }
             Request::Hello { version } => {
                 self.greeted = true;
                 let reply = Reply::Welcome { version: version.min(VERSION) };
                 self.send(&Message::Reply { id: call.id, reply });
             }
-            _ if !self.greeted => self.dismiss(call.id, Refusal::HelloFirst),
+            _ if !self.greeted => self.reject(call.id, Refusal::HelloFirst),
             _ => return Some(call),
         }
         None
     }
 
-    fn dismiss(&mut self, call: u64, refusal: Refusal) {
+    fn reject(&mut self, call: u64, refusal: Refusal) {
         self.send(&Message::Reply { id: call, reply: Reply::Refused(refusal) });
         self.leaving = true;
         self.broken |= self.out.is_empty();

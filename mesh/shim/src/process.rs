@@ -27,12 +27,12 @@ use rustix::process::geteuid;
 use super::CheckError;
 use super::cgroup::{self, Cgroup};
 use super::client::{ClientError, Connection, after, ready_before};
+use super::dry_run::DryRun;
 use super::file_server::WriteLog;
 use super::handle::{ANSWER_WAIT, Handle};
 use super::instance::{Beside, DataFolder, Files, Instance, InstanceError};
 use super::owner::Owner;
-use super::program::Sought;
-use super::rehearsal::Rehearsal;
+use super::program::ProgramLookup;
 use super::scope::Scopes;
 use super::wire::{Containment, Exit};
 
@@ -58,14 +58,14 @@ pub trait Runtime {
     fn start(&self, instance: &Instance, until: u64) -> Result<Handle, RuntimeError> {
         let mut handle = self.prepare(instance)?;
         if let Err(error) = handle.start(until) {
-            // A shim that waits for another start would be in the way of the next one.
+            // A shim that waits for another start would block the next one.
             let _ = handle.kill();
             return Err(error.into());
         }
         Ok(handle)
     }
 
-    /// Finds what an earlier agent left. Running services go on unchanged, with the same process id.
+    /// Finds what an earlier agent left. Running services continue unchanged, with the same process id.
     ///
     /// # Errors
     /// If the folder cannot be read. An error of one instance does not hide the others.
@@ -78,7 +78,7 @@ pub trait Runtime {
 pub enum Found {
     /// Its shim lives; we are subscribed.
     Running(Box<Handle>),
-    /// It ended and says how.
+    /// The instance has ended, and its exit is recorded.
     Ended {
         /// Where.
         files: Files,
@@ -228,25 +228,25 @@ impl ProcessRuntime {
                 .spawn()
                 .map_err(failed_io)?,
         };
-        let (mut said, mut complained) = (String::new(), String::new());
+        let (mut message, mut error_output) = (String::new(), String::new());
         if let (Some(mut out), Some(mut err)) = (child.stdout.take(), child.stderr.take()) {
-            // The launcher ends when its output ends, or after a complaint.
+            // The launcher ends when its output ends, or after an error message.
             if !ready_before(&out, PollFlags::IN, after(LAUNCH_WAIT)).map_err(failed_io)? {
                 let _ = child.kill();
-                complained = format!("no answer within {LAUNCH_WAIT:?}; ");
+                error_output = format!("no answer within {LAUNCH_WAIT:?}; ");
             }
-            out.read_to_string(&mut said).map_err(failed_io)?;
-            err.read_to_string(&mut complained).map_err(failed_io)?;
+            out.read_to_string(&mut message).map_err(failed_io)?;
+            err.read_to_string(&mut error_output).map_err(failed_io)?;
         }
         let status = child.wait().map_err(failed_io)?;
         if status.success() {
-            Ok(said)
+            Ok(message)
         } else {
-            Err(failed(format!("{}{status}", with_end(complained))))
+            Err(failed(format!("{}{status}", with_end(error_output))))
         }
     }
 
-    fn look_at(files: Files) -> Found {
+    fn inspect(files: Files) -> Found {
         let instance = match Instance::load(&files) {
             Ok(instance) => instance,
             Err(error) => return Found::Unclear { files, error: error.into() },
@@ -268,7 +268,7 @@ impl ProcessRuntime {
 }
 
 impl ProcessRuntime {
-    /// Keeps the files of shims one folder deeper, where [`Runtime::adopt`] of the original does not look.
+    /// Keeps the files of shims one folder deeper, where [`Runtime::adopt`] of the original does not search.
     #[must_use]
     pub fn below(self, name: &str) -> Self {
         Self { folder: self.folder.join(name), disk: self.disk.map(|disk| disk.join(name)), ..self }
@@ -322,21 +322,21 @@ impl ProcessRuntime {
     ///
     /// # Errors
     /// Why it could not, for users.
-    pub fn check(&self, sought: Sought, files: &Files) -> Result<(), CheckError> {
+    pub fn check(&self, lookup: ProgramLookup, files: &Files) -> Result<(), CheckError> {
         match self.owner.clone() {
             Some(owner) if geteuid().is_root() => {
                 let (data, sockets) = (self.data.clone(), files.dir().to_owned());
-                Rehearsal { owner, data, sockets, sought }.run(&self.program)
+                DryRun { owner, data, sockets, lookup }.run(&self.program)
             }
-            _ => Ok(sought.find()?),
+            _ => Ok(lookup.find()?),
         }
     }
 }
 
 impl Runtime for ProcessRuntime {
     fn probe(&self) -> Result<Containment, RuntimeError> {
-        let said = self.run("probe", &["shim", "--probe"].map(OsStr::new))?;
-        serde_json::from_str(&said).map_err(|error| RuntimeError::Launch {
+        let message = self.run("probe", &["shim", "--probe"].map(OsStr::new))?;
+        serde_json::from_str(&message).map_err(|error| RuntimeError::Launch {
             program: self.program.clone(),
             what: format!("its probe is not understood: {error}"),
         })
@@ -393,7 +393,7 @@ impl Runtime for ProcessRuntime {
         }
         dirs.sort();
         // No shim can listen in a folder whose path is too long.
-        Ok(dirs.iter().filter_map(|dir| Files::find(dir).ok()).map(Self::look_at).collect())
+        Ok(dirs.iter().filter_map(|dir| Files::find(dir).ok()).map(Self::inspect).collect())
     }
 }
 
@@ -440,9 +440,9 @@ fn sweep_cgroup(files: &Files) {
     let _ = fs::remove_file(files.cgroup());
 }
 
-fn with_end(complaint: String) -> String {
-    let complaint = complaint.trim();
-    if complaint.is_empty() { String::new() } else { format!("{complaint}; ") }
+fn with_end(error_text: String) -> String {
+    let error_text = error_text.trim();
+    if error_text.is_empty() { String::new() } else { format!("{error_text}; ") }
 }
 
 /// How long a shim may take to start, on a board whose SD card stalls.

@@ -7,7 +7,7 @@
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use hedgerow_sys::beneath::Way;
+use hedgerow_sys::beneath::Resolution;
 use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ use super::script;
 
 /// A program that a service needs, and where it is looked for.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Sought {
+pub struct ProgramLookup {
     /// The program, as the specification names it.
     pub program: String,
     /// The service's own folder, which may not be there yet, and where in it the state is.
@@ -62,7 +62,7 @@ fn looked_up(folder: Option<&Path>) -> String {
     folder.map(|folder| format!(" (looked up in {})", folder.display())).unwrap_or_default()
 }
 
-impl Sought {
+impl ProgramLookup {
     /// Whether this process could start it.
     ///
     /// # Errors
@@ -124,8 +124,10 @@ fn find(
 /// Whether a link in the service's folder leads to `program`. The agent sees more than the service, so it does not read
 /// such a file. The start does, in the view of the service.
 fn is_behind_own_link(program: &Path, folder: &Path) -> bool {
-    let (Ok(way), Ok(own)) = (Way::of(program), Way::of(folder)) else { return true };
-    way.links.iter().any(|link| link.path.starts_with(&own.real))
+    let (Ok(resolution), Ok(own)) = (Resolution::of(program), Resolution::of(folder)) else {
+        return true;
+    };
+    resolution.links.iter().any(|link| link.path.starts_with(&own.real))
 }
 
 /// Checks that the program is no script without an interpreter. `path` is as for [`find`].
@@ -162,6 +164,10 @@ fn can_run(program: &Path) -> io::Result<()> {
     }
     Ok(access(program, Access::EXEC_OK)?)
 }
+
+// Released name.
+#[doc(hidden)]
+pub use self::ProgramLookup as Sought;
 
 #[cfg(test)]
 mod tests {

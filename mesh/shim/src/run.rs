@@ -242,7 +242,7 @@ impl Run {
     pub(crate) fn is_frozen(&self) -> bool {
         match &self.cgroup {
             Some(cgroup) => cgroup.is_frozen(),
-            None => tree::stands_still_below(self.init).unwrap_or(false),
+            None => tree::is_stopped_below(self.init).unwrap_or(false),
         }
     }
 

@@ -3,9 +3,9 @@
 //! If the agent's unit stops or restarts, systemd leaves the scopes alone. In a scope, limits can be enforced (see
 //! [`super::cgroup`]). `systemd-run` asks systemd for the scope, and then becomes the command that it was given.
 //!
-//! Systemd may be busy or broken, so it has little time, and a shim that got no scope starts without one. Two shims
-//! for one service must never start. So in the scope, a shell first waits at a *gate*, its standard input: the
-//! agent either opens it, or closes it for good.
+//! Systemd may be busy or broken, so it has little time, and a shim that got no scope starts without one. Two shims for one
+//! service must never start. So in the scope, a shell first waits at a *gate*, its standard input: the agent either opens it, or
+//! closes it permanently.
 
 use std::ffi::OsStr;
 use std::io::{self, Read, Write};
@@ -151,7 +151,7 @@ mod tests {
     fn a_systemd_that_hangs_times_out_and_cannot_start_the_program_later() {
         let folder = temp_dir();
         let exists = |name: &str| folder.path().join(name).exists();
-        // The subshell is no child of the test, so it survives the timeout and keeps the pipes open.
+        // The subshell is not a child of the test, so it survives the timeout and keeps the pipes open.
         let hangs = r#"(
             for _ in $(seq 600); do [ -e resume ] || sleep 0.1; done
             "$@"

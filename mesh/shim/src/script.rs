@@ -11,9 +11,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use hedgerow_core::words::shell;
-use hedgerow_sys::beneath::{Folder, Way};
+use hedgerow_sys::beneath::{Folder, Resolution};
 
-/// So much of a script does the system read to find its interpreter.
+/// The number of bytes that the kernel reads to find the interpreter of a script.
 const HEAD_BYTES: u64 = 256;
 
 /// Why the script at `path` has no interpreter, for users. `None` if it has one, or if it is no script.
@@ -33,7 +33,9 @@ pub(super) fn fault(path: &Path, is_program: impl Fn(&Path) -> bool) -> Option<S
     let mut words = line.split(|byte| matches!(byte, b' ' | b'\t')).filter(|word| !word.is_empty());
     let interpreter = Path::new(OsStr::from_bytes(words.next()?));
     let named = match (words.next(), words.next()) {
-        _ if !Way::of(interpreter).is_ok_and(|way| root.has(way.real)) => interpreter,
+        _ if !Resolution::of(interpreter).is_ok_and(|resolution| root.has(resolution.real)) => {
+            interpreter
+        }
         // `env` looks for the program itself. With an option or a variable, it may do something else.
         (Some(word), None) if interpreter.ends_with("env") && !word.contains(&b'=') => {
             let program = Path::new(OsStr::from_bytes(word));
@@ -66,10 +68,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_script_without_its_interpreter_is_told_from_one_that_can_run() {
+    fn a_script_without_its_interpreter_is_detected() {
         let folder = hedgerow_testkit::temp_dir();
         let path = folder.path().join("it's a script");
-        let told = |text: &str| {
+        let message = |text: &str| {
             fs::write(&path, text).unwrap();
             fault(&path, |program| program == Path::new("python3")).unwrap_or_default()
         };
@@ -83,14 +85,17 @@ mod tests {
             "",
             "#!",
         ] {
-            assert_eq!(told(fine), "", "{fine:?}");
+            assert_eq!(message(fine), "", "{fine:?}");
         }
         for windows in ["#!/bin/sh\r\necho\r\n", "#!/usr/bin/env python3\r\n"] {
-            let told = told(windows);
-            assert!(told.contains("Windows") && told.contains(r"it'\''s a script"), "{told}");
+            let message = message(windows);
+            assert!(
+                message.contains("Windows") && message.contains(r"it'\''s a script"),
+                "{message}"
+            );
         }
         for missing in ["#!/opt/none/python\n", "#!/usr/bin/env python\n"] {
-            assert!(told(missing).contains("python`, which is not on this board"), "{missing}");
+            assert!(message(missing).contains("python`, which is not on this board"), "{missing}");
         }
     }
 }

@@ -57,7 +57,7 @@ struct Shim {
     frozen: bool,
     stop_at: Option<u64>,
     killing: Option<Killing>,
-    pulse_at: u64,
+    tick_at: u64,
     abandoned_at: u64,
     woken_late_max_ns: u64,
     /// What the keeper of the floating addresses says, see [`super::address`].
@@ -77,9 +77,9 @@ struct Killing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Token {
     Timer,
-    AgentKnocks,
+    AgentListener,
     Agent(PeerId),
-    ServiceKnocks,
+    ServiceListener,
     Service(ClientId),
     Run(Source),
     Disk,
@@ -93,13 +93,13 @@ impl Shim {
             self.timer.arm(next)?;
             let ready = self.wait()?;
             for (token, flags) in &ready {
-                self.hear_agents(*token, *flags);
+                self.read_agents(*token, *flags);
             }
             // This is checked in every turn, since a signal may have ended the wait and not the timer.
             self.on_wake();
             self.on_time(clock::now_ns());
             for (token, flags) in &ready {
-                self.hear_others(*token, *flags);
+                self.read_others(*token, *flags);
             }
         }
         self.leave()
@@ -108,8 +108,8 @@ impl Shim {
     fn wait(&self) -> io::Result<Vec<(Token, PollFlags)>> {
         let mut sources: Vec<(Token, BorrowedFd<'_>, PollFlags)> = vec![
             (Token::Timer, self.timer.as_fd(), PollFlags::IN),
-            (Token::AgentKnocks, self.peers.listener(), PollFlags::IN),
-            (Token::ServiceKnocks, self.commits.listener(), PollFlags::IN),
+            (Token::AgentListener, self.peers.listener(), PollFlags::IN),
+            (Token::ServiceListener, self.commits.listener(), PollFlags::IN),
         ];
         for (id, fd, writes) in self.peers.sources() {
             let flags = if writes { PollFlags::IN | PollFlags::OUT } else { PollFlags::IN };
@@ -143,9 +143,9 @@ impl Shim {
         Ok(all.filter(|(_, flags)| !flags.is_empty()).collect())
     }
 
-    fn hear_agents(&mut self, token: Token, flags: PollFlags) {
+    fn read_agents(&mut self, token: Token, flags: PollFlags) {
         match token {
-            Token::AgentKnocks => self.peers.accept(),
+            Token::AgentListener => self.peers.accept(),
             Token::Agent(id) => {
                 if flags.contains(PollFlags::OUT) {
                     self.peers.flush(id);
@@ -155,7 +155,7 @@ impl Shim {
                 }
             }
             Token::Timer
-            | Token::ServiceKnocks
+            | Token::ServiceListener
             | Token::Service(_)
             | Token::Run(_)
             | Token::Disk
@@ -163,22 +163,22 @@ impl Shim {
         }
     }
 
-    fn hear_others(&mut self, token: Token, flags: PollFlags) {
+    fn read_others(&mut self, token: Token, flags: PollFlags) {
         match token {
-            Token::ServiceKnocks => self.commits.accept(),
+            Token::ServiceListener => self.commits.accept(),
             Token::Service(id) if flags.contains(PollFlags::IN) => {
                 if let Some(commit) = self.commits.read(id) {
                     self.peers.notify(Notice::CommitRequested { id: commit });
                 }
             }
-            Token::Service(id) => self.commits.hang_up(id),
-            Token::Run(Source::Gate) => self.hear_init(),
+            Token::Service(id) => self.commits.on_disconnect(id),
+            Token::Run(Source::Gate) => self.read_init(),
             Token::Run(Source::Init) => self.on_init_end(),
             Token::Run(Source::Out) => self.take_output(Source::Out, Stream::Out),
             Token::Run(Source::Err) => self.take_output(Source::Err, Stream::Err),
             Token::Disk => self.disk.flush(),
             Token::FileServer => self.on_file_server_end(),
-            Token::Timer | Token::AgentKnocks | Token::Agent(_) => {}
+            Token::Timer | Token::AgentListener | Token::Agent(_) => {}
         }
     }
 
@@ -201,8 +201,8 @@ impl Shim {
         if self.stop_at.is_some_and(|at| now >= at) {
             self.kill(now, Cause::Stopped);
         }
-        self.look_at_freeze(now);
-        self.look_at_kill(clock::now_ns());
+        self.poll_freeze(now);
+        self.poll_kill(clock::now_ns());
     }
 
     /// Reports `Late` if this process could not run for a long time.
@@ -213,19 +213,19 @@ impl Shim {
         if self.run.is_some() && self.deadline.is_late_wake(by_ns) {
             self.peers.notify(Notice::Late { by_ns });
         }
-        self.pulse_at = clock::now_ns() + PULSE_NS;
+        self.tick_at = clock::now_ns() + TICK_NS;
     }
 
     fn next_wake(&self, now: u64) -> u64 {
         // A process that waits for a disk cannot die. The longer that lasts, the less often this is tried.
         let kill = self.killing.map(|killing| {
-            now + (now.saturating_sub(killing.began) / 8).clamp(KILL_RETRY_NS, PULSE_NS)
+            now + (now.saturating_sub(killing.began) / 8).clamp(KILL_RETRY_NS, TICK_NS)
         });
         let freeze = (!self.freezing.is_empty()).then_some(now + FREEZE_RETRY_NS);
         let deadline = if self.run.is_some() { self.deadline.next() } else { None };
         let idle = match self.phase {
             Phase::Waiting if self.peers.is_empty() => self.abandoned_at,
-            _ => self.pulse_at,
+            _ => self.tick_at,
         };
         [kill, freeze, deadline, self.stop_at].into_iter().flatten().fold(idle, u64::min)
     }
@@ -245,11 +245,11 @@ impl Shim {
         self.commits.fence();
     }
 
-    fn look_at_kill(&mut self, now: u64) {
+    fn poll_kill(&mut self, now: u64) {
         let (Some(killing), Some(run)) = (&mut self.killing, &mut self.run) else { return };
         if run.is_gone() {
             let gone = *killing.gone.get_or_insert(now);
-            // The agent goes on with the plain folder as soon as it hears of the end.
+            // The agent continues with the plain folder as soon as it learns of the end.
             if let Some(server) = self.file_server.as_ref().filter(|_| now < gone + UNMOUNT_NS) {
                 return server.stop();
             }
@@ -282,7 +282,7 @@ impl Shim {
         }
     }
 
-    fn hear_init(&mut self) {
+    fn read_init(&mut self) {
         let Some(run) = &mut self.run else { return };
         for report in run.reports() {
             let now = clock::now_ns();
@@ -297,7 +297,7 @@ impl Shim {
     }
 
     fn on_init_end(&mut self) {
-        self.hear_init();
+        self.read_init();
         if self.run.as_mut().is_some_and(Run::init_has_ended) {
             self.on_service_end(clock::now_ns());
         }
@@ -325,7 +325,7 @@ impl Shim {
             self.disk.take(Stream::Err, line);
             self.on_service_end(now);
         }
-        self.look_at_kill(now);
+        self.poll_kill(now);
     }
 
     fn take_output(&mut self, source: Source, stream: Stream) {
@@ -370,7 +370,7 @@ impl Shim {
         self.over = true;
     }
 
-    /// Ends when all agents were told, or after a second.
+    /// Ends when all agents were notified, or after a second.
     fn leave(mut self) -> io::Result<()> {
         let _ = fs::remove_file(self.files.socket());
         let _ = fs::remove_file(self.files.control());
@@ -405,11 +405,11 @@ impl Shim {
 pub(crate) const NAME: &CStr = c"hedgerow-shim";
 const SIGKILL: i32 = 9;
 /// A running shim measures at least this often how late it is woken. This costs one wake-up.
-const PULSE_NS: u64 = 1_000_000_000;
+const TICK_NS: u64 = 1_000_000_000;
 /// A shim without a service and without an agent ends after this time.
 const ABANDONED_NS: u64 = 30_000_000_000;
 const KILL_RETRY_NS: u64 = 2_000_000;
-/// A killed service may wait so long for its file server, unless its lease ends earlier.
+/// A killed service may wait this long for its file server, unless its lease ends earlier.
 const ABORT_NS: u64 = 1_000_000_000;
 /// How long the end of a service is kept back until its file server has ended.
 const UNMOUNT_NS: u64 = 1_000_000_000;

@@ -113,18 +113,18 @@ pub(crate) fn stop_below(root: Pid) -> io::Result<usize> {
 /// Whether everything below `root` is stopped, after `SIGSTOP` was sent.
 ///
 /// A parent inside `vfork` cannot stop before its child has execed, but runs nothing either.
-pub(crate) fn stands_still_below(root: Pid) -> io::Result<bool> {
+pub(crate) fn is_stopped_below(root: Pid) -> io::Result<bool> {
     let all = below(root)?;
     let in_vfork = |it: &Process| {
         let pid = it.pid.as_raw_nonzero().get();
         it.state == b'D' && all.iter().any(|child| child.parent == pid && child.is_stopped())
     };
-    let stands = |it: &Process| it.is_stopped() && threads_stand_still(it.pid);
-    Ok(all.iter().all(|it| it.is_dead() || stands(it) || in_vfork(it)))
+    let has_stopped = |it: &Process| it.is_stopped() && threads_are_stopped(it.pid);
+    Ok(all.iter().all(|it| it.is_dead() || has_stopped(it) || in_vfork(it)))
 }
 
 /// The state of a process is that of its first thread. Another one may still be in the kernel, and write.
-fn threads_stand_still(pid: Pid) -> bool {
+fn threads_are_stopped(pid: Pid) -> bool {
     let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return true };
     threads.flatten().all(|thread| {
         let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();

@@ -12,7 +12,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use hedgerow_sys::beneath::{Folder, Link, Pinned, Way};
+use hedgerow_sys::beneath::{Folder, Link, Pinned, Resolution};
 use hedgerow_sys::files::{IMAGES, READ_ONLY, RESERVED};
 use rustix::fs::{StatVfsMountFlags, fstatvfs};
 use rustix::mount::{
@@ -26,7 +26,7 @@ use super::instance::{DataFolder, Files};
 
 /// The folder of the program that runs containers, in the folder of its service.
 pub const CONTAINERS: &str = ".hedgerow-containers";
-/// The word by which the program that runs containers is started, see [`super::dispatch`].
+/// The subcommand by which the program that runs containers is started, see [`super::dispatch`].
 pub const RUNS_CONTAINERS: &str = "shim-containers";
 
 /// Hidden folders, and the paths in them that stay visible.
@@ -105,11 +105,11 @@ impl View {
         view
     }
 
-    /// Shows a path that no service can change. The links on its way come along, so it keeps its meaning.
+    /// Shows a path that no service can change. The links in the path are recreated, so it keeps its meaning.
     fn show(&mut self, trusted: &Path) {
-        let Ok(way) = Way::of(trusted) else { return };
-        self.links.extend(way.links.into_iter().filter_map(with_text));
-        self.shown.push(way.real);
+        let Ok(resolution) = Resolution::of(trusted) else { return };
+        self.links.extend(resolution.links.into_iter().filter_map(with_text));
+        self.shown.push(resolution.real);
     }
 
     /// Shows the files that a command names. Any other file may be a copy of a key.
@@ -121,18 +121,21 @@ impl View {
             !path.starts_with(folder)
                 && (status.uid == 0 || is_hidden || home.starts_with(real(path)))
         };
-        for way in argv.iter().filter_map(|word| Way::from(folder, Path::new(word)).ok()) {
+        for resolution in
+            argv.iter().filter_map(|word| Resolution::from(folder, Path::new(word)).ok())
+        {
             let is_open = |file: Pinned| file.status().is_file() && file.status().mode & 0o004 != 0;
-            if way.real.starts_with(folder)
-                || !self.hidden.iter().any(|hidden| way.real.starts_with(hidden))
-                || !way.links.iter().all(is_trusted)
-                || !pin(&way.real).is_ok_and(is_open)
+            if resolution.real.starts_with(folder)
+                || !self.hidden.iter().any(|hidden| resolution.real.starts_with(hidden))
+                || !resolution.links.iter().all(is_trusted)
+                || !pin(&resolution.real).is_ok_and(is_open)
             {
                 continue;
             }
-            self.links.extend(way.links.into_iter().filter_map(with_text));
+            self.links.extend(resolution.links.into_iter().filter_map(with_text));
             // It may be the program of the board.
-            if is_own(&way.real) { &mut self.read_only } else { &mut self.shown }.push(way.real);
+            if is_own(&resolution.real) { &mut self.read_only } else { &mut self.shown }
+                .push(resolution.real);
         }
     }
 
@@ -187,7 +190,7 @@ impl View {
 
 /// The path without links; unchanged if that cannot be found out.
 fn real(path: &Path) -> PathBuf {
-    Way::of(path).map_or_else(|_| path.to_owned(), |way| way.real)
+    Resolution::of(path).map_or_else(|_| path.to_owned(), |resolution| resolution.real)
 }
 
 fn with_text(link: Link) -> Option<(PathBuf, PathBuf)> {

@@ -22,7 +22,7 @@ pub const VERSION_OLDEST: u16 = 1;
 /// Longest frame body, either way.
 pub const FRAME_BYTES_MAX: usize = 16 * 1024;
 
-/// The id of an `Extend` that needs no reply unless it is refused. A shim of release 0.3.0 replies all the same.
+/// The id of an `Extend` that needs no reply unless it is refused. A shim of release 0.3.0 replies anyway.
 pub(crate) const UNANSWERED: u64 = 0;
 
 /// A numbered request.
@@ -57,7 +57,7 @@ pub enum Request {
     },
     /// Stop all processes of the service. The answer comes when all are stopped. The deadline stays in force.
     Freeze,
-    /// Let the processes go on.
+    /// Let the processes continue.
     Thaw,
     /// Send `SIGTERM` to the service's process group, and `Kill` if it is still there after the grace. The
     /// answer comes at once; `Exited` follows.
@@ -86,7 +86,7 @@ pub enum Request {
     },
 }
 
-/// What the service is told about its `commit`.
+/// The result of a `commit`, as the service gets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum CommitResult {
@@ -175,7 +175,7 @@ pub enum Refusal {
         /// What was tried and what the system said.
         what: String,
     },
-    /// Some process did not stop. All processes go on.
+    /// Some process did not stop. All processes continue.
     #[error("not everything froze within {waited_ms} ms; it runs again: try later")]
     NotFrozen {
         /// How long it was waited for.
@@ -201,7 +201,7 @@ pub enum Refusal {
     /// The frame is not a request of this version.
     #[error("not a request: {what}")]
     Malformed {
-        /// Where it stopped making sense.
+        /// The error of the parser.
         what: String,
     },
 }
@@ -233,7 +233,7 @@ pub enum Notice {
         /// The deadline that ran out.
         until: u64,
     },
-    /// The lease has ended, and the service goes on, as `keep-running` says.
+    /// The lease has ended, and the service continues, as `keep-running` says.
     Isolated {
         /// The deadline that ran out.
         until: u64,
@@ -324,7 +324,7 @@ pub struct Status {
     pub shim_pid: u32,
     /// The deadline in force.
     pub until: Option<u64>,
-    /// Whether the deadline ran out and the service goes on, as `keep-running` says.
+    /// Whether the deadline ran out and the service continues, as `keep-running` says.
     pub isolated: bool,
     /// Whether it is frozen.
     pub frozen: bool,

@@ -18,9 +18,9 @@
 
 mod pinned;
 mod remove;
+mod resolution;
 mod resolve;
 mod status;
-mod way;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -33,9 +33,9 @@ use rustix::fs::{AtFlags, Dir, Gid, Mode, OFlags, RenameFlags, Uid};
 use rustix::io::Errno;
 
 pub use self::pinned::{Access, Pinned};
+pub use self::resolution::{Link, Resolution};
 use self::resolve::{Links, resolve};
 pub use self::status::{Kind, Status};
-pub use self::way::{Link, Way};
 
 /// A folder that no path leads out of. It stays the same folder when somebody renames it.
 ///
@@ -56,7 +56,7 @@ impl Folder {
         Ok(Folder { fd, links: Links::Refused })
     }
 
-    /// Opens a folder by an absolute path that had no links, such as [`Way::real`]. No part of it needs to be trusted.
+    /// Opens a folder by an absolute path that had no links, such as [`Resolution::real`]. No part of it needs to be trusted.
     pub fn open_real(real: impl AsRef<Path>) -> io::Result<Folder> {
         let below = real.as_ref().strip_prefix("/").map_err(|_| Refused::Outside)?;
         Folder::open("/")?.folder(below)
@@ -286,7 +286,7 @@ impl Folder {
         })
     }
 
-    /// Removes whatever is at `path`, with all that is in it, however deep. It is no error if nothing is there.
+    /// Removes whatever is at `path`, with all that is in it, however deep. It is not an error if nothing is there.
     ///
     /// It enters no mount point, and fails with `ResourceBusy` at one.
     pub fn remove_tree(&self, path: impl AsRef<Path>) -> io::Result<()> {
@@ -427,12 +427,16 @@ fn or_here(path: &Path) -> &Path {
     if path.as_os_str().is_empty() { Path::new(".") } else { path }
 }
 
-/// To the kernel, the highest number means "as it is".
+/// To the kernel, the highest number means "no change".
 fn owner(uid: Option<u32>, gid: Option<u32>) -> (Option<Uid>, Option<Gid>) {
     let real = |id: &u32| *id != u32::MAX;
     (uid.filter(real).map(Uid::from_raw), gid.filter(real).map(Gid::from_raw))
 }
 
 const FOLDER: OFlags = OFlags::PATH.union(OFlags::DIRECTORY);
-/// The most missing folders and links that one [`Folder::make_folders`] goes through.
+/// The maximum number of missing folders and links that one [`Folder::make_folders`] goes through.
 const STEPS_MAX: u32 = 200;
+
+// Released name.
+#[doc(hidden)]
+pub use self::Resolution as Way;

@@ -4,18 +4,17 @@
 //! program that reads a lease file use it. It is `CLOCK_MONOTONIC_RAW + (CLOCK_BOOTTIME - CLOCK_MONOTONIC)`,
 //! in nanoseconds.
 //!
-//! **Why not a simpler one.** `CLOCK_MONOTONIC` and std's `Instant` stop while the board is suspended, so a
-//! lease would survive a night in a drawer. `CLOCK_BOOTTIME` counts suspend, but NTP slews it (chrony by up
-//! to 8.3 %), and leases allow only 1 %. The raw clock runs at the rate of the crystal. The difference of the
-//! other two is the time spent in suspend, and slewing does not change it.
+//! **Why not a simpler one.** `CLOCK_MONOTONIC` and std's `Instant` stop while the board is suspended, so a lease would survive a
+//! long suspend. `CLOCK_BOOTTIME` counts suspend, but NTP slews it (chrony by up to 8.3 %), and leases allow only 1 %. The raw
+//! clock runs at the rate of the crystal. The difference of the other two is the time spent in suspend, and slewing does not
+//! change it.
 //!
-//! **How.** The three clocks cannot be read at one instant. `CLOCK_BOOTTIME` is read between two reads of
-//! `CLOCK_MONOTONIC` (a "sandwich"). The known time in suspend changes only if the sandwich proves that it
-//! did. So a process that was preempted between two reads does not see a suspend.
+//! **How.** The three clocks cannot be read at one instant. `CLOCK_BOOTTIME` is read between two reads of `CLOCK_MONOTONIC`. The
+//! known time in suspend changes only if these three reads prove that it did. So a process that was preempted between two reads
+//! does not see a suspend.
 //!
-//! **What not.** The lease clock does not know the time of day. Readings of two boards, of two boots (see
-//! [`boot_id`]) or of two Linux time namespaces cannot be compared. A [`Timer`] only *wakes* its caller, who
-//! reads [`now_ns`] again and decides.
+//! **Out of scope.** The lease clock does not know the time of day. Readings of two boards, of two boots (see [`boot_id`]) or of
+//! two Linux time namespaces cannot be compared. A [`Timer`] only *wakes* its caller, who reads [`now_ns`] again and decides.
 
 use std::fs;
 use std::io;
@@ -55,9 +54,9 @@ pub fn boot_id() -> io::Result<String> {
 
 /// Wakes a `poll` when the lease clock is likely to have reached an instant.
 ///
-/// It is a `CLOCK_BOOTTIME` timerfd, so it goes on through suspend. `CLOCK_BOOTTIME` may be slewed against
-/// the lease clock, so a far instant is approached in steps of seven eighths. An early wake-up is normal: the
-/// caller calls [`Timer::arm`] again with the same instant.
+/// It is a `CLOCK_BOOTTIME` timerfd, so it continues through suspend. `CLOCK_BOOTTIME` may be slewed against the lease clock, so
+/// a far instant is approached in steps of seven eighths. An early wake-up is normal: the caller calls [`Timer::arm`] again with
+/// the same instant.
 ///
 /// From tokio: `AsyncFd::with_interest(timer, Interest::READABLE)`, then in the driver's `select!`
 /// await `readable_mut()`, call `get_inner_mut().clear()` and `guard.clear_ready()`, read
@@ -156,12 +155,12 @@ impl AsRawFd for Timer {
 }
 
 fn read() -> u64 {
-    let mut best = Sandwich::take();
-    for _ in 1..SANDWICH_TRIES_MAX {
-        if best.width() <= SANDWICH_WIDTH_NS {
+    let mut best = BracketedRead::take();
+    for _ in 1..BRACKET_TRIES_MAX {
+        if best.width() <= BRACKET_WIDTH_NS {
             break;
         }
-        let next = Sandwich::take();
+        let next = BracketedRead::take();
         if next.width() < best.width() {
             best = next;
         }
@@ -174,13 +173,13 @@ fn read() -> u64 {
 }
 
 /// `CLOCK_BOOTTIME` read between two reads of `CLOCK_MONOTONIC`.
-struct Sandwich {
+struct BracketedRead {
     before: u64,
     boot: u64,
     after: u64,
 }
 
-impl Sandwich {
+impl BracketedRead {
     fn take() -> Self {
         let before = clock_ns(ClockId::Monotonic);
         let boot = clock_ns(ClockId::Boottime);
@@ -220,9 +219,9 @@ static LAST: AtomicU64 = AtomicU64::new(0);
 static SUSPENDED: AtomicU64 = AtomicU64::new(0);
 
 const NS_PER_S: u64 = 1_000_000_000;
-/// A sandwich this narrow is good enough: a tenth of a per mille of the smallest kill bound.
-const SANDWICH_WIDTH_NS: u64 = 10_000;
-const SANDWICH_TRIES_MAX: u32 = 8;
+/// Two reads this close together are precise enough: 0.01 % of the smallest kill bound.
+const BRACKET_WIDTH_NS: u64 = 10_000;
+const BRACKET_TRIES_MAX: u32 = 8;
 /// For a nearer instant, the timer is set to the instant itself: 8.3 % of this is 0.2 ms.
 const APPROACH_NS: u64 = 2_000_000;
 
@@ -242,10 +241,10 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_inside_the_sandwich_is_not_taken_for_suspend() {
-        let stalled = Sandwich { before: 1_000, boot: 51_000, after: 51_010 };
+    fn a_stall_between_two_reads_is_not_mistaken_for_suspend() {
+        let stalled = BracketedRead { before: 1_000, boot: 51_000, after: 51_010 };
         assert_eq!(stalled.suspended(7), 7, "between 0 and 50,000 is possible: keep what is known");
-        let suspended = Sandwich { before: 1_000, boot: 61_005, after: 1_010 };
+        let suspended = BracketedRead { before: 1_000, boot: 61_005, after: 1_010 };
         assert_eq!(suspended.suspended(7), 59_995);
     }
 

@@ -277,6 +277,6 @@ pub fn check_name(name: &str) -> Result<(), AuthorError> {
     if valid { Ok(()) } else { Err(AuthorError::Name(name.into())) }
 }
 
-/// The most parts of a path after its channel.
+/// The maximum number of parts of a path after its channel.
 const DEPTH_MAX: usize = 3;
 const NAME_BYTES_MAX: usize = 128;

@@ -1,6 +1,6 @@
 //! The highest versions and the latest signed time that a client has accepted.
 //!
-//! The floors are stored apart from the documents, so a damaged document does not open the way for a rollback.
+//! The floors are stored apart from the documents, so a damaged document does not allow a rollback.
 
 use std::collections::BTreeMap;
 

@@ -54,9 +54,9 @@ pub const DOCUMENT_BYTES_MAX: usize = 512 << 10;
 pub const TIMESTAMP_BYTES_MAX: usize = 16 << 10;
 /// The largest sum of all documents of a [`Trusted`].
 pub const BUNDLE_BYTES_MAX: usize = 4 << 20;
-/// The most delegated roles that one search visits, and that a [`Trusted`] holds.
+/// The maximum number of delegated roles that one search visits, and that a [`Trusted`] holds.
 pub const DELEGATIONS_MAX: usize = 32;
-/// The most new roots in one run.
+/// The maximum number of new roots in one run.
 pub const ROOTS_MAX: usize = 256;
 /// The longest path of a target, and the longest pattern for such paths.
 pub const PATH_BYTES_MAX: usize = 1024;

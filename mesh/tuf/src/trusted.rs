@@ -37,7 +37,7 @@ pub struct Trusted {
 }
 
 impl Trusted {
-    /// Starts from a root that came by a trusted way.
+    /// Starts from a root that came over a trusted channel.
     ///
     /// # Errors
     /// The root is malformed, or its own keys did not sign it.
@@ -164,7 +164,7 @@ impl Trusted {
             within(count, limit, "new roots in one run")?;
             let mut next = self.verifier.clone();
             next.update_root(raw)?;
-            // No hash pins a root, and roots stay for ever. A peer could inflate them until no release fits.
+            // No hash pins a root, and roots stay forever. A peer could inflate them until no release fits.
             let padding = raw.len().saturating_sub(4 * next.root.message.len());
             within(padding, PADDING_BYTES_MAX, "unsigned bytes in a root")?;
             self.verifier = next;
@@ -208,5 +208,5 @@ fn next_request(verifier: &Verifier) -> Result<Option<Request>, Error> {
     [verifier.wanted(None)].into_iter().chain(delegated).find_map(Result::transpose).transpose()
 }
 
-/// The room for the signatures of a root, beside the room for its indentation.
+/// The allowance for the signatures of a root, beside the allowance for its indentation.
 const PADDING_BYTES_MAX: usize = 8 << 10;

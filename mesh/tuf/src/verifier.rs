@@ -54,7 +54,7 @@ pub enum Lookup<'a> {
 }
 
 impl Verifier {
-    /// Starts from a root that came by a trusted way (5.2). The root may be expired.
+    /// Starts from a root that came over a trusted channel (5.2). The root may be expired.
     ///
     /// # Errors
     /// The root is malformed, or its own keys did not sign it.

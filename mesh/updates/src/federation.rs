@@ -1,4 +1,4 @@
-//! Releases on their way from a federation into one cluster, and the rule that lets a canary cluster go first.
+//! The import of releases from a federation into one cluster, and the rule that lets a canary cluster go first.
 //!
 //! The updater of a gateway installs nothing. It carries the releases, and its cluster imports the metadata when no release in it
 //! is [held](hold).
@@ -14,8 +14,8 @@ use crate::{Id, Phase, Release, RolloutState, Status, Updater};
 
 /// The key in the `custom` field of a target. It is beside `hedgerow`, where a board without a federation does not look.
 pub const CANARIES_KEY: &str = "hedgerow-canaries";
-/// The longest bulletin, bytes.
-pub const BULLETIN_BYTES_MAX: usize = 24 << 10;
+/// The longest cluster report, bytes.
+pub const CLUSTER_REPORT_BYTES_MAX: usize = 24 << 10;
 
 /// A cluster that must have a release before any other cluster gets it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub const BULLETIN_BYTES_MAX: usize = 24 << 10;
 pub struct Canary {
     /// The id of its mesh.
     pub mesh: String,
-    /// Its name, for people.
+    /// Its name, for users.
     pub name: String,
 }
 
@@ -47,7 +47,7 @@ pub struct Cargo {
     pub versions: Versions,
     /// The releases.
     pub releases: Vec<Carried>,
-    /// The last bulletin of each member.
+    /// The last cluster report of each member.
     pub bulletins: BTreeMap<Id, Arc<str>>,
 }
 
@@ -142,7 +142,11 @@ impl Updater {
         Cargo {
             versions: self.metadata.versions(),
             releases: self.metadata.newest().map(carried).collect(),
-            bulletins: self.notes.bulletins().map(|(board, text)| (board, text.clone())).collect(),
+            bulletins: self
+                .notes
+                .cluster_reports()
+                .map(|(board, text)| (board, text.clone()))
+                .collect(),
         }
     }
 }
@@ -151,7 +155,7 @@ impl Updater {
 /// `rollouts_of` gives what all gateways of a cluster have reported.
 ///
 /// Metadata is imported as a whole, so one release holds all others. A release that the cluster knows already holds nothing, and
-/// neither does the way back from a revoked version.
+/// neither does a rollback from a revoked version.
 pub fn hold<'a>(
     carried: &[Carried],
     (mesh, own): (&str, &Status),
@@ -209,6 +213,10 @@ fn verdict<'a>(
             .map(|it| it.state.clone())),
     }
 }
+
+// Released name.
+#[doc(hidden)]
+pub use self::CLUSTER_REPORT_BYTES_MAX as BULLETIN_BYTES_MAX;
 
 #[cfg(test)]
 mod tests {
@@ -272,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn the_canary_itself_and_the_way_back_do_not_wait() {
+    fn the_canary_itself_and_a_rollback_do_not_wait() {
         assert_eq!(held("a", 1, &[]), None);
         assert_eq!(held("b", 2, &[]), None);
         assert_eq!(held("b", 3, &[]), None);

@@ -14,7 +14,7 @@ use crate::index::CHUNKS_MAX;
 use crate::message::Head;
 use crate::{Cost, Id};
 
-/// The most chunks on their way from one neighbour, and from all.
+/// The maximum number of chunks in flight from one neighbour, and from all.
 const WINDOW_MAX: usize = 8;
 const ASKED_MAX: usize = 32;
 /// The delay that a download may add to a link.
@@ -23,25 +23,25 @@ const QUEUE_MS: u64 = 50;
 const LATE_MS: u64 = 2_000;
 /// After this time, a request counts as lost.
 const LOST_MS: u64 = 15_000;
-/// A board starves if it gets nothing for so long.
+/// A board starves if it gets nothing for this long.
 const STARVES_MS: u64 = 4_000;
-/// The rarest chunk is chosen among so many.
+/// The rarest chunk is chosen among this many.
 const SAMPLE: usize = 16;
 /// The time between two messages about new chunks, and between two questions for the chunks of the neighbours.
-const TELL_MS: u64 = 100;
+const ANNOUNCE_MS: u64 = 100;
 const ASK_MS: u64 = 1_000;
-/// The second time grows to this while no neighbour has anything.
+/// The interval between two such requests grows to this while no neighbour has any chunk.
 const ASK_MS_MAX: u64 = 10_000;
 
 #[derive(Debug)]
 pub(crate) struct Download {
     content: Id,
     sources: BTreeMap<Id, Source>,
-    dice: Id,
-    /// When the last chunk came that this board did not have to insist on.
+    rng: Id,
+    /// When the last chunk arrived that this board did not have to request as a starving board.
     fed_ms: u64,
-    has_news: bool,
-    tell_ms: u64,
+    has_new_chunks: bool,
+    announce_ms: u64,
     ask_ms: u64,
     index_ms: u64,
 }
@@ -63,14 +63,14 @@ struct Source {
 
 impl Download {
     pub(crate) fn new(me: Id, content: Id, now_ms: u64) -> Self {
-        let (sources, dice) = (BTreeMap::new(), Id::of(&[me.0, content.0].concat()));
+        let (sources, rng) = (BTreeMap::new(), Id::of(&[me.0, content.0].concat()));
         Self {
             content,
             sources,
-            dice,
+            rng,
             fed_ms: now_ms,
-            has_news: false,
-            tell_ms: 0,
+            has_new_chunks: false,
+            announce_ms: 0,
             ask_ms: 0,
             index_ms: 0,
         }
@@ -94,7 +94,7 @@ impl Download {
     }
 
     pub(crate) fn on_chunk(&mut self, from: Id, chunk: usize, now_ms: u64) {
-        self.has_news = true;
+        self.has_new_chunks = true;
         let Some(source) = self.sources.get_mut(&from) else { return };
         let Some(asked_ms) = source.asked.remove(&chunk) else { return };
         let took_ms = now_ms - asked_ms;
@@ -119,10 +119,10 @@ impl Download {
         let asks = now_ms >= self.ask_ms;
         if asks {
             self.ask_ms = now_ms + ((now_ms - self.fed_ms) / 8).clamp(ASK_MS, ASK_MS_MAX);
-        } else if !self.has_news || now_ms < self.tell_ms {
+        } else if !self.has_new_chunks || now_ms < self.announce_ms {
             return None;
         }
-        (self.has_news, self.tell_ms) = (false, now_ms + TELL_MS);
+        (self.has_new_chunks, self.announce_ms) = (false, now_ms + ANNOUNCE_MS);
         Some(Head::Have { content: self.content, asks, starves: self.starves(now_ms) })
     }
 
@@ -138,7 +138,7 @@ impl Download {
                 return Vec::new();
             }
             self.index_ms = now_ms + LATE_MS;
-            // In turns, so that a silent neighbour costs its time only once.
+            // Round robin, so that a silent neighbour costs its time only once.
             peers.sort_by_key(|peer| self.sources[peer].index_requests);
             self.sources.entry(peers[0]).or_default().index_requests += 1;
             return vec![(peers[0], Head::WantIndex { content })];
@@ -212,8 +212,8 @@ impl Download {
     }
 
     fn roll(&mut self) -> usize {
-        self.dice = Id::of(&self.dice.0);
-        self.dice.short() as u32 as usize
+        self.rng = Id::of(&self.rng.0);
+        self.rng.short() as u32 as usize
     }
 }
 

@@ -1,7 +1,7 @@
 //! The list of the chunks of a content.
 //!
-//! The bytes decide where a chunk ends (FastCDC). So two versions share most chunks, even if the newer one has moved them.
-//! Signers and boards must cut alike: the sizes below are a part of the format.
+//! Chunking is content-defined (FastCDC). So two versions share most chunks, even if the newer one has moved them. Signers and
+//! boards must cut alike: the sizes below are a part of the format.
 
 use std::io::{self, Read};
 
@@ -9,7 +9,7 @@ use fastcdc::v2020::StreamCDC;
 
 use crate::Id;
 
-/// The most chunks of one content: about 4 GiB.
+/// The maximum number of chunks of one content: about 4 GiB.
 pub(crate) const CHUNKS_MAX: usize = 1 << 16;
 const CHUNK_BYTES_MIN: usize = 16 << 10;
 const CHUNK_BYTES: usize = 64 << 10;

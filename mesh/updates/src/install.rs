@@ -5,7 +5,7 @@
 //!   └─────────┴─▶ set aside ◀── rollback ◀─┘ (from switch or trial)
 //! ```
 //!
-//! The journal names a step before the step begins, and every step can be repeated. So a board goes on after a crash. No step
+//! The journal names a step before the step begins, and every step can be repeated. So a board continues after a crash. No step
 //! writes to the slot of the committed version.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Release, disk};
 
 const FILE: &str = "journal.json";
-/// A step fails if it was begun so often, since the release may be what brings the board down.
+/// A step fails after this many starts, since the release may be what crashes the board.
 const STARTS_MAX: u8 = 4;
 /// The versions of one package that stay set aside.
 const ASIDE_MAX: usize = 8;

@@ -13,7 +13,7 @@
 //! | release | one version of one package: a target of The Update Framework with our `custom` fields |
 //! | content | the bytes of a release. The hash of its list of chunks names it. |
 //! | note | a signed statement of a board or an operator. Every board gets every note. |
-//! | bulletin | a note of a board whose text means nothing to the updater. Gateways report their clusters with it. |
+//! | cluster report | a note of a board whose text means nothing to the updater. Gateways report their clusters with it. |
 //! | slot | one of the two places for the versions of a package |
 //!
 //! Only [`steps`] uses the operating system: it has the parts of a [`Task`] that need no mesh.
@@ -41,8 +41,12 @@ pub use id::Id;
 pub use index::Index;
 pub use install::{Installed, Step, Task};
 pub use metadata::{METADATA_BYTES_MAX, decode_files, encode_files, read_metadata};
-pub use notes::{Author, Decree, Notary, Note, Phase, Report, Statement};
+pub use notes::{Author, EverywhereOrder, Notary, Note, Phase, Report, Statement};
 pub use release::{Hooks, Kind, Release, Rollout, Wave, Window};
 pub use rollout::{Cost, Fleet, Member};
 pub use status::{BoardStatus, ReleaseStatus, RolloutState, Status};
 pub use updater::{Abilities, Effect, Error, Now, Updater};
+
+// Released name.
+#[doc(hidden)]
+pub use self::EverywhereOrder as Decree;

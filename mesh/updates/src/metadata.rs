@@ -13,7 +13,7 @@ use crate::message::Versions;
 use crate::release::is_revoked;
 use crate::{Error, Id, Release, disk};
 
-/// The most bytes of all documents with their names.
+/// The maximum number of bytes of all documents with their names.
 pub const METADATA_BYTES_MAX: usize = tuf::BUNDLE_BYTES_MAX + (64 << 10);
 const FILES_MAX: usize = 4096;
 const FILE: &str = "metadata";

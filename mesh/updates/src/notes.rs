@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::federation::BULLETIN_BYTES_MAX;
+use crate::federation::CLUSTER_REPORT_BYTES_MAX;
 use crate::release::is_revoked;
 use crate::{Id, Release};
 
-/// The most notes of boards, and the most notes of operators.
+/// The maximum number of notes of boards, and the most notes of operators.
 pub(crate) const NOTES_MAX: usize = 1024;
 /// The largest signed note, bytes.
 pub(crate) const NOTE_BYTES_MAX: usize = 64 << 10;
 
-/// The most bytes of all notes on a gateway, whose federation is not trusted.
+/// The maximum number of bytes of all notes on a gateway, whose federation is not trusted.
 const GATEWAY_BYTES_MAX: usize = 4 << 20;
 
 /// Signs and checks with the keys of the mesh.
@@ -23,7 +23,7 @@ pub trait Notary: Debug + Send {
     /// Signs as this board.
     fn seal(&self, body: &[u8]) -> Vec<u8>;
 
-    /// The signer and the body. None: the signature is wrong, or its operator is none.
+    /// The signer and the body. None: the signature is wrong, or the signer is not an operator.
     fn open(&self, signed: &[u8]) -> Option<(Author, Vec<u8>)>;
 }
 
@@ -58,12 +58,12 @@ pub enum Statement {
     /// No further board shall begin with this target in this round. No other note replaces it.
     Pause(String, u32),
     /// An order about the service of this name, which runs everywhere.
-    Decree(String, Decree),
+    Decree(String, EverywhereOrder),
 }
 
 /// `hedgerow run` or `stop` for a service that runs everywhere.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Decree {
+pub struct EverywhereOrder {
     /// It takes the place of the releases up to this version.
     pub over: u64,
     /// The specification. None: the service does not run.
@@ -82,7 +82,7 @@ pub struct Report {
     pub round: u32,
     /// How far the board is.
     pub phase: Phase,
-    /// The reason of a failure, for people.
+    /// The reason of a failure, for users.
     pub why: String,
     /// Set if its disk or its clock keeps the board from beginning: the version of the timestamp by which it has judged.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -100,7 +100,7 @@ impl Report {
         } else if is_later(self.committed)
             || is_later(self.version) && of_package.iter().any(|it| it.version == self.version)
         {
-            // A board that has passed this version by says nothing about it.
+            // A board that has skipped this version says nothing about it.
             Phase::Skipped
         } else {
             Phase::Unknown
@@ -135,22 +135,23 @@ pub enum Phase {
 enum Subject {
     Anchor,
     Pause(String, u32),
-    Decree(String),
+    EverywhereOrder(String),
     Board(Id),
-    Bulletin(Id),
+    ClusterReport(Id),
 }
 
-/// The body of a bulletin, as JSON.
+/// The body of a cluster report, as JSON.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Bulletin {
+pub(crate) struct ClusterReport {
     pub(crate) number: u64,
-    pub(crate) bulletin: String,
+    #[serde(rename = "bulletin")]
+    pub(crate) cluster_report: String,
 }
 
 #[derive(Debug)]
 enum Body {
     Note(Note),
-    Bulletin(Arc<str>),
+    ClusterReport(Arc<str>),
 }
 
 #[derive(Debug)]
@@ -165,7 +166,7 @@ struct Kept {
 pub(crate) struct Notes {
     kept: BTreeMap<Subject, Kept>,
     digests: BTreeSet<u64>,
-    /// A gateway keeps only bulletins and the anchor. A board keeps no bulletin.
+    /// A gateway keeps only cluster reports and the anchor. A board keeps no cluster report.
     pub(crate) is_gateway: bool,
 }
 
@@ -182,14 +183,14 @@ impl Notes {
     pub(crate) fn put(&mut self, author: Author, body: &[u8], signed: &[u8]) -> bool {
         let Some((subject, number, body)) = read(author, body) else { return false };
         let digest = Id::of(signed).short();
-        let is_alike = |it: &&Subject| it.is_of_board() == subject.is_of_board();
+        let is_similar = |it: &&Subject| it.is_of_board() == subject.is_of_board();
         if !self.has_place(&subject, signed.len()) {
             return false;
         }
         match self.kept.get(&subject) {
             Some(old) if (old.number, old.digest) >= (number, digest) => return false,
             Some(old) => drop(self.digests.remove(&old.digest)),
-            None if self.kept.keys().filter(is_alike).count() >= NOTES_MAX => return false,
+            None if self.kept.keys().filter(is_similar).count() >= NOTES_MAX => return false,
             None => {}
         }
         self.digests.insert(digest);
@@ -202,7 +203,7 @@ impl Notes {
             self.kept.iter().filter(|(it, _)| *it != subject).map(|(_, it)| it.signed.len());
         match subject {
             Subject::Anchor => true,
-            Subject::Bulletin(_) => {
+            Subject::ClusterReport(_) => {
                 self.is_gateway && others.sum::<usize>() + bytes <= GATEWAY_BYTES_MAX
             }
             _ => !self.is_gateway,
@@ -210,7 +211,7 @@ impl Notes {
     }
 
     pub(crate) fn forget(&mut self, board: Id) {
-        for subject in [Subject::Board(board), Subject::Bulletin(board)] {
+        for subject in [Subject::Board(board), Subject::ClusterReport(board)] {
             if let Some(old) = self.kept.remove(&subject) {
                 self.digests.remove(&old.digest);
             }
@@ -238,19 +239,19 @@ impl Notes {
         self.kept.range(..Subject::Board(Id::default())).filter_map(|(_, it)| it.note())
     }
 
-    pub(crate) fn bulletins(&self) -> impl Iterator<Item = (Id, &Arc<str>)> {
-        self.kept.range(Subject::Bulletin(Id::default())..).filter_map(|kept| match kept {
-            (Subject::Bulletin(board), Kept { body: Body::Bulletin(text), .. }) => {
+    pub(crate) fn cluster_reports(&self) -> impl Iterator<Item = (Id, &Arc<str>)> {
+        self.kept.range(Subject::ClusterReport(Id::default())..).filter_map(|kept| match kept {
+            (Subject::ClusterReport(board), Kept { body: Body::ClusterReport(text), .. }) => {
                 Some((*board, text))
             }
             _ => None,
         })
     }
 
-    /// The number for a bulletin of this board. None: its last one has this text.
-    pub(crate) fn next_bulletin(&self, board: Id, text: &str) -> Option<u64> {
-        match self.kept.get(&Subject::Bulletin(board)) {
-            Some(Kept { body: Body::Bulletin(last), .. }) if **last == *text => None,
+    /// The number for a cluster report of this board. None: its last one has this text.
+    pub(crate) fn next_cluster_report(&self, board: Id, text: &str) -> Option<u64> {
+        match self.kept.get(&Subject::ClusterReport(board)) {
+            Some(Kept { body: Body::ClusterReport(last), .. }) if **last == *text => None,
             last => Some(last.map_or(1, |it| it.number.saturating_add(1))),
         }
     }
@@ -267,7 +268,7 @@ impl Notes {
 
 impl Subject {
     fn is_of_board(&self) -> bool {
-        matches!(self, Self::Board(_) | Self::Bulletin(_))
+        matches!(self, Self::Board(_) | Self::ClusterReport(_))
     }
 }
 
@@ -275,7 +276,7 @@ impl Kept {
     fn note(&self) -> Option<&Note> {
         match &self.body {
             Body::Note(note) => Some(note),
-            Body::Bulletin(_) => None,
+            Body::ClusterReport(_) => None,
         }
     }
 }
@@ -284,9 +285,10 @@ impl Kept {
 fn read(author: Author, body: &[u8]) -> Option<(Subject, u64, Body)> {
     let Ok(note) = serde_json::from_slice::<Note>(body) else {
         let Author::Board(board) = author else { return None };
-        let Bulletin { number, bulletin } = serde_json::from_slice(body).ok()?;
-        return (bulletin.len() <= BULLETIN_BYTES_MAX)
-            .then(|| (Subject::Bulletin(board), number, Body::Bulletin(bulletin.into())));
+        let ClusterReport { number, cluster_report } = serde_json::from_slice(body).ok()?;
+        return (cluster_report.len() <= CLUSTER_REPORT_BYTES_MAX).then(|| {
+            (Subject::ClusterReport(board), number, Body::ClusterReport(cluster_report.into()))
+        });
     };
     let subject = match (author, &note.says) {
         (Author::Board(board), Statement::Results(_)) => Subject::Board(board),
@@ -294,7 +296,7 @@ fn read(author: Author, body: &[u8]) -> Option<(Subject, u64, Body)> {
         (Author::Operator, Statement::Pause(target, round)) => {
             Subject::Pause(target.clone(), *round)
         }
-        (Author::Operator, Statement::Decree(name, _)) => Subject::Decree(name.clone()),
+        (Author::Operator, Statement::Decree(name, _)) => Subject::EverywhereOrder(name.clone()),
         _ => return None,
     };
     Some((subject, note.number, Body::Note(note)))

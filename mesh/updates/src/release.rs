@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Id, Member};
 
-/// The most waves of one release.
+/// The maximum number of waves of one release.
 const WAVES_MAX: usize = 16;
 const DAY_MINUTES: u16 = 24 * 60;
 
@@ -93,7 +93,7 @@ pub struct Rollout {
     pub soak_ms: u32,
     /// The rollout halts if a larger share of a wave fails.
     pub abort_percent: u8,
-    /// The most boards that install at the same time. 0: a whole wave.
+    /// The maximum number of boards that install at the same time. 0: a whole wave.
     pub at_once: u16,
     /// The time of day at which a board may begin.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -151,7 +151,7 @@ impl Release {
     /// Reads a target.
     ///
     /// # Errors
-    /// Why it is no release, for people.
+    /// Why it is no release, for users.
     pub fn of_target(path: &str, bytes: u64, custom: &serde_json::Value) -> Result<Self, String> {
         let release = Self::deserialize(&custom["hedgerow"]).map_err(|error| error.to_string())?;
         release.check()?;
@@ -165,7 +165,7 @@ impl Release {
     /// Checks the fields.
     ///
     /// # Errors
-    /// The rule that a field breaks, for people.
+    /// The rule that a field breaks, for users.
     pub fn check(&self) -> Result<(), String> {
         let Rollout { waves, abort_percent, window, .. } = &self.rollout;
         let word = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
@@ -219,10 +219,10 @@ impl Release {
 
     /// Whether a revocation in its channel covers this release. `all` has the releases of the repository.
     pub fn is_revoked_in(&self, all: &[Self]) -> bool {
-        let is_alike = |it: &&Self| {
+        let is_similar = |it: &&Self| {
             (&it.name, &it.channel, &it.arch) == (&self.name, &self.channel, &self.arch)
         };
-        is_revoked(self.version, &Vec::from_iter(all.iter().filter(is_alike)))
+        is_revoked(self.version, &Vec::from_iter(all.iter().filter(is_similar)))
     }
 
     /// Whether it is a removal, or a later removal covers it. A removal in the channel `all` reaches the boards of every channel.

@@ -51,7 +51,7 @@ impl Cost {
 /// One board.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// The name for people.
+    /// The name for users.
     pub name: String,
     /// Its labels, as `key=value`.
     pub labels: Vec<String>,
@@ -84,7 +84,7 @@ pub(crate) enum Hold {
 
 /// A board in a wave.
 #[derive(Debug)]
-pub(crate) struct Seat<'a> {
+pub(crate) struct Participant<'a> {
     pub(crate) id: Id,
     pub(crate) member: &'a Member,
     pub(crate) phase: Phase,
@@ -99,7 +99,7 @@ pub(crate) struct Seat<'a> {
 pub(crate) struct Plan<'a> {
     release: &'a Release,
     is_paused: bool,
-    pub(crate) waves: Vec<Vec<Seat<'a>>>,
+    pub(crate) waves: Vec<Vec<Participant<'a>>>,
 }
 
 impl<'a> Plan<'a> {
@@ -112,18 +112,19 @@ impl<'a> Plan<'a> {
     ) -> Self {
         let fitting = fleet.members.iter().filter(|(_, member)| release.fits(member));
         let silence = Report::default();
-        let seats = fitting.map(|(&id, member)| {
+        let participants = fitting.map(|(&id, member)| {
             let report = notes.report(id, &release.name).unwrap_or(&silence);
             let of_package = all.iter().filter(|it| it.name == release.name && it.fits(member));
             let phase = report.phase_of(release, &Vec::from_iter(of_package));
             let is_unable = report.unable_at == Some(timestamp) && phase != Phase::Committed;
-            Seat { id, member, phase, committed: report.committed, is_unable }
+            Participant { id, member, phase, committed: report.committed, is_unable }
         });
-        let mut left: Vec<Seat<'_>> = seats.filter(|it| it.phase != Phase::Skipped).collect();
+        let mut left: Vec<Participant<'_>> =
+            participants.filter(|it| it.phase != Phase::Skipped).collect();
         // Another board is the first one in each release and round.
         let salt = format!("{} {}", release.target(), release.round);
         left.sort_by_cached_key(|it| Id::of(&[&it.id.0, salt.as_bytes()].concat()));
-        let mut waves: Vec<Vec<Seat<'_>>> = Vec::new();
+        let mut waves: Vec<Vec<Participant<'_>>> = Vec::new();
         for wave in &release.rollout.waves {
             let earlier = waves.iter().flatten().filter(|it| it.is_for(wave)).count();
             let all = earlier + left.iter().filter(|it| it.is_for(wave)).count();
@@ -136,12 +137,12 @@ impl<'a> Plan<'a> {
 
     /// The reason that holds all boards.
     pub(crate) fn stop(&self) -> Option<Hold> {
-        let halted = self.waves.iter().zip(1..).find_map(|(seats, wave)| {
-            let failed = seats.iter().filter(|it| it.phase == Phase::Failed).count();
-            self.is_too_many(failed, seats).then_some(Hold::Halted {
+        let halted = self.waves.iter().zip(1..).find_map(|(participants, wave)| {
+            let failed = participants.iter().filter(|it| it.phase == Phase::Failed).count();
+            self.is_too_many(failed, participants).then_some(Hold::Halted {
                 wave,
                 failed,
-                of: seats.len(),
+                of: participants.len(),
             })
         });
         halted.or(self.is_paused.then_some(Hold::Paused))
@@ -155,21 +156,25 @@ impl<'a> Plan<'a> {
 
     /// The same for a board that leaves a revoked version. That has no waves, but the boards still take turns.
     pub(crate) fn hold_down(&self, board: Id) -> Option<Hold> {
-        let above = self.seats().filter(|it| it.committed > self.release.version);
+        let above = self.participants().filter(|it| it.committed > self.release.version);
         self.turn(board, above)
     }
 
-    /// Why no board will go on unless a person helps.
+    /// Why no board will continue unless a person helps.
     pub(crate) fn deadlock(&self) -> Option<String> {
         let mut why = self
-            .seats()
+            .participants()
             .find(|it| it.is_unable && it.member.is_up)
             .map(|it| format!("{} cannot begin", it.member.name));
-        for seat in self.seats().filter(|it| it.is_awaited() || it.phase == Phase::Installing) {
-            if seat.phase == Phase::Installing || seat.committed > self.release.version {
+        for participant in
+            self.participants().filter(|it| it.is_awaited() || it.phase == Phase::Installing)
+        {
+            if participant.phase == Phase::Installing
+                || participant.committed > self.release.version
+            {
                 return None;
             }
-            match self.before(seat.id)? {
+            match self.before(participant.id)? {
                 hold @ Hold::NoBoard(..) => why = Some(hold.to_string()),
                 Hold::Wave(_) => {}
                 _ => return None,
@@ -180,57 +185,63 @@ impl<'a> Plan<'a> {
 
     /// Whether more than half of the boards have committed the release.
     pub(crate) fn has_majority(&self) -> bool {
-        2 * self.seats().filter(|it| it.phase == Phase::Committed).count() > self.seats().count()
+        2 * self.participants().filter(|it| it.phase == Phase::Committed).count()
+            > self.participants().count()
     }
 
-    pub(crate) fn seats(&self) -> impl Iterator<Item = &Seat<'a>> {
+    pub(crate) fn participants(&self) -> impl Iterator<Item = &Participant<'a>> {
         self.waves.iter().flatten()
     }
 
-    fn turn<'s>(&self, board: Id, seats: impl Iterator<Item = &'s Seat<'s>>) -> Option<Hold> {
+    fn turn<'s>(
+        &self,
+        board: Id,
+        participants: impl Iterator<Item = &'s Participant<'s>>,
+    ) -> Option<Hold> {
         let mut is_before = true;
-        let mut ahead = seats.filter(|it| {
+        let mut ahead = participants.filter(|it| {
             is_before &= it.id != board;
             it.id != board && it.phase == Phase::Installing || is_before && it.is_awaited()
         });
-        let seat = ahead.nth(usize::from(self.release.rollout.at_once).checked_sub(1)?)?;
-        Some(Hold::Turn(seat.member.name.clone()))
+        let participant = ahead.nth(usize::from(self.release.rollout.at_once).checked_sub(1)?)?;
+        Some(Hold::Turn(participant.member.name.clone()))
     }
 
     /// The wave or the board that is before this one.
     pub(crate) fn before(&self, board: Id) -> Option<Hold> {
-        for (at, seats) in self.waves.iter().enumerate() {
-            if seats.iter().any(|it| it.id == board) {
-                return self.turn(board, seats.iter());
+        for (at, participants) in self.waves.iter().enumerate() {
+            if participants.iter().any(|it| it.id == board) {
+                return self.turn(board, participants.iter());
             }
             // A commit in a later wave shows that this wave had a board, and has passed.
             if let Some(wave) = self.release.rollout.waves.get(at)
-                && !self.seats().any(|it| it.is_for(wave))
+                && !self.participants().any(|it| it.is_for(wave))
                 && !self.waves[at..].iter().flatten().any(|it| it.phase == Phase::Committed)
             {
                 return Some(Hold::NoBoard(at + 1, wave.label.clone()));
             }
-            if !seats.is_empty() && !self.has_passed(seats) {
+            if !participants.is_empty() && !self.has_passed(participants) {
                 return Some(Hold::Wave(at + 1));
             }
         }
         None
     }
 
-    fn has_passed(&self, seats: &[Seat<'_>]) -> bool {
+    fn has_passed(&self, participants: &[Participant<'_>]) -> bool {
         // The release may be the reason why a board went down after it began.
-        let bad = seats.iter().filter(|it| matches!(it.phase, Phase::Failed | Phase::Installing));
-        !seats.iter().any(Seat::is_awaited)
-            && seats.iter().any(|it| it.phase == Phase::Committed)
-            && !self.is_too_many(bad.count(), seats)
+        let bad =
+            participants.iter().filter(|it| matches!(it.phase, Phase::Failed | Phase::Installing));
+        !participants.iter().any(Participant::is_awaited)
+            && participants.iter().any(|it| it.phase == Phase::Committed)
+            && !self.is_too_many(bad.count(), participants)
     }
 
-    fn is_too_many(&self, failed: usize, seats: &[Seat<'_>]) -> bool {
-        failed * 100 > seats.len() * usize::from(self.release.rollout.abort_percent)
+    fn is_too_many(&self, failed: usize, participants: &[Participant<'_>]) -> bool {
+        failed * 100 > participants.len() * usize::from(self.release.rollout.abort_percent)
     }
 }
 
-impl Seat<'_> {
+impl Participant<'_> {
     fn is_for(&self, wave: &Wave) -> bool {
         wave.label.is_empty() || self.member.labels.contains(&wave.label)
     }

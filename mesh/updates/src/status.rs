@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::message::Versions;
-use crate::rollout::{Hold, Seat};
+use crate::rollout::{Hold, Participant};
 use crate::{Phase, Release, Updater};
 
 /// The answer to `update status`.
@@ -16,7 +16,7 @@ pub struct Status {
     pub metadata: Versions,
     /// The newest release of each package, channel and architecture.
     pub releases: Vec<ReleaseStatus>,
-    /// The things that an operator should look at.
+    /// Problems that need the attention of an operator.
     pub warnings: Vec<String>,
     /// The services that an operator has ordered to run everywhere (true), or has stopped.
     pub decrees: BTreeMap<String, bool>,
@@ -134,7 +134,7 @@ impl Updater {
                 .unwrap_or(0)
                 .saturating_add(1),
             decrees: self
-                .decrees()
+                .everywhere_orders()
                 .map(|(name, it)| (name.to_owned(), it.service.is_some()))
                 .collect(),
             sent_bytes: self.sent_bytes,
@@ -144,32 +144,37 @@ impl Updater {
 
     fn status_of(&self, release: &Release) -> ReleaseStatus {
         let plan = self.plan(release);
-        let board = |seat: &Seat<'_>, wave| {
-            let report = self.notes.report(seat.id, &release.name).cloned().unwrap_or_default();
-            let why = match seat.phase {
+        let board = |participant: &Participant<'_>, wave| {
+            let report =
+                self.notes.report(participant.id, &release.name).cloned().unwrap_or_default();
+            let why = match participant.phase {
                 Phase::Committed => None,
                 Phase::Failed | Phase::Fetching | Phase::Waiting if !report.why.is_empty() => {
                     Some(report.why)
                 }
-                _ if seat.id == self.me => self.obstacle(release),
-                _ if !seat.member.is_up => Some("the board is down".to_owned()),
+                _ if participant.id == self.me => self.obstacle(release),
+                _ if !participant.member.is_up => Some("the board is down".to_owned()),
                 Phase::Waiting if report.committed > release.version => {
-                    plan.hold_down(seat.id).map(|hold| hold.to_string())
+                    plan.hold_down(participant.id).map(|hold| hold.to_string())
                 }
-                Phase::Waiting => plan.hold(seat.id, self.now.unix).map(|hold| hold.to_string()),
+                Phase::Waiting => {
+                    plan.hold(participant.id, self.now.unix).map(|hold| hold.to_string())
+                }
                 _ => None,
             };
-            let (name, why) = (seat.member.name.clone(), why.unwrap_or_default());
-            BoardStatus { name, wave, committed: report.committed, phase: seat.phase, why }
+            let (name, why) = (participant.member.name.clone(), why.unwrap_or_default());
+            BoardStatus { name, wave, committed: report.committed, phase: participant.phase, why }
         };
         let (stop, stale_since) = (plan.stop(), self.metadata.stale_since(release, self.now.unix));
         // A board may count as down while its program restarts, or because the release broke it.
-        let is_open = |seat: &Seat<'_>| seat.is_awaited() || seat.phase == Phase::Installing;
+        let is_open = |participant: &Participant<'_>| {
+            participant.is_awaited() || participant.phase == Phase::Installing
+        };
         let deadlock = plan.deadlock();
         let state = match stop {
             Some(Hold::Halted { .. }) => RolloutState::Halted,
-            _ if plan.seats().next().is_none() => RolloutState::NoBoard,
-            _ if deadlock.is_none() && !plan.seats().any(is_open) => RolloutState::Done,
+            _ if plan.participants().next().is_none() => RolloutState::NoBoard,
+            _ if deadlock.is_none() && !plan.participants().any(is_open) => RolloutState::Done,
             Some(_) => RolloutState::Paused,
             None if stale_since.is_some() => RolloutState::Stale,
             None if deadlock.is_some() => RolloutState::Stuck,
@@ -185,7 +190,9 @@ impl Updater {
                 .unwrap_or_default(),
             stale_since,
             boards: waves
-                .flat_map(|(seats, wave)| seats.iter().map(move |seat| board(seat, wave)))
+                .flat_map(|(participants, wave)| {
+                    participants.iter().map(move |participant| board(participant, wave))
+                })
                 .collect(),
         }
     }

@@ -1,4 +1,4 @@
-//! The rules of one board, as a machine: calls go in, and [`Effect`]s come out.
+//! The rules of one board, as a state machine: calls go in, and [`Effect`]s come out.
 
 mod chunks;
 mod decide;
@@ -20,13 +20,15 @@ use crate::install::Journal;
 use crate::message::{self, Head};
 use crate::metadata::{Metadata, encode_files};
 use crate::notes::Notes;
-use crate::{Decree, Files, Fleet, Id, Index, Installed, Kind, Notary, Release, Statement, Task};
+use crate::{
+    EverywhereOrder, Files, Fleet, Id, Index, Installed, Kind, Notary, Release, Statement, Task,
+};
 
 /// The time between two ticks while something happens, and otherwise.
 const BUSY_MS: u64 = 50;
 const IDLE_MS: u64 = 1_000;
 /// How long a neighbour is ignored after it sent something false.
-const SHUN_MS: u64 = 30_000;
+const BAN_MS: u64 = 30_000;
 /// The pause after a fault of the disk, or a step that must be repeated.
 const RETRY_MS: u64 = 5_000;
 
@@ -57,7 +59,7 @@ pub struct Updater {
     published: BTreeMap<Id, Bits>,
     /// The packages with a step that the driver works on.
     working: BTreeSet<String>,
-    shunned: BTreeMap<Id, u64>,
+    banned: BTreeMap<Id, u64>,
     opened_ms: u64,
     tick_ms: u64,
     retry_ms: u64,
@@ -126,7 +128,7 @@ pub enum Error {
 }
 
 impl Updater {
-    /// Reads the disk. The first [`tick`](Self::tick) goes on with the installations that a crash has interrupted.
+    /// Reads the disk. The first [`tick`](Self::tick) continues with the installations that a crash has interrupted.
     ///
     /// # Errors
     /// The disk fails, or its journal or its root is damaged.
@@ -179,7 +181,7 @@ impl Updater {
             relayed: BTreeSet::new(),
             published: BTreeMap::new(),
             working: BTreeSet::new(),
-            shunned: BTreeMap::new(),
+            banned: BTreeMap::new(),
             opened_ms: now.ms,
             tick_ms: now.ms,
             retry_ms: 0,
@@ -208,7 +210,7 @@ impl Updater {
     /// Does everything that is due. An early call does no harm.
     pub fn tick(&mut self, now: Now) {
         (self.now, self.tick_ms) = (now, now.ms + IDLE_MS);
-        self.shunned.retain(|_, until_ms| *until_ms > now.ms);
+        self.banned.retain(|_, until_ms| *until_ms > now.ms);
         if now.ms >= self.retry_ms {
             // A full disk fails each of them, and only the last one frees space.
             let results = [self.install(), self.save_notes(), self.carry()];
@@ -223,7 +225,7 @@ impl Updater {
         self.now = now;
         self.received_bytes += message.len() as u64;
         let Some((head, body)) =
-            message::decode(message).filter(|_| !self.shunned.contains_key(&from))
+            message::decode(message).filter(|_| !self.banned.contains_key(&from))
         else {
             return;
         };
@@ -285,7 +287,7 @@ impl Updater {
         if index.id() != content {
             return Err(Error::WrongContent(release.target()));
         }
-        if !self.has_room(release) {
+        if !self.has_space(release) {
             return Err(Error::NoRoom(release.target()));
         }
         file.seek(io::SeekFrom::Start(start))?;
@@ -307,13 +309,19 @@ impl Updater {
     }
 
     /// The orders about services that run everywhere, by name. The removal of a package ends the orders before it.
-    pub fn decrees(&self) -> impl Iterator<Item = (&str, &Decree)> {
-        self.all_decrees().filter(|(name, decree)| !self.is_void(name, decree))
+    pub fn everywhere_orders(&self) -> impl Iterator<Item = (&str, &EverywhereOrder)> {
+        self.all_everywhere_orders().filter(|(name, order)| !self.is_void(name, order))
     }
 
-    fn all_decrees(&self) -> impl Iterator<Item = (&str, &Decree)> {
+    /// The released name of [`Self::everywhere_orders`].
+    #[doc(hidden)]
+    pub fn decrees(&self) -> impl Iterator<Item = (&str, &EverywhereOrder)> {
+        self.everywhere_orders()
+    }
+
+    fn all_everywhere_orders(&self) -> impl Iterator<Item = (&str, &EverywhereOrder)> {
         self.notes.of_operators().filter_map(|note| match &note.says {
-            Statement::Decree(name, decree) => Some((&**name, decree)),
+            Statement::Decree(name, order) => Some((&**name, order)),
             _ => None,
         })
     }
@@ -344,12 +352,12 @@ impl Updater {
         self.tick_ms = self.tick_ms.min(self.now.ms + BUSY_MS);
     }
 
-    fn shun(&mut self, peer: Id, what: &str) {
-        self.shunned.insert(peer, self.now.ms + SHUN_MS);
+    fn ban(&mut self, peer: Id, what: &str) {
+        self.banned.insert(peer, self.now.ms + BAN_MS);
         self.warn(format!(
             "{} sent {what}, and is ignored for {} s",
             self.name_of(peer),
-            SHUN_MS / 1000
+            BAN_MS / 1000
         ));
     }
 

@@ -148,12 +148,13 @@ impl Replay {
         for (path, mut touched) in self.entries {
             let path = checked(path)?;
             let was = touched.was.map(checked).transpose()?;
-            let look = |place: &Path| fs::symlink_metadata(place).map_err(name("look at", place));
-            let after = look(&path.under(new))?;
+            let status_of =
+                |place: &Path| fs::symlink_metadata(place).map_err(name("look at", place));
+            let after = status_of(&path.under(new))?;
             if after.is_file() {
                 // The kernel does not always say that a file has got another size.
                 if let Some(was) = &was {
-                    let (before, after) = (look(&was.under(old))?.len(), after.len());
+                    let (before, after) = (status_of(&was.under(old))?.len(), after.len());
                     touched.written.extend((before != after).then(|| before.min(after)..u64::MAX));
                 }
                 if !touched.written.is_empty() {

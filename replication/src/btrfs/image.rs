@@ -44,9 +44,9 @@ const HEAD_BYTES: u64 = 32 << 20;
 pub const IMAGE_BYTES_MIN: u64 = 64 << 20;
 /// The kernel resizes a btrfs to this size at least.
 const GROWN_BYTES_MIN: u64 = 256 << 20;
-/// An image does not take the last part of the disk below it: one byte of so many, but not more than…
+/// An image leaves a part of the underlying disk free: its size divided by this, at most [`RESERVE_BYTES_MAX`].
 const RESERVE_SHARE: u64 = 20;
-/// … this many bytes. Other programs, and the states in packs, need space, too.
+/// The maximum number of bytes that an image leaves free. Other programs, and the states in packs, need space, too.
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
 /// The size of an image follows its disk in steps of this part of what it leaves free.
 const STEP_SHARE: u64 = 4;
@@ -72,7 +72,7 @@ struct Locked {
 
 /// The space in an image, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Room {
+pub struct Capacity {
     /// The size of the image.
     pub total: u64,
     /// What can still be written.
@@ -91,7 +91,7 @@ impl Image {
     /// The disk has no space, or no way to reserve it; the board cannot mount; or something else is mounted on
     /// `folder`.
     pub fn open(file: &Path, folder: &Path, bytes: u64) -> Result<Self, BtrfsError> {
-        if open_both_ways(file).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        if open_read_write(file).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             // The file may have been deleted by hand, and is mounted still.
             Self::close(file, folder)?;
             make(file, bytes.max(IMAGE_BYTES_MIN))?;
@@ -101,7 +101,7 @@ impl Image {
         let place = Folder::open("/")
             .and_then(|root| root.make_folders(below_root, 0o755))
             .map_err(name("create", folder))?;
-        let content = open_both_ways(&image.file).map_err(name("open", &image.file))?;
+        let content = open_read_write(&image.file).map_err(name("open", &image.file))?;
         let mounted =
             mounted_on(&image.folder).map_err(name("find the mount of", &image.folder))?;
         let device = Loop::of(&content).map_err(name("make a loop device of", &image.file))?;
@@ -117,7 +117,7 @@ impl Image {
             }
         }
         let found = content.metadata().map_err(name("look at", &image.file))?;
-        if image.room()?.total < found.len() && reserved(&found) >= found.len() {
+        if image.capacity()?.total < found.len() && reserved(&found) >= found.len() {
             image.resize(&image.lock()?, found.len())?;
         }
         Ok(image)
@@ -132,19 +132,25 @@ impl Image {
     ///
     /// # Errors
     /// The image is not mounted any more.
-    pub fn room(&self) -> Result<Room, BtrfsError> {
+    pub fn capacity(&self) -> Result<Capacity, BtrfsError> {
         let found = space(&self.folder)?;
         let [total, free] = [found.f_blocks, found.f_bavail].map(|blocks| blocks * found.f_frsize);
-        Ok(Room { total, free })
+        Ok(Capacity { total, free })
     }
 
-    /// Makes the image larger if less than a third of it is free, or less than `spare` bytes. At once, it takes no more
-    /// than half of what the disk below can give. Call this now and then.
+    /// The released name of [`Self::capacity`].
+    #[doc(hidden)]
+    pub fn room(&self) -> Result<Capacity, BtrfsError> {
+        self.capacity()
+    }
+
+    /// Makes the image larger if less than a third of it is free, or less than `spare` bytes. At once, it takes no more than half
+    /// of what the disk below can give. Call this periodically.
     ///
     /// # Errors
     /// The disk below has no space. The image works on as it is.
-    pub fn keep_room(&self, spare: u64) -> Result<(), BtrfsError> {
-        let Room { total, free } = self.room()?;
+    pub fn ensure_free_space(&self, spare: u64) -> Result<(), BtrfsError> {
+        let Capacity { total, free } = self.capacity()?;
         let most = to_spare(&self.file)?.0 / 2;
         let wanted = spare.min(most).max(total / 3);
         if free >= wanted {
@@ -154,13 +160,19 @@ impl Image {
         self.grow(total + if most > IMAGE_BYTES_MIN { more.min(most) } else { more })
     }
 
+    /// The released name of [`Self::ensure_free_space`].
+    #[doc(hidden)]
+    pub fn keep_room(&self, spare: u64) -> Result<(), BtrfsError> {
+        self.ensure_free_space(spare)
+    }
+
     /// Makes the image `bytes` long, if it is shorter, but never smaller than 256 MiB.
     ///
     /// # Errors
-    /// As for [`Image::keep_room`].
+    /// As for [`Image::ensure_free_space`].
     pub fn grow(&self, bytes: u64) -> Result<(), BtrfsError> {
         let locked = self.lock()?;
-        let before = self.room()?.total;
+        let before = self.capacity()?.total;
         if bytes <= before {
             return Ok(());
         }
@@ -176,8 +188,8 @@ impl Image {
     /// The disk below has no space, or the image is not mounted any more.
     pub fn follow_disk(&self) -> Result<(), BtrfsError> {
         let locked = self.lock()?;
-        let look = || locked.content.metadata().map_err(name("look at", &self.file));
-        let total = self.room()?.total;
+        let inspect = || locked.content.metadata().map_err(name("look at", &self.file));
+        let total = self.capacity()?.total;
         if total < GROWN_BYTES_MIN {
             // The kernel could not make it this small again.
             reserve(&locked.content, &self.file, total, GROWN_BYTES_MIN)?;
@@ -185,13 +197,13 @@ impl Image {
         // btrfs puts a new block group at the first free place, so they all lie at the start of the file.
         let used = ioctl::in_block_groups(&locked.folder).map_err(name("look at", &self.folder))?;
         let used = whole(used + HEAD_BYTES).min(total).max(GROWN_BYTES_MIN);
-        let backed = match reserved(&look()?) < used {
+        let backed = match reserved(&inspect()?) < used {
             // These bytes are promised to the service, so they may come from the part of the disk that is left free.
             true => fallocate(&locked.content, FallocateFlags::empty(), 0, used),
             false => Ok(()),
         };
         let (spare, kept) = to_spare(&self.file)?;
-        let bytes = ((reserved(&look()?) + spare) & !(MIB - 1)).max(used);
+        let bytes = ((reserved(&inspect()?) + spare) & !(MIB - 1)).max(used);
         let is_last_step = spare == 0 && bytes < total;
         if bytes.abs_diff(total) > kept / STEP_SHARE || is_last_step {
             self.resize(&locked, bytes)?;
@@ -201,7 +213,7 @@ impl Image {
 
     /// Waits until no other thread changes the size.
     fn lock(&self) -> Result<Locked, BtrfsError> {
-        let content = open_both_ways(&self.file).map_err(name("open", &self.file))?;
+        let content = open_read_write(&self.file).map_err(name("open", &self.file))?;
         flock(&content, FlockOperation::LockExclusive)
             .map_err(|error| name("lock", &self.file)(error.into()))?;
         let folder = open_folder(&self.folder).map_err(name("open", &self.folder))?;
@@ -359,7 +371,7 @@ fn clear(file: &Path) -> Result<(), BtrfsError> {
     Ok(())
 }
 
-fn open_both_ways(file: &Path) -> io::Result<File> {
+fn open_read_write(file: &Path) -> io::Result<File> {
     open_own(file, Access::ReadWrite)
 }
 

@@ -61,7 +61,7 @@ pub(super) fn subvolume_info(subvolume: &File) -> io::Result<SubvolumeInfo> {
     Ok(SubvolumeInfo { id: info.treeid, changed_in: info.ctransid })
 }
 
-/// Lets a mounted btrfs use so many bytes of its only device.
+/// Lets a mounted btrfs use this many bytes of its only device.
 pub(super) fn resize(mounted: &File, bytes: u64) -> io::Result<()> {
     call(mounted, BTRFS_IOC_RESIZE, &mut named(OsStr::new(&bytes.to_string()))?).map(drop)
 }

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
 
-use super::{ioctl, open_both_ways};
+use super::{ioctl, open_read_write};
 use crate::place::unescaped;
 
-/// Another process may take a free device first. So often this may happen.
+/// The maximum number of attempts to get a free device. Another process may take one first.
 const ATTEMPTS: u32 = 16;
 
 /// A loop device that is open. It cannot lose its file while it is.
@@ -22,7 +22,7 @@ pub(super) struct Loop {
 }
 
 pub(super) fn control() -> io::Result<File> {
-    open_both_ways(Path::new("/dev/loop-control"))
+    open_read_write(Path::new("/dev/loop-control"))
 }
 
 impl Loop {
@@ -37,7 +37,7 @@ impl Loop {
         let control = control()?;
         for _ in 0..ATTEMPTS {
             let path = PathBuf::from(format!("/dev/loop{}", ioctl::free_loop(&control)?));
-            let device = open_both_ways(&path)?;
+            let device = open_read_write(&path)?;
             match ioctl::attach_loop(&device, content) {
                 Err(error) if error.raw_os_error() == Some(Errno::BUSY.raw_os_error()) => {}
                 other => return other.map(|()| Self { path, device }),

@@ -17,7 +17,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use hedgerow_sys::beneath::{Folder, Status, Way};
+use hedgerow_sys::beneath::{Folder, Resolution, Status};
 use rustix::process::geteuid;
 use thiserror::Error;
 
@@ -61,12 +61,12 @@ pub enum SnapshotError {
 }
 
 impl Snapshots {
-    /// Uses `folder`, which lies on btrfs and is empty at first. Removes what a crash has left half-made.
+    /// Uses `folder`, which is on btrfs and is empty at first. Removes what a crash has left half-made.
     ///
     /// # Errors
     /// The folder is not on btrfs, or the disk fails.
     pub fn open(folder: &Path) -> Result<Self, BtrfsError> {
-        let real = Way::of(folder).map_err(name("look at", folder))?.real;
+        let real = Resolution::of(folder).map_err(name("look at", folder))?.real;
         let found = Folder::open_real(&real).and_then(Status::of).map_err(name("open", folder))?;
         Self::new(folder, real, found.uid)
     }

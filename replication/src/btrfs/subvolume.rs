@@ -28,7 +28,7 @@ pub fn create(path: &Path) -> Result<(), BtrfsError> {
 /// To make this short, call [`sync`] first. Subvolumes inside `of` are empty folders in the copy.
 ///
 /// # Errors
-/// `of` is not a subvolume, or `path` exists or lies on another disk.
+/// `of` is not a subvolume, or `path` exists or is on another disk.
 pub fn snapshot(of: &Path, path: &Path) -> Result<(), BtrfsError> {
     copy(of, path, true)
 }
@@ -51,7 +51,7 @@ fn copy(of: &Path, path: &Path, read_only: bool) -> Result<(), BtrfsError> {
 /// space back a little later.
 ///
 /// # Errors
-/// It is not a subvolume, is mounted somewhere by itself, or another subvolume lies in it.
+/// It is not a subvolume, is mounted somewhere by itself, or another subvolume is in it.
 pub fn delete(path: &Path) -> Result<(), BtrfsError> {
     let (folder, last) = match opened_parent(path) {
         Err(BtrfsError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
@@ -90,7 +90,7 @@ pub fn list(folder: &Path) -> Result<Vec<PathBuf>, BtrfsError> {
     Ok(found)
 }
 
-/// Writes everything that waits in memory to the disk that `path` lies on.
+/// Writes everything that waits in memory to the disk that `path` is on.
 ///
 /// # Errors
 /// The disk fails, or is full.

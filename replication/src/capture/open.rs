@@ -28,7 +28,7 @@ impl OpenFiles {
         Self::Known { open: BTreeSet::new(), mapped: BTreeSet::new() }
     }
 
-    /// The files of these processes. [`OpenFiles::Unknown`] if this process may not look at one of them.
+    /// The files of these processes. [`OpenFiles::Unknown`] if this process may not inspect one of them.
     pub fn of(processes: impl IntoIterator<Item = i32>) -> Self {
         let (mut open, mut mapped) = (BTreeSet::new(), BTreeSet::new());
         for process in processes {
@@ -61,7 +61,7 @@ impl OpenFiles {
 }
 
 /// The files of which these processes have a shared mapping, by inode number. One that is only for reading counts, too:
-/// `mprotect` can make it writable without a trace. `None` if this process may not look at one of them.
+/// `mprotect` can make it writable without a trace. `None` if this process may not inspect one of them.
 pub fn shared_mappings(processes: impl IntoIterator<Item = i32>) -> Option<BTreeSet<u64>> {
     let mut mapped = BTreeSet::new();
     let read = |process| read_maps(process, |_| true, &mut mapped);

@@ -14,13 +14,13 @@ use rustix::fs::SeekFrom;
 
 use super::{CaptureError, RACY_COARSE_NS, RACY_NS, RACY_OPEN_NS, name};
 use crate::chunk::{ChunkId, ChunkSink, is_zero};
-use crate::cursor::{Spot, is_gone};
-use crate::log::Parts;
+use crate::cursor::{EntryRef, is_gone};
+use crate::log::Ranges;
 use crate::manifest::{Extent, FileBody, put_chunk};
 
 /// Files from this size on are read by several threads while a service waits.
 const SHARED_BYTES_MIN: u64 = 4 << 20;
-/// So many threads at most.
+/// This many threads at most.
 const CORES_MAX: usize = 8;
 
 /// The inode data of a file. If it is equal, the content is probably equal, too.
@@ -67,25 +67,25 @@ impl Stat {
 }
 
 /// Opens a regular file. `None` if it is gone, or if something else has taken its place since it was listed.
-fn open(spot: &Spot<'_>) -> Result<Option<(File, Stat)>, CaptureError> {
-    let pinned = match spot.folder.pin(spot.name) {
+fn open(entry_ref: &EntryRef<'_>) -> Result<Option<(File, Stat)>, CaptureError> {
+    let pinned = match entry_ref.folder.pin(entry_ref.name) {
         Ok(pinned) if pinned.status().is_file() => pinned,
-        Err(error) if !is_gone(&error) => return Err(name("open", &spot.shown)(error)),
+        Err(error) if !is_gone(&error) => return Err(name("open", &entry_ref.shown)(error)),
         _ => return Ok(None),
     };
-    let file = pinned.open(Access::Read).map_err(name("open", &spot.shown))?;
+    let file = pinned.open(Access::Read).map_err(name("open", &entry_ref.shown))?;
     Ok(Some((file, Stat::of(pinned.status()))))
 }
 
 /// Reads a file once. `None` if it is gone, or no longer a regular file. `all_cores`: a service waits.
 pub(super) fn read(
-    spot: &Spot<'_>,
+    entry_ref: &EntryRef<'_>,
     chunk_bytes: u32,
     all_cores: bool,
     sink: &mut dyn ChunkSink,
 ) -> Result<Option<Read>, CaptureError> {
-    let Some((file, stat)) = open(spot)? else { return Ok(None) };
-    let place = &*spot.shown;
+    let Some((file, stat)) = open(entry_ref)? else { return Ok(None) };
+    let place = &*entry_ref.shown;
     let content =
         Content { place, file: &file, size: stat.size, chunk: u64::from(chunk_bytes.max(1)) };
     let mut body = FileBody { size: stat.size, extents: Vec::new() };
@@ -140,7 +140,7 @@ struct Content<'a> {
 }
 
 enum Piece<'a> {
-    /// So many chunks.
+    /// This many chunks.
     Hole(u64),
     /// One chunk.
     Data(&'a [u8]),
@@ -267,15 +267,15 @@ impl Data<'_> {
 /// Reads the written parts of a file that is paused. The rest is as it was `before`. Returns how many bytes were
 /// read, too.
 pub(super) fn read_written(
-    spot: &Spot<'_>,
+    entry_ref: &EntryRef<'_>,
     before: &FileBody,
     written: &[Range<u64>],
     chunk_bytes: u32,
     sink: &mut dyn ChunkSink,
 ) -> Result<(FileBody, u64), CaptureError> {
-    let place = &*spot.shown;
+    let place = &*entry_ref.shown;
     let gone = || name("open", place)(ErrorKind::NotFound.into());
-    let (file, Stat { size, .. }) = open(spot)?.ok_or_else(gone)?;
+    let (file, Stat { size, .. }) = open(entry_ref)?.ok_or_else(gone)?;
     let content = Content { place, file: &file, size, chunk: u64::from(chunk_bytes.max(1)) };
     patch(content, before, written.iter().cloned(), sink)
 }
@@ -283,14 +283,14 @@ pub(super) fn read_written(
 /// Reads the touched parts of a file, and its end if the size has changed. The rest is as it was `before`. `None` if it
 /// is gone, or no longer a regular file.
 pub(super) fn read_touched(
-    spot: &Spot<'_>,
+    entry_ref: &EntryRef<'_>,
     before: &FileBody,
-    touched: &Parts,
+    touched: &Ranges,
     chunk_bytes: u32,
     sink: &mut dyn ChunkSink,
 ) -> Result<Option<Read>, CaptureError> {
-    let Some((file, stat)) = open(spot)? else { return Ok(None) };
-    let (place, size) = (&*spot.shown, stat.size);
+    let Some((file, stat)) = open(entry_ref)? else { return Ok(None) };
+    let (place, size) = (&*entry_ref.shown, stat.size);
     let content = Content { place, file: &file, size, chunk: u64::from(chunk_bytes.max(1)) };
     let same = if size == before.size { u64::MAX } else { size.min(before.size) };
     let parts = touched.ranges().take_while(|part| part.start < same);

@@ -38,13 +38,13 @@ pub fn capture_changes(
         sink,
         linked: before.entries.iter().filter_map(link).flatten().collect(),
         found: BTreeMap::new(),
-        to_look: changes.entries.iter().map(|(path, was)| (path.clone(), was.clone())).collect(),
-        twins: BTreeMap::new(),
+        to_inspect: changes.entries.iter().map(|(path, was)| (path.clone(), was.clone())).collect(),
+        hard_links: BTreeMap::new(),
         report: CaptureReport::default(),
     };
-    job.keep_what_stays();
+    job.keep_unchanged();
     job.follow_moved_folders()?;
-    job.look()?;
+    job.inspect()?;
     job.name_links();
     let own = super::meta_of(&job.root.top())?;
     let mut builder = ManifestBuilder::new(ckpt, before.layer, before.page_bytes)
@@ -62,19 +62,19 @@ struct Job<'a> {
     before: &'a SealedManifest,
     changes: &'a Changes,
     sink: &'a mut dyn ChunkSink,
-    /// Files that had several names. Changes are listed under one of them, so all are looked at.
+    /// Files that had several names. Changes are listed under one of them, so all are inspected.
     linked: BTreeSet<RelPath>,
     found: BTreeMap<RelPath, Entry>,
-    /// Entries to look at, with their names in the snapshot before.
-    to_look: Vec<(RelPath, Option<RelPath>)>,
+    /// Entries to inspect, with their names in the snapshot before.
+    to_inspect: Vec<(RelPath, Option<RelPath>)>,
     /// The names of each file that has several, by inode number.
-    twins: BTreeMap<u64, BTreeSet<RelPath>>,
+    hard_links: BTreeMap<u64, BTreeSet<RelPath>>,
     report: CaptureReport,
 }
 
 impl Job<'_> {
     /// Takes over entries that have the same name as before.
-    fn keep_what_stays(&mut self) {
+    fn keep_unchanged(&mut self) {
         let mut left = BTreeSet::new();
         for entry in &self.before.entries {
             let path = &entry.path;
@@ -101,11 +101,11 @@ impl Job<'_> {
         let mut folders: Vec<_> = self.changes.entries.iter().filter_map(moved).collect();
         while let Some((folder, was)) = folders.pop() {
             let place = self.root.shown(&folder);
-            let spot = self.root.at(&folder).map_err(name("look at", &place))?;
-            if !walk::stat(&spot)?.is_folder() {
+            let entry_ref = self.root.at(&folder).map_err(name("look at", &place))?;
+            if !walk::stat(&entry_ref)?.is_folder() {
                 continue;
             }
-            let names = spot.folder.folder(spot.name).and_then(|folder| folder.list());
+            let names = entry_ref.folder.folder(entry_ref.name).and_then(|folder| folder.list());
             for last in names.map_err(name("list", &place))? {
                 let last = last.map_err(name("list", &place))?;
                 let path = folder.join(last.as_bytes())?;
@@ -121,7 +121,7 @@ impl Job<'_> {
                         }
                     }
                     // A socket, say.
-                    None => self.to_look.push((path, None)),
+                    None => self.to_inspect.push((path, None)),
                 }
             }
         }
@@ -135,7 +135,7 @@ impl Job<'_> {
             _ => true,
         };
         if !complete || self.linked.contains(&entry.path) {
-            self.to_look.push((path, Some(entry.path.clone())));
+            self.to_inspect.push((path, Some(entry.path.clone())));
         } else {
             self.found.insert(path.clone(), Entry { path, ..entry.clone() });
         }
@@ -145,27 +145,27 @@ impl Job<'_> {
         body.chunks(self.before.chunk_bytes).all(|at| self.sink.holds(&at.id))
     }
 
-    fn look(&mut self) -> Result<(), CaptureError> {
+    fn inspect(&mut self) -> Result<(), CaptureError> {
         let mut bodies: BTreeMap<u64, FileBody> = BTreeMap::new();
-        while let Some((path, was)) = self.to_look.pop() {
-            let seen = walk::look(&mut self.root, &path)?.map(|(_, seen)| seen);
+        while let Some((path, was)) = self.to_inspect.pop() {
+            let seen = walk::scan(&mut self.root, &path)?.map(|(_, seen)| seen);
             let Some(walk::Seen { meta, kind, status }) = seen else {
                 self.report.unsettled.push(path);
                 continue;
             };
             let kind = match kind {
-                walk::Sort::Folder => Kind::Folder,
-                walk::Sort::Symlink(text) => Kind::Symlink(text),
-                walk::Sort::Whiteout => Kind::Whiteout,
-                walk::Sort::Special => {
+                walk::EntryKind::Folder => Kind::Folder,
+                walk::EntryKind::Symlink(text) => Kind::Symlink(text),
+                walk::EntryKind::Whiteout => Kind::Whiteout,
+                walk::EntryKind::Special => {
                     self.report.special.push(path);
                     continue;
                 }
-                walk::Sort::File { inode } => {
+                walk::EntryKind::File { inode } => {
                     let number = status.inode;
                     if inode.is_some() {
-                        self.twins.entry(number).or_default().insert(path.clone());
-                        self.look_at_first_name(was.as_ref(), number)?;
+                        self.hard_links.entry(number).or_default().insert(path.clone());
+                        self.inspect_first_name(was.as_ref(), number)?;
                     }
                     Kind::File(match bodies.get(&number) {
                         Some(body) => body.clone(),
@@ -185,18 +185,18 @@ impl Job<'_> {
     }
 
     /// A file has got one more name. The change may be listed under the new name only.
-    fn look_at_first_name(
+    fn inspect_first_name(
         &mut self,
         was: Option<&RelPath>,
         number: u64,
     ) -> Result<(), CaptureError> {
         let Some(was) = was.filter(|was| self.found.contains_key(*was)) else { return Ok(()) };
-        let known = self.twins.get(&number).is_some_and(|names| names.contains(was));
+        let known = self.hard_links.get(&number).is_some_and(|names| names.contains(was));
         if !known
-            && walk::look(&mut self.root, was)?.is_some_and(|(_, it)| it.status.inode == number)
+            && walk::scan(&mut self.root, was)?.is_some_and(|(_, it)| it.status.inode == number)
         {
             self.found.remove(was);
-            self.to_look.push((was.clone(), Some(was.clone())));
+            self.to_inspect.push((was.clone(), Some(was.clone())));
         }
         Ok(())
     }
@@ -224,16 +224,16 @@ impl Job<'_> {
         let nothing = FileBody::default();
         let before = body.unwrap_or(&nothing);
         let place = self.root.shown(path);
-        let spot = self.root.at(path).map_err(name("open", &place))?;
+        let entry_ref = self.root.at(path).map_err(name("open", &place))?;
         let (body, read_bytes) =
-            read::read_written(&spot, before, written, self.before.chunk_bytes, self.sink)?;
+            read::read_written(&entry_ref, before, written, self.before.chunk_bytes, self.sink)?;
         self.report.read_bytes += read_bytes;
         Ok(body)
     }
 
     /// Of several names of a file, the first one stands for it.
     fn name_links(&mut self) {
-        for names in self.twins.values() {
+        for names in self.hard_links.values() {
             let mut names = names.iter();
             let Some(first) = names.next() else { continue };
             for path in names {

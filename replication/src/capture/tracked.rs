@@ -1,8 +1,7 @@
-//! A folder that is looked at again and again: what is known of it, and what may have changed since.
+//! A folder that is scanned repeatedly: what is known of it, and what may have changed since.
 //!
-//! A capture has two looks. The first one reads while the service runs and may take its time. For the second
-//! one the service is paused, and only that is looked at again which may have changed since. A file may
-//! have changed if
+//! A capture has two scans. The first one reads while the service runs and may take its time. For the second one the service is
+//! paused, and only what may have changed since is scanned again. A file may have changed if
 //!
 //! - the kernel reported a change ([`Watch`]), or there is no watch;
 //! - a process has it open for writing, or mapped. Writes through memory are not reported;
@@ -16,8 +15,8 @@
 //! - if the file was touched just before it was read;
 //! - if the file system does not change them when a mapping is written to, as with tmpfs.
 
+mod idle;
 mod logged;
-mod rest;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -32,7 +31,7 @@ use super::read::{self, Read, Stat};
 use super::watch::{Changes, Watch};
 use super::{CaptureError, CaptureReport, name, walk};
 use crate::chunk::{ChunkSink, chunk_bytes_for};
-use crate::cursor::{Cursor, Spot, is_gone};
+use crate::cursor::{Cursor, EntryRef, is_gone};
 use crate::hash::ManifestHash;
 use crate::manifest::{
     CkptId, FileBody, Kind, Layer, ManifestBuilder, ManifestError, Meta, SealedManifest,
@@ -42,16 +41,16 @@ use crate::path::RelPath;
 /// How often a changing file is read before it is listed as unsettled.
 const READ_ATTEMPTS: u32 = 3;
 
-/// In a folder with more entries, a change is not noticed if it was made under another name of a file which
-/// came and went between two looks. A full look finds it.
-const LOOK_AT_ALL_MAX: usize = 1_000;
+/// In a folder with more entries, a change is not noticed if it was made under another name of a file which came and went between
+/// two scans. A full scan finds it.
+const SCAN_ALL_ENTRIES_MAX: usize = 1_000;
 
-/// How to look at a folder.
+/// The parameters of one scan.
 #[derive(Clone, Copy, Debug)]
-pub struct Look<'a> {
+pub struct Scan<'a> {
     /// The wall clock, in nanoseconds since 1970. File times come from the same clock.
     pub now_ns: i64,
-    /// Read after `now_ns`, and before this look begins.
+    /// Read after `now_ns`, and before this scan begins.
     pub open: &'a OpenFiles,
     /// Whether the service is paused. Only then the folder can be sealed afterwards.
     pub still: bool,
@@ -62,30 +61,30 @@ pub struct Look<'a> {
 /// A folder, and all that is known about it.
 #[derive(Debug)]
 pub struct TrackedFolder {
-    /// It has no links. The folder is open only during a look, so that its disk can be unmounted.
+    /// It has no links. The folder is open only during a scan, so that its disk can be unmounted.
     root: PathBuf,
     /// Device and inode of the root: a disk may be mounted there.
     place: (u64, u64),
     page_bytes: u32,
     chunk_bytes: u32,
     /// Whether a write through memory changes the times of a file here.
-    times_tell: bool,
+    times_are_reliable: bool,
     own: Meta,
     pub(super) entries: BTreeMap<RelPath, Known>,
-    /// `None` before the first look, and if the system has no room for it.
+    /// `None` before the first scan, and if the limits of inotify are reached.
     watch: Option<Watch>,
     watched: bool,
-    /// Files that the last look has left to the next one.
+    /// Files that the last scan has left to the next one.
     postponed: BTreeSet<RelPath>,
     /// Whether the folder differs from the state that was sealed last.
     changed: bool,
-    /// Whether the sink may have lost chunks since the last look.
-    doubted: bool,
-    /// Whether each change since the last look has left a trace, see [`rest`].
-    rests: bool,
-    /// At the last look. A process may have written to one of them since, and closed it under a former name.
+    /// Whether the sink may have lost chunks since the last scan.
+    needs_recheck: bool,
+    /// Whether the folder is idle: each change since the last scan is detectable. See [`idle`].
+    is_idle: bool,
+    /// At the last scan. A process may have written to one of them since, and closed it under a former name.
     open: OpenFiles,
-    /// Set if the last look was a logged one, and has succeeded.
+    /// Set if the last scan was a logged one, and has succeeded.
     logged: Option<Logged>,
     pub(super) report: CaptureReport,
 }
@@ -97,7 +96,7 @@ pub(super) struct Known {
     /// Never a hard link: those are found when the folder is sealed.
     kind: Kind,
     /// (Device, number) of a file with several names.
-    twin: Option<(u64, u64)>,
+    hard_link: Option<(u64, u64)>,
     /// The inode data of a file when it was read.
     stat: Option<Stat>,
     /// The file system on which it was found.
@@ -115,7 +114,7 @@ impl Known {
 
     /// What a state says about the entry.
     fn content(&self) -> (&Meta, &Kind, Option<(u64, u64)>) {
-        (&self.meta, &self.kind, self.twin)
+        (&self.meta, &self.kind, self.hard_link)
     }
 }
 
@@ -123,7 +122,7 @@ impl TrackedFolder {
     /// Nothing is known about the folder yet. With `watched`, the kernel reports changes if it can.
     ///
     /// # Errors
-    /// The folder cannot be looked at.
+    /// The folder cannot be inspected.
     pub fn new(root: &Path, page_bytes: u32, watched: bool) -> Result<Self, CaptureError> {
         #[expect(clippy::disallowed_methods, reason = "the caller chooses this path")]
         let real = fs::canonicalize(root).map_err(name("look at", root))?;
@@ -133,7 +132,7 @@ impl TrackedFolder {
     /// As [`TrackedFolder::new`], for an absolute path in which no link is followed.
     ///
     /// # Errors
-    /// The folder cannot be looked at, or the path has a link.
+    /// The folder cannot be inspected, or the path has a link.
     pub fn without_links(
         real: &Path,
         page_bytes: u32,
@@ -149,7 +148,7 @@ impl TrackedFolder {
             place: (stat.device, stat.inode),
             watch: None,
             watched,
-            times_tell: times_tell(top.folder),
+            times_are_reliable: times_are_reliable(top.folder),
             own: walk::meta_of(&top, &stat)?,
             root: top.shown,
             page_bytes,
@@ -157,8 +156,8 @@ impl TrackedFolder {
             entries: BTreeMap::new(),
             postponed: BTreeSet::new(),
             changed: true,
-            doubted: false,
-            rests: false,
+            needs_recheck: false,
+            is_idle: false,
             open: OpenFiles::Unknown,
             logged: None,
             report: CaptureReport::default(),
@@ -171,76 +170,82 @@ impl TrackedFolder {
         fs::canonicalize(root).is_ok_and(|root| root == self.root)
     }
 
-    /// Looks at everything that may have changed since the last look, and stores the chunks that `sink` lacks.
+    /// Scans everything that may have changed since the last scan, and stores the chunks that `sink` lacks.
     ///
     /// # Errors
     /// A file cannot be read, or the sink refuses. Call [`TrackedFolder::doubt`] then.
-    pub fn look(&mut self, look: Look<'_>, sink: &mut dyn ChunkSink) -> Result<(), CaptureError> {
-        self.look_in(open(&self.root)?, look, sink)
+    pub fn scan(&mut self, scan: Scan<'_>, sink: &mut dyn ChunkSink) -> Result<(), CaptureError> {
+        self.scan_in(open(&self.root)?, scan, sink)
     }
 
-    pub(super) fn look_in(
+    /// The released name of [`Self::scan`].
+    #[doc(hidden)]
+    pub fn look(&mut self, scan: Scan<'_>, sink: &mut dyn ChunkSink) -> Result<(), CaptureError> {
+        self.scan(scan, sink)
+    }
+
+    pub(super) fn scan_in(
         &mut self,
         root: Cursor,
-        look: Look<'_>,
+        scan: Scan<'_>,
         sink: &mut dyn ChunkSink,
     ) -> Result<(), CaptureError> {
-        (self.report, self.rests, self.logged) = (CaptureReport::default(), false, None);
+        (self.report, self.is_idle, self.logged) = (CaptureReport::default(), false, None);
         let changes = self.watch.as_mut().map_or(Changes::Unknown, Watch::take);
-        let were_open = std::mem::replace(&mut self.open, look.open.clone());
+        let were_open = std::mem::replace(&mut self.open, scan.open.clone());
         let stat = walk::stat(&root.top())?;
         let own = walk::meta_of(&root.top(), &stat)?;
         self.changed |= own != self.own;
         self.own = own;
         // The watch is still on the former folder.
         let is_other = std::mem::replace(&mut self.place, (stat.device, stat.inode)) != self.place;
-        if std::mem::take(&mut self.doubted) {
-            self.read_again_what_is_missing(sink);
+        if std::mem::take(&mut self.needs_recheck) {
+            self.reread_missing(sink);
         }
-        let mut job = Job { root, look, sink, twins: BTreeMap::new() };
+        let mut job = Job { root, scan, sink, hard_links: BTreeMap::new() };
         let (folders, mut paths) = match changes {
             Changes::Known { folders, paths, written } if !is_other => {
-                self.distrust(&written);
-                if look.full {
-                    return self.scan(None, &mut job);
+                self.invalidate_times(&written);
+                if scan.full {
+                    return self.scan_folder(None, &mut job);
                 }
                 (folders, paths)
             }
             _ => {
                 self.watch = self.watched.then(Watch::new).flatten();
-                return self.scan(None, &mut job);
+                return self.scan_folder(None, &mut job);
             }
         };
         paths.append(&mut self.postponed);
         let may_change = |known: &Known| {
             let inode = known.stat.as_ref().map(|stat| stat.inode);
-            let open = |inode| look.open.may_change(inode) || were_open.may_change(inode);
-            known.twin.is_some() || inode.is_some_and(open)
+            let open = |inode| scan.open.may_change(inode) || were_open.may_change(inode);
+            known.hard_link.is_some() || inode.is_some_and(open)
         };
         let open = self.entries.iter().filter(|(_, known)| may_change(known));
         paths.extend(open.map(|(path, _)| path.clone()));
         // A folder comes before what is in it.
         for path in folders {
-            self.scan(Some(path), &mut job)?;
+            self.scan_folder(Some(path), &mut job)?;
         }
         let new: Vec<RelPath> =
             paths.iter().filter(|path| !self.entries.contains_key(*path)).cloned().collect();
         self.visit_all(paths, &mut job)?;
         // A name that came and went may have been one more name of an old file, which was changed under it.
         let came_and_went = new.iter().any(|path| !self.entries.contains_key(path));
-        if came_and_went && self.entries.len() <= LOOK_AT_ALL_MAX {
-            return self.scan(None, &mut job);
+        if came_and_went && self.entries.len() <= SCAN_ALL_ENTRIES_MAX {
+            return self.scan_folder(None, &mut job);
         }
         // The kernel does not report that a file has got another name.
-        let twins: BTreeSet<u64> = job.twins.keys().map(|(_, inode)| *inode).collect();
-        let got_twin = |known: &Known| {
+        let hard_links: BTreeSet<u64> = job.hard_links.keys().map(|(_, inode)| *inode).collect();
+        let got_hard_link = |known: &Known| {
             let inode = known.stat.as_ref().map(|stat| stat.inode);
-            known.twin.is_none() && inode.is_some_and(|inode| twins.contains(&inode))
+            known.hard_link.is_none() && inode.is_some_and(|inode| hard_links.contains(&inode))
         };
-        let paths = match job.twins.is_empty() {
+        let paths = match job.hard_links.is_empty() {
             true => BTreeSet::new(),
             false => {
-                let all = self.entries.iter().filter(|(_, known)| got_twin(known));
+                let all = self.entries.iter().filter(|(_, known)| got_hard_link(known));
                 all.map(|(path, _)| path.clone()).collect()
             }
         };
@@ -248,16 +253,18 @@ impl TrackedFolder {
     }
 
     /// The times of these files prove nothing.
-    fn distrust(&mut self, written: &BTreeSet<RelPath>) {
-        let mut twins = BTreeSet::new();
+    fn invalidate_times(&mut self, written: &BTreeSet<RelPath>) {
+        let mut hard_links = BTreeSet::new();
         for path in written {
             if let Some(known) = self.entries.get_mut(path) {
                 known.provable = false;
-                twins.extend(known.twin);
+                hard_links.extend(known.hard_link);
             }
         }
-        if !twins.is_empty() {
-            let same = |known: &&mut Known| known.twin.is_some_and(|twin| twins.contains(&twin));
+        if !hard_links.is_empty() {
+            let same = |known: &&mut Known| {
+                known.hard_link.is_some_and(|hard_link| hard_links.contains(&hard_link))
+            };
             self.entries.values_mut().filter(same).for_each(|known| known.provable = false);
         }
     }
@@ -271,7 +278,7 @@ impl TrackedFolder {
             let known = self.entries.remove(&path);
             let was_folder = known.as_ref().is_some_and(Known::is_folder);
             if self.visit(&path, known, job)? && !was_folder {
-                self.scan(Some(path), job)?;
+                self.scan_folder(Some(path), job)?;
             }
         }
         Ok(())
@@ -282,12 +289,12 @@ impl TrackedFolder {
         self.changed
     }
 
-    /// A look has failed, or the state that was sealed last was not stored: the next look is at everything.
+    /// A scan has failed, or the state that was sealed last was not stored: the next scan covers everything.
     pub fn doubt(&mut self) {
-        (self.changed, self.doubted, self.watch) = (true, true, None);
+        (self.changed, self.needs_recheck, self.watch) = (true, true, None);
     }
 
-    fn read_again_what_is_missing(&mut self, sink: &dyn ChunkSink) {
+    fn reread_missing(&mut self, sink: &dyn ChunkSink) {
         for (path, known) in &mut self.entries {
             if let Kind::File(body) = &known.kind
                 && !body.chunks(self.chunk_bytes).all(|at| sink.holds(&at.id))
@@ -298,7 +305,7 @@ impl TrackedFolder {
         }
     }
 
-    /// The state of the folder at the last look, for which the service was paused.
+    /// The state of the folder at the last scan, for which the service was paused.
     ///
     /// # Errors
     /// The folder is too large for a manifest.
@@ -314,9 +321,9 @@ impl TrackedFolder {
         }
         let mut first = BTreeMap::new();
         for (path, known) in &self.entries {
-            let other = known.twin.and_then(|twin| match first.get(&twin) {
+            let other = known.hard_link.and_then(|hard_link| match first.get(&hard_link) {
                 Some(other) => Some(RelPath::clone(other)),
-                None => first.insert(twin, path.clone()),
+                None => first.insert(hard_link, path.clone()),
             });
             match other {
                 Some(other) => builder.entry(path.clone(), Meta::default(), Kind::HardLink(other)),
@@ -327,13 +334,17 @@ impl TrackedFolder {
         builder.seal()
     }
 
-    /// What the last look skipped, or could not settle.
+    /// What the last scan skipped, or could not settle.
     pub fn report(&self) -> &CaptureReport {
         &self.report
     }
 
-    /// Looks at everything in a folder; `None` is the folder itself. What is known about its files still helps.
-    fn scan(&mut self, folder: Option<RelPath>, job: &mut Job<'_, '_>) -> Result<(), CaptureError> {
+    /// Scans everything in a folder; `None` is the folder itself. What is known about its files still helps.
+    fn scan_folder(
+        &mut self,
+        folder: Option<RelPath>,
+        job: &mut Job<'_, '_>,
+    ) -> Result<(), CaptureError> {
         let mut before = match &folder {
             None => {
                 self.postponed.clear();
@@ -351,22 +362,23 @@ impl TrackedFolder {
         let mut folders = vec![folder];
         while let Some(folder) = folders.pop() {
             let place = folder.as_ref().map_or_else(|| self.root.clone(), |it| job.root.shown(it));
-            let spot = match job.root.enter(folder.as_ref()) {
+            let entry_ref = match job.root.enter(folder.as_ref()) {
                 // It has just vanished, and its own folder reports that.
                 Err(error) if is_gone(&error) => continue,
                 other => other.map_err(name("list", &place))?,
             };
             // Changes that come after this line are reported, and those before it are seen.
-            if self.watch.as_mut().is_some_and(|watch| !watch.add(spot.folder, folder.clone())) {
+            if self.watch.as_mut().is_some_and(|watch| !watch.add(entry_ref.folder, folder.clone()))
+            {
                 (self.watch, self.watched) = (None, false);
             }
             if let Some(known) = folder.as_ref().and_then(|folder| self.entries.get_mut(folder))
-                && let Ok(meta) = super::meta_of(&spot)
+                && let Ok(meta) = super::meta_of(&entry_ref)
             {
                 self.changed |= known.meta != meta;
                 known.meta = meta;
             }
-            let listed = match spot.folder.list() {
+            let listed = match entry_ref.folder.list() {
                 Err(error) if folder.is_some() && is_gone(&error) => continue,
                 other => other.map_err(name("list", &place))?,
             };
@@ -386,7 +398,7 @@ impl TrackedFolder {
         Ok(())
     }
 
-    /// Looks at one entry. True if it is a folder.
+    /// Scans one entry. True if it is a folder.
     fn visit(
         &mut self,
         path: &RelPath,
@@ -395,7 +407,7 @@ impl TrackedFolder {
     ) -> Result<bool, CaptureError> {
         let found = match self.find(path, known.as_ref(), job) {
             // The service may have replaced the entry between two calls.
-            Err(CaptureError::Io { .. }) if !job.look.still => {
+            Err(CaptureError::Io { .. }) if !job.scan.still => {
                 self.postponed.insert(path.clone());
                 None
             }
@@ -423,39 +435,48 @@ impl TrackedFolder {
         if !path.parent().is_none_or(is_folder) {
             return Ok(None);
         }
-        let Some((spot, seen)) = walk::look(&mut job.root, path)? else { return Ok(None) };
+        let Some((entry_ref, seen)) = walk::scan(&mut job.root, path)? else { return Ok(None) };
         let walk::Seen { meta, kind, status } = seen;
         let device = status.device;
         let kind = match kind {
-            walk::Sort::Folder => Kind::Folder,
-            walk::Sort::Symlink(text) => Kind::Symlink(text),
-            walk::Sort::Whiteout => Kind::Whiteout,
-            walk::Sort::Special => {
+            walk::EntryKind::Folder => Kind::Folder,
+            walk::EntryKind::Symlink(text) => Kind::Symlink(text),
+            walk::EntryKind::Whiteout => Kind::Whiteout,
+            walk::EntryKind::Special => {
                 self.report.special.push(path.clone());
                 return Ok(None);
             }
-            walk::Sort::File { inode: twin } => {
-                let other = twin.and_then(|twin| self.entries.get(job.twins.get(&twin)?));
+            walk::EntryKind::File { inode: hard_link } => {
+                let other = hard_link
+                    .and_then(|hard_link| self.entries.get(job.hard_links.get(&hard_link)?));
                 let file = match other {
                     Some(other) => Some(other.clone()),
                     None => {
-                        self.file(path, (&spot, Stat::of(&status)), known, job.look, job.sink)?
+                        self.file(path, (&entry_ref, Stat::of(&status)), known, job.scan, job.sink)?
                     }
                 };
-                job.twins.extend(twin.map(|twin| (twin, path.clone())));
-                return Ok(file.map(|file| Known { meta, twin, device, ..file }));
+                job.hard_links.extend(hard_link.map(|hard_link| (hard_link, path.clone())));
+                return Ok(file.map(|file| Known { meta, hard_link, device, ..file }));
             }
         };
-        Ok(Some(Known { meta, kind, twin: None, stat: None, device, provable: false, busy: false }))
+        Ok(Some(Known {
+            meta,
+            kind,
+            hard_link: None,
+            stat: None,
+            device,
+            provable: false,
+            busy: false,
+        }))
     }
 
     /// The content of a file, as it is known or by reading it; `None` if it vanished.
     fn file(
         &mut self,
         path: &RelPath,
-        (spot, seen): (&Spot<'_>, Stat),
+        (entry_ref, seen): (&EntryRef<'_>, Stat),
         known: Option<&Known>,
-        Look { now_ns, open, still, full }: Look<'_>,
+        Scan { now_ns, open, still, full }: Scan<'_>,
         sink: &mut dyn ChunkSink,
     ) -> Result<Option<Known>, CaptureError> {
         let mut busy = false;
@@ -464,7 +485,7 @@ impl TrackedFolder {
             && let Kind::File(body) = &known.kind
         {
             let unchanged = known.provable
-                && (self.times_tell || self.watch.is_none())
+                && (self.times_are_reliable || self.watch.is_none())
                 && known.stat.as_ref().is_some_and(|stat| !open.are_mapped(stat.inode))
                 && known.stat == Some(seen)
                 && body.chunks(self.chunk_bytes).all(|at| sink.holds(&at.id));
@@ -483,7 +504,7 @@ impl TrackedFolder {
         }
         let attempts = if still { READ_ATTEMPTS } else { 1 };
         for attempt in 1..=attempts {
-            let Some(read) = read::read(spot, self.chunk_bytes, still, sink)? else { break };
+            let Some(read) = read::read(entry_ref, self.chunk_bytes, still, sink)? else { break };
             let Read { body, stat, settled, read_bytes } = read;
             self.report.read_bytes += read_bytes;
             if !settled && attempt < attempts {
@@ -503,7 +524,7 @@ impl TrackedFolder {
                     && stat.is_older_than(now_ns, open.may_change(stat.inode)),
                 meta: Meta::default(),
                 kind: Kind::File(body),
-                twin: None,
+                hard_link: None,
                 stat: Some(stat),
                 device: 0,
                 busy,
@@ -518,10 +539,10 @@ impl TrackedFolder {
 
 struct Job<'a, 's> {
     root: Cursor,
-    look: Look<'a>,
+    scan: Scan<'a>,
     sink: &'s mut dyn ChunkSink,
-    /// Files with several names that this look has seen.
-    twins: BTreeMap<(u64, u64), RelPath>,
+    /// Files with several names that this scan has seen.
+    hard_links: BTreeMap<(u64, u64), RelPath>,
 }
 
 fn open(real: &Path) -> Result<Cursor, CaptureError> {
@@ -529,7 +550,7 @@ fn open(real: &Path) -> Result<Cursor, CaptureError> {
 }
 
 /// Whether the file system at `root` changes the times of a file when a mapping of it is first written to.
-fn times_tell(root: &Folder) -> bool {
+fn times_are_reliable(root: &Folder) -> bool {
     const EXT4: u64 = 0xEF53;
     const XFS: u64 = 0x5846_5342;
     const BTRFS: u64 = 0x9123_683E;

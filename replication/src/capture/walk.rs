@@ -7,7 +7,7 @@ use std::path::Path;
 use hedgerow_sys::beneath::{Kind, Status};
 
 use super::{CaptureError, name};
-use crate::cursor::{Cursor, Spot, is_gone};
+use crate::cursor::{Cursor, EntryRef, is_gone};
 use crate::manifest::{Meta, XATTR_BYTES_MAX, XATTRS_MAX, Xattr};
 use crate::path::{Blob, RelPath};
 use crate::place::MARK;
@@ -16,18 +16,18 @@ use crate::place::MARK;
 /// overlayfs marks. Others (labels of the host's security modules) belong to the host.
 const XATTR_PREFIXES: [&[u8]; 4] =
     [b"user.", b"security.capability", b"system.posix_acl_", b"trusted.overlay."];
-/// A file system keeps repaired files there. It has this folder at its top, where a disk is mounted, and it is no
-/// part of a state.
+/// A file system keeps repaired files there. It has this folder at its top, where a disk is mounted, and it is not part of a
+/// state.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 const XATTR_LIST_BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct Seen {
     pub(super) meta: Meta,
-    pub(super) kind: Sort,
+    pub(super) kind: EntryKind,
     pub(super) status: Status,
 }
 
-pub(super) enum Sort {
+pub(super) enum EntryKind {
     /// `inode` is (device, number) if the file has more than one name.
     File {
         inode: Option<(u64, u64)>,
@@ -39,43 +39,46 @@ pub(super) enum Sort {
 }
 
 /// The entry at `path`, and its place; `None` if it has vanished.
-pub(super) fn look<'a>(
+pub(super) fn scan<'a>(
     root: &'a mut Cursor,
     path: &'a RelPath,
-) -> Result<Option<(Spot<'a>, Seen)>, CaptureError> {
+) -> Result<Option<(EntryRef<'a>, Seen)>, CaptureError> {
     let shown = root.shown(path);
-    let (status, spot) = match root.at(path).and_then(|spot| Ok((spot.status()?, spot))) {
-        Err(error) if is_gone(&error) => return Ok(None),
-        other => other.map_err(name("look at", &shown))?,
-    };
+    let (status, entry_ref) =
+        match root.at(path).and_then(|entry_ref| Ok((entry_ref.status()?, entry_ref))) {
+            Err(error) if is_gone(&error) => return Ok(None),
+            other => other.map_err(name("look at", &shown))?,
+        };
     let kind = match status.kind {
         Kind::File => {
-            Sort::File { inode: (status.names > 1).then_some((status.device, status.inode)) }
+            EntryKind::File { inode: (status.names > 1).then_some((status.device, status.inode)) }
         }
-        Kind::Folder => Sort::Folder,
+        Kind::Folder => EntryKind::Folder,
         Kind::Link => {
-            let text = spot.folder.read_link(spot.name).map_err(name("read link", &shown))?;
-            Sort::Symlink(Blob(text.into_os_string().into_vec()))
+            let text =
+                entry_ref.folder.read_link(entry_ref.name).map_err(name("read link", &shown))?;
+            EntryKind::Symlink(Blob(text.into_os_string().into_vec()))
         }
-        _ if status.whiteout => Sort::Whiteout,
-        _ => Sort::Special,
+        _ if status.whiteout => EntryKind::Whiteout,
+        _ => EntryKind::Special,
     };
-    let meta = meta_of(&spot, &status)?;
-    Ok(Some((spot, Seen { meta, kind, status })))
+    let meta = meta_of(&entry_ref, &status)?;
+    Ok(Some((entry_ref, Seen { meta, kind, status })))
 }
 
-pub(super) fn stat(spot: &Spot<'_>) -> Result<Status, CaptureError> {
-    spot.status().map_err(name("look at", &spot.shown))
+pub(super) fn stat(entry_ref: &EntryRef<'_>) -> Result<Status, CaptureError> {
+    entry_ref.status().map_err(name("look at", &entry_ref.shown))
 }
 
-pub(super) fn meta_of(spot: &Spot<'_>, status: &Status) -> Result<Meta, CaptureError> {
+pub(super) fn meta_of(entry_ref: &EntryRef<'_>, status: &Status) -> Result<Meta, CaptureError> {
     let (seconds, ns) = status.modified;
     Ok(Meta {
         mode: status.mode,
         uid: status.uid,
         gid: status.gid,
         mtime_ns: seconds.saturating_mul(1_000_000_000).saturating_add(ns.into()),
-        xattrs: xattrs(&spot.proc_path()).map_err(name("read the attributes of", &spot.shown))?,
+        xattrs: xattrs(&entry_ref.proc_path())
+            .map_err(name("read the attributes of", &entry_ref.shown))?,
     })
 }
 

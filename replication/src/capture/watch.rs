@@ -13,7 +13,7 @@ use rustix::io::{Errno, ioctl_fionread};
 
 use crate::path::RelPath;
 
-/// Room for reports that are read at once, in bytes.
+/// The size of the buffer for events, in bytes.
 const BUFFER_BYTES: usize = 32 << 10;
 
 /// The folders that the kernel watches for us.
@@ -40,13 +40,13 @@ pub(super) enum Changes {
 }
 
 impl Watch {
-    /// `None` if the system has no room for another queue.
+    /// `None` if the limit of inotify instances is reached.
     pub(super) fn new() -> Option<Self> {
         let queue = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok()?;
         Some(Self { queue, folders: BTreeMap::new() })
     }
 
-    /// Watches a folder, but not the folders in it. False if the system has no room for more.
+    /// Watches a folder, but not the folders in it. False if the limit of watches is reached.
     pub(super) fn add(&mut self, place: &Folder, folder: Option<RelPath>) -> bool {
         let flags = WatchFlags::MODIFY
             | WatchFlags::ATTRIB
@@ -114,7 +114,7 @@ impl Watch {
                 }
             }
             if what.contains(ReadFlags::MOVED_FROM) && what.contains(ReadFlags::ISDIR) {
-                // The watches would go on with the former names.
+                // The watches would continue with the former names.
                 let inside = path.inside();
                 let moved = |(number, folder): (&i32, &Option<RelPath>)| {
                     let folder = folder.as_ref()?;

@@ -2,7 +2,7 @@
 
 use super::frame::{Column, Frame, PREFIX_BYTES_MAX};
 use super::outline::{self, OUTLINE_CHUNK_BYTES};
-use super::row::Row;
+use super::sequence::Sequence;
 use super::steps::{Chunks, Step, StepReader};
 use super::{DeltaError, Head};
 use crate::chunk::{ChunkSink, ChunkSource};
@@ -32,7 +32,7 @@ impl<T: ChunkSource + ChunkSink> ChunkStore for T {
 /// Builds the new state from the frames of a delta. It builds at most [`Head::new_bytes`] of new chunks.
 pub struct Decoder {
     head: Head,
-    row: Row,
+    sequence: Sequence,
     /// The number of the new state's first chunk.
     first: usize,
     new_bytes: u64,
@@ -42,30 +42,30 @@ impl Decoder {
     /// Fails with [`DeltaError::AncestorMissing`] if the delta does not start from `old`.
     pub fn new(head: Head, old: Option<&SealedManifest>) -> Result<Self, DeltaError> {
         head.check()?;
-        let mut row = Row::new(head.chunk_bytes);
+        let mut sequence = Sequence::new(head.chunk_bytes);
         if let Some(from) = head.from {
             let old = old.filter(|old| old.hash() == from && old.chunk_bytes <= head.chunk_bytes);
-            row.push_state(old.ok_or(DeltaError::AncestorMissing { from })?);
+            sequence.push_state(old.ok_or(DeltaError::AncestorMissing { from })?);
         }
-        Ok(Self { head, first: row.chunks.len(), row, new_bytes: 0 })
+        Ok(Self { head, first: sequence.chunks.len(), sequence, new_bytes: 0 })
     }
 
     /// Applies the next frame. After [`DeltaError::Damaged`] the right frame may follow; other errors end the delta.
     pub fn frame(&mut self, bytes: &[u8], chunks: &mut dyn ChunkStore) -> Result<(), DeltaError> {
         let frame = Frame::open(&self.head, self.done(), bytes)?;
-        let mut columns = frame.unpack().ok_or_else(|| self.flaw("does not decompress"))?;
+        let mut columns = frame.unpack().ok_or_else(|| self.defect("does not decompress"))?;
         let prefix = self.prefix(StepReader::new(&columns), chunks)?;
         columns[Column::Literals as usize] =
-            frame.literals(&prefix).ok_or_else(|| self.flaw("does not decompress"))?;
+            frame.literals(&prefix).ok_or_else(|| self.defect("does not decompress"))?;
         let (mut steps, end) = (StepReader::new(&columns), self.done() + frame.chunks);
         while self.done() < end {
             match steps.chunks(end - self.done(), self.head.chunk_bytes) {
                 Some(Chunks::Kept { count, shift }) => self.keep(count, shift, chunks)?,
                 Some(Chunks::New { len }) => self.build(len, &mut steps, chunks)?,
-                None => return Err(self.flaw("has a wrong list of chunks")),
+                None => return Err(self.defect("has a wrong list of chunks")),
             }
         }
-        if steps.is_done() { Ok(()) } else { Err(self.flaw("has bytes left over")) }
+        if steps.is_done() { Ok(()) } else { Err(self.defect("has bytes left over")) }
     }
 
     /// Returns the new state if it is the state that the head names.
@@ -74,10 +74,10 @@ impl Decoder {
             return Err(DeltaError::Unfinished { done: self.done(), chunks: self.head.chunks() });
         }
         let wrong = || DeltaError::WrongResult { expected: self.head.to };
-        let content = &self.row.chunks[self.first..][..self.head.content_chunks as usize];
+        let content = &self.sequence.chunks[self.first..][..self.head.content_chunks as usize];
         let mut outline = Vec::new();
-        for number in self.first + content.len()..self.row.chunks.len() {
-            outline.extend(self.row.uncached(number, &mut |id| chunks.load(id))?);
+        for number in self.first + content.len()..self.sequence.chunks.len() {
+            outline.extend(self.sequence.uncached(number, &mut |id| chunks.load(id))?);
         }
         let bytes = outline::fill(&outline, content.iter().map(|(id, _)| *id))
             .filter(|bytes| ManifestHash::of(bytes) == self.head.to)
@@ -95,11 +95,11 @@ impl Decoder {
     ) -> Result<Vec<u8>, DeltaError> {
         let numbers = steps
             .prefix(PREFIX_BYTES_MAX / self.head.chunk_bytes as usize)
-            .filter(|numbers| numbers.iter().all(|number| *number < self.row.chunks.len()))
-            .ok_or_else(|| self.flaw("names a wrong prefix"))?;
+            .filter(|numbers| numbers.iter().all(|number| *number < self.sequence.chunks.len()))
+            .ok_or_else(|| self.defect("names a wrong prefix"))?;
         let mut prefix = Vec::new();
         for number in numbers {
-            prefix.extend_from_slice(self.row.content(number, &mut |id| chunks.load(id))?);
+            prefix.extend_from_slice(self.sequence.content(number, &mut |id| chunks.load(id))?);
         }
         Ok(prefix)
     }
@@ -111,13 +111,14 @@ impl Decoder {
         chunks: &mut dyn ChunkStore,
     ) -> Result<(), DeltaError> {
         for _ in 0..count {
-            let (number, offset) = self.row.locate(self.row.start(self.row.chunks.len()) + shift);
-            let Some(&(id, len)) = self.row.chunks.get(number).filter(|_| offset == 0) else {
-                return Err(self.flaw("keeps a chunk that is not there"));
+            let (number, offset) =
+                self.sequence.locate(self.sequence.start(self.sequence.chunks.len()) + shift);
+            let Some(&(id, len)) = self.sequence.chunks.get(number).filter(|_| offset == 0) else {
+                return Err(self.defect("keeps a chunk that is not there"));
             };
             // A file may have the same bytes as the old outline, which is in no store.
             if self.is_content()
-                && let Some(bytes) = self.row.outlines.remove(&id)
+                && let Some(bytes) = self.sequence.outlines.remove(&id)
             {
                 chunks.save(id, &bytes)?;
             }
@@ -134,12 +135,12 @@ impl Decoder {
     ) -> Result<(), DeltaError> {
         self.new_bytes += len as u64;
         if self.new_bytes > self.head.new_bytes {
-            return Err(self.flaw("has more new bytes than it declares"));
+            return Err(self.defect("has more new bytes than it declares"));
         }
         let mut chunk = Vec::with_capacity(len);
         while chunk.len() < len {
             let at = chunk.len();
-            match steps.step(len - at).ok_or_else(|| self.flaw("has a wrong step"))? {
+            match steps.step(len - at).ok_or_else(|| self.defect("has a wrong step"))? {
                 Step::Literal(bytes) => chunk.extend_from_slice(bytes),
                 Step::Copy { shift, len } => self.copy(&mut chunk, at + len, shift, chunks)?,
                 Step::Difference { shift, bytes } => {
@@ -152,12 +153,12 @@ impl Decoder {
         let id = ChunkId::of(&chunk);
         match self.is_content() {
             true => chunks.save(id, &chunk)?,
-            false => drop(self.row.outlines.insert(id, chunk)),
+            false => drop(self.sequence.outlines.insert(id, chunk)),
         }
         self.push(id, len as u32)
     }
 
-    /// Appends bytes of the row to `chunk` until it has the length `end`.
+    /// Appends bytes of the sequence to `chunk` until it has the length `end`.
     fn copy(
         &mut self,
         chunk: &mut Vec<u8>,
@@ -165,16 +166,16 @@ impl Decoder {
         shift: i64,
         chunks: &mut dyn ChunkStore,
     ) -> Result<(), DeltaError> {
-        let known = self.row.chunks.len();
+        let known = self.sequence.chunks.len();
         while chunk.len() < end {
             let (number, offset) =
-                self.row.locate(self.row.start(known) + chunk.len() as i64 + shift);
+                self.sequence.locate(self.sequence.start(known) + chunk.len() as i64 + shift);
             let source = match number < known {
-                true => self.row.content(number, &mut |id| chunks.load(id))?,
+                true => self.sequence.content(number, &mut |id| chunks.load(id))?,
                 false => &[],
             };
             if offset >= source.len() {
-                return Err(self.flaw("copies bytes that are not there"));
+                return Err(self.defect("copies bytes that are not there"));
             }
             chunk.extend_from_slice(&source[offset..source.len().min(offset + end - chunk.len())]);
         }
@@ -183,14 +184,14 @@ impl Decoder {
 
     fn push(&mut self, id: ChunkId, len: u32) -> Result<(), DeltaError> {
         if !self.is_content() && len > OUTLINE_CHUNK_BYTES {
-            return Err(self.flaw("has a list of files that is too long"));
+            return Err(self.defect("has a list of files that is too long"));
         }
-        self.row.chunks.push((id, len));
+        self.sequence.chunks.push((id, len));
         Ok(())
     }
 
     fn done(&self) -> u32 {
-        (self.row.chunks.len() - self.first) as u32
+        (self.sequence.chunks.len() - self.first) as u32
     }
 
     /// Whether the next chunk belongs to a file, and not to the outline.
@@ -198,7 +199,7 @@ impl Decoder {
         self.done() < self.head.content_chunks
     }
 
-    fn flaw(&self, why: &'static str) -> DeltaError {
+    fn defect(&self, why: &'static str) -> DeltaError {
         DeltaError::Malformed { chunk: self.done(), why }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// Frames may take this part of the spare processor time. The rest is the reserve for content that is harder to pack.
 const BUDGET: f64 = 0.7;
-/// The weight of a measurement falls to about a third after so many further bytes.
+/// The weight of a measurement falls to about a third after this many further bytes.
 const MEMORY_BYTES: f64 = 256.0 * 1024.0;
 /// The time for a shorter frame is mostly a fixed cost, such as a round trip.
 const SAMPLE_BYTES_MIN: usize = 16 << 10;
@@ -51,7 +51,7 @@ impl Effort {
         }
     }
 
-    /// The length of the prefix for so many bytes of literals. zstd indexes the prefix again for each frame.
+    /// The length of the prefix for this many bytes of literals. zstd indexes the prefix again for each frame.
     pub(super) fn prefix_bytes(self, literal_bytes: usize) -> usize {
         match self {
             Self::Fastest => 0,
@@ -89,14 +89,14 @@ pub struct Governor {
 }
 
 impl Governor {
-    /// Notes that the link needed `busy` for a frame of so many bytes. Time in which it had nothing to carry does not count.
+    /// Notes that the link needed `busy` for a frame of this many bytes. Time in which it had nothing to carry does not count.
     pub fn on_delivered(&mut self, bytes: u64, busy: Duration) {
         if bytes >= SAMPLE_BYTES_MIN as u64 {
             self.link.add(bytes as f64, bytes as f64, busy.as_secs_f64());
         }
     }
 
-    /// Notes that a frame of so many bytes took `cpu` of processor time, and `wall` by the clock.
+    /// Notes that a frame of this many bytes took `cpu` of processor time, and `wall` by the clock.
     pub fn on_frame(&mut self, effort: Effort, bytes: usize, cpu: Duration, wall: Duration) {
         if bytes >= SAMPLE_BYTES_MIN {
             let (bytes, cpu) = (bytes as f64, cpu.as_secs_f64());

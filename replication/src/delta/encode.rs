@@ -12,20 +12,20 @@ use super::frame::{self, Column, PLAIN_BYTES_MAX, PREFIX_BYTES_MAX};
 use super::index::{Index, Key, Role, key};
 use super::matcher::{Debt, Matcher};
 use super::outline::OUTLINE_CHUNK_BYTES;
-use super::row::Row;
+use super::sequence::Sequence;
 use super::steps::{Chunks, Step, StepWriter};
 use super::{DeltaError, Effort, Head};
 use crate::chunk::ChunkSource;
 use crate::manifest::{Manifest, SealedManifest};
 use crate::store::StoreError;
 
-/// The usual length of a frame. A cut loses the frame that is on its way.
+/// The usual length of a frame. A cut loses the frame that is in flight.
 const FRAME_BYTES: usize = 64 << 10;
-/// A frame covers at most so many bytes of new chunks, so that one call takes a short time.
+/// A frame covers at most this many bytes of new chunks, so that one call takes a short time.
 const READ_BYTES_MAX: usize = 16 << 20;
 /// A literal of this length may gain by a prefix.
 const PREFIX_LITERAL_BYTES_MIN: usize = 16;
-/// [`Encoder::update_index_in_part`] reads so many old bytes for each changed byte, within these limits.
+/// [`Encoder::update_index_in_part`] reads this many old bytes for each changed byte, within these limits.
 const INDEXED_FOR_EACH_BYTE: u64 = 16;
 const INDEXED_BYTES_MIN: u64 = 1 << 20;
 const INDEXED_BYTES_MAX: u64 = 128 << 20;
@@ -35,8 +35,8 @@ const INDEXED_BYTES_MAX: u64 = 128 << 20;
 /// It holds 8 MiB of chunks, the outlines of both states, and about 110 bytes for each chunk of the new state.
 pub struct Encoder {
     head: Head,
-    row: Row,
-    /// The first place of each chunk in the row.
+    sequence: Sequence,
+    /// The first place of each chunk in the sequence.
     numbers: HashMap<Key, u32>,
     /// For each chunk of the new state: the old chunk at the same place of the same file.
     homes: Vec<Option<u32>>,
@@ -45,7 +45,7 @@ pub struct Encoder {
     next: usize,
     /// The shift of the last copy.
     shift: i64,
-    /// So many plain bytes gave a frame of the usual length last time.
+    /// This many plain bytes gave a frame of the usual length last time.
     plain_goal: usize,
     /// The chunks of earlier frames of which more than a quarter were literals.
     fresh: Vec<usize>,
@@ -65,14 +65,14 @@ impl Encoder {
     pub fn new(new: &SealedManifest, old: Option<&SealedManifest>) -> Self {
         let chunk_bytes =
             old.map_or(0, |old| old.chunk_bytes).max(new.chunk_bytes).max(OUTLINE_CHUNK_BYTES);
-        let mut row = Row::new(chunk_bytes);
-        let old_outline = old.map_or(0, |old| row.push_state(old));
-        let first = row.chunks.len();
-        let outline = row.push_state(new);
+        let mut sequence = Sequence::new(chunk_bytes);
+        let old_outline = old.map_or(0, |old| sequence.push_state(old));
+        let first = sequence.chunks.len();
+        let outline = sequence.push_state(new);
         let (mut numbers, mut new_bytes) = (HashMap::with_capacity(first), 0);
-        for (number, chunk @ (id, len)) in row.chunks.iter().enumerate() {
+        for (number, chunk @ (id, len)) in sequence.chunks.iter().enumerate() {
             let known = *numbers.entry(key(id)).or_insert(number as u32) as usize;
-            if number >= first && (known == number || row.chunks[known] != *chunk) {
+            if number >= first && (known == number || sequence.chunks[known] != *chunk) {
                 new_bytes += u64::from(*len);
             }
         }
@@ -85,12 +85,12 @@ impl Encoder {
             new_bytes,
             chunk_bytes,
             content_chunks: (outline - first) as u32,
-            outline_chunks: (row.chunks.len() - outline) as u32,
+            outline_chunks: (sequence.chunks.len() - outline) as u32,
         };
-        let (shift, plain_goal) = (-row.start(first), 2 * FRAME_BYTES);
+        let (shift, plain_goal) = (-sequence.start(first), 2 * FRAME_BYTES);
         Self {
             head,
-            row,
+            sequence,
             numbers,
             homes,
             first,
@@ -112,7 +112,7 @@ impl Encoder {
     /// It reads the old chunks that the index lacks, up to `read_bytes_max`, and the replaced chunks first. An index
     /// that was used for the delta to the old state lacks none.
     pub fn update_index(&self, index: &mut Index, chunks: &dyn ChunkSource, read_bytes_max: u64) {
-        let (old, new) = self.row.chunks.split_at(self.first);
+        let (old, new) = self.sequence.chunks.split_at(self.first);
         let mut roles = vec![Role::Leaves; old.len()];
         for (id, _) in new {
             if let Some(role) = roles.get_mut(self.numbers[&key(id)] as usize) {
@@ -138,7 +138,7 @@ impl Encoder {
             if read_bytes > read_bytes_max {
                 break;
             }
-            if let Ok(bytes) = self.row.uncached(number, &mut |id| chunks.read_chunk(id)) {
+            if let Ok(bytes) = self.sequence.uncached(number, &mut |id| chunks.read_chunk(id)) {
                 index.insert(key, roles[number], &bytes);
             }
         }
@@ -158,7 +158,7 @@ impl Encoder {
         (self.next - self.first) as u32
     }
 
-    /// The next frame begins behind so many chunks: see [`DeltaReceiver::done`](super::DeltaReceiver::done).
+    /// The next frame begins behind this many chunks: see [`DeltaReceiver::done`](super::DeltaReceiver::done).
     pub fn resume_at(&mut self, done: u32) {
         self.next = self.first + done.min(self.head.chunks()) as usize;
         self.fresh.clear();
@@ -166,7 +166,7 @@ impl Encoder {
 
     /// True after the last frame.
     pub fn is_done(&self) -> bool {
-        self.next == self.row.chunks.len()
+        self.next == self.sequence.chunks.len()
     }
 
     /// Makes the next frame, and adds its chunks to the index. Call it until [`Encoder::is_done`].
@@ -194,12 +194,12 @@ impl Encoder {
         let mut draft =
             Draft { steps: StepWriter::default(), gaps: Gaps::new(), replaced: BTreeMap::new() };
         let (mut number, mut read_bytes) = (self.next, 0);
-        while number < self.row.chunks.len()
+        while number < self.sequence.chunks.len()
             && draft.steps.len_bytes() < self.plain_goal
             && read_bytes < new_bytes_max.clamp(1, READ_BYTES_MAX)
         {
             if let Some(kept) = self.kept(number) {
-                self.shift = self.row.start(kept.start) - self.row.start(number);
+                self.shift = self.sequence.start(kept.start) - self.sequence.start(number);
                 let run = Chunks::Kept { count: kept.len() as u32, shift: self.shift };
                 draft.steps.chunks(run, self.head.chunk_bytes);
                 number += kept.len();
@@ -224,8 +224,8 @@ impl Encoder {
 
     /// The earlier chunks that are equal to the chunks from `number` on.
     fn kept(&self, number: usize) -> Option<Range<usize>> {
-        let all = &self.row.chunks;
-        let (shifted, _) = self.row.locate(self.row.start(number) + self.shift);
+        let all = &self.sequence.chunks;
+        let (shifted, _) = self.sequence.locate(self.sequence.start(number) + self.shift);
         let anywhere = self.numbers[&key(&all[number].0)] as usize;
         let mut sources = self.home(number).into_iter().chain([shifted, anywhere]);
         let source = sources.find(|source| *source < number && all[*source] == all[number])?;
@@ -241,14 +241,15 @@ impl Encoder {
         chunks: &dyn ChunkSource,
         draft: &mut Draft,
     ) -> Result<usize, StoreError> {
-        let new = &self.row.uncached(number, &mut |id| chunks.read_chunk(id))?;
-        let (id, len) = self.row.chunks[number];
+        let new = &self.sequence.uncached(number, &mut |id| chunks.read_chunk(id))?;
+        let (id, len) = self.sequence.chunks[number];
         if new.len() != len as usize {
             return Err(StoreError::ChunkMissing { id });
         }
-        let home = self.home(number).map(|home| self.row.start(home) - self.row.start(number));
+        let home =
+            self.home(number).map(|home| self.sequence.start(home) - self.sequence.start(number));
         let mut matcher = Matcher {
-            row: &mut self.row,
+            sequence: &mut self.sequence,
             chunks,
             index,
             debt: &mut self.debt,
@@ -275,24 +276,24 @@ impl Encoder {
 
     /// Chooses chunks that resemble the literals of the frame, and names them in the frame. Returns their content.
     fn prefix(&mut self, draft: &mut Draft, chunks: &dyn ChunkSource, effort: Effort) -> Vec<u8> {
-        let room = effort.prefix_bytes(draft.literal_bytes());
+        let capacity = effort.prefix_bytes(draft.literal_bytes());
         let mut replaced: Vec<_> = draft.replaced.range(..self.next).collect();
         replaced.sort_by_key(|(_, bytes)| std::cmp::Reverse(**bytes));
         let fresh = self.fresh.iter().rev().filter(|number| **number < self.next);
-        let fresh = fresh.take(room / 2 / self.head.chunk_bytes as usize);
+        let fresh = fresh.take(capacity / 2 / self.head.chunk_bytes as usize);
         let (mut numbers, mut bytes) = (Vec::new(), 0);
         let read = &mut |id: &_| chunks.read_chunk(id);
         let candidates = fresh.chain(replaced.iter().map(|(number, _)| *number));
         for number in candidates.take(PREFIX_BYTES_MAX / self.head.chunk_bytes as usize) {
-            if bytes < room && !numbers.contains(number) {
-                bytes += self.row.chunks[*number].1 as usize;
+            if bytes < capacity && !numbers.contains(number) {
+                bytes += self.sequence.chunks[*number].1 as usize;
                 numbers.push(*number);
             }
         }
         numbers.sort_unstable();
         let mut prefix = Vec::with_capacity(bytes);
         numbers.retain(|number| {
-            let content = self.row.content(*number, read).unwrap_or_default();
+            let content = self.sequence.content(*number, read).unwrap_or_default();
             prefix.extend_from_slice(content);
             !content.is_empty()
         });

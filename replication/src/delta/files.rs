@@ -111,7 +111,7 @@ pub fn make(old: &Path, new: &Path, delta: &Path, effort: Effort) -> Result<Summ
     let mut encoder = Encoder::new(&new, Some(&old));
     encoder.update_index(&mut index, &chunks, u64::MAX);
     drop((old, new));
-    let scratch = Scratch::beside(delta)?;
+    let scratch = WorkDir::beside(delta)?;
     let path = scratch.0.join("delta");
     let mut file = File::create(&path).map_err(failed("create", delta))?;
     let mut put = |bytes: &[u8]| {
@@ -137,7 +137,7 @@ pub fn apply(old: &Path, delta: &Path, out: &Path) -> Result<(), FileError> {
     let mut chunks = FileChunks::default();
     let mut decoder = Decoder::new(head, Some(&chunks.read(old, Side::Old)?))
         .map_err(|_| FileError::OtherOld(old.to_owned()))?;
-    let scratch = Scratch::beside(out)?;
+    let scratch = WorkDir::beside(out)?;
     let mut spill = chunks.spill_to(scratch.0.join("chunks"))?;
     while let Some(frame) = records.next()? {
         decoder.frame(&frame, &mut spill).map_err(|error| records.refused(error))?;
@@ -220,9 +220,9 @@ impl<'a> Records<'a> {
 }
 
 /// A private folder on the disk of an output. It is removed when this is dropped.
-struct Scratch(PathBuf);
+struct WorkDir(PathBuf);
 
-impl Scratch {
+impl WorkDir {
     fn beside(output: &Path) -> Result<Self, FileError> {
         use std::os::unix::fs::DirBuilderExt;
         let mut number = 0u64;
@@ -236,7 +236,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for WorkDir {
     fn drop(&mut self) {
         _ = remove_tree(&self.0);
     }

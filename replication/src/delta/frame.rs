@@ -65,10 +65,10 @@ impl<'a> Frame<'a> {
 
     fn parse(mut body: Reader<'a>) -> Option<Self> {
         let mut frame = Self { chunks: body.varint()?, columns: [(0, &[]); COLUMNS] };
-        let mut room = PLAIN_BYTES_MAX;
+        let mut capacity = PLAIN_BYTES_MAX;
         for column in &mut frame.columns {
             let (plain, stored) = (body.varint()? as usize, body.varint()? as usize);
-            room = room.checked_sub(plain.max(stored))?;
+            capacity = capacity.checked_sub(plain.max(stored))?;
             *column = (plain, body.bytes(stored)?);
         }
         body.is_empty().then_some(frame)

@@ -13,7 +13,7 @@ use crate::wire::{self, Magic, WireError};
 /// The longest head, in bytes.
 pub const HEAD_BYTES_MAX: usize = 256;
 const MAGIC: Magic = *b"HGD\x01";
-/// A manifest has no room for more names.
+/// A manifest has no space for more names.
 const CONTENT_CHUNKS_MAX: u32 = (MANIFEST_BYTES_MAX / 32) as u32;
 
 /// Names the two states of a delta, and limits the work of its receiver.
@@ -83,7 +83,7 @@ impl Head {
         self.new_bytes + outline + u64::from(self.chunks()) * 128 + 1024
     }
 
-    /// A receiver writes at most so many bytes.
+    /// A receiver writes at most this many bytes.
     pub(crate) fn reserved_bytes(&self) -> u64 {
         self.frames_bytes_max() + self.pack_bytes_max()
     }

@@ -1,8 +1,8 @@
 //! The block index: finds the chunk and the offset of 32 given bytes.
 //!
-//! A hash table holds one block of every `stride` bytes. An entry names its chunk by a *slot*, so it stays true
-//! wherever the chunk lies in later states. When a chunk leaves the state, its slot gets a new generation. This frees
-//! all entries of the chunk at once. The index gives only hints: the matcher compares the bytes.
+//! A hash table holds one block of every `stride` bytes. An entry names its chunk by a *slot*, so it stays true wherever the
+//! chunk is in later states. When a chunk leaves the state, its slot gets a new generation. This frees all entries of the chunk
+//! at once. The index gives only hints: the matcher compares the bytes.
 
 use std::collections::HashSet;
 use std::fmt;

@@ -1,40 +1,40 @@
 //! Finds the parts of a new chunk that the receiver has already.
 //!
-//! The first pass finds *anchors*: long copies, with a shift that was good of late or by the index. The second pass
-//! looks for short copies between two anchors, with the shifts of these anchors. So a changed number in a moved
-//! record costs only its own bytes. bsdiff rests on the same idea (Percival, 2003).
+//! The first pass finds *anchors*: long copies, with a shift that was good recently or by the index. The second pass looks for
+//! short copies between two anchors, with the shifts of these anchors. So a changed number in a moved record costs only its own
+//! bytes. bsdiff rests on the same idea (Percival, 2003).
 
 use std::collections::HashMap;
 use std::ops::Range;
 
 use super::index::{BLOCK_BYTES, Index, Key};
-use super::row::Row;
+use super::sequence::Sequence;
 use crate::chunk::ChunkSource;
 
 /// The shortest anchor with a known shift.
 const ANCHOR_BYTES_MIN: usize = 24;
 /// The shortest anchor from the index. Its shift costs about four bytes.
 const FAR_BYTES_MIN: usize = 48;
-/// Records of one kind often share shorter stretches by chance.
+/// Records of one kind often share shorter ranges by chance.
 const LONG_BYTES_MIN: usize = 128;
-/// A new shift must match so many bytes that the known shifts miss.
+/// A new shift must match this many bytes that the known shifts miss.
 const GAIN_BYTES_MIN: usize = 20;
-/// The shortest copy that goes on with the same shift after a few bytes.
+/// The shortest copy that continues with the same shift after a few bytes.
 const SHORT_BYTES_MIN: usize = 4;
 /// "A few bytes" in that rule.
 const NEAR_BYTES: usize = 12;
 /// The shortest copy elsewhere between two anchors.
 const LONE_BYTES_MIN: usize = 20;
-/// The search for an anchor advances by so many bytes.
+/// The search for an anchor advances by this many bytes.
 const WINDOW_BYTES: usize = 256;
-/// Following a hint of the index costs as much as so many look-ups.
+/// Following a hint of the index costs as much as this many look-ups.
 const HINT_WORK: usize = 100;
-/// A byte of a long copy is worth so many look-ups.
+/// A byte of a long copy is worth this many look-ups.
 const BYTE_WORTH: usize = 32;
 /// So much [`Debt`] makes look-ups rarer.
 const DEBT_LEVEL: usize = 32 << 10;
 
-/// The bytes `start..end` of the new chunk are in the row with this shift.
+/// The bytes `start..end` of the new chunk are in the sequence with this shift.
 #[derive(Clone, Copy)]
 pub(super) struct Match {
     pub(super) start: usize,
@@ -66,11 +66,11 @@ impl Debt {
 
 /// The search in one new chunk.
 pub(super) struct Matcher<'a> {
-    pub(super) row: &'a mut Row,
+    pub(super) sequence: &'a mut Sequence,
     pub(super) chunks: &'a dyn ChunkSource,
     pub(super) index: &'a Index,
     pub(super) debt: &'a mut Debt,
-    /// The first place of each chunk in the row.
+    /// The first place of each chunk in the sequence.
     pub(super) numbers: &'a HashMap<Key, u32>,
     /// The number of the new chunk. The receiver has only the chunks before it.
     pub(super) number: usize,
@@ -91,7 +91,7 @@ impl Matcher<'_> {
         all
     }
 
-    /// The bytes of the row that lie at `at` with this shift, up to the end of their chunk.
+    /// The bytes of the sequence that lie at `at` with this shift, up to the end of their chunk.
     #[inline]
     pub(super) fn source(&mut self, at: usize, shift: i64) -> &[u8] {
         let (number, offset) = self.locate(at, shift);
@@ -99,7 +99,7 @@ impl Matcher<'_> {
     }
 
     pub(super) fn locate(&self, at: usize, shift: i64) -> (usize, usize) {
-        self.row.locate(self.row.start(self.number) + at as i64 + shift)
+        self.sequence.locate(self.sequence.start(self.number) + at as i64 + shift)
     }
 
     fn anchors(&mut self, mut shifts: [i64; 3]) -> Vec<Match> {
@@ -113,8 +113,8 @@ impl Matcher<'_> {
                 true => near.end,
                 false => near.start,
             });
-            let rivals = [shifts[0], near.map_or(shifts[2], |near| near.shift)];
-            let Some(mut found) = self.by_index(at..to, rivals).or(near) else {
+            let alternatives = [shifts[0], near.map_or(shifts[2], |near| near.shift)];
+            let Some(mut found) = self.by_index(at..to, alternatives).or(near) else {
                 at = to;
                 continue;
             };
@@ -133,7 +133,7 @@ impl Matcher<'_> {
     }
 
     /// The first match that the index knows, and that is better than the rival shifts.
-    fn by_index(&mut self, starts: Range<usize>, rivals: [i64; 2]) -> Option<Match> {
+    fn by_index(&mut self, starts: Range<usize>, alternatives: [i64; 2]) -> Option<Match> {
         let step = self.debt.step();
         for at in (starts.start.next_multiple_of(step)..starts.end).step_by(step) {
             self.debt.add(1);
@@ -141,16 +141,16 @@ impl Matcher<'_> {
                 continue;
             };
             let Some(number) = self.numbers.get(&key) else { continue };
-            let source = self.row.start(*number as usize) + offset as i64;
-            let shift = source - self.row.start(self.number) - at as i64;
-            if rivals.contains(&shift) {
+            let source = self.sequence.start(*number as usize) + offset as i64;
+            let shift = source - self.sequence.start(self.number) - at as i64;
+            if alternatives.contains(&shift) {
                 continue;
             }
             self.debt.add(HINT_WORK);
             let found = self.grow(at, shift, 0..self.new.len());
             if found.end >= at + BLOCK_BYTES
                 && found.end - found.start >= FAR_BYTES_MIN
-                && rivals.iter().all(|rival| self.misses_much(found, *rival))
+                && alternatives.iter().all(|alternative| self.misses_much(found, *alternative))
             {
                 self.debt.pay(found.end - found.start);
                 return Some(found);
@@ -216,7 +216,7 @@ impl Matcher<'_> {
             let words = old.len().min(new.len()).saturating_sub(3).min(search.end - at);
             let equal = (0..words).step_by(step).find(|&at| old[at..at + 4] == new[at..at + 4]);
             let Some(skipped) = equal else {
-                at += self.row.start(1) as usize - self.locate(at, shift).1;
+                at += self.sequence.start(1) as usize - self.locate(at, shift).1;
                 continue;
             };
             let found = self.grow(at + skipped, shift, bounds.clone());
@@ -259,7 +259,7 @@ impl Matcher<'_> {
             return &[];
         }
         let read = &mut |id: &_| Ok(self.chunks.read_chunk(id).unwrap_or_default());
-        self.row.content(number, read).unwrap_or_default()
+        self.sequence.content(number, read).unwrap_or_default()
     }
 }
 

@@ -4,7 +4,7 @@
 //! because a manifest that is encoded again may have another hash.
 //!
 //! ```text
-//! outline = (length | so many bytes of the manifest | number of names that follow them)*
+//! outline = (length | this many bytes of the manifest | number of names that follow them)*
 //! ```
 
 use crate::chunk::CHUNK_BYTES;

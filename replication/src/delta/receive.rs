@@ -1,8 +1,8 @@
 //! Receives a delta into a store, and resumes it after a cut or a crash.
 //!
-//! Frames are appended to a file, each behind its length. Progress needs no other record: the frames are checked
-//! again, and the delta goes on behind the last good frame. The last frame stays in memory. So a delta of one frame,
-//! which is the usual case, writes and syncs nothing but its pack.
+//! Frames are appended to a file, each behind its length. Progress needs no other record: the frames are checked again, and the
+//! delta continues behind the last good frame. The last frame stays in memory. So a delta of one frame, which is the usual case,
+//! writes and syncs nothing but its pack.
 
 use super::frame::{FRAME_BYTES_MAX, Frame};
 use super::{ChunkStore, Decoder, DeltaError, Head};
@@ -39,22 +39,22 @@ impl DeltaReceiver {
         head.check()?;
         store.check_conflict(instance, head.ckpt, head.to)?;
         let disk = store.disk().clone();
-        let shelf = store.ensure_shelf(instance)?;
-        if let Some(from) = head.from.filter(|from| shelf.state_of(*from).is_none()) {
+        let pack_set = store.ensure_pack_set(instance)?;
+        if let Some(from) = head.from.filter(|from| pack_set.state_of(*from).is_none()) {
             return Err(DeltaError::AncestorMissing { from });
         }
         let mut receiver = Self {
             disk,
             instance: instance.to_owned(),
             head,
-            head_path: shelf.head_path(head.id()),
-            part_path: shelf.part_path(head.id()),
+            head_path: pack_set.head_path(head.id()),
+            part_path: pack_set.part_path(head.id()),
             part: None,
             end: 0,
             last: None,
             done: 0,
         };
-        if shelf.incoming.contains_key(&head.id()) {
+        if pack_set.incoming.contains_key(&head.id()) {
             receiver.find_progress()?;
         } else {
             store.drop_transfers(instance)?;
@@ -64,7 +64,7 @@ impl DeltaReceiver {
         Ok(receiver)
     }
 
-    /// The number of chunks that have arrived. The sender goes on there: [`Encoder::resume_at`](super::Encoder::resume_at).
+    /// The number of chunks that have arrived. The sender continues there: [`Encoder::resume_at`](super::Encoder::resume_at).
     pub fn done(&self) -> u32 {
         self.done
     }

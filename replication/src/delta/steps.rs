@@ -1,8 +1,8 @@
 //! The content of the columns of a frame: the steps that build its chunks.
 //!
-//! The *shift* of a step is the position of its source in the row, minus the position of its target. Bytes that moved
-//! together have one shift, whatever changed between them. Both sides remember the last [`RECENT`] shifts of a frame.
-//! The *code* of a shift is its place in this list. A new shift has [`RECENT`] plus the place of the nearest one.
+//! The *shift* of a step is the position of its source in the sequence, minus the position of its target. Bytes that moved
+//! together have one shift, whatever changed between them. Both sides remember the last [`RECENT`] shifts of a frame. The *code*
+//! of a shift is its place in this list. A new shift has [`RECENT`] plus the place of the nearest one.
 //!
 //! | column | content, numbers in LEB128 |
 //! |---|---|
@@ -32,7 +32,7 @@ const SHORT_BYTES_MAX: usize = 8;
 /// The next chunks of the new state.
 #[derive(Clone, Copy)]
 pub(super) enum Chunks {
-    /// Chunks that are in the row already.
+    /// Chunks that are in the sequence already.
     Kept { count: u32, shift: i64 },
     /// One chunk, whose steps follow.
     New { len: usize },
@@ -252,7 +252,7 @@ impl Makeup {
         self.kept_chunks + self.new_chunks
     }
 
-    /// Counts a frame of so many chunks.
+    /// Counts a frame of this many chunks.
     pub(super) fn add(&mut self, columns: &Columns, chunks: u32, chunk_bytes: u32) -> Option<()> {
         let (mut reader, end) = (StepReader::new(columns), self.chunks() + chunks);
         while self.chunks() < end {

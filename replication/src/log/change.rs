@@ -80,15 +80,15 @@ impl<'a> Change<'a> {
     }
 
     /// Why no log may hold this change.
-    pub(super) fn flaw(&self) -> Option<&'static str> {
+    pub(super) fn defect(&self) -> Option<&'static str> {
         let may_be_root = matches!(self, Self::Stamp { .. } | Self::Xattr { .. });
-        let is_sound = |it: &[u8]| (may_be_root && it.is_empty()) || path::flaw(it).is_none();
-        if !self.paths().all(is_sound) {
+        let is_valid = |it: &[u8]| (may_be_root && it.is_empty()) || path::defect(it).is_none();
+        if !self.paths().all(is_valid) {
             return Some("has a path that is not inside the folder");
         }
         let fits = |offset: u64, more: u64| offset.saturating_add(more) <= i64::MAX as u64;
         let is_text = |it: &[u8], max| (1..=max).contains(&it.len()) && !it.contains(&0);
-        let is_sound = match *self {
+        let is_valid = match *self {
             Self::Write { offset, bytes, .. } => {
                 bytes.len() <= WRITE_BYTES_MAX && fits(offset, bytes.len() as u64)
             }
@@ -105,6 +105,6 @@ impl<'a> Change<'a> {
             }
             _ => true,
         };
-        (!is_sound).then_some("has a value beyond its limit")
+        (!is_valid).then_some("has a value beyond its limit")
     }
 }

@@ -43,7 +43,7 @@ struct Tail {
     unsynced_bytes: usize,
     /// Whether the file has grown since the last sync.
     has_grown: bool,
-    /// So many zeros are written ahead the next time.
+    /// This many zeros are written ahead the next time.
     ahead_bytes: u64,
 }
 
@@ -77,7 +77,7 @@ impl Inbox {
         self.end
     }
 
-    /// Bytes that were found behind the last sound record, and erased. A power cut leaves some that were never confirmed.
+    /// Bytes that were found behind the last intact record, and erased. A power cut leaves some that were never confirmed.
     /// Without one, the disk has damaged a record.
     pub fn dropped_bytes(&self) -> u64 {
         self.dropped_bytes
@@ -110,7 +110,7 @@ impl Inbox {
                 // The end of the inbox must be between two of these records.
                 verify(self.end, new)?;
             }
-            if new.len() as u64 > self.room_bytes() {
+            if new.len() as u64 > self.allocated_bytes() {
                 return Err(LogError::Full);
             }
             self.on_disk(|inbox| if new.is_empty() { Ok(()) } else { inbox.write(new, next) })?;
@@ -130,8 +130,8 @@ impl Inbox {
     pub fn sync(&mut self) -> Result<Position, LogError> {
         self.on_disk(|inbox| {
             if inbox.tail.as_ref().is_some_and(Tail::wants_zeros) {
-                let room_bytes = inbox.room_bytes();
-                inbox.tail.iter_mut().for_each(|tail| tail.fill_ahead(room_bytes));
+                let allocated_bytes = inbox.allocated_bytes();
+                inbox.tail.iter_mut().for_each(|tail| tail.fill_ahead(allocated_bytes));
             }
             inbox.tail.as_mut().map_or(Ok(()), Tail::sync)
         })?;
@@ -201,7 +201,7 @@ impl Inbox {
     }
 
     /// How many bytes may be appended.
-    fn room_bytes(&self) -> u64 {
+    fn allocated_bytes(&self) -> u64 {
         let closed = self.closed.values().map(|len| FILE_BYTES_MIN.max(*len));
         INBOX_BYTES_MAX.saturating_sub(closed.fold(self.end.offset, u64::saturating_add))
     }
@@ -226,9 +226,9 @@ impl Tail {
         self.has_grown && self.unsynced_bytes < BULK_BYTES_MIN
     }
 
-    fn fill_ahead(&mut self, room_bytes: u64) {
-        // They only save time, so a full disk is no failure yet.
-        _ = self.write_zeros(self.segment.len_bytes, self.ahead_bytes.min(room_bytes));
+    fn fill_ahead(&mut self, allocated_bytes: u64) {
+        // They only save time, so a full disk is not a failure yet.
+        _ = self.write_zeros(self.segment.len_bytes, self.ahead_bytes.min(allocated_bytes));
         self.ahead_bytes = AHEAD_BYTES_MAX.min(self.ahead_bytes * 2);
     }
 
@@ -251,9 +251,9 @@ impl Tail {
     /// Makes the records before `end` durable. What is behind them is erased, so that it never joins later records.
     fn repair(&mut self, end: u64, stray_bytes: u64) -> io::Result<()> {
         let start = end.saturating_sub(UNSYNCED_BYTES_MAX as u64);
-        let mut doubted = vec![0; (end - start) as usize];
-        self.segment.file.read_at(start, &mut doubted)?;
-        self.write(start, &doubted)?;
+        let mut maybe_unsynced = vec![0; (end - start) as usize];
+        self.segment.file.read_at(start, &mut maybe_unsynced)?;
+        self.write(start, &maybe_unsynced)?;
         self.write_zeros(end, stray_bytes)?;
         self.unsynced_bytes = 0;
         self.segment.file.sync_data()

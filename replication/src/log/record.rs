@@ -71,7 +71,7 @@ pub(super) fn decode(whole: &[u8], at: Position) -> Result<Record<'_>, LogError>
         _ if (record == Record::Begin) != (at.offset == 0) => damaged("is out of place"),
         // So every chain of segments has an end.
         Record::Next(id) if id <= at.state => damaged("leads back to an earlier state"),
-        Record::Change(change) => change.flaw().map_or(Ok(record), damaged),
+        Record::Change(change) => change.defect().map_or(Ok(record), damaged),
         Record::Begin | Record::Next(_) => Ok(record),
     }
 }

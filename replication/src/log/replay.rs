@@ -22,7 +22,7 @@ use self::files::{Files, punch};
 use self::rights::{above, with_rights};
 use super::segment::Segment;
 use super::{Change, LogError, NewEntry, Position, Stamp};
-use crate::cursor::Spot;
+use crate::cursor::EntryRef;
 use crate::manifest::{CkptId, Meta};
 use crate::restore::{RestoreError, RestoreOptions, may_refuse_meta, set_meta};
 use crate::vfs::{OsVfs, Vfs};
@@ -37,7 +37,7 @@ pub struct Replayed {
     pub bytes: u64,
     /// The position at which the folder is now.
     pub end: Position,
-    /// Bytes behind `end` that are no sound records, as for [`Inbox::dropped_bytes`](super::Inbox::dropped_bytes).
+    /// Bytes behind `end` that are not intact records, as for [`Inbox::dropped_bytes`](super::Inbox::dropped_bytes).
     pub dropped_bytes: u64,
 }
 
@@ -149,8 +149,8 @@ impl Target {
 
     fn stamp(&mut self, path: &[u8], Stamp { mode, uid, gid, mtime_ns }: Stamp) -> io::Result<()> {
         let (meta, options) = (Meta { mode, uid, gid, mtime_ns, xattrs: Vec::new() }, self.options);
-        self.at(path, above(path), |spot| {
-            set_meta(&meta, spot, None, options).map_err(|error| match error {
+        self.at(path, above(path), |entry_ref| {
+            set_meta(&meta, entry_ref, None, options).map_err(|error| match error {
                 RestoreError::Io { source, .. } => source,
                 other => io::Error::other(other),
             })
@@ -161,10 +161,12 @@ impl Target {
     fn xattr(&mut self, path: &[u8], name: &[u8], value: Option<&[u8]>) -> io::Result<()> {
         // Only these need the right to write. An access list sets the mode, which must not be put back then.
         let needs = if name.starts_with(b"user.") { Some(path) } else { above(path) };
-        let set = self.at(path, needs, |spot| {
+        let set = self.at(path, needs, |entry_ref| {
             let set = match value {
-                Some(it) => rustix::fs::lsetxattr(spot.proc_path(), name, it, XattrFlags::empty()),
-                None => rustix::fs::lremovexattr(spot.proc_path(), name),
+                Some(it) => {
+                    rustix::fs::lsetxattr(entry_ref.proc_path(), name, it, XattrFlags::empty())
+                }
+                None => rustix::fs::lremovexattr(entry_ref.proc_path(), name),
             };
             match set {
                 // The kernel removes some by itself, such as the capabilities of a file that is written to.
@@ -174,8 +176,9 @@ impl Target {
         });
         // This test changes the mode, so it must not come before the attempt with all rights.
         set.or_else(|error| {
-            let may_refuse =
-                self.at(path, above(path), |spot| Ok(may_refuse_meta(spot, &spot.status()?)));
+            let may_refuse = self.at(path, above(path), |entry_ref| {
+                Ok(may_refuse_meta(entry_ref, &entry_ref.status()?))
+            });
             if may_refuse.unwrap_or(false) { Ok(()) } else { Err(error) }
         })
     }
@@ -185,7 +188,7 @@ impl Target {
         &mut self,
         path: &[u8],
         needs: Option<&[u8]>,
-        act: impl Fn(&Spot<'_>) -> io::Result<T>,
+        act: impl Fn(&EntryRef<'_>) -> io::Result<T>,
     ) -> io::Result<T> {
         let Self { root, files, .. } = self;
         let parent = above(path).unwrap_or_default();
@@ -193,7 +196,7 @@ impl Target {
         // An earlier write must not set its time and its mode afterwards.
         files.close(&with_rights(root, above(path).as_slice(), || root.status(os(path)))?)?;
         with_rights(root, needs.as_slice(), || {
-            act(&Spot { folder: &root.folder(os(parent))?, name, shown: PathBuf::new() })
+            act(&EntryRef { folder: &root.folder(os(parent))?, name, shown: PathBuf::new() })
         })
     }
 

@@ -1,4 +1,4 @@
-//! What a stretch of the log has changed, so that a capture reads nothing else.
+//! What a range of the log has changed, so that a capture reads nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,7 +17,7 @@ pub struct Touched {
     pub(crate) from: Position,
     pub(crate) to: Position,
     /// By inode number.
-    pub(crate) files: BTreeMap<u64, Parts>,
+    pub(crate) files: BTreeMap<u64, Ranges>,
     /// `None` if any name may have changed.
     pub(crate) names: Option<Names>,
     ranges: usize,
@@ -37,7 +37,7 @@ pub(crate) struct Names {
 
 /// Parts of a file: the ends of ranges by their starts, in bytes. No two of them touch.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Parts(BTreeMap<u64, u64>);
+pub(crate) struct Ranges(BTreeMap<u64, u64>);
 
 impl Touched {
     /// Reads the log of a [`Writer`](super::Writer), which must have flushed `to`.
@@ -65,7 +65,7 @@ impl Touched {
         (at == to && touched.files.len() <= FILES_MAX).then_some(touched)
     }
 
-    /// Whether the stretch has no change.
+    /// Whether the range has no change.
     pub fn is_empty(&self) -> bool {
         self.files.is_empty() && self.names.as_ref().is_some_and(|names| names.bytes == 0)
     }
@@ -82,19 +82,19 @@ impl Touched {
         }
         match change {
             Change::Write { inode, offset, bytes, .. } => {
-                self.add_part(inode, offset..offset + bytes.len() as u64);
+                self.add_range(inode, offset..offset + bytes.len() as u64);
             }
             Change::Hole { inode, offset, length, .. }
             | Change::Omitted { inode, offset, length, .. } => {
-                self.add_part(inode, offset..offset + length);
+                self.add_range(inode, offset..offset + length);
             }
             // The file may grow again, and has zeros there then.
-            Change::Resize { inode, size, .. } => self.add_part(inode, size..u64::MAX),
+            Change::Resize { inode, size, .. } => self.add_range(inode, size..u64::MAX),
             Change::Create { path, inode, .. } => {
-                self.add_part(inode, WHOLE);
+                self.add_range(inode, WHOLE);
                 self.add_name(path, true);
             }
-            Change::Touch { inode } => self.add_part(inode, WHOLE),
+            Change::Touch { inode } => self.add_range(inode, WHOLE),
             Change::Link { from, to } => {
                 self.add_name(from, false);
                 self.add_name(to, true);
@@ -106,7 +106,7 @@ impl Touched {
         }
     }
 
-    fn add_part(&mut self, inode: u64, range: Range<u64>) {
+    fn add_range(&mut self, inode: u64, range: Range<u64>) {
         let parts = self.files.entry(inode).or_default();
         self.ranges -= parts.0.len();
         parts.add(range);
@@ -117,7 +117,7 @@ impl Touched {
     }
 
     fn add_name(&mut self, path: &[u8], is_replaced: bool) {
-        // Each look is at the root itself.
+        // Each scan inspects the root itself anyway.
         let (Some(names), Ok(path)) = (&mut self.names, RelPath::new(path)) else { return };
         let cost = path.as_bytes().len() + NAME_OVERHEAD_BYTES;
         if is_replaced && path.parent().is_some_and(|parent| names.changed.insert(parent)) {
@@ -131,7 +131,7 @@ impl Touched {
     }
 }
 
-impl Parts {
+impl Ranges {
     /// Adds the chunks in which `range` lies.
     pub(crate) fn add(&mut self, range: Range<u64>) {
         if range.is_empty() {

@@ -45,7 +45,7 @@ impl Writer {
         Ok(Self { folder: folder.to_owned(), open: None, last_cut: None })
     }
 
-    /// Logs a change that was made. What is no part of a state is left out: attributes of the board, and `lost+found`.
+    /// Logs a change that was made. What is not part of a state is left out: attributes of the board, and `lost+found`.
     ///
     /// A fault of the disk, a segment that has grown without a capture, or a change that no record can hold breaks the log.
     pub fn append(&mut self, change: &Change<'_>) {
@@ -56,7 +56,7 @@ impl Writer {
         let is_logged = match change.paths().any(is_lost_and_found) {
             // No target has the entry that a link or a rename brings from there.
             true => !matches!(change, Change::Link { .. } | Change::Rename { .. }),
-            false => change.flaw().is_none() && open.push_change(*change),
+            false => change.defect().is_none() && open.push_change(*change),
         };
         if !is_logged {
             self.abandon();
@@ -87,7 +87,7 @@ impl Writer {
         }
         self.last_cut = self.last_cut.max(Some(id));
         if id.epoch == 0 {
-            // Captures that fail again and again must not fill the disk.
+            // Captures that fail repeatedly must not fill the disk.
             _ = super::remove_before(&self.folder, CkptId { epoch: 1, seq: 0 });
         }
         if let Some(mut before) = before {
@@ -150,7 +150,7 @@ impl Open {
     }
 }
 
-/// Whether `path` is `lost+found` at the top, or lies in it. No state has such an entry, and no log its changes.
+/// Whether `path` is `lost+found` at the top, or is in it. No state has such an entry, and no log its changes.
 pub fn is_lost_and_found(path: &[u8]) -> bool {
     path.split(|byte| *byte == b'/').next() == Some(LOST_AND_FOUND.as_bytes())
 }
@@ -161,5 +161,5 @@ const BUFFER_BYTES: usize = 256 << 10;
 const FILE_BYTES_MAX: u64 = SEGMENT_BYTES_MAX + (64 << 20);
 /// From this length on, a segment needs …
 const LONG_BYTES: u64 = 64 << 20;
-/// … so many times its length as free space.
+/// … this many times its length as free space.
 const FREE_FACTOR: u64 = 4;

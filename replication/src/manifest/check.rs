@@ -25,7 +25,7 @@ pub(super) fn check(manifest: &Manifest) -> Result<(), ManifestError> {
     if manifest.entries.len() > super::ENTRIES_MAX {
         return header("too many entries");
     }
-    if let Some(why) = meta_flaw(&manifest.root) {
+    if let Some(why) = meta_defect(&manifest.root) {
         return header(why);
     }
     let mut seen = Seen::default();
@@ -40,7 +40,7 @@ pub(super) fn check(manifest: &Manifest) -> Result<(), ManifestError> {
             return refuse("lies below something that is not a folder of this manifest");
         }
         if let Some(why) =
-            meta_flaw(&entry.meta).or_else(|| kind_flaw(&entry.kind, manifest, &seen))
+            meta_defect(&entry.meta).or_else(|| kind_defect(&entry.kind, manifest, &seen))
         {
             return refuse(why);
         }
@@ -60,7 +60,7 @@ struct Seen<'a> {
     files: BTreeSet<&'a RelPath>,
 }
 
-fn kind_flaw(kind: &Kind, manifest: &Manifest, seen: &Seen<'_>) -> Option<&'static str> {
+fn kind_defect(kind: &Kind, manifest: &Manifest, seen: &Seen<'_>) -> Option<&'static str> {
     match kind {
         Kind::File(body) if body.size > FILE_BYTES_MAX => Some("is longer than 2^63 bytes"),
         Kind::File(body) if !body.is_canonical() => Some("has extents that should be one"),
@@ -80,7 +80,7 @@ fn kind_flaw(kind: &Kind, manifest: &Manifest, seen: &Seen<'_>) -> Option<&'stat
     }
 }
 
-fn meta_flaw(meta: &Meta) -> Option<&'static str> {
+fn meta_defect(meta: &Meta) -> Option<&'static str> {
     if meta.mode > 0o7777 {
         return Some("has mode bits beyond 7777");
     }

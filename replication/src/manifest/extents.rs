@@ -24,7 +24,7 @@ pub struct FileBody {
 /// A run of chunks or of holes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Extent {
-    /// So many chunks of zeros, at least one.
+    /// This many chunks of zeros, at least one.
     Hole {
         /// How many.
         chunks: u64,
@@ -73,7 +73,7 @@ impl FileBody {
         }
     }
 
-    /// Appends a hole of so many chunks; none if 0.
+    /// Appends a hole of this many chunks; none if 0.
     pub(crate) fn push_hole(&mut self, more: u64) {
         match self.extents.last_mut() {
             _ if more == 0 => {}

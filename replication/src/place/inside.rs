@@ -6,8 +6,8 @@
 //! | name | meaning |
 //! |---|---|
 //! | [`NEXT`] | the next content is being written, and worth nothing after a crash |
-//! | `WHOLE` | it is whole and durable; the old content moves to `OLD` |
-//! | `RISING` | the old content is away; the next one moves up |
+//! | `COMPLETE` | it is whole and durable; the old content moves to `OLD` |
+//! | `MOVING_UP` | the old content is away; the next one moves up |
 //!
 //! Each file moves by a rename, so at every moment it is in exactly one of these folders.
 
@@ -17,20 +17,20 @@ use std::io::{self, ErrorKind};
 use hedgerow_sys::beneath::Folder;
 
 use crate::capture::{LOST_AND_FOUND, meta_of};
-use crate::cursor::Spot;
-use crate::restore::resemble;
+use crate::cursor::EntryRef;
+use crate::restore::copy_metadata;
 
 /// The folder for the next content.
 pub(super) const NEXT: &str = ".hedgerow-next";
-const WHOLE: &str = ".hedgerow-whole";
-const RISING: &str = ".hedgerow-rising";
+const COMPLETE: &str = ".hedgerow-whole";
+const MOVING_UP: &str = ".hedgerow-rising";
 const OLD: &str = ".hedgerow-old";
 /// Names that stay where they are. The last one belongs to the file system.
-const STAY: [&str; 5] = [NEXT, WHOLE, RISING, OLD, LOST_AND_FOUND];
+const STAY: [&str; 5] = [NEXT, COMPLETE, MOVING_UP, OLD, LOST_AND_FOUND];
 
 /// Replaces the content of `folder` by that of `NEXT`, which must be durable.
 pub(super) fn put(folder: &Folder) -> io::Result<()> {
-    folder.rename(NEXT, folder, WHOLE)?;
+    folder.rename(NEXT, folder, COMPLETE)?;
     folder.sync()?;
     settle(folder)
 }
@@ -38,27 +38,27 @@ pub(super) fn put(folder: &Folder) -> io::Result<()> {
 /// Finishes a replacement that a crash has interrupted, or forgets it if the next content was not whole.
 pub(super) fn settle(folder: &Folder) -> io::Result<()> {
     // The service can use these names, too. Anything but a folder is not ours.
-    for name in [WHOLE, RISING, OLD] {
+    for name in [COMPLETE, MOVING_UP, OLD] {
         if folder.status(name).is_ok_and(|found| !found.is_folder()) {
             folder.remove_file(name)?;
         }
     }
-    if folder.has(WHOLE) {
+    if folder.has(COMPLETE) {
         move_all(folder, &folder.make_folders(OLD, 0o700)?)?;
-        folder.rename(WHOLE, folder, RISING)?;
+        folder.rename(COMPLETE, folder, MOVING_UP)?;
         folder.sync()?;
     }
-    if folder.has(RISING) {
-        make_writable(folder, OsStr::new(RISING))?;
-        let rising = folder.folder(RISING)?;
+    if folder.has(MOVING_UP) {
+        make_writable(folder, OsStr::new(MOVING_UP))?;
+        let rising = folder.folder(MOVING_UP)?;
         move_all(&rising, folder)?;
         // Some disks have no owners or modes, and the folder may belong to another user. Then it stays as its
         // user made it.
-        let itself = |folder| Spot { folder, name: OsStr::new(""), shown: RISING.into() };
+        let itself = |folder| EntryRef { folder, name: OsStr::new(""), shown: MOVING_UP.into() };
         if let Ok(meta) = meta_of(&itself(&rising)) {
-            let _ = resemble(&itself(folder), &meta);
+            let _ = copy_metadata(&itself(folder), &meta);
         }
-        folder.remove_tree(RISING)?;
+        folder.remove_tree(MOVING_UP)?;
         folder.sync()?;
     }
     folder.remove_tree(NEXT)?;
@@ -147,15 +147,15 @@ mod tests {
         let risen: Crash = |folder| {
             fs::create_dir(folder.join(OLD)).unwrap();
             move_all(&open(folder), &open(&folder.join(OLD))).unwrap();
-            fs::rename(folder.join(RISING).join("both"), folder.join("both")).unwrap();
+            fs::rename(folder.join(MOVING_UP).join("both"), folder.join("both")).unwrap();
         };
         let crashes: [(&str, Crash, &str); 6] = [
             (NEXT, |_| {}, "old"),
-            (WHOLE, |_| {}, "new"),
-            (WHOLE, set_aside, "new"),
-            (WHOLE, all_set_aside, "new"),
-            (RISING, all_set_aside, "new"),
-            (RISING, risen, "new"),
+            (COMPLETE, |_| {}, "new"),
+            (COMPLETE, set_aside, "new"),
+            (COMPLETE, all_set_aside, "new"),
+            (MOVING_UP, all_set_aside, "new"),
+            (MOVING_UP, risen, "new"),
         ];
         for (step, (next, crash, expected)) in crashes.into_iter().enumerate() {
             let scratch = folder(next);

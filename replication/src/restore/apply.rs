@@ -14,7 +14,7 @@ use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags}
 
 use super::{RestoreError, RestoreOptions, name};
 use crate::chunk::ChunkSource;
-use crate::cursor::{Cursor, Spot};
+use crate::cursor::{Cursor, EntryRef};
 use crate::manifest::{ChunkAt, Entry, FileBody, Kind, Meta, SealedManifest};
 use crate::path::RelPath;
 use crate::place::Place;
@@ -29,31 +29,34 @@ pub(super) fn apply(
     let top = place.create_next().map_err(name("create", place.next()))?;
     let mut root = Cursor::new(top.try_clone().map_err(name("open", place.next()))?, place.next());
     for entry in &state.entries {
-        let spot = at(&mut root, &entry.path)?;
+        let entry_ref = at(&mut root, &entry.path)?;
         let file = match &entry.kind {
             Kind::Folder => {
-                spot.folder.create_folder(spot.name, 0o700).map_err(name("create", &spot.shown))?;
+                entry_ref
+                    .folder
+                    .create_folder(entry_ref.name, 0o700)
+                    .map_err(name("create", &entry_ref.shown))?;
                 continue;
             }
-            Kind::File(body) => write_file(entry, body, state.chunk_bytes, chunks, &spot)?,
+            Kind::File(body) => write_file(entry, body, state.chunk_bytes, chunks, &entry_ref)?,
             Kind::HardLink(first) => {
                 let first = OsStr::from_bytes(first.as_bytes());
-                if top.hard_link(first, spot.folder, spot.name).is_ok() {
+                if top.hard_link(first, entry_ref.folder, entry_ref.name).is_ok() {
                     continue;
                 }
-                let copy = spot
+                let copy = entry_ref
                     .folder
-                    .create(spot.name, 0o600)
+                    .create(entry_ref.name, 0o600)
                     .and_then(|mut copy| io::copy(&mut top.file(first)?, &mut copy).map(|_| copy));
-                copy.map_err(name("link", &spot.shown))?
+                copy.map_err(name("link", &entry_ref.shown))?
             }
             Kind::Symlink(_) | Kind::Whiteout => {
-                write_special(entry, &spot, options)?;
+                write_special(entry, &entry_ref, options)?;
                 continue;
             }
         };
-        set_meta(&entry.meta, &spot, Some(&file), options)?;
-        file.sync_all().map_err(name("sync", &spot.shown))?;
+        set_meta(&entry.meta, &entry_ref, Some(&file), options)?;
+        file.sync_all().map_err(name("sync", &entry_ref.shown))?;
     }
     // Innermost folders first: making a folder read-only and setting its time must be its last changes.
     for entry in state.entries.iter().rev().filter(|entry| entry.kind == Kind::Folder) {
@@ -64,7 +67,10 @@ pub(super) fn apply(
     finish_folder(&state.root, &root.top(), options)
 }
 
-pub(super) fn at<'a>(root: &'a mut Cursor, path: &'a RelPath) -> Result<Spot<'a>, RestoreError> {
+pub(super) fn at<'a>(
+    root: &'a mut Cursor,
+    path: &'a RelPath,
+) -> Result<EntryRef<'a>, RestoreError> {
     let shown = root.shown(path);
     root.at(path).map_err(name("open the folder of", &shown))
 }
@@ -72,36 +78,43 @@ pub(super) fn at<'a>(root: &'a mut Cursor, path: &'a RelPath) -> Result<Spot<'a>
 /// Sets a folder's metadata and makes it and its names durable.
 fn finish_folder(
     meta: &Meta,
-    spot: &Spot<'_>,
+    entry_ref: &EntryRef<'_>,
     options: RestoreOptions,
 ) -> Result<(), RestoreError> {
     // The folder is opened first, since its mode may forbid that later.
-    let folder = spot.folder.open_itself().map_err(name("open", &spot.shown))?;
-    set_meta(meta, spot, Some(&folder), options)?;
-    folder.sync_all().map_err(name("sync", &spot.shown))
+    let folder = entry_ref.folder.open_itself().map_err(name("open", &entry_ref.shown))?;
+    set_meta(meta, entry_ref, Some(&folder), options)?;
+    folder.sync_all().map_err(name("sync", &entry_ref.shown))
 }
 
 pub(super) fn write_special(
     entry: &Entry,
-    spot: &Spot<'_>,
+    entry_ref: &EntryRef<'_>,
     options: RestoreOptions,
 ) -> Result<(), RestoreError> {
     let made = match &entry.kind {
         Kind::Symlink(text) => {
-            let folder =
-                Spot { folder: spot.folder, name: OsStr::new(""), shown: spot.shown.clone() };
-            spot.folder.symlink(OsStr::from_bytes(&text.0), spot.name).map_err(|error| {
+            let folder = EntryRef {
+                folder: entry_ref.folder,
+                name: OsStr::new(""),
+                shown: entry_ref.shown.clone(),
+            };
+            entry_ref.folder.symlink(OsStr::from_bytes(&text.0), entry_ref.name).map_err(|error| {
                 if keeps_modes(&folder) { error } else { io::Error::other(NO_LINKS) }
             })
         }
-        Kind::Whiteout => {
-            rustix::fs::mknodat(spot.folder, spot.name, FileType::CharacterDevice, Mode::empty(), 0)
-                .map_err(Into::into)
-        }
+        Kind::Whiteout => rustix::fs::mknodat(
+            entry_ref.folder,
+            entry_ref.name,
+            FileType::CharacterDevice,
+            Mode::empty(),
+            0,
+        )
+        .map_err(Into::into),
         Kind::File(_) | Kind::Folder | Kind::HardLink(_) => return Ok(()),
     };
-    made.map_err(name("create", &spot.shown))?;
-    set_meta(&entry.meta, spot, None, options)
+    made.map_err(name("create", &entry_ref.shown))?;
+    set_meta(&entry.meta, entry_ref, None, options)
 }
 
 pub(super) fn write_file(
@@ -109,10 +122,10 @@ pub(super) fn write_file(
     body: &FileBody,
     chunk_bytes: u32,
     chunks: &dyn ChunkSource,
-    spot: &Spot<'_>,
+    entry_ref: &EntryRef<'_>,
 ) -> Result<File, RestoreError> {
-    let place = &spot.shown;
-    let file = spot.folder.create(spot.name, 0o600).map_err(name("create", place))?;
+    let place = &entry_ref.shown;
+    let file = entry_ref.folder.create(entry_ref.name, 0o600).map_err(name("create", place))?;
     file.set_len(body.size).map_err(name("size", place))?;
     for at in body.chunks(chunk_bytes) {
         let bytes = read_chunk(&at, entry, chunks)?;
@@ -138,34 +151,38 @@ pub(super) fn read_chunk(
     }
 }
 
-/// `open` is the file or folder at `spot`, if the caller has it open: that saves system calls.
+/// `open` is the file or folder at `entry_ref`, if the caller has it open: that saves system calls.
 pub(crate) fn set_meta(
     meta: &Meta,
-    spot: &Spot<'_>,
+    entry_ref: &EntryRef<'_>,
     open: Option<&File>,
     options: RestoreOptions,
 ) -> Result<(), RestoreError> {
-    let place = &spot.shown;
-    let now = open.map_or_else(|| spot.status(), Status::of).map_err(name("look at", place))?;
-    let unless_kept = |error| if may_refuse_meta(spot, &now) { Ok(()) } else { Err(error) };
+    let place = &entry_ref.shown;
+    let now =
+        open.map_or_else(|| entry_ref.status(), Status::of).map_err(name("look at", place))?;
+    let unless_kept = |error| if may_refuse_meta(entry_ref, &now) { Ok(()) } else { Err(error) };
     if !options.ignore_owners && (now.uid, now.gid) != (meta.uid, meta.gid) {
         let (uid, gid) = (Some(meta.uid), Some(meta.gid));
-        open.map_or_else(|| spot.folder.set_owner(spot.name, uid, gid), |it| fchown(it, uid, gid))
-            .or_else(unless_kept)
-            .map_err(name("change the owner of", place))?;
+        open.map_or_else(
+            || entry_ref.folder.set_owner(entry_ref.name, uid, gid),
+            |it| fchown(it, uid, gid),
+        )
+        .or_else(unless_kept)
+        .map_err(name("change the owner of", place))?;
     }
     if !now.is_link() {
         // This comes after the owner, since changing the owner clears setuid and file capabilities.
         let set = match open {
             Some(file) => file.set_permissions(Permissions::from_mode(meta.mode)),
-            None => spot.folder.set_mode(spot.name, meta.mode),
+            None => entry_ref.folder.set_mode(entry_ref.name, meta.mode),
         };
         set.or_else(unless_kept).map_err(name("change the mode of", place))?;
     }
     for xattr in &meta.xattrs {
         let (key, value) = (xattr.name.0.as_slice(), &xattr.value.0);
         #[expect(clippy::disallowed_methods, reason = "one name in a held folder, not followed")]
-        rustix::fs::lsetxattr(spot.proc_path(), key, value, XattrFlags::empty())
+        rustix::fs::lsetxattr(entry_ref.proc_path(), key, value, XattrFlags::empty())
             .or_else(|error| unless_kept(error.into()))
             .map_err(name("set an attribute of", place))?;
     }
@@ -176,22 +193,24 @@ pub(crate) fn set_meta(
     let times = Timestamps { last_access: time, last_modification: time };
     let set = match open {
         Some(file) => rustix::fs::futimens(file, &times),
-        None => rustix::fs::utimensat(CWD, spot.proc_path(), &times, AtFlags::SYMLINK_NOFOLLOW),
+        None => {
+            rustix::fs::utimensat(CWD, entry_ref.proc_path(), &times, AtFlags::SYMLINK_NOFOLLOW)
+        }
     };
     set.map_err(|error| name("set the time of", place)(error.into()))
 }
 
-/// Whether a refused owner, mode or attribute is no error, since the disk keeps none. If it is one, the mode may have changed.
-pub(crate) fn may_refuse_meta(spot: &Spot<'_>, now: &Status) -> bool {
+/// Whether a refused owner, mode or attribute is not an error, since the disk keeps none. If it is one, the mode may have changed.
+pub(crate) fn may_refuse_meta(entry_ref: &EntryRef<'_>, now: &Status) -> bool {
     // A link has no mode.
-    !now.is_link() && !keeps_modes(spot)
+    !now.is_link() && !keeps_modes(entry_ref)
 }
 
-/// Whether the file system keeps the modes of files. If it does, `spot` has another mode afterwards.
-fn keeps_modes(spot: &Spot<'_>) -> bool {
+/// Whether the file system keeps the modes of files. If it does, `entry_ref` has another mode afterwards.
+fn keeps_modes(entry_ref: &EntryRef<'_>) -> bool {
     // exFAT and its like accept such a change, and ignore it.
-    spot.folder.set_mode(spot.name, UNUSUAL_MODE).is_err()
-        || spot.status().is_ok_and(|status| status.mode & 0o777 == UNUSUAL_MODE)
+    entry_ref.folder.set_mode(entry_ref.name, UNUSUAL_MODE).is_err()
+        || entry_ref.status().is_ok_and(|status| status.mode & 0o777 == UNUSUAL_MODE)
 }
 
 /// A mode that no mount option gives to all files.

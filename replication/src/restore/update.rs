@@ -14,7 +14,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::{RestoreError, RestoreOptions, apply, name};
 use crate::chunk::ChunkSource;
-use crate::cursor::{Cursor, Spot};
+use crate::cursor::{Cursor, EntryRef};
 use crate::manifest::{Entry, FileBody, Kind, Meta, SealedManifest};
 use crate::path::RelPath;
 
@@ -35,22 +35,22 @@ pub fn update(
     // Folders whose metadata must be set again, since an entry in them came or went. `None` is the root.
     let mut touched = BTreeSet::from([None]);
     for entry in from.entries.iter().rev().filter(|entry| !staying.contains_key(&entry.path)) {
-        let spot = apply::at(&mut root, &entry.path)?;
+        let entry_ref = apply::at(&mut root, &entry.path)?;
         let removed = match entry.kind {
-            Kind::Folder => spot.folder.remove_folder(spot.name),
-            _ => spot.folder.remove_file(spot.name),
+            Kind::Folder => entry_ref.folder.remove_folder(entry_ref.name),
+            _ => entry_ref.folder.remove_file(entry_ref.name),
         };
-        removed.map_err(name("remove", &spot.shown))?;
+        removed.map_err(name("remove", &entry_ref.shown))?;
         touched.insert(entry.path.parent());
     }
     for entry in &to.entries {
-        let spot = apply::at(&mut root, &entry.path)?;
+        let entry_ref = apply::at(&mut root, &entry.path)?;
         let Some(before) = staying.get(&entry.path) else {
             touched.insert(entry.path.parent());
             if entry.kind == Kind::Folder {
                 touched.insert(Some(entry.path.clone()));
             }
-            create(entry, (&top, &spot), to.chunk_bytes, chunks, options)?;
+            create(entry, (&top, &entry_ref), to.chunk_bytes, chunks, options)?;
             continue;
         };
         if *before == entry {
@@ -62,15 +62,16 @@ pub fn update(
                 continue;
             }
             (Kind::File(old), Kind::File(new)) if old != new => {
-                let place = &spot.shown;
-                let file = spot.folder.pin(spot.name).and_then(|file| file.open(Access::Write));
+                let place = &entry_ref.shown;
+                let file =
+                    entry_ref.folder.pin(entry_ref.name).and_then(|file| file.open(Access::Write));
                 let file = file.map_err(name("open", place))?;
                 let change = Change { file: &file, place, entry, chunk_bytes: to.chunk_bytes };
                 change.write(old, new, chunks)?;
             }
             _ => {}
         }
-        change_meta(&before.meta, &entry.meta, &spot, options)?;
+        change_meta(&before.meta, &entry.meta, &entry_ref, options)?;
     }
     // Innermost folders first: a change in a folder changes its time.
     for path in touched.iter().rev() {
@@ -80,35 +81,36 @@ pub fn update(
         };
         let is_folder = |path| to.entry(path).is_some_and(|entry| entry.kind == Kind::Folder);
         let Some(meta) = of(to).filter(|_| path.as_ref().is_none_or(is_folder)) else { continue };
-        let spot = match path {
+        let entry_ref = match path {
             Some(path) => apply::at(&mut root, path)?,
             None => root.top(),
         };
-        change_meta(&of(from).unwrap_or_default(), &meta, &spot, options)?;
+        change_meta(&of(from).unwrap_or_default(), &meta, &entry_ref, options)?;
     }
     Ok(())
 }
 
-/// Creates an entry at `spot`, below `top`. A folder gets its metadata later.
+/// Creates an entry at `entry_ref`, below `top`. A folder gets its metadata later.
 fn create(
     entry: &Entry,
-    (top, spot): (&Folder, &Spot<'_>),
+    (top, entry_ref): (&Folder, &EntryRef<'_>),
     chunk_bytes: u32,
     chunks: &dyn ChunkSource,
     options: RestoreOptions,
 ) -> Result<(), RestoreError> {
     match &entry.kind {
-        Kind::Folder => {
-            spot.folder.create_folder(spot.name, 0o700).map_err(name("create", &spot.shown))
-        }
+        Kind::Folder => entry_ref
+            .folder
+            .create_folder(entry_ref.name, 0o700)
+            .map_err(name("create", &entry_ref.shown)),
         Kind::File(body) => {
-            let file = apply::write_file(entry, body, chunk_bytes, chunks, spot)?;
-            apply::set_meta(&entry.meta, spot, Some(&file), options)
+            let file = apply::write_file(entry, body, chunk_bytes, chunks, entry_ref)?;
+            apply::set_meta(&entry.meta, entry_ref, Some(&file), options)
         }
         Kind::HardLink(first) => top
-            .hard_link(OsStr::from_bytes(first.as_bytes()), spot.folder, spot.name)
-            .map_err(name("link", &spot.shown)),
-        Kind::Symlink(_) | Kind::Whiteout => apply::write_special(entry, spot, options),
+            .hard_link(OsStr::from_bytes(first.as_bytes()), entry_ref.folder, entry_ref.name)
+            .map_err(name("link", &entry_ref.shown)),
+        Kind::Symlink(_) | Kind::Whiteout => apply::write_special(entry, entry_ref, options),
     }
 }
 
@@ -149,7 +151,7 @@ fn names(state: &SealedManifest) -> BTreeMap<&RelPath, Vec<&RelPath>> {
 fn change_meta(
     old: &Meta,
     new: &Meta,
-    spot: &Spot<'_>,
+    entry_ref: &EntryRef<'_>,
     options: RestoreOptions,
 ) -> Result<(), RestoreError> {
     for xattr in &old.xattrs {
@@ -158,11 +160,11 @@ fn change_meta(
                 clippy::disallowed_methods,
                 reason = "one name in a held folder, not followed"
             )]
-            rustix::fs::lremovexattr(spot.proc_path(), xattr.name.0.as_slice())
-                .map_err(|error| name("remove an attribute of", &spot.shown)(error.into()))?;
+            rustix::fs::lremovexattr(entry_ref.proc_path(), xattr.name.0.as_slice())
+                .map_err(|error| name("remove an attribute of", &entry_ref.shown)(error.into()))?;
         }
     }
-    apply::set_meta(new, spot, None, options)
+    apply::set_meta(new, entry_ref, None, options)
 }
 
 /// A file whose content differs.

@@ -1,4 +1,4 @@
-//! The store's access to the disk. Its errors name the file, and it stops for good after a failed sync.
+//! The store's access to the disk. Its errors name the file, and it stops permanently after a failed sync.
 //!
 //! A failed fsync is never repeated: the kernel may drop the pages and report success the second time, so
 //! later promises would be worth nothing. The store and its receivers share this, so that each sees a failure
@@ -56,7 +56,7 @@ impl Disk {
         self.vfs.rename(from, to).map_err(|error| name(error, "rename", from))
     }
 
-    /// Removes a file; it is no error if it is gone.
+    /// Removes a file; it is not an error if it is gone.
     pub(crate) fn remove(&self, path: &str) -> Result<(), StoreError> {
         self.check()?;
         match self.vfs.remove(path) {

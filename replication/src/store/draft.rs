@@ -30,9 +30,9 @@ impl<'s> Draft<'s> {
         instance: &str,
         reserved_bytes: u64,
     ) -> Result<Self, StoreError> {
-        let shelf = store.ensure_shelf(instance)?;
-        let serial = shelf.take_serial();
-        let path = shelf.tmp_path(serial);
+        let pack_set = store.ensure_pack_set(instance)?;
+        let serial = pack_set.take_serial();
+        let path = pack_set.tmp_path(serial);
         let writer = Some(PackWriter::create(&store.disk, &path)?);
         let instance = instance.to_owned();
         Ok(Self { store, instance, serial, writer, reserved_bytes, open: BTreeMap::new() })
@@ -46,21 +46,21 @@ impl<'s> Draft<'s> {
     pub fn commit(mut self, state: &SealedManifest) -> Result<Durable, StoreError> {
         let instance = self.instance.clone();
         let offered = State { ckpt: state.ckpt, hash: state.hash() };
-        let Some(shelf) = self.store.shelves.get(&instance) else {
+        let Some(pack_set) = self.store.pack_sets.get(&instance) else {
             return Err(super::unknown(&instance, state.ckpt));
         };
         self.store.check_conflict(&instance, offered.ckpt, offered.hash)?;
-        if shelf.states().contains_key(&offered) {
+        if pack_set.states().contains_key(&offered) {
             return Ok(Durable { instance, state: offered });
         }
         let pending = |id: &ChunkId| self.writer.as_ref()?.place(id);
-        if let Some((first, missing)) = shelf.missing(state, pending) {
+        if let Some((first, missing)) = pack_set.missing(state, pending) {
             return Err(StoreError::Incomplete { ckpt: state.ckpt, first, missing });
         }
-        // A piece may have rotted. Then it is written again, or no later state could be read.
+        // A piece may be corrupt. Then it is written again, or no later state could be read.
         let new =
             pack::pieces(state).filter(|(id, _)| self.read_chunk(id).is_err()).collect::<Vec<_>>();
-        self.make_room(state.bytes().len() as u64)?;
+        self.reserve(state.bytes().len() as u64)?;
         for (id, piece) in new {
             self.put_again(id, piece)?;
         }
@@ -87,25 +87,25 @@ impl<'s> Draft<'s> {
         if let Some((place, writer)) = pending {
             return writer.read(place);
         }
-        let shelf = self.store.shelves.get(&self.instance);
-        let shelf = shelf.ok_or(StoreError::ChunkMissing { id: *id })?;
-        shelf.read_chunk(&self.store.disk, &mut self.open, id)
+        let pack_set = self.store.pack_sets.get(&self.instance);
+        let pack_set = pack_set.ok_or(StoreError::ChunkMissing { id: *id })?;
+        pack_set.read_chunk(&self.store.disk, &mut self.open, id)
     }
 
     fn write(&mut self, state: Option<&SealedManifest>) -> Result<(), StoreError> {
         let Some(writer) = self.writer.take() else { return Err(StoreError::Stopped) };
-        let Some(shelf) = self.store.shelves.get_mut(&self.instance) else {
+        let Some(pack_set) = self.store.pack_sets.get_mut(&self.instance) else {
             return Err(StoreError::Stopped);
         };
         let disk = &self.store.disk;
-        let tmp = shelf.tmp_path(self.serial);
+        let tmp = pack_set.tmp_path(self.serial);
         let written = writer.finish(state).and_then(|written| {
-            disk.rename(&tmp, &shelf.pack_path(self.serial))?;
-            disk.sync_folder(shelf.folder())?;
+            disk.rename(&tmp, &pack_set.pack_path(self.serial))?;
+            disk.sync_folder(pack_set.folder())?;
             Ok(written)
         });
         match written {
-            Ok((footer, len_bytes)) => shelf.add(self.serial, len_bytes, footer),
+            Ok((footer, len_bytes)) => pack_set.add(self.serial, len_bytes, footer),
             Err(error) => {
                 // Best effort: opening removes it otherwise.
                 _ = disk.remove(&tmp);
@@ -115,7 +115,7 @@ impl<'s> Draft<'s> {
         Ok(())
     }
 
-    fn make_room(&self, more_bytes: u64) -> Result<(), StoreError> {
+    fn reserve(&self, more_bytes: u64) -> Result<(), StoreError> {
         let written = self.writer.as_ref().map_or(0, PackWriter::len_bytes);
         self.store.check_quota((written + more_bytes).saturating_sub(self.reserved_bytes))
     }
@@ -123,8 +123,8 @@ impl<'s> Draft<'s> {
 
 impl ChunkSink for Draft<'_> {
     fn holds(&self, id: &ChunkId) -> bool {
-        let shelf = self.store.shelves.get(&self.instance);
-        shelf.is_some_and(|shelf| shelf.index.contains_key(id))
+        let pack_set = self.store.pack_sets.get(&self.instance);
+        pack_set.is_some_and(|pack_set| pack_set.index.contains_key(id))
             || self.writer.as_ref().is_some_and(|writer| writer.place(id).is_some())
     }
 
@@ -136,7 +136,7 @@ impl ChunkSink for Draft<'_> {
         if self.holds(&id) {
             return Ok(());
         }
-        self.make_room(bytes.len() as u64)?;
+        self.reserve(bytes.len() as u64)?;
         self.put_again(id, bytes)
     }
 }
@@ -144,10 +144,10 @@ impl ChunkSink for Draft<'_> {
 impl Drop for Draft<'_> {
     fn drop(&mut self) {
         if self.writer.take().is_some()
-            && let Some(shelf) = self.store.shelves.get(&self.instance)
+            && let Some(pack_set) = self.store.pack_sets.get(&self.instance)
         {
             // Best effort: opening removes it otherwise.
-            _ = self.store.disk.remove(&shelf.tmp_path(self.serial));
+            _ = self.store.disk.remove(&pack_set.tmp_path(self.serial));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What can go wrong with the store, said so that somebody can act on it.
+//! The errors of the store. Each message says what to do.
 
 use std::io;
 

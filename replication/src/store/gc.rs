@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Disk, Draft, Shelf, State, Store, StoreError, unknown};
+use super::{Disk, Draft, PackSet, State, Store, StoreError, unknown};
 use crate::hash::ChunkId;
 use crate::manifest::CkptId;
 
@@ -21,7 +21,7 @@ use crate::manifest::CkptId;
 const PACKS_MAX: usize = 64;
 /// The newest kept states come and go with each collection, so their manifests are read each time …
 const RECENT: usize = 8;
-/// … and never more than so many.
+/// … and never more than this many.
 const READ_MAX: usize = 16;
 
 /// The chunks that kept states name. It saves reading their manifests again: a state may be kept for weeks.
@@ -56,14 +56,16 @@ impl Store {
         self.collect(instance, &keep, None)
     }
 
-    /// Removes one complete state for good: one that became durable after the epoch had changed. Other states
-    /// are untouched. If another state needs one of its chunks and that chunk is damaged, this fails with
-    /// [`StoreError::ChunkRotten`] and keeps the state: repair the chunk first.
+    /// Removes one complete state permanently: one that became durable after the epoch had changed. Other states are untouched.
+    /// If another state needs one of its chunks and that chunk is damaged, this fails with [`StoreError::ChunkRotten`] and keeps
+    /// the state: repair the chunk first.
     pub fn discard(&mut self, instance: &str, ckpt: CkptId) -> Result<(), StoreError> {
-        let Some(shelf) = self.shelves.get(instance) else { return Err(unknown(instance, ckpt)) };
-        let mut keep = shelf.states();
-        let doomed = keep.keys().find(|state| state.ckpt == ckpt).copied();
-        let serial = doomed.and_then(|state| keep.remove(&state));
+        let Some(pack_set) = self.pack_sets.get(instance) else {
+            return Err(unknown(instance, ckpt));
+        };
+        let mut keep = pack_set.states();
+        let discarded = keep.keys().find(|state| state.ckpt == ckpt).copied();
+        let serial = discarded.and_then(|state| keep.remove(&state));
         let serial = serial.ok_or_else(|| unknown(instance, ckpt))?;
         let report = self.collect(instance, &keep, Some(serial))?;
         match report.rotten.first() {
@@ -77,23 +79,23 @@ impl Store {
 
     /// Removes everything about an instance, its folder excepted.
     pub fn forget(&mut self, instance: &str) -> Result<(), StoreError> {
-        let Some(shelf) = self.shelves.get_mut(instance) else { return Ok(()) };
+        let Some(pack_set) = self.pack_sets.get_mut(instance) else { return Ok(()) };
         let disk = &self.disk;
         for found in disk.list(instance)? {
             disk.remove(&format!("{instance}/{}", found.name))?;
         }
         disk.sync_folder(instance)?;
-        *shelf = Shelf::new(instance);
+        *pack_set = PackSet::new(instance);
         Ok(())
     }
 
     fn kept(&self, instance: &str, pinned: &[CkptId]) -> BTreeMap<State, u64> {
-        let Some(shelf) = self.shelves.get(instance) else { return BTreeMap::new() };
-        let mut states = shelf.states();
+        let Some(pack_set) = self.pack_sets.get(instance) else { return BTreeMap::new() };
+        let mut states = pack_set.states();
         let newest = states.len().saturating_sub(self.config.states_kept.max(2) as usize);
         let old: Vec<State> = states.keys().copied().take(newest).collect();
         let ancestor =
-            |state: &State| shelf.incoming.values().any(|one| one.from == Some(state.hash));
+            |state: &State| pack_set.incoming.values().any(|one| one.from == Some(state.hash));
         for state in old {
             if !pinned.contains(&state.ckpt) && !ancestor(&state) {
                 states.remove(&state);
@@ -102,25 +104,25 @@ impl Store {
         states
     }
 
-    /// Removes all packs but those of `keep` and those that `keep` needs. `doomed` is removed in any case.
+    /// Removes all packs but those of `keep` and those that `keep` needs. `discarded` is removed in any case.
     fn collect(
         &mut self,
         instance: &str,
         keep: &BTreeMap<State, u64>,
-        doomed: Option<u64>,
+        discarded: Option<u64>,
     ) -> Result<GcReport, StoreError> {
         let mut report = GcReport::default();
         self.remember_older(instance, keep)?;
-        let Some(plan) = self.plan(instance, keep, doomed)? else { return Ok(report) };
-        // The empty packs go first: on a full disk, this makes room for the rest.
+        let Some(plan) = self.plan(instance, keep, discarded)? else { return Ok(report) };
+        // The empty packs go first: on a full disk, this frees space for the rest.
         self.remove_packs(instance, &plan.empty, &mut report)?;
         if !plan.gather.is_empty() {
             let mut old: BTreeSet<u64> = plan.gather.keys().copied().collect();
             self.gather(instance, plan.gather, &mut old, &mut report)?;
             self.remove_packs(instance, &old, &mut report)?;
         }
-        let Some(shelf) = self.shelves.get_mut(instance) else { return Ok(report) };
-        for pack in shelf.packs.values_mut() {
+        let Some(pack_set) = self.pack_sets.get_mut(instance) else { return Ok(report) };
+        for pack in pack_set.packs.values_mut() {
             let state = pack.state.map(|state| State { ckpt: state.ckpt, hash: state.hash });
             pack.complete &= state.is_some_and(|state| keep.contains_key(&state));
         }
@@ -134,12 +136,12 @@ impl Store {
         instance: &str,
         keep: &BTreeMap<State, u64>,
     ) -> Result<(), StoreError> {
-        let Some(shelf) = self.shelves.get_mut(instance) else { return Ok(()) };
-        let known = &shelf.older.serials;
+        let Some(pack_set) = self.pack_sets.get_mut(instance) else { return Ok(()) };
+        let known = &pack_set.older.serials;
         let kept: BTreeSet<u64> = keep.values().copied().collect();
         if !known.is_subset(&kept) || kept.len() - known.len() > READ_MAX {
             let older = keep.values().take(keep.len().saturating_sub(RECENT)).copied();
-            shelf.older = shelf.named(&self.disk, older)?;
+            pack_set.older = pack_set.named(&self.disk, older)?;
         }
         Ok(())
     }
@@ -148,18 +150,19 @@ impl Store {
         &self,
         instance: &str,
         keep: &BTreeMap<State, u64>,
-        doomed: Option<u64>,
+        discarded: Option<u64>,
     ) -> Result<Option<Plan>, StoreError> {
-        let Some(shelf) = self.shelves.get(instance) else { return Ok(None) };
-        let older = &shelf.older;
+        let Some(pack_set) = self.pack_sets.get(instance) else { return Ok(None) };
+        let older = &pack_set.older;
         let recent = keep.values().copied().filter(|serial| !older.serials.contains(serial));
-        let recent = shelf.named(&self.disk, recent)?;
+        let recent = pack_set.named(&self.disk, recent)?;
         let is_live = |id: &ChunkId| older.chunks.contains(id) || recent.chunks.contains(id);
-        let candidates = shelf.packs.keys().filter(|serial| !keep.values().any(|k| k == *serial));
+        let candidates =
+            pack_set.packs.keys().filter(|serial| !keep.values().any(|k| k == *serial));
         let mut tally: BTreeMap<u64, Live> =
             candidates.map(|serial| (*serial, Live::default())).collect();
         let mut live_bytes = 0;
-        for (id, at) in shelf.index.iter().filter(|(id, _)| is_live(id)) {
+        for (id, at) in pack_set.index.iter().filter(|(id, _)| is_live(id)) {
             live_bytes += at.len_bytes();
             if let Some(pack) = tally.get_mut(&at.serial) {
                 pack.chunks.push(*id);
@@ -167,8 +170,13 @@ impl Store {
             }
         }
         let (quota, used) = (self.config.quota_bytes, self.used_bytes());
-        let tight = self.saves_room || used > quota / 4 * 3;
-        Ok(Some(Plan::new(shelf, tally, doomed, if tight { live_bytes / 8 } else { live_bytes })))
+        let tight = self.saves_space || used > quota / 4 * 3;
+        Ok(Some(Plan::new(
+            pack_set,
+            tally,
+            discarded,
+            if tight { live_bytes / 8 } else { live_bytes },
+        )))
     }
 
     /// Copies live chunks into a new pack. Packs with damaged chunks are taken out of `old`.
@@ -205,14 +213,14 @@ impl Store {
         report: &mut GcReport,
     ) -> Result<(), StoreError> {
         let enough = self.states(instance).len() >= self.config.states_kept.max(2) as usize;
-        let Some(shelf) = self.shelves.get_mut(instance) else { return Ok(()) };
-        let damaged = if enough { std::mem::take(&mut shelf.damaged) } else { Vec::new() };
+        let Some(pack_set) = self.pack_sets.get_mut(instance) else { return Ok(()) };
+        let damaged = if enough { std::mem::take(&mut pack_set.damaged) } else { Vec::new() };
         if serials.is_empty() && damaged.is_empty() {
             return Ok(());
         }
         for serial in serials {
-            self.disk.remove(&shelf.pack_path(*serial))?;
-            if let Some(pack) = shelf.packs.remove(serial) {
+            self.disk.remove(&pack_set.pack_path(*serial))?;
+            if let Some(pack) = pack_set.packs.remove(serial) {
                 report.packs_removed += 1;
                 report.freed_bytes += pack.len_bytes;
             }
@@ -220,12 +228,12 @@ impl Store {
         for path in damaged {
             self.disk.remove(&path)?;
         }
-        shelf.index.retain(|_, at| !serials.contains(&at.serial));
+        pack_set.index.retain(|_, at| !serials.contains(&at.serial));
         self.disk.sync_folder(instance)
     }
 }
 
-impl Shelf {
+impl PackSet {
     /// What the manifests in these packs name.
     fn named(&self, disk: &Disk, serials: impl Iterator<Item = u64>) -> Result<Named, StoreError> {
         let mut named = Named::default();
@@ -255,20 +263,20 @@ struct Live {
 impl Plan {
     /// Decides about packs without a kept state. Limits their dead bytes and their number.
     fn new(
-        shelf: &Shelf,
+        pack_set: &PackSet,
         tally: BTreeMap<u64, Live>,
-        doomed: Option<u64>,
+        discarded: Option<u64>,
         dead_bytes_max: u64,
     ) -> Self {
         let mut plan = Self::default();
         let mut rest = Vec::new();
         let mut dead_sum = 0;
         for (serial, live) in tally {
-            let pack_bytes = shelf.packs.get(&serial).map_or(0, |pack| pack.len_bytes);
+            let pack_bytes = pack_set.packs.get(&serial).map_or(0, |pack| pack.len_bytes);
             let dead_bytes = pack_bytes.saturating_sub(live.len_bytes);
             if live.chunks.is_empty() {
                 plan.empty.insert(serial);
-            } else if doomed == Some(serial) {
+            } else if discarded == Some(serial) {
                 plan.gather.insert(serial, live.chunks);
             } else {
                 dead_sum += dead_bytes;

@@ -41,7 +41,7 @@ const TRAILER_BYTES: usize = 4 + 1 + 8 + 8 + 32 + 8 + 4 + 8 + 32 + 8;
 /// Written at once: large enough for SD cards, small enough for 1 GB boards.
 const WRITE_BYTES: usize = 256 << 10;
 
-/// Where bytes lie in a pack.
+/// Where bytes are in a pack.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Place {
     pub(super) offset: u64,

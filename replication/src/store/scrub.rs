@@ -1,8 +1,8 @@
 //! The scrub: reads everything again, slowly, and reports damaged chunks.
 //!
-//! It runs in steps of so many bytes, so that the caller can spread it over a day. A damaged chunk leaves the
-//! index at once. States that need it are not listed as complete any more, so no board takes over with them.
-//! [`Store::repair`] restores them with bytes from a peer.
+//! It runs in steps of this many bytes, so that the caller can spread it over a day. A damaged chunk leaves the index at once.
+//! States that need it are not listed as complete any more, so no board takes over with them. [`Store::repair`] restores them
+//! with bytes from a peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -41,7 +41,7 @@ pub struct ScrubReport {
     pub rotten: Vec<Rotten>,
     /// States that are not complete any more, because a chunk or the manifest is damaged.
     pub lost: Vec<(String, State)>,
-    /// Where to go on; `None` when everything has been read.
+    /// Where to continue; `None` when everything has been read.
     pub next: Option<ScrubCursor>,
 }
 
@@ -57,8 +57,8 @@ impl Store {
         let mut before: BTreeMap<String, BTreeMap<State, u64>> = BTreeMap::new();
         let mut from = Some(cursor);
         while let Some(at) = from {
-            let shelves = self.shelves.range(at.instance.clone()..).take(1);
-            before.extend(shelves.map(|(name, shelf)| (name.clone(), shelf.states())));
+            let pack_sets = self.pack_sets.range(at.instance.clone()..).take(1);
+            before.extend(pack_sets.map(|(name, pack_set)| (name.clone(), pack_set.states())));
             if report.read_bytes >= read_bytes_max && report.chunks > 0 {
                 report.next = Some(at);
                 break;
@@ -66,9 +66,9 @@ impl Store {
             from = self.scrub_instance(at, read_bytes_max, &mut report);
         }
         for (instance, states) in before {
-            let Some(shelf) = self.shelves.get_mut(&instance) else { continue };
-            shelf.find_complete(&self.disk)?;
-            let after = shelf.states();
+            let Some(pack_set) = self.pack_sets.get_mut(&instance) else { continue };
+            pack_set.find_complete(&self.disk)?;
+            let after = pack_set.states();
             let lost = states.into_keys().filter(|state| !after.contains_key(state));
             report.lost.extend(lost.map(|state| (instance.clone(), state)));
         }
@@ -86,25 +86,26 @@ impl Store {
             Err(error) if error.is_loss() => BTreeSet::new(),
             Err(other) => return Err(other),
         };
-        if let Some(shelf) = self.shelves.get(instance)
-            && let Some((_, serial)) = shelf.states().iter().find(|(state, _)| state.ckpt == ckpt)
+        if let Some(pack_set) = self.pack_sets.get(instance)
+            && let Some((_, serial)) =
+                pack_set.states().iter().find(|(state, _)| state.ckpt == ckpt)
         {
-            match shelf.manifest_pieces(&self.disk, *serial) {
+            match pack_set.manifest_pieces(&self.disk, *serial) {
                 Ok(pieces) => ids.extend(pieces),
                 Err(error) if error.is_loss() => {}
                 Err(other) => return Err(other),
             }
         }
-        if let Some(shelf) = self.shelves.get_mut(instance) {
+        if let Some(pack_set) = self.pack_sets.get_mut(instance) {
             let mut open = BTreeMap::new();
             for id in ids {
-                match shelf.read_chunk(&self.disk, &mut open, &id) {
+                match pack_set.read_chunk(&self.disk, &mut open, &id) {
                     Ok(_) => {}
-                    Err(error) if error.is_loss() => drop(shelf.index.remove(&id)),
+                    Err(error) if error.is_loss() => drop(pack_set.index.remove(&id)),
                     Err(other) => return Err(other),
                 }
             }
-            shelf.find_complete(&self.disk)?;
+            pack_set.find_complete(&self.disk)?;
         }
         let after = self.states(instance);
         let lost = before.iter().filter(|state| !after.contains(state)).map(|state| state.ckpt);
@@ -136,38 +137,38 @@ impl Store {
             draft.put_again(*id, bytes)?;
         }
         draft.commit_chunks()?;
-        match self.shelves.get_mut(instance) {
-            Some(shelf) => shelf.find_complete(&self.disk),
+        match self.pack_sets.get_mut(instance) {
+            Some(pack_set) => pack_set.find_complete(&self.disk),
             None => Ok(()),
         }
     }
 
-    /// Scrubs one instance from `at` on. Returns where to go on; `None` at the very end.
+    /// Scrubs one instance from `at` on. Returns where to continue; `None` at the very end.
     fn scrub_instance(
         &mut self,
         at: ScrubCursor,
         read_bytes_max: u64,
         report: &mut ScrubReport,
     ) -> Option<ScrubCursor> {
-        let (name, _) = self.shelves.range(at.instance.clone()..).next()?;
+        let (name, _) = self.pack_sets.range(at.instance.clone()..).next()?;
         let name = name.clone();
-        let shelf = self.shelves.get_mut(&name)?;
+        let pack_set = self.pack_sets.get_mut(&name)?;
         let after = at.after.filter(|_| name == at.instance);
         let ids: Vec<ChunkId> = match after {
             Some(after) => {
                 let rest = (Bound::Excluded(after), Bound::Unbounded);
-                shelf.index.range(rest).map(|(id, _)| *id).collect()
+                pack_set.index.range(rest).map(|(id, _)| *id).collect()
             }
-            None => shelf.index.keys().copied().collect(),
+            None => pack_set.index.keys().copied().collect(),
         };
         let mut open = BTreeMap::new();
         for id in ids {
             report.chunks += 1;
-            match shelf.read_chunk(&self.disk, &mut open, &id) {
+            match pack_set.read_chunk(&self.disk, &mut open, &id) {
                 Ok(bytes) => report.read_bytes += bytes.len() as u64,
                 Err(_) => {
-                    let serial = shelf.index.remove(&id).map_or(0, |place| place.serial);
-                    let place = shelf.pack_path(serial);
+                    let serial = pack_set.index.remove(&id).map_or(0, |place| place.serial);
+                    let place = pack_set.pack_path(serial);
                     report.rotten.push(Rotten { instance: name.clone(), chunk: id, place });
                 }
             }

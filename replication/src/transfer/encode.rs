@@ -19,7 +19,7 @@ use crate::transfer::pieces::{Novel, Pieces, novel};
 
 /// Plain bytes that fit a segment even if they do not compress.
 const PLAIN_SAFE_BYTES: usize = 240 << 10;
-/// A segment is closed after so many plain bytes at the latest, with room for one more chunk.
+/// A segment is closed after this many plain bytes at the latest, with space for one more chunk.
 const PLAIN_GOAL_BYTES_MAX: usize = SEGMENT_PLAIN_BYTES_MAX as usize - 2 * CHUNK_BYTES_MAX as usize;
 
 /// The last acknowledged state, as the sender still holds it.
@@ -124,8 +124,8 @@ impl Encoder<'_> {
                 goal = PLAIN_SAFE_BYTES;
             } else {
                 // Nine tenths of the limit at the ratio just seen.
-                let room = SEGMENT_PACKED_BYTES_MAX as usize / 10 * 9;
-                let fits = plain.len().saturating_mul(room) / packed.len().max(1);
+                let capacity = SEGMENT_PACKED_BYTES_MAX as usize / 10 * 9;
+                let fits = plain.len().saturating_mul(capacity) / packed.len().max(1);
                 goal = fits.clamp(PLAIN_SAFE_BYTES, PLAIN_GOAL_BYTES_MAX);
                 self.close(packed, plain.len())?;
             }

@@ -6,8 +6,7 @@
 //! often it occurs. Neither its name nor its base is sent, since both follow from the two manifests. For each
 //! novel chunk, a *piece* is sent:
 //!
-//! * **runs**: the changed stretches against the ancestor's chunk at the same place of the same
-//!   file; always for sparse changes;
+//! * **runs**: the changed ranges against the ancestor's chunk at the same place of the same file; always for sparse changes;
 //! * **XOR** with it, or **raw**: for dense changes, whichever of the three compresses smallest.
 //!
 //! Pieces are collected in the plain text of a segment: operations first, literals after, because similar

@@ -136,8 +136,8 @@ impl MemVfs {
         let Some(Some(file)) = disk.names.get(path).copied() else { return };
         let Some(content) = disk.files.get_mut(&file) else { return };
         let Ok(byte) = usize::try_from(byte) else { return };
-        for picture in [&mut content.now, &mut content.durable, &mut content.pending] {
-            if let Some(at) = picture.get_mut(byte) {
+        for snapshot in [&mut content.now, &mut content.durable, &mut content.pending] {
+            if let Some(at) = snapshot.get_mut(byte) {
                 *at ^= 1 << (bit & 7);
             }
         }
@@ -174,7 +174,7 @@ impl MemVfs {
 
     /// Begins an operation that changes something.
     fn step(&self) -> io::Result<MutexGuard<'_, Disk>> {
-        let mut disk = self.look()?;
+        let mut disk = self.inspect()?;
         if disk.crash_before.is_some_and(|at| disk.steps >= at) {
             disk.crashed = true;
             return Err(io::Error::other("simulated power loss"));
@@ -184,7 +184,7 @@ impl MemVfs {
     }
 
     /// Begins an operation that only reads.
-    fn look(&self) -> io::Result<MutexGuard<'_, Disk>> {
+    fn inspect(&self) -> io::Result<MutexGuard<'_, Disk>> {
         let disk = self.lock();
         if disk.crashed {
             return Err(io::Error::other("the simulated disk has no power"));
@@ -236,9 +236,9 @@ impl Disk {
         let len = if self.flip() { content.pending.len() } else { content.durable.len() };
         let mut torn = Vec::with_capacity(len);
         while torn.len() < len {
-            let picture = if self.flip() { &content.pending } else { &content.durable };
+            let snapshot = if self.flip() { &content.pending } else { &content.durable };
             let end = (torn.len() + SECTOR_BYTES).min(len);
-            let known = picture.get(torn.len()..end.min(picture.len())).unwrap_or_default();
+            let known = snapshot.get(torn.len()..end.min(snapshot.len())).unwrap_or_default();
             torn.extend_from_slice(known);
             torn.resize(end, 0);
         }
@@ -328,7 +328,7 @@ impl Vfs for MemVfs {
     }
 
     fn open(&self, path: &str) -> io::Result<Box<dyn VfsFile>> {
-        let disk = self.look()?;
+        let disk = self.inspect()?;
         Ok(Box::new(MemFile { vfs: self.clone(), file: disk.file(path)?, boots: disk.boots }))
     }
 
@@ -383,7 +383,7 @@ impl Vfs for MemVfs {
     }
 
     fn list(&self, path: &str) -> io::Result<Vec<Listed>> {
-        let disk = self.look()?;
+        let disk = self.inspect()?;
         disk.needs_folder(path)?;
         let inside =
             disk.names.iter().filter(|(name, _)| !name.is_empty() && folder_of(name) == path);
@@ -430,17 +430,17 @@ impl VfsFile for MemFile {
             if used.saturating_add(growth) > capacity {
                 return Err(ErrorKind::StorageFull.into());
             }
-            for picture in [&mut content.now, &mut content.pending] {
-                let len = picture.len().max(end);
-                picture.resize(len, 0);
-                picture[start..end].copy_from_slice(bytes);
+            for snapshot in [&mut content.now, &mut content.pending] {
+                let len = snapshot.len().max(end);
+                snapshot.resize(len, 0);
+                snapshot[start..end].copy_from_slice(bytes);
             }
             Ok(())
         })
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        let mut disk = self.vfs.look()?;
+        let mut disk = self.vfs.inspect()?;
         self.with(&mut disk, |content| {
             let start = usize::try_from(offset).map_err(io::Error::other)?;
             let end = start.checked_add(into.len());
@@ -453,7 +453,7 @@ impl VfsFile for MemFile {
     }
 
     fn len_bytes(&self) -> io::Result<u64> {
-        let mut disk = self.vfs.look()?;
+        let mut disk = self.vfs.inspect()?;
         self.with(&mut disk, |content| Ok(content.now.len() as u64))
     }
 

@@ -21,11 +21,11 @@ use super::ckpt;
 pub(crate) const STATES: u64 = 60;
 /// Tells this test program to be the program that writes, in which folder and with which seed.
 const FOLDER: &str = "HEDGEROW_TEST_WRITES";
-/// Names are few, so that the calls meet the same files again and again.
+/// Names are few, so that the calls meet the same files repeatedly.
 const NAMES: u64 = 6;
 const PAGE: usize = 4096;
 
-/// The program. It keeps some files open and mapped, and goes on until it is killed.
+/// The program. It keeps some files open and mapped, and continues until it is killed.
 #[test]
 fn program() {
     let Ok(what) = std::env::var(FOLDER) else { return };
@@ -34,7 +34,7 @@ fn program() {
     let mut kept: Vec<(File, Option<MmapMut>)> = Vec::new();
     loop {
         // Any call may fail, because another one has removed its file.
-        let _ = write_somehow(&mut rng, &root, &mut kept);
+        let _ = random_write(&mut rng, &root, &mut kept);
         if rng.below(8) == 0 {
             std::thread::sleep(Duration::from_micros(rng.below(3_000)));
         }
@@ -42,7 +42,7 @@ fn program() {
 }
 
 #[expect(clippy::too_many_lines, reason = "a list of calls")]
-fn write_somehow(
+fn random_write(
     rng: &mut Rng,
     root: &Path,
     kept: &mut Vec<(File, Option<MmapMut>)>,
@@ -163,17 +163,17 @@ pub(crate) fn start(root: &Path, seed: u64) -> Program {
     Program(child.unwrap())
 }
 
-pub(crate) fn stand_still(child: &Child) {
+pub(crate) fn freeze(child: &Child) {
     let pid = child.id();
     kill_process(Pid::from_child(child), Signal::STOP).unwrap();
-    let stands = || {
+    let is_stopped = || {
         let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
         threads.map(|thread| thread.unwrap().path().join("stat")).all(|stat| {
             let stat = fs::read_to_string(stat).unwrap_or_default();
             stat.rsplit(") ").next().is_none_or(|rest| !rest.starts_with(['R', 'S', 'D']))
         })
     };
-    while !stands() {
+    while !is_stopped() {
         std::thread::yield_now();
     }
 }
@@ -184,7 +184,7 @@ pub(crate) fn now_ns() -> i64 {
 }
 
 /// Everything in the folder, read again.
-pub(crate) fn as_it_is(root: &Path, seq: u64) -> SealedManifest {
+pub(crate) fn full_capture(root: &Path, seq: u64) -> SealedManifest {
     let options = CaptureOptions {
         ckpt: ckpt(seq),
         layer: Layer::Instance,
@@ -196,7 +196,7 @@ pub(crate) fn as_it_is(root: &Path, seq: u64) -> SealedManifest {
     capture(root, &options, &mut MemChunks::default()).unwrap().manifest
 }
 
-pub(crate) fn are_same(found: &SealedManifest, real: &SealedManifest, what: &str) {
+pub(crate) fn assert_same(found: &SealedManifest, real: &SealedManifest, what: &str) {
     for (found, real) in found.entries.iter().zip(&real.entries) {
         assert_eq!(found, real, "{what}");
     }

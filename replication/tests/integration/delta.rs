@@ -1,4 +1,4 @@
-//! Deltas: their size for each kind of change, and their way into a store through cuts and flipped bits.
+//! Deltas: their size for each kind of change, and their transfer into a store despite interruptions and flipped bits.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -100,7 +100,7 @@ fn the_index_of_a_huge_state_keeps_its_limit() {
 }
 
 #[test]
-fn a_rotten_old_chunk_of_the_sender_is_passed_over() {
+fn a_corrupt_old_chunk_of_the_sender_is_skipped() {
     let (mut sender, db) = (MemChunks::default(), random_bytes(1, 3 * CHUNK));
     let old = state(1, &[("db", &db)], &mut sender);
     let mut receiver = sender.clone();
@@ -152,12 +152,12 @@ fn every_flipped_bit_of_a_delta_is_refused_and_the_right_frame_is_taken_afterwar
 
 #[test]
 fn a_flipped_bit_in_any_byte_of_a_pack_is_named_and_the_state_is_fetched_again() {
-    let (mut chunks, sound, db) = (MemChunks::default(), MemVfs::new(0), random_bytes(1, 100));
+    let (mut chunks, intact, db) = (MemChunks::default(), MemVfs::new(0), random_bytes(1, 100));
     let sent = delta(&state(1, &[("db", &db)], &mut chunks), None, &chunks);
-    let _durable = receive_delta(&mut open(&sound), &sent).unwrap();
-    let (pack, mut unread) = (sound.list(SHOP).unwrap().remove(0), 0);
+    let _durable = receive_delta(&mut open(&intact), &sent).unwrap();
+    let (pack, mut unread) = (intact.list(SHOP).unwrap().remove(0), 0);
     for byte in 0..pack.len_bytes {
-        let disk = sound.copied();
+        let disk = intact.copied();
         let running = open(&disk);
         let name = format!("{SHOP}/{}", disk.list(SHOP).unwrap()[0].name);
         disk.flip_bit(&name, byte, (byte % 8) as u8);

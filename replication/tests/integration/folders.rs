@@ -36,7 +36,7 @@ fn take(root: &Path, seq: u64, previous: Option<&Captured>, chunks: &mut MemChun
 }
 
 /// Everything about a tree that a state promises to bring back.
-fn picture(root: &Path) -> BTreeMap<String, String> {
+fn snapshot(root: &Path) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     let mut todo = vec![root.to_owned()];
     while let Some(place) = todo.pop() {
@@ -110,7 +110,7 @@ fn a_tree_with_everything_in_it_comes_back() {
 
     let copy = scratch.join("copy");
     through(&captured.manifest, None, &chunks, &copy);
-    assert_eq!(picture(&copy), picture(&live));
+    assert_eq!(snapshot(&copy), snapshot(&live));
     assert!(fs::metadata(copy.join("sparse")).unwrap().blocks() < 1000, "still sparse");
     if marked.is_ok() {
         let mut value = [0; 16];
@@ -231,13 +231,13 @@ fn a_chunk_the_sink_has_lost_is_read_again() {
 }
 
 #[test]
-fn a_file_that_changes_while_it_is_read_is_said() {
+fn a_file_that_changes_while_it_is_read_is_reported() {
     use hedgerow_replication::ChunkId;
     use hedgerow_replication::chunk::ChunkSink;
     use hedgerow_replication::store::StoreError;
     /// Appends to the file each time one of its chunks is put: a service that was not frozen.
-    struct Meddler(File, u32);
-    impl ChunkSink for Meddler {
+    struct ConcurrentWriter(File, u32);
+    impl ChunkSink for ConcurrentWriter {
         fn holds(&self, _: &ChunkId) -> bool {
             false
         }
@@ -256,7 +256,8 @@ fn a_file_that_changes_while_it_is_read_is_said() {
     fs::write(live.join("log"), random_bytes(1, 100)).unwrap();
     for (writes, unsettled) in [(2, 0), (u32::MAX, 1)] {
         let file = File::options().write(true).open(live.join("log")).unwrap();
-        let captured = capture(&live, &options(1, None), &mut Meddler(file, writes)).unwrap();
+        let captured =
+            capture(&live, &options(1, None), &mut ConcurrentWriter(file, writes)).unwrap();
         assert_eq!(captured.report.unsettled.len(), unsettled, "{writes} writes");
     }
 }
@@ -269,15 +270,15 @@ fn a_failed_restore_leaves_the_old_folder_alone() {
     fs::write(live.join("a"), b"new").unwrap();
     fs::create_dir(&target).unwrap();
     fs::write(target.join("old"), b"old").unwrap();
-    let before = picture(&target);
+    let before = snapshot(&target);
     let mut chunks = MemChunks::default();
     let captured = take(&live, 1, None, &mut chunks);
     let nothing = MemChunks::default();
     let error = restore(&captured.manifest, &nothing, &target, RestoreOptions::default());
     assert!(matches!(error, Err(RestoreError::Content { .. })), "{error:?}");
-    assert_eq!(picture(&target), before);
+    assert_eq!(snapshot(&target), before);
     restore(&captured.manifest, &chunks, &target, RestoreOptions::default()).unwrap();
-    assert_eq!(picture(&target), picture(&live), "an existing target is replaced");
+    assert_eq!(snapshot(&target), snapshot(&live), "an existing target is replaced");
     let left: Vec<_> = fs::read_dir(target.parent().unwrap()).unwrap().collect();
     assert_eq!(left.len(), 2, "{left:?}");
 }
@@ -396,8 +397,8 @@ proptest! {
         prop_assert_eq!(two.manifest.hash(), checked.manifest.hash());
         through(&two.manifest, Some(&one.manifest), &chunks, &scratch.join("delta"));
         through(&two.manifest, None, &chunks, &scratch.join("full"));
-        let wanted = picture(&live);
-        prop_assert_eq!(picture(&scratch.join("delta")), wanted.clone());
-        prop_assert_eq!(picture(&scratch.join("full")), wanted);
+        let wanted = snapshot(&live);
+        prop_assert_eq!(snapshot(&scratch.join("delta")), wanted.clone());
+        prop_assert_eq!(snapshot(&scratch.join("full")), wanted);
     }
 }

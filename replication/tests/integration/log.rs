@@ -2,8 +2,8 @@
 
 mod folders;
 mod inbox;
-mod looks;
 mod replays;
+mod scans;
 mod service;
 mod writer;
 

@@ -125,18 +125,18 @@ fn a_store_is_read_while_its_process_goes_on_and_nothing_on_the_disk_changes() {
         files.map(|file| file.unwrap().file_name()).collect::<BTreeSet<_>>()
     };
     let before = names();
-    let still = Store::open_to_read(&folder).unwrap();
+    let reader = Store::open_to_read(&folder).unwrap();
     assert_eq!(names(), before);
-    assert!(still.arrived(SHOP, ckpt(6)).is_some());
+    assert!(reader.arrived(SHOP, ckpt(6)).is_some());
     // The process removes the packs that are being read.
     for seq in 7..60 {
         commit(&mut store, seq, &random_bytes(seq, 8 * CHUNK));
         store.gc(SHOP, &[]).unwrap();
     }
     assert!(names().is_disjoint(&before));
-    assert_eq!(seqs(&still), [1, 2, 3, 4, 5, 6]);
+    assert_eq!(seqs(&reader), [1, 2, 3, 4, 5, 6]);
     for (seq, content_then) in (1..).zip(&contents) {
-        assert_eq!(content(&still, seq, "db"), *content_then);
+        assert_eq!(content(&reader, seq, "db"), *content_then);
     }
 }
 
@@ -232,7 +232,7 @@ fn a_quota_refuses_clearly_and_before_writing() {
 }
 
 #[test]
-fn a_full_disk_is_said_and_passes() {
+fn a_full_disk_is_reported_and_temporary() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
     let mut chunks = MemChunks::default();
@@ -297,7 +297,7 @@ fn the_scrub_finds_rot_and_a_peer_repairs_it() {
 }
 
 #[test]
-fn what_a_condemned_state_lacks_is_written_anew_by_the_next() {
+fn what_a_condemned_state_lacks_is_written_again_by_the_next() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
     let contents = fill(&mut store, 2);
@@ -316,7 +316,7 @@ fn what_a_condemned_state_lacks_is_written_anew_by_the_next() {
 }
 
 #[test]
-fn a_rotten_manifest_is_noticed_by_the_scrub() {
+fn a_corrupt_manifest_is_noticed_by_the_scrub() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
     let _ = receive_one(&mut store);
@@ -372,7 +372,7 @@ fn a_long_manifest_is_written_in_pieces_and_only_what_changed_in_it() {
 }
 
 #[test]
-fn a_rotten_piece_of_a_manifest_is_not_used_again() {
+fn a_corrupt_piece_of_a_manifest_is_not_used_again() {
     let vfs = MemVfs::new(3);
     let mut store = open(&vfs);
     let db = random_bytes(1, 3_000 * CHUNK);
@@ -421,7 +421,7 @@ fn instance_names_cannot_leave_the_store() {
 }
 
 #[test]
-fn forgetting_an_instance_frees_its_room() {
+fn forgetting_an_instance_frees_its_space() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
     fill(&mut store, 3);

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use hedgerow_replication::capture::{Look, OpenFiles, TrackedFolder};
+use hedgerow_replication::capture::{OpenFiles, Scan, TrackedFolder};
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::restore::{RestoreOptions, settle, update};
 use hedgerow_replication::{Layer, restore};
@@ -18,7 +18,7 @@ const SECRET: &str = "only for the board";
 const OPTIONS: RestoreOptions = RestoreOptions { ignore_owners: true };
 
 /// The folders `state` and `outside`. Both have `file`.
-fn scene() -> MemoryDir {
+fn fixture() -> MemoryDir {
     let scratch = MemoryDir::new();
     for (folder, content) in [("state", "own"), ("outside", SECRET)] {
         fs::create_dir(scratch.join(folder)).unwrap();
@@ -34,7 +34,7 @@ fn is_untouched(outside: &Path) -> bool {
 
 #[test]
 fn a_capture_follows_nothing_that_is_swapped_between_two_steps() {
-    let scratch = scene();
+    let scratch = fixture();
     let at = |name: &str| scratch.join("state").join(name);
     fs::create_dir(at("folder")).unwrap();
     for name in ["folder/file", "one", "two"] {
@@ -48,9 +48,9 @@ fn a_capture_follows_nothing_that_is_swapped_between_two_steps() {
     let pairs = [("folder", "to-folder"), ("file", "to-file"), ("one", "pipe"), ("two", "device")];
     let (mut chunks, open) = (MemChunks::default(), OpenFiles::none());
     let mut folder = TrackedFolder::new(&scratch.join("state"), 4096, true).unwrap();
-    let mut look = |seq: u64| {
-        let look = Look { now_ns: 0, open: &open, still: true, full: seq.is_multiple_of(2) };
-        if let Err(error) = folder.look(look, &mut chunks) {
+    let mut scan = |seq: u64| {
+        let scan = Scan { now_ns: 0, open: &open, still: true, full: seq.is_multiple_of(2) };
+        if let Err(error) = folder.scan(scan, &mut chunks) {
             folder.doubt();
             // The link was swapped back before its text was read.
             return Some(error.to_string()).filter(|it| !it.starts_with("could not read link"));
@@ -68,7 +68,7 @@ fn a_capture_follows_nothing_that_is_swapped_between_two_steps() {
                 let _ = renameat_with(CWD, at(one), CWD, at(other), RenameFlags::EXCHANGE);
             }
         });
-        let fault = (1..=5000).find_map(&mut look);
+        let fault = (1..=5000).find_map(&mut scan);
         is_over.store(true, Ordering::Relaxed);
         fault
     });
@@ -80,7 +80,7 @@ fn a_restore_takes_no_link_for_what_a_crash_has_left() {
     let mut chunks = MemChunks::default();
     let new = state(1, &[("file", b"new")], &mut chunks);
     for left in [".replaced-state", ".restoring-state"] {
-        let scratch = scene();
+        let scratch = fixture();
         let (target, outside) = (scratch.join("state"), scratch.join("outside"));
         fs::rename(&target, scratch.join(".replaced-state")).unwrap();
         let _ = fs::remove_dir_all(scratch.join(left));
@@ -97,14 +97,14 @@ fn an_update_writes_through_no_link_and_into_no_pipe() {
     let mut chunks = MemChunks::default();
     let old = state(1, &[("file", b"own")], &mut chunks);
     let new = state(2, &[("file", b"new")], &mut chunks);
-    let spoils: [fn(&Path); 2] = [
+    let replacements: [fn(&Path); 2] = [
         |file| symlink("../outside/file", file).unwrap(),
         |file| mknodat(CWD, file, FileType::Fifo, Mode::RWXU, 0).unwrap(),
     ];
-    for spoil in spoils {
-        let scratch = scene();
+    for replace in replacements {
+        let scratch = fixture();
         fs::remove_file(scratch.join("state/file")).unwrap();
-        spoil(&scratch.join("state/file"));
+        replace(&scratch.join("state/file"));
         assert!(update(&old, &new, &chunks, &scratch.join("state"), OPTIONS).is_err());
         assert!(is_untouched(&scratch.join("outside")));
     }

@@ -5,14 +5,14 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use hedgerow_replication::capture::{Look, OpenFiles, TrackedFolder};
+use hedgerow_replication::capture::{OpenFiles, Scan, TrackedFolder};
 use hedgerow_replication::chunk::{ChunkId, ChunkSink, MemChunks};
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{Layer, SealedManifest};
 use hedgerow_testkit::{Rng, temp_dir};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::common::writes::{STATES, are_same, as_it_is, now_ns, stand_still, start};
+use crate::common::writes::{STATES, assert_same, freeze, full_capture, now_ns, start};
 use crate::common::{MemoryDir, ckpt};
 
 fn states_are_exact(place: &Path, seed: u64) {
@@ -26,21 +26,21 @@ fn states_are_exact(place: &Path, seed: u64) {
             program = start(place, seed + seq);
             continue;
         }
-        let mut look = |still: bool| {
+        let mut scan = |still: bool| {
             let (now_ns, open) =
                 (now_ns(), OpenFiles::of([i32::try_from(program.0.id()).unwrap()]));
-            folder.look(Look { now_ns, open: &open, still, full: false }, &mut chunks).unwrap();
+            folder.scan(Scan { now_ns, open: &open, still, full: false }, &mut chunks).unwrap();
         };
-        look(false);
-        stand_still(&program.0);
-        look(true);
+        scan(false);
+        freeze(&program.0);
+        scan(true);
         let has_changed = folder.has_changed();
         let captured = folder.seal(ckpt(seq), Layer::Instance, None).unwrap();
         let before = last.replace(captured.clone());
         assert!(has_changed || before.is_some_and(|before| before.entries == captured.entries));
-        let real = as_it_is(place, seq);
+        let real = full_capture(place, seq);
         kill_process(Pid::from_child(&program.0), Signal::CONT).unwrap();
-        are_same(&captured, &real, &format!("seed {seed}, state {seq}"));
+        assert_same(&captured, &real, &format!("seed {seed}, state {seq}"));
     }
 }
 
@@ -52,7 +52,7 @@ fn a_state_is_what_the_folder_holds_however_it_was_written() {
 }
 
 #[test]
-fn in_memory_too_where_times_tell_less() {
+fn states_are_exact_on_tmpfs_where_times_are_unreliable() {
     let place = MemoryDir::new();
     states_are_exact(&place.join(""), 11);
 }
@@ -74,7 +74,7 @@ impl ChunkSink for Full {
 }
 
 #[test]
-fn after_a_look_that_failed_no_file_is_forgotten() {
+fn after_a_scan_that_failed_no_file_is_forgotten() {
     let place = MemoryDir::new();
     let root = place.join("");
     for name in ["a", "b", "c"] {
@@ -82,18 +82,18 @@ fn after_a_look_that_failed_no_file_is_forgotten() {
     }
     let mut sink = Full(MemChunks::default(), false);
     let mut folder = TrackedFolder::new(&root, 4096, true).unwrap();
-    let mut look = |folder: &mut TrackedFolder, full: bool| {
+    let mut scan = |folder: &mut TrackedFolder, full: bool| {
         sink.1 = full;
         let (now_ns, open) = (now_ns(), OpenFiles::none());
-        folder.look(Look { now_ns, open: &open, still: true, full: false }, &mut sink)
+        folder.scan(Scan { now_ns, open: &open, still: true, full: false }, &mut sink)
     };
-    look(&mut folder, false).unwrap();
+    scan(&mut folder, false).unwrap();
     for name in ["a", "b", "d"] {
         fs::write(root.join(name), format!("new {name}")).unwrap();
     }
-    look(&mut folder, true).unwrap_err();
+    scan(&mut folder, true).unwrap_err();
     folder.doubt();
-    look(&mut folder, false).unwrap();
+    scan(&mut folder, false).unwrap();
     let captured = folder.seal(ckpt(1), Layer::Instance, None).unwrap();
-    assert_eq!(captured.entries, as_it_is(&root, 1).entries);
+    assert_eq!(captured.entries, full_capture(&root, 1).entries);
 }

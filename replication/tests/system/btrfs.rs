@@ -79,7 +79,7 @@ fn an_image_whose_file_was_deleted_by_hand_goes_too() {
 }
 
 #[test]
-fn an_image_that_was_half_made_is_made_anew() {
+fn an_image_that_was_half_made_is_made_again() {
     let Some(disk) = Disk::new() else { return };
     let (file, folder) = (disk.base.join("image"), disk.base.join("disk"));
     Image::remove(&file, &folder).unwrap();
@@ -91,19 +91,19 @@ fn an_image_that_was_half_made_is_made_anew() {
 #[test]
 fn an_image_grows_while_it_is_used() {
     let Some(disk) = Disk::new() else { return };
-    let before = disk.image.room().unwrap();
+    let before = disk.image.capacity().unwrap();
     assert_eq!(before.total, IMAGE_BYTES_MIN);
-    disk.image.keep_room(0).unwrap();
-    assert_eq!(disk.image.room().unwrap().total, before.total, "it has room");
+    disk.image.ensure_free_space(0).unwrap();
+    assert_eq!(disk.image.capacity().unwrap().total, before.total, "it has room");
 
     let busy = File::create(disk.at("busy")).unwrap();
     busy.write_all_at(&random_bytes(1, 50 << 20), 0).unwrap();
     busy.sync_all().unwrap();
-    disk.image.keep_room(0).unwrap();
-    let after = disk.image.room().unwrap();
+    disk.image.ensure_free_space(0).unwrap();
+    let after = disk.image.capacity().unwrap();
     assert_eq!(after.total, 256 << 20);
-    disk.image.keep_room(230 << 20).unwrap();
-    let after = disk.image.room().unwrap();
+    disk.image.ensure_free_space(230 << 20).unwrap();
+    let after = disk.image.capacity().unwrap();
     assert_eq!(after.total, 486 << 20);
     busy.write_all_at(&random_bytes(2, 50 << 20), 50 << 20).unwrap();
     busy.sync_all().unwrap();
@@ -111,7 +111,7 @@ fn an_image_grows_while_it_is_used() {
     // A process that was killed after the file had grown.
     let file = OpenOptions::new().write(true).open(disk.base.join("image")).unwrap();
     fallocate(&file, FallocateFlags::empty(), 0, 500 << 20).unwrap();
-    assert_eq!(open(&disk.base).unwrap().room().unwrap().total, 500 << 20);
+    assert_eq!(open(&disk.base).unwrap().capacity().unwrap().total, 500 << 20);
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn an_image_follows_the_free_space_of_its_disk() {
     let whole = free();
     let image = open(&disk).unwrap();
     image.follow_disk().unwrap();
-    assert!((whole * 9 / 10..whole).contains(&image.room().unwrap().free));
+    assert!((whole * 9 / 10..whole).contains(&image.capacity().unwrap().free));
     assert!(free() > whole * 8 / 10, "the image has taken little");
     take(&image.folder().join("video"), 1 << 30);
     image.follow_disk().unwrap();
@@ -155,11 +155,11 @@ fn an_image_follows_the_free_space_of_its_disk() {
     let image = open(&disk).unwrap();
     let log = fs::read(image.folder().join("log")).unwrap();
     assert_eq!(log.chunks(1 << 20).take_while(|it| *it == block).count() as u64, written);
-    assert!(image.room().unwrap().free < 16 << 20);
+    assert!(image.capacity().unwrap().free < 16 << 20);
 
     fs::remove_file(disk.join("other")).unwrap();
     image.follow_disk().unwrap();
-    assert!(image.room().unwrap().free > 128 << 20);
+    assert!(image.capacity().unwrap().free > 128 << 20);
     Image::remove(&disk.join("image"), image.folder()).unwrap();
     rustix::mount::unmount(&disk, rustix::mount::UnmountFlags::DETACH).unwrap();
     fs::remove_dir(&disk).unwrap();
@@ -170,7 +170,7 @@ fn a_full_disk_refuses_an_image() {
     let Some(disk) = Disk::new() else { return };
     let error = disk.image.grow(1 << 50).unwrap_err();
     assert!(matches!(error, BtrfsError::DiskFull { .. }), "{error}");
-    assert_eq!(disk.image.room().unwrap().total, IMAGE_BYTES_MIN);
+    assert_eq!(disk.image.capacity().unwrap().total, IMAGE_BYTES_MIN);
 }
 
 #[test]
@@ -450,8 +450,8 @@ fn compare(old: &Path, new: &Path, found: &Changes, round: u64) {
     };
     for name in before.keys().filter(|name| !after.contains_key(*name)) {
         let moved = |name| found.entries.get(name).is_some_and(|was| was.as_ref() != Some(name));
-        let told = above(name).iter().any(|name| found.gone.contains(name) || moved(name));
-        assert!(told, "round {round}: {name} is gone, {found:?}");
+        let reported = above(name).iter().any(|name| found.gone.contains(name) || moved(name));
+        assert!(reported, "round {round}: {name} is gone, {found:?}");
     }
     assert!(found.gone.iter().all(|name| !after.contains_key(&name.to_string())), "{found:?}");
     let by_number: BTreeMap<u64, &String> =
@@ -463,8 +463,11 @@ fn compare(old: &Path, new: &Path, found: &Changes, round: u64) {
             all(old) == all(meta)
         });
         // Changes of a file with several names are listed under one of them.
-        let told = above(name).iter().any(|name| found.entries.contains_key(name));
-        assert!(same || told || meta.nlink() > 1, "round {round}: {name} has changed, {found:?}");
+        let reported = above(name).iter().any(|name| found.entries.contains_key(name));
+        assert!(
+            same || reported || meta.nlink() > 1,
+            "round {round}: {name} has changed, {found:?}"
+        );
         if !meta.is_file() {
             continue;
         }

@@ -32,7 +32,7 @@ struct ExFat {
 }
 
 impl ExFat {
-    /// None if this computer cannot mount one, with a message.
+    /// None: this computer cannot mount exFAT, and the test is skipped.
     fn mount() -> Option<Self> {
         if fs::metadata("/proc/self").unwrap().uid() != 0 {
             skip("only root may mount exFAT");
@@ -46,13 +46,13 @@ impl ExFat {
         command.args(["--mount", "sh", "-c", MOUNT, "sh"]).arg(image.join(""));
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut holder = command.spawn().unwrap();
-        let said = BufReader::new(holder.stderr.take().unwrap()).lines().map(Result::unwrap);
-        let said: Vec<String> = said.take_while(|line| line != "mounted").collect();
+        let message = BufReader::new(holder.stderr.take().unwrap()).lines().map(Result::unwrap);
+        let message: Vec<String> = message.take_while(|line| line != "mounted").collect();
         let root = PathBuf::from(format!("/proc/{}/root", holder.id()));
         let folder = root.join(image.join("disk").strip_prefix("/").unwrap());
         let disk = Self { holder, _image: image, folder };
         if fs::metadata(&disk.folder).map_or(0, |meta| meta.uid()) != 12_345 {
-            skip(&format!("exFAT cannot be mounted here ({said:?})"));
+            skip(&format!("exFAT cannot be mounted here ({message:?})"));
             return None;
         }
         Some(disk)

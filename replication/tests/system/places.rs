@@ -1,4 +1,4 @@
-//! Data that lies where people have room for it: a restore leaves it on its disk.
+//! Data on another disk: a restore leaves it there.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};

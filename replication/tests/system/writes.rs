@@ -12,7 +12,7 @@ use hedgerow_testkit::Rng;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::ckpt;
-use crate::common::writes::{Program, STATES, are_same, as_it_is, now_ns, stand_still, start};
+use crate::common::writes::{Program, STATES, assert_same, freeze, full_capture, now_ns, start};
 use crate::disk::Disk;
 
 /// The active and its standby hold states as snapshots, and only what differs is read and written.
@@ -33,9 +33,9 @@ fn a_snapshot_is_what_the_folder_held_on_both_boards() {
             continue;
         }
         subvolume::sync(&active.live()).unwrap();
-        stand_still(&program.0);
+        freeze(&program.0);
         active.take(ckpt(seq)).unwrap();
-        let real = as_it_is(&active.live(), seq);
+        let real = full_capture(&active.live(), seq);
         kill_process(Pid::from_child(&program.0), Signal::CONT).unwrap();
 
         let options = CaptureOptions {
@@ -47,7 +47,7 @@ fn a_snapshot_is_what_the_folder_held_on_both_boards() {
             full: false,
         };
         let (state, _) = active.read(&options, last.as_ref(), &mut chunks).unwrap();
-        are_same(&state, &real, &format!("state {seq}"));
+        assert_same(&state, &real, &format!("state {seq}"));
         standby.put(last.as_ref(), &state, &chunks, RestoreOptions::default()).unwrap();
         active.keep(&[ckpt(seq)]).unwrap();
         standby.keep(&[ckpt(seq)]).unwrap();
@@ -56,8 +56,8 @@ fn a_snapshot_is_what_the_folder_held_on_both_boards() {
             program = Program(Command::new("true").spawn().unwrap());
             std::mem::swap(&mut active, &mut standby);
             active.begin_from(ckpt(seq)).unwrap();
-            are_same(
-                &as_it_is(&active.live(), seq),
+            assert_same(
+                &full_capture(&active.live(), seq),
                 &real,
                 &format!("taken over with state {seq}"),
             );

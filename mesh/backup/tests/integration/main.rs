@@ -31,17 +31,17 @@ fn hash(number: u32) -> [u8; 32] {
 
 /// Writes a service whose content is its range, and that has those chunks. Returns the bytes written too.
 fn service(draft: &Draft, name: &str, numbers: Range<u32>) -> (Service, u64) {
-    let mut shelf = draft.shelf(name).unwrap();
+    let mut pack_set = draft.pack_set(name).unwrap();
     for number in numbers.clone() {
-        if !shelf.has_chunk(&hash(number)) {
-            shelf.put_chunk(&chunk(number)).unwrap();
+        if !pack_set.has_chunk(&hash(number)) {
+            pack_set.put_chunk(&chunk(number)).unwrap();
         }
     }
-    let mut item = shelf.item("state", &serde_json::to_vec(&numbers).unwrap()).unwrap();
-    shelf.attach(&mut item, numbers.map(|it| (hash(it), CHUNK_BYTES as u32))).unwrap();
+    let mut item = pack_set.item("state", &serde_json::to_vec(&numbers).unwrap()).unwrap();
+    pack_set.attach(&mut item, numbers.map(|it| (hash(it), CHUNK_BYTES as u32))).unwrap();
     let mut service = Service::new(name);
     service.items.push(item);
-    (service, shelf.finish().unwrap())
+    (service, pack_set.finish().unwrap())
 }
 
 fn commit(draft: Draft, services: Vec<Service>) -> Result<Backup, Error> {
@@ -58,10 +58,10 @@ fn back_up(repository: &Repository, numbers: Range<u32>) -> Backup {
 
 fn is_restored(repository: &Repository, backup: &Backup) -> bool {
     backup.items().all(|(_, item)| {
-        let mut shelf = repository.shelf(&item.shelf).unwrap();
-        let Ok(content) = shelf.content(item, 100) else { return false };
+        let mut pack_set = repository.pack_set(&item.shelf).unwrap();
+        let Ok(content) = pack_set.content(item, 100) else { return false };
         let mut numbers: Range<u32> = serde_json::from_slice(&content).unwrap();
-        numbers.all(|it| shelf.chunk(&hash(it)).is_ok_and(|read| read == chunk(it)))
+        numbers.all(|it| pack_set.chunk(&hash(it)).is_ok_and(|read| read == chunk(it)))
     })
 }
 
@@ -133,11 +133,13 @@ fn a_second_backup_writes_only_the_changes_and_no_file_shows_anything() {
     let written = [(0..2000, &manifest), (20..2020, &longer)].map(|(numbers, manifest)| {
         let draft = repository.begin().unwrap();
         let (service, bytes) = service(&draft, "orchard", numbers);
-        let mut shelf = draft.shelf("orchard").unwrap();
-        let item = shelf.item("manifest", manifest).unwrap();
-        let written = [bytes, shelf.finish().unwrap()];
+        let mut pack_set = draft.pack_set("orchard").unwrap();
+        let item = pack_set.item("manifest", manifest).unwrap();
+        let written = [bytes, pack_set.finish().unwrap()];
         commit(draft, vec![service]).unwrap();
-        assert!(repository.shelf("orchard").unwrap().content(&item, 1 << 30).unwrap() == *manifest);
+        assert!(
+            repository.pack_set("orchard").unwrap().content(&item, 1 << 30).unwrap() == *manifest
+        );
         written
     });
     assert!(written[0][0] < 2000 * CHUNK_BYTES as u64 * 6 / 10, "half of it is compressed");
@@ -153,7 +155,7 @@ fn a_second_backup_writes_only_the_changes_and_no_file_shows_anything() {
 }
 
 #[test]
-fn a_wrong_passphrase_is_told_from_a_damaged_key_and_can_be_changed() {
+fn a_wrong_passphrase_differs_from_a_damaged_key_and_can_be_changed() {
     let (folder, repository) = new();
     let (open, keys) = (|with| Repository::open(folder.path(), with), folder.path().join("keys"));
     back_up(&repository, 0..3);
@@ -348,12 +350,12 @@ fn a_backup_that_begins_at_the_worst_moment_of_a_prune_loses_nothing() {
 fn two_backups_at_once_are_whole_and_a_prune_keeps_one_verified_copy() {
     let (folder, repository) = new();
     let drafts = [0, 1].map(|_| repository.begin().unwrap());
-    let mut shelves = drafts.each_ref().map(|it| it.shelf("orchard").unwrap());
-    shelves
+    let mut pack_sets = drafts.each_ref().map(|it| it.pack_set("orchard").unwrap());
+    pack_sets
         .iter_mut()
-        .for_each(|shelf| (0..10).for_each(|it| shelf.put_chunk(&chunk(it)).unwrap()));
-    assert!(shelves.map(|it| it.finish().unwrap()).iter().all(|written| *written > 0));
-    let twins = files(&folder.path().join("data"));
+        .for_each(|pack_set| (0..10).for_each(|it| pack_set.put_chunk(&chunk(it)).unwrap()));
+    assert!(pack_sets.map(|it| it.finish().unwrap()).iter().all(|written| *written > 0));
+    let copies = files(&folder.path().join("data"));
     assert!(repository.prune(last(1), &[]).unwrap().postponed.is_some());
     for draft in drafts {
         let services = vec![service(&draft, "orchard", 0..10).0];
@@ -361,7 +363,7 @@ fn two_backups_at_once_are_whole_and_a_prune_keeps_one_verified_copy() {
     }
     assert_whole(&repository, 2);
     // The prune would keep this one.
-    flip(twins.first().unwrap(), |length| length / 2);
+    flip(copies.first().unwrap(), |length| length / 2);
     (0..2).for_each(|_| drop(repository.prune(Keep::default(), &[]).unwrap()));
     assert_whole(&repository, 2);
     assert!(size(&folder.path().join("data")) < 7 * CHUNK_BYTES as u64);
@@ -371,14 +373,14 @@ fn two_backups_at_once_are_whole_and_a_prune_keeps_one_verified_copy() {
 fn a_prune_does_not_count_on_a_pack_that_another_prune_has_taken() {
     let (folder, repository) = new();
     let draft = repository.begin().unwrap();
-    for mut shelf in [0, 1].map(|_| draft.shelf("orchard").unwrap()) {
-        (0..10).for_each(|it| shelf.put_chunk(&chunk(it)).unwrap());
-        shelf.finish().unwrap();
+    for mut pack_set in [0, 1].map(|_| draft.pack_set("orchard").unwrap()) {
+        (0..10).for_each(|it| pack_set.put_chunk(&chunk(it)).unwrap());
+        pack_set.finish().unwrap();
     }
-    let twins = files(&folder.path().join("data"));
+    let copies = files(&folder.path().join("data"));
     let services = vec![service(&draft, "orchard", 0..10).0];
     commit(draft, services).unwrap();
-    let kept = twins.first().unwrap();
+    let kept = copies.first().unwrap();
     let mut other = || fs::rename(kept, kept.with_extension("retired")).unwrap();
     repository.prune_watched(Keep::default(), &[], &mut other).unwrap();
     fs::remove_file(kept.with_extension("retired")).unwrap();
@@ -391,9 +393,9 @@ fn a_backup_that_another_computer_took_for_dead_fails() {
     back_up(&repository, 0..10);
     let draft = repository.begin().unwrap();
     let services = vec![service(&draft, "orchard", 10..20).0];
-    let mark = files(&folder.path().join("running")).pop_first().unwrap();
-    let foreign = mark.with_extension("0".repeat(32));
-    fs::rename(&mark, &foreign).unwrap();
+    let marker = files(&folder.path().join("running")).pop_first().unwrap();
+    let foreign = marker.with_extension("0".repeat(32));
+    fs::rename(&marker, &foreign).unwrap();
     assert!(repository.prune(last(1), &[]).unwrap().postponed.is_some());
     let long_ago = SystemTime::now() - Duration::from_secs(3600);
     fs::File::options().write(true).open(&foreign).unwrap().set_modified(long_ago).unwrap();

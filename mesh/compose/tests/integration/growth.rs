@@ -1,4 +1,4 @@
-//! Small files that stand for gigabytes, or for endless work.
+//! Small files that expand to gigabytes, or cause endless work.
 
 use std::fs;
 
@@ -21,10 +21,10 @@ fn a_file_that_grows_without_end_is_refused() {
     let long = "x".repeat(50_000);
     let (grows, deep) = ("grows to more than 16 MiB", "are nested");
     let a = format!("A={long}");
-    let heirs: String = (0..1000).map(|n| format!("  s{n}: {{extends: web}}\n")).collect();
+    let extending: String = (0..1000).map(|n| format!("  s{n}: {{extends: web}}\n")).collect();
     let nested = |n: usize| format!("x-{n}: &a{n} [[[[*a{}]]]]\n", n - 1);
     let nested: String = (1..40).map(nested).collect();
-    for (compose, env, told) in [
+    for (compose, env, expected) in [
         (format!("x-a: &a {long}\nx-b: [{}]\n{WEB}", "*a,".repeat(1000)), "", grows),
         (
             format!("x-a: &a {{{}: 1}}\nx-b: [{}]\n{WEB}", &long[..1000], "*a,".repeat(20_000)),
@@ -36,14 +36,14 @@ fn a_file_that_grows_without_end_is_refused() {
         (format!("x-a: {}\n{WEB}", "${A:+}".repeat(1000)), &a, grows),
         (format!("{WEB}    environment: [{}]", "A,".repeat(1000)), &a, grows),
         (format!("{WEB}    env_file: [{}]", ".env,".repeat(1000)), &a, grows),
-        (format!("{WEB}    command: {long}\n{heirs}"), "", grows),
+        (format!("{WEB}    command: {long}\n{extending}"), "", grows),
         (WEB.to_owned(), &"# a comment\n".repeat(100_000), "more than 1 MiB"),
         (format!("x-a:\n  {}1\n{WEB}", "- ".repeat(200)), "", deep),
         (format!("x-0: &a0 1\n{nested}{WEB}"), "", deep),
         (format!("x-a: {}{}\n{WEB}", "${B:-".repeat(20_000), "}".repeat(20_000)), "", deep),
     ] {
         let problem = read(&compose, env, "grows").map(drop).unwrap_err().problem;
-        assert!(problem.contains(told), "{compose:.60}: {problem}");
+        assert!(problem.contains(expected), "{compose:.60}: {problem}");
     }
 }
 

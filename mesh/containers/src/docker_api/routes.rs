@@ -21,9 +21,9 @@ use super::view::{Shown, View, Views, changes, id};
 
 /// Clients list the containers first, and ask for events then. Within this time, they also get the events in between.
 const LISTED_MAX: Duration = Duration::from_secs(2);
-/// The most refused requests that the log names.
+/// The maximum number of refused requests that the log names.
 const REFUSALS_MAX: usize = 16;
-/// The most characters of a request in a message.
+/// The maximum number of characters of a request in a message.
 const CALL_CHARS_MAX: usize = 120;
 
 /// The API of one container.

@@ -1,6 +1,6 @@
 //! The containers that one container sees, and how they change.
 //!
-//! A takeover of a neighbour changes nothing here: its stand-in stays, and the agent holds its connections meanwhile. A proxy
+//! A takeover of a neighbour changes nothing here: its virtual IP stays, and the agent holds its connections meanwhile. A proxy
 //! that withdrew the route would answer with errors instead, and would need seconds to add it again.
 
 use std::collections::BTreeMap;
@@ -9,21 +9,21 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hedgerow_core::service::networks::Member;
-use hedgerow_network::publish::door::Seen;
+use hedgerow_network::publish::supervisor_socket::Seen;
 use ipnet::Ipv4Net;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::description::{Condition, Description};
-use crate::door::Keeper;
 use crate::network::{Net, Peer};
+use crate::supervisor_socket::AgentLink;
 
-/// The first view waits so long for neighbours that are not up. They may be starting too, after the death of the same board.
+/// The first view waits this long for neighbours that are not up. They may be starting too, after the death of the same board.
 /// Traefik takes a second list only two seconds after the first.
 const NEIGHBOURS_MAX: Duration = Duration::from_secs(2);
-/// The most containers of neighbours in one view.
+/// The maximum number of containers of neighbours in one view.
 const CONTAINERS_MAX: usize = 1024;
-/// The most memory for their descriptions.
+/// The maximum memory for their descriptions.
 const BYTES_MAX: usize = 4 << 20;
 
 /// The own containers come first.
@@ -38,7 +38,7 @@ pub(super) struct Shown {
     pub(super) id: String,
     pub(super) name: String,
     pub(super) description: Description,
-    /// Its place in each network that it shares with the container that looks.
+    /// Its address in each network that it shares with the requesting container.
     pub(super) networks: BTreeMap<String, Place>,
     /// When this view first had it, in seconds of Unix time.
     pub(super) since_s: u64,
@@ -53,10 +53,11 @@ pub(super) struct Place {
 }
 
 /// Keeps the view of a container current.
-pub(super) fn follow(keeper: Arc<Keeper>, container: String) -> Views {
+pub(super) fn follow(agent_link: Arc<AgentLink>, container: String) -> Views {
     let (sender, views) = watch::channel(None::<View>);
-    let (mut states, mut neighbours) = (keeper.group.states.subscribe(), keeper.neighbours());
-    let mut failing = keeper.group.failing.subscribe();
+    let (mut states, mut neighbours) =
+        (agent_link.group.states.subscribe(), agent_link.neighbours());
+    let mut failing = agent_link.group.failing.subscribe();
     let late = Instant::now() + NEIGHBOURS_MAX;
     tokio::spawn(async move {
         loop {
@@ -66,7 +67,12 @@ pub(super) fn follow(keeper: Arc<Keeper>, container: String) -> Views {
                 let is_complete = seen.as_ref().is_some_and(|all| all.iter().all(is_settled));
                 let seen = seen.as_deref().unwrap_or_default();
                 (
-                    look(&keeper, &container, seen, before.as_deref().unwrap_or_default()),
+                    current_view(
+                        &agent_link,
+                        &container,
+                        seen,
+                        before.as_deref().unwrap_or_default(),
+                    ),
                     is_complete,
                 )
             };
@@ -95,10 +101,10 @@ fn is_settled(seen: &Seen) -> bool {
     let mut conditions = described(seen).map(|(_, it)| it.condition);
     seen.is_stopped
         || !seen.members.iter().any(is_container)
-        || (!seen.descriptions.is_empty() && conditions.all(|it| it.is_up() || !may_come(it)))
+        || (!seen.descriptions.is_empty() && conditions.all(|it| it.is_up() || !may_start(it)))
 }
 
-fn may_come(condition: Condition) -> bool {
+fn may_start(condition: Condition) -> bool {
     !condition.is_failing && condition.exit_code.is_none()
 }
 
@@ -106,8 +112,13 @@ fn described(seen: &Seen) -> impl Iterator<Item = (&String, Description)> {
     seen.descriptions.iter().filter_map(|(name, value)| Some((name, Description::read(value)?)))
 }
 
-fn look(keeper: &Keeper, viewer: &str, neighbours: &[Seen], before: &[Shown]) -> View {
-    let (plan, layout) = (&keeper.group.plan, &keeper.router.layout);
+fn current_view(
+    agent_link: &AgentLink,
+    viewer: &str,
+    neighbours: &[Seen],
+    before: &[Shown],
+) -> View {
+    let (plan, layout) = (&agent_link.group.plan, &agent_link.router.layout);
     let host_of = |container: &str| layout.number_of(container).map(|it| &layout.hosts[it]);
     let nets: Vec<&Net> =
         host_of(viewer).into_iter().flat_map(|it| layout.places(it)).map(|it| it.0).collect();
@@ -116,12 +127,12 @@ fn look(keeper: &Keeper, viewer: &str, neighbours: &[Seen], before: &[Shown]) ->
         let name = &planned.container.name;
         let networks = places(&nets, |network| layout.address_in(host_of(name)?, network));
         if name == viewer || !networks.is_empty() {
-            let description = Description::of(&keeper.group, planned);
+            let description = Description::of(&agent_link.group, planned);
             all.push(Shown::new((&plan.service, plan.service_name()), name, description, networks));
         }
     }
-    let stand_in = |peer: &Peer| keeper.router.stand_in(peer).ok();
-    all.extend(of_neighbours(neighbours, &nets, stand_in, before));
+    let virtual_ip = |peer: &Peer| agent_link.router.virtual_ip(peer).ok();
+    all.extend(of_neighbours(neighbours, &nets, virtual_ip, before));
     for shown in &mut all {
         shown.since_s = find(before, &shown.id).unwrap_or(shown).since_s;
     }
@@ -132,7 +143,7 @@ fn look(keeper: &Keeper, viewer: &str, neighbours: &[Seen], before: &[Shown]) ->
 fn of_neighbours(
     neighbours: &[Seen],
     nets: &[&Net],
-    stand_in: impl Fn(&Peer) -> Option<Ipv4Addr>,
+    virtual_ip: impl Fn(&Peer) -> Option<Ipv4Addr>,
     before: &[Shown],
 ) -> Vec<Shown> {
     let (mut all, mut bytes) = (Vec::new(), 0);
@@ -142,7 +153,7 @@ fn of_neighbours(
             let Some(member) = seen.members.iter().find(|it| it.name == *owner) else { continue };
             let networks = places(nets, |network| {
                 member.networks.get(network)?;
-                stand_in(&Peer::new(network, &seen.instance, &member.name))
+                virtual_ip(&Peer::new(network, &seen.instance, &member.name))
             });
             let more = bytes + description.bytes() + 3 * name.len();
             if !networks.is_empty() && more <= BYTES_MAX && all.len() < CONTAINERS_MAX {
@@ -156,10 +167,10 @@ fn of_neighbours(
     }
     let up = all.iter().filter(|(_, it)| it.description.condition.is_up());
     let up: Vec<_> = up.map(|(kind, _)| *kind).collect();
-    // A container that is on its way back stays as it was, unless a replica can take its clients.
+    // A restarting container is shown unchanged, unless a replica can take its clients.
     for (_, shown) in all.iter_mut().filter(|(kind, _)| !up.contains(kind)) {
         let last = find(before, &shown.id).map(|it| it.description.condition);
-        if let Some(last) = last.filter(|it| it.is_up() && may_come(shown.description.condition)) {
+        if let Some(last) = last.filter(|it| it.is_up() && may_start(shown.description.condition)) {
             shown.description.condition = last;
         }
     }
@@ -210,7 +221,7 @@ impl Shown {
         }
     }
 
-    /// Its state, in Docker's word.
+    /// The state, as Docker names it.
     pub(super) fn state(&self) -> &'static str {
         match self.description.condition {
             Condition { runs: true, .. } => "running",
@@ -219,7 +230,7 @@ impl Shown {
         }
     }
 
-    /// Its health, in Docker's word. None: it has no check, or it does not run.
+    /// The health, as Docker names it. None: it has no check, or it does not run.
     pub(super) fn health(&self) -> Option<&'static str> {
         let Condition { runs, is_healthy, .. } = self.description.condition;
         is_healthy.filter(|_| runs).map(|it| if it { "healthy" } else { "starting" })
@@ -235,7 +246,7 @@ impl Shown {
     }
 }
 
-/// The events between two views, each with Docker's word for it.
+/// The events between two views, each with Docker's name for it.
 pub(super) fn changes<'a>(old: &'a [Shown], new: &'a [Shown]) -> Vec<(&'static str, &'a Shown)> {
     let mut all = Vec::new();
     for shown in old.iter().filter(|it| it.description.condition.runs) {

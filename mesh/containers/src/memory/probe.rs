@@ -1,4 +1,4 @@
-//! Finds out whether this board can keep memory: stops a program, writes its memory, and lets it go on from there.
+//! Finds out whether this board can keep memory: stops a program, writes its memory, and lets it continue from there.
 
 use std::os::fd::{BorrowedFd, RawFd};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};

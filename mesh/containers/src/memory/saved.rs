@@ -10,8 +10,8 @@ use hedgerow_sys::beneath::Folder;
 use crate::volumes::state_folder;
 
 pub(super) const MEMORY: &str = ".hedgerow-memory";
-/// Says that the images belong to the files around them. No container has a name with a dot in front.
-pub(super) const WHOLE: &str = ".whole";
+/// Marks the images as consistent with the files around them. No container name starts with a dot.
+pub(super) const CONSISTENT: &str = ".whole";
 /// The mark has a line for each container.
 const WHOLE_BYTES_MAX: u64 = 64 << 10;
 
@@ -20,21 +20,23 @@ pub(super) fn images(service: &Path, container: &str) -> io::Result<Folder> {
     state_folder(service)?.make_folders(Path::new(MEMORY).join(container), 0o755)
 }
 
-/// The content of [`WHOLE`].
+/// The content of [`CONSISTENT`].
 pub(super) fn mark(service: &Path) -> io::Result<Vec<u8>> {
-    state_folder(service)?.folder(MEMORY)?.read(WHOLE, WHOLE_BYTES_MAX)
+    state_folder(service)?.folder(MEMORY)?.read(CONSISTENT, WHOLE_BYTES_MAX)
 }
 
 pub(super) fn set_mark(service: &Path, text: &str) -> io::Result<()> {
     let folder = state_folder(service)?.folder(MEMORY)?;
-    folder.remove_tree(WHOLE)?;
-    folder.create(WHOLE, 0o644)?.write_all(text.as_bytes())
+    folder.remove_tree(CONSISTENT)?;
+    folder.create(CONSISTENT, 0o644)?.write_all(text.as_bytes())
 }
 
 /// Makes the next start of a service one without its memory.
 pub fn discard(service: &Path) -> io::Result<()> {
     match state_folder(service).and_then(|state| state.status(MEMORY)) {
-        Ok(found) if found.is_folder() => state_folder(service)?.folder(MEMORY)?.remove_tree(WHOLE),
+        Ok(found) if found.is_folder() => {
+            state_folder(service)?.folder(MEMORY)?.remove_tree(CONSISTENT)
+        }
         Ok(_) => remove(service),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_core::service::containers::{Propagation, Source};
 use hedgerow_shim::view::{SHARED, attach, copy_mounts};
-use hedgerow_sys::beneath::{Folder, Pinned, Refused, Way};
+use hedgerow_sys::beneath::{Folder, Pinned, Refused, Resolution};
 
 use super::places;
 use crate::error::SetupError;
@@ -71,7 +71,7 @@ pub(super) fn pin(
     let pinned = match copy.and_then(|copy| Folder::open_root(copy).ok()) {
         Some(copy) => copy.pin(rest),
         None => {
-            // Neither way follows a link that has got into the real path since.
+            // Neither branch follows a link that has got into the real path since.
             let real = resolve(&writable(plan), top)?;
             match top == Path::new(path) {
                 true => Folder::open("/")
@@ -108,7 +108,8 @@ fn connected(plan: &Plan, is_wanted: fn(Propagation) -> bool) -> Vec<PathBuf> {
 
 /// Where a path of the board leads at this moment.
 pub(crate) fn real_path(path: &str) -> PathBuf {
-    Way::of(Path::new(path)).map_or_else(|_| PathBuf::from(path), |way| way.real)
+    Resolution::of(Path::new(path))
+        .map_or_else(|_| PathBuf::from(path), |resolution| resolution.real)
 }
 
 /// The real paths of the board that the service can write to.
@@ -121,19 +122,20 @@ fn writable(plan: &Plan) -> Vec<PathBuf> {
     paths.collect()
 }
 
-/// The real path of a part that [`split`] trusts. It can lie in a `writable` folder under another name, and a link in such a
-/// folder must not lead out of it. Each folder counts, because a container can redirect one that lies in another.
+/// The real path of a part that [`split`] trusts. It can are in a `writable` folder under another name, and a link in such a
+/// folder must not lead out of it. Each folder counts, because a container can redirect one that is in another.
 fn resolve(writable: &[PathBuf], top: &Path) -> Result<PathBuf, SetupError> {
     let path = || top.to_string_lossy().into_owned();
-    let way = Way::of(top).map_err(|source| SetupError::NoPath { path: path(), source })?;
+    let resolution =
+        Resolution::of(top).map_err(|source| SetupError::NoPath { path: path(), source })?;
     for folder in writable {
-        let has_link = way.links.iter().any(|link| link.path.starts_with(folder));
-        if has_link && !way.real.starts_with(folder) {
+        let has_link = resolution.links.iter().any(|link| link.path.starts_with(folder));
+        if has_link && !resolution.real.starts_with(folder) {
             let source = io::Error::from(Refused::Outside);
             return Err(SetupError::LeavesPath { path: path(), top: folder.clone(), source });
         }
     }
-    Ok(way.real)
+    Ok(resolution.real)
 }
 
 /// Splits a path into a trusted part, and a rest that a container of the service can change through another mount.
@@ -149,7 +151,7 @@ fn split<'a>(plan: &Plan, path: &'a Path) -> (&'a Path, &'a Path) {
     (top, path.strip_prefix(top).expect("it is an ancestor"))
 }
 
-/// The way in which mounts cannot pass through this folder, for users. None if they can, or if the kernel does not tell.
+/// The direction in which mounts cannot propagate through this folder, for users. None if they can, or if the kernel does not tell.
 #[expect(clippy::disallowed_methods, reason = "files of the kernel about this process")]
 fn missing_connection(folder: &Folder, is_shared: bool) -> Option<&'static str> {
     let about = Path::new("/proc/self/fdinfo").join(folder.proc_path().file_name()?);

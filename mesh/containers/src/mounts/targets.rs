@@ -18,13 +18,13 @@ use crate::error::SetupError;
 
 /// runc writes into these folders, and takes what it finds there for the kernel's files.
 const OF_THE_KERNEL: [&str; 3] = ["/dev", "/proc", "/sys"];
-/// runc reads these files, and would wait for ever at a pipe.
+/// runc reads these files, and would wait forever at a pipe.
 const READ_BY_RUNC: [&str; 2] = ["/etc/passwd", "/etc/group"];
 /// As many links as the kernel follows in one path.
 const LINKS_MAX: usize = 40;
 
-/// Makes the mount points below `root`, with `view` as an empty folder to work in. Returns whether the way to one of them
-/// leads through another mount.
+/// Makes the mount points below `root`, with `view` as an empty folder to work in. Returns whether the path to one of them leads
+/// through another mount.
 pub(super) fn prepare(root: &Path, view: &Path, mounts: &[Placed]) -> Result<bool, SetupError> {
     mount_bind(root, view).map_err(io::Error::from)?;
     let prepared = prepare_in(view, mounts);
@@ -118,9 +118,9 @@ fn cover(folder: &Path) -> io::Result<()> {
     Ok(mount("hedgerow", folder, "tmpfs", MountFlags::empty(), None)?)
 }
 
-/// The path without links that the container has for this thing.
+/// The path without links that the container has for this entry.
 #[expect(clippy::disallowed_methods, reason = "it asks the kernel about descriptors")]
-fn path_in(view: &Folder, thing: &Pinned) -> io::Result<PathBuf> {
-    let (view, whole) = (view.proc_path().read_link()?, thing.proc_path().read_link()?);
+fn path_in(view: &Folder, entry: &Pinned) -> io::Result<PathBuf> {
+    let (view, whole) = (view.proc_path().read_link()?, entry.proc_path().read_link()?);
     Ok(Path::new("/").join(whole.strip_prefix(view).map_err(io::Error::other)?))
 }

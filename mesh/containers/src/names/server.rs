@@ -1,7 +1,7 @@
 //! The name server of the containers. It runs in the supervisor, with sockets inside each container, and has no cache.
 //!
-//! It knows the containers of its service and their neighbours, as far as they share a network with the container that asks.
-//! It passes all other questions on.
+//! It knows the containers of its service and their neighbours, as far as they share a network with the container that asks. It
+//! passes all other queries on.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_core::service::networks::{Member, OWN, Protocol};
-use hedgerow_network::publish::door::Seen;
+use hedgerow_network::publish::supervisor_socket::Seen;
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, PTR};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
@@ -19,50 +19,50 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::names_of;
 use super::upstream::{self, Upstream};
-use crate::door::Keeper;
 use crate::network::{BOARD, Host, NameSockets, Peer};
+use crate::supervisor_socket::AgentLink;
 
 const TTL_S: u32 = 10;
-/// The most addresses in an answer. They fit into the 512 bytes that each client takes.
+/// The maximum number of addresses in an answer. They fit into the 512 bytes that each client takes.
 const ADDRESSES_MAX: usize = 12;
-/// The most questions of one container that wait for other servers, and the most of its TCP connections.
+/// The maximum number of queries of one container that wait for other servers, and the most of its TCP connections.
 const WAITING_MAX: usize = 256;
 const QUESTION_BYTES_MAX: usize = 4096;
-/// Programs such as nginx end if a name is unknown at their start. So after its start, the server waits so long for the agent's
-/// news about neighbours.
+/// Programs such as nginx end if a name is unknown at their start. So after its start, the server waits this long for the agent's
+/// list of neighbours.
 const NEIGHBOURS_MAX: Duration = Duration::from_secs(2);
-/// A TCP connection without a question is closed after this time.
+/// A TCP connection without a query is closed after this time.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// The pause when no file descriptor is free.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 
 /// The server of one host.
 struct Server {
-    keeper: Arc<Keeper>,
+    agent_link: Arc<AgentLink>,
     number: usize,
     upstream: Upstream,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     began: Instant,
     /// Whether the file has given the host a network that is meant for other files, too.
     has_named_network: bool,
 }
 
 /// Starts the server of each host of the layout.
-pub(crate) fn start(keeper: &Arc<Keeper>, sockets: Vec<NameSockets>) -> io::Result<()> {
+pub(crate) fn start(agent_link: &Arc<AgentLink>, sockets: Vec<NameSockets>) -> io::Result<()> {
     for (number, (udp, tcp)) in sockets.into_iter().enumerate() {
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
-        let name = &keeper.router.layout.hosts[number].member.name;
-        let own = keeper.group.plan.containers.iter().find(|it| it.container.name == *name);
+        let name = &agent_link.router.layout.hosts[number].member.name;
+        let own = agent_link.group.plan.containers.iter().find(|it| it.container.name == *name);
         let upstream = Upstream::new(own.map_or(&[], |it| &it.container.dns));
-        let (room, began) = (Arc::new(Semaphore::new(WAITING_MAX)), Instant::now());
+        let (permits, began) = (Arc::new(Semaphore::new(WAITING_MAX)), Instant::now());
         let networks = own.map(|it| it.container.options().networks).unwrap_or_default();
         let has_named_network = networks.keys().any(|name| !name.starts_with(OWN));
         let server = Arc::new(Server {
-            keeper: keeper.clone(),
+            agent_link: agent_link.clone(),
             number,
             upstream,
-            room,
+            permits,
             began,
             has_named_network,
         });
@@ -90,19 +90,19 @@ impl Server {
     }
 
     async fn connections(self: Arc<Self>, listener: TcpListener) {
-        let room = Arc::new(Semaphore::new(WAITING_MAX));
-        while let Ok(place) = room.clone().acquire_owned().await {
+        let permits = Arc::new(Semaphore::new(WAITING_MAX));
+        while let Ok(permit) = permits.clone().acquire_owned().await {
             match listener.accept().await {
                 Ok((client, _)) => {
                     let this = self.clone();
-                    tokio::spawn(async move { (this.converse(client).await, place) });
+                    tokio::spawn(async move { (this.serve_tcp(client).await, permit) });
                 }
                 Err(_) => sleep(ACCEPT_AGAIN).await,
             }
         }
     }
 
-    async fn converse(&self, mut client: TcpStream) -> io::Result<()> {
+    async fn serve_tcp(&self, mut client: TcpStream) -> io::Result<()> {
         loop {
             let question = timeout(IDLE_MAX, upstream::read(&mut client)).await??;
             let answer =
@@ -111,7 +111,7 @@ impl Server {
         }
     }
 
-    /// None: the bytes are no question.
+    /// None: the bytes are no query.
     async fn answer(&self, bytes: &[u8], protocol: Protocol) -> Option<Vec<u8>> {
         let question = Message::from_vec(bytes)
             .ok()
@@ -120,11 +120,11 @@ impl Server {
         if let Some(records) = query.and_then(|query| self.known(query)) {
             return response(&question, ResponseCode::NoError, records);
         }
-        let Ok(_place) = self.room.try_acquire() else {
+        let Ok(_permit) = self.permits.try_acquire() else {
             return response(&question, ResponseCode::ServFail, Vec::new());
         };
-        let mut neighbours = self.keeper.neighbours();
-        // The orders of neighbours may come a moment after the first news. Outside names have a dot, and need not wait for those.
+        let mut neighbours = self.agent_link.neighbours();
+        // The orders of neighbours may come a moment after the first list. Outside names have a dot, and need not wait for those.
         let may_be_neighbour =
             query.is_some_and(|it| it.name.num_labels() == 1) && self.has_named_network;
         while may_be_neighbour || neighbours.borrow().is_none() {
@@ -138,18 +138,18 @@ impl Server {
                 return response(&question, ResponseCode::NoError, records);
             }
         }
-        let router = &self.keeper.router;
-        let has_way_out =
-            router.layout.front_of(self.host()).is_some_and(|(net, _)| !net.is_internal);
-        let passed = match router.space_of(&self.host().member.name) {
-            Some(space) => self.upstream.ask(bytes, protocol, space, has_way_out).await,
+        let router = &self.agent_link.router;
+        let has_egress =
+            router.layout.primary_network(self.host()).is_some_and(|(net, _)| !net.is_internal);
+        let passed = match router.namespace_of(&self.host().member.name) {
+            Some(namespace) => self.upstream.ask(bytes, protocol, namespace, has_egress).await,
             None => None,
         };
         passed.or_else(|| response(&question, ResponseCode::ServFail, Vec::new()))
     }
 
     fn host(&self) -> &Host {
-        &self.keeper.router.layout.hosts[self.number]
+        &self.agent_link.router.layout.hosts[self.number]
     }
 
     /// The records for a name or an address in the networks of the host. None: it is not there.
@@ -168,14 +168,14 @@ impl Server {
 
     /// The own service comes first. Among neighbours, those that run do.
     fn addresses(&self, name: &str) -> Vec<Ipv4Addr> {
-        let (router, asker) = (&self.keeper.router, &self.host().member);
+        let (router, client) = (&self.agent_link.router, &self.host().member);
         let network_of =
-            |other: &Member| asker.shared(other).find(|it| other.is_called(it, name)).cloned();
+            |other: &Member| client.shared(other).find(|it| other.is_called(it, name)).cloned();
         let own = router.layout.hosts.iter();
         let own: Vec<_> =
             own.filter_map(|it| router.layout.address_in(it, &network_of(&it.member)?)).collect();
         let mut on_board =
-            self.keeper.group.plan.containers.iter().filter(|it| it.container.host_network);
+            self.agent_link.group.plan.containers.iter().filter(|it| it.container.host_network);
         if !own.is_empty() {
             return own;
         } else if on_board
@@ -183,17 +183,17 @@ impl Server {
         {
             return vec![BOARD];
         }
-        let neighbours = self.keeper.neighbours();
+        let neighbours = self.agent_link.neighbours();
         let neighbours = neighbours.borrow();
-        let stand_in = |(seen, member): (&Seen, &Member)| {
+        let virtual_ip = |(seen, member): (&Seen, &Member)| {
             let peer = Peer::new(&network_of(member)?, &seen.instance, &member.name);
-            Some((router.stand_in(&peer).ok()?, seen.runs))
+            Some((router.virtual_ip(&peer).ok()?, seen.runs))
         };
         let members = neighbours
             .iter()
             .flatten()
             .flat_map(|seen| seen.members.iter().map(move |it| (seen, it)));
-        let found: Vec<_> = members.filter_map(stand_in).collect();
+        let found: Vec<_> = members.filter_map(virtual_ip).collect();
         let one_runs = found.iter().any(|(_, runs)| *runs);
         let mut found: Vec<_> =
             found.into_iter().filter(|(_, runs)| *runs || !one_runs).map(|it| it.0).collect();
@@ -205,15 +205,15 @@ impl Server {
 
     /// The name of a container with its network, as docker answers.
     fn name_at(&self, ip: Ipv4Addr) -> Option<String> {
-        let router = &self.keeper.router;
+        let router = &self.agent_link.router;
         let (net, _) =
             router.layout.places(self.host()).find(|(net, _)| net.subnet.contains(&ip))?;
         let name = match router.layout.host_at(ip) {
             Some(host) => {
-                format!("{}-{}-1", self.keeper.group.plan.service_name(), host.member.name)
+                format!("{}-{}-1", self.agent_link.group.plan.service_name(), host.member.name)
             }
             None => {
-                let (peer, neighbours) = (router.peer_at(ip)?, self.keeper.neighbours());
+                let (peer, neighbours) = (router.peer_at(ip)?, self.agent_link.neighbours());
                 let neighbours = neighbours.borrow();
                 let seen = neighbours.iter().flatten().find(|it| it.instance == peer.instance)?;
                 let usual = format!("{}-{}-1", seen.service, peer.member);

@@ -1,4 +1,4 @@
-//! Passes a question on to the name servers of the container, or to those of the board.
+//! Passes a query on to the name servers of the container, or to those of the board.
 
 use std::fs;
 use std::io;
@@ -15,7 +15,7 @@ use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
 use super::RESOLV_CONF;
-use crate::network::{NAME_SERVER, Space};
+use crate::network::{NAME_SERVER, Namespace};
 
 const PORT: u16 = 53;
 /// The board's file is read again after this time: DHCP may write it after a container has started.
@@ -24,7 +24,7 @@ const READ_AGAIN: Duration = Duration::from_secs(1);
 const ANSWER_MAX: Duration = Duration::from_secs(4);
 /// The next server is asked, too, if no answer has come after this time.
 const NEXT_AFTER: Duration = Duration::from_secs(1);
-/// The most servers that are asked, as in the C library.
+/// The maximum number of servers that are asked, as in the C library.
 const SERVERS_MAX: usize = 3;
 const ANSWER_BYTES_MAX: usize = 8192;
 /// The response codes that say nothing about the name: `SERVFAIL` and `REFUSED`.
@@ -37,7 +37,7 @@ pub(super) struct Upstream {
 }
 
 impl Upstream {
-    /// A file may name the own server, too. That would lead each question in a circle.
+    /// A file may also name this server, which would make each query loop.
     pub(super) fn new(own: &[IpAddr]) -> Self {
         Self {
             own: own
@@ -49,24 +49,24 @@ impl Upstream {
         }
     }
 
-    /// The answer of the first server that has one. `space` is the network of the container.
+    /// The answer of the first server that has one. `namespace` is the network of the container.
     pub(super) async fn ask(
         &self,
         question: &[u8],
         protocol: Protocol,
-        space: &Space,
-        has_way_out: bool,
+        namespace: &Namespace,
+        has_egress: bool,
     ) -> Option<Vec<u8>> {
-        // A question from the container takes its VPN, if it has one. But the container has neither IPv6 nor the board's loopback.
+        // A query from the container takes its VPN, if it has one. But the container has neither IPv6 nor the board's loopback.
         let is_for_board =
             |it: &SocketAddr| it.is_ipv6() || (self.own.is_empty() && it.ip().is_loopback());
         let all = if self.own.is_empty() { self.of_board() } else { self.own.clone() };
         let mut all =
-            all.into_iter().filter(|it| has_way_out || !is_for_board(it)).take(SERVERS_MAX);
+            all.into_iter().filter(|it| has_egress || !is_for_board(it)).take(SERVERS_MAX);
         let (mut asked, mut last) = (FuturesUnordered::new(), None);
         loop {
             if let Some(server) = all.next() {
-                let from = (!is_for_board(&server)).then_some(space);
+                let from = (!is_for_board(&server)).then_some(namespace);
                 asked.push(timeout(ANSWER_MAX, ask(server, question, protocol, from)));
             }
             tokio::select! {
@@ -110,11 +110,11 @@ async fn ask(
     server: SocketAddr,
     question: &[u8],
     protocol: Protocol,
-    from: Option<&Space>,
+    from: Option<&Namespace>,
 ) -> io::Result<Vec<u8>> {
     let kind = if protocol == Protocol::Tcp { Type::STREAM } else { Type::DGRAM };
     let new = || Socket::new(Domain::for_address(server), kind.nonblocking(), None);
-    let socket = from.map_or_else(new, |space| space.enter(new))?;
+    let socket = from.map_or_else(new, |namespace| namespace.enter(new))?;
     if protocol == Protocol::Tcp {
         let mut stream = TcpSocket::from_std_stream(socket.into()).connect(server).await?;
         write(&mut stream, question).await?;

@@ -1,4 +1,4 @@
-//! Catches the calls of containers to stand-ins, as sockets that the agent can carry.
+//! Intercepts connections from containers to virtual IPs, as sockets that the agent can forward.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
@@ -7,7 +7,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
 use hedgerow_core::service::networks::Protocol;
-use hedgerow_network::publish::door::{Outgoing, Visit};
+use hedgerow_network::publish::supervisor_socket::{Outgoing, Visit};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, setsockopt, sockopt};
 use tokio::io::Interest;
 use tokio::net::{TcpListener, UdpSocket};
@@ -15,25 +15,25 @@ use tokio::time::sleep;
 
 use super::{Router, reset_at_close, transparent};
 
-/// The most connections that wait in the kernel.
+/// The maximum number of connections that wait in the kernel.
 const BACKLOG: i32 = 1024;
-/// The most datagrams that are read in a row.
+/// The maximum number of datagrams that are read in a row.
 const BATCH: usize = 64;
 const DATAGRAM_MAX: usize = 64 * 1024;
 /// The pause when no file descriptor is free.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 
 /// A call, and the socket that is connected to the container.
-pub(crate) type Caught = (Outgoing, OwnedFd);
+pub(crate) type Intercepted = (Outgoing, OwnedFd);
 
 /// The sockets in the router that get all calls.
 #[derive(Debug)]
-pub(crate) struct Catcher {
+pub(crate) struct Interceptor {
     connections: TcpListener,
     datagrams: UdpSocket,
 }
 
-impl Catcher {
+impl Interceptor {
     pub(super) fn bind() -> io::Result<Self> {
         let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into();
         let (tcp, udp) = (transparent(Protocol::Tcp)?, transparent(Protocol::Udp)?);
@@ -53,7 +53,7 @@ impl Catcher {
     }
 
     /// The next calls of the containers of `instance`. Nothing is lost if the future is dropped.
-    pub(crate) async fn next(&self, router: &Router, instance: &str) -> Vec<Caught> {
+    pub(crate) async fn next(&self, router: &Router, instance: &str) -> Vec<Intercepted> {
         tokio::select! {
             accepted = self.connections.accept() => {
                 let Ok((client, from)) = accepted else {
@@ -70,8 +70,8 @@ impl Catcher {
     }
 
     /// Gives each flow of datagrams a socket of its own, which gets all further ones. Those that came before go with the call.
-    fn new_flows(&self, router: &Router, instance: &str) -> Vec<Caught> {
-        let mut flows: BTreeMap<(SocketAddr, SocketAddr), Caught> = BTreeMap::new();
+    fn new_flows(&self, router: &Router, instance: &str) -> Vec<Intercepted> {
+        let mut flows: BTreeMap<(SocketAddr, SocketAddr), Intercepted> = BTreeMap::new();
         let mut buffer = vec![0; DATAGRAM_MAX];
         for _ in 0..BATCH {
             let received = self.datagrams.try_io(Interest::READABLE, || self.receive(&mut buffer));
@@ -104,7 +104,7 @@ impl Catcher {
     }
 }
 
-/// The call from a container to a stand-in. None: the container is not in the network of the stand-in.
+/// The call from a container to a virtual IP. None: the container is not in the network of the virtual IP.
 fn outgoing(router: &Router, instance: &str, from: SocketAddr, to: SocketAddr) -> Option<Outgoing> {
     let (SocketAddr::V4(from), SocketAddr::V4(to)) = (from, to) else { return None };
     let (host, peer) = (router.layout.host_at(*from.ip())?, router.peer_at(*to.ip())?);

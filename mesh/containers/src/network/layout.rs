@@ -1,4 +1,4 @@
-//! The addresses of the networks and of the containers. The same plan gives the same addresses on boards with like routes, so
+//! The addresses of the networks and of the containers. The same plan gives the same addresses on boards with similar routes, so
 //! a container can continue with its memory.
 
 use std::collections::BTreeMap;
@@ -113,7 +113,7 @@ impl Layout {
     }
 
     /// The network in which a host has its default route and gets its clients, and its address there.
-    pub(crate) fn front_of<'a>(&'a self, host: &'a Host) -> Option<(&'a Net, Ipv4Addr)> {
+    pub(crate) fn primary_network<'a>(&'a self, host: &'a Host) -> Option<(&'a Net, Ipv4Addr)> {
         self.places(host).min_by_key(|(net, _)| net.is_internal)
     }
 

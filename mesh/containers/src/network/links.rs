@@ -17,7 +17,7 @@ use netlink_packet_route::route::{
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use super::Space;
+use super::Namespace;
 
 pub(super) const LOOPBACK: u32 = 1;
 const NEW: u16 = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
@@ -97,16 +97,16 @@ pub(super) fn bridge(name: &str, index: u32, mtu: u32) -> io::Result<()> {
     ask(RouteNetlinkMessage::NewLink(bridge), NEW).map(drop)
 }
 
-/// Lays a cable from this network to `space`. Each end has a name and an index.
-pub(super) fn cable(
+/// Creates a veth pair from this network to `namespace`. Each end has a name and an index.
+pub(super) fn add_veth(
     here: (&str, u32),
     bridge: Option<u32>,
     there: (&str, u32),
-    space: &Space,
+    namespace: &Namespace,
     mtu: u32,
 ) -> io::Result<()> {
     let (mut here, mut there) = (link(here, mtu), link(there, mtu));
-    there.attributes.push(LinkAttribute::NetNsFd(space.descriptor()));
+    there.attributes.push(LinkAttribute::NetNsFd(namespace.descriptor()));
     here.attributes.extend(bridge.map(LinkAttribute::Controller));
     here.attributes.push(LinkAttribute::LinkInfo(vec![
         LinkInfo::Kind(InfoKind::Veth),
@@ -146,9 +146,9 @@ fn put(route: RouteMessage) -> io::Result<()> {
     ask(RouteNetlinkMessage::NewRoute(route), PUT).map(drop)
 }
 
-/// The route to one address, which is at the other end of a cable.
-pub(super) fn route_to(ip: Ipv4Addr, cable: u32) -> io::Result<()> {
-    put(route(Some(ip), cable, (RouteType::Unicast, RouteScope::Link, RouteHeader::RT_TABLE_MAIN)))
+/// The route to one address, which is at the other end of a veth pair.
+pub(super) fn route_to(ip: Ipv4Addr, veth: u32) -> io::Result<()> {
+    put(route(Some(ip), veth, (RouteType::Unicast, RouteScope::Link, RouteHeader::RT_TABLE_MAIN)))
 }
 
 pub(super) fn default_route(gateway: Ipv4Addr, link: u32) -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! Tries the way of a container to other computers, without any other computer.
+//! Tests whether containers can reach other computers. The test needs no other computer.
 //!
 //! ```text
 //! a namespace in the place of a router ──▶ board ──▶ a namespace in the place of the LAN
@@ -8,9 +8,9 @@ use std::io;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use super::{Space, links, set, uplink};
+use super::{Namespace, links, set, uplink};
 
-/// Beside the addresses of cables, in the range for tests of networks (RFC 2544).
+/// Beside the addresses of veth pairs, in the range for tests of networks (RFC 2544).
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(198, 18, 128, 0);
 const OUTSIDE_PAIRS: u32 = 1 << 14;
 /// A first packet that is lost is repeated after a second.
@@ -18,7 +18,7 @@ const CONNECT_MAX: Duration = Duration::from_millis(1500);
 
 /// Why no connection was made.
 #[derive(Debug, thiserror::Error)]
-pub enum WayOutError {
+pub enum EgressError {
     /// The test itself is not possible.
     #[error("cannot make the networks for a test: {0}")]
     Setup(#[from] io::Error),
@@ -27,24 +27,24 @@ pub enum WayOutError {
     Closed(#[source] io::Error),
 }
 
-/// Makes one TCP connection through the board. Its cables disappear afterwards.
+/// Makes one TCP connection through the board. Its veth pairs disappear afterwards.
 ///
 /// # Errors
 /// The board does not forward it, or does not give it its own address.
-pub fn try_way_out() -> Result<(), WayOutError> {
+pub fn probe_egress() -> Result<(), EgressError> {
     let (id, routes) = (std::process::id(), links::Routes::read()?);
-    let (inside, outside) = (Space::new()?, Space::new()?);
+    let (inside, outside) = (Namespace::new()?, Namespace::new()?);
     uplink(&id.to_string(), &inside, &routes)?;
 
     let first = OUTSIDE.to_bits() + id % OUTSIDE_PAIRS * 2;
     let (near, far, name) = (first.into(), (first + 1).into(), format!("hedgerow{id:x}"));
-    links::cable((&name, 0), None, (&name, 0), &outside, routes.mtu)?;
+    links::add_veth((&name, 0), None, (&name, 0), &outside, routes.mtu)?;
     set(&[&format!("ipv6/conf/{name}/disable_ipv6")], "1");
     let connect = |own, other| {
-        let cable = links::index(&name)?;
-        links::address(cable, own, 32)?;
-        links::up(cable)?;
-        links::route_to(other, cable)
+        let veth = links::index(&name)?;
+        links::address(veth, own, 32)?;
+        links::up(veth)?;
+        links::route_to(other, veth)
     };
     connect(near, far)?;
     // It has a route to the board alone, so it can answer only if the board masquerades.
@@ -58,5 +58,5 @@ pub fn try_way_out() -> Result<(), WayOutError> {
         set(&["ipv4/ip_default_ttl"], "2");
         Ok(TcpStream::connect_timeout(&target, CONNECT_MAX))
     })?;
-    connected.map(drop).map_err(WayOutError::Closed)
+    connected.map(drop).map_err(EgressError::Closed)
 }

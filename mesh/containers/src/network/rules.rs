@@ -5,13 +5,13 @@ use std::io::{self, Write as _};
 use std::net::Ipv4Addr;
 use std::process::{Child, Command, Stdio};
 
-use super::{BOARD, Catcher, NameSockets, Router, Space};
+use super::{BOARD, Interceptor, NameSockets, Namespace, Router};
 use crate::error::NetworkError;
 use crate::plan::Plan;
 
 /// The address at which programs expect docker's name server.
 pub(crate) const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
-/// The router's end of its cable to the board.
+/// The router's end of its veth pair to the board.
 pub(super) const UPLINK: &str = "uplink";
 /// Marks the connections that the router makes in the name of a client. Their replies are for the router.
 pub(super) const MARK: u32 = 1;
@@ -22,21 +22,21 @@ const AT_ONCE_MAX: usize = 8;
 pub(super) fn load(
     router: &Router,
     plan: &Plan,
-    catcher: &Catcher,
+    interceptor: &Interceptor,
     names: &[NameSockets],
 ) -> Result<(), NetworkError> {
     let plain = of_router(router, plan);
-    let catch = catch(router, catcher).map_err(NetworkError::Create)?;
-    let own = start(&router.space, &format!("{plain}{catch}"))?;
+    let catch = catch(router, interceptor).map_err(NetworkError::Create)?;
+    let own = start(&router.namespace, &format!("{plain}{catch}"))?;
     let inside: Vec<_> = router.spaces.iter().zip(names).collect();
     for some in inside.chunks(AT_ONCE_MAX) {
-        let start = |(space, sockets): &(&Space, &NameSockets)| {
-            start(space, &of_container(sockets).map_err(NetworkError::Create)?)
+        let start = |(namespace, sockets): &(&Namespace, &NameSockets)| {
+            start(namespace, &of_container(sockets).map_err(NetworkError::Create)?)
         };
         some.iter().map(start).collect::<Result<Vec<_>, _>>()?.into_iter().try_for_each(finish)?;
     }
     if let Err(why) = finish(own) {
-        finish(start(&router.space, &plain)?)?;
+        finish(start(&router.namespace, &plain)?)?;
         eprintln!(
             "hedgerow: the containers reach no other service by name, because this kernel lacks nft_tproxy: {why}"
         );
@@ -45,14 +45,14 @@ pub(super) fn load(
 }
 
 fn of_router(router: &Router, plan: &Plan) -> String {
-    let (mut way_out, mut translate) = (String::new(), String::new());
+    let (mut egress, mut translate) = (String::new(), String::new());
     // If Docker starts later, its module br_netfilter shows these rules the packets inside a network, too.
     for bridge in router.layout.nets.iter().map(|net| &net.bridge) {
-        let _ = writeln!(way_out, "iifname {bridge} oifname {bridge} accept");
+        let _ = writeln!(egress, "iifname {bridge} oifname {bridge} accept");
     }
     for net in router.layout.nets.iter().filter(|net| !net.is_internal) {
         let (bridge, subnet, gateway) = (&net.bridge, net.subnet, net.gateway);
-        let _ = writeln!(way_out, "iifname {bridge} ip saddr {subnet} oifname {UPLINK} accept");
+        let _ = writeln!(egress, "iifname {bridge} ip saddr {subnet} oifname {UPLINK} accept");
         // With docker, the gateway is the computer itself.
         let _ = writeln!(translate, "iifname {bridge} ip daddr {gateway} dnat to {BOARD}");
     }
@@ -60,7 +60,7 @@ fn of_router(router: &Router, plan: &Plan) -> String {
     let checked = first
         .and_then(|it| Some((router.layout.hosts.get(router.layout.number_of(&it.name)?)?, it)));
     if let Some((host, container)) = checked
-        && let Some((_, ip)) = router.layout.front_of(host)
+        && let Some((_, ip)) = router.layout.primary_network(host)
     {
         for port in &container.ports {
             let _ = writeln!(
@@ -81,14 +81,14 @@ fn of_router(router: &Router, plan: &Plan) -> String {
                 type filter hook forward priority 0; policy drop
                 ct state established,related accept
                 iifname {UPLINK} ct status dnat accept
-                {way_out}
+                {egress}
             }}
         }}\n"
     )
 }
 
-/// Leads all calls to stand-ins to the [`Catcher`]. Unlike a redirect, `tproxy` keeps the destination of a datagram.
-fn catch(router: &Router, catcher: &Catcher) -> io::Result<String> {
+/// Leads all calls to virtual IPs to the [`Interceptor`]. Unlike a redirect, `tproxy` keeps the destination of a datagram.
+fn catch(router: &Router, interceptor: &Interceptor) -> io::Result<String> {
     let mut rules = String::new();
     for net in &router.layout.nets {
         let (bridge, subnet) = (&net.bridge, net.subnet);
@@ -97,7 +97,7 @@ fn catch(router: &Router, catcher: &Catcher) -> io::Result<String> {
         let others: Vec<String> =
             own.chain([net.gateway, subnet.broadcast()]).map(|ip| ip.to_string()).collect();
         let others = others.join(", ");
-        for (protocol, socket) in catcher.addresses()? {
+        for (protocol, socket) in interceptor.addresses()? {
             let _ = writeln!(
                 rules,
                 "iifname {bridge} ip daddr {subnet} ip daddr != {{ {others} }} meta mark != {MARK} ip protocol {protocol} tproxy to {socket}"
@@ -124,10 +124,10 @@ fn of_container((udp, tcp): &NameSockets) -> io::Result<String> {
     ))
 }
 
-fn start(space: &Space, rules: &str) -> Result<Child, NetworkError> {
+fn start(namespace: &Namespace, rules: &str) -> Result<Child, NetworkError> {
     let mut nft = Command::new("nft");
     nft.args(["-f", "-"]).stdin(Stdio::piped()).stderr(Stdio::piped());
-    let mut nft = space.enter(|| nft.spawn()).map_err(NetworkError::NftMissing)?;
+    let mut nft = namespace.enter(|| nft.spawn()).map_err(NetworkError::NftMissing)?;
     let given = nft.stdin.take().map_or(Ok(()), |mut input| input.write_all(rules.as_bytes()));
     given.map(|()| nft).map_err(NetworkError::NftPipe)
 }

@@ -18,7 +18,7 @@ use crate::opened::Purpose;
 use crate::tree::{Caller, Numbers, Status};
 
 pub(crate) fn errno(error: Errno) -> fuser::Errno {
-    // The kernel would never send this kind of request again, and would take each later fsync for done.
+    // The kernel would never send this kind of request again, and would treat each later fsync as successful.
     let error = if error == Errno::NOSYS { Errno::IO } else { error };
     fuser::Errno::from_i32(error.raw_os_error())
 }
@@ -110,7 +110,7 @@ pub(super) fn list(
         if sort == rustix::fs::FileType::Unknown {
             let flags = rustix::fs::AtFlags::SYMLINK_NOFOLLOW;
             sort = match entry.file_name().to_bytes() {
-                // Above a folder at the top lies the mount, so a look at it would come back as a request.
+                // The parent of a top-level folder is the mount. A `stat` of it would come back as a request.
                 b".." => rustix::fs::FileType::Directory,
                 name => match rustix::fs::statat(folder, name, flags) {
                     Ok(stat) => rustix::fs::FileType::from_raw_mode(stat.st_mode),

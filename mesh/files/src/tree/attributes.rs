@@ -7,7 +7,7 @@ use rustix::fs::{AtFlags, CWD, Gid, Mode, Stat, Timespec, Timestamps, UTIME_OMIT
 use rustix::io::Result;
 
 use super::{Caller, Tree, or_by_path};
-use crate::nodes::Sort;
+use crate::nodes::NodeKind;
 
 /// What `stat` says, in types that are the same on all processors.
 #[derive(Clone, Copy, Default)]
@@ -53,8 +53,8 @@ impl Status {
         rustix::fs::fstat(fd).map(Status::from)
     }
 
-    pub(super) fn sort(&self) -> Sort {
-        Sort::of(self.mode, self.special)
+    pub(super) fn sort(&self) -> NodeKind {
+        NodeKind::of(self.mode, self.special)
     }
 
     pub(super) fn mtime_ns(&self) -> i64 {
@@ -67,7 +67,7 @@ impl Status {
 
     /// A state keeps only the hard links of files. One record would change only one of the other names.
     pub(super) fn is_split_in_copies(&self) -> bool {
-        self.links > 1 && matches!(self.sort(), Sort::Symlink | Sort::Whiteout)
+        self.links > 1 && matches!(self.sort(), NodeKind::Symlink | NodeKind::Whiteout)
     }
 }
 
@@ -89,7 +89,7 @@ impl Tree {
         if let Some(size) = new.size {
             self.resize(id, size)?;
         }
-        // Each step is whole or not at all, so the stamp is exact even if a later one fails.
+        // Each step is atomic, so the stamp is exact even if a later one fails.
         let result = apply(&fd, new);
         let status = self.or_abandon(Status::of(&fd))?;
         self.log_status(id, &status);

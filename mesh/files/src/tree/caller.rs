@@ -1,7 +1,7 @@
 //! Who has sent a request.
 
 use super::Status;
-use crate::nodes::Sort;
+use crate::nodes::NodeKind;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Caller {
@@ -16,7 +16,7 @@ pub(crate) struct Caller {
 impl Caller {
     /// The bits of its mode that a file loses when this caller writes to it without privileges.
     pub(super) fn clears(self, file: &Status) -> u32 {
-        if file.sort() == Sort::Folder {
+        if file.sort() == NodeKind::Folder {
             return 0;
         }
         let runs_as_group = file.mode & 0o010 != 0;

@@ -9,7 +9,7 @@ use rustix::io::{Errno, Result, retry_on_intr};
 
 use super::attributes::set_mode;
 use super::{Caller, Status, Tree, proc_path};
-use crate::nodes::Sort;
+use crate::nodes::NodeKind;
 use crate::opened::Purpose;
 use crate::trim::differences;
 
@@ -30,7 +30,7 @@ impl Tree {
         let pinned = self.reach(id)?;
         let status = Status::of(&pinned)?;
         // A process that was in the folder before the mount can put a device there.
-        if status.sort() != Sort::File || self.numbers.swap(status.inode) != id {
+        if status.sort() != NodeKind::File || self.numbers.swap(status.inode) != id {
             return Err(Errno::STALE);
         }
         Ok((Arc::new(rustix::fs::open(proc_path(&pinned), flags, Mode::empty())?), status))

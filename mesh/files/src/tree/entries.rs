@@ -10,7 +10,7 @@ use rustix::io::{Errno, Result};
 use super::attributes::{set_mode, set_owner};
 use super::caller::{SETGID, SETUID};
 use super::{Caller, Status, Tree, proc_path, xattrs};
-use crate::nodes::{Name, Sort};
+use crate::nodes::{Name, NodeKind};
 use crate::opened::Purpose;
 
 #[derive(Clone, Copy)]
@@ -26,7 +26,7 @@ pub(crate) enum New<'a> {
 /// An entry that is about to lose its name.
 struct Leaving {
     id: u64,
-    sort: Sort,
+    sort: NodeKind,
     /// Only if that is the last name by which its node can be reached.
     fd: Option<Arc<OwnedFd>>,
 }
@@ -56,7 +56,7 @@ impl Tree {
         })?;
         let (id, parent) = (self.numbers.swap(status.inode), name.parent);
         self.log_create(&name, &status, if let New::Symlink(target) = new { target } else { b"" });
-        self.learn(id, status.sort(), name, 1);
+        self.add_name(id, status.sort(), name, 1);
         if inherits {
             self.log_access_lists(id, &fd);
         }
@@ -67,18 +67,18 @@ impl Tree {
         Ok((id, status))
     }
 
-    /// No state can hold a longer path. Each capture would fail, and fsyncs would wait for ever.
+    /// No state can hold a longer path. Each capture would fail, and fsyncs would wait forever.
     fn check_length(&self, name: &Name) -> Result<()> {
         self.nodes.path_of(name).map(drop).ok_or(Errno::NAMETOOLONG)
     }
 
     fn log_create(&mut self, name: &Name, status: &Status, target: &[u8]) {
         let entry = match status.sort() {
-            Sort::File => NewEntry::File,
-            Sort::Folder => NewEntry::Folder,
-            Sort::Symlink => NewEntry::Symlink(target),
-            Sort::Whiteout => NewEntry::Whiteout,
-            Sort::Special => return,
+            NodeKind::File => NewEntry::File,
+            NodeKind::Folder => NewEntry::Folder,
+            NodeKind::Symlink => NewEntry::Symlink(target),
+            NodeKind::Whiteout => NewEntry::Whiteout,
+            NodeKind::Special => return,
         };
         if let Some(path) = &self.logged_name(name) {
             let (inode, stamp) = (status.inode, status.stamp());
@@ -94,14 +94,14 @@ impl Tree {
         // This follows the link in `/proc`, and no other.
         rustix::fs::linkat(CWD, proc_path(&fd), &parent, &*name.text, AtFlags::SYMLINK_FOLLOW)?;
         let status = self.or_abandon(Status::of(&fd))?;
-        if status.sort() != Sort::Special {
+        if status.sort() != NodeKind::Special {
             match (&from, &self.logged_name(&name)) {
                 (Some(from), Some(to)) => self.journal.append(&Change::Link { from, to }),
                 _ => self.journal.abandon(),
             }
         }
         self.log_stamp(name.parent);
-        self.learn(id, status.sort(), name, 1);
+        self.add_name(id, status.sort(), name, 1);
         Ok((id, status))
     }
 
@@ -109,7 +109,7 @@ impl Tree {
         let leaving = self.leaving(name)?;
         let flags = if folder { AtFlags::REMOVEDIR } else { AtFlags::empty() };
         rustix::fs::unlinkat(self.reach(name.parent)?, &*name.text, flags)?;
-        if leaving.sort != Sort::Special
+        if leaving.sort != NodeKind::Special
             && let Some(path) = &self.logged_name(name)
         {
             self.journal.append(&Change::Remove { path });
@@ -144,7 +144,7 @@ impl Tree {
             return Ok(());
         }
         let exchange = flags.contains(RenameFlags::EXCHANGE);
-        let is_logged = |sort| sort != Sort::Special;
+        let is_logged = |sort| sort != NodeKind::Special;
         let over_logged = other.as_ref().is_some_and(|other| is_logged(other.sort));
         self.log_rename((from, is_logged(sort)), (to, over_logged), exchange);
         if flags.contains(RenameFlags::WHITEOUT) {
@@ -184,8 +184,8 @@ impl Tree {
 
     fn move_name(&mut self, id: u64, from: &Name, to: &Name) {
         if let Some(sort) = self.nodes.sort(id) {
-            self.learn(id, sort, to.clone(), 0);
-            self.unlearn(id, from);
+            self.add_name(id, sort, to.clone(), 0);
+            self.remove_name(id, from);
         }
     }
 
@@ -202,7 +202,7 @@ impl Tree {
 
     fn leave(&mut self, leaving: Leaving, name: &Name) {
         self.orphans.extend(leaving.fd.map(|fd| (leaving.id, fd)));
-        self.unlearn(leaving.id, name);
+        self.remove_name(leaving.id, name);
     }
 }
 
@@ -223,7 +223,7 @@ fn make(parent: &OwnedFd, name: &[u8], new: New<'_>, mode: u32) -> Result<Option
     Ok(None)
 }
 
-/// Gives a new entry to its maker. Returns it with its status, and that of its folder.
+/// Makes the caller the owner of a new entry. Returns the entry with its status, and that of its folder.
 fn own(
     parent: &OwnedFd,
     name: &[u8],
@@ -244,7 +244,7 @@ fn own(
     if privileges & SETGID != 0 && !caller.may_keep_setgid(&status) {
         privileges &= !SETGID;
     }
-    if privileges != 0 && status.sort() != Sort::Folder {
+    if privileges != 0 && status.sort() != NodeKind::Folder {
         set_mode(&fd, status.mode | privileges)?;
         status = Status::of(&fd)?;
     }

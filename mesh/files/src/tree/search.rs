@@ -11,7 +11,7 @@ use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags};
 use rustix::io::{Errno, Result};
 
 use super::{Status, Tree};
-use crate::nodes::{Name, ROOT, Sort};
+use crate::nodes::{Name, NodeKind, ROOT};
 
 impl Tree {
     /// Whether the node has a known name afterwards.
@@ -20,7 +20,7 @@ impl Tree {
             return Ok(false);
         }
         let status = self.status(id)?;
-        let may_have_one = status.links > 0 && status.sort() != Sort::Folder;
+        let may_have_one = status.links > 0 && status.sort() != NodeKind::Folder;
         let Some(path) = (if may_have_one { self.search(status.inode)? } else { None }) else {
             self.nameless.insert(id);
             return Ok(false);

@@ -43,7 +43,7 @@ impl Tree {
         let fd = self.reach(id)?;
         match value {
             Some((value, flags)) => {
-                self.check_room_for_xattr(id, name)?;
+                self.check_xattr_limit(id, name)?;
                 or_by_path(rustix::fs::fsetxattr(&fd, name, value, flags), &fd, |path| {
                     rustix::fs::setxattr(path, name, value, flags)
                 })?;
@@ -71,8 +71,8 @@ impl Tree {
         Ok(())
     }
 
-    /// No state can hold more attributes. Each capture would fail, and fsyncs would wait for ever.
-    fn check_room_for_xattr(&mut self, id: u64, name: &[u8]) -> Result<()> {
+    /// No state can hold more attributes. Each capture would fail, and fsyncs would wait forever.
+    fn check_xattr_limit(&mut self, id: u64, name: &[u8]) -> Result<()> {
         if !is_copied_xattr(name) {
             return Ok(());
         }

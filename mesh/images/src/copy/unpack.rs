@@ -102,7 +102,7 @@ struct Unpacker {
 }
 
 impl Unpacker {
-    /// Where a name of the stream lies in the folder.
+    /// Where a name of the stream is in the folder.
     fn place(&self, name: &[u8]) -> Result<PathBuf, CopyError> {
         let name = clean(name)?;
         match name.strip_prefix(&self.sent_top) {

@@ -12,7 +12,7 @@ use reqwest::{Client, Method, Proxy, Request, RequestBuilder, Response, StatusCo
 use rustls::ClientConfig;
 use serde::Deserialize;
 
-use super::{SILENCE_MAX, is_here};
+use super::{SILENCE_MAX, is_loopback_host};
 use crate::recipe::MANIFEST_BYTES_MAX;
 
 /// The largest answer with a token, bytes. A token can carry a chain of certificates.
@@ -21,7 +21,7 @@ const TOKEN_BYTES_MAX: u64 = 256 * 1024;
 const ERROR_BYTES_MAX: u64 = 16 * 1024;
 /// So much of an error is shown, characters.
 const ERROR_CHARS_MAX: usize = 300;
-/// So many redirects of one request are followed.
+/// This many redirects of one request are followed.
 const REDIRECTS_MAX: usize = 10;
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 /// What all registries and clients understand.
@@ -43,7 +43,7 @@ pub(super) enum HttpError {
     NotFound,
     /// Another error of the registry, in its words.
     Status(StatusCode, String),
-    /// The answer has more than so many bytes.
+    /// The answer has more than this many bytes.
     TooLarge(u64),
 }
 
@@ -94,7 +94,7 @@ impl Repository {
         let answer = follow(client.get(&root)).await?;
         let challenge = Challenge::of(&answer);
         // Such an answer has no challenge, so the next request would look like one with wrong credentials.
-        if is_passing(answer.status()) {
+        if is_transient(answer.status()) {
             successful(answer).await?;
         }
         let name = name.to_owned();
@@ -230,23 +230,25 @@ fn redirect_of(answer: &Response, url: &Url) -> Option<Url> {
 }
 
 fn loses_encryption(from: &Url, to: &Url) -> bool {
-    from.scheme() == "https" && to.scheme() != "https" && !to.host_str().is_some_and(is_here)
+    from.scheme() == "https"
+        && to.scheme() != "https"
+        && !to.host_str().is_some_and(is_loopback_host)
 }
 
 /// Whether the server is broken or busy. That says nothing about the image or the credentials.
-fn is_passing(status: StatusCode) -> bool {
+fn is_transient(status: StatusCode) -> bool {
     status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
 }
 
-/// The answer, or the error that it tells.
+/// The response if it is successful, or else its error.
 async fn successful(answer: Response) -> Result<Response, HttpError> {
     #[derive(Deserialize)]
     struct Envelope {
-        errors: Vec<Told>,
+        errors: Vec<ErrorBody>,
     }
     #[derive(Deserialize, Default)]
     #[serde(default)]
-    struct Told {
+    struct ErrorBody {
         code: String,
         message: String,
     }
@@ -257,9 +259,9 @@ async fn successful(answer: Response) -> Result<Response, HttpError> {
     // Without the body, the status still says what is wrong.
     let bytes = body(answer, ERROR_BYTES_MAX).await.unwrap_or_default();
     let envelope = serde_json::from_slice::<Envelope>(&bytes).ok();
-    let Told { code, message } =
+    let ErrorBody { code, message } =
         envelope.and_then(|it| it.errors.into_iter().next()).unwrap_or_default();
-    let meaning = if is_passing(status) { "" } else { &*code };
+    let meaning = if is_transient(status) { "" } else { &*code };
     Err(match (status.as_u16(), meaning) {
         (401, _) | (403, "") | (_, "UNAUTHORIZED" | "DENIED") => HttpError::Refused,
         (404, _) | (_, "MANIFEST_UNKNOWN" | "NAME_UNKNOWN" | "NOT_FOUND" | "BLOB_UNKNOWN") => {

@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_wrong_value_gets_an_example() {
-        for (wrong, told) in [
+        for (wrong, message) in [
             (json!({ "insecure_registries": ["nas.lan/images"] }), "nas.lan:5000"),
             (json!({ "insecure_registries": ["192.0.2.0/40"] }), "192.168.1.0/24"),
             (json!({ "registry_mirrors": ["nas.lan:5000"] }), "http://nas.lan:5000"),
@@ -206,7 +206,7 @@ mod tests {
             (json!({ "https_proxy": "socks5://proxy.lan" }), "http://proxy.lan:3128"),
         ] {
             let error = from_value::<Registries>(wrong).unwrap_err().to_string();
-            assert!(error.contains(told) && !error.contains("secret"), "{error}");
+            assert!(error.contains(message) && !error.contains("secret"), "{error}");
         }
     }
 }

@@ -18,12 +18,12 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
-use super::is_here;
+use super::is_loopback_host;
 use crate::ImageError;
 
 /// The settings of TLS for a registry whose certificates are in `folder`. An insecure registry may have any certificate.
 pub(super) fn config(folder: &Path, is_insecure: bool) -> Result<ClientConfig, ImageError> {
-    // Another part of the program can have chosen the cryptography before. That one is fine, too.
+    // Other code in the program can have chosen the cryptography before. That one is fine, too.
     _ = rustls::crypto::ring::default_provider().install_default();
     let builder = ClientConfig::builder();
     let files = files_in(folder)?;
@@ -52,7 +52,7 @@ pub(super) fn config(folder: &Path, is_insecure: bool) -> Result<ClientConfig, I
     builder.with_client_auth_cert(certificates(own)?, key).map_err(|error| unusable(own, error))
 }
 
-/// The files in a folder, sorted. Most boards have no such folder, and only root may look into that of Docker.
+/// The files in a folder, sorted. Most boards have no such folder, and only root may read Docker's folder.
 fn files_in(folder: &Path) -> Result<Vec<PathBuf>, ImageError> {
     let entries = match fs::read_dir(folder) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
@@ -94,7 +94,7 @@ impl ServerCertVerifier for Verifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.is_insecure || is_here(&name.to_str()) {
+        if self.is_insecure || is_loopback_host(&name.to_str()) {
             return Ok(ServerCertVerified::assertion());
         }
         let parsed = ParsedCertificate::try_from(shown)?;

@@ -16,7 +16,7 @@ fn over(mbit: u64, rtt_ms: u64, bytes: u64) -> (u64, u64) {
     let mut pace = Pace::new();
     let (mut sent, mut consumed) = (0, 0);
     while consumed < bytes {
-        while sent < bytes && pace.room() >= PIECE {
+        while sent < bytes && pace.available() >= PIECE {
             pace.on_sent(PIECE, now);
             sent += PIECE;
             if sent > bytes / 10 {
@@ -48,7 +48,7 @@ fn a_fast_link_gets_the_largest_window() {
     let mut pace = Pace::new();
     let mut now = 0;
     for _ in 0..64 {
-        let burst = pace.room();
+        let burst = pace.available();
         pace.on_sent(burst, now);
         now += MS;
         pace.on_consumed(pace.sent(), now).unwrap();
@@ -61,7 +61,7 @@ fn a_sudden_queue_shrinks_the_window_at_once_but_never_below_its_least() {
     let mut pace = Pace::new();
     let mut now = 0;
     for took in [1, 1, 1, 1, 1, 1, 1, 400, 900, 2000, 5000] {
-        pace.on_sent(pace.room(), now);
+        pace.on_sent(pace.available(), now);
         now += took * MS;
         pace.on_consumed(pace.sent(), now).unwrap();
     }

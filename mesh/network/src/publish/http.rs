@@ -4,8 +4,8 @@
 //! tcp accepts ──▶ client: reads requests ──▶ port: a slot at an instance, or the queue ──▶ instance: a connection of its pool
 //! ```
 //!
-//! The balancer has one thread and one runtime of its own. So the tasks that keep the leases never stand in line behind
-//! requests, and the ports need no locks. The thread starts with the first client.
+//! The balancer has one thread and one runtime of its own. So the tasks that keep the leases never queue behind requests, and the
+//! ports need no locks. The thread starts with the first client.
 
 mod body;
 mod client;
@@ -24,33 +24,33 @@ use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::spawn_local;
 
-use self::instance::PoolRoom;
+use self::instance::PoolCapacity;
 use self::port::Port;
 use super::traffic::Traffic;
-use super::way::Way;
+use super::upstream::Upstream;
 
-/// The longest head of a request or of an answer, bytes.
+/// The longest head of a request or of a response, bytes.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// The buffer of each connection and direction grows to this size, bytes.
 const BUFFER_BYTES_MAX: usize = 2 * HEAD_BYTES_MAX;
-/// The most clients on their way to the thread. Further ones wait in the kernel.
+/// The maximum number of clients queued for the thread. Further ones wait in the kernel.
 const ARRIVALS_MAX: usize = 256;
 
-/// The way to the thread, which ends when the last clone is dropped.
+/// A handle to the thread, which ends when the last clone is dropped.
 #[derive(Clone, Default)]
 pub(super) struct Balancer(Arc<Mutex<Option<mpsc::Sender<Arrival>>>>);
 
 struct Arrival {
     client: std::net::TcpStream,
-    way: Way,
+    upstream: Upstream,
     traffic: Traffic,
-    room: OwnedSemaphorePermit,
+    capacity: OwnedSemaphorePermit,
 }
 
 /// Whether all instances of a port speak HTTP. During an update that changes this, connections are passed on as they are.
-pub(super) fn is_spoken(way: &Way) -> bool {
-    let places = way.places.borrow();
-    let mut own = places.iter().filter(|it| way.to.includes(it)).peekable();
+pub(super) fn is_http(upstream: &Upstream) -> bool {
+    let places = upstream.places.borrow();
+    let mut own = places.iter().filter(|it| upstream.to.includes(it)).peekable();
     own.peek().is_some() && own.all(|it| it.scope.http.is_some())
 }
 
@@ -59,14 +59,15 @@ impl Balancer {
     pub(super) async fn take(
         &self,
         client: TcpStream,
-        way: &Way,
+        upstream: &Upstream,
         traffic: &Traffic,
-        room: OwnedSemaphorePermit,
+        capacity: OwnedSemaphorePermit,
     ) {
         let (Ok(client), Ok(thread)) = (client.into_std(), self.thread()) else {
-            return traffic.counters(way, None).add_failed_client();
+            return traffic.counters(upstream, None).add_failed_client();
         };
-        let arrival = Arrival { client, way: way.clone(), traffic: traffic.clone(), room };
+        let arrival =
+            Arrival { client, upstream: upstream.clone(), traffic: traffic.clone(), capacity };
         // If the thread has ended, the next client starts another one.
         let _ = thread.send(arrival).await;
     }
@@ -89,11 +90,11 @@ impl Balancer {
 
 /// All addresses of a port share one [`Port`], and so its limits.
 async fn serve(mut arrivals: mpsc::Receiver<Arrival>) {
-    let (mut ports, pools) = (Vec::<Weak<Port>>::new(), PoolRoom::new());
-    while let Some(Arrival { client, way, traffic, room }) = arrivals.recv().await {
-        let known = ports.iter().filter_map(Weak::upgrade).find(|it| it.way.to == way.to);
+    let (mut ports, pools) = (Vec::<Weak<Port>>::new(), PoolCapacity::new());
+    while let Some(Arrival { client, upstream, traffic, capacity }) = arrivals.recv().await {
+        let known = ports.iter().filter_map(Weak::upgrade).find(|it| it.upstream.to == upstream.to);
         let port = known.unwrap_or_else(|| {
-            let port = Port::open(way, traffic, pools.clone());
+            let port = Port::open(upstream, traffic, pools.clone());
             ports.retain(|it| it.strong_count() > 0);
             ports.push(Rc::downgrade(&port));
             port
@@ -101,7 +102,7 @@ async fn serve(mut arrivals: mpsc::Receiver<Arrival>) {
         spawn_local(async move {
             // An error means that the client has gone.
             let _ = client::serve(client, port).await;
-            drop(room);
+            drop(capacity);
         });
     }
 }

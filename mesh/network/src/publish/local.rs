@@ -1,7 +1,7 @@
 //! The last step: the connection to an instance on this board.
 //!
-//! A container is reached through the [door](super::door), and sees the address of its client. A process is reached at an
-//! address of the board, because many programs trust each client on loopback.
+//! A container is reached through the [supervisor socket](super::supervisor_socket), and sees the address of its client. A
+//! process is reached at an address of the board, because many programs trust each client on loopback.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,11 +16,11 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
 
-use super::door::{Call, Client, Door, Wish};
+use super::supervisor_socket::{Call, Client, Operation, SupervisorSocket};
 use super::{tcp, udp};
 use crate::swarm::Swarm;
 
-/// The most ports about which a warning is remembered.
+/// The maximum number of ports about which a warning is remembered.
 const WARNED_MAX: usize = 1024;
 /// The first bytes of a header of the PROXY protocol, version 2.
 const PROXY_SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
@@ -28,7 +28,7 @@ const PROXY_SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 /// The folder of the supervisor of an instance. None: this program runs no containers.
 pub type Folders = Box<dyn Fn(&str) -> Option<PathBuf> + Send + Sync>;
 
-/// Makes a socket to a container, as [`Wish::Open`] does.
+/// Makes a socket to a container, as [`Operation::Open`] does.
 pub type Router = Arc<dyn Fn(&Call, Protocol) -> io::Result<OwnedFd> + Send + Sync>;
 
 /// Whether a caller may reach a process at loopback.
@@ -63,7 +63,7 @@ impl Local {
     }
 
     pub(super) async fn connect(&self, arrival: &Arrival) -> io::Result<TcpStream> {
-        if let Some(socket) = self.through_door(arrival, Protocol::Tcp).await? {
+        if let Some(socket) = self.through_supervisor(arrival, Protocol::Tcp).await? {
             return tcp::connected(socket).await;
         }
         let mut server = self.to_process(arrival).await?;
@@ -75,7 +75,7 @@ impl Local {
     }
 
     pub(super) async fn datagrams(&self, arrival: &Arrival) -> io::Result<udp::Server> {
-        if let Some(socket) = self.through_door(arrival, Protocol::Udp).await? {
+        if let Some(socket) = self.through_supervisor(arrival, Protocol::Udp).await? {
             return udp::Server::connected(socket);
         }
         let (port, own) = (port_of(&arrival.target)?, self.own_hosts(&arrival.target));
@@ -91,7 +91,7 @@ impl Local {
         Ok(udp::Server::new(UdpSocket::bind((from, 0)).await?, to, vec![from]))
     }
 
-    async fn through_door(
+    async fn through_supervisor(
         &self,
         arrival: &Arrival,
         protocol: Protocol,
@@ -99,8 +99,8 @@ impl Local {
         let ordinal = arrival.target.dial.ordinal.map(|it| format!(".{it}")).unwrap_or_default();
         let instance = format!("{}{ordinal}", arrival.instance);
         let Some(folder) = (self.folders)(&instance) else { return Ok(None) };
-        let wish = Wish::Open(arrival.call.clone(), protocol);
-        let answer = Door::ask::<()>(&folder, &instance, wish).await?;
+        let operation = Operation::Open(arrival.call.clone(), protocol);
+        let answer = SupervisorSocket::ask::<()>(&folder, &instance, operation).await?;
         answer
             .map(|it| it.socket.ok_or_else(|| io::Error::other("no file descriptor is free")))
             .transpose()

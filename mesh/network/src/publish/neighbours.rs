@@ -1,8 +1,8 @@
 //! Calls between services that share a network.
 //!
 //! ```text
-//! container ──▶ its supervisor ── door ──▶ its agent ── tunnel ──▶ the other agent: [`Neighbours::admit`] ── door ──▶ container
-//! process   ──▶ an entrance on loopback ──▶
+//! container ──▶ its supervisor ── socket ──▶ its agent ── tunnel ──▶ the other agent: [`Neighbours::admit`] ── socket ──▶ container
+//! process   ──▶ a local proxy on loopback ──▶
 //! ```
 //!
 //! The board that is called decides, from the signed orders of both services. So no member joins a network by saying so.
@@ -20,8 +20,8 @@ use hedgerow_core::interface::neighbours::Neighbour;
 use hedgerow_core::interface::views::Scope;
 use tokio::sync::watch;
 
-use super::door::Visit;
-use super::way::{Destination, Port, Way};
+use super::supervisor_socket::Visit;
+use super::upstream::{Destination, Port, Upstream};
 use super::{Places, Task, Tunnels};
 
 /// The services in the networks of this board's services.
@@ -94,12 +94,13 @@ fn replace<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
     }
 }
 
-/// The way of one call to an instance, wherever that runs.
-fn way(tunnels: &Arc<Tunnels>, instance: String, visit: Option<Visit>) -> Way {
+/// The upstream of one call to an instance, wherever that runs.
+fn upstream(tunnels: &Arc<Tunnels>, instance: String, visit: Option<Visit>) -> Upstream {
     let to = Destination::Instance(Port { instance, name: String::new() });
-    let mut way = Way::new(to, tunnels.neighbours.places.subscribe(), Some(tunnels.clone()));
-    way.visit = visit;
-    way
+    let mut upstream =
+        Upstream::new(to, tunnels.neighbours.places.subscribe(), Some(tunnels.clone()));
+    upstream.visit = visit;
+    upstream
 }
 
 /// Carries the calls of the instances whose active is this board, until the result is dropped.

@@ -1,8 +1,8 @@
 //! The choice among the instances of a service. Published ports and the library's callers use the same one.
 //!
-//! Instances take turns by their [`weights`]. A board without power refuses nothing, so an attempt that gets no answer soon has the next one beside
-//! it, as in Happy Eyeballs ([RFC 8305, section 5](https://www.rfc-editor.org/rfc/rfc8305#section-5)). An attempt only connects.
-//! The client's bytes go to the winner alone.
+//! Instances take turns by their [`weights`]. A board without power refuses nothing, so an attempt that gets no answer soon runs in parallel with
+//! the next one, as in Happy Eyeballs ([RFC 8305, section 5](https://www.rfc-editor.org/rfc/rfc8305#section-5)). An attempt only connects. The
+//! client's bytes go to the winner alone.
 
 mod weights;
 
@@ -82,13 +82,13 @@ impl State {
         is_eligible: impl Fn(&C) -> bool,
         now: Instant,
     ) -> impl Iterator<Item = (usize, u32)> {
-        let doubts = move |at: usize| {
+        let penalties = move |at: usize| {
             let choice = Some(&choices[at]).filter(|it| is_eligible(it))?;
             let is_skipped = self.skipped.get(&choice.place()).is_some_and(|until| now < *until);
             Some((choice.is_drained(), choice.is_unsteady(), is_skipped))
         };
-        let least = (0..choices.len()).filter_map(&doubts).min();
-        let best = (0..choices.len()).filter(move |at| least.is_some() && doubts(*at) == least);
+        let least = (0..choices.len()).filter_map(&penalties).min();
+        let best = (0..choices.len()).filter(move |at| least.is_some() && penalties(*at) == least);
         best.map(move |at| (at, self.weights.of(&choices[at], now)))
     }
 }
@@ -115,7 +115,7 @@ impl Picker {
         self.choose(choices, |_| true).map(|at| choices.remove(at))
     }
 
-    /// The index of the eligible instance whose turn it is. The others keep their weights and figures.
+    /// The index of the eligible instance whose turn it is. The others keep their weights and metrics.
     pub(super) fn choose<C: Choice>(
         &self,
         choices: &[C],

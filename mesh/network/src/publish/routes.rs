@@ -12,10 +12,10 @@ use hedgerow_core::service::routing::Weighing;
 use serde::{Deserialize, Serialize};
 
 use super::pick::{FreeCpu, Picker};
-use super::way::{Destination, Route, Way, takes};
+use super::upstream::{Destination, Route, Upstream, takes};
 use super::{Tunnels, service_of};
 
-/// With so many pickers, a board forgets those that no port holds.
+/// With this many pickers, a board forgets those that no port holds.
 const PICKERS_MAX: usize = 1024;
 
 /// `GET /v1/routes`: one port of a service, and how this board spreads its clients.
@@ -88,8 +88,8 @@ impl Pickers {
     }
 }
 
-impl Way {
-    /// The picker for the clients of this way.
+impl Upstream {
+    /// The picker for the clients of this upstream.
     pub(super) fn picker(&self) -> Picker {
         match (&self.tunnels, &self.to) {
             (Some(tunnels), Destination::Service { name, number, protocol, .. }) => {
@@ -114,7 +114,7 @@ impl Tunnels {
         self.pickers.of((service.to_owned(), port, Protocol::Tcp))
     }
 
-    /// The figures that the pickers of this board use.
+    /// The metrics that the pickers of this board use.
     pub fn free_cpu(&self) -> Arc<FreeCpu> {
         self.pickers.cpu.clone()
     }

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn board(ordinal: u8) -> NodeId {
     PublicKey([ordinal; 32])
@@ -61,7 +61,7 @@ async fn instance(ordinal: u8) -> PublishedView {
 struct Web {
     address: SocketAddr,
     places: watch::Sender<Places>,
-    _front: [Front; 2],
+    _frontend: [Frontend; 2],
 }
 
 impl Web {
@@ -71,19 +71,20 @@ impl Web {
         let address = listener.local_addr().unwrap();
         let places = watch::Sender::new(Places::new(all.clone(), (0..count).map(board)));
         let open = |(protocol, listener)| {
-            let way = Way::new(Destination::of(&all[0], protocol), places.subscribe(), None);
+            let upstream =
+                Upstream::new(Destination::of(&all[0], protocol), places.subscribe(), None);
             let at = (address.port(), address.ip(), protocol);
-            Front::open(at, listener, way, Faults::default(), &Room::new(64))
+            Frontend::open(at, listener, upstream, Faults::default(), &Capacity::new(64))
         };
-        let front = [(Protocol::Tcp, Some(listener)), (Protocol::Udp, None)].map(open);
-        (Self { address, places, _front: front }, all)
+        let frontend = [(Protocol::Tcp, Some(listener)), (Protocol::Udp, None)].map(open);
+        (Self { address, places, _frontend: frontend }, all)
     }
 
-    fn tell(&self, ports: &[PublishedView], up: &[u8]) {
+    fn set_routes(&self, ports: &[PublishedView], up: &[u8]) {
         self.places.send_replace(Places::new(ports.to_vec(), up.iter().copied().map(board)));
     }
 
-    /// So many new connections, by the ordinal of their instance.
+    /// This many new connections, by the ordinal of their instance.
     async fn clients(&self, count: usize) -> BTreeMap<u8, TcpStream> {
         let mut clients = BTreeMap::new();
         for _ in 0..count {
@@ -107,11 +108,11 @@ impl Web {
 
 async fn ask(client: &mut TcpStream) -> io::Result<u8> {
     client.write_u8(0).await?;
-    timeout(PATIENCE, client.read_u8()).await.unwrap()
+    timeout(TIMEOUT, client.read_u8()).await.unwrap()
 }
 
 async fn is_reset(client: &mut TcpStream) -> bool {
-    let ended = timeout(PATIENCE, client.read_u8()).await.unwrap();
+    let ended = timeout(TIMEOUT, client.read_u8()).await.unwrap();
     ended.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset)
 }
 
@@ -123,17 +124,17 @@ async fn a_connection_outlives_the_withdrawal_of_its_instance_but_not_its_board_
 
     // One instance is stopping, and the row of another one is gone.
     let moved = all[0].target.take().map(|target| Target { epoch: 2, ..target });
-    web.tell(&all[..2], &[0, 1, 2]);
+    web.set_routes(&all[..2], &[0, 1, 2]);
     assert_eq!(web.clients(3).await.into_keys().collect::<Vec<_>>(), [1]);
     for (ordinal, client) in (0..).zip(&mut clients) {
         assert_eq!(ask(client).await.unwrap(), ordinal);
     }
 
-    web.tell(&all[..2], &[0, 1]);
+    web.set_routes(&all[..2], &[0, 1]);
     assert!(is_reset(&mut clients[2]).await);
     assert_eq!(ask(&mut clients[0]).await.unwrap(), 0);
     all[0].target = moved;
-    web.tell(&all[..2], &[0, 1]);
+    web.set_routes(&all[..2], &[0, 1]);
     assert!(is_reset(&mut clients[0]).await);
     assert_eq!(ask(&mut clients[1]).await.unwrap(), 1);
 }
@@ -143,7 +144,7 @@ async fn a_connection_ends_when_the_only_instance_withdraws() {
     let (web, mut all) = Web::with(1).await;
     let mut client = web.clients(1).await.remove(&0).unwrap();
     all[0].target = None;
-    web.tell(&all, &[0]);
+    web.set_routes(&all, &[0]);
     assert!(is_reset(&mut client).await);
 }
 
@@ -153,13 +154,13 @@ async fn a_session_stays_with_its_instance_until_that_withdraws() {
     let mut clients = BTreeMap::new();
     for _ in 0..2 {
         let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        clients.insert(timeout(PATIENCE, web.datagram(&client)).await.unwrap(), client);
+        clients.insert(timeout(TIMEOUT, web.datagram(&client)).await.unwrap(), client);
     }
     for ordinal in [0, 0, 1, 1] {
         assert_eq!(web.datagram(&clients[&ordinal]).await, ordinal);
     }
     all[0].target = None;
-    web.tell(&all, &[0, 1]);
+    web.set_routes(&all, &[0, 1]);
     let moved = async { while web.datagram(&clients[&0]).await == 0 {} };
-    timeout(PATIENCE, moved).await.unwrap();
+    timeout(TIMEOUT, moved).await.unwrap();
 }

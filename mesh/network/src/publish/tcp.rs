@@ -13,21 +13,21 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::door::Client;
+use super::supervisor_socket::Client;
 use super::traffic::{Counted, Counters, Traffic};
 use super::tunnel::{pieces, session};
-use super::way::{Route, Way};
-use super::{Picker, Room, addresses};
+use super::upstream::{Route, Upstream};
+use super::{Capacity, Picker, addresses};
 
 /// How long a client waits while another board takes over.
 pub(super) const HOLD: Duration = Duration::from_secs(10);
 /// The time limit for one attempt. A dead board does not answer, and the mesh may not know yet that it is dead.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// The pause after the first failed connection to a service. Each further pause is twice as long.
-pub(super) const TRY_SOON: Duration = Duration::from_millis(20);
+pub(super) const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 /// The longest pause: many clients may wait for a service that is starting.
-pub(super) const TRY_LATE: Duration = Duration::from_millis(250);
-/// A client that says nothing for so long is asked whether it is still there.
+pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
+/// The idle time after which TCP keepalive probes start.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 /// The buffer of each direction, bytes.
 const BUFFER: usize = 32 * 1024;
@@ -38,39 +38,45 @@ pub(super) enum Server {
     Tunnel(session::Stream),
 }
 
-/// Forwards connections. Those for which there is no `room` wait in the kernel.
-pub(super) async fn serve(listener: TcpListener, way: Way, room: Room) {
-    let (mut connections, picker) = (JoinSet::new(), way.picker());
+/// Forwards connections. Those for which there is no `capacity` wait in the kernel.
+pub(super) async fn serve(listener: TcpListener, upstream: Upstream, capacity: Capacity) {
+    let (mut connections, picker) = (JoinSet::new(), upstream.picker());
     loop {
-        let Ok(permit) = room.connections.clone().acquire_owned().await else { return };
+        let Ok(permit) = capacity.connections.clone().acquire_owned().await else { return };
         match listener.accept().await {
             #[cfg(feature = "services")]
-            Ok((client, _)) if super::http::is_spoken(&way) => {
-                room.balancer.take(client, &way, &room.traffic, permit).await;
+            Ok((client, _)) if super::http::is_http(&upstream) => {
+                capacity.balancer.take(client, &upstream, &capacity.traffic, permit).await;
             }
             Ok((client, _)) => {
-                let (way, picker, traffic) = (way.clone(), picker.clone(), room.traffic.clone());
+                let (upstream, picker, traffic) =
+                    (upstream.clone(), picker.clone(), capacity.traffic.clone());
                 connections.spawn(async move {
-                    forward(client, way, &picker, &traffic).await;
+                    forward(client, upstream, &picker, &traffic).await;
                     drop(permit);
                 });
             }
             // No file descriptor may be free.
-            Err(_) => sleep(TRY_LATE).await,
+            Err(_) => sleep(RETRY_DELAY_MAX).await,
         }
         while connections.try_join_next().is_some() {}
     }
 }
 
-pub(super) async fn forward(client: TcpStream, mut way: Way, picker: &Picker, traffic: &Traffic) {
+pub(super) async fn forward(
+    client: TcpStream,
+    mut upstream: Upstream,
+    picker: &Picker,
+    traffic: &Traffic,
+) {
     let (Ok(from), Ok(at)) = (client.peer_addr(), client.local_addr()) else { return };
-    let reached = timeout(HOLD, reach(&mut way, picker, Client { from, at })).await;
+    let reached = timeout(HOLD, reach(&mut upstream, picker, Client { from, at })).await;
     let Ok(Some((server, route))) = reached else {
-        return traffic.counters(&way, None).add_failed_client();
+        return traffic.counters(&upstream, None).add_failed_client();
     };
-    let counters = traffic.counters(&way, Some(&route));
+    let counters = traffic.counters(&upstream, Some(&route));
     counters.connections.add(1);
-    carry(client, server, &way, &route, counters).await;
+    carry(client, server, &upstream, &route, counters).await;
 }
 
 /// Lets the kernel deliver the last bytes. A supervisor gives out sockets that would close with a reset.
@@ -83,7 +89,7 @@ pub(super) fn close_in_order(stream: &TcpStream) {
 pub(super) async fn carry(
     mut client: TcpStream,
     mut server: Server,
-    way: &Way,
+    upstream: &Upstream,
     route: &Route,
     counters: Arc<Counters>,
 ) {
@@ -104,39 +110,48 @@ pub(super) async fn carry(
     let is_whole = tokio::select! {
         is_whole = copy => is_whole,
         // A board that lost power closes nothing. The old version of a service that runs everywhere finishes its answers.
-        () = way.lost(route), if route.target.epoch != NO_EPOCH => false,
+        () = upstream.lost(route), if route.target.epoch != NO_EPOCH => false,
     };
     if !is_whole {
-        // The client must not take half an answer for a whole one.
+        // The client must not mistake a truncated response for a complete one.
         let _ = client.set_zero_linger();
     }
 }
 
 /// Connects to an instance, wherever it runs by then. None: this board ends.
-async fn reach(way: &mut Way, picker: &Picker, client: Client) -> Option<(Server, Route)> {
-    let mut pause = TRY_SOON;
+async fn reach(
+    upstream: &mut Upstream,
+    picker: &Picker,
+    client: Client,
+) -> Option<(Server, Route)> {
+    let mut pause = RETRY_DELAY_MIN;
     loop {
-        let routes = way.routes();
-        let failure = match picker.connect(routes, |route| open(way, route, Some(client))).await {
-            Ok(connected) => return Some(connected),
-            Err(failure) => failure,
-        };
+        let routes = upstream.routes();
+        let failure =
+            match picker.connect(routes, |route| open(upstream, route, Some(client))).await {
+                Ok(connected) => return Some(connected),
+                Err(failure) => failure,
+            };
         pause = tokio::select! {
-            () = sleep(pause), if failure.is_some() => (pause * 2).min(TRY_LATE),
-            changed = way.places.changed() => changed.ok().map(|()| TRY_SOON)?,
+            () = sleep(pause), if failure.is_some() => (pause * 2).min(RETRY_DELAY_MAX),
+            changed = upstream.places.changed() => changed.ok().map(|()| RETRY_DELAY_MIN)?,
         };
     }
 }
 
 /// Connects to one instance, unless it withdraws first.
-pub(super) async fn open(way: &Way, route: Route, client: Option<Client>) -> io::Result<Server> {
-    let (target, call) = (&route.target, way.call(&route, client));
+pub(super) async fn open(
+    upstream: &Upstream,
+    route: Route,
+    client: Option<Client>,
+) -> io::Result<Server> {
+    let (target, call) = (&route.target, upstream.call(&route, client));
     let connected = async {
-        let server = if let Some(router) = &way.router {
+        let server = if let Some(router) = &upstream.router {
             connected(router(&call, Protocol::Tcp)?).await
-        } else if let Some((local, arrival)) = way.arrival(&route, &call)? {
+        } else if let Some((local, arrival)) = upstream.arrival(&route, &call)? {
             local.connect(&arrival).await
-        } else if let Some(tunnels) = way.tunnels_to(target) {
+        } else if let Some(tunnels) = upstream.tunnels_to(target) {
             return tunnels.open(&route, call.clone(), Protocol::Tcp).await.map(Server::Tunnel);
         } else {
             connect(addresses(target)).await
@@ -145,7 +160,7 @@ pub(super) async fn open(way: &Way, route: Route, client: Option<Client>) -> io:
     };
     tokio::select! {
         biased;
-        () = way.withdrawn(&route) => Err(io::ErrorKind::ConnectionAborted.into()),
+        () = upstream.withdrawn(&route) => Err(io::ErrorKind::ConnectionAborted.into()),
         connected = connected => connected,
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
-use super::way::{Places, Route, Way, service_of};
+use super::upstream::{Places, Route, Upstream, service_of};
 
 /// The upper bounds of the buckets of latency, microseconds. They are the same on all boards, so histograms can be added.
 pub const LATENCY_BOUNDS_US: [u64; 24] = [
@@ -75,9 +75,10 @@ impl Traffic {
     }
 
     /// The counters for the clients of an instance. Without a route: for those that got none.
-    pub(super) fn counters(&self, way: &Way, route: Option<&Route>) -> Arc<Counters> {
+    pub(super) fn counters(&self, upstream: &Upstream, route: Option<&Route>) -> Arc<Counters> {
         let (mut entries, places) = self.lock();
-        let place = places.iter().find(|it| route.map_or(way.to.includes(it), |to| to.port.is(it)));
+        let place =
+            places.iter().find(|it| route.map_or(upstream.to.includes(it), |to| to.port.is(it)));
         let Some(place) = place else { return Arc::default() };
         let key = key(place, route.is_some());
         if !entries.contains_key(&key) {

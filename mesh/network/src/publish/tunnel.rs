@@ -6,8 +6,8 @@
 //! A client's stream carries [`pieces`]. The first piece names the service and its port. A member never names an address,
 //! so it reaches nothing but the services that run on this board.
 
-mod entrances;
-mod guests;
+mod inbound;
+mod local_proxies;
 mod paced;
 pub(super) mod pieces;
 pub(super) mod session;
@@ -28,18 +28,19 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::timeout;
 
 use self::session::Session;
-use super::door::{Call, Client, Descriptions, Visit};
 use super::local::{Folders, Local};
 use super::neighbours::Neighbours;
 use super::routes::Pickers;
+use super::supervisor_socket::{Call, Client, Descriptions, Visit};
 use super::traffic::Traffic;
-use super::way::Route;
-use super::{Front, Places, Room, clients_max, udp};
+use super::upstream::Route;
+use super::{Capacity, Frontend, Places, clients_max, udp};
 use crate::swarm::{Path, Swarm};
 
 /// The time limit for the first piece and for its answer.
 const OPEN_MAX: Duration = Duration::from_secs(4);
-/// The most UDP clients in the tunnels of this board. A DNS client uses a new port for each query, and never says goodbye.
+/// The maximum number of UDP clients in the tunnels of this board. A DNS client uses a new port for each query, and never signals
+/// its end.
 const DATAGRAM_CLIENTS_MAX: usize = 1024;
 /// The same for the tunnels to boards of wire version 3, which take fewer clients.
 const OLD_DATAGRAM_CLIENTS_MAX: usize = 128;
@@ -66,14 +67,14 @@ pub struct Tunnels {
     pub(super) traffic: Traffic,
     sessions: Mutex<BTreeMap<NodeId, Session>>,
     /// The loopback ports that `resolve` has given out, the most recent one last.
-    entrances: Mutex<Vec<(u16, [Front; 2])>>,
+    local_proxies: Mutex<Vec<(u16, [Frontend; 2])>>,
     /// For the clients of entrances.
-    pub(super) room: Room,
+    pub(super) capacity: Capacity,
     /// For the connections of containers to their neighbours.
     pub(super) calls: Semaphore,
     /// For the TCP clients in tunnels.
     memory: Arc<Semaphore>,
-    /// The part of that room that only neighbours get. Idle clients must not cut an application off from its database.
+    /// The part of that capacity that only neighbours get. Idle clients must not cut an application off from its database.
     reserve: Arc<Semaphore>,
     /// The UDP clients; and those that go to boards of wire version 3.
     datagram_clients: [Mutex<Vec<DatagramClient>>; 2],
@@ -118,8 +119,8 @@ impl Tunnels {
             pickers: Pickers::default(),
             neighbours: Neighbours::default(),
             sessions: Mutex::default(),
-            entrances: Mutex::default(),
-            room: Room::new(clients_max() / 4),
+            local_proxies: Mutex::default(),
+            capacity: Capacity::new(clients_max() / 4),
             calls: Semaphore::new(clients_max()),
             memory: Arc::new(Semaphore::new(connections_max() - connections_max() / RESERVE_SHARE)),
             reserve: Arc::new(Semaphore::new(connections_max() / RESERVE_SHARE)),
@@ -150,7 +151,7 @@ impl Tunnels {
         is_far && !plan.contacts.get(node).is_some_and(|contact| contact.is_old)
     }
 
-    /// Counts a new UDP client. The result resolves when it is the one that was silent longest, and a new one needs room.
+    /// Counts a new UDP client. The result resolves when this client is evicted, as the one that was idle longest.
     pub(super) fn place_for_datagrams(
         &self,
         server: &udp::Server,

@@ -1,9 +1,9 @@
 //! Datagrams: each client has a session with one instance. A datagram that comes while nobody serves is dropped, and the
 //! client repeats it, as with any other loss.
 //!
-//! The front takes the first datagram of a client. The session then has a socket of its own on the same port, which is
-//! connected to the client: the kernel gives it all further datagrams, and its answers leave from the address that the
-//! client knows. A board may have several.
+//! The frontend takes the first datagram of a client. The session then has a socket of its own on the same port, which is
+//! connected to the client: the kernel gives it all further datagrams, and its answers leave from the address that the client
+//! knows. A board may have several.
 
 use std::collections::HashMap;
 use std::io;
@@ -23,41 +23,41 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{consume_budget, yield_now};
 use tokio::time::sleep;
 
-use super::door::Client;
+use super::supervisor_socket::Client;
 use super::traffic::Counters;
 use super::tunnel::pieces;
-use super::way::{Route, Way};
-use super::{Picker, Room, Task, addresses, allow_absent};
+use super::upstream::{Route, Upstream};
+use super::{Capacity, Picker, Task, addresses, allow_absent};
 
 /// A session without datagrams ends after this time (RFC 4787, REQ-5).
 const IDLE_MAX: Duration = Duration::from_secs(120);
-/// A session ends so long after its instance has withdrawn: answers may be on their way, and no client says goodbye.
+/// A session ends this long after its instance has withdrawn: answers may be in flight, and no client signals its end.
 const LAST_ANSWERS: Duration = Duration::from_millis(250);
 /// The longest datagram, bytes.
 const DATAGRAM_MAX: usize = 64 * 1024;
-/// So many datagrams pass in a row; then other tasks have their turn.
+/// The number of datagrams that are forwarded before the task yields.
 const BATCH: usize = 32;
 
 /// The socket for the first datagram of each client. It tells at which address of this board the datagram arrived.
-pub(super) struct Front {
+pub(super) struct Frontend {
     port: u16,
     arrivals: PktInfoUdpSocket,
     /// The same socket, for tokio.
     ready: UdpSocket,
 }
 
-/// The way of one client to the service.
+/// The session of one client with the service.
 struct Session {
     server: Arc<Server>,
     counters: Arc<Counters>,
     task: Task,
-    room: Option<OwnedSemaphorePermit>,
+    capacity: Option<OwnedSemaphorePermit>,
 }
 
 /// A client, and the address of this board to which it speaks.
 type Pair = (SocketAddr, SocketAddr);
 
-impl Front {
+impl Frontend {
     pub(super) fn bind(address: SocketAddr) -> io::Result<Self> {
         let arrivals = PktInfoUdpSocket::new(Domain::for_address(address))?;
         // The same socket with another type.
@@ -69,7 +69,7 @@ impl Front {
         Ok(Self { port: address.port(), arrivals, ready })
     }
 
-    /// A socket on the published port that hears only this client.
+    /// A socket on the published port that receives only from this client.
     fn connected(&self, (client, here): Pair) -> io::Result<UdpSocket> {
         let socket = Socket::new(Domain::for_address(here), Type::DGRAM, None)?;
         socket.set_reuse_address(true)?;
@@ -96,14 +96,14 @@ impl Front {
     }
 }
 
-/// Forwards datagrams. If there is no `room`, a new client ends the session that was silent longest.
-pub(super) async fn serve(front: Front, mut way: Way, room: Room) {
+/// Forwards datagrams. If there is no `capacity`, a new client ends the session that was silent longest.
+pub(super) async fn serve(frontend: Frontend, mut upstream: Upstream, capacity: Capacity) {
     let mut sessions: HashMap<Pair, Session> = HashMap::new();
-    let (mut datagram, picker) = (vec![0; DATAGRAM_MAX], way.picker());
+    let (mut datagram, picker) = (vec![0; DATAGRAM_MAX], upstream.picker());
     loop {
         // An error is about an earlier datagram.
-        let Ok((length, client, here)) = front.next(&mut datagram).await else { continue };
-        let mut here = SocketAddr::new(here, front.port);
+        let Ok((length, client, here)) = frontend.next(&mut datagram).await else { continue };
+        let mut here = SocketAddr::new(here, frontend.port);
         if let (SocketAddr::V6(here), SocketAddr::V6(client)) = (&mut here, client) {
             // An address of one link means nothing without the link.
             here.set_scope_id(client.scope_id());
@@ -111,18 +111,18 @@ pub(super) async fn serve(front: Front, mut way: Way, room: Room) {
         let pair = (client, here);
         if sessions.get(&pair).is_none_or(|session| session.task.0.is_finished()) {
             sessions.remove(&pair);
-            let route = picker.take(&mut way.routes());
-            let counters = room.traffic.counters(&way, route.as_ref());
+            let route = picker.take(&mut upstream.routes());
+            let counters = capacity.traffic.counters(&upstream, route.as_ref());
             let begin = async {
-                let (route, place) = (route?, make_room(&mut sessions, &room.sessions)?);
+                let (route, place) = (route?, evict_oldest(&mut sessions, &capacity.sessions)?);
                 let caller = Client { from: client, at: here };
                 let (server, lasts) =
-                    open(way.clone(), picker.clone(), route, caller).await.ok()?;
+                    open(upstream.clone(), picker.clone(), route, caller).await.ok()?;
                 let (near, far, its) =
-                    (front.connected(pair).ok()?, server.clone(), counters.clone());
+                    (frontend.connected(pair).ok()?, server.clone(), counters.clone());
                 let task =
                     Task::spawn(async move { exchange((&near, client), &far, lasts, &its).await });
-                Some(Session { server, counters: counters.clone(), task, room: Some(place) })
+                Some(Session { server, counters: counters.clone(), task, capacity: Some(place) })
             };
             match begin.await {
                 Some(session) => {
@@ -140,24 +140,28 @@ pub(super) async fn serve(front: Front, mut way: Way, room: Room) {
     }
 }
 
-fn make_room(
+fn evict_oldest(
     sessions: &mut HashMap<Pair, Session>,
-    room: &Arc<Semaphore>,
+    capacity: &Arc<Semaphore>,
 ) -> Option<OwnedSemaphorePermit> {
     sessions.retain(|_, session| !session.task.0.is_finished());
-    if let Ok(place) = room.clone().try_acquire_owned() {
+    if let Ok(place) = capacity.clone().try_acquire_owned() {
         return Some(place);
     }
     let idle = *sessions.iter().min_by_key(|(_, session)| session.server.last_use.get())?.0;
-    sessions.remove(&idle)?.room.take()
+    sessions.remove(&idle)?.capacity.take()
 }
 
 /// Forwards the datagrams of one client, whose socket is connected to it. `first` came before that socket was there.
-pub(super) async fn forward(client: UdpSocket, first: &[Vec<u8>], mut way: Way) -> io::Result<()> {
+pub(super) async fn forward(
+    client: UdpSocket,
+    first: &[Vec<u8>],
+    mut upstream: Upstream,
+) -> io::Result<()> {
     let (picker, caller) =
         (Picker::default(), Client { from: client.peer_addr()?, at: client.local_addr()? });
-    let route = picker.take(&mut way.routes()).ok_or(io::ErrorKind::NotFound)?;
-    let (server, lasts) = open(way, picker, route, caller).await?;
+    let route = picker.take(&mut upstream.routes()).ok_or(io::ErrorKind::NotFound)?;
+    let (server, lasts) = open(upstream, picker, route, caller).await?;
     for datagram in first {
         server.send(datagram).await;
     }
@@ -167,17 +171,17 @@ pub(super) async fn forward(client: UdpSocket, first: &[Vec<u8>], mut way: Way) 
 
 /// The socket of a new session, and a future that must be polled for as long as the session lasts.
 async fn open(
-    way: Way,
+    upstream: Upstream,
     picker: Picker,
     route: Route,
     client: Client,
 ) -> io::Result<(Arc<Server>, impl Future<Output = ()> + use<>)> {
-    let (target, call, mut tunnel) = (&route.target, way.call(&route, Some(client)), None);
-    let server = if let Some(router) = &way.router {
+    let (target, call, mut tunnel) = (&route.target, upstream.call(&route, Some(client)), None);
+    let server = if let Some(router) = &upstream.router {
         Server::connected(router(&call, Protocol::Udp)?)?
-    } else if let Some((local, arrival)) = way.arrival(&route, &call)? {
+    } else if let Some((local, arrival)) = upstream.arrival(&route, &call)? {
         local.datagrams(&arrival).await?
-    } else if let Some(tunnels) = way.tunnels_to(target) {
+    } else if let Some(tunnels) = upstream.tunnels_to(target) {
         // A socket on loopback stands in for the service. It holds the datagrams while the tunnel opens.
         let [near, far] = [(); 2].map(|()| std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)));
         let (near, far) = (near?, far?);
@@ -189,32 +193,33 @@ async fn open(
         // Nobody can know whether a service listens for datagrams, so only the best address is used.
         Server::at(&addresses(target)[0], &target.hosts).await?
     };
-    // The sessions of a front are limited by its room. Those of tunnels and of neighbours need a limit of their own.
-    let counted = way.tunnels.as_ref().filter(|_| tunnel.is_some() || way.visit.is_some());
+    // The sessions of a frontend are limited by its capacity. Those of tunnels and of neighbours need a limit of their own.
+    let counted =
+        upstream.tunnels.as_ref().filter(|_| tunnel.is_some() || upstream.visit.is_some());
     let to_old = tunnel.is_some() && !target.dial.takes_tunnel;
     let displaced = counted.map(|tunnels| tunnels.place_for_datagrams(&server, to_old));
     let lasts = async move {
         let carry = async {
-            let Some((tunnels, entrance)) = tunnel else { return std::future::pending().await };
+            let Some((tunnels, local_proxy)) = tunnel else { return std::future::pending().await };
             let opened = tunnels.open(&route, call, Protocol::Udp).await;
             let mut stream = opened.inspect_err(|_| picker.skip(&route))?;
-            pieces::carry_datagrams(&entrance, &mut stream.bytes).await
+            pieces::carry_datagrams(&local_proxy, &mut stream.bytes).await
         };
         let has_finished = async {
-            way.withdrawn(&route).await;
+            upstream.withdrawn(&route).await;
             sleep(LAST_ANSWERS).await;
         };
         tokio::select! {
             _ = carry => {}
             Some(_) = OptionFuture::from(displaced) => {}
-            () = way.lost(&route) => {}
+            () = upstream.lost(&route) => {}
             () = has_finished => {}
         }
     };
     Ok((Arc::new(server), lasts))
 }
 
-/// Passes datagrams on until none comes for a long time. What does not fit into a queue is lost, as elsewhere on its way.
+/// Passes datagrams on until none comes for a long time. What does not fit into a queue is lost, as anywhere in the network.
 async fn exchange(
     client: (&UdpSocket, SocketAddr),
     server: &Server,

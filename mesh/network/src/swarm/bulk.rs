@@ -1,4 +1,4 @@
-//! A stream of bytes to or from one peer, for chunks, parts of images and tunnels.
+//! A stream of bytes to or from one peer, for chunks, image blobs and tunnels.
 //!
 //! It keeps the operator's limit for relayed paths. Pacing and chunks are the bulk plane's work. Dropping it resets
 //! the substream; close it first so that the other side sees an end and not an error.
@@ -68,8 +68,8 @@ impl AsyncRead for BulkStream {
         let Some([throttle, _]) = &mut share.throttles else {
             return Pin::new(stream).poll_read(cx, bytes);
         };
-        let room = ready!(throttle.poll_room(bytes.len(), cx));
-        let read = ready!(Pin::new(stream).poll_read(cx, &mut bytes[..room]));
+        let capacity = ready!(throttle.poll_capacity(bytes.len(), cx));
+        let read = ready!(Pin::new(stream).poll_read(cx, &mut bytes[..capacity]));
         Poll::Ready(read.inspect(|count| throttle.pay(*count)))
     }
 }
@@ -84,8 +84,8 @@ impl AsyncWrite for BulkStream {
         let Some([_, throttle]) = &mut share.throttles else {
             return Pin::new(stream).poll_write(cx, bytes);
         };
-        let room = ready!(throttle.poll_room(bytes.len(), cx));
-        let written = ready!(Pin::new(stream).poll_write(cx, &bytes[..room]));
+        let capacity = ready!(throttle.poll_capacity(bytes.len(), cx));
+        let written = ready!(Pin::new(stream).poll_write(cx, &bytes[..capacity]));
         Poll::Ready(written.inspect(|count| throttle.pay(*count)))
     }
 

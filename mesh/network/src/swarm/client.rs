@@ -1,4 +1,4 @@
-//! The connection between a client and a board. A client is no member: it only dials, and it has a new key each time.
+//! The connection between a client and a board. A client is not a member: it only dials, and it has a new key each time.
 //!
 //! The connection has one stream, the [`Line`]. It first carries a few messages, by which both sides prove who they are. Only
 //! then it becomes a [`Session`] with many streams inside. So a stranger holds one window of memory, and the end of the
@@ -22,7 +22,7 @@ use super::frame::read_frame;
 
 /// The streams of one session. Yamux ends the session at this limit.
 const STREAMS_MAX: usize = 256;
-/// Each stream has a window of 256 KiB. Fast ones may share so many bytes more.
+/// Each stream has a window of 256 KiB. Fast ones may share this many bytes more.
 const EXTRA_WINDOW_BYTES: usize = 4 << 20;
 
 /// The stream of a client, before it is a session. Dropping it ends the stream.

@@ -55,7 +55,7 @@ impl Inbound {
         self.owed = self.owed.saturating_add(1);
     }
 
-    /// Reading goes on if the peer takes no receipts.
+    /// Reading continues if the peer takes no receipts.
     fn write_receipts(&mut self, cx: &mut Context<'_>) {
         while self.owed > 0 {
             let count = u8::try_from(self.owed).unwrap_or(u8::MAX);

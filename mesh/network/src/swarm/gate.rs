@@ -43,7 +43,7 @@ use super::{
 pub(super) struct Gate {
     hub: Arc<Hub>,
     /// How long a connection may stay unadmitted.
-    patience: Duration,
+    hello_timeout: Duration,
     connections: BTreeMap<ConnectionId, Connection>,
     parking: Arc<Semaphore>,
     /// Outgoing connections in their handshake, at most [`DIALS_MAX`].
@@ -83,11 +83,11 @@ enum Denied {
 }
 
 impl Gate {
-    /// `patience`: how long a connection may stay unadmitted.
-    pub(super) fn new(hub: Arc<Hub>, patience: Duration) -> Self {
+    /// `hello_timeout`: how long a connection may stay unadmitted.
+    pub(super) fn new(hub: Arc<Hub>, hello_timeout: Duration) -> Self {
         Self {
             hub,
-            patience,
+            hello_timeout,
             connections: BTreeMap::new(),
             parking: Arc::new(Semaphore::new(PARKED_MAX)),
             outgoing: BTreeSet::new(),
@@ -125,14 +125,14 @@ impl Gate {
         source: Option<Source>,
     ) -> Result<Handler, Denied> {
         let node = key::node_id(&peer_id).ok_or(Denied::Key)?;
-        if self.hub.conduct().is_banned(&node, Instant::now()) {
+        if self.hub.rate_limiter().is_banned(&node, Instant::now()) {
             return Err(Denied::Banned);
         }
-        let known = self.hub.peer(&node).map(|peer| peer.standing());
-        if known.is_some_and(|standing| standing.leaving) {
+        let known = self.hub.peer(&node).map(|peer| peer.peer_status());
+        if known.is_some_and(|peer_status| peer_status.leaving) {
             return Err(Denied::Leaving);
         }
-        if known.is_some_and(|standing| standing.client.is_some()) {
+        if known.is_some_and(|peer_status| peer_status.client.is_some()) {
             return Err(Denied::Client);
         }
         if self.connections.len() >= ESTABLISHED_MAX {
@@ -142,21 +142,21 @@ impl Gate {
         if same.count() >= ESTABLISHED_PER_PEER_MAX {
             return Err(Denied::PerPeer);
         }
-        if !known.is_some_and(|standing| standing.admitted) {
-            self.make_room()?;
+        if !known.is_some_and(|peer_status| peer_status.admitted) {
+            self.evict_unadmitted()?;
         }
 
         let peer = self.hub.attach(node, connection);
         let entry = Connection { peer_id, peer: peer.clone(), source, closing: None };
         self.connections.insert(connection, entry);
-        Ok(Handler::new(peer, connection, self.patience, source.map(|_| self.parking.clone())))
+        Ok(Handler::new(peer, connection, self.hello_timeout, source.map(|_| self.parking.clone())))
     }
 
-    /// Makes room for one more unadmitted connection, by closing the oldest one of the busiest source. If the newest
-    /// were refused, strangers that hold all places could keep new peers out.
-    fn make_room(&mut self) -> Result<(), Denied> {
+    /// Frees a slot for one more unadmitted connection, by closing the oldest one of the busiest source. If the newest were
+    /// refused, strangers that hold all slots could keep new peers out.
+    fn evict_unadmitted(&mut self) -> Result<(), Denied> {
         let unadmitted =
-            |known: &Connection| known.closing.is_none() && known.peer.standing().is_stranger();
+            |known: &Connection| known.closing.is_none() && known.peer.peer_status().is_stranger();
         if self.connections.values().filter(|known| unadmitted(known)).count() < UNADMITTED_MAX {
             return Ok(());
         }
@@ -170,21 +170,21 @@ impl Gate {
 
     fn on_control(&mut self, peer: NodeId, frames: Vec<Vec<u8>>) {
         for frame in frames {
-            let verdict = self.hub.conduct().judge(peer, &frame, Instant::now());
+            let verdict = self.hub.rate_limiter().check_frame(peer, &frame, Instant::now());
             match verdict {
                 Verdict::Pass => self.emit(SwarmEvent::Control { peer, frame }),
                 Verdict::Drop => {
                     tracing::trace!(peer = %peer.short(), "a message above the rate is dropped")
                 }
-                Verdict::Offence(what) => return self.ban(peer, what),
+                Verdict::Violation(what) => return self.ban(peer, what),
             }
         }
     }
 
     /// Closes all connections of a member, and refuses new ones for a while.
-    fn ban(&mut self, peer: NodeId, offence: &str) {
-        self.hub.conduct().ban(peer, Instant::now());
-        let what = format!("{offence}; banned for {} s", BAN.as_secs());
+    fn ban(&mut self, peer: NodeId, violation: &str) {
+        self.hub.rate_limiter().ban(peer, Instant::now());
+        let what = format!("{violation}; banned for {} s", BAN.as_secs());
         let its = self.connections.iter().filter(|(_, known)| known.peer.id == peer);
         for connection in its.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.close(connection, format!("misbehaved: {what}"));
@@ -214,7 +214,7 @@ impl Gate {
                 None => "closed".into(),
             });
             self.emit(SwarmEvent::Disconnected { peer: known.peer.id, reason });
-        } else if detached.was_carrier && !known.peer.standing().admitted {
+        } else if detached.was_carrier && !known.peer.peer_status().admitted {
             for other in detached.remaining {
                 self.close(other, "the connection that the hello went over closed".into());
             }
@@ -288,10 +288,10 @@ impl NetworkBehaviour for Gate {
             return;
         }
         let peer = known.peer.id;
-        let standing = known.peer.standing();
+        let peer_status = known.peer.peer_status();
         match report {
             Report::Late => {
-                let reason = format!("not admitted within {:?}", self.patience);
+                let reason = format!("not admitted within {:?}", self.hello_timeout);
                 self.close(connection, reason);
             }
             Report::Drained => self.close(connection, "disconnected by this node".into()),
@@ -300,10 +300,10 @@ impl NetworkBehaviour for Gate {
                 self.close(connection, format!("misbehaved: {what}"));
                 self.emit(SwarmEvent::Misbehaved { peer, what });
             }
-            // The peer was told to leave. Its frames are read, so that it can finish, but ignored.
-            _ if standing.leaving => {}
+            // The peer was asked to leave. Its frames are read, so that it can finish, but ignored.
+            _ if peer_status.leaving => {}
             Report::Client(line) => self.emit(SwarmEvent::Client { peer, line }),
-            Report::Hello(_) if standing.client.is_some() => {}
+            Report::Hello(_) if peer_status.client.is_some() => {}
             Report::Hello(frame) => self.emit(SwarmEvent::Hello { peer, frame }),
             Report::Control(frames) => self.on_control(peer, frames),
             Report::Bulk(StreamKind::States, stream) => {

@@ -30,7 +30,7 @@ use super::bulk::{BulkError, BulkStream};
 use super::client::Line;
 use super::frame::{Arrival, Inbound};
 use super::limits::Traffic;
-use super::peers::{BulkRequest, Lane, Peer, Standing};
+use super::peers::{BulkRequest, Lane, Peer, PeerStatus};
 use super::protocol::{Ask, Offer, Protocol, StreamKind};
 use super::sender::{Sender, Step};
 use super::{
@@ -38,7 +38,7 @@ use super::{
     SUBSTREAM_OPEN_TIMEOUT,
 };
 
-/// The most control frames in one report. All but the first come from one read, so they are small.
+/// The maximum number of control frames in one report. All but the first come from one read, so they are small.
 const REPORT_FRAMES_MAX: usize = 32;
 
 /// What a connection tells the gate.
@@ -75,7 +75,7 @@ pub(super) struct Handler {
     peer: Arc<Peer>,
     connection: ConnectionId,
     /// Runs until admission.
-    patience: Option<Pin<Box<Sleep>>>,
+    hello_timeout: Option<Pin<Box<Sleep>>>,
     /// Runs from the moment the peer is leaving.
     flush: Option<Pin<Box<Sleep>>>,
     hello_out: Sender,
@@ -96,17 +96,17 @@ pub(super) struct Handler {
 type Event = ConnectionHandlerEvent<Ask, Purpose, Report>;
 
 impl Handler {
-    /// For a connection that was just established and may stay unadmitted for `patience`.
+    /// For a connection that was just established and may stay unadmitted for `hello_timeout`.
     pub(super) fn new(
         peer: Arc<Peer>,
         connection: ConnectionId,
-        patience: Duration,
+        hello_timeout: Duration,
         parking: Option<Arc<Semaphore>>,
     ) -> Self {
         Self {
             peer,
             connection,
-            patience: Some(Box::pin(sleep(patience))),
+            hello_timeout: Some(Box::pin(sleep(hello_timeout))),
             flush: None,
             hello_out: Sender::new(Lane::Hello, connection),
             control_out: Sender::new(Lane::Control, connection),
@@ -122,21 +122,21 @@ impl Handler {
         }
     }
 
-    fn poll_clocks(&mut self, standing: Standing, cx: &mut Context<'_>) -> Poll<Report> {
+    fn poll_clocks(&mut self, peer_status: PeerStatus, cx: &mut Context<'_>) -> Poll<Report> {
         if self.over {
             return Poll::Pending;
         }
-        if !standing.is_stranger() {
-            self.patience = None;
+        if !peer_status.is_stranger() {
+            self.hello_timeout = None;
         }
-        if standing.leaving {
+        if peer_status.leaving {
             let flush = self.flush.get_or_insert_with(|| Box::pin(sleep(FLUSH_TIMEOUT)));
             if flush.as_mut().poll(cx).is_ready() {
                 self.over = true;
                 return Poll::Ready(Report::Drained);
             }
-        } else if let Some(patience) = &mut self.patience
-            && patience.as_mut().poll(cx).is_ready()
+        } else if let Some(hello_timeout) = &mut self.hello_timeout
+            && hello_timeout.as_mut().poll(cx).is_ready()
         {
             self.over = true;
             return Poll::Ready(Report::Late);
@@ -179,7 +179,7 @@ impl Handler {
         Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol })
     }
 
-    /// The next frame that this peer may send us in its present standing.
+    /// The next frame that this peer may send us in its present status.
     fn poll_inbound(&mut self, admitted: bool, cx: &mut Context<'_>) -> Poll<Report> {
         if self.misbehaved {
             return Poll::Pending;
@@ -244,7 +244,7 @@ impl Handler {
     /// A newer inbound substream replaces an older one: its sender no longer uses the older one.
     fn accept(&mut self, protocol: Protocol, stream: Stream) {
         match protocol {
-            _ if self.misbehaved || self.peer.standing().client.is_some() => {}
+            _ if self.misbehaved || self.peer.peer_status().client.is_some() => {}
             Protocol::Client => {
                 if self.peer.claim_client() {
                     (self.hello_in, self.parked, self.client_in) = (None, None, Some(stream));
@@ -253,12 +253,12 @@ impl Handler {
             Protocol::Hello => self.hello_in = Some(Inbound::new(stream, HELLO_BYTES_MAX)),
             Protocol::Control => {
                 self.parked = None;
-                let parking = self.parking.clone().filter(|_| !self.peer.standing().admitted);
+                let parking = self.parking.clone().filter(|_| !self.peer.peer_status().admitted);
                 let place = parking.map(Semaphore::try_acquire_owned).transpose();
                 self.parked = place.ok().map(|place| (stream, place));
             }
             Protocol::Bulk(kind) => {
-                if self.peer.standing().admitted
+                if self.peer.peer_status().admitted
                     && let Some(slot) = self.peer.enter_bulk(kind)
                 {
                     let share = self.peer.share(self.connection, kind);
@@ -278,7 +278,7 @@ impl ConnectionHandler for Handler {
     type OutboundOpenInfo = Purpose;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Offer> {
-        let Standing { admitted, client, .. } = self.peer.standing();
+        let PeerStatus { admitted, client, .. } = self.peer.peer_status();
         SubstreamProtocol::new(Offer { admitted, is_client: client.is_some() }, ())
             .with_timeout(SUBSTREAM_OPEN_TIMEOUT)
     }
@@ -293,23 +293,23 @@ impl ConnectionHandler for Handler {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
-        let standing = self.peer.attend(self.connection, cx.waker());
-        if let Poll::Ready(report) = self.poll_clocks(standing, cx) {
+        let peer_status = self.peer.register_waker(self.connection, cx.waker());
+        if let Poll::Ready(report) = self.poll_clocks(peer_status, cx) {
             return Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(report));
         }
         // Writing comes first, so that a peer that sends all the time cannot stop our own frames.
-        if let Poll::Ready(event) = self.poll_senders(standing.leaving, cx) {
+        if let Poll::Ready(event) = self.poll_senders(peer_status.leaving, cx) {
             return Poll::Ready(event);
         }
         if let Poll::Ready(event) = self.poll_bulk() {
             return Poll::Ready(event);
         }
-        self.poll_inbound(standing.admitted, cx).map(ConnectionHandlerEvent::NotifyBehaviour)
+        self.poll_inbound(peer_status.admitted, cx).map(ConnectionHandlerEvent::NotifyBehaviour)
     }
 
     // The connection is closing. What has arrived on it is still delivered.
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<Option<Report>> {
-        let admitted = self.peer.standing().admitted;
+        let admitted = self.peer.peer_status().admitted;
         match self.poll_inbound(admitted, cx) {
             Poll::Ready(report) => Poll::Ready(Some(report)),
             Poll::Pending => Poll::Ready(None),

@@ -3,17 +3,17 @@
 //! Keys cost nothing, so strangers are counted by their [`Source`]. Members are counted by their key.
 
 mod backoff;
-mod conduct;
 mod guard;
 mod handshakes;
+mod rate_limiter;
 
 use std::net::{IpAddr, Ipv6Addr};
 
 pub(super) use backoff::Backoff;
-pub(super) use conduct::{BAN, Conduct, Traffic, Verdict};
 pub(super) use guard::guard;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
+pub(super) use rate_limiter::{BAN, RateLimiter, Traffic, Verdict};
 
 use crate::bucket::{Bucket, Rate};
 

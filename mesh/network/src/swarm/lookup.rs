@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::DIAL_ADDRESSES_MAX;
 
-/// The most IP addresses of one name and one family that are dialled.
+/// The maximum number of IP addresses of one name and one family that are dialled.
 const IPS_MAX: usize = 2;
 
 pub(super) fn has_name(address: &Multiaddr) -> bool {
@@ -58,7 +58,7 @@ async fn ask(name: String) -> io::Result<Vec<IpAddr>> {
     let (answer, answered) = oneshot::channel();
     std::thread::Builder::new().name("lookup".to_owned()).spawn(move || {
         let ips = (&*name, 0).to_socket_addrs().map(|all| all.map(|it| it.ip()).collect());
-        let _told_or_gone = answer.send(ips);
+        let _sent_or_closed = answer.send(ips);
     })?;
     answered.await.map_err(io::Error::other)?
 }

@@ -8,17 +8,17 @@
 //!                            punch: from a relayed connection to a direct one
 //! ```
 //!
-//! Events of libp2p only note facts. [`Paths::tick`] makes the decisions. A mesh that lies in one network has no relay,
-//! and then nothing here changes a connection.
+//! Events of libp2p only note facts. [`Paths::tick`] makes the decisions. A mesh that is in one network has no relay, and then
+//! nothing here changes a connection.
 
 mod dials;
 mod handle;
 mod plan;
 pub(super) mod punch;
+mod query;
 mod reach;
 pub(super) mod relays;
 mod routes;
-mod talk;
 mod upnp;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -33,7 +33,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use self::dials::{Dials, Motive};
+use self::dials::{DialReason, Dials};
 pub use self::handle::Carrier;
 pub use self::plan::{Contact, Nat, NatSettings, Path, Plan, Route, Seen, UpnpError};
 use self::reach::Reach;
@@ -45,7 +45,7 @@ use super::{BulkStream, SwarmEvent};
 
 /// The time between two decisions.
 const TICK: Duration = Duration::from_millis(100);
-/// The same while a mesh without relays is quiet. The core hears this often which links are needed, too.
+/// The same while a mesh without relays is quiet. This is also the interval at which the needed links are reported to the core.
 const TICK_SLOW: Duration = Duration::from_secs(5);
 /// Ticks stay fast for this long after an event.
 const BUSY_FOR: Duration = Duration::from_secs(3);
@@ -75,23 +75,23 @@ struct Turn<'a> {
     swarm: &'a mut libp2p::Swarm<Behaviour>,
     jobs: &'a mut JoinSet<Done>,
     out: &'a mut VecDeque<SwarmEvent>,
-    /// The core forgets which links are needed, unless it is told again in this round.
+    /// The core forgets which links are needed, unless they are reported again in this round.
     reminds: bool,
 }
 
 /// The result of work that has waited for the network.
 enum Done {
     Nothing,
-    Heard(NodeId, ConnectionId),
-    Looked(NodeId, ConnectionId, talk::Look),
+    Alive(NodeId, ConnectionId),
+    Observed(NodeId, ConnectionId, query::Observation),
     /// The ports that a member found open at this address. None: it did not answer.
-    Checked(std::net::IpAddr, Option<Vec<talk::Port>>),
+    Checked(std::net::IpAddr, Option<Vec<query::Port>>),
     Mapped(Result<u16, UpnpError>),
     Resolved(NodeId, Result<Vec<libp2p::Multiaddr>, String>),
 }
 
 impl Turn<'_> {
-    fn tell(&mut self, news: PathNews) {
+    fn notify(&mut self, news: PathNews) {
         self.out.push_back(SwarmEvent::Paths(news));
     }
 }
@@ -142,16 +142,16 @@ impl Paths {
         let (me, hub, jobs) = (self.me, &self.hub, &mut self.jobs);
         let turn = &mut Turn { now, me, hub, plan: &plan, swarm, jobs, out, reminds };
         hub.wanted.send_if_modified(|wanted| {
-            std::mem::take(wanted).into_iter().for_each(|peer| turn.tell(PathNews::Wanted(peer)));
+            std::mem::take(wanted).into_iter().for_each(|peer| turn.notify(PathNews::Wanted(peer)));
             false
         });
-        for (peer, motive) in self.routes.tick(turn) {
+        for (peer, dial_reason) in self.routes.tick(turn) {
             let addresses = plan.contacts.get(&peer).map(|contact| &contact.addresses[..]);
-            self.dials.start(turn.swarm, peer, addresses.unwrap_or_default(), motive);
+            self.dials.start(turn.swarm, peer, addresses.unwrap_or_default(), dial_reason);
         }
-        let sightings = self.routes.sightings(&plan);
-        self.reach.tick(turn, &sightings);
-        let candidates = self.reach.candidates(&plan, &sightings);
+        let observed_addresses = self.routes.observed_addresses(&plan);
+        self.reach.tick(turn, &observed_addresses);
+        let candidates = self.reach.candidates(&plan, &observed_addresses);
         turn.swarm.behaviour_mut().punch.tick(now, candidates, |it| self.routes.is_relayed(it));
         let relays = self.relays.tick(turn, &self.routes);
         self.dials.tick(turn, &relays);
@@ -160,7 +160,7 @@ impl Paths {
         for (peer, route) in &mut routes {
             route.punches = turn.swarm.behaviour().punch.rounds(peer);
         }
-        let mut seen = Seen { routes, relays, ..self.reach.seen(&plan, &sightings) };
+        let mut seen = Seen { routes, relays, ..self.reach.seen(&plan, &observed_addresses) };
         // The mark outlasts the relayed links. Otherwise the rings would drop and form these links in turns.
         seen.needs_relays = !plan.is_public
             && !matches!(seen.nat, Nat::None | Nat::OnePort)
@@ -170,7 +170,7 @@ impl Paths {
         // A relayed connection keeps the addresses for a punch that were known when it opened.
         if before.nat == Nat::NoUdp && seen.nat != Nat::NoUdp {
             for peer in seen.routes.keys().filter(|peer| self.routes.is_relayed(peer)) {
-                self.dials.start(turn.swarm, *peer, &[], Motive::Replace(None));
+                self.dials.start(turn.swarm, *peer, &[], DialReason::Replace(None));
             }
         }
         if (before.reachability, before.needs_relays, &before.outside)
@@ -189,7 +189,7 @@ impl Paths {
     ) {
         self.busy_until = Instant::now() + BUSY_FOR;
         if self.hub.peer(&peer).is_none() {
-            self.dials.start(swarm, peer, addresses, Motive::Link);
+            self.dials.start(swarm, peer, addresses, DialReason::Link);
         }
     }
 
@@ -205,11 +205,11 @@ impl Paths {
 
     /// Answers a question of a member about paths.
     pub(super) fn answer(&mut self, peer: NodeId, stream: BulkStream) {
-        self.routes.on_heard(&peer, stream.connection());
+        self.routes.on_alive(&peer, stream.connection());
         let address = self.routes.direct_address(&peer, stream.connection());
         let hub = self.hub.clone();
         self.jobs.spawn(async move {
-            talk::answer(&hub, peer, address, stream).await;
+            query::answer(&hub, peer, address, stream).await;
             Done::Nothing
         });
     }
@@ -243,7 +243,7 @@ impl Paths {
             }
             Libp2pEvent::Behaviour(BehaviourEvent::Relay(
                 relay::Event::ReservationReqAccepted { src_peer_id, .. },
-            )) => self.relays.on_guest(src_peer_id),
+            )) => self.relays.on_client(src_peer_id),
             Libp2pEvent::Behaviour(BehaviourEvent::Ping(ping::Event {
                 connection,
                 result: Ok(rtt),
@@ -257,8 +257,10 @@ impl Paths {
     fn on_done(&mut self, done: Done) {
         match done {
             Done::Nothing => {}
-            Done::Heard(peer, connection) => self.routes.on_heard(&peer, connection),
-            Done::Looked(peer, connection, look) => self.routes.on_look(&peer, connection, look),
+            Done::Alive(peer, connection) => self.routes.on_alive(&peer, connection),
+            Done::Observed(peer, connection, observation) => {
+                self.routes.on_observation(&peer, connection, observation)
+            }
             Done::Checked(ip, open) => self.reach.on_checked(ip, open),
             Done::Mapped(port) => self.reach.on_mapped(port),
             Done::Resolved(peer, found) => self.dials.on_resolved(peer, found),

@@ -1,9 +1,9 @@
 //! What the handle, the gate and the connection handlers share about each peer.
 //!
-//! A frame could go from the handle to the swarm task, the behaviour and the connection task. That way has
-//! four queues, and libp2p stops polling every behaviour while the command queue of one connection is full.
-//! So the handle puts frames into the peer's bounded queue here, and wakes the connection that writes them.
-//! This also makes [`Peer::admit`] take effect before a frame that is sent after it.
+//! A frame could go from the handle to the swarm task, the behaviour and the connection task. That path has four queues, and
+//! libp2p stops polling every behaviour while the command queue of one connection is full. So the handle puts frames into the
+//! peer's bounded queue here, and wakes the connection that writes them. This also makes [`Peer::admit`] take effect before a
+//! frame that is sent after it.
 //!
 //! A peer exists here exactly as long as it has a connection. One connection, the *carrier*, writes our
 //! frames: the newest one since admission, or the one that `paths` chooses.
@@ -26,15 +26,14 @@ use tokio::time::{Instant, timeout};
 
 pub(super) use self::usage::Share;
 use super::bulk::{BulkError, BulkStream};
-use super::limits::{Conduct, Traffic};
+use super::limits::{RateLimiter, Traffic};
 use super::paths::{Plan, Seen};
 use super::protocol::StreamKind;
 use super::throttle::RelayLimit;
 use super::{
-    BULK_INBOUND_MAX, BULK_OPEN_TIMEOUT, BULK_REQUESTS_MAX, CONTROL_QUEUE_BYTES,
+    BLOBS_INBOUND_MAX, BULK_INBOUND_MAX, BULK_OPEN_TIMEOUT, BULK_REQUESTS_MAX, CONTROL_QUEUE_BYTES,
     CONTROL_QUEUE_FRAMES, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_FRAMES_MAX, LOGS_INBOUND_MAX,
-    PARTS_INBOUND_MAX, QUESTIONS_INBOUND_MAX, REMOTE_INBOUND_MAX, TOPIC_QUEUE_FRAMES,
-    TUNNELS_INBOUND_MAX,
+    QUESTIONS_INBOUND_MAX, REMOTE_INBOUND_MAX, TOPIC_QUEUE_FRAMES, TUNNELS_INBOUND_MAX,
 };
 
 /// Frames are gathered into one write of about this many bytes.
@@ -54,7 +53,7 @@ pub(super) enum Lane {
 
 /// What a connection handler must know before it does anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Standing {
+pub(super) struct PeerStatus {
     /// The gate is open.
     pub(super) admitted: bool,
     /// `disconnect` was called: write what is queued, then close.
@@ -63,14 +62,14 @@ pub(super) struct Standing {
     pub(super) client: Option<Claim>,
 }
 
-/// How far a peer has come that says that it is a client.
+/// The state of a peer that claims to be a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Claim {
     Unproven,
     Proven,
 }
 
-impl Standing {
+impl PeerStatus {
     /// Whether the limits for strangers apply.
     pub(super) fn is_stranger(self) -> bool {
         !self.admitted && self.client != Some(Claim::Proven)
@@ -81,7 +80,7 @@ impl Standing {
 #[derive(Default)]
 pub(super) struct Hub {
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
-    conduct: Mutex<Conduct>,
+    rate_limiter: Mutex<RateLimiter>,
     listening: Mutex<Vec<String>>,
     dropped: Arc<Notify>,
     pub(super) plan: watch::Sender<Arc<Plan>>,
@@ -145,8 +144,8 @@ impl Hub {
     }
 
     /// The rates and the bans of members.
-    pub(super) fn conduct(&self) -> MutexGuard<'_, Conduct> {
-        lock(&self.conduct)
+    pub(super) fn rate_limiter(&self) -> MutexGuard<'_, RateLimiter> {
+        lock(&self.rate_limiter)
     }
 
     /// All connected peers.
@@ -255,7 +254,7 @@ impl Peer {
     }
 
     /// Called by a handler each time it is polled. `waker` is woken when something changes.
-    pub(super) fn attend(&self, connection: ConnectionId, waker: &Waker) -> Standing {
+    pub(super) fn register_waker(&self, connection: ConnectionId, waker: &Waker) -> PeerStatus {
         let mut state = self.lock();
         if let Some(link) = state.links.get_mut(&connection) {
             match &mut link.waker {
@@ -263,12 +262,12 @@ impl Peer {
                 none => *none = Some(waker.clone()),
             }
         }
-        state.standing()
+        state.peer_status()
     }
 
     /// Whether this peer is admitted or leaving.
-    pub(super) fn standing(&self) -> Standing {
-        self.lock().standing()
+    pub(super) fn peer_status(&self) -> PeerStatus {
+        self.lock().peer_status()
     }
 
     /// Queues a frame, and lets it leave.
@@ -438,7 +437,7 @@ impl Peer {
             state.carrier = state.links.keys().next_back().copied();
         }
         if state.carrier.is_none() {
-            // Callers that wait for a bulk stream are told now, even if an older one keeps `self` alive.
+            // Callers that wait for a bulk stream are notified now, even if an older one keeps `self` alive.
             let inbound = std::mem::take(&mut state.inbound);
             *state = State { admitted: state.admitted, inbound, ..State::default() };
         }
@@ -459,8 +458,8 @@ impl Peer {
 }
 
 impl State {
-    fn standing(&self) -> Standing {
-        Standing { admitted: self.admitted, leaving: self.leaving, client: self.client }
+    fn peer_status(&self) -> PeerStatus {
+        PeerStatus { admitted: self.admitted, leaving: self.leaving, client: self.client }
     }
 
     /// The hello frames that the carrier may still write.
@@ -508,7 +507,7 @@ impl State {
         let most = match kind {
             StreamKind::States | StreamKind::Updates => BULK_INBOUND_MAX,
             StreamKind::Remote => REMOTE_INBOUND_MAX,
-            StreamKind::Parts => PARTS_INBOUND_MAX,
+            StreamKind::Parts => BLOBS_INBOUND_MAX,
             StreamKind::Log => LOGS_INBOUND_MAX,
             StreamKind::Paths => QUESTIONS_INBOUND_MAX,
             StreamKind::Tunnel => TUNNELS_INBOUND_MAX,
@@ -521,7 +520,7 @@ impl State {
     }
 }
 
-/// One inbound bulk substream of a peer; dropping it makes room for another.
+/// One inbound bulk substream of a peer; dropping it frees its slot.
 pub(super) struct BulkSlot(Arc<Peer>, StreamKind);
 
 impl Drop for BulkSlot {
@@ -550,7 +549,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_queue_that_is_full_of_topics_has_room_for_a_heartbeat() {
+    fn a_queue_that_is_full_of_topics_has_capacity_for_a_heartbeat() {
         let peer = Hub::default()
             .attach(hedgerow_core::base::id::PublicKey([7; 32]), ConnectionId::new_unchecked(1));
         peer.admit();
@@ -562,8 +561,8 @@ mod tests {
     #[test]
     fn when_the_carrier_closes_the_newest_other_connection_takes_over() {
         let (hub, id) = (Hub::default(), hedgerow_core::base::id::PublicKey([7; 32]));
-        let [former_life, second, third] = [1, 2, 3].map(ConnectionId::new_unchecked);
-        let peer = hub.attach(id, former_life);
+        let [old_process, second, third] = [1, 2, 3].map(ConnectionId::new_unchecked);
+        let peer = hub.attach(id, old_process);
         peer.admit();
         hub.attach(id, second);
         hub.attach(id, third);
@@ -571,6 +570,6 @@ mod tests {
         assert!(peer.has_frames(Lane::Control, third), "the newest one carries");
         hub.detach(&peer, third);
         assert!(peer.has_frames(Lane::Control, second));
-        assert!(!peer.has_frames(Lane::Control, former_life));
+        assert!(!peer.has_frames(Lane::Control, old_process));
     }
 }

@@ -30,7 +30,7 @@ pub(super) enum StreamKind {
     States,
     /// One remote command.
     Remote,
-    /// Parts of container images.
+    /// Blobs of container images.
     Parts,
     /// Messages about updates.
     Updates,

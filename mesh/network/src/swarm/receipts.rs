@@ -1,8 +1,8 @@
 //! Flow control for topics. They share the control stream with leases, and a heartbeat waits for each byte before it.
 //!
-//! The reader answers on the other direction of the stream: each byte is a number of topic messages that it has read.
-//! The writer keeps only a small window of them on their way, and the window shrinks when the answers take longer. So a
-//! flood waits in the writer's queue, where other messages overtake it. Releases before 0.3.0 ignore receipts and send none.
+//! The reader answers on the other direction of the stream: each byte is a number of topic messages that it has read. The writer
+//! keeps only a small window of them in flight, and the window shrinks when the answers take longer. So a flood waits in the
+//! writer's queue, where other messages overtake it. Releases before 0.3.0 ignore receipts and send none.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use crate::pace::Pace;
 const WINDOW_BYTES_MIN: u64 = 8 * 1024;
 /// The largest window.
 const WINDOW_BYTES_MAX: u64 = 256 * 1024;
-/// A message counts so many bytes more, for the work that it causes.
+/// A message counts this many bytes more, for the work that it causes.
 const MESSAGE_BYTES: u64 = 128;
 
 /// The topic messages on one stream that have no receipt yet.
@@ -29,8 +29,8 @@ impl Window {
         Self { pace: Pace::between(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX), ends: VecDeque::new() }
     }
 
-    pub(super) fn has_room(&self) -> bool {
-        self.pace.room() > 0
+    pub(super) fn has_capacity(&self) -> bool {
+        self.pace.available() > 0
     }
 
     pub(super) fn on_sent(&mut self, frame: &[u8]) {
@@ -38,7 +38,7 @@ impl Window {
         self.ends.push_back(self.pace.sent());
     }
 
-    /// Receipts for messages that were never sent make no room.
+    /// Receipts for messages that were never sent do not open the window.
     pub(super) fn on_receipts(&mut self, receipts: &[u8]) {
         let count: usize = receipts.iter().copied().map(usize::from).sum();
         if let Some(end) = self.ends.drain(..count.min(self.ends.len())).next_back() {

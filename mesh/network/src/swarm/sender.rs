@@ -109,8 +109,8 @@ impl Sender {
         }
     }
 
-    /// Makes as much progress as possible. `Pending` has registered every waker that it needs, except for new
-    /// frames and for `leaving`: [`Peer::attend`] does that.
+    /// Makes as much progress as possible. `Pending` has registered every waker that it needs, except for new frames and for
+    /// `leaving`: [`Peer::register_waker`] does that.
     pub(super) fn poll(&mut self, peer: &Peer, leaving: bool, cx: &mut Context<'_>) -> Poll<Step> {
         for _ in 0..WRITES_PER_POLL {
             match &mut self.phase {
@@ -167,11 +167,11 @@ impl Sender {
             while self.lane == Lane::Control
                 && self.frames == 0
                 && self.bytes.len() < WRITE_BYTES
-                && (self.topics.has_room() || leaving || peer.is_old())
+                && (self.topics.has_capacity() || leaving || peer.is_old())
                 && let Some(frame) = peer.next_topic(self.connection)
             {
                 append(&mut self.bytes, &frame);
-                if self.topics.has_room() {
+                if self.topics.has_capacity() {
                     self.topics.on_sent(&frame);
                 }
             }

@@ -1,8 +1,8 @@
 //! The task that owns the libp2p swarm.
 //!
-//! It waits for commands, room for the next event, the next decisions about paths, and the swarm. It polls the swarm
-//! only when every earlier event has been handed over. This is the back-pressure: libp2p then stops reading
-//! from connections, while commands still work.
+//! It waits for commands, capacity for the next event, the next decisions about paths, and the swarm. It polls the swarm only
+//! when every earlier event has been handed over. This is the back-pressure: libp2p then stops reading from connections, while
+//! commands still work.
 //!
 //! A panic anywhere in libp2p or in here, including the tasks libp2p spawns for its connections,
 //! ends the swarm with [`SwarmEvent::Failed`], so that the driver can start another one.
@@ -93,7 +93,7 @@ pub(super) struct Task {
     paths: Paths,
     commands: mpsc::Receiver<Command>,
     events: mpsc::Sender<SwarmEvent>,
-    /// Events that the driver has no room for yet.
+    /// Events that the driver has no capacity for yet.
     outbox: VecDeque<SwarmEvent>,
     drops_due: Option<Instant>,
     /// Dials since the swarm was polled last.
@@ -203,12 +203,14 @@ impl Task {
 
     /// An address that comes too late is still announced by its event.
     async fn await_addresses(&mut self, mut waiting: HashSet<ListenerId>) {
-        let mut patience = LISTEN_TIMEOUT;
+        let mut hello_timeout = LISTEN_TIMEOUT;
         while !waiting.is_empty() {
-            let Ok(event) = timeout(patience, self.swarm.select_next_some()).await else { return };
+            let Ok(event) = timeout(hello_timeout, self.swarm.select_next_some()).await else {
+                return;
+            };
             if let Libp2pEvent::NewListenAddr { listener_id, .. } = &event {
                 waiting.remove(listener_id);
-                patience = LISTEN_NEXT_TIMEOUT;
+                hello_timeout = LISTEN_NEXT_TIMEOUT;
             }
             self.on_event(event);
         }
@@ -233,11 +235,11 @@ impl Task {
             End::Panic(reason) => Some(reason),
             End::Shutdown(done) => {
                 let ports_closed = self.paths.close_ports();
-                self.leave_everybody().await;
+                self.disconnect_all().await;
                 ports_closed.await;
                 drop(self);
                 // An error means that the caller did not wait.
-                let _told_or_gone = done.send(());
+                let _sent_or_closed = done.send(());
                 None
             }
         }
@@ -262,11 +264,11 @@ impl Task {
                         watched(self.panicked.clone())(Box::pin(async { panic!("planted") }));
                     }
                 },
-                room = events.reserve(), if !self.outbox.is_empty() => {
-                    let (Ok(room), Some(event)) = (room, self.outbox.pop_front()) else {
+                capacity = events.reserve(), if !self.outbox.is_empty() => {
+                    let (Ok(capacity), Some(event)) = (capacity, self.outbox.pop_front()) else {
                         return End::Abandoned;
                     };
-                    room.send(event);
+                    capacity.send(event);
                 },
                 () = events.closed(), if self.outbox.is_empty() => return End::Abandoned,
                 () = hub.dropped(), if self.drops_due.is_none() => {
@@ -289,7 +291,7 @@ impl Task {
     }
 
     /// Flushes and closes all connections. Events are no longer handed over.
-    async fn leave_everybody(&mut self) {
+    async fn disconnect_all(&mut self) {
         self.hub.peers().iter().for_each(|peer| peer.leave());
         let all_gone = async {
             while self.swarm.connected_peers().next().is_some() {

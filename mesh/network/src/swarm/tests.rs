@@ -14,7 +14,7 @@ use super::*;
 
 const QUIC: &str = "/ip4/127.0.0.1/udp/0/quic-v1";
 const TCP: &str = "/ip4/127.0.0.1/tcp/0";
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Node {
     id: NodeId,
@@ -57,7 +57,7 @@ impl Node {
                 }
             }
         };
-        timeout(PATIENCE, search).await.expect("the event comes in time")
+        timeout(TIMEOUT, search).await.expect("the event comes in time")
     }
 
     async fn connected(&mut self) -> NodeId {
@@ -124,7 +124,7 @@ async fn until(mut condition: impl FnMut() -> bool) {
             yield_now().await;
         }
     };
-    timeout(PATIENCE, spin).await.expect("the condition holds in time");
+    timeout(TIMEOUT, spin).await.expect("the condition holds in time");
 }
 
 async fn greet(listen: &str) {
@@ -334,7 +334,7 @@ async fn an_oversize_frame_ends_the_connection() {
         .await;
     assert!(what.contains("262145 bytes announced"), "{what}");
     assert!(b.disconnected().await.starts_with("misbehaved"));
-    assert!(b.swarm.hub.conduct().is_banned(&a.id, std::time::Instant::now()));
+    assert!(b.swarm.hub.rate_limiter().is_banned(&a.id, std::time::Instant::now()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -497,7 +497,7 @@ async fn a_megabyte_comes_back_over_a_bulk_stream() {
             writer.close().await.unwrap();
         };
         let both = async { tokio::join!(write, reader.read_to_end(&mut received)).1.unwrap() };
-        timeout(PATIENCE, both).await.expect("a megabyte in time");
+        timeout(TIMEOUT, both).await.expect("a megabyte in time");
         assert!(received == sent, "{} bytes came back", received.len());
         echo.await.unwrap();
     }
@@ -532,7 +532,7 @@ async fn control_frames_pass_bulk_streams_that_a_stalled_disk_does_not_read() {
         for ((mut ours, mut theirs), taken) in streams.into_iter().zip(taken) {
             let mut received = Vec::new();
             let arrives = async { tokio::join!(ours.close(), theirs.read_to_end(&mut received)) };
-            let (closed, read) = timeout(PATIENCE, arrives).await.expect("everything in time");
+            let (closed, read) = timeout(TIMEOUT, arrives).await.expect("everything in time");
             assert_eq!((closed.unwrap(), read.unwrap()), ((), taken), "over {listen}");
         }
     }
@@ -547,7 +547,7 @@ async fn a_third_bulk_stream_is_reset_until_one_closes() {
         held.push((opened.unwrap(), accepted));
     }
     let mut third = a.swarm.open_bulk(b.id).await.unwrap();
-    let end = timeout(PATIENCE, third.read(&mut [0; 8])).await.expect("an end in time");
+    let end = timeout(TIMEOUT, third.read(&mut [0; 8])).await.expect("an end in time");
     assert!(!matches!(end, Ok(1..)), "the third stream is alive");
     held.clear();
     let (opened, _accepted) = tokio::join!(a.swarm.open_bulk(b.id), b.bulk());
@@ -569,7 +569,7 @@ async fn a_shutdown_delivers_what_was_queued() {
         let (a, mut b) = members(listen).await;
         assert!(a.swarm.send_control(b.id, b"last words".to_vec()));
         let Node { swarm, events: _events, .. } = a;
-        timeout(PATIENCE, swarm.shutdown()).await.expect("a shutdown in time");
+        timeout(TIMEOUT, swarm.shutdown()).await.expect("a shutdown in time");
         assert_eq!(b.control().await, b"last words");
         b.disconnected().await;
     }

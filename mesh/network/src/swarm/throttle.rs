@@ -42,7 +42,7 @@ impl RelayLimit {
 
 impl Throttle {
     /// Waits until the last bytes are paid for. Returns how many of `wanted` bytes may pass next.
-    pub(super) fn poll_room(&mut self, wanted: usize, cx: &mut Context<'_>) -> Poll<usize> {
+    pub(super) fn poll_capacity(&mut self, wanted: usize, cx: &mut Context<'_>) -> Poll<usize> {
         if let Some(pause) = &mut self.pause {
             ready!(pause.as_mut().poll(cx));
             self.pause = None;
@@ -52,12 +52,12 @@ impl Throttle {
         Poll::Ready(level.as_ref().map_or(wanted, |level| wanted.min(burst(level) as usize + 1)))
     }
 
-    /// Notes that so many bytes have passed.
+    /// Notes that this many bytes have passed.
     pub(super) fn pay(&mut self, bytes: usize) {
         let mut level = self.limit.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (now, Some(level)) = (Instant::now(), level.as_mut()) else { return };
-        let price = Duration::from_secs_f64(bytes as f64 / level.bytes_per_second.get() as f64);
-        if let Some(paid_at) = level.bucket.charge(price, BURST, now.into_std()) {
+        let cost = Duration::from_secs_f64(bytes as f64 / level.bytes_per_second.get() as f64);
+        if let Some(paid_at) = level.bucket.charge(cost, BURST, now.into_std()) {
             self.pause = Some(Box::pin(sleep_until(paid_at.into())));
         }
     }

@@ -31,7 +31,7 @@ use super::limits::Backoff;
 
 /// From the first packet to a proven key.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(8);
-/// TCP to another network waits so long. Only a QUIC connection tells the outside port that a hole punch needs.
+/// TCP to another network waits this long. Only a QUIC connection tells the outside port that a hole punch needs.
 const QUIC_HEAD_START: Duration = Duration::from_millis(300);
 /// A QUIC connection without a sign of life for this long is dead.
 const QUIC_IDLE_TIMEOUT: Duration = Duration::from_secs(12);
@@ -39,8 +39,8 @@ const QUIC_IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(4);
 /// Bytes that a peer may have sent us on one QUIC stream, and that we have not read yet.
 const QUIC_STREAM_WINDOW_BYTES: u32 = 512 * 1024;
-/// The same for all streams of a QUIC connection together. While a disk stalls, nobody reads the bulk streams,
-/// two in each direction. Room for one more stream is left then, so that leases do not wait for the disk.
+/// The same for all streams of a QUIC connection together. While a disk stalls, nobody reads the bulk streams, two in each
+/// direction. Capacity for one more stream is left then, so that leases do not wait for the disk.
 const QUIC_CONNECTION_WINDOW_BYTES: u32 =
     QUIC_STREAM_WINDOW_BYTES * (2 * BULK_INBOUND_MAX as u32 + 1);
 /// Substreams of one connection: two lanes each way, bulk, logs, remote commands, identify and ping. On Yamux,

@@ -98,7 +98,7 @@ pub(super) fn owner(link: &Link, ip: IpAddr) -> Result<Option<String>, AddressEr
     }))
 }
 
-/// Puts the address on the interface for so many seconds from now.
+/// Puts the address on the interface for this many seconds from now.
 pub(super) fn put(link: &Link, ip: IpAddr, seconds: u32) -> Result<(), AddressError> {
     let mut message = single(link, ip);
     // IPv6 would make sure for a second that no other machine has the address. The keeper has asked already.

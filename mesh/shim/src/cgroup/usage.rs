@@ -11,7 +11,7 @@ use super::{Cgroup, FREEZER};
 
 /// The controller of cgroup v1 that counts CPU time.
 const CPUACCT: &str = "/sys/fs/cgroup/cpuacct";
-/// The most groups that are read below one group. A service may make its own.
+/// The maximum number of groups that are read below one group. A service may make its own.
 const GROUPS_MAX: usize = 256;
 
 impl Cgroup {

@@ -20,7 +20,7 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{getpriority_process, setpriority_process};
 
-use super::{ABANDONED_NS, NAME, PULSE_NS, Shim};
+use super::{ABANDONED_NS, NAME, Shim, TICK_NS};
 use crate::commits::Commits;
 use crate::deadline::Deadline;
 use crate::disk::{Disk, DiskError};
@@ -31,7 +31,7 @@ use crate::lease::LeaseWriter;
 use crate::peers::Peers;
 use crate::wire::Phase;
 
-/// Why a shim does not start, or cannot go on.
+/// Why a shim does not start, or cannot continue.
 #[derive(Debug, thiserror::Error)]
 enum LaunchError {
     #[error(transparent)]
@@ -106,17 +106,17 @@ fn launch(dir: &Path) -> Result<(), LaunchError> {
     spawn("--write", OwnedFd::from(from_shim).into(), Stdio::null()).map_err(failed)?;
     let mut shim =
         spawn("--serve", OwnedFd::from(to_disk).into(), Stdio::piped()).map_err(failed)?;
-    let mut said = String::new();
+    let mut message = String::new();
     if let Some(out) = shim.stdout.take() {
-        BufReader::new(out).read_line(&mut said).map_err(failed)?;
+        BufReader::new(out).read_line(&mut message).map_err(failed)?;
     }
-    match said.trim() {
+    match message.trim() {
         READY => {
             let beside = Beside::load(&files)?;
             if !beside.addresses.is_empty()
                 && let Err(error) = spawn("--address", Stdio::null(), Stdio::null())
             {
-                // The service runs all the same.
+                // The service runs anyway.
                 let _ = writeln!(&complaints, "no floating address: {error}");
             }
             Ok(())
@@ -171,7 +171,7 @@ impl Shim {
             frozen: false,
             stop_at: None,
             killing: None,
-            pulse_at: now + PULSE_NS,
+            tick_at: now + TICK_NS,
             abandoned_at: now + ABANDONED_NS,
             woken_late_max_ns: 0,
             address_fault: String::new(),

@@ -130,7 +130,7 @@ impl Shim {
         self.peers.notify(Notice::Started { pid });
     }
 
-    /// The start has failed. The caller is told when all its processes are gone.
+    /// The start has failed. The caller gets the error when all its processes are gone.
     pub(super) fn give_up(&mut self, now: u64, refusal: Refusal) {
         self.refusal.get_or_insert(refusal);
         self.kill(now, Cause::CannotStart);
@@ -159,14 +159,14 @@ impl Shim {
         Ok(())
     }
 
-    pub(super) fn look_at_freeze(&mut self, now: u64) {
+    pub(super) fn poll_freeze(&mut self, now: u64) {
         if self.freezing.is_empty() {
             return;
         }
-        let stands_still = self.run.as_ref().is_some_and(Run::is_frozen);
+        let is_stopped = self.run.as_ref().is_some_and(Run::is_frozen);
         let reply = if self.killing.is_some() {
             Reply::Refused(Refusal::NotRunning)
-        } else if stands_still {
+        } else if is_stopped {
             Reply::Ok
         } else if self.freezing.iter().any(|it| now >= it.give_up_at) {
             let _ = self.thaw();

@@ -101,7 +101,7 @@ pub(super) fn proc_path(fd: BorrowedFd<'_>) -> PathBuf {
     format!("/proc/self/fd/{}", fd.as_raw_fd()).into()
 }
 
-/// A held file cannot be missing. A caller that was told so would take it for deleted.
+/// A pinned file cannot be missing. After `NotFound`, the caller would wrongly consider it deleted.
 fn through_proc<T>(result: rustix::io::Result<T>) -> io::Result<T> {
     result.map_err(|error| match error {
         Errno::NOENT => io::Error::new(io::ErrorKind::Unsupported, "/proc is missing: mount it"),

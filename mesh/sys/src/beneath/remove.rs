@@ -63,5 +63,5 @@ fn remove_or_enter(folder: &Folder, name: &OsStr) -> io::Result<Option<(Folder, 
     Ok(Some((inner.into_folder()?, status.inode)))
 }
 
-/// How many folders, one in the other, are open at once. Each needs two descriptors and some of the stack.
+/// How many nested folders are open at once. Each needs two descriptors and some of the stack.
 const DEPTH_MAX: u32 = 32;

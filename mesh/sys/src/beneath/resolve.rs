@@ -44,7 +44,7 @@ pub(super) fn resolve(
         Links::InRoot => ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS,
     };
     match openat2(top, or_here(path), flags | OFlags::CLOEXEC, Mode::empty(), how) {
-        // Something was renamed meanwhile, so the kernel is not sure. A service could make it so for ever.
+        // Something was renamed meanwhile, so the kernel is not sure. A service could repeat that forever.
         Err(Errno::AGAIN) => walk(top, path, links, flags),
         Err(Errno::LOOP) if links == Links::Refused => Err(Refused::Link.into()),
         result => Ok(result?),
@@ -125,7 +125,7 @@ mod tests {
             symlink(target, path(link)).unwrap();
         }
         let top = Folder::open(scratch.path()).unwrap();
-        let told = |found: io::Result<OwnedFd>| match found.and_then(Status::of) {
+        let describe = |found: io::Result<OwnedFd>| match found.and_then(Status::of) {
             Ok(status) => Ok(status.inode),
             Err(error) => Err(error.to_string()),
         };
@@ -141,8 +141,12 @@ mod tests {
                     [Links::InRoot, Links::Refused].into_iter().take(2 - usize::from(leaves))
                 {
                     for flags in [OFlags::PATH, OFlags::PATH | OFlags::DIRECTORY] {
-                        let new = told(resolve(top.as_fd(), path, links, flags));
-                        assert_eq!(told(walk(top.as_fd(), path, links, flags)), new, "{path:?}");
+                        let new = describe(resolve(top.as_fd(), path, links, flags));
+                        assert_eq!(
+                            describe(walk(top.as_fd(), path, links, flags)),
+                            new,
+                            "{path:?}"
+                        );
                     }
                 }
             }

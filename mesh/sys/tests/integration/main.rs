@@ -9,7 +9,7 @@ use hedgerow_testkit::{TempDir, temp_dir};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 /// `outside/secret`, and beside it the folder `inside` with links to both and with a pipe.
-fn scene() -> (TempDir, Folder) {
+fn fixture() -> (TempDir, Folder) {
     let scratch = temp_dir();
     let path = |name: &str| scratch.path().join(name);
     let made = (|| {
@@ -31,7 +31,7 @@ fn refusal<T>(result: io::Result<T>) -> Option<Refused> {
 
 #[test]
 fn links_and_pipes_are_refused() {
-    let (scratch, folder) = scene();
+    let (scratch, folder) = fixture();
     for path in ["file", "folder/secret", "folder/", "folder/."] {
         assert_eq!(refusal(folder.file(path)), Some(Refused::Link), "{path}");
         assert_eq!(refusal(folder.set_mode(path, 0o777)), Some(Refused::Link), "{path}");
@@ -62,7 +62,7 @@ fn links_and_pipes_are_refused() {
 
 #[test]
 fn links_in_a_root_stay_inside() {
-    let (scratch, folder) = scene();
+    let (scratch, folder) = fixture();
     let root = folder.into_root();
     assert_eq!(root.file("folder/secret").unwrap_err().kind(), ErrorKind::NotFound);
     root.make_folders("/folder/deep", 0o755).unwrap();
@@ -74,7 +74,7 @@ fn links_in_a_root_stay_inside() {
 
 #[test]
 fn a_tree_of_any_depth_and_mode_is_removed() {
-    let (scratch, folder) = scene();
+    let (scratch, folder) = fixture();
     let mut deep = folder.make_folders("tree", 0o700).unwrap();
     for _ in 0..3000 {
         deep.symlink(scratch.path().join("outside"), "link").unwrap();

@@ -2,14 +2,14 @@ use super::*;
 use crate::{Author, Note, Report, Rollout, Statement};
 
 /// Ten boards. The first two have the label `ring=canary`.
-struct Scene {
+struct Fixture {
     release: Release,
     fleet: Fleet,
     notes: Notes,
     number: u64,
 }
 
-impl Scene {
+impl Fixture {
     fn new(waves: &[(&str, u8)]) -> Self {
         let waves =
             waves.iter().map(|&(label, percent)| Wave { label: label.into(), percent }).collect();
@@ -52,7 +52,7 @@ impl Scene {
         let plan = Plan::new(&self.release, (&[], 1), &self.fleet, &self.notes);
         let begins = |id| {
             self.fleet.members[&id].is_up
-                && plan.seats().any(|it| it.id == id && it.phase == Phase::Unknown)
+                && plan.participants().any(|it| it.id == id && it.phase == Phase::Unknown)
                 && plan.hold(id, hour * 3600).is_none()
         };
         (0..10).filter(|n| begins(Id([*n; 32]))).collect()
@@ -73,69 +73,69 @@ const CANARY: (&str, u8) = ("ring=canary", 100);
 
 #[test]
 fn shares_add_up_and_are_rounded_up() {
-    assert_eq!(Scene::new(&[]).steps(), [10]);
-    assert_eq!(Scene::new(&[("", 1), ("", 5), ("", 35)]).steps(), [1, 3, 6]);
-    assert_eq!(Scene::new(&[CANARY, ("", 50)]).steps(), [2, 3, 5]);
-    let mut scene = Scene::new(&[CANARY]);
-    scene.release.rollout.at_once = 3;
-    assert_eq!(scene.steps(), [2, 3, 3, 2]);
+    assert_eq!(Fixture::new(&[]).steps(), [10]);
+    assert_eq!(Fixture::new(&[("", 1), ("", 5), ("", 35)]).steps(), [1, 3, 6]);
+    assert_eq!(Fixture::new(&[CANARY, ("", 50)]).steps(), [2, 3, 5]);
+    let mut fixture = Fixture::new(&[CANARY]);
+    fixture.release.rollout.at_once = 3;
+    assert_eq!(fixture.steps(), [2, 3, 3, 2]);
 }
 
 #[test]
 fn a_wave_needs_a_success() {
-    assert!(Scene::new(&[("ring=typo", 100)]).begin(0).is_empty());
-    let mut scene = Scene::new(&[CANARY]);
-    scene.down(0);
-    scene.down(1);
-    assert!(scene.begin(0).is_empty());
-    scene.report(0, Phase::Committed);
-    assert_eq!(scene.begin(0).len(), 8);
-    scene.report(1, Phase::Installing);
-    assert!(scene.begin(0).is_empty(), "a canary went down during its trial");
+    assert!(Fixture::new(&[("ring=typo", 100)]).begin(0).is_empty());
+    let mut fixture = Fixture::new(&[CANARY]);
+    fixture.down(0);
+    fixture.down(1);
+    assert!(fixture.begin(0).is_empty());
+    fixture.report(0, Phase::Committed);
+    assert_eq!(fixture.begin(0).len(), 8);
+    fixture.report(1, Phase::Installing);
+    assert!(fixture.begin(0).is_empty(), "a canary went down during its trial");
 }
 
 #[test]
 fn a_canary_that_is_retired_after_its_wave_holds_no_board() {
-    let mut scene = Scene::new(&[("ring=retired", 100)]);
-    scene.report(5, Phase::Committed);
-    assert_eq!(scene.steps(), [9]);
+    let mut fixture = Fixture::new(&[("ring=retired", 100)]);
+    fixture.report(5, Phase::Committed);
+    assert_eq!(fixture.steps(), [9]);
 }
 
 #[test]
 fn failures_halt_a_round_above_the_signed_share() {
-    let mut scene = Scene::new(&[CANARY]);
-    scene.report(0, Phase::Failed);
-    scene.release.rollout.abort_percent = 49;
-    assert!(scene.begin(0).is_empty());
-    scene.release.rollout.abort_percent = 50;
-    assert_eq!(scene.begin(0), [1]);
-    (scene.release.rollout.abort_percent, scene.release.round) = (0, 1);
-    assert_eq!(scene.begin(0), [0, 1]);
+    let mut fixture = Fixture::new(&[CANARY]);
+    fixture.report(0, Phase::Failed);
+    fixture.release.rollout.abort_percent = 49;
+    assert!(fixture.begin(0).is_empty());
+    fixture.release.rollout.abort_percent = 50;
+    assert_eq!(fixture.begin(0), [1]);
+    (fixture.release.rollout.abort_percent, fixture.release.round) = (0, 1);
+    assert_eq!(fixture.begin(0), [0, 1]);
 }
 
 #[test]
 fn only_an_operator_pauses_and_only_a_new_round_resumes() {
-    let mut scene = Scene::new(&[]);
+    let mut fixture = Fixture::new(&[]);
     let pause = Statement::Pause("all/app/2".into(), 0);
-    assert!(!scene.say(Author::Board(Id([3; 32])), pause.clone()));
-    assert!(scene.say(Author::Operator, pause));
-    assert!(scene.begin(0).is_empty());
-    scene.say(Author::Operator, Statement::Pause("all/app/2".into(), 7));
-    assert!(scene.begin(0).is_empty());
-    scene.release.round = 1;
-    assert_eq!(scene.steps(), [10]);
+    assert!(!fixture.say(Author::Board(Id([3; 32])), pause.clone()));
+    assert!(fixture.say(Author::Operator, pause));
+    assert!(fixture.begin(0).is_empty());
+    fixture.say(Author::Operator, Statement::Pause("all/app/2".into(), 7));
+    assert!(fixture.begin(0).is_empty());
+    fixture.release.round = 1;
+    assert_eq!(fixture.steps(), [10]);
 }
 
 #[test]
 fn a_window_may_include_midnight() {
-    let mut scene = Scene::new(&[]);
-    scene.release.rollout.window = Some(Window { from: 23 * 60, to: 2 * 60 });
-    assert_eq!(Vec::from_iter((0..24).filter(|hour| !scene.begin(*hour).is_empty())), [0, 1, 23]);
+    let mut fixture = Fixture::new(&[]);
+    fixture.release.rollout.window = Some(Window { from: 23 * 60, to: 2 * 60 });
+    assert_eq!(Vec::from_iter((0..24).filter(|hour| !fixture.begin(*hour).is_empty())), [0, 1, 23]);
 }
 
 #[test]
 fn the_signer_of_one_channel_cannot_name_another() {
-    let release = Release { path: "app".into(), deadline_ms: 1, ..Scene::new(&[]).release };
+    let release = Release { path: "app".into(), deadline_ms: 1, ..Fixture::new(&[]).release };
     assert_eq!(Release::of_target("all/app/2", 0, &release.custom()).as_ref(), Ok(&release));
     assert!(Release::of_target("canary/app/2", 0, &release.custom()).is_err());
 }

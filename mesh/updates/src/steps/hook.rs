@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 const OUTPUT_BYTES_MAX: u64 = 16 << 20;
 /// The end of the output that becomes a part of the reason.
 const TAIL_BYTES: u64 = 180;
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs a command, and kills it with its children after `limit` or when `cancelled` is set. Its output goes to the file `log`.
 ///
@@ -60,7 +60,7 @@ fn wait(
         } else if log.metadata().is_ok_and(|it| it.len() > OUTPUT_BYTES_MAX) {
             break format!("killed after {} MiB of output", OUTPUT_BYTES_MAX >> 20);
         }
-        std::thread::sleep(LOOK_AGAIN);
+        std::thread::sleep(POLL_INTERVAL);
     };
     kill_process_group(Pid::from_child(&child), Signal::KILL)?;
     child.wait()?;

@@ -52,7 +52,7 @@ impl Slots {
     /// # Errors
     /// The content is damaged, or a disk fails.
     pub fn stage(&self, store: &dyn Vfs, new: &Installed) -> io::Result<()> {
-        // The disk may be full, and the states of services need room.
+        // The disk may be full, and the states of services need space.
         self.write(store, new).inspect_err(|_| {
             let _ = [self.path(new.slot), self.folder().join(DRAFT)].map(|it| remove(&it));
         })

@@ -23,16 +23,16 @@ impl Updater {
         };
         let wanted = self.metadata.releases.iter().filter(is_wanted);
         let lacking = wanted.clone().filter(|it| !self.store.is_whole(it.content));
-        let (possible, too_large): (Vec<_>, Vec<_>) = lacking.partition(|it| self.has_room(it));
+        let (possible, too_large): (Vec<_>, Vec<_>) = lacking.partition(|it| self.has_space(it));
         let fetched: BTreeSet<Id> = possible.iter().map(|it| it.content).collect();
-        let no_room = too_large.first().map(|it| Error::NoRoom(it.target()).to_string());
+        let no_space = too_large.first().map(|it| Error::NoRoom(it.target()).to_string());
         let packages = self.journal.packages.values();
         let installed = packages
             .flat_map(|it| it.committed.iter().chain(it.attempt.as_ref().map(|it| &it.new)));
         let kept = wanted.chain(self.worth_keeping()).chain(installed.map(|it| &it.release));
         let kept: BTreeSet<Id> = kept.map(|it| it.content).collect();
 
-        no_room.into_iter().for_each(|text| self.warn(text));
+        no_space.into_iter().for_each(|text| self.warn(text));
         let ended: Vec<Id> =
             self.downloads.keys().copied().filter(|it| !fetched.contains(it)).collect();
         for content in ended {
@@ -53,7 +53,7 @@ impl Updater {
     }
 
     /// The content and its slot must fit, and an archive once more while it is unpacked.
-    pub(super) fn has_room(&self, release: &Release) -> bool {
+    pub(super) fn has_space(&self, release: &Release) -> bool {
         let is_archive = !matches!(release.kind, Kind::File | Kind::Program);
         let copies =
             1 + u64::from(self.store.get(release.content).is_none()) + u64::from(is_archive);
@@ -98,7 +98,7 @@ impl Updater {
                 self.store.begin(content, index)?;
                 self.effects.push(Effect::Fetches(release.clone().into()));
             }
-            None => self.shun(from, "a false list of chunks"),
+            None => self.ban(from, "a false list of chunks"),
         }
         Ok(())
     }
@@ -138,7 +138,7 @@ impl Updater {
         };
         let id = Id::of(body);
         if item.index.chunks.get(chunk).is_none_or(|signed| signed.id != id) {
-            self.shun(from, "a false chunk");
+            self.ban(from, "a false chunk");
             return Ok(());
         }
         download.on_chunk(from, chunk, self.now.ms);
@@ -164,7 +164,7 @@ impl Updater {
             .entry(content)
             .or_insert_with(|| Download::new(self.me, content, self.now.ms));
         download
-            .retain(|peer| self.fleet.links.contains_key(peer) && !self.shunned.contains_key(peer));
+            .retain(|peer| self.fleet.links.contains_key(peer) && !self.banned.contains_key(peer));
         if let Some(head) = download.announcement(self.now.ms) {
             self.announce(content, head);
         }

@@ -9,12 +9,12 @@ use crate::release::{is_revoked, newest};
 use crate::rollout::Plan;
 use crate::{Kind, Member, Release, Report, Step, Task};
 
-/// After its start, a board waits so long for the pauses and failures that it has missed.
+/// After its start, a board waits this long for the pauses and failures that it has missed.
 const LISTEN_MS: u64 = 4_000;
-pub(super) const NO_ROOM: &str = "its disk has too little free space";
+pub(super) const NO_SPACE: &str = "its disk has too little free space";
 
 impl Updater {
-    /// Takes the result of the step of a package. An error is a reason for people.
+    /// Takes the result of the step of a package. An error is a reason for users.
     pub fn done(&mut self, now: Now, name: &str, result: Result<(), String>) {
         self.now = now;
         if self.working.remove(name) {
@@ -143,7 +143,7 @@ impl Updater {
         };
         release.kind == Kind::Everywhere
             && (self
-                .all_decrees()
+                .all_everywhere_orders()
                 .any(|(name, it)| name == release.name && it.over >= release.version)
                 || self.fleet.members.get(&self.me).is_some_and(leaves_out))
     }
@@ -235,8 +235,8 @@ impl Updater {
         if release.version < self.version_of(name) {
             return plan.hold_down(self.me).map(|hold| hold.to_string());
         }
-        if !self.has_room(release) {
-            return Some(NO_ROOM.to_owned());
+        if !self.has_space(release) {
+            return Some(NO_SPACE.to_owned());
         }
         let has_listened = self.gossip.has_compared
             || self.fleet.members.len() == 1
@@ -245,7 +245,7 @@ impl Updater {
             return Some("waits for news from other boards".to_owned());
         }
         if self.is_passed_removal(release) {
-            // Only the newest release can be resumed, so a pause or a failure would hold this board for ever.
+            // Only the newest release can be resumed, so a pause or a failure would hold this board forever.
             return plan.before(self.me).map(|hold| hold.to_string());
         }
         // During the first rollout of a package, all boards are empty. And no board is without a program.

@@ -7,21 +7,21 @@ use std::io;
 
 use super::{Error, Updater};
 use crate::message::{Head, Versions};
-use crate::notes::{Bulletin, NOTE_BYTES_MAX, NOTES_MAX};
+use crate::notes::{ClusterReport, NOTE_BYTES_MAX, NOTES_MAX};
 use crate::{Author, Id, Statement, decode_files, disk};
 
 const FILE: &str = "notes";
 /// One neighbour after the other gets the summary again, since messages may be lost.
 const REPEAT_MS: u64 = 3_000;
 /// The shortest time between two summaries for one neighbour.
-const TELL_MS: u64 = 200;
+const ANNOUNCE_MS: u64 = 200;
 /// The time that a neighbour gets to send metadata, before the next one is asked too.
 const ASK_MS: u64 = 500;
 /// The longest time until the results of other boards are on the disk.
 const SAVE_MS: u64 = 5_000;
 /// The same for all notes on a gateway. Its federation must not keep the disk busy.
 const GATEWAY_SAVE_MS: u64 = 60_000;
-/// The most bytes of notes in one message.
+/// The maximum number of bytes of notes in one message.
 const NOTES_BYTES_MAX: usize = 1 << 20;
 const FORMER_OPERATOR: &str = "this board refuses an order of an operator who is expired or revoked: \
                                a present operator must repeat `update push`, `update pause`, `run` or `stop`";
@@ -30,7 +30,7 @@ type Summary = (Versions, u64);
 
 #[derive(Default, Debug)]
 pub(super) struct Gossip {
-    told: BTreeMap<Id, Summary>,
+    announced: BTreeMap<Id, Summary>,
     /// The neighbours that say that they have other metadata.
     ahead: BTreeMap<Id, Versions>,
     /// The neighbours whose metadata is awaited.
@@ -38,7 +38,7 @@ pub(super) struct Gossip {
     last_asked: Id,
     last_repeated: Id,
     ask_ms: u64,
-    tell_ms: u64,
+    announce_ms: u64,
     repeat_ms: u64,
     save_ms: u64,
     saved: u64,
@@ -58,29 +58,35 @@ impl Updater {
         }
     }
 
-    /// Tells all members this text, in place of the last one. The same text again costs nothing.
-    pub fn post_bulletin(&mut self, text: &str) {
-        // If this board has lost a bulletin with a higher number, that one comes back, and the next call replaces it.
-        if let Some(number) = self.notes.next_bulletin(self.me, text) {
-            let body = serde_json::json!(Bulletin { number, bulletin: text.to_owned() });
+    /// Sends this text to all members, in place of the last one. The same text again costs nothing.
+    pub fn post_cluster_report(&mut self, text: &str) {
+        // If this board has lost a cluster report with a higher number, that one comes back, and the next call replaces it.
+        if let Some(number) = self.notes.next_cluster_report(self.me, text) {
+            let body = serde_json::json!(ClusterReport { number, cluster_report: text.to_owned() });
             self.take_note(&self.notary.seal(body.to_string().as_bytes()));
         }
+    }
+
+    /// The released name of [`Self::post_cluster_report`].
+    #[doc(hidden)]
+    pub fn post_bulletin(&mut self, text: &str) {
+        self.post_cluster_report(text)
     }
 
     pub(super) fn gossip(&mut self) {
         let (now_ms, summary) = (self.now.ms, self.summary());
         let Self { gossip, fleet, .. } = self;
-        gossip.told.retain(|peer, _| fleet.links.contains_key(peer));
+        gossip.announced.retain(|peer, _| fleet.links.contains_key(peer));
         if now_ms >= gossip.repeat_ms {
             gossip.repeat_ms = now_ms + REPEAT_MS;
-            take_turn(&mut gossip.told, &mut gossip.last_repeated);
+            take_turn(&mut gossip.announced, &mut gossip.last_repeated);
         }
-        let is_due = |peer: &Id| gossip.told.get(peer).copied().unwrap_or_default() != summary;
+        let is_due = |peer: &Id| gossip.announced.get(peer).copied().unwrap_or_default() != summary;
         let due: Vec<Id> = fleet.links.keys().copied().filter(is_due).collect();
         if !due.is_empty() {
-            if now_ms >= gossip.tell_ms {
-                gossip.tell_ms = now_ms + TELL_MS;
-                due.into_iter().for_each(|peer| self.tell(peer, true));
+            if now_ms >= gossip.announce_ms {
+                gossip.announce_ms = now_ms + ANNOUNCE_MS;
+                due.into_iter().for_each(|peer| self.send_summary(peer, true));
             }
             self.soon();
         }
@@ -90,7 +96,7 @@ impl Updater {
     pub(super) fn on_summary(&mut self, from: Id, theirs: Summary, asks: bool) {
         let mine = self.summary();
         if asks && theirs != mine {
-            self.tell(from, false);
+            self.send_summary(from, false);
         }
         if theirs.1 == mine.1 {
             self.gossip.has_compared = true;
@@ -194,7 +200,7 @@ impl Updater {
         if gossip.ahead.is_empty() || mine.root == 0 {
             return;
         }
-        // In turns, so that a neighbour that boasts cannot keep the others from being asked.
+        // Round robin, so that a neighbour that falsely claims newer metadata cannot keep the others from being asked.
         if self.now.ms >= gossip.ask_ms
             && let Some(peer) = take_turn(&mut gossip.ahead, &mut gossip.last_asked)
         {
@@ -205,9 +211,9 @@ impl Updater {
         self.soon();
     }
 
-    fn tell(&mut self, peer: Id, asks: bool) {
+    fn send_summary(&mut self, peer: Id, asks: bool) {
         let (versions, notes) = self.summary();
-        self.gossip.told.insert(peer, (versions, notes));
+        self.gossip.announced.insert(peer, (versions, notes));
         self.send(peer, Head::Summary { versions, notes, asks }, &[]);
     }
 

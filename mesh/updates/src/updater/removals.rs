@@ -2,7 +2,7 @@
 
 use super::Updater;
 use crate::release::{is_revoked, newest};
-use crate::{Decree, Kind, Phase, Release};
+use crate::{EverywhereOrder, Kind, Phase, Release};
 
 impl Updater {
     /// The removal that this board must take on its way to `newest`, which may have another kind or path.
@@ -81,13 +81,13 @@ impl Updater {
     }
 
     /// Whether a removal came after this order. The order stays void when the name is used again.
-    pub(super) fn is_void(&self, name: &str, decree: &Decree) -> bool {
+    pub(super) fn is_void(&self, name: &str, order: &EverywhereOrder) -> bool {
         let (all, me) = (&self.metadata.releases, self.fleet.members.get(&self.me));
         all.iter().any(|it| {
             it.name == name
                 && it.is_removal()
                 && it.kind == Kind::Everywhere
-                && it.version > decree.over
+                && it.version > order.over
                 && me.is_some_and(|me| it.fits(me))
                 && !it.is_revoked_in(all)
         })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Updater;
-use super::decide::NO_ROOM;
+use super::decide::NO_SPACE;
 use crate::release::newest;
 use crate::{Kind, Note, Phase, Release, Report, Statement};
 
@@ -31,7 +31,7 @@ impl Updater {
 
     fn result_of(&self, choice: &Release) -> Report {
         let package = self.journal.packages.get(&choice.name);
-        // The failure of the newest release stays in the report, or its rollout would go on.
+        // The failure of the newest release stays in the report, or its rollout would continue.
         let newest =
             self.fitting().get(&*choice.name).and_then(|all| newest(all)).unwrap_or(choice);
         let failure = [newest, choice].into_iter().find_map(|it| Some((it, package?.failure(it)?)));
@@ -54,9 +54,9 @@ impl Updater {
         let committed = self.version_of(&choice.name);
         let why = match (failure, phase) {
             (Some((_, why)), _) => why,
-            (_, Phase::Fetching) if !self.has_room(release) => NO_ROOM,
-            (_, Phase::Waiting) if release.version > committed && !self.has_room(release) => {
-                NO_ROOM
+            (_, Phase::Fetching) if !self.has_space(release) => NO_SPACE,
+            (_, Phase::Waiting) if release.version > committed && !self.has_space(release) => {
+                NO_SPACE
             }
             (_, Phase::Waiting) if self.metadata.stale_since(release, self.now.unix).is_some() => {
                 "the metadata has expired by its clock"

@@ -6,7 +6,7 @@
 
 const SHORT_BYTES_MAX: usize = 16;
 const LONG_BYTES_MIN: usize = 512;
-/// The entropy of a long gap is judged by so many bytes.
+/// The entropy of a long gap is judged by this many bytes.
 const SAMPLE_BYTES: usize = 1024;
 const COUNTS_BITS: u32 = 14;
 

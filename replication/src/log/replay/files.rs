@@ -112,5 +112,5 @@ pub(super) fn punch(file: &File, offset: u64, length: u64) -> io::Result<()> {
 
 /// Most files that are open at once: well below the usual limit of 1,024 descriptors.
 const OPEN_MAX: usize = 128;
-/// So many zeros are written at once where the file system has no holes.
+/// This many zeros are written at once where the file system has no holes.
 const ZEROS_BYTES: usize = 64 << 10;

@@ -21,9 +21,10 @@ pub(super) fn with_rights<T>(
     }
     let mut opened = Vec::new();
     for path in paths {
-        let way: Vec<&[u8]> = std::iter::successors(Some(*path), |path| above(path)).collect();
+        let ancestors: Vec<&[u8]> =
+            std::iter::successors(Some(*path), |path| above(path)).collect();
         // If a step fails, the second attempt tells what matters.
-        for pinned in way.into_iter().rev().map_while(|step| root.pin(os(step)).ok()) {
+        for pinned in ancestors.into_iter().rev().map_while(|step| root.pin(os(step)).ok()) {
             let mode = pinned.status().mode;
             if mode & OWNER != OWNER && pinned.set_mode(mode | OWNER).is_ok() {
                 opened.push(pinned);

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::path::Path;
 
-use hedgerow_replication::capture::{Look, OpenFiles, TrackedFolder};
+use hedgerow_replication::capture::{OpenFiles, Scan, TrackedFolder};
 use hedgerow_replication::chunk::{ChunkSink, MemChunks};
 use hedgerow_replication::log::{Inbox, Touched, replay};
 use hedgerow_replication::restore::RestoreOptions;
@@ -16,7 +16,7 @@ use super::service::Service;
 use super::{assert_same, full_capture, ship, start};
 use crate::common::{MemoryDir, ckpt};
 
-/// A sink that lets the service run in the middle of a look.
+/// A sink that lets the service run in the middle of a scan.
 struct Racing<'a> {
     chunks: &'a mut MemChunks,
     service: RefCell<&'a mut Service>,
@@ -49,22 +49,22 @@ fn run_and_capture(
     service.writer.cut(ckpt(0));
     for seq in 1..=5 {
         let mut last = start(seq - 1);
-        let running_looks = if seq == 1 { 1 } else { service.rng.below(3) };
-        for left in (0..=running_looks).rev() {
+        let running_scans = if seq == 1 { 1 } else { service.rng.below(3) };
+        for left in (0..=running_scans).rev() {
             let calls = *service.rng.pick(&[0, 2, 10, 30]);
             service.run(calls);
             let now = service.writer.flush().unwrap();
             let touched = Touched::between(&service.log, last, now).unwrap();
             let knows = left == 0 || service.rng.below(6) > 0;
             let touched = Some(&touched).filter(|_| knows);
-            let looked = match left {
-                0 => folder.look_logged(&root, touched, true, chunks),
+            let scanned = match left {
+                0 => folder.scan_logged(&root, touched, true, chunks),
                 _ => {
                     let mut sink = Racing { chunks, service: RefCell::new(service) };
-                    folder.look_logged(&root, touched, false, &mut sink)
+                    folder.scan_logged(&root, touched, false, &mut sink)
                 }
             };
-            looked.unwrap();
+            scanned.unwrap();
             last = now;
         }
         service.writer.cut(ckpt(seq));
@@ -78,8 +78,8 @@ fn run_and_capture(
         states.push(state);
     }
     service.run(30);
-    let look = Look { now_ns: 0, open: &OpenFiles::none(), still: true, full: false };
-    folder.look(look, chunks).unwrap();
+    let scan = Scan { now_ns: 0, open: &OpenFiles::none(), still: true, full: false };
+    folder.scan(scan, chunks).unwrap();
     let state = folder.seal(ckpt(9), Layer::Instance, None).unwrap();
     assert_same(&state, &full_capture(&real), &format!("seed {seed}, without the log"));
     states
@@ -88,7 +88,7 @@ fn run_and_capture(
 fn check(place: &Path, seed: u64) {
     let (mut service, mut chunks) = (Service::new(place, seed), MemChunks::default());
     let states = run_and_capture(&mut service, &mut chunks, seed);
-    let (end, state) = (service.writer.flush().unwrap(), *service.rng.pick(&states));
+    let (end, state) = (service.writer.flush().unwrap(), service.rng.pick(&states).clone());
     let mut inbox = Inbox::open(&place.join("inbox"), states[0].ckpt).unwrap();
     ship(&service.log, end, *service.rng.pick(&[1, 3_000, 1 << 20]), &mut inbox);
     let (copy, options) = (place.join("copy"), RestoreOptions::default());

@@ -83,7 +83,7 @@ fn what_a_failed_sync_has_dropped_is_written_again() {
 }
 
 #[test]
-fn a_rotten_record_ends_the_log_and_what_is_behind_it_never_returns() {
+fn a_corrupt_record_ends_the_log_and_what_is_behind_it_never_returns() {
     let ((all, _), (other, _)) = (log(0, &[100; 4]), log(1, &[100; 4]));
     let disk = MemVfs::new(0);
     send(&disk, &all, 1, &mut start(1)).unwrap();
@@ -97,19 +97,19 @@ fn a_rotten_record_ends_the_log_and_what_is_behind_it_never_returns() {
 }
 
 #[test]
-fn only_sound_records_that_continue_the_log_are_taken() {
+fn only_intact_records_that_continue_the_log_are_taken() {
     let (all, end) = log(0, &[100, 100]);
     let mut inbox = open(&MemVfs::new(0)).unwrap();
     assert!(matches!(inbox.append(all[1].0, &all[1].1), Err(LogError::Gap { .. })));
     inbox.append(all[0].0, &all[0].1).unwrap();
-    let (at, sound) = all[1].clone();
-    let flipped = (0..sound.len()).map(|byte| {
-        let mut bytes = sound.clone();
+    let (at, intact) = all[1].clone();
+    let flipped = (0..intact.len()).map(|byte| {
+        let mut bytes = intact.clone();
         bytes[byte] ^= 1;
         bytes
     });
     // The same change at another offset, and at this offset of another segment.
-    let misplaced = [all[2].1.clone(), all[5].1.clone(), sound[..50].to_vec()];
+    let misplaced = [all[2].1.clone(), all[5].1.clone(), intact[..50].to_vec()];
     for bytes in flipped.chain(misplaced) {
         assert!(matches!(inbox.append(at, &bytes), Err(LogError::Damaged { .. })));
     }

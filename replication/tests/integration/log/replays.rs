@@ -69,17 +69,17 @@ fn no_link_is_followed() {
 }
 
 #[test]
-fn a_rotten_record_ends_the_replay_and_is_reported() {
+fn a_corrupt_record_ends_the_replay_and_is_reported() {
     let scratch = MemoryDir::new();
     let changes = [create("db", NewEntry::File, 0o600), write("db", 0, b"a"), write("db", 1, b"b")];
-    let sound = run(&scratch, &changes[..1]).unwrap().end;
+    let intact = run(&scratch, &changes[..1]).unwrap().end;
     fs::remove_file(scratch.join("root/db")).unwrap();
     run(&scratch, &changes).unwrap();
     fs::remove_file(scratch.join("root/db")).unwrap();
     let segment = fs::File::options().write(true).open(scratch.join("log/1.1")).unwrap();
-    segment.write_all_at(b"?", sound.offset + 6).unwrap();
+    segment.write_all_at(b"?", intact.offset + 6).unwrap();
     let done = replay(&scratch.join("log"), ckpt(1), &scratch.join("root"), OPTIONS).unwrap();
-    assert_eq!((done.changes, done.end), (1, sound));
+    assert_eq!((done.changes, done.end), (1, intact));
     assert!(done.dropped_bytes > 0);
     assert_eq!(fs::read(scratch.join("root/db")).unwrap(), b"");
 }

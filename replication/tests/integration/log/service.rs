@@ -25,15 +25,17 @@ impl Service {
         Self { writer: Writer::new(&log).unwrap(), root, log, rng: Rng::new(seed) }
     }
 
-    /// Makes so many calls. Some fail, and log nothing.
+    /// Makes this many calls. Some fail, and log nothing.
     pub(crate) fn run(&mut self, calls: u64) {
         for _ in 0..calls {
             let mut all = vec![String::new()];
             self.list("", &mut all);
             let old = self.rng.pick(&all).clone();
             let folders: Vec<_> = all.iter().filter(|it| self.meta(it).is_dir()).cloned().collect();
-            let new =
-                join(self.rng.pick::<String>(&folders), *self.rng.pick(&["a", "b", "a-b", "c"]));
+            let new = join(
+                self.rng.pick::<String>(&folders),
+                self.rng.pick::<&str>(&["a", "b", "a-b", "c"]),
+            );
             let files: Vec<_> = all.iter().filter(|it| self.meta(it).is_file()).cloned().collect();
             let file = (!files.is_empty()).then(|| self.rng.pick(&files).clone());
             match (self.rng.below(20), file) {

@@ -1,4 +1,4 @@
-//! The bodies of requests and answers. They pass frame by frame.
+//! The bodies of requests and responses. They are forwarded frame by frame.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -18,12 +18,12 @@ pub(super) enum Body {
     Passed(Passed),
 }
 
-/// A body on its way from one side to the other.
+/// A body that is being forwarded.
 pub(super) struct Passed {
     frames: Incoming,
     caller: Rc<Caller>,
     has_ended: bool,
-    /// For an answer: what its request holds until the end.
+    /// For a response: what its request holds until the end.
     held: Option<(Link, Slot)>,
 }
 
@@ -58,12 +58,12 @@ impl hyper::body::Body for Body {
             Self::Passed(body) => {
                 let polled = Pin::new(&mut body.frames).poll_frame(cx);
                 if body.held.is_none() {
-                    body.caller.silence.awaits_body.set(polled.is_pending());
+                    body.caller.idle_timer.awaits_body.set(polled.is_pending());
                 }
                 let frame = ready!(polled);
                 body.has_ended =
                     frame.as_ref().is_none_or(|it| it.as_ref().is_ok_and(Frame::is_trailers));
-                body.caller.silence.end();
+                body.caller.idle_timer.end();
                 frame
             }
         })
@@ -87,7 +87,7 @@ impl hyper::body::Body for Body {
 impl Drop for Passed {
     fn drop(&mut self) {
         let Some((mut link, slot)) = self.held.take() else { return };
-        self.caller.silence.set_busy(false);
+        self.caller.idle_timer.set_busy(false);
         if !self.has_ended && !self.frames.is_end_stream() {
             return;
         }

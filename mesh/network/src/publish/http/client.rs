@@ -26,16 +26,16 @@ use tokio::time::{sleep, timeout};
 use super::instance::Instance;
 use super::port::Port;
 use super::{BUFFER_BYTES_MAX, HEAD_BYTES_MAX, request};
-use crate::publish::door::Client;
+use crate::publish::supervisor_socket::Client;
 use crate::publish::tcp;
 
 /// A client has this time for the whole head of its next request. It may pause as long in an upload.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// A request ends when nothing has passed in either direction for this time.
 pub(super) const SILENT_MAX: Duration = Duration::from_secs(300);
-/// The time between two looks at the silence. A timer for each request would cost more.
-const LOOK: Duration = Duration::from_secs(5);
-/// What a client still sends is read for this time. Closing at once would be a reset, which can destroy the last answer.
+/// The interval between two checks for inactivity. A timer for each request would cost more.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// What a client still sends is read for this time. Closing at once would be a reset, which can destroy the last response.
 const LINGER: Duration = Duration::from_secs(2);
 
 /// What the requests of one connection share.
@@ -44,8 +44,8 @@ pub(super) struct Caller {
     pub(super) client: Client,
     /// Its IP address, as the value of a header.
     pub(super) address: HeaderValue,
-    pub(super) silence: Silence,
-    /// Whether the connection is in the counters. It counts for the instance of its first answer.
+    pub(super) idle_timer: IdleTimer,
+    /// Whether the connection is in the counters. It counts for the instance of its first response.
     pub(super) is_counted: Cell<bool>,
     /// The connection to an instance that has switched protocols.
     pub(super) upgraded: RefCell<Option<(Upgraded, Rc<Instance>)>>,
@@ -53,19 +53,19 @@ pub(super) struct Caller {
 
 /// For how long nothing has happened on a connection.
 #[derive(Default)]
-pub(super) struct Silence {
+pub(super) struct IdleTimer {
     length: Cell<Duration>,
     is_busy: Cell<bool>,
     /// Whether the instance could take more of the request's body, and the client has not sent it.
     pub(super) awaits_body: Cell<bool>,
-    /// Whether bytes wait for the client to read. That can outlast the request, because hyper buffers the end of an answer.
+    /// Whether bytes wait for the client to read. That can outlast the request, because hyper buffers the end of a response.
     is_blocked: Cell<bool>,
 }
 
-/// The stream of a client. Its writes tell the silence whether the client reads.
-struct Watched<'a, T>(T, &'a Silence);
+/// The stream of a client. Its writes tell the idle timer whether the client reads.
+struct Watched<'a, T>(T, &'a IdleTimer);
 
-impl Silence {
+impl IdleTimer {
     pub(super) fn end(&self) {
         self.length.set(Duration::ZERO);
     }
@@ -77,7 +77,7 @@ impl Silence {
         self.end();
     }
 
-    /// Whether the request should get 408 or 504. The connection lasts one look longer.
+    /// Whether the request should get 408 or 504. The connection lasts one tick longer.
     pub(super) fn is_overdue(&self) -> bool {
         self.length.get() > self.request_max()
     }
@@ -103,23 +103,23 @@ impl Silence {
     /// Waits until the connection should be closed.
     pub(super) async fn too_long(&self, is_open: &Cell<bool>) {
         loop {
-            sleep(LOOK).await;
-            if !self.look(is_open.get()) {
+            sleep(IDLE_CHECK_INTERVAL).await;
+            if !self.tick(is_open.get()) {
                 return;
             }
         }
     }
 
-    /// Counts one look. Returns whether the connection may stay.
-    fn look(&self, is_open: bool) -> bool {
-        self.length.set(self.length.get() + LOOK);
+    /// Counts one tick. Returns whether the connection may stay.
+    fn tick(&self, is_open: bool) -> bool {
+        self.length.set(self.length.get() + IDLE_CHECK_INTERVAL);
         self.length.get()
             <= match (self.is_busy.get(), is_open) {
                 // A socket takes more only after a third of its buffer has drained, so a slow reader looks silent for long.
                 _ if self.is_blocked.get() => SILENT_MAX,
-                (true, _) => self.request_max() + LOOK,
+                (true, _) => self.request_max() + IDLE_CHECK_INTERVAL,
                 (false, true) => IDLE_MAX,
-                (false, false) => LOOK,
+                (false, false) => IDLE_CHECK_INTERVAL,
             }
     }
 }
@@ -182,7 +182,7 @@ pub(super) async fn serve(stream: std::net::TcpStream, port: Rc<Port>) -> io::Re
         port,
         client,
         address: HeaderValue::from_maybe_shared(Bytes::from(address)).map_err(io::Error::other)?,
-        silence: Silence::default(),
+        idle_timer: IdleTimer::default(),
         is_counted: Cell::new(false),
         upgraded: RefCell::default(),
     });
@@ -195,7 +195,7 @@ pub(super) async fn serve(stream: std::net::TcpStream, port: Rc<Port>) -> io::Re
         (ended, _) => ended.is_some(),
     };
     if !is_whole {
-        // The client must not take half an answer for a whole one.
+        // The client must not mistake a truncated response for a complete one.
         return stream.set_zero_linger();
     }
     stream.shutdown().await?;
@@ -210,10 +210,10 @@ async fn requests(stream: &mut TcpStream, caller: &Rc<Caller>) -> Option<Bytes> 
         .max_header_size(HEAD_BYTES_MAX)
         .max_buf_size(BUFFER_BYTES_MAX)
         .header_read_timeout(None)
-        .serve_connection(TokioIo::new(Watched(stream, &caller.silence)), service);
+        .serve_connection(TokioIo::new(Watched(stream, &caller.idle_timer)), service);
     let is_whole = tokio::select! {
         biased;
-        () = caller.silence.too_long(&caller.port.is_open) => caller.silence.is_between_requests(),
+        () = caller.idle_timer.too_long(&caller.port.is_open) => caller.idle_timer.is_between_requests(),
         // hyper has answered a malformed request itself.
         ended = &mut connection => ended.err().is_none_or(|it| it.is_parse()),
     };
@@ -232,7 +232,7 @@ async fn carry(
         (join(early.chain(from_client), to_client), TokioIo::new(server));
     tokio::select! {
         copied = copy_bidirectional(&mut client, &mut server) => copied.is_ok(),
-        () = instance.lost(&port.way) => false,
+        () = instance.lost(&port.upstream) => false,
     }
 }
 
@@ -242,34 +242,36 @@ mod tests {
 
     #[test]
     fn a_silent_client_is_closed_and_a_silent_request_is_first_overdue() {
-        let silence = Silence::default();
-        let lasts = |is_open| LOOK * (0..1000).find(|_| !silence.look(is_open)).unwrap();
+        let idle_timer = IdleTimer::default();
+        let lasts =
+            |is_open| IDLE_CHECK_INTERVAL * (0..1000).find(|_| !idle_timer.tick(is_open)).unwrap();
         assert_eq!(lasts(true), IDLE_MAX);
-        silence.end();
-        assert_eq!(lasts(false), LOOK);
-        silence.set_busy(true);
-        while !silence.is_overdue() {
-            assert!(silence.look(false));
+        idle_timer.end();
+        assert_eq!(lasts(false), IDLE_CHECK_INTERVAL);
+        idle_timer.set_busy(true);
+        while !idle_timer.is_overdue() {
+            assert!(idle_timer.tick(false));
         }
-        assert!(!silence.look(true));
-        silence.set_busy(true);
-        silence.awaits_body.set(true);
-        assert_eq!(lasts(true), IDLE_MAX + LOOK);
-        assert!(silence.is_overdue());
+        assert!(!idle_timer.tick(true));
+        idle_timer.set_busy(true);
+        idle_timer.awaits_body.set(true);
+        assert_eq!(lasts(true), IDLE_MAX + IDLE_CHECK_INTERVAL);
+        assert!(idle_timer.is_overdue());
     }
 
     #[test]
     fn an_answer_is_not_whole_until_the_client_has_taken_its_end() {
-        let (silence, (near, mut far)) = (Silence::default(), tokio::io::duplex(1));
-        let lasts = |is_open| LOOK * (0..1000).find(|_| !silence.look(is_open)).unwrap();
-        let mut stream = Watched(near, &silence);
+        let (idle_timer, (near, mut far)) = (IdleTimer::default(), tokio::io::duplex(1));
+        let lasts =
+            |is_open| IDLE_CHECK_INTERVAL * (0..1000).find(|_| !idle_timer.tick(is_open)).unwrap();
+        let mut stream = Watched(near, &idle_timer);
         for is_busy in [true, false] {
-            silence.set_busy(is_busy);
+            idle_timer.set_busy(is_busy);
             assert!(stream.write_all(b"ab").now_or_never().is_none());
-            assert_eq!((lasts(false), silence.is_between_requests()), (SILENT_MAX, false));
+            assert_eq!((lasts(false), idle_timer.is_between_requests()), (SILENT_MAX, false));
         }
         far.read_u8().now_or_never().unwrap().unwrap();
         stream.write_all(b"b").now_or_never().unwrap().unwrap();
-        assert_eq!((lasts(true), silence.is_between_requests()), (IDLE_MAX, true));
+        assert_eq!((lasts(true), idle_timer.is_between_requests()), (IDLE_MAX, true));
     }
 }

@@ -60,7 +60,7 @@ pub(super) fn pass_request(head: &mut Parts, caller: &Caller) -> Result<Asked, R
     Ok(Asked { shard, is_upgrade })
 }
 
-/// Makes the headers of an instance's answer those for the client.
+/// Makes the headers of an instance's response those for the client.
 pub(super) fn pass_answer(headers: &mut HeaderMap, shard: &HeaderValue, is_upgrade: bool) {
     let upgrade = remove_hop_by_hop(headers);
     offer(headers, upgrade.filter(|_| is_upgrade));

@@ -22,26 +22,26 @@ use tokio::time::Instant;
 use super::body::Body;
 use super::wire::Wire;
 use super::{BUFFER_BYTES_MAX, HEAD_BYTES_MAX};
-use crate::publish::door::Client;
+use crate::publish::supervisor_socket::Client;
 use crate::publish::traffic::{Counted, Counters};
-use crate::publish::way::{Route, Way};
+use crate::publish::upstream::{Route, Upstream};
 use crate::publish::{Choice, Place, Task, clients_max, tcp};
 
 /// An unused connection is closed after this time. Many servers close theirs after 5 s, which could meet a new request.
 const IDLE_MAX: Duration = Duration::from_secs(3);
-/// The most unused direct connections of all pools.
+/// The maximum number of unused direct connections of all pools.
 const DIRECT_MAX: usize = 1024;
 /// The same through tunnels. Each takes one of the 384 places that the smallest board has for the clients of all other boards.
 const TUNNELLED_MAX: usize = 64;
 
 /// How many more unused connections all pools may keep. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct PoolRoom {
+pub(super) struct PoolCapacity {
     direct: Rc<Cell<usize>>,
     tunnelled: Rc<Cell<usize>>,
 }
 
-impl PoolRoom {
+impl PoolCapacity {
     pub(super) fn new() -> Self {
         let [direct, tunnelled] =
             [DIRECT_MAX.min(clients_max()), TUNNELLED_MAX].map(|it| Rc::new(Cell::new(it)));
@@ -49,13 +49,13 @@ impl PoolRoom {
     }
 }
 
-/// The room of one unused connection. It is given back when this is dropped.
+/// The permit for one unused connection. Dropping it returns the permit.
 struct Permit(Rc<Cell<usize>>);
 
 impl Permit {
-    fn take(room: &Rc<Cell<usize>>) -> Option<Self> {
-        room.set(room.get().checked_sub(1)?);
-        Some(Self(room.clone()))
+    fn take(capacity: &Rc<Cell<usize>>) -> Option<Self> {
+        capacity.set(capacity.get().checked_sub(1)?);
+        Some(Self(capacity.clone()))
     }
 }
 
@@ -75,11 +75,11 @@ pub(super) struct Instance {
     /// The requests that it has now.
     pub(super) requests: Cell<usize>,
     /// Whether it gets no requests for a moment, because a connection has failed.
-    pub(super) is_resting: Cell<bool>,
+    pub(super) is_backing_off: Cell<bool>,
     /// Whether it has the weight 0 beside others. It then gets only the requests that name it, even if the others are full.
     pub(super) is_spared: Cell<bool>,
-    /// The length of its next rest.
-    pub(super) rest: Cell<Duration>,
+    /// The duration of its next backoff.
+    pub(super) backoff: Cell<Duration>,
     /// The unused connections and the ends of their last requests, the newest one last.
     idle: RefCell<VecDeque<(Link, Instant, Permit)>>,
     /// A task for each connection.
@@ -91,12 +91,12 @@ pub(super) struct Instance {
 /// A connection to an instance. It is closed when this is dropped.
 pub(super) struct Link {
     pub(super) sender: SendRequest<Body>,
-    /// Whether it has had an answer.
+    /// Whether it has had a response.
     pub(super) is_used: bool,
     hosts: (IpAddr, IpAddr),
     task: AbortHandle,
-    /// Its part of the [`PoolRoom`].
-    room: Rc<Cell<usize>>,
+    /// Its part of the [`PoolCapacity`].
+    capacity: Rc<Cell<usize>>,
 }
 
 impl Instance {
@@ -107,9 +107,9 @@ impl Instance {
             counters: RefCell::default(),
             concurrency: Cell::new(0),
             requests: Cell::new(0),
-            is_resting: Cell::new(false),
+            is_backing_off: Cell::new(false),
             is_spared: Cell::new(false),
-            rest: Cell::new(tcp::TRY_SOON),
+            backoff: Cell::new(tcp::RETRY_DELAY_MIN),
             idle: RefCell::default(),
             links: RefCell::default(),
             withdrawal: RefCell::default(),
@@ -118,7 +118,7 @@ impl Instance {
 
     /// Whether it takes a further request now.
     pub(super) fn is_free(&self) -> bool {
-        self.requests.get() < self.concurrency.get() && !self.is_resting.get()
+        self.requests.get() < self.concurrency.get() && !self.is_backing_off.get()
     }
 
     /// The connection that was used last for the address of this client.
@@ -136,17 +136,18 @@ impl Instance {
     /// Opens a connection for a request that has a slot.
     pub(super) async fn connect(
         &self,
-        way: &Way,
+        upstream: &Upstream,
         client: Client,
-        room: &PoolRoom,
+        capacity: &PoolCapacity,
     ) -> io::Result<Link> {
         // A server with a thread for each connection would let the new one wait behind those of other clients.
         let spare = self.concurrency.get().saturating_sub(self.requests.get());
         let surplus = self.idle.borrow().len().saturating_sub(spare);
         self.idle.borrow_mut().drain(..surplus);
         let route = self.route.borrow().clone();
-        let wire = Wire::from(tcp::open(way, route, Some(client)).await?);
-        let room = if matches!(wire, Wire::Direct(_)) { &room.direct } else { &room.tunnelled };
+        let wire = Wire::from(tcp::open(upstream, route, Some(client)).await?);
+        let capacity =
+            if matches!(wire, Wire::Direct(_)) { &capacity.direct } else { &capacity.tunnelled };
         let wire = TokioIo::new(Counted(wire, self.counters.borrow().clone()));
         let (sender, connection) = Builder::new()
             .title_case_headers(true)
@@ -159,15 +160,15 @@ impl Instance {
         while links.try_join_next().is_some() {}
         // The request or its answer gets the error.
         let task = links.spawn_local(async move { drop(connection.with_upgrades().await) });
-        self.rest.set(tcp::TRY_SOON);
+        self.backoff.set(tcp::RETRY_DELAY_MIN);
         let hosts = (client.from.ip(), client.at.ip());
-        Ok(Link { sender, is_used: false, hosts, task, room: room.clone() })
+        Ok(Link { sender, is_used: false, hosts, task, capacity: capacity.clone() })
     }
 
-    /// Keeps a connection that is ready for the next request, if there is room.
+    /// Keeps a connection that is ready for the next request, if there is capacity.
     pub(super) fn keep(&self, mut link: Link, now: Instant) {
         if let Some(permit) =
-            Permit::take(&link.room).filter(|_| self.withdrawal.borrow().is_none())
+            Permit::take(&link.capacity).filter(|_| self.withdrawal.borrow().is_none())
         {
             link.is_used = true;
             self.idle.borrow_mut().push_back((link, now, permit));
@@ -185,24 +186,24 @@ impl Instance {
     }
 
     /// Lets it finish its requests. It waits for its last connection to close before it stops.
-    pub(super) fn withdraw(self: &Rc<Self>, way: &Way) {
+    pub(super) fn withdraw(self: &Rc<Self>, upstream: &Upstream) {
         self.concurrency.set(0);
         self.close_idle_links();
-        let (this, lost) = (Rc::downgrade(self), self.lost(way));
+        let (this, lost) = (Rc::downgrade(self), self.lost(upstream));
         self.withdrawal.replace(Some(Task(spawn_local(async move {
             lost.await;
             this.upgrade().inspect(|it| it.links.borrow_mut().abort_all());
         }))));
     }
 
-    /// Waits until its requests cannot expect an answer. A board that lost power closes nothing.
-    pub(super) fn lost(&self, way: &Way) -> impl Future<Output = ()> + use<> {
-        let (way, route) = (way.clone(), self.route.borrow().clone());
+    /// Waits until its requests cannot expect a response. A board that lost power closes nothing.
+    pub(super) fn lost(&self, upstream: &Upstream) -> impl Future<Output = ()> + use<> {
+        let (upstream, route) = (upstream.clone(), self.route.borrow().clone());
         async move {
             match route.target.epoch {
-                // The old version of a service that runs everywhere finishes its answers.
+                // The old version of a service that runs everywhere finishes its responses.
                 NO_EPOCH => std::future::pending().await,
-                _ => way.lost(&route).await,
+                _ => upstream.lost(&route).await,
             }
         }
     }

@@ -14,29 +14,29 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::instance::{Instance, PoolRoom};
+use super::instance::{Instance, PoolCapacity};
 use crate::publish::traffic::{Counters, Traffic};
-use crate::publish::way::{Route, Way};
+use crate::publish::upstream::{Route, Upstream};
 use crate::publish::{Choice as _, Picker, Place, tcp};
 
 /// The requests that an instance gets at once from one board, unless its port says otherwise.
 const CONCURRENCY: usize = 256;
-/// So many requests may wait in a queue for each slot that they can use, within the two limits below.
+/// This many requests may wait in a queue for each slot that they can use, within the two limits below.
 const QUEUE_PER_SLOT: usize = 8;
 const QUEUE_MIN: usize = 32;
 /// Also the length of the queue while no instance serves.
 const QUEUE_MAX: usize = 1024;
-/// While so many requests wait in all queues of a port, no queue grows beyond [`QUEUE_MIN`].
+/// While this many requests wait in all queues of a port, no queue grows beyond [`QUEUE_MIN`].
 const WAITING_MAX: usize = 2048;
-/// The time between two looks at the pools.
+/// The time between two checks of the pools.
 const SWEEP: Duration = Duration::from_secs(1);
 /// A port without clients is forgotten after this time, so that an idle board does no work for it.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Port {
-    pub(super) way: Way,
+    pub(super) upstream: Upstream,
     pub(super) picker: Picker,
-    pub(super) pools: PoolRoom,
+    pub(super) pools: PoolCapacity,
     /// For the requests that got no instance.
     pub(super) counters: RefCell<Arc<Counters>>,
     /// False if the port is gone or does not speak HTTP.
@@ -50,14 +50,14 @@ pub(super) struct Port {
     turns: Cell<u64>,
 }
 
-type Queue = BTreeMap<Turn, (Wish, oneshot::Sender<Slot>)>;
+type Queue = BTreeMap<Turn, (Selector, oneshot::Sender<Slot>)>;
 
-/// When a request has arrived, and a number that tells it from others.
+/// When a request has arrived, and a number that distinguishes it from others.
 type Turn = (Instant, u64);
 
 /// The instances that a request can use.
 #[derive(Clone)]
-pub(super) struct Wish {
+pub(super) struct Selector {
     pub(super) shard: Option<u16>,
     /// Those to which it is connecting already.
     pub(super) except: Vec<Place>,
@@ -78,7 +78,7 @@ struct Waiting<'a> {
     queued: &'a Cell<Duration>,
 }
 
-impl Wish {
+impl Selector {
     pub(super) fn of(shard: Option<u16>) -> Self {
         Self { shard, except: Vec::new() }
     }
@@ -91,10 +91,10 @@ impl Wish {
 }
 
 impl Port {
-    pub(super) fn open(way: Way, traffic: Traffic, pools: PoolRoom) -> Rc<Self> {
+    pub(super) fn open(upstream: Upstream, traffic: Traffic, pools: PoolCapacity) -> Rc<Self> {
         let port = Rc::new(Self {
-            way: way.clone(),
-            picker: way.picker(),
+            upstream: upstream.clone(),
+            picker: upstream.picker(),
             pools,
             counters: RefCell::default(),
             is_open: Cell::new(true),
@@ -103,19 +103,19 @@ impl Port {
             queues: RefCell::default(),
             turns: Cell::new(0),
         });
-        let mut way = way;
-        port.update(&mut way, &traffic);
-        spawn_local(port.clone().follow(way, traffic));
+        let mut upstream = upstream;
+        port.update(&mut upstream, &traffic);
+        spawn_local(port.clone().follow(upstream, traffic));
         port
     }
 
-    async fn follow(self: Rc<Self>, mut way: Way, traffic: Traffic) {
+    async fn follow(self: Rc<Self>, mut upstream: Upstream, traffic: Traffic) {
         let (mut sweep, mut used, mut turns) = (interval(SWEEP), Instant::now(), 0);
         sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                changed = way.places.changed() => match changed {
-                    Ok(()) => self.update(&mut way, &traffic),
+                changed = upstream.places.changed() => match changed {
+                    Ok(()) => self.update(&mut upstream, &traffic),
                     Err(_board_ends) => return,
                 },
                 now = sweep.tick() => {
@@ -131,10 +131,11 @@ impl Port {
     }
 
     /// Takes the present places.
-    fn update(self: &Rc<Self>, way: &mut Way, traffic: &Traffic) {
-        let (routes, mut old) = (way.routes(), self.instances.take());
-        let places = way.places.borrow().clone();
-        let own: Vec<&PublishedView> = places.iter().filter(|it| way.to.includes(it)).collect();
+    fn update(self: &Rc<Self>, upstream: &mut Upstream, traffic: &Traffic) {
+        let (routes, mut old) = (upstream.routes(), self.instances.take());
+        let places = upstream.places.borrow().clone();
+        let own: Vec<&PublishedView> =
+            places.iter().filter(|it| upstream.to.includes(it)).collect();
         let has_weights = routes.iter().any(|it| !it.is_drained());
         let instances = routes.into_iter().map(|route| {
             let known = old.iter().position(|it| is_same(&it.route.borrow(), &route));
@@ -144,16 +145,16 @@ impl Port {
                 own.iter().find(|it| route.port.is(it)).and_then(|it| it.scope.http.as_ref());
             let concurrency = http.map(|it| usize::from(it.concurrency)).filter(|it| *it > 0);
             instance.concurrency.set(concurrency.unwrap_or(CONCURRENCY));
-            instance.counters.replace(traffic.counters(way, Some(&route)));
+            instance.counters.replace(traffic.counters(upstream, Some(&route)));
             instance.is_spared.set(has_weights && route.is_drained());
             instance.route.replace(route);
             instance
         });
         self.instances.replace(instances.collect());
-        old.iter().for_each(|it| it.withdraw(way));
+        old.iter().for_each(|it| it.withdraw(upstream));
         self.ordinals.replace(own.iter().map(|it| it.ordinal).collect());
-        self.counters.replace(traffic.counters(way, None));
-        self.is_open.set(super::is_spoken(way));
+        self.counters.replace(traffic.counters(upstream, None));
+        self.is_open.set(super::is_http(upstream));
         self.serve_queue();
     }
 
@@ -163,9 +164,9 @@ impl Port {
     }
 
     /// Whether a request waits because of other requests, and not because no instance serves.
-    pub(super) fn is_overloaded(&self, wish: &Wish) -> bool {
+    pub(super) fn is_overloaded(&self, selector: &Selector) -> bool {
         let is_full = |it: &Rc<Instance>| it.requests.get() >= it.concurrency.get();
-        self.instances.borrow().iter().any(|it| wish.allows(it) && is_full(it))
+        self.instances.borrow().iter().any(|it| selector.allows(it) && is_full(it))
     }
 
     /// A number for a new request.
@@ -174,11 +175,11 @@ impl Port {
     }
 
     /// A free slot at the instance whose turn it is.
-    pub(super) fn free_slot(self: &Rc<Self>, wish: &Wish) -> Option<Slot> {
+    pub(super) fn free_slot(self: &Rc<Self>, selector: &Selector) -> Option<Slot> {
         let instances = self.instances.borrow();
-        let is_eligible = |it: &Rc<Instance>| it.is_free() && wish.allows(it);
+        let is_eligible = |it: &Rc<Instance>| it.is_free() && selector.allows(it);
         let mut chosen = instances.iter().position(is_eligible)?;
-        if wish.shard.is_none() && instances.len() > 1 {
+        if selector.shard.is_none() && instances.len() > 1 {
             // The picker must also see the full instances, or it would forget how slow they are.
             chosen = self.picker.choose(&instances, is_eligible)?;
         }
@@ -188,34 +189,34 @@ impl Port {
     /// Waits for a slot, and adds the time to `queued`. None: the queue is full.
     pub(super) async fn slot(
         self: &Rc<Self>,
-        wish: &Wish,
+        selector: &Selector,
         turn: Turn,
         queued: &Cell<Duration>,
     ) -> Option<Slot> {
-        if let Some(slot) = self.free_slot(wish) {
+        if let Some(slot) = self.free_slot(selector) {
             return Some(slot);
         }
-        if !self.has_room(wish) {
+        if !self.has_capacity(selector) {
             return None;
         }
-        let ((give, slot), shard) = (oneshot::channel(), wish.shard);
-        self.queues.borrow_mut().entry(shard).or_default().insert(turn, (wish.clone(), give));
+        let ((give, slot), shard) = (oneshot::channel(), selector.shard);
+        self.queues.borrow_mut().entry(shard).or_default().insert(turn, (selector.clone(), give));
         let _waiting = Waiting { port: self, shard, turn, since: Instant::now(), queued };
         slot.await.ok()
     }
 
-    fn has_room(&self, wish: &Wish) -> bool {
+    fn has_capacity(&self, selector: &Selector) -> bool {
         let queues = self.queues.borrow();
-        let length = queues.get(&wish.shard).map_or(0, Queue::len);
+        let length = queues.get(&selector.shard).map_or(0, Queue::len);
         let waiting = || queues.values().map(Queue::len).sum::<usize>();
-        length < QUEUE_MIN || length < self.queue_max(wish) && waiting() < WAITING_MAX
+        length < QUEUE_MIN || length < self.queue_max(selector) && waiting() < WAITING_MAX
     }
 
-    fn queue_max(&self, wish: &Wish) -> usize {
-        if !self.is_overloaded(wish) {
+    fn queue_max(&self, selector: &Selector) -> usize {
+        if !self.is_overloaded(selector) {
             return QUEUE_MAX;
         }
-        let (instances, all) = (self.instances.borrow(), Wish::of(wish.shard));
+        let (instances, all) = (self.instances.borrow(), Selector::of(selector.shard));
         let slots = instances.iter().filter(|it| all.allows(it)).map(|it| it.concurrency.get());
         (slots.sum::<usize>() * QUEUE_PER_SLOT).min(QUEUE_MAX)
     }
@@ -231,13 +232,14 @@ impl Port {
     /// The oldest request of all queues that can use a free slot.
     fn next_in_queue(self: &Rc<Self>) -> Option<(Option<u16>, Turn, Slot)> {
         let (queues, instances) = (self.queues.borrow(), self.instances.borrow());
-        let can_go = |wish: &Wish| instances.iter().any(|it| it.is_free() && wish.allows(it));
-        let (turn, (wish, _)) = queues
+        let can_go =
+            |selector: &Selector| instances.iter().any(|it| it.is_free() && selector.allows(it));
+        let (turn, (selector, _)) = queues
             .iter()
-            .filter(|(shard, _)| can_go(&Wish::of(**shard)))
-            .filter_map(|(_, queue)| queue.iter().find(|(_, (wish, _))| can_go(wish)))
+            .filter(|(shard, _)| can_go(&Selector::of(**shard)))
+            .filter_map(|(_, queue)| queue.iter().find(|(_, (selector, _))| can_go(selector)))
             .min_by_key(|(turn, _)| **turn)?;
-        Some((wish.shard, *turn, self.free_slot(wish)?))
+        Some((selector.shard, *turn, self.free_slot(selector)?))
     }
 
     fn leave_queue(&self, shard: Option<u16>, turn: Turn) -> Option<oneshot::Sender<Slot>> {
@@ -251,17 +253,18 @@ impl Port {
     }
 
     /// Notes that an instance has not taken a connection. Waiting requests try it again after a pause.
-    pub(super) fn rest(self: &Rc<Self>, instance: &Rc<Instance>) {
+    pub(super) fn backoff(self: &Rc<Self>, instance: &Rc<Instance>) {
         self.picker.skip(instance);
         instance.counters.borrow().failures.add(1);
-        if instance.is_resting.replace(true) {
+        if instance.is_backing_off.replace(true) {
             return;
         }
-        let pause = instance.rest.replace((instance.rest.get() * 2).min(tcp::TRY_LATE));
+        let pause =
+            instance.backoff.replace((instance.backoff.get() * 2).min(tcp::RETRY_DELAY_MAX));
         let (port, instance) = (self.clone(), instance.clone());
         spawn_local(async move {
             sleep(pause).await;
-            instance.is_resting.set(false);
+            instance.is_backing_off.set(false);
             port.serve_queue();
         });
     }

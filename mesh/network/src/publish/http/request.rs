@@ -1,4 +1,4 @@
-//! One request: its way to an instance, when it is repeated, and the answers that the balancer gives itself.
+//! One request: its choice of an instance, its retries, and the responses that the balancer gives itself.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -17,16 +17,16 @@ use super::body::Body;
 use super::client::Caller;
 use super::headers;
 use super::instance::{Instance, Link};
-use super::port::{Slot, Wish};
+use super::port::{Selector, Slot};
 use crate::publish::Choice as _;
 use crate::publish::pick::NEXT_AFTER;
 use crate::publish::tcp::HOLD;
 
-/// A GET or HEAD is sent so often at most. It may be the request that kills the instances.
+/// The maximum number of attempts for a GET or HEAD. The request itself may be what kills the instances.
 const SENDS_MAX: u32 = 3;
-/// For the weights, an answer with 5xx has taken at least this time. An instance that fails fast must not attract requests.
+/// For the weights, a response with 5xx has taken at least this time. An instance that fails fast must not attract requests.
 const FAILURE_TAKES: Duration = Duration::from_secs(5);
-/// A request whose client has left before the answer counts with this status, as in nginx.
+/// A request whose client has left before the response counts with this status, as in nginx.
 const ABANDONED: u16 = 499;
 
 /// Why the balancer answers itself.
@@ -56,7 +56,7 @@ struct Exchange<'a> {
     refusal: Option<Refusal>,
 }
 
-/// An attempt to connect. If it is dropped after a long time without an answer, it counts as failed.
+/// An attempt to connect. If it is dropped after a long time without a response, it counts as failed.
 struct Attempt<'a> {
     instance: &'a Instance,
     /// None once it has ended.
@@ -65,8 +65,8 @@ struct Attempt<'a> {
 
 /// Answers a request, and counts it.
 pub(super) async fn answer(caller: Rc<Caller>, request: Request<Incoming>) -> Response<Body> {
-    caller.silence.set_busy(true);
-    let (port, silence) = (&caller.port, &caller.silence);
+    caller.idle_timer.set_busy(true);
+    let (port, idle_timer) = (&caller.port, &caller.idle_timer);
     let mut exchange = Exchange {
         caller: &caller,
         begun: Instant::now(),
@@ -78,9 +78,9 @@ pub(super) async fn answer(caller: Rc<Caller>, request: Request<Incoming>) -> Re
     };
     let passed = {
         let mut pass = pin!(exchange.pass(request));
-        // The look at the silence wakes this task.
-        poll_fn(|cx| match silence.is_overdue() {
-            true if silence.awaits_body.get() => Poll::Ready(Err(Refusal::StalledBody)),
+        // The tick of the idle timer wakes this task.
+        poll_fn(|cx| match idle_timer.is_overdue() {
+            true if idle_timer.awaits_body.get() => Poll::Ready(Err(Refusal::StalledBody)),
             true => Poll::Ready(Err(Refusal::Silent)),
             false => pass.as_mut().poll(cx),
         })
@@ -88,7 +88,7 @@ pub(super) async fn answer(caller: Rc<Caller>, request: Request<Incoming>) -> Re
     };
     let mut answer = passed.unwrap_or_else(|refusal| {
         exchange.refusal = Some(refusal);
-        silence.set_busy(false);
+        idle_timer.set_busy(false);
         refusal.answer()
     });
     exchange.status = answer.status().as_u16();
@@ -103,7 +103,7 @@ impl Drop for Exchange<'_> {
         let (port, sent, now) = (&self.caller.port, self.sent.take(), Instant::now());
         let has_waited_for_client = match self.refusal {
             Some(refusal) => matches!(refusal, Refusal::BadBody | Refusal::StalledBody),
-            None => self.status == ABANDONED && self.caller.silence.awaits_body.get(),
+            None => self.status == ABANDONED && self.caller.idle_timer.awaits_body.get(),
         };
         if let Some((instance, at)) = sent.as_ref().filter(|_| !has_waited_for_client) {
             let least = if self.status >= 500 { FAILURE_TAKES } else { Duration::ZERO };
@@ -157,7 +157,7 @@ impl Exchange<'_> {
             request = match failure.take_message() {
                 Some(unsent) if link.is_used => unsent,
                 Some(unsent) => {
-                    port.rest(&slot.instance);
+                    port.backoff(&slot.instance);
                     unsent
                 }
                 None => {
@@ -182,7 +182,7 @@ impl Exchange<'_> {
         let is_upgrade = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
         headers::pass_answer(answer.headers_mut(), &slot.instance.shard, is_upgrade);
         *answer.version_mut() = Version::HTTP_11;
-        self.caller.silence.end();
+        self.caller.idle_timer.end();
         if !is_upgrade {
             return Ok(answer.map(|it| Body::of_answer(it, self.caller.clone(), link, slot)));
         } else if !may_upgrade {
@@ -195,27 +195,27 @@ impl Exchange<'_> {
 
     /// A connection to an instance, and a slot there.
     async fn reach(&self, shard: Option<u16>, deadline: Instant) -> Result<(Link, Slot), Refusal> {
-        let wish = Wish::of(shard);
-        let slot = self.caller.port.free_slot(&wish);
+        let selector = Selector::of(shard);
+        let slot = self.caller.port.free_slot(&selector);
         let link = slot.as_ref().and_then(|it| it.instance.pooled(&self.caller.client));
         match (link, slot) {
             (Some(link), Some(slot)) => Ok((link, slot)),
             // The box keeps the future of the usual case small.
-            (_, slot) => Box::pin(self.wait(wish, slot, deadline)).await,
+            (_, slot) => Box::pin(self.wait(selector, slot, deadline)).await,
         }
     }
 
     /// Waits for a slot and connects. As in [`Picker::connect`](crate::publish::Picker::connect), an attempt that gets no answer
-    /// soon has the next one beside it, but each needs a slot.
+    /// soon runs in parallel with the next one, but each needs a slot.
     async fn wait(
         &self,
-        mut wish: Wish,
+        mut selector: Selector,
         mut slot: Option<Slot>,
         deadline: Instant,
     ) -> Result<(Link, Slot), Refusal> {
         let (port, client) = (&self.caller.port, self.caller.client);
         let (mut attempts, mut newest, mut next_at) = (FuturesUnordered::new(), None, None);
-        let refusal = |wish: &Wish| match port.is_overloaded(wish) {
+        let refusal = |selector: &Selector| match port.is_overloaded(selector) {
             true => Refusal::Overloaded,
             false => Refusal::NoInstance,
         };
@@ -224,25 +224,25 @@ impl Exchange<'_> {
                 if let Some(link) = slot.instance.pooled(&client) {
                     return Ok((link, slot));
                 }
-                wish.except.push(slot.instance.place());
+                selector.except.push(slot.instance.place());
                 (newest, next_at) =
                     (Some(slot.instance.clone()), Some(Instant::now() + NEXT_AFTER));
                 attempts.push(async move {
                     let instance = &slot.instance;
                     let mut attempt = Attempt { instance, begun: Some(Instant::now()) };
-                    let link = instance.connect(&port.way, client, &port.pools).await;
+                    let link = instance.connect(&port.upstream, client, &port.pools).await;
                     attempt.begun = None;
                     drop(attempt);
                     (link, slot)
                 });
             }
-            let (is_connecting, others) = (!attempts.is_empty(), wish.clone());
+            let (is_connecting, others) = (!attempts.is_empty(), selector.clone());
             let next = async {
                 if let Some(at) = next_at {
                     sleep_until(at).await;
                     newest.take().inspect(|slow| port.picker.skip(slow));
                 }
-                // Beside an attempt, the request waits for the connection and not for other requests.
+                // During an attempt, the request waits for the connection and not for other requests.
                 let queued = if is_connecting { &Cell::default() } else { &self.queued };
                 port.slot(&others, (self.begun, self.number), queued).await
             };
@@ -252,15 +252,15 @@ impl Exchange<'_> {
                     if let Ok(link) = link {
                         return Ok((link, slot));
                     }
-                    port.rest(&slot.instance);
-                    wish.except.retain(|it| *it != slot.instance.place());
+                    port.backoff(&slot.instance);
+                    selector.except.retain(|it| *it != slot.instance.place());
                     next_at = None;
                 }
-                () = sleep_until(deadline) => return Err(refusal(&wish)),
+                () = sleep_until(deadline) => return Err(refusal(&selector)),
                 next = next => match next {
                     Some(_) => slot = next,
                     None if is_connecting => next_at = Some(Instant::now() + NEXT_AFTER),
-                    None => return Err(refusal(&wish)),
+                    None => return Err(refusal(&selector)),
                 },
             }
         }

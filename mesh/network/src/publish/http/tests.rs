@@ -14,10 +14,10 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::publish::way::Destination;
-use crate::publish::{Faults, Front, Places, PortTraffic, Room, listen};
+use crate::publish::upstream::Destination;
+use crate::publish::{Capacity, Faults, Frontend, Places, PortTraffic, listen};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 type Stream = BufReader<TcpStream>;
 
@@ -28,7 +28,7 @@ struct Web {
     ports: Vec<PublishedView>,
     places: watch::Sender<Places>,
     traffic: Traffic,
-    _fronts: [Front; 2],
+    _frontends: [Frontend; 2],
 }
 
 fn place(ordinal: u8, address: SocketAddr, http: Option<Http>) -> PublishedView {
@@ -64,24 +64,25 @@ impl Web {
             .collect();
         let (address, places) = (listener.local_addr().unwrap(), watch::Sender::default());
         let traffic = Traffic::of_ports(places.subscribe());
-        let room = Room { traffic: traffic.clone(), ..Room::new(256) };
-        let _fronts =
+        let capacity = Capacity { traffic: traffic.clone(), ..Capacity::new(256) };
+        let _frontends =
             [(Protocol::Tcp, Some(listener)), (Protocol::Udp, None)].map(|(it, listener)| {
-                let way = Way::new(Destination::of(&ports[0], it), places.subscribe(), None);
-                Front::open(
+                let upstream =
+                    Upstream::new(Destination::of(&ports[0], it), places.subscribe(), None);
+                Frontend::open(
                     (address.port(), address.ip(), it),
                     listener,
-                    way,
+                    upstream,
                     Faults::default(),
-                    &room,
+                    &capacity,
                 )
             });
-        let web = Self { address, instances, ports, places, traffic, _fronts };
-        web.tell(&Vec::from_iter(0..count));
+        let web = Self { address, instances, ports, places, traffic, _frontends };
+        web.set_routes(&Vec::from_iter(0..count));
         web
     }
 
-    fn tell(&self, up: &[u8]) {
+    fn set_routes(&self, up: &[u8]) {
         let up = up.iter().map(|it| PublicKey([*it; 32]));
         self.places.send_replace(Places::new(self.ports.clone(), up));
     }
@@ -96,7 +97,7 @@ impl Web {
     async fn accept(&self) -> (Stream, usize) {
         let all =
             futures::future::select_all(self.instances.iter().map(|it| Box::pin(it.accept())));
-        let (accepted, ordinal, _) = timeout(PATIENCE, all).await.unwrap();
+        let (accepted, ordinal, _) = timeout(TIMEOUT, all).await.unwrap();
         (BufReader::new(accepted.unwrap().0), ordinal)
     }
 
@@ -110,7 +111,7 @@ impl Web {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(PATIENCE, counted).await.unwrap();
+        timeout(TIMEOUT, counted).await.unwrap();
     }
 }
 
@@ -129,7 +130,7 @@ async fn send(to: &mut Stream, text: &str) {
 async fn read_until(from: &mut Stream, end: &str) -> String {
     let mut text = String::new();
     while !text.ends_with(end) {
-        assert!(timeout(PATIENCE, from.read_line(&mut text)).await.unwrap().unwrap() > 0, "{text}");
+        assert!(timeout(TIMEOUT, from.read_line(&mut text)).await.unwrap().unwrap() > 0, "{text}");
     }
     text
 }
@@ -143,7 +144,7 @@ async fn status(from: &mut Stream) -> u16 {
 }
 
 async fn rest(from: &mut Stream) -> io::Result<usize> {
-    timeout(PATIENCE, from.read_to_end(&mut Vec::new())).await.unwrap()
+    timeout(TIMEOUT, from.read_to_end(&mut Vec::new())).await.unwrap()
 }
 
 #[tokio::test]
@@ -218,7 +219,7 @@ async fn a_connection_is_used_again_only_for_the_same_address() {
 async fn latency_avoids(answer: Option<&'static str>) -> Web {
     let mut web = Web::new(2, Some(0));
     web.ports.iter_mut().for_each(|it| it.scope.weighing = Weighing::By(Policy::Latency));
-    web.tell(&[0, 1]);
+    web.set_routes(&[0, 1]);
     for (listener, is_good) in web.instances.drain(..).zip([true, false]) {
         tokio::spawn(async move {
             while let Ok((server, _)) = listener.accept().await {
@@ -250,7 +251,7 @@ async fn latency_avoids(answer: Option<&'static str>) -> Web {
             sleep(Duration::from_millis(100)).await;
         }
     };
-    timeout(2 * PATIENCE, avoided).await.unwrap();
+    timeout(2 * TIMEOUT, avoided).await.unwrap();
     web
 }
 
@@ -264,7 +265,7 @@ async fn an_instance_that_fails_fast_or_hangs_gets_fewer_requests() {
 }
 
 #[tokio::test]
-async fn a_full_queue_of_one_shard_leaves_room_for_the_others() {
+async fn a_full_queue_of_one_shard_leaves_capacity_for_the_others() {
     let web = Web::new(2, Some(1));
     let (mut clients, mut servers) = (Vec::new(), Vec::new());
     for shard in 0..2 {
@@ -289,10 +290,10 @@ async fn an_attempt_without_an_answer_is_a_failure_and_no_time_in_the_queue() {
     // A listener whose backlog is full ignores further connections.
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
-    let deaf = socket.listen(0).unwrap();
-    let _backlog = TcpStream::connect(deaf.local_addr().unwrap()).await.unwrap();
-    web.ports[0] = place(0, deaf.local_addr().unwrap(), Some(Http::default()));
-    web.tell(&[0]);
+    let unresponsive = socket.listen(0).unwrap();
+    let _backlog = TcpStream::connect(unresponsive.local_addr().unwrap()).await.unwrap();
+    web.ports[0] = place(0, unresponsive.local_addr().unwrap(), Some(Http::default()));
+    web.set_routes(&[0]);
     let client = web.client(GET).await;
     sleep(Duration::from_secs(2)).await;
     drop(client);
@@ -347,7 +348,7 @@ async fn an_instance_that_withdraws_finishes_its_request_and_a_shard_is_waited_f
     assert_eq!(ordinal, 1);
     head(&mut server).await;
     let target = web.ports[1].target.take();
-    web.tell(&[0, 1]);
+    web.set_routes(&[0, 1]);
     let mut waiting = web.client(&get_with("Hedgerow-Shard: 1")).await;
     let _other = web.client(GET).await;
     let (_at_other, ordinal) = web.accept().await;
@@ -360,7 +361,7 @@ async fn an_instance_that_withdraws_finishes_its_request_and_a_shard_is_waited_f
     let mut silent = Vec::new();
     for epoch in [2, 3] {
         web.ports[1].target = target.clone().map(|it| Target { epoch, ..it });
-        web.tell(&[0, 1]);
+        web.set_routes(&[0, 1]);
         let (mut server, _) = web.accept().await;
         assert!(head(&mut server).await.contains("Shard: 1"));
         silent.push(server);
@@ -386,12 +387,12 @@ async fn connections_and_datagrams_are_counted_until_their_port_is_gone() {
     let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     for _ in 0..2 {
         client.send_to(&[0; 10], web.address).await.unwrap();
-        let (_, from) = timeout(PATIENCE, server.recv_from(&mut [0; 10])).await.unwrap().unwrap();
+        let (_, from) = timeout(TIMEOUT, server.recv_from(&mut [0; 10])).await.unwrap().unwrap();
         server.send_to(&[0; 100], from).await.unwrap();
-        timeout(PATIENCE, client.recv(&mut [0; 100])).await.unwrap().unwrap();
+        timeout(TIMEOUT, client.recv(&mut [0; 100])).await.unwrap().unwrap();
     }
     assert_eq!(counts(&web), [2, 24, 206]);
     web.ports.clear();
-    web.tell(&[0]);
+    web.set_routes(&[0]);
     assert_eq!(web.traffic.read(), []);
 }

@@ -23,14 +23,14 @@ pub(super) struct Pieces {
     reading: Reading,
     /// The part of a piece that the stream has not taken yet.
     unsent: Vec<u8>,
-    has_said_end: bool,
+    has_sent_end: bool,
 }
 
 #[derive(Clone, Copy)]
 enum Reading {
     /// The length of the next piece, and how many of its bytes have come.
     Length([u8; 2], usize),
-    /// So many bytes of a piece are left.
+    /// This many bytes of a piece are left.
     Piece(usize),
     Ended,
 }
@@ -46,7 +46,7 @@ impl From<Server> for Wire {
                 stream,
                 reading: Reading::Length([0; 2], 0),
                 unsent: Vec::new(),
-                has_said_end: false,
+                has_sent_end: false,
             })),
         }
     }
@@ -103,7 +103,7 @@ impl Pieces {
     }
 
     fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !std::mem::replace(&mut self.has_said_end, true) {
+        if !std::mem::replace(&mut self.has_sent_end, true) {
             self.unsent.extend([0, 0]);
         }
         self.poll_unsent(cx)

@@ -1,4 +1,4 @@
-//! The agent's side of a supervisor's door: tells it the neighbours, and carries the calls of its containers.
+//! The agent's side of the supervisor socket: sends the list of neighbours, and forwards the connections of the containers.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,17 +12,19 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::way;
-use crate::publish::door::{Answer, Descriptions, Door, Outgoing, Seen, Wish};
+use super::upstream;
+use crate::publish::supervisor_socket::{
+    Answer, Descriptions, Operation, Outgoing, Seen, SupervisorSocket,
+};
 use crate::publish::{Picker, Task, Tunnels, tcp, udp};
 
-/// The pause after the first look for a supervisor, or the first failed question. Each further pause is twice as long.
-const LOOK_SOON: Duration = Duration::from_millis(25);
-/// The longest pause between two looks for a supervisor. Its name server waits for the first news.
-const LOOK_LATE: Duration = Duration::from_millis(400);
+/// The pause after the first poll for a supervisor, or the first failed request. Each further pause is twice as long.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
+/// The longest pause between two polls for a supervisor. Its name server waits for the first list of neighbours.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(400);
 /// The longest time between two questions for the descriptions of a neighbour. Its health changes without a report.
 const DESCRIBE_AGAIN: Duration = Duration::from_secs(2);
-/// The most bytes of the descriptions of all neighbours. They must fit into a frame of the door.
+/// The maximum number of bytes of the descriptions of all neighbours. They must fit into a frame of the supervisor socket.
 const DESCRIBED_BYTES_MAX: usize = 8 << 20;
 
 type Described = watch::Sender<BTreeMap<String, Descriptions>>;
@@ -30,36 +32,38 @@ type Described = watch::Sender<BTreeMap<String, Descriptions>>;
 /// Serves each supervisor that the instance has on this board.
 pub(super) async fn serve(tunnels: Arc<Tunnels>, instance: String) {
     let Some(folder) = (tunnels.local.folders)(&instance) else { return };
-    let (mut pause, mut all) = (LOOK_SOON, tunnels.neighbours.all.subscribe());
+    let (mut pause, mut all) = (POLL_INTERVAL_MIN, tunnels.neighbours.all.subscribe());
     loop {
-        if let Ok(Some(Answer { value, door, .. })) =
-            Door::ask(&folder, &instance, Wish::Join).await
+        if let Ok(Some(Answer { value, supervisor_socket, .. })) =
+            SupervisorSocket::ask(&folder, &instance, Operation::Join).await
         {
-            let _ended =
-                tokio::try_join!(tell(&tunnels, &instance, &door, value), carry(&tunnels, &door));
-            pause = LOOK_SOON;
+            let _ended = tokio::try_join!(
+                send_neighbours(&tunnels, &instance, &supervisor_socket, value),
+                carry(&tunnels, &supervisor_socket)
+            );
+            pause = POLL_INTERVAL_MIN;
         }
         // The start of an instance is a change, too.
         pause = match timeout(pause, all.changed()).await {
-            Ok(_) => LOOK_SOON,
-            Err(_) => (pause * 2).min(LOOK_LATE),
+            Ok(_) => POLL_INTERVAL_MIN,
+            Err(_) => (pause * 2).min(POLL_INTERVAL_MAX),
         };
     }
 }
 
 /// Tells the supervisor each change of its neighbours.
-async fn tell(
+async fn send_neighbours(
     tunnels: &Arc<Tunnels>,
     instance: &str,
-    door: &Door,
+    supervisor_socket: &SupervisorSocket,
     describes: bool,
 ) -> io::Result<()> {
     let (mut all, described) = (tunnels.neighbours.all.subscribe(), Described::default());
-    let (mut descriptions, mut askers, mut told) = (described.subscribe(), BTreeMap::new(), None);
+    let (mut descriptions, mut pollers, mut sent) = (described.subscribe(), BTreeMap::new(), None);
     loop {
         let near = near(&all.borrow_and_update(), instance);
         let is_near = |name: &String| near.iter().any(|it| it.instance == *name);
-        askers.retain(|name, _| is_near(name));
+        pollers.retain(|name, _| is_near(name));
         described.send_if_modified(|known| {
             known.retain(|name, _| is_near(name));
             false
@@ -67,7 +71,7 @@ async fn tell(
         for other in near.iter().filter(|it| describes && it.process_ports.is_none()) {
             let names = (instance.to_owned(), other.instance.clone());
             let ask = || Task::spawn(describe(tunnels.clone(), names, described.clone()));
-            askers.entry(other.instance.clone()).or_insert_with(ask);
+            pollers.entry(other.instance.clone()).or_insert_with(ask);
         }
         let known = descriptions.borrow_and_update().clone();
         let seen = |it: Neighbour| Seen {
@@ -79,9 +83,9 @@ async fn tell(
             service: it.service,
         };
         let seen = Some(near.into_iter().map(seen).collect::<Vec<_>>());
-        if seen != told {
-            door.send(&seen, None).await?;
-            told = seen;
+        if seen != sent {
+            supervisor_socket.send(&seen, None).await?;
+            sent = seen;
         }
         tokio::select! {
             changed = all.changed() => changed.map_err(io::Error::other)?,
@@ -100,9 +104,9 @@ fn near(all: &[Neighbour], instance: &str) -> Vec<Neighbour> {
 
 /// Keeps the descriptions of one neighbour current. It asks often after each start or move of the neighbour.
 async fn describe(tunnels: Arc<Tunnels>, (own, other): (String, String), described: Described) {
-    let (mut way, mut pause) = (way(&tunnels, other.clone(), None), LOOK_SOON);
+    let (mut upstream, mut pause) = (upstream(&tunnels, other.clone(), None), POLL_INTERVAL_MIN);
     loop {
-        let route = way.routes().pop();
+        let route = upstream.routes().pop();
         let ask = async {
             let Some(route) = &route else { return std::future::pending().await };
             if let Ok(descriptions) = tunnels.describe(&own, route).await {
@@ -112,12 +116,12 @@ async fn describe(tunnels: Arc<Tunnels>, (own, other): (String, String), describ
         };
         pause = tokio::select! {
             () = ask => (pause * 2).min(DESCRIBE_AGAIN),
-            () = way.moved(route.as_ref()) => LOOK_SOON,
+            () = upstream.moved(route.as_ref()) => POLL_INTERVAL_MIN,
         };
     }
 }
 
-/// Keeps the descriptions of a neighbour if they are news, and fit. Returns whether `known` has changed.
+/// Keeps the descriptions of a neighbour if they have changed, and fit. Returns whether `known` has changed.
 fn keep(known: &mut BTreeMap<String, Descriptions>, instance: &str, new: Descriptions) -> bool {
     if known.get(instance) == Some(&new) {
         return false;
@@ -128,29 +132,30 @@ fn keep(known: &mut BTreeMap<String, Descriptions>, instance: &str, new: Descrip
     had || fits
 }
 
-/// Carries the calls that the supervisor hands over. A call for which there is no room is closed.
-async fn carry(tunnels: &Arc<Tunnels>, door: &Door) -> io::Result<()> {
+/// Carries the calls that the supervisor hands over. A call for which there is no capacity is closed.
+async fn carry(tunnels: &Arc<Tunnels>, supervisor_socket: &SupervisorSocket) -> io::Result<()> {
     let mut calls = JoinSet::new();
     let error = loop {
-        let (Outgoing { instance, visit, datagrams }, socket) = match door.receive().await {
-            Ok(received) => received,
-            Err(error) => break error,
-        };
+        let (Outgoing { instance, visit, datagrams }, socket) =
+            match supervisor_socket.receive().await {
+                Ok(received) => received,
+                Err(error) => break error,
+            };
         while calls.try_join_next().is_some() {}
         let Some(socket) = socket else { continue };
-        let (way, tunnels) = (way(tunnels, instance, Some(visit)), tunnels.clone());
+        let (upstream, tunnels) = (upstream(tunnels, instance, Some(visit)), tunnels.clone());
         calls.spawn(async move {
             if let Some(first) = datagrams {
-                udp::forward(UdpSocket::from_std(socket.into())?, &first, way).await?;
+                udp::forward(UdpSocket::from_std(socket.into())?, &first, upstream).await?;
             } else {
                 let client = TcpStream::from_std(socket.into())?;
                 let _place = tunnels.calls.try_acquire().map_err(io::Error::other)?;
-                tcp::forward(client, way, &Picker::default(), &Default::default()).await;
+                tcp::forward(client, upstream, &Picker::default(), &Default::default()).await;
             }
             io::Result::Ok(())
         });
     };
-    // The last bytes of a container that has ended may still be on their way. The calls end by themselves.
+    // The last bytes of a container that has ended may still be in flight. The calls end by themselves.
     calls.detach_all();
     Err(error)
 }

@@ -1,34 +1,40 @@
-//! A process has no network of its own. It reaches each port that it `uses` at an entrance on loopback.
+//! A process has no network of its own. It reaches each port that it `uses` at a local proxy on loopback.
 
 use std::sync::Arc;
 
 use hedgerow_core::interface::neighbours::Neighbour;
 use hedgerow_core::service::networks::{Member, Protocol, entrance};
 
-use super::way;
-use crate::publish::door::Visit;
-use crate::publish::way::Destination;
-use crate::publish::{Faults, Front, Tunnels};
+use super::upstream;
+use crate::publish::supervisor_socket::Visit;
+use crate::publish::upstream::Destination;
+use crate::publish::{Faults, Frontend, Tunnels};
 
-/// Keeps the entrance open while a neighbour has the name.
+/// Keeps the local proxy open while a neighbour has the name.
 pub(super) async fn serve(tunnels: Arc<Tunnels>, instance: String, (name, port): (String, u16)) {
     let at = entrance(&instance, (&name, port));
     let mut all = tunnels.neighbours.all.subscribe();
     let mut found = None;
-    let mut fronts = Vec::new();
+    let mut frontends = Vec::new();
     loop {
         let now = find(&all.borrow_and_update(), &instance, (&name, port));
         if now != found {
-            fronts.clear();
+            frontends.clear();
             found = now;
             if let Some((service, visit)) = found.clone() {
-                let mut way = way(&tunnels, String::new(), Some(visit));
-                way.to = Destination::Neighbour(service);
+                let mut upstream = upstream(&tunnels, String::new(), Some(visit));
+                upstream.to = Destination::Neighbour(service);
                 let open = |protocol| {
                     let socket = (at.port(), (*at.ip()).into(), protocol);
-                    Front::open(socket, None, way.clone(), Faults::default(), &tunnels.room)
+                    Frontend::open(
+                        socket,
+                        None,
+                        upstream.clone(),
+                        Faults::default(),
+                        &tunnels.capacity,
+                    )
                 };
-                fronts.extend([Protocol::Tcp, Protocol::Udp].map(open));
+                frontends.extend([Protocol::Tcp, Protocol::Udp].map(open));
             }
         }
         if all.changed().await.is_err() {

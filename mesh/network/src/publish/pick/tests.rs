@@ -56,7 +56,7 @@ async fn client(picker: &Picker, all: &[Fake]) -> (Result<Fake, Option<Fake>>, V
     (ended.map(|((), winner)| winner), tried.take())
 }
 
-/// How often each instance is tried for so many clients.
+/// How often each instance is tried for this many clients.
 async fn tries(picker: &Picker, all: &[Fake], clients: usize) -> Vec<usize> {
     let mut tried = Vec::new();
     for _ in 0..clients {
@@ -129,7 +129,7 @@ impl Choice for Weighed {
     }
 }
 
-fn by_hand<const N: usize>(weights: [u8; N]) -> Vec<Weighed> {
+fn manual_weights<const N: usize>(weights: [u8; N]) -> Vec<Weighed> {
     (0..).zip(weights).map(|(at, weight)| Weighed(at, Weighing::Manual(weight))).collect()
 }
 
@@ -146,7 +146,7 @@ fn pass(picker: &Picker, time: Duration) {
     state.weights.age(state.cpu.as_deref(), time);
 }
 
-/// Lets so many steps pass, each with one client. Returns the share of the second instance.
+/// Lets this many steps pass, each with one client. Returns the share of the second instance.
 fn share_after(steps: u32, picker: &Picker, all: &[Weighed], measure: impl Fn()) -> f64 {
     for _ in 0..steps {
         measure();
@@ -159,14 +159,14 @@ fn share_after(steps: u32, picker: &Picker, all: &[Weighed], measure: impl Fn())
 #[test]
 fn weights_by_hand_give_smooth_turns_and_count_at_once() {
     let picker = picker();
-    turns(&picker, &by_hand([255, 1, 100]), 5);
-    assert_eq!(turns(&picker, &by_hand([1, 2, 4]), 14), [2, 1, 2, 0, 2, 1, 2].repeat(2));
-    assert_eq!(picker.shares(&by_hand([1, 0, 3])), [0.25, 0.0, 0.75]);
+    turns(&picker, &manual_weights([255, 1, 100]), 5);
+    assert_eq!(turns(&picker, &manual_weights([1, 2, 4]), 14), [2, 1, 2, 0, 2, 1, 2].repeat(2));
+    assert_eq!(picker.shares(&manual_weights([1, 0, 3])), [0.25, 0.0, 0.75]);
 }
 
 #[tokio::test]
 async fn a_drained_instance_gets_clients_only_while_no_other_one_serves() {
-    let (picker, all) = (picker(), by_hand([0, 1]));
+    let (picker, all) = (picker(), manual_weights([0, 1]));
     let tried = RefCell::new(Vec::new());
     let refuse = async |it: Weighed| {
         tried.borrow_mut().push(it.0);
@@ -178,7 +178,7 @@ async fn a_drained_instance_gets_clients_only_while_no_other_one_serves() {
 }
 
 #[test]
-fn a_slow_instance_gets_less_until_the_figures_are_stale() {
+fn a_slow_instance_gets_less_until_the_metrics_are_stale() {
     let (picker, all) = (picker(), by(Policy::Latency));
     let measure = || {
         picker.observe(all[0].place(), Duration::from_millis(5));

@@ -16,32 +16,32 @@ use super::{Choice, Place};
 
 /// The time between two steps of the weights.
 pub(super) const STEP: Duration = Duration::from_secs(2);
-/// An older figure counts as missing.
+/// An older metric counts as missing.
 pub(super) const FRESH: Duration = Duration::from_secs(20);
 
 /// A value, and when it was measured.
-type Figure = (u32, Instant);
+type Metric = (u32, Instant);
 
 /// The free CPU of boards. Pickers say which boards they need, and the agent asks those.
 #[derive(Debug, Default)]
 pub struct FreeCpu {
-    millicores: Mutex<BTreeMap<NodeId, Figure>>,
+    millicores: Mutex<BTreeMap<NodeId, Metric>>,
     wanted: Mutex<BTreeSet<NodeId>>,
     wake: Notify,
 }
 
 impl FreeCpu {
-    /// Waits until new figures are needed, and returns the boards. There is one caller at a time.
+    /// Waits until new metrics are needed, and returns the boards. There is one caller at a time.
     pub async fn wanted(&self) -> BTreeSet<NodeId> {
         self.wake.notified().await;
         std::mem::take(&mut lock(&self.wanted))
     }
 
-    /// Takes the free CPU of a board in thousandths of a core, and the age of that figure. None: it is not known.
-    pub fn set(&self, board: NodeId, figure: Option<(u32, Duration)>) {
+    /// Takes the free CPU of a board in thousandths of a core, and the age of that metric. None: it is not known.
+    pub fn set(&self, board: NodeId, metric: Option<(u32, Duration)>) {
         let (mut all, now) = (lock(&self.millicores), Instant::now());
-        all.retain(|known, figure| *known != board && fresh(figure, now).is_some());
-        all.extend(figure.and_then(|(free, age)| Some((board, (free, now.checked_sub(age)?)))));
+        all.retain(|known, metric| *known != board && fresh(metric, now).is_some());
+        all.extend(metric.and_then(|(free, age)| Some((board, (free, now.checked_sub(age)?)))));
     }
 
     fn want(&self, boards: BTreeSet<NodeId>) {
@@ -74,7 +74,7 @@ struct Instance {
     /// The sum and the number of the latencies since the last step.
     measured: (Duration, u32),
     /// Microseconds.
-    latency: Option<Figure>,
+    latency: Option<Metric>,
 }
 
 impl Weights {
@@ -107,19 +107,19 @@ impl Weights {
         let boards: BTreeSet<NodeId> = self.instances.keys().map(|place| place.1).collect();
         let cpu = cpu.filter(|_| policy == Policy::Cpu && boards.len() > 1);
         let since = self.stepped.replace(now).unwrap_or(now);
-        let figure = |(place, it): (&Place, &mut Instance)| {
+        let metric = |(place, it): (&Place, &mut Instance)| {
             let (sum, count) = std::mem::take(&mut it.measured);
             if let Some(mean) = sum.checked_div(count) {
                 it.latency = Some((mean.as_micros().try_into().unwrap_or(u32::MAX), since));
             }
-            let figure = match policy {
+            let metric = match policy {
                 Policy::Latency => it.latency.and_then(|it| fresh(&it, now)),
                 _ => cpu.and_then(|cpu| cpu.of(&place.1, now)),
             };
-            (it.level, figure)
+            (it.level, metric)
         };
-        let figures: Vec<_> = self.instances.iter_mut().map(figure).collect();
-        for (instance, level) in self.instances.values_mut().zip(weights::step(policy, &figures)) {
+        let metrics: Vec<_> = self.instances.iter_mut().map(metric).collect();
+        for (instance, level) in self.instances.values_mut().zip(weights::step(policy, &metrics)) {
             instance.level = level;
         }
         if let Some(cpu) = cpu {
@@ -139,19 +139,19 @@ impl Weights {
         known.map(|it| it.level).unwrap_or_default().weight()
     }
 
-    /// Smooth weighted round robin, as in nginx: each instance gains its weight, and the richest one pays for all. So the turns of
-    /// an instance are spread evenly. Returns the index of that instance in `all`.
+    /// Smooth weighted round robin, as in nginx: each instance gains its weight, and the one with the most credit loses the sum of
+    /// all weights. So the turns of an instance are spread evenly. Returns the index of that instance in `all`.
     pub(super) fn turn(&mut self, all: impl Iterator<Item = (Place, u32)>) -> usize {
-        let (mut total, mut richest) = (0, None::<(i64, usize, Place)>);
+        let (mut total, mut most_credit) = (0, None::<(i64, usize, Place)>);
         for (at, (place, weight)) in all.enumerate() {
             let credit = &mut self.instances.entry(place).or_default().credit;
             *credit += i64::from(weight);
             total += i64::from(weight);
-            if richest.is_none_or(|(most, ..)| *credit > most) {
-                richest = Some((*credit, at, place));
+            if most_credit.is_none_or(|(most, ..)| *credit > most) {
+                most_credit = Some((*credit, at, place));
             }
         }
-        let Some((_, at, place)) = richest else { return 0 };
+        let Some((_, at, place)) = most_credit else { return 0 };
         self.instances.entry(place).or_default().credit -= total;
         at
     }
@@ -178,7 +178,7 @@ fn is_within(at: Option<Instant>, time: Duration, now: Instant) -> bool {
     at.is_some_and(|at| now < at + time)
 }
 
-fn fresh((value, at): &Figure, now: Instant) -> Option<u32> {
+fn fresh((value, at): &Metric, now: Instant) -> Option<u32> {
     is_within(Some(*at), FRESH, now).then_some(*value)
 }
 

@@ -49,11 +49,12 @@ impl Paced {
         let ((inbox, to_inbox), (outbox, from_outbox)) =
             (duplex(INBOX_BYTES), duplex(DATA_BYTES_MAX));
         tokio::spawn(async move {
-            let ((from, to), (tell, told)) = (stream.split(), watch::channel(Arrived::default()));
-            let mut inwards = pin!(receive(from, to_inbox, tell));
+            let ((from, to), (report, reported)) =
+                (stream.split(), watch::channel(Arrived::default()));
+            let mut inwards = pin!(receive(from, to_inbox, report));
             tokio::select! {
                 _ = &mut inwards => {}
-                _ = send(from_outbox, to, told) => drop(timeout(CLOSE_MAX, inwards).await),
+                _ = send(from_outbox, to, reported) => drop(timeout(CLOSE_MAX, inwards).await),
             }
         });
         Self { inbox, outbox }
@@ -82,10 +83,10 @@ async fn send(
     mut arrived: watch::Receiver<Arrived>,
 ) -> io::Result<()> {
     let mut pace = Pace::between(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
-    let (mut piece, mut told) = (vec![0; RECEIPT_BYTES + DATA_BYTES_MAX], 0);
+    let (mut piece, mut reported) = (vec![0; RECEIPT_BYTES + DATA_BYTES_MAX], 0);
     loop {
         let length = tokio::select! {
-            read = outbox.read(&mut piece[RECEIPT_BYTES..]), if pace.room() > 0 => match read? {
+            read = outbox.read(&mut piece[RECEIPT_BYTES..]), if pace.available() > 0 => match read? {
                 0 => return to.close().await,
                 length => length,
             },
@@ -95,10 +96,10 @@ async fn send(
         pace.on_consumed(there, now_ns()).map_err(|_| io::ErrorKind::InvalidData)?;
         if length > 0 {
             pace.on_sent(length as u64, now_ns());
-        } else if here == told {
+        } else if here == reported {
             continue;
         }
-        told = here;
+        reported = here;
         piece[..RECEIPT_BYTES].copy_from_slice(&here.to_le_bytes());
         pieces::write(&mut to, &piece[..RECEIPT_BYTES + length]).await?;
     }

@@ -1,7 +1,7 @@
 //! The bytes of one client in a tunnel: pieces, each with its length (u16, little endian) in front.
 //!
-//! For UDP, a piece is a datagram. For TCP, an empty piece is the end of one direction: a Yamux stream that breaks looks
-//! like one that ends, and a client must not take half an answer for a whole one.
+//! For UDP, a piece is a datagram. For TCP, an empty piece is the end of one direction: a Yamux stream that breaks looks like one
+//! that ends, and a client must not mistake a truncated response for a complete one.
 
 use std::io;
 

@@ -13,13 +13,13 @@ use yamux::{Config, Connection, Mode};
 use super::paced::Paced;
 use crate::swarm::{BulkStream, Carrier, Swarm};
 
-/// The most clients at once, over TCP and UDP. Further ones wait.
+/// The maximum number of clients at once, over TCP and UDP. Further ones wait.
 const CLIENTS_MAX: usize = super::CONNECTIONS_MAX + super::DATAGRAM_CLIENTS_MAX;
 /// The same towards a board of wire version 3.
 const OLD_CLIENTS_MAX: usize = 256;
-/// Yamux ends the whole session at its limit, and the other end forgets a stream a moment later. So there is room.
+/// Yamux ends the whole session at its limit, and the other end forgets a stream a moment later. So this limit has a margin.
 const STREAMS_MAX: usize = CLIENTS_MAX + 512;
-/// Each stream has a window of 256 KiB. Fast ones may share so many bytes more.
+/// Each stream has a window of 256 KiB. Fast ones may share this many bytes more.
 const EXTRA_WINDOW_BYTES: usize = 4 << 20;
 /// A session without clients ends after this time.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -28,7 +28,7 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(super) struct Session {
     requests: mpsc::Sender<oneshot::Sender<yamux::Stream>>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     carrier: Option<Carrier>,
 }
 
@@ -44,12 +44,12 @@ impl Session {
     pub(super) fn start(swarm: Swarm, node: NodeId, is_old: bool) -> Self {
         let clients = if is_old { OLD_CLIENTS_MAX } else { CLIENTS_MAX };
         let (requests, mut inbox) = mpsc::channel::<oneshot::Sender<_>>(clients);
-        let (room, carrier) = (Arc::new(Semaphore::new(clients)), swarm.carrier(&node));
-        let session = Self { requests, room: room.clone(), carrier };
+        let (capacity, carrier) = (Arc::new(Semaphore::new(clients)), swarm.carrier(&node));
+        let session = Self { requests, capacity: capacity.clone(), carrier };
         tokio::spawn(async move {
             let Ok(stream) = swarm.open_tunnel(node).await else { return };
             let mut muxer = Connection::new(Paced::new(stream), config(), Mode::Client);
-            let (mut look, mut used) = (interval(Duration::from_secs(1)), Instant::now());
+            let (mut check, mut used) = (interval(Duration::from_secs(1)), Instant::now());
             loop {
                 tokio::select! {
                     // This drives all streams. The other end opens none.
@@ -61,8 +61,8 @@ impl Session {
                             let _taken_or_gone = request.send(stream);
                         }
                     }
-                    now = look.tick() => {
-                        if room.available_permits() < clients {
+                    now = check.tick() => {
+                        if capacity.available_permits() < clients {
                             used = now;
                         } else if now > used + IDLE_MAX || swarm.carrier(&node) != carrier {
                             let closed = poll_fn(|cx| muxer.poll_close(cx));
@@ -83,7 +83,7 @@ impl Session {
     }
 
     pub(super) async fn open(&self) -> io::Result<Stream> {
-        let place = self.room.clone().acquire_owned().await.map_err(io::Error::other)?;
+        let place = self.capacity.clone().acquire_owned().await.map_err(io::Error::other)?;
         let (request, answer) = oneshot::channel();
         self.requests.send(request).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
         Ok(Stream { bytes: answer.await.map_err(io::Error::other)?, _place: place, memory: None })

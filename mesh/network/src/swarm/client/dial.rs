@@ -30,7 +30,7 @@ use crate::swarm::gate::{why_not_dialled, without_peer};
 use crate::swarm::protocol::{Ask, Protocol};
 use crate::swarm::{DIAL_ADDRESSES_MAX, key, lookup, transport};
 
-/// On a LAN, QUIC waits so long. The kernel closes a TCP connection when either process is killed, and refuses one at once.
+/// On a LAN, QUIC waits this long. The kernel closes a TCP connection when either process is killed, and refuses one at once.
 const TCP_HEAD_START: Duration = Duration::from_millis(150);
 
 /// Why a client has no line to a board.

@@ -18,7 +18,7 @@ use tokio::time::{Sleep, sleep};
 use super::{Bucket, Rate};
 
 const REFUSALS: Rate = Rate { per_second: 4, burst: 8 };
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(in crate::swarm) struct Backoff<T> {
     inner: Boxed<T>,
@@ -42,7 +42,10 @@ impl<T> Backoff<T> {
                 self.refused.fetch_sub(1, Ordering::Relaxed);
             } else {
                 ready!(
-                    self.pause.get_or_insert_with(|| Box::pin(sleep(LOOK_AGAIN))).as_mut().poll(cx)
+                    self.pause
+                        .get_or_insert_with(|| Box::pin(sleep(POLL_INTERVAL)))
+                        .as_mut()
+                        .poll(cx)
                 );
                 self.pause = None;
             }

@@ -110,7 +110,7 @@ impl StreamMuxer for FewStreams {
     ) -> Poll<io::Result<SubstreamBox>> {
         let stream = ready!(self.inner.poll_inbound_unpin(cx))?;
         let peer = self.node.and_then(|node| self.hub.peer(&node));
-        if self.left > 0 || peer.is_some_and(|peer| peer.standing().admitted) {
+        if self.left > 0 || peer.is_some_and(|peer| peer.peer_status().admitted) {
             self.left = self.left.saturating_sub(1);
             return Poll::Ready(Ok(stream));
         }

@@ -1,7 +1,7 @@
-//! Shares the places for incoming handshakes among their sources.
+//! Shares the slots for incoming handshakes among their sources.
 //!
-//! If a full board refused the newest handshake, a few silent sockets would keep all members out. So a newcomer
-//! takes the place of the busiest source's oldest handshake.
+//! If a full board refused the newest handshake, a few silent sockets would keep all members out. So a newcomer takes the slot of
+//! the busiest source's oldest handshake.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ struct Handshake {
     place: oneshot::Sender<()>,
 }
 
-/// Resolves when the handshake has lost its place. Dropping it frees the place.
+/// Resolves when the handshake has lost its slot. Dropping it frees the slot.
 pub(super) type Place = oneshot::Receiver<()>;
 
 impl Handshakes {
@@ -34,8 +34,8 @@ impl Handshakes {
             false => Some(self.displaced_by(source, now)?),
         };
         if self.buckets.len() >= SOURCES_MAX && !self.buckets.contains_key(&source) {
-            let calmest = *self.buckets.iter().min_by_key(|(_, bucket)| **bucket)?.0;
-            self.buckets.remove(&calmest);
+            let least_active = *self.buckets.iter().min_by_key(|(_, bucket)| **bucket)?.0;
+            self.buckets.remove(&least_active);
         }
         if !self.buckets.entry(source).or_default().take(RATE, 1, now) {
             return None;

@@ -23,14 +23,14 @@ const HEAD_START: Duration = Duration::from_millis(200);
 const HEAD_START_PUBLIC: Duration = Duration::from_secs(2);
 /// The pause after a relay has refused, times the number of tries. The peer may be about to make its reservation.
 const REFUSED_PAUSE: Duration = Duration::from_millis(200);
-/// The next relay is tried if one is silent for so long.
+/// The next relay is tried if one is silent for this long.
 const SILENT_PAUSE: Duration = Duration::from_secs(3);
 /// How long relays are tried.
 const ATTEMPT_MAX: Duration = Duration::from_secs(8);
 
 /// Why a peer is dialled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Motive {
+pub(super) enum DialReason {
     /// The core wants a link.
     Link,
     /// The connection is silent. It goes through this relay, or through none.
@@ -43,7 +43,7 @@ pub(super) enum Motive {
     Quic,
 }
 
-/// All dials that are under way.
+/// All dials that are in progress.
 #[derive(Default)]
 pub(super) struct Dials {
     attempts: BTreeMap<NodeId, Attempt>,
@@ -52,7 +52,7 @@ pub(super) struct Dials {
     /// Peers whose silent connection was replaced since the last tick.
     replaced: Vec<NodeId>,
     /// At most one for each peer, so a silent DNS server holds only few threads.
-    lookups: BTreeMap<NodeId, (Motive, Lookup)>,
+    lookups: BTreeMap<NodeId, (DialReason, Lookup)>,
 }
 
 /// The addresses of a peer that have a DNS name.
@@ -63,7 +63,7 @@ enum Lookup {
 }
 
 struct Attempt {
-    motive: Motive,
+    dial_reason: DialReason,
     begun: Instant,
     until: Instant,
     circuits: u32,
@@ -73,26 +73,26 @@ struct Attempt {
 
 struct Pending {
     peer: NodeId,
-    motive: Motive,
+    dial_reason: DialReason,
     /// Empty for a dial through a relay.
     direct: Vec<Multiaddr>,
 }
 
 impl Dials {
-    /// Begins an attempt, unless an equal one is under way.
+    /// Begins an attempt, unless an equal one is in progress.
     pub(super) fn start(
         &mut self,
         swarm: &mut Swarm<Behaviour>,
         peer: NodeId,
         addresses: &[String],
-        motive: Motive,
+        dial_reason: DialReason,
     ) {
-        if self.attempts.get(&peer).is_some_and(|attempt| attempt.motive == motive) {
+        if self.attempts.get(&peer).is_some_and(|attempt| attempt.dial_reason == dial_reason) {
             return;
         }
-        let wanted = addresses.iter().filter(|it| match motive {
-            Motive::Quic => it.contains("/quic"),
-            Motive::Avoid(_) => false,
+        let wanted = addresses.iter().filter(|it| match dial_reason {
+            DialReason::Quic => it.contains("/quic"),
+            DialReason::Avoid(_) => false,
             _ => true,
         });
         let direct = wanted.take(DIAL_ADDRESSES_MAX).filter_map(|it| it.parse().ok());
@@ -100,20 +100,21 @@ impl Dials {
             direct.filter(|it| !relays::is_circuit(it)).partition(lookup::has_name);
         if !named.is_empty() {
             // A lookup that runs already serves the new attempt.
-            self.lookups.entry(peer).or_insert((motive, Lookup::Due(named))).0 = motive;
+            self.lookups.entry(peer).or_insert((dial_reason, Lookup::Due(named))).0 = dial_reason;
         }
         let failure = match direct.is_empty() {
             true if self.lookups.contains_key(&peer) => Some("DNS has not answered".to_owned()),
             true => Some(format!("no usable address in {addresses:?}")),
             false => self
-                .dial(swarm, direct.clone(), Pending { peer, motive, direct })
+                .dial(swarm, direct.clone(), Pending { peer, dial_reason, direct })
                 .err()
                 .map(|it| it.to_string()),
         };
-        if matches!(motive, Motive::Link | Motive::Replace(_) | Motive::Avoid(_)) {
+        if matches!(dial_reason, DialReason::Link | DialReason::Replace(_) | DialReason::Avoid(_)) {
             let (begun, direct_failure) = (Instant::now(), failure.unwrap_or_default());
             let (until, next_circuit) = (begun + ATTEMPT_MAX, None);
-            let new = Attempt { motive, begun, until, circuits: 0, next_circuit, direct_failure };
+            let new =
+                Attempt { dial_reason, begun, until, circuits: 0, next_circuit, direct_failure };
             self.attempts.insert(peer, new);
         }
     }
@@ -126,7 +127,8 @@ impl Dials {
 
     pub(super) fn on_established(&mut self, peer: NodeId, connection: ConnectionId) {
         self.attempts.remove(&peer);
-        if self.pending.remove(&connection).is_some_and(|dial| dial.motive != Motive::Link) {
+        if self.pending.remove(&connection).is_some_and(|dial| dial.dial_reason != DialReason::Link)
+        {
             self.replaced.push(peer);
         }
     }
@@ -169,7 +171,7 @@ impl Dials {
 
     /// Begins the lookups that are due, and dials what the others have found.
     fn look_up(&mut self, turn: &mut Turn<'_>) {
-        for (peer, (motive, lookup)) in std::mem::take(&mut self.lookups) {
+        for (peer, (dial_reason, lookup)) in std::mem::take(&mut self.lookups) {
             let found = match lookup {
                 Lookup::Ended(found) => found,
                 under_way => {
@@ -178,15 +180,15 @@ impl Dials {
                             Done::Resolved(peer, lookup::resolve(&named).await)
                         });
                     }
-                    self.lookups.insert(peer, (motive, Lookup::Runs));
+                    self.lookups.insert(peer, (dial_reason, Lookup::Runs));
                     continue;
                 }
             };
-            if motive == Motive::Link && turn.hub.peer(&peer).is_some() {
+            if dial_reason == DialReason::Link && turn.hub.peer(&peer).is_some() {
                 continue;
             }
             let dialled = found.and_then(|direct| {
-                let pending = Pending { peer, motive, direct: direct.clone() };
+                let pending = Pending { peer, dial_reason, direct: direct.clone() };
                 self.dial(turn.swarm, direct, pending).map_err(|it| it.to_string())
             });
             if let (Err(why), Some(attempt)) = (dialled, self.attempts.get_mut(&peer)) {
@@ -197,12 +199,12 @@ impl Dials {
 
     /// Tries the relays that are due, and ends the attempts that have failed.
     pub(super) fn tick(&mut self, turn: &mut Turn<'_>, relays: &[NodeId]) {
-        self.replaced.drain(..).for_each(|peer| turn.tell(PathNews::Replaced(peer)));
+        self.replaced.drain(..).for_each(|peer| turn.notify(PathNews::Replaced(peer)));
         self.look_up(turn);
         for (peer, mut attempt) in std::mem::take(&mut self.attempts) {
             let mut usable: Vec<NodeId> = relays.iter().copied().filter(|it| *it != peer).collect();
-            usable.sort_by_key(|relay| attempt.motive == Motive::Replace(Some(*relay)));
-            if let Motive::Avoid(avoided) = attempt.motive {
+            usable.sort_by_key(|relay| attempt.dial_reason == DialReason::Replace(Some(*relay)));
+            if let DialReason::Avoid(avoided) = attempt.dial_reason {
                 usable.retain(|relay| *relay != avoided && attempt.circuits == 0);
             }
             let goes_on = turn.now < attempt.until && !usable.is_empty();
@@ -210,14 +212,16 @@ impl Dials {
                 let circuit = relays::circuit(&usable[attempt.circuits as usize % usable.len()]);
                 attempt.circuits += 1;
                 attempt.next_circuit = Some(turn.now + SILENT_PAUSE);
-                let pending = Pending { peer, motive: attempt.motive, direct: Vec::new() };
+                let pending =
+                    Pending { peer, dial_reason: attempt.dial_reason, direct: Vec::new() };
                 let _tried_again = self.dial(turn.swarm, circuit.into_iter().collect(), pending);
             }
-            let is_own = |dial: &Pending| (dial.peer, dial.motive) == (peer, attempt.motive);
+            let is_own =
+                |dial: &Pending| (dial.peer, dial.dial_reason) == (peer, attempt.dial_reason);
             let looks_up = turn.now < attempt.until && self.lookups.contains_key(&peer);
             if goes_on || looks_up || self.pending.values().any(is_own) {
                 self.attempts.insert(peer, attempt);
-            } else if attempt.motive == Motive::Link {
+            } else if attempt.dial_reason == DialReason::Link {
                 let mut reason = attempt.direct_failure;
                 if attempt.circuits > 0 {
                     reason.push_str("; no relay reaches the board");
@@ -254,8 +258,8 @@ enum NotDialled {
 
 impl Attempt {
     fn circuit_due(&self, is_public: bool) -> Instant {
-        let head_start = match self.motive {
-            Motive::Replace(Some(_)) | Motive::Avoid(_) => Duration::ZERO,
+        let head_start = match self.dial_reason {
+            DialReason::Replace(Some(_)) | DialReason::Avoid(_) => Duration::ZERO,
             _ if is_public => HEAD_START_PUBLIC,
             _ => HEAD_START,
         };

@@ -8,7 +8,7 @@ use hedgerow_core::base::id::NodeId;
 use libp2p::swarm::ConnectionId;
 use tokio::time::{sleep, timeout};
 
-use super::{Nat, Plan, Seen, TICK, talk};
+use super::{Nat, Plan, Seen, TICK, query};
 use crate::swarm::protocol::StreamKind;
 use crate::swarm::{BulkError, BulkStream, Swarm};
 
@@ -25,7 +25,7 @@ impl Swarm {
         self.me
     }
 
-    /// Tells the swarm what the mesh looks like now.
+    /// Passes the present layout of the mesh to the swarm.
     pub fn set_plan(&self, plan: &Plan) {
         if *self.plan() != *plan {
             self.hub.relay_limit.set(plan.settings.relay_limit);
@@ -33,7 +33,7 @@ impl Swarm {
         }
     }
 
-    /// What the driver has told the swarm last.
+    /// The plan that the driver has set last.
     pub fn plan(&self) -> Arc<Plan> {
         self.hub.plan.borrow().clone()
     }
@@ -50,11 +50,11 @@ impl Swarm {
     /// Waits for a link to a member, and asks the core for one if necessary. An open stream keeps the link open.
     pub async fn reach(&self, peer: NodeId) -> Result<(), BulkError> {
         let is_linked = || {
-            let standing = self.hub.peer(&peer).map(|peer| peer.standing());
-            standing.is_some_and(|it| it.admitted && !it.leaving)
+            let peer_status = self.hub.peer(&peer).map(|peer| peer.peer_status());
+            peer_status.is_some_and(|it| it.admitted && !it.leaving)
                 && self.seen().routes.contains_key(&peer)
         };
-        // This also covers the time until the core hears of the stream.
+        // This also covers the time until the core learns of the stream.
         self.hub.wanted.send_if_modified(|wanted| wanted.insert(peer));
         let linked = async {
             while !is_linked() {
@@ -66,7 +66,7 @@ impl Swarm {
 
     /// One round trip to an admitted peer, and what the peer knows about its NAT.
     pub async fn ping(&self, peer: NodeId) -> io::Result<(Duration, Nat)> {
-        talk::ping(&self.hub, peer).await
+        query::ping(&self.hub, peer).await
     }
 
     /// Opens a stream for clients of services to an admitted peer, within 10 s.
@@ -83,6 +83,6 @@ impl Swarm {
             plan.source_cost(seen.routes.get(peer), is_metered)
         };
         let peers = self.hub.peers().into_iter();
-        peers.filter(|peer| peer.standing().admitted).map(|it| (it.id, cost(&it.id))).collect()
+        peers.filter(|peer| peer.peer_status().admitted).map(|it| (it.id, cost(&it.id))).collect()
     }
 }

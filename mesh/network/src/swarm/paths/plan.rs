@@ -152,7 +152,7 @@ pub enum Nat {
 }
 
 impl Plan {
-    /// False if the mesh lies in one network.
+    /// False if the mesh is in one network.
     pub fn has_relays(&self) -> bool {
         !self.relays.is_empty()
     }
@@ -169,7 +169,7 @@ impl Plan {
         if is_metered { cost.to_metered(self.settings.metered && is_beside) } else { cost }
     }
 
-    /// How much speaks against a relay. A metered one is worse than the master.
+    /// The cost of using a relay. A metered one is worse than the master.
     pub(super) fn cost_of_relay(&self, relay: &NodeId) -> u8 {
         let is_metered = self.contacts.get(relay).is_some_and(|it| it.is_metered);
         2 * u8::from(is_metered) + u8::from(Some(*relay) == self.master)

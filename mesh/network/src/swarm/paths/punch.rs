@@ -1,8 +1,8 @@
 //! Hole punching with libp2p's DCUtR: over a relayed connection, two boards agree to dial each other at the same moment.
 //!
-//! Each round gets a new `dcutr::Behaviour`. A single one (0.15) keeps old addresses, takes addresses from strangers,
-//! keeps an entry for each dial and for each refused connection, and gives up for good after three tries in a row.
-//! Its events do not count here: a direct connection is the only proof of success.
+//! Each round gets a new `dcutr::Behaviour`. A single one (0.15) keeps old addresses, takes addresses from strangers, keeps an
+//! entry for each dial and for each refused connection, and gives up permanently after three tries in a row. Its events do not
+//! count here: a direct connection is the only proof of success.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;

@@ -12,21 +12,21 @@ use hedgerow_core::policy::paths::{PathNews, ip_in, is_private};
 use hedgerow_core::trust::record::Reachability;
 use tokio::time::Instant;
 
-use super::talk::{self, Port};
+use super::query::{self, Port};
 use super::upnp::Upnp;
 use super::{Done, Nat, Plan, Seen, Turn, UpnpError};
 
-/// The most outside addresses that are checked.
+/// The maximum number of outside addresses that are checked.
 const HOSTS_MAX: usize = 4;
-/// The most addresses that a peer is asked to punch. libp2p dials eight at once.
+/// The maximum number of addresses that a peer is asked to punch. libp2p dials eight at once.
 const CANDIDATES_MAX: usize = 8;
 /// The time between two checks. After a failure it is shorter at first.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
-/// An open port counts as closed after so many failures in a row. The firewall of the checking member may cause one.
+/// An open port counts as closed after this many failures in a row. The firewall of the checking member may cause one.
 const FAILURES_MAX: u32 = 4;
 
 /// A member in another network, and where it sees this board.
-pub(super) type Sighting = (NodeId, (IpAddr, Port));
+pub(super) type ObservedAddress = (NodeId, (IpAddr, Port));
 
 /// The checks of this board.
 #[derive(Default)]
@@ -46,20 +46,20 @@ struct Host {
     is_checking: bool,
     /// None: now.
     due: Option<Instant>,
-    /// The most members that could check at one time.
+    /// The maximum number of members that could check at one time.
     helpers: usize,
 }
 
 impl Reach {
-    pub(super) fn tick(&mut self, turn: &mut Turn<'_>, sightings: &[Sighting]) {
+    pub(super) fn tick(&mut self, turn: &mut Turn<'_>, observed_addresses: &[ObservedAddress]) {
         if self.home.as_ref() != turn.plan.addresses.first() {
             self.home = turn.plan.addresses.first().cloned();
             drop(self.close_ports());
             self.hosts.values_mut().for_each(|host| host.due = None);
-            turn.tell(PathNews::Changed);
+            turn.notify(PathNews::Changed);
         }
         let mut helpers: BTreeMap<IpAddr, Vec<NodeId>> = BTreeMap::new();
-        for (peer, (ip, _)) in sightings {
+        for (peer, (ip, _)) in observed_addresses {
             helpers.entry(*ip).or_default().push(*peer);
         }
         // A relay stays one while all its guests are away.
@@ -81,7 +81,7 @@ impl Reach {
             (host.is_checking, host.checks) = (true, host.checks + 1);
             host.helpers = host.helpers.max(helpers.len());
             let (hub, ports) = (turn.hub.clone(), ports.clone());
-            let check = async move { Done::Checked(ip, talk::check(&hub, helper, ports).await) };
+            let check = async move { Done::Checked(ip, query::check(&hub, helper, ports).await) };
             turn.jobs.spawn(check);
         }
         let is_shut_in = |(ip, host): (&IpAddr, &Host)| {
@@ -91,7 +91,7 @@ impl Reach {
         self.upnp.tick(turn, is_needed);
     }
 
-    /// Begins to close the ports that the router would keep open for ever. The future only waits for that.
+    /// Begins to close the ports that the router would keep open forever. The future only waits for that.
     pub(super) fn close_ports(&mut self) -> impl Future<Output = ()> + use<> {
         std::mem::take(&mut self.upnp).close()
     }
@@ -118,9 +118,14 @@ impl Reach {
     }
 
     /// The addresses for a hole punch. Only QUIC can punch.
-    pub(super) fn candidates(&self, plan: &Plan, sightings: &[Sighting]) -> Vec<String> {
+    pub(super) fn candidates(
+        &self,
+        plan: &Plan,
+        observed_addresses: &[ObservedAddress],
+    ) -> Vec<String> {
         // The observed port comes first: a NAT may have changed it. A forwarded port has its own number.
-        let observed = sightings.iter().map(|(_, at)| *at).filter(|(_, port)| port.is_quic());
+        let observed =
+            observed_addresses.iter().map(|(_, at)| *at).filter(|(_, port)| port.is_quic());
         let own = plan.addresses.iter().filter_map(|it| ip_in(it)).filter(|ip| !is_private(*ip));
         let ports = self.ports(plan);
         let hosts = self.hosts.keys().copied().chain(own);
@@ -131,7 +136,7 @@ impl Reach {
         all.take(CANDIDATES_MAX).map(|(ip, port)| port.at(ip)).collect()
     }
 
-    pub(super) fn seen(&self, plan: &Plan, sightings: &[Sighting]) -> Seen {
+    pub(super) fn seen(&self, plan: &Plan, observed_addresses: &[ObservedAddress]) -> Seen {
         let (ports, mut outside) = (self.ports(plan), Vec::new());
         for (ip, host) in &self.hosts {
             // Operators and UPnP forward a port for both transports.
@@ -145,9 +150,9 @@ impl Reach {
             (true, true) => Reachability::Private,
             (true, false) => Reachability::Unknown,
         };
-        let observed: BTreeSet<_> = sightings.iter().map(|(_, at)| *at).collect();
+        let observed: BTreeSet<_> = observed_addresses.iter().map(|(_, at)| *at).collect();
         let observed = observed.iter().take(HOSTS_MAX).map(|(ip, port)| port.at(*ip)).collect();
-        let (nat, upnp) = (nat_of(plan, sightings), self.upnp.result.clone());
+        let (nat, upnp) = (nat_of(plan, observed_addresses), self.upnp.result.clone());
         Seen { reachability, outside, observed, nat, upnp, ..Seen::default() }
     }
 
@@ -160,11 +165,11 @@ impl Reach {
     }
 }
 
-fn nat_of(plan: &Plan, sightings: &[Sighting]) -> Nat {
-    let quic = || sightings.iter().map(|(_, at)| at).filter(|(_, port)| port.is_quic());
+fn nat_of(plan: &Plan, observed_addresses: &[ObservedAddress]) -> Nat {
+    let quic = || observed_addresses.iter().map(|(_, at)| at).filter(|(_, port)| port.is_quic());
     let mapped: Vec<_> = quic().filter(|(ip, _)| !plan.is_own(*ip)).collect();
     match mapped[..] {
-        _ if sightings.is_empty() => Nat::Unknown,
+        _ if observed_addresses.is_empty() => Nat::Unknown,
         [] if quic().next().is_none() => Nat::NoUdp,
         [] => Nat::None,
         [_] => Nat::Unknown,

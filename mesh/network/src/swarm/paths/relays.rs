@@ -23,15 +23,15 @@ use crate::swarm::{ESTABLISHED_MAX, key};
 
 /// The relays that a board uses.
 const RELAYS: usize = 2;
-/// The next candidate is asked, too, if one has given no reservation for so long.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// The next candidate is asked, too, if one has given no reservation for this long.
+const RESERVATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause after a reservation has ended. It doubles with each refusal, up to 64 times this.
 const RETRY_MIN: Duration = Duration::from_millis(250);
-/// The most relayed connections through this board.
+/// The maximum number of relayed connections through this board.
 const CIRCUITS_MAX: usize = 1024;
 /// The same for one member.
 const CIRCUITS_PER_MEMBER_MAX: usize = 96;
-/// The protocol demands a limit. A relayed path is a permanent way of working.
+/// The protocol demands a limit. A relayed path may stay in use permanently.
 const CIRCUIT_AGE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Reservations in both directions.
@@ -39,7 +39,7 @@ const CIRCUIT_AGE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 pub(super) struct Relays {
     own: BTreeMap<NodeId, Reservation>,
     /// The connected members that have a reservation here.
-    guests: BTreeSet<NodeId>,
+    clients: BTreeSet<NodeId>,
     ready: Vec<NodeId>,
 }
 
@@ -60,7 +60,7 @@ pub(in crate::swarm) fn server(me: PeerId, hub: &Arc<Hub>) -> relay::Behaviour {
         vec![Box::new(move |peer: PeerId, _: &Multiaddr, _: std::time::Instant| {
             let peer = key::node_id(&peer).and_then(|node| hub.peer(&node));
             let is_relay = me.is_some_and(|me| hub.plan.borrow().relays.contains(&me));
-            is_relay && peer.is_some_and(|peer| peer.standing().admitted)
+            is_relay && peer.is_some_and(|peer| peer.peer_status().admitted)
         })]
     };
     let config = relay::Config {
@@ -117,24 +117,24 @@ impl Relays {
         }
     }
 
-    pub(super) fn on_guest(&mut self, guest: &PeerId) {
-        self.guests.extend(key::node_id(guest));
+    pub(super) fn on_client(&mut self, client: &PeerId) {
+        self.clients.extend(key::node_id(client));
     }
 
     /// Makes the reservations that are missing. Returns the relays that can be used now.
     pub(super) fn tick(&mut self, turn: &mut Turn<'_>, routes: &Routes) -> Vec<NodeId> {
-        self.keep_guests(turn);
-        let (now, mut asked, mut ready, mut hopeful) = (turn.now, Vec::new(), Vec::new(), 0);
+        self.keep_clients(turn);
+        let (now, mut asked, mut ready, mut pending_count) = (turn.now, Vec::new(), Vec::new(), 0);
         for relay in &turn.plan.relays {
-            if hopeful == RELAYS {
+            if pending_count == RELAYS {
                 break;
             }
             if *relay == turn.me {
-                hopeful += 1;
+                pending_count += 1;
                 continue;
             }
             if turn.reminds || !self.own.contains_key(relay) {
-                turn.tell(PathNews::Wanted(*relay));
+                turn.notify(PathNews::Wanted(*relay));
             }
             let it = self.own.entry(*relay).or_insert(Reservation {
                 listener: None,
@@ -151,22 +151,22 @@ impl Relays {
                 it.good_at = now;
                 ready.push(*relay);
             }
-            hopeful += usize::from(now < it.good_at + PATIENCE);
+            pending_count += usize::from(now < it.good_at + RESERVATION_TIMEOUT);
             asked.push(*relay);
         }
         self.own.retain(|relay, it| asked.contains(relay) || it.listener.is_some());
         if ready.iter().any(|relay| !self.ready.contains(relay)) {
-            turn.tell(PathNews::Changed);
+            turn.notify(PathNews::Changed);
         }
         ready.sort_by_key(|relay| turn.plan.cost_of_relay(relay));
         self.ready.clone_from(&ready);
         ready
     }
 
-    fn keep_guests(&mut self, turn: &mut Turn<'_>) {
+    fn keep_clients(&mut self, turn: &mut Turn<'_>) {
         if turn.reminds {
-            self.guests.retain(|guest| turn.hub.peer(guest).is_some());
-            self.guests.iter().for_each(|guest| turn.tell(PathNews::InUse(*guest)));
+            self.clients.retain(|client| turn.hub.peer(client).is_some());
+            self.clients.iter().for_each(|client| turn.notify(PathNews::InUse(*client)));
         }
     }
 }

@@ -1,6 +1,6 @@
-//! The connections to each peer, and what is known about each one. [`upkeep`] makes the decisions.
+//! The connections to each peer, and what is known about each one. [`maintenance`] makes the decisions.
 
-mod upkeep;
+mod maintenance;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,9 +14,9 @@ use libp2p::core::ConnectedPoint;
 use libp2p::swarm::ConnectionId;
 use tokio::time::Instant;
 
-use super::dials::Motive;
-use super::reach::Sighting;
-use super::talk::Look;
+use super::dials::DialReason;
+use super::query::Observation;
+use super::reach::ObservedAddress;
 use super::{Path, Plan, Route, Turn, relays};
 use crate::swarm::gate::without_peer;
 use crate::swarm::peers::Peer;
@@ -46,14 +46,14 @@ struct Connection {
     address: String,
     ip: Option<IpAddr>,
     since: Instant,
-    heard: Instant,
+    last_received: Instant,
     rtt: Duration,
     shortest_rtt: Option<Duration>,
-    /// When it was asked for a sign of life that has not come yet.
+    /// When the probe was sent that has no answer yet.
     asked: Option<Instant>,
-    look: Option<Look>,
-    /// The number of looks, and the time for the next one.
-    looks: (u32, Instant),
+    observation: Option<Observation>,
+    /// The number of requests for an observation, and the time of the next one.
+    observations: (u32, Instant),
 }
 
 impl Routes {
@@ -89,12 +89,12 @@ impl Routes {
             address,
             ip,
             since: now,
-            heard: now,
+            last_received: now,
             rtt: Duration::ZERO,
             shortest_rtt: None,
             asked: None,
-            look: None,
-            looks: (0, now),
+            observation: None,
+            observations: (0, now),
         };
         bundle.all.insert(id, new);
     }
@@ -119,19 +119,24 @@ impl Routes {
         if let Some(it) = self.0.values_mut().find_map(|bundle| bundle.all.get_mut(&id)) {
             it.rtt = rtt;
             it.shortest_rtt = Some(it.shortest_rtt.map_or(rtt, |known| known.min(rtt)));
-            it.hear(Instant::now());
+            it.note_alive(Instant::now());
         }
     }
 
-    pub(super) fn on_heard(&mut self, peer: &NodeId, id: ConnectionId) {
+    pub(super) fn on_alive(&mut self, peer: &NodeId, id: ConnectionId) {
         if let Some(it) = self.0.get_mut(peer).and_then(|bundle| bundle.all.get_mut(&id)) {
-            it.hear(Instant::now());
+            it.note_alive(Instant::now());
         }
     }
 
-    pub(super) fn on_look(&mut self, peer: &NodeId, id: ConnectionId, look: Look) {
+    pub(super) fn on_observation(
+        &mut self,
+        peer: &NodeId,
+        id: ConnectionId,
+        observation: Observation,
+    ) {
         if let Some(it) = self.0.get_mut(peer).and_then(|bundle| bundle.all.get_mut(&id)) {
-            it.look = Some(look);
+            it.observation = Some(observation);
         }
     }
 
@@ -141,24 +146,24 @@ impl Routes {
         }
     }
 
-    /// Looks after the connections of all members. Returns the members to dial.
-    pub(super) fn tick(&mut self, turn: &mut Turn<'_>) -> Vec<(NodeId, Motive)> {
+    /// Maintains the connections of all members. Returns the members to dial.
+    pub(super) fn tick(&mut self, turn: &mut Turn<'_>) -> Vec<(NodeId, DialReason)> {
         let mut dials = Vec::new();
         for (peer, bundle) in &mut self.0 {
-            let standing = bundle.peer.standing();
-            if !standing.admitted || standing.leaving {
+            let peer_status = bundle.peer.peer_status();
+            if !peer_status.admitted || peer_status.leaving {
                 continue;
             }
             if turn.plan.has_relays() || bundle.was_relayed {
                 bundle.choose(turn);
                 bundle.close_spares(turn);
-                let motive = bundle.watch(turn).or_else(|| bundle.change_relay(turn));
-                let motive = motive.or_else(|| bundle.improve(turn));
-                dials.extend(motive.map(|motive| (*peer, motive)));
+                let dial_reason = bundle.watch(turn).or_else(|| bundle.change_relay(turn));
+                let dial_reason = dial_reason.or_else(|| bundle.improve(turn));
+                dials.extend(dial_reason.map(|dial_reason| (*peer, dial_reason)));
             }
-            bundle.look(turn);
+            bundle.observation(turn);
             if turn.reminds {
-                bundle.remind(turn);
+                bundle.report_needed_link(turn);
             }
         }
         dials
@@ -183,15 +188,15 @@ impl Routes {
     /// when a relayed connection opens, so they must be known by then.
     pub(super) fn can_relay(&self, peer: &NodeId, now: Instant) -> bool {
         let carrier = self.0.get(peer).and_then(Bundle::carrier);
-        carrier.is_some_and(|(_, it)| it.look.is_some() && !it.is_silent(now))
+        carrier.is_some_and(|(_, it)| it.observation.is_some() && !it.is_silent(now))
     }
 
     /// Where members in other networks see this board, the newest connection first.
-    pub(super) fn sightings(&self, plan: &Plan) -> Vec<Sighting> {
+    pub(super) fn observed_addresses(&self, plan: &Plan) -> Vec<ObservedAddress> {
         let carriers = self.0.iter().filter_map(|(peer, it)| Some((*peer, it.carrier()?.1)));
         let mut far: Vec<_> = carriers.filter(|(_, it)| !it.is_lan(plan)).collect();
         far.sort_by_key(|(_, it)| std::cmp::Reverse(it.since));
-        far.into_iter().filter_map(|(peer, it)| Some((peer, it.look?.observed))).collect()
+        far.into_iter().filter_map(|(peer, it)| Some((peer, it.observation?.observed))).collect()
     }
 
     pub(super) fn seen(&self, plan: &Plan) -> BTreeMap<NodeId, Route> {
@@ -205,7 +210,7 @@ impl Routes {
                 None => Path::Direct,
             };
             let (address, direct_failure) = (it.address.clone(), bundle.direct_failure.clone());
-            let ends_at_nat = it.look.is_none_or(|look| !look.is_own);
+            let ends_at_nat = it.observation.is_none_or(|observation| !observation.is_own);
             let (punches, shortest_rtt) = (0, it.shortest_rtt);
             Some((
                 *peer,

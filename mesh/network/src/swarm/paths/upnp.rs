@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 #[cfg(feature = "upnp")]
 use self::router::{Permanent, forward};
-use super::talk::Port;
+use super::query::Port;
 use super::{Done, Turn, UpnpError};
 
 /// The time between two requests. A router that has restarted has forgotten the port.
@@ -45,9 +45,9 @@ impl Upnp {
         let ports: Vec<Port> = [true, false].into_iter().filter_map(first).collect();
         self.due = Some(turn.now + RENEWAL);
         let permanent = self.permanent.clone();
-        let told = on_thread(move || forward(ip, &ports, &permanent));
+        let reported = on_thread(move || forward(ip, &ports, &permanent));
         turn.jobs
-            .spawn(async move { Done::Mapped(told.await.unwrap_or(Err(UpnpError::NotAsked))) });
+            .spawn(async move { Done::Mapped(reported.await.unwrap_or(Err(UpnpError::NotAsked))) });
     }
 
     /// Asks the router at once to close the ports that have no lease. The future waits for that.
@@ -64,10 +64,10 @@ impl Upnp {
 
 /// Works on a thread of its own: the runtime would wait for a silent router before it ends.
 fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
-    let (tell, told) = oneshot::channel();
+    let (notify, reported) = oneshot::channel();
     let thread = std::thread::Builder::new().name("upnp".into());
-    let _seen_by_the_receiver = thread.spawn(move || drop(tell.send(work())));
-    told
+    let _seen_by_the_receiver = thread.spawn(move || drop(notify.send(work())));
+    reported
 }
 
 #[cfg(not(feature = "upnp"))]

@@ -35,7 +35,7 @@ impl Peer {
     }
 
     /// Lets this connection write our frames from now on.
-    pub(in crate::swarm) fn carry_on(&self, connection: ConnectionId) {
+    pub(in crate::swarm) fn set_carrier(&self, connection: ConnectionId) {
         let mut state = self.lock();
         if state.links.contains_key(&connection) {
             state.carrier = Some(connection);

@@ -17,7 +17,7 @@ async fn eventually(condition: impl Fn() -> bool) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, wait).await.expect("the condition holds in time");
+    timeout(TIMEOUT, wait).await.expect("the condition holds in time");
 }
 
 /// A relay, and two members with a reservation there.
@@ -57,7 +57,7 @@ async fn a_relayed_connection_is_closed_when_a_direct_one_carries() {
     let contact = Contact { addresses: b.swarm.listen_addresses(), ..Contact::default() };
     a.swarm.set_plan(&Plan { contacts: [(b.id, contact)].into(), ..(*a.swarm.plan()).clone() });
     eventually(|| has_path(Path::Lan)).await;
-    let end = timeout(PATIENCE, relayed.read(&mut [0])).await.expect("the old stream ends");
+    let end = timeout(TIMEOUT, relayed.read(&mut [0])).await.expect("the old stream ends");
     assert!(!matches!(end, Ok(1..)));
     assert!(a.swarm.send_control(b.id, b"direct".to_vec()));
     assert_eq!(b.control().await, b"direct");
@@ -90,7 +90,7 @@ async fn a_relay_serves_a_peer_only_after_its_admission() {
     let config = libp2p::swarm::Config::with_tokio_executor();
     let mut peer = libp2p::Swarm::new(both, client, me, config);
     let succeeds = async |peer: &mut libp2p::Swarm<relay::client::Behaviour>| loop {
-        match timeout(PATIENCE, peer.select_next_some()).await.unwrap() {
+        match timeout(TIMEOUT, peer.select_next_some()).await.unwrap() {
             Libp2pEvent::ConnectionEstablished { .. } | Libp2pEvent::NewListenAddr { .. } => {
                 return true;
             }

@@ -7,16 +7,16 @@ use std::time::Duration;
 use igd_next::{AddPortError, Gateway, PortMappingProtocol, SearchOptions};
 
 use crate::swarm::paths::UpnpError;
-use crate::swarm::paths::talk::Port;
+use crate::swarm::paths::query::Port;
 
-/// The router closes the port after so many seconds, so a board that is gone leaves nothing behind.
+/// The router closes the port after this many seconds, so a board that is gone leaves nothing behind.
 const LEASE_SECONDS: u32 = 1800;
 /// How long a router may take to answer the search.
 const SEARCH_MAX: Duration = Duration::from_secs(4);
 /// The outside ports that are tried, from the board's own number upwards. Other boards may have the first ones.
 const PORTS_TRIED: u16 = 16;
 
-/// The ports that the router would keep open for ever. Cheap to clone.
+/// The ports that the router would keep open forever. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Permanent(Arc<Mutex<Vec<(Gateway, PortMappingProtocol, u16)>>>);
 
@@ -54,8 +54,8 @@ pub(super) fn forward(ip: IpAddr, ports: &[Port], permanent: &Permanent) -> Resu
             Ok(()) => return Ok(outside),
             Err(AddPortError::PortInUse) => {}
             Err(error) => {
-                let said: String = error.to_string().escape_debug().take(200).collect();
-                return Err(UpnpError::Refused(said));
+                let message: String = error.to_string().escape_debug().take(200).collect();
+                return Err(UpnpError::Refused(message));
             }
         }
     }

@@ -26,26 +26,26 @@ use crate::swarm::peers::Hub;
 use crate::swarm::protocol::StreamKind;
 use crate::swarm::{BulkStream, key, transport};
 
-/// The most ports in one check.
+/// The maximum number of ports in one check.
 const PORTS_MAX: usize = 4;
 /// A port that gives no connection within this time is closed.
 const CHECK_MAX: Duration = Duration::from_secs(3);
 /// The time limit for a question and its answer.
-const TALK_MAX: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Serialize, Deserialize)]
 enum Question {
     /// Answered by [`Nat`].
     Ping,
-    /// "I see you at this address." Answered by [`Look`].
-    Look(IpAddr),
+    /// "I see you at this address." Answered by [`Observation`].
+    Observation(IpAddr),
     /// "Connect to these ports of mine." Answered by the open ones.
     Check(List<Port, PORTS_MAX>),
 }
 
 /// A connection as its other end sees it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Look {
+pub(super) struct Observation {
     /// Where the asking board seems to be.
     pub(super) observed: (IpAddr, Port),
     /// Whether the answering board has the address at which it is seen.
@@ -98,9 +98,14 @@ pub(super) async fn ping(hub: &Hub, peer: NodeId) -> io::Result<(Duration, Nat)>
 }
 
 /// Asks how the peer sees a connection, whose other end is `ip` here.
-pub(super) async fn look(hub: &Hub, peer: NodeId, on: ConnectionId, ip: IpAddr) -> Option<Look> {
+pub(super) async fn observation(
+    hub: &Hub,
+    peer: NodeId,
+    on: ConnectionId,
+    ip: IpAddr,
+) -> Option<Observation> {
     let stream = hub.open(peer, StreamKind::Paths).await.ok().filter(|it| it.connection() == on)?;
-    ask(stream, Question::Look(ip)).await.ok()
+    ask(stream, Question::Observation(ip)).await.ok()
 }
 
 /// Asks the peer to connect to these ports. Returns the open ones.
@@ -121,21 +126,21 @@ pub(super) async fn answer(hub: &Hub, peer: NodeId, address: Option<String>, mut
                 let nat = hub.seen.borrow().nat;
                 write(&mut on, &nat).await?;
             }
-            (Question::Look(ip), Some(observed)) => {
+            (Question::Observation(ip), Some(observed)) => {
                 let is_own = hub.plan.borrow().is_own(ip);
-                write(&mut on, &Look { observed, is_own }).await?;
+                write(&mut on, &Observation { observed, is_own }).await?;
             }
             // Only the port is the member's choice, so it cannot send this board to other computers.
             (Question::Check(ports), Some((ip, _))) => {
                 let open = join_all(ports.iter().map(|port| dial_back(peer, ip, *port))).await;
                 write(&mut on, &List::<_, PORTS_MAX>::capped(open.into_iter().flatten())).await?;
             }
-            (Question::Look(_) | Question::Check(_), None) => {}
+            (Question::Observation(_) | Question::Check(_), None) => {}
         }
         on.close().await
     };
     // The asking board notices a failure by itself.
-    let _answered_or_not = timeout(TALK_MAX, work).await;
+    let _answered_or_not = timeout(QUERY_TIMEOUT, work).await;
 }
 
 /// Returns the port if the peer's key answers there. A new key and a new socket keep this apart from the link.
@@ -153,7 +158,7 @@ async fn ask<T: DeserializeOwned>(mut stream: BulkStream, question: Question) ->
         write(&mut stream, &question).await?;
         read(&mut stream).await
     };
-    timeout(TALK_MAX, both).await?
+    timeout(QUERY_TIMEOUT, both).await?
 }
 
 /// The length has one byte, which limits every message.

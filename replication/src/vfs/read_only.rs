@@ -13,17 +13,17 @@ use std::time::SystemTime;
 
 use super::{Listed, Vfs, VfsFile};
 
-/// How often the packs are looked at until none comes or goes meanwhile. A busy store has one new pack a second.
+/// How often the packs are listed until none is added or removed meanwhile. A busy store has one new pack a second.
 const ATTEMPTS: u32 = 20;
 
 /// A disk that cannot be written. See the module's head.
 #[derive(Debug)]
-pub(crate) struct StillVfs {
+pub(crate) struct ReadOnlyVfs {
     /// Packs by their paths.
     packs: Mutex<BTreeMap<String, Arc<File>>>,
 }
 
-impl StillVfs {
+impl ReadOnlyVfs {
     /// Opens the packs in the folders of `root`.
     pub(crate) fn of(root: &Path) -> io::Result<Self> {
         for _ in 0..ATTEMPTS {
@@ -74,14 +74,14 @@ fn read_only() -> io::Error {
     io::Error::new(ErrorKind::ReadOnlyFilesystem, "the store was opened only to be read")
 }
 
-impl Vfs for StillVfs {
+impl Vfs for ReadOnlyVfs {
     fn create(&self, _: &str) -> io::Result<Box<dyn VfsFile>> {
         Err(read_only())
     }
 
     fn open(&self, path: &str) -> io::Result<Box<dyn VfsFile>> {
         let file = self.packs().get(path).cloned().ok_or(ErrorKind::NotFound)?;
-        Ok(Box::new(StillFile(file)))
+        Ok(Box::new(ReadOnlyFile(file)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -127,9 +127,9 @@ impl Vfs for StillVfs {
 }
 
 #[derive(Debug)]
-struct StillFile(Arc<File>);
+struct ReadOnlyFile(Arc<File>);
 
-impl VfsFile for StillFile {
+impl VfsFile for ReadOnlyFile {
     fn write_at(&mut self, _: u64, _: &[u8]) -> io::Result<()> {
         Err(read_only())
     }

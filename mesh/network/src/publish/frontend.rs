@@ -1,4 +1,4 @@
-//! A front: the socket on which this board takes the clients of one port.
+//! A frontend: the socket on which this board accepts the clients of one port.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,46 +10,48 @@ use rustix::io::Errno;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
-use super::way::{Destination, Way};
-use super::{Faults, Room, Socket, Task, listen, tcp, udp};
+use super::upstream::{Destination, Upstream};
+use super::{Capacity, Faults, Socket, Task, listen, tcp, udp};
 
 /// The pause after the first failed attempt to open a port. Each further pause is twice as long.
-const TRY_SOON: Duration = Duration::from_millis(20);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 /// The longest pause.
-const TRY_LATE: Duration = Duration::from_secs(5);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 /// After this time, a port that is still in use belongs to another program. A shorter wait is normal: this board may
 /// still be closing its own socket.
 const TAKEN_AFTER: Duration = Duration::from_millis(500);
-/// The time between two looks at the addresses of the board, for a port that is opened on each of them.
+/// The time between two checks of the addresses of the board, for a port that is opened on each of them.
 const ADDRESSES_AGAIN: Duration = Duration::from_secs(2);
 
 /// One port on one address, for one protocol. It is closed when this is dropped.
-pub(super) struct Front {
+pub(super) struct Frontend {
     pub(super) to: Destination,
     socket: Socket,
     faults: Faults,
     _task: Task,
 }
 
-impl Front {
+impl Frontend {
     pub(super) fn open(
         socket: Socket,
         listener: Option<TcpListener>,
-        way: Way,
+        upstream: Upstream,
         faults: Faults,
-        room: &Room,
+        capacity: &Capacity,
     ) -> Self {
-        let (to, told, room) = (way.to.clone(), faults.clone(), room.clone());
+        let (to, reported, capacity) = (upstream.to.clone(), faults.clone(), capacity.clone());
         let task = Task::spawn(async move {
             match (socket.2, listener) {
-                (_, Some(listener)) => tcp::serve(listener, way, room).await,
-                (Protocol::Udp, _) => match bind(socket, &way, &told, udp::Front::bind).await {
-                    Some(front) => udp::serve(front, way, room).await,
-                    None => each_address(socket, way, told, room).await,
-                },
-                _ => match bind(socket, &way, &told, listen).await {
-                    Some(listener) => tcp::serve(listener, way, room).await,
-                    None => each_address(socket, way, told, room).await,
+                (_, Some(listener)) => tcp::serve(listener, upstream, capacity).await,
+                (Protocol::Udp, _) => {
+                    match bind(socket, &upstream, &reported, udp::Frontend::bind).await {
+                        Some(frontend) => udp::serve(frontend, upstream, capacity).await,
+                        None => each_address(socket, upstream, reported, capacity).await,
+                    }
+                }
+                _ => match bind(socket, &upstream, &reported, listen).await {
+                    Some(listener) => tcp::serve(listener, upstream, capacity).await,
+                    None => each_address(socket, upstream, reported, capacity).await,
                 },
             }
         });
@@ -57,7 +59,7 @@ impl Front {
     }
 }
 
-impl Drop for Front {
+impl Drop for Frontend {
     fn drop(&mut self) {
         self.faults.set(self.socket, None);
     }
@@ -67,12 +69,12 @@ impl Drop for Front {
 /// program has the port on at least one of them.
 async fn bind<T>(
     socket: Socket,
-    way: &Way,
+    upstream: &Upstream,
     faults: &Faults,
     open: fn(SocketAddr) -> io::Result<T>,
 ) -> Option<T> {
     let (port, mut host, protocol) = socket;
-    let (begun, mut pause) = (Instant::now(), TRY_SOON);
+    let (begun, mut pause) = (Instant::now(), RETRY_DELAY_MIN);
     loop {
         let error = match open(SocketAddr::new(host, port)) {
             Ok(opened) => {
@@ -96,37 +98,51 @@ async fn bind<T>(
                 io::ErrorKind::AddrInUse => "another program uses the port".to_owned(),
                 _ => error.to_string(),
             };
-            let service = way.to.name();
+            let service = upstream.to.name();
             let fault = format!(
                 "this board does not answer on {protocol} port {port} of `{service}`: {why}"
             );
             faults.set(socket, Some(fault));
         }
         sleep(pause).await;
-        pause = (pause * 2).min(TRY_LATE);
+        pause = (pause * 2).min(RETRY_DELAY_MAX);
     }
 }
 
 /// Answers on each address of the board that is free. So a name server has port 53 beside systemd-resolved on 127.0.0.53.
-async fn each_address((port, any, protocol): Socket, mut way: Way, faults: Faults, room: Room) {
-    let mut fronts = BTreeMap::new();
+async fn each_address(
+    (port, any, protocol): Socket,
+    mut upstream: Upstream,
+    faults: Faults,
+    capacity: Capacity,
+) {
+    let mut frontends = BTreeMap::new();
     loop {
         let own = if_addrs::get_if_addrs().unwrap_or_default().into_iter().map(|it| it.ip());
         let mut hosts: Vec<IpAddr> = own.collect();
         // A floating address must be answered from the moment of a takeover.
-        let places = way.places.borrow_and_update().clone();
-        hosts.extend(places.iter().filter(|it| way.to.includes(it)).flat_map(|it| &it.addresses));
+        let places = upstream.places.borrow_and_update().clone();
+        hosts.extend(
+            places.iter().filter(|it| upstream.to.includes(it)).flat_map(|it| &it.addresses),
+        );
         hosts.retain(|ip| match ip {
             IpAddr::V4(_) => true,
             IpAddr::V6(ip) => any.is_ipv6() && !ip.is_unicast_link_local(),
         });
-        fronts.retain(|host, _| hosts.contains(host));
+        frontends.retain(|host, _| hosts.contains(host));
         for host in hosts {
-            let open =
-                || Front::open((port, host, protocol), None, way.clone(), faults.clone(), &room);
-            fronts.entry(host).or_insert_with(open);
+            let open = || {
+                Frontend::open(
+                    (port, host, protocol),
+                    None,
+                    upstream.clone(),
+                    faults.clone(),
+                    &capacity,
+                )
+            };
+            frontends.entry(host).or_insert_with(open);
         }
-        if let Ok(Err(_board_ends)) = timeout(ADDRESSES_AGAIN, way.places.changed()).await {
+        if let Ok(Err(_board_ends)) = timeout(ADDRESSES_AGAIN, upstream.places.changed()).await {
             return;
         }
     }

@@ -1,4 +1,4 @@
-//! The row: all chunks of the old state, then all chunks of the new state, with a cache of their content.
+//! The sequence: all chunks of the old state, then all chunks of the new state, with a cache of their content.
 //!
 //! Byte `b` of chunk `n` has the *position* `n * chunk_bytes + b`. Positions behind a short chunk hold nothing.
 
@@ -14,7 +14,7 @@ const CACHE_BYTES: usize = 8 << 20;
 /// Reads a chunk that is not in the cache.
 pub(super) type Read<'a> = dyn FnMut(&ChunkId) -> Result<Vec<u8>, StoreError> + 'a;
 
-pub(super) struct Row {
+pub(super) struct Sequence {
     /// The name and the length of each chunk.
     pub(super) chunks: Vec<(ChunkId, u32)>,
     /// The chunks of outlines. No store has them.
@@ -24,7 +24,7 @@ pub(super) struct Row {
     cache: Vec<(usize, Vec<u8>)>,
 }
 
-impl Row {
+impl Sequence {
     pub(super) fn new(chunk_bytes: u32) -> Self {
         Self {
             chunks: Vec::new(),
@@ -58,7 +58,7 @@ impl Row {
         (number, (position & (self.start(1) - 1)) as usize)
     }
 
-    /// The content of a chunk of the row.
+    /// The content of a chunk of the sequence.
     #[inline]
     pub(super) fn content(
         &mut self,
@@ -72,7 +72,7 @@ impl Row {
         Ok(&self.cache[entry].1)
     }
 
-    /// Like [`Row::content`], for a chunk that is needed once.
+    /// Like [`Sequence::content`], for a chunk that is needed once.
     pub(super) fn uncached(
         &self,
         number: usize,

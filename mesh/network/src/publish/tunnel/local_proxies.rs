@@ -1,4 +1,4 @@
-//! Programs of this board reach a service in another network at an entrance: a port on loopback that leads into a tunnel.
+//! Programs of this board reach a service in another network at a local proxy: a port on loopback that leads into a tunnel.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,11 +12,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::{OPEN_MAX, Tunnels};
-use crate::publish::way::{Destination, Port, Way};
-use crate::publish::{Faults, Front, tcp};
+use crate::publish::upstream::{Destination, Port, Upstream};
+use crate::publish::{Faults, Frontend, tcp};
 
-/// The most loopback ports that `resolve` keeps open.
-const ENTRANCES_MAX: usize = 128;
+/// The maximum number of loopback ports that `resolve` keeps open.
+const LOCAL_PROXIES_MAX: usize = 128;
 
 impl Tunnels {
     /// Replaces the addresses that this board cannot reach by loopback ports that lead into a tunnel.
@@ -29,7 +29,7 @@ impl Tunnels {
             if self.is_open(&view.node, address).await {
                 continue;
             }
-            match self.entrance(Port { instance: instance.clone(), name: name.clone() }) {
+            match self.local_proxy(Port { instance: instance.clone(), name: name.clone() }) {
                 Ok(port) => *address = format!("{}:{port}", Ipv4Addr::LOCALHOST),
                 Err(error) => tracing::warn!(%error, "cannot open a port for a tunnel"),
             }
@@ -47,13 +47,16 @@ impl Tunnels {
             tcp::keep_alive(&stream);
             return Ok(stream);
         }
-        // An entrance would accept the connection even if the instance is gone.
-        let mut way = self.way_to(Port { instance: to.service.clone(), name: port.to_owned() });
-        let route = way.routes().pop().filter(|route| route.target.epoch == to.epoch);
+        // A local proxy would accept the connection even if the instance is gone.
+        let mut upstream =
+            self.upstream_for(Port { instance: to.service.clone(), name: port.to_owned() });
+        let route = upstream.routes().pop().filter(|route| route.target.epoch == to.epoch);
         let route = route.ok_or(io::ErrorKind::ConnectionAborted)?;
-        let server = timeout(OPEN_MAX, tcp::open(&way, route.clone(), None)).await??;
+        let server = timeout(OPEN_MAX, tcp::open(&upstream, route.clone(), None)).await??;
         let (stream, client) = loopback_pair().await?;
-        tokio::spawn(async move { tcp::carry(client, server, &way, &route, Arc::default()).await });
+        tokio::spawn(
+            async move { tcp::carry(client, server, &upstream, &route, Arc::default()).await },
+        );
         Ok(stream)
     }
 
@@ -79,39 +82,40 @@ impl Tunnels {
             && (route.is_some_and(|it| !it.ends_at_nat) || matches!(connect().await, Ok(Ok(_))))
     }
 
-    fn way_to(self: &Arc<Self>, port: Port) -> Way {
-        Way::new(Destination::Instance(port), self.endpoints.clone(), Some(self.clone()))
+    fn upstream_for(self: &Arc<Self>, port: Port) -> Upstream {
+        Upstream::new(Destination::Instance(port), self.endpoints.clone(), Some(self.clone()))
     }
 
     /// Closes the ports that `resolve` has given out. Call it when the board ends.
     pub fn close(&self) {
-        self.entrances.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.local_proxies.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
     /// The loopback port that leads to a port of an instance, wherever the instance runs.
-    fn entrance(self: &Arc<Self>, port: Port) -> io::Result<u16> {
-        let way = self.way_to(port);
-        let mut all = self.entrances.lock().unwrap_or_else(PoisonError::into_inner);
-        let (port, front) = match all.iter().position(|(_, front)| front[0].to == way.to) {
-            Some(known) => all.remove(known),
-            None => {
-                let host = IpAddr::from(Ipv4Addr::LOCALHOST);
-                let listener = crate::publish::listen((host, 0).into())?;
-                let port = listener.local_addr()?.port();
-                let open = |(protocol, listener)| {
-                    Front::open(
-                        (port, host, protocol),
-                        listener,
-                        way.clone(),
-                        Faults::default(),
-                        &self.room,
-                    )
-                };
-                (port, [(Protocol::Tcp, Some(listener)), (Protocol::Udp, None)].map(open))
-            }
-        };
-        all.push((port, front));
-        if all.len() > ENTRANCES_MAX {
+    fn local_proxy(self: &Arc<Self>, port: Port) -> io::Result<u16> {
+        let upstream = self.upstream_for(port);
+        let mut all = self.local_proxies.lock().unwrap_or_else(PoisonError::into_inner);
+        let (port, frontend) =
+            match all.iter().position(|(_, frontend)| frontend[0].to == upstream.to) {
+                Some(known) => all.remove(known),
+                None => {
+                    let host = IpAddr::from(Ipv4Addr::LOCALHOST);
+                    let listener = crate::publish::listen((host, 0).into())?;
+                    let port = listener.local_addr()?.port();
+                    let open = |(protocol, listener)| {
+                        Frontend::open(
+                            (port, host, protocol),
+                            listener,
+                            upstream.clone(),
+                            Faults::default(),
+                            &self.capacity,
+                        )
+                    };
+                    (port, [(Protocol::Tcp, Some(listener)), (Protocol::Udp, None)].map(open))
+                }
+            };
+        all.push((port, frontend));
+        if all.len() > LOCAL_PROXIES_MAX {
             all.remove(0);
         }
         Ok(port)

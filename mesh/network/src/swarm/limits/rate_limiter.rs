@@ -1,7 +1,7 @@
 //! The rates of each member's messages, and bans.
 //!
-//! A ban needs an offence that the member has committed itself (rule `bans-need-own-offence`). Honest members pass on
-//! gossip and topics, so too many of those are only dropped. Topics have a budget apart, so they cannot displace news.
+//! A ban needs a violation that the member has committed itself (rule `bans-need-own-offence`). Honest members pass on gossip and
+//! topics, so too many of those are only dropped. Topics have a separate budget, so they cannot displace gossip.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ pub(in crate::swarm) const BAN: Duration = Duration::from_secs(60);
 
 /// The accounts of members. An account outlives the connections, so a new connection gains nothing.
 #[derive(Default)]
-pub(in crate::swarm) struct Conduct(BTreeMap<NodeId, Account>);
+pub(in crate::swarm) struct RateLimiter(BTreeMap<NodeId, Account>);
 
 #[derive(Default)]
 struct Account {
@@ -33,7 +33,7 @@ struct Account {
 pub(in crate::swarm) enum Verdict {
     Pass,
     Drop,
-    Offence(&'static str),
+    Violation(&'static str),
 }
 
 /// The budget that a frame counts against.
@@ -54,9 +54,9 @@ impl Traffic {
     }
 }
 
-impl Conduct {
-    /// Judges a control frame before it is decoded.
-    pub(in crate::swarm) fn judge(
+impl RateLimiter {
+    /// Checks a control frame against the limits before it is decoded.
+    pub(in crate::swarm) fn check_frame(
         &mut self,
         member: NodeId,
         frame: &[u8],
@@ -64,10 +64,10 @@ impl Conduct {
     ) -> Verdict {
         let account = self.account(member, now);
         if std::mem::take(&mut account.is_garbling) {
-            return Verdict::Offence("too many messages that cannot be read");
+            return Verdict::Violation("too many messages that cannot be read");
         }
         let (bucket, rate, otherwise) = match Traffic::of(frame) {
-            Traffic::Own => (&mut account.own, OWN, Verdict::Offence("a flood of messages")),
+            Traffic::Own => (&mut account.own, OWN, Verdict::Violation("a flood of messages")),
             Traffic::Gossip => (&mut account.gossip, GOSSIP, Verdict::Drop),
             Traffic::Topic => (&mut account.topics, TOPICS, Verdict::Drop),
         };
@@ -75,7 +75,7 @@ impl Conduct {
         if bucket.take(rate, tokens, now) { Verdict::Pass } else { otherwise }
     }
 
-    /// Counts a frame that could not be decoded. After too many, the next frame is an offence.
+    /// Counts a frame that could not be decoded. After too many, the next frame is a violation.
     pub(in crate::swarm) fn note_garbled(&mut self, member: NodeId, now: Instant) {
         if !self.is_banned(&member, now) {
             let account = self.account(member, now);
@@ -106,7 +106,7 @@ impl Conduct {
     }
 }
 
-/// A frame costs one token, and one more for each so many bytes.
+/// A frame costs one token, plus one for each multiple of this size.
 const TOKEN_BYTES: usize = 1024;
 const OWN: Rate = Rate { per_second: 4096, burst: 16_384 };
 /// The burst holds the records of the largest mesh.
@@ -125,41 +125,43 @@ mod tests {
     const PROBE: [u8; 2] = [16, 0];
 
     /// The number of frames that pass at once, and the verdict on the next frame.
-    fn flood(conduct: &mut Conduct, frame: &[u8], now: Instant) -> (usize, Verdict) {
-        let mut verdicts = (0..100_000).map(|count| (count, conduct.judge(MEMBER, frame, now)));
+    fn flood(rate_limiter: &mut RateLimiter, frame: &[u8], now: Instant) -> (usize, Verdict) {
+        let mut verdicts =
+            (0..100_000).map(|count| (count, rate_limiter.check_frame(MEMBER, frame, now)));
         verdicts.find(|(_, verdict)| *verdict != Verdict::Pass).unwrap()
     }
 
     #[test]
-    fn a_flood_that_may_be_passed_on_is_dropped_and_only_an_own_flood_is_an_offence() {
-        let (mut conduct, now) = (Conduct::default(), Instant::now());
-        assert_eq!(flood(&mut conduct, &[32, 0], now), (8192, Verdict::Drop));
-        assert_eq!(flood(&mut conduct, &[23, 0], now), (8192, Verdict::Drop));
+    fn a_flood_that_may_be_passed_on_is_dropped_and_only_an_own_flood_is_an_violation() {
+        let (mut rate_limiter, now) = (RateLimiter::default(), Instant::now());
+        assert_eq!(flood(&mut rate_limiter, &[32, 0], now), (8192, Verdict::Drop));
+        assert_eq!(flood(&mut rate_limiter, &[23, 0], now), (8192, Verdict::Drop));
         for kind in [18, 19, 20] {
-            assert_eq!(flood(&mut conduct, &[kind, 0], now), (0, Verdict::Drop));
+            assert_eq!(flood(&mut rate_limiter, &[kind, 0], now), (0, Verdict::Drop));
         }
-        assert!(matches!(flood(&mut conduct, &PROBE, now), (16_384, Verdict::Offence(_))));
-        assert_eq!(conduct.judge(PublicKey([2; 32]), &PROBE, now), Verdict::Pass);
+        assert!(matches!(flood(&mut rate_limiter, &PROBE, now), (16_384, Verdict::Violation(_))));
+        assert_eq!(rate_limiter.check_frame(PublicKey([2; 32]), &PROBE, now), Verdict::Pass);
         let large = PROBE.repeat(128 * 1024 - 1);
-        assert_eq!(flood(&mut conduct, &large, now + BAN).0, 64);
+        assert_eq!(flood(&mut rate_limiter, &large, now + BAN).0, 64);
     }
 
     #[test]
     fn a_ban_ends_and_leaves_no_debt() {
-        let (mut conduct, now) = (Conduct::default(), Instant::now());
-        let garble = |conduct: &mut Conduct, count| {
-            (0..count).for_each(|_| conduct.note_garbled(MEMBER, now))
+        let (mut rate_limiter, now) = (RateLimiter::default(), Instant::now());
+        let garble = |rate_limiter: &mut RateLimiter, count| {
+            (0..count).for_each(|_| rate_limiter.note_garbled(MEMBER, now))
         };
-        garble(&mut conduct, 32);
-        assert_eq!(conduct.judge(MEMBER, &PROBE, now), Verdict::Pass);
-        garble(&mut conduct, 1);
-        assert!(matches!(conduct.judge(MEMBER, &PROBE, now), Verdict::Offence(_)));
-        conduct.ban(MEMBER, now);
+        garble(&mut rate_limiter, 32);
+        assert_eq!(rate_limiter.check_frame(MEMBER, &PROBE, now), Verdict::Pass);
+        garble(&mut rate_limiter, 1);
+        assert!(matches!(rate_limiter.check_frame(MEMBER, &PROBE, now), Verdict::Violation(_)));
+        rate_limiter.ban(MEMBER, now);
         // These frames were in the driver's queue.
-        garble(&mut conduct, 64);
+        garble(&mut rate_limiter, 64);
         assert!(
-            conduct.is_banned(&MEMBER, now + BAN / 2) && !conduct.is_banned(&MEMBER, now + BAN)
+            rate_limiter.is_banned(&MEMBER, now + BAN / 2)
+                && !rate_limiter.is_banned(&MEMBER, now + BAN)
         );
-        assert_eq!(conduct.judge(MEMBER, &PROBE, now + BAN), Verdict::Pass);
+        assert_eq!(rate_limiter.check_frame(MEMBER, &PROBE, now + BAN), Verdict::Pass);
     }
 }

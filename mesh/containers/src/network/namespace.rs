@@ -6,13 +6,13 @@ use std::os::fd::{AsFd, AsRawFd};
 
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 
-/// It is gone when this, its processes and its sockets are.
+/// A network namespace. It exists as long as this value, or a process or socket in it.
 #[derive(Debug)]
-pub(crate) struct Space(File);
+pub(crate) struct Namespace(File);
 
-impl Space {
+impl Namespace {
     pub(super) fn new() -> io::Result<Self> {
-        let _back = Back(Self::current()?);
+        let _back = RestoreNamespace(Self::current()?);
         #[expect(unsafe_code, reason = "rustix cannot know that no descriptors are changed")]
         // SAFETY: a network namespace changes no file descriptor.
         unsafe {
@@ -27,7 +27,7 @@ impl Space {
 
     /// Runs `work` in this namespace. The sockets that it makes and the programs that it starts stay there.
     pub(crate) fn enter<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let _back = Back(Self::current()?);
+        let _back = RestoreNamespace(Self::current()?);
         self.switch()?;
         work()
     }
@@ -47,9 +47,9 @@ impl Space {
 }
 
 /// Brings the thread back to its namespace.
-struct Back(Space);
+struct RestoreNamespace(Namespace);
 
-impl Drop for Back {
+impl Drop for RestoreNamespace {
     fn drop(&mut self) {
         if let Err(error) = self.0.switch() {
             // All later sockets would be in the wrong network.

@@ -1,4 +1,4 @@
-//! A folder that rests is checked while its service runs. No way to write may pass that check.
+//! An idle folder is checked while its service runs. That check must detect every kind of write.
 
 #![expect(unsafe_code, reason = "mappings are what this tests")]
 
@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use hedgerow_replication::Layer;
 use hedgerow_replication::capture::{
-    Look, OpenFiles, RACY_NS, RACY_OPEN_NS, TrackedFolder, shared_mappings,
+    OpenFiles, RACY_NS, RACY_OPEN_NS, Scan, TrackedFolder, shared_mappings,
 };
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_testkit::{TempDir, temp_dir};
@@ -50,8 +50,8 @@ impl Service {
         let me = [i32::try_from(std::process::id()).unwrap()];
         let now_ns = i64::try_from(UNIX_EPOCH.elapsed().unwrap().as_nanos()).unwrap() + ahead_ns;
         for still in [false, true] {
-            let look = Look { now_ns, open: &OpenFiles::of(me), still, full: false };
-            self.folder.look(look, &mut self.chunks).unwrap();
+            let scan = Scan { now_ns, open: &OpenFiles::of(me), still, full: false };
+            self.folder.scan(scan, &mut self.chunks).unwrap();
         }
         self.folder.rest(now_ns, || shared_mappings(me));
         let has_changed = self.folder.has_changed();
@@ -59,8 +59,8 @@ impl Service {
         has_changed
     }
 
-    /// Whether the folder rests after some idle seconds.
-    fn comes_to_rest(&mut self) -> bool {
+    /// Whether the folder counts as idle after some seconds without writes.
+    fn becomes_idle(&mut self) -> bool {
         self.capture(0);
         std::thread::sleep(Duration::from_nanos(RACY_NS.unsigned_abs()));
         assert!(!self.capture(RACY_OPEN_NS) && !self.capture(RACY_OPEN_NS));
@@ -95,7 +95,7 @@ fn map(file: &File) -> MmapMut {
 }
 
 #[test]
-fn each_write_ends_the_rest_and_no_read_does() {
+fn each_write_ends_the_idle_state_and_no_read_does() {
     if !in_own_process() {
         return;
     }
@@ -114,7 +114,7 @@ fn each_write_ends_the_rest_and_no_read_does() {
     ];
     let mut service = Service::new();
     for (what, write) in writes {
-        assert!(service.comes_to_rest(), "before {what}");
+        assert!(service.becomes_idle(), "before {what}");
         fs::read(service.root.join("closed")).unwrap();
         assert!(service.folder.is_unchanged());
         write(&service);
@@ -123,24 +123,24 @@ fn each_write_ends_the_rest_and_no_read_does() {
 }
 
 #[test]
-fn a_store_into_a_new_mapping_ends_the_rest_and_a_mapped_file_has_none() {
+fn a_folder_with_a_mapped_file_is_not_idle() {
     if !in_own_process() {
         return;
     }
     let mut service = Service::new();
-    assert!(service.comes_to_rest());
+    assert!(service.becomes_idle());
     let mut mapped = map(&writable(&service.root.join("closed")));
     mapped[0] = 2;
     service.notices("the first store");
-    assert!(!service.comes_to_rest());
+    assert!(!service.becomes_idle());
     mapped[0] = 3;
     service.notices("the second store");
 
     let mapped = mapped.make_read_only().unwrap();
-    assert!(!service.comes_to_rest());
+    assert!(!service.becomes_idle());
     let mut mapped = mapped.make_mut().unwrap();
     mapped[0] = 4;
     service.notices("a store after mprotect");
     drop(mapped);
-    assert!(service.comes_to_rest());
+    assert!(service.becomes_idle());
 }

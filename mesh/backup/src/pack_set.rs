@@ -1,23 +1,23 @@
-//! Reads the blobs of one shelf. Its index is in memory: 32 bytes for each blob.
+//! Reads the blobs of one pack set. Its index is in memory: 32 bytes for each blob.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
-use crate::error::if_whole;
+use crate::error::if_intact;
 use crate::key::BlobId;
 use crate::pack::{DATA, Pack, PackReader, Row};
 use crate::{Error, Item, Repository, Result, list};
 
-/// The most blobs that a backup leaves in one shelf: 128 GiB in chunks of 16 KiB.
-pub(crate) const SHELF_BLOBS_MAX: usize = 1 << 23;
+/// The maximum number of blobs that a backup leaves in one pack set: 128 GiB in chunks of 16 KiB.
+pub(crate) const PACK_SET_BLOBS_MAX: usize = 1 << 23;
 /// The chunks of a state that has changed often alternate between packs.
 const OPEN_PACKS_MAX: usize = 16;
 
-/// The blobs of one shelf.
+/// The blobs of one pack set.
 #[derive(Debug)]
-pub struct Shelf {
+pub struct PackSet {
     pub(crate) repository: Repository,
     pub(crate) folder: String,
     pub(crate) packs: Vec<Pack>,
@@ -50,20 +50,26 @@ pub(crate) enum Health {
 /// The content of an item.
 #[derive(Debug)]
 pub struct Content<S> {
-    shelf: S,
+    pack_set: S,
     pages: std::vec::IntoIter<BlobId>,
     pieces: std::vec::IntoIter<BlobId>,
     piece: io::Cursor<Vec<u8>>,
 }
 
 impl Repository {
-    /// Reads the index of a shelf.
-    pub fn shelf(&self, name: &str) -> Result<Shelf> {
-        Shelf::load(self, &self.key().shelf_folder(name), |_| true)
+    /// Reads the index of a pack set.
+    pub fn pack_set(&self, name: &str) -> Result<PackSet> {
+        PackSet::load(self, &self.key().pack_set_folder(name), |_| true)
+    }
+
+    /// The released name of [`Self::pack_set`].
+    #[doc(hidden)]
+    pub fn shelf(&self, name: &str) -> Result<PackSet> {
+        self.pack_set(name)
     }
 }
 
-impl Shelf {
+impl PackSet {
     pub(crate) fn load(
         repository: &Repository,
         folder: &str,
@@ -75,14 +81,14 @@ impl Shelf {
         for found in listed.into_iter().filter(wanted) {
             let rows = match found.open(repository).and_then(|mut it| it.index()) {
                 Err(Error::Missing(_)) => continue,
-                rows => if_whole(rows)?,
+                rows => if_intact(rows)?,
             };
             let Some(rows) = rows else {
                 unreadable.push(found);
                 continue;
             };
-            // Runs at the same time, and a prune that was cut, may leave each blob twice.
-            if entries.len() + rows.len() > 4 * SHELF_BLOBS_MAX {
+            // Concurrent runs and an interrupted prune may leave two copies of each blob.
+            if entries.len() + rows.len() > 4 * PACK_SET_BLOBS_MAX {
                 return Err(Error::TooLarge("one instance has more than 33 million chunks"));
             }
             let pack = u32::try_from(packs.len()).expect("a folder has fewer files");
@@ -137,7 +143,7 @@ impl Shelf {
         Err(failure)
     }
 
-    /// Whoever finds a pack damaged retires it.
+    /// Retires the pack if it is damaged.
     pub(crate) fn read_entry(&mut self, at: usize) -> Result<Vec<u8>> {
         let Entry { row, pack, .. } = self.entries[at];
         let place = self.open.iter().position(|(open, _)| *open == pack);
@@ -174,8 +180,8 @@ impl Shelf {
 
     /// Whether a pack that is not retired has the blob.
     pub(crate) fn can_build_on(&self, id: BlobId) -> bool {
-        let is_sound = |it: &Entry| !it.is_damaged && !self.packs[it.pack as usize].is_retired;
-        self.entries[self.copies(id)].iter().any(is_sound)
+        let is_intact = |it: &Entry| !it.is_damaged && !self.packs[it.pack as usize].is_retired;
+        self.entries[self.copies(id)].iter().any(is_intact)
     }
 
     /// Notes the blobs that an item needs. It reads only its lists, and the blobs that only retired packs have.
@@ -187,7 +193,7 @@ impl Shelf {
     fn survey_list(&mut self, id: BlobId, depth: u8) -> Result<Health> {
         self.copies(id).for_each(|at| self.entries[at].is_needed = true);
         if depth == 0 {
-            let is_there = self.can_build_on(id) || if_whole(self.read(id))?.is_some();
+            let is_there = self.can_build_on(id) || if_intact(self.read(id))?.is_some();
             return Ok(if is_there { Health::Whole } else { Health::Lacking });
         }
         // One blob can be a list and a page, so the depth is a part of the key.
@@ -196,7 +202,7 @@ impl Shelf {
         if let Some(health) = self.surveyed.get(&key) {
             return Ok(*health);
         }
-        let Some(blob) = if_whole(self.read(id))? else { return Ok(Health::Unknown) };
+        let Some(blob) = if_intact(self.read(id))? else { return Ok(Health::Unknown) };
         let mut health = Health::Whole;
         for name in list::names(&blob) {
             health = health.max(self.survey_list(name, depth - 1)?);
@@ -210,25 +216,25 @@ impl Shelf {
     }
 }
 
-impl<S: std::borrow::BorrowMut<Shelf>> Content<S> {
-    /// Begins to read an item of this shelf.
-    pub fn new(mut shelf: S, item: &Item) -> Result<Self> {
-        let pages = list::names(&shelf.borrow_mut().read(item.content)?).into_iter();
-        Ok(Self { shelf, pages, pieces: Vec::new().into_iter(), piece: io::Cursor::default() })
+impl<S: std::borrow::BorrowMut<PackSet>> Content<S> {
+    /// Begins to read an item of this pack set.
+    pub fn new(mut pack_set: S, item: &Item) -> Result<Self> {
+        let pages = list::names(&pack_set.borrow_mut().read(item.content)?).into_iter();
+        Ok(Self { pack_set, pages, pieces: Vec::new().into_iter(), piece: io::Cursor::default() })
     }
 
     fn next_piece(&mut self) -> Result<Option<Vec<u8>>> {
         loop {
             if let Some(id) = self.pieces.next() {
-                return self.shelf.borrow_mut().read(id).map(Some);
+                return self.pack_set.borrow_mut().read(id).map(Some);
             }
             let Some(page) = self.pages.next() else { return Ok(None) };
-            self.pieces = list::names(&self.shelf.borrow_mut().read(page)?).into_iter();
+            self.pieces = list::names(&self.pack_set.borrow_mut().read(page)?).into_iter();
         }
     }
 }
 
-impl<S: std::borrow::BorrowMut<Shelf>> io::Read for Content<S> {
+impl<S: std::borrow::BorrowMut<PackSet>> io::Read for Content<S> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.piece.position() >= self.piece.get_ref().len() as u64 {
             let Some(piece) = self.next_piece().map_err(io::Error::other)? else { return Ok(0) };

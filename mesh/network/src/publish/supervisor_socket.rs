@@ -1,5 +1,5 @@
-//! The door: a Unix socket on which the supervisor of containers answers its agent. Connections pass it as open sockets, so
-//! the supervisor copies no bytes.
+//! The Unix socket on which the supervisor of containers answers its agent. Connections are passed as open sockets, so the
+//! supervisor copies no bytes.
 //!
 //! ```text
 //! agent ── Open ─────▶ supervisor: a socket in the network of the containers, connected from the client's address
@@ -42,27 +42,28 @@ pub struct Request {
     /// The instance that the agent means. A link in the folder of a service must not lead clients to another one.
     pub instance: String,
     /// What the agent wants.
-    pub wish: Wish,
+    pub wish: Operation,
 }
 
-/// What an agent wants. Each answer is a `Result` with a text as its error.
+/// An operation that an agent requests. Each answer is a `Result` with a text as its error.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Wish {
+pub enum Operation {
     /// A socket to a container. A TCP socket may still be connecting.
     Open(Call, Protocol),
     /// The [`Descriptions`] of the containers in these networks.
     Describe(Vec<String>),
     /// Whether a client or a neighbour is connected to a container.
     HasClients,
-    /// To carry the calls of the containers. The answer tells whether the supervisor wants descriptions of its neighbours.
+    /// The agent offers to forward the calls of the containers. The answer tells whether the supervisor wants descriptions of its
+    /// neighbours.
     Join,
     /// A [`ContainerView`] of each container.
     List,
-    /// That this container ends and starts again. The answer comes at once, and is its number of restarts so far.
+    /// Restarts this container. The answer comes at once, and is its number of restarts so far.
     Restart(String),
 }
 
-/// How a container does. Boards of different releases read it, so each field has a default.
+/// The status of a container. Boards of different releases read it, so each field has a default.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -76,7 +77,7 @@ pub struct ContainerView {
     pub state: ContainerState,
     /// Whether it has passed its health check since its start. None: it has no check, or does not run.
     pub healthy: Option<bool>,
-    /// Whether it ends again and again, or has failed for good.
+    /// Whether it ends repeatedly, or has failed permanently.
     pub failing: bool,
     /// How often it was started again since its service started.
     pub restarts: u32,
@@ -172,11 +173,11 @@ pub struct Seen {
     pub descriptions: Descriptions,
 }
 
-/// One end of a connection to the door.
+/// One end of a connection to the supervisor socket.
 #[derive(Debug)]
-pub struct Door(UnixStream);
+pub struct SupervisorSocket(UnixStream);
 
-/// Opens the door in the folder of a supervisor.
+/// Opens the socket in the folder of a supervisor.
 pub fn listen(folder: &Path) -> io::Result<UnixListener> {
     let folder = File::open(folder)?;
     UnixListener::bind(short_path(&folder))
@@ -190,7 +191,8 @@ fn short_path(folder: &File) -> PathBuf {
 /// Whether a client or a neighbour is connected to the containers in this folder. Blocks.
 pub fn has_clients(folder: &Path, instance: &str) -> bool {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let answer = runtime.and_then(|it| it.block_on(Door::ask(folder, instance, Wish::HasClients)));
+    let answer = runtime
+        .and_then(|it| it.block_on(SupervisorSocket::ask(folder, instance, Operation::HasClients)));
     // A supervisor that does not answer in time is paused, and its clients wait.
     answer.map_or_else(
         |error| error.kind() == io::ErrorKind::TimedOut,
@@ -198,26 +200,26 @@ pub fn has_clients(folder: &Path, instance: &str) -> bool {
     )
 }
 
-/// The answer of the supervisor in this folder. None: there is none, or it is of a release without a door.
+/// The answer of the supervisor in this folder. None: there is none, or it is of a release without a supervisor socket.
 ///
 /// # Errors
 /// The supervisor refuses, or does not answer in time.
 pub async fn ask<T: DeserializeOwned>(
     folder: &Path,
     instance: &str,
-    wish: Wish,
+    operation: Operation,
 ) -> io::Result<Option<T>> {
-    Ok(Door::ask(folder, instance, wish).await?.map(|answer| answer.value))
+    Ok(SupervisorSocket::ask(folder, instance, operation).await?.map(|answer| answer.value))
 }
 
 /// The answer of a supervisor.
 pub(super) struct Answer<T> {
     pub(super) value: T,
     pub(super) socket: Option<OwnedFd>,
-    pub(super) door: Door,
+    pub(super) supervisor_socket: SupervisorSocket,
 }
 
-impl Door {
+impl SupervisorSocket {
     /// Takes a connection whose other end belongs to the user of this program.
     pub fn new(stream: UnixStream) -> io::Result<Self> {
         match stream.peer_cred()?.uid() == rustix::process::geteuid().as_raw() {
@@ -226,25 +228,27 @@ impl Door {
         }
     }
 
-    /// Asks the supervisor in `folder`. None: there is none, or it is of a release without a door.
+    /// Asks the supervisor in `folder`. None: there is none, or it is of a release without a supervisor socket.
     pub(super) async fn ask<T: DeserializeOwned>(
         folder: &Path,
         instance: &str,
-        wish: Wish,
+        operation: Operation,
     ) -> io::Result<Option<Answer<T>>> {
         // A service can put a pipe in the place of the folder, and opening that would block.
         let Ok(folder) = File::open(folder.join(".")) else { return Ok(None) };
-        let door = match UnixStream::connect(short_path(&folder)).await {
+        let supervisor_socket = match UnixStream::connect(short_path(&folder)).await {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
             connected => connected.and_then(Self::new),
         };
-        let Ok(door) = door else { return Ok(None) };
+        let Ok(supervisor_socket) = supervisor_socket else { return Ok(None) };
         let asked = async {
-            door.send(&Request { instance: instance.to_owned(), wish }, None).await?;
-            door.receive::<Result<T, String>>().await
+            supervisor_socket
+                .send(&Request { instance: instance.to_owned(), wish: operation }, None)
+                .await?;
+            supervisor_socket.receive::<Result<T, String>>().await
         };
         let (value, socket) = timeout(ANSWER_MAX, asked).await??;
-        Ok(Some(Answer { value: value.map_err(io::Error::other)?, socket, door }))
+        Ok(Some(Answer { value: value.map_err(io::Error::other)?, socket, supervisor_socket }))
     }
 
     /// Sends one frame. If the future is dropped, the connection is of no further use.
@@ -307,3 +311,7 @@ impl Door {
         Ok(socket)
     }
 }
+
+// Released names.
+#[doc(hidden)]
+pub use self::{Operation as Wish, SupervisorSocket as Door};

@@ -4,19 +4,19 @@ use std::io::{self, Read};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use super::{DUMP_MAX, STILL, at_socket};
+use super::{DUMP_MAX, FROZEN, at_socket};
 
 /// The longest answer of the supervisor that is read, bytes.
 const ANSWER_BYTES_MAX: usize = 4096;
 
 /// A service with containers that are paused until this is dropped.
 #[derive(Debug)]
-pub struct Still(UnixStream);
+pub struct Frozen(UnixStream);
 
 /// Why the containers of a service run on.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum StillError {
+pub enum FreezeError {
     /// The supervisor does not listen yet.
     #[error("it is being started")]
     BeingStarted,
@@ -31,21 +31,21 @@ pub enum StillError {
     Silent(#[source] io::Error),
 }
 
-impl Still {
+impl Frozen {
     /// Stops the containers of a service, and returns when their memory is in the state folder.
     ///
     /// # Errors
     /// They run on, for users.
-    pub fn new(service: &Path) -> Result<Self, StillError> {
+    pub fn new(service: &Path) -> Result<Self, FreezeError> {
         let connected = at_socket(service, UnixStream::connect);
-        let mut supervisor = connected.map_err(|_| StillError::BeingStarted)?;
+        let mut supervisor = connected.map_err(|_| FreezeError::BeingStarted)?;
         let mut answer = [0; ANSWER_BYTES_MAX];
         let limited = supervisor.set_read_timeout(Some(DUMP_MAX * 2));
         match limited.and_then(|()| supervisor.read(&mut answer)).map(|count| &answer[..count]) {
-            Ok(STILL) => Ok(Self(supervisor)),
-            Ok([]) => Err(StillError::Ended),
-            Ok(answer) => Err(StillError::Refused(String::from_utf8_lossy(answer).into_owned())),
-            Err(error) => Err(StillError::Silent(error)),
+            Ok(FROZEN) => Ok(Self(supervisor)),
+            Ok([]) => Err(FreezeError::Ended),
+            Ok(answer) => Err(FreezeError::Refused(String::from_utf8_lossy(answer).into_owned())),
+            Err(error) => Err(FreezeError::Silent(error)),
         }
     }
 
@@ -58,3 +58,7 @@ impl Still {
                 .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 }
+
+// Released names.
+#[doc(hidden)]
+pub use self::{FreezeError as StillError, Frozen as Still};

@@ -1,6 +1,6 @@
-//! Stand-ins: the addresses under which the containers know the members of other instances.
+//! Virtual IPs: the addresses under which the containers know the members of other instances.
 //!
-//! A stand-in stays for as long as the supervisor runs, wherever its member runs. So a program may keep the address. It follows
+//! A virtual IP stays for as long as the supervisor runs, wherever its member runs. So a program may keep the address. It follows
 //! from a hash, so a container that continues with its memory on another board finds it again, unless two hashes clash.
 
 use std::collections::BTreeMap;
@@ -11,8 +11,8 @@ use hedgerow_core::service::networks::hash;
 
 use super::Layout;
 
-/// The most stand-ins of one router.
-const STAND_INS_MAX: usize = 4096;
+/// The maximum number of virtual IPs of one router.
+const VIRTUAL_IPS_MAX: usize = 4096;
 
 /// A member of another instance, in one network.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -33,13 +33,13 @@ impl Peer {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct StandIns {
+pub(super) struct VirtualIps {
     addresses: BTreeMap<Peer, Ipv4Addr>,
     peers: BTreeMap<Ipv4Addr, Peer>,
 }
 
-impl StandIns {
-    /// The stand-in of a peer. A new one is given to `announce` first.
+impl VirtualIps {
+    /// The virtual IP of a peer. A new one is given to `announce` first.
     pub(super) fn address(
         &mut self,
         layout: &Layout,
@@ -59,7 +59,7 @@ impl StandIns {
         let mut all = (start..count).chain(0..start).map(|host| Ipv4Addr::from(first + host));
         let free = all.find(|ip| !layout.is_taken(*ip) && !self.peers.contains_key(ip));
         let full = || io::Error::other(format!("network {} has no free address", peer.network));
-        let ip = free.filter(|_| self.peers.len() < STAND_INS_MAX).ok_or_else(full)?;
+        let ip = free.filter(|_| self.peers.len() < VIRTUAL_IPS_MAX).ok_or_else(full)?;
         announce(ip)?;
         self.addresses.insert(peer.clone(), ip);
         self.peers.insert(ip, peer.clone());

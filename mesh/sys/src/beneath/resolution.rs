@@ -16,14 +16,14 @@ use super::resolve::{LINKS_MAX, steps};
 /// link has got into it since.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub struct Way {
+pub struct Resolution {
     /// The absolute path without links. Its end need not exist.
     pub real: PathBuf,
     /// The links that were followed, in their order.
     pub links: Vec<Link>,
 }
 
-/// A link on a [`Way`].
+/// A link in a [`Resolution`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Link {
@@ -33,35 +33,36 @@ pub struct Link {
     pub status: Status,
 }
 
-impl Way {
+impl Resolution {
     /// Follows `path` from the root. Nothing is opened.
-    pub fn of(path: &Path) -> io::Result<Way> {
-        Way::from(Path::new("/"), &std::path::absolute(path)?)
+    pub fn of(path: &Path) -> io::Result<Resolution> {
+        Resolution::from(Path::new("/"), &std::path::absolute(path)?)
     }
 
     /// Follows `path` from the folder `real`, whose path has no links. Nothing is opened.
-    pub fn from(real: &Path, path: &Path) -> io::Result<Way> {
-        let mut way = Way { real: real.to_owned(), links: Vec::new() };
+    pub fn from(real: &Path, path: &Path) -> io::Result<Resolution> {
+        let mut resolution = Resolution { real: real.to_owned(), links: Vec::new() };
         let mut ahead = steps(path);
         while let Some(name) = ahead.pop() {
             if name == ".." {
-                way.real.pop();
+                resolution.real.pop();
                 continue;
             }
-            way.real.push(name);
-            let status = match Status::at(CWD, way.real.as_os_str()).map_err(io::Error::from) {
+            resolution.real.push(name);
+            let status = match Status::at(CWD, resolution.real.as_os_str()).map_err(io::Error::from)
+            {
                 Ok(status) if status.is_link() => status,
                 Err(error) if !is_missing(&error) => return Err(error),
                 _ => continue,
             };
-            if way.links.len() == LINKS_MAX as usize {
+            if resolution.links.len() == LINKS_MAX as usize {
                 return Err(Errno::LOOP.into());
             }
-            ahead.extend(steps(&fs::read_link(&way.real)?));
-            way.links.push(Link { path: way.real.clone(), status });
-            way.real.pop();
+            ahead.extend(steps(&fs::read_link(&resolution.real)?));
+            resolution.links.push(Link { path: resolution.real.clone(), status });
+            resolution.real.pop();
         }
-        Ok(way)
+        Ok(resolution)
     }
 }
 

@@ -13,9 +13,11 @@ use tokio::time::timeout;
 
 use super::{OPEN_MAX, Request, Tunnels, pieces, session};
 use crate::publish::Places;
-use crate::publish::door::{Call, Client, Descriptions, Door, Visit, Wish};
 use crate::publish::local::{Arrival, Loopback};
-use crate::publish::way::{Port, takes};
+use crate::publish::supervisor_socket::{
+    Call, Client, Descriptions, Operation, SupervisorSocket, Visit,
+};
+use crate::publish::upstream::{Port, takes};
 use crate::swarm::BulkStream;
 
 impl Tunnels {
@@ -25,15 +27,19 @@ impl Tunnels {
         tokio::spawn(session::serve(stream, move |client| this.clone().serve(peer, client)));
     }
 
-    async fn serve(self: Arc<Self>, peer: NodeId, mut guest: yamux::Stream) -> io::Result<()> {
+    async fn serve(
+        self: Arc<Self>,
+        peer: NodeId,
+        mut inbound_client: yamux::Stream,
+    ) -> io::Result<()> {
         let mut first = Vec::new();
-        timeout(OPEN_MAX, pieces::read(&mut guest, &mut first)).await??;
+        timeout(OPEN_MAX, pieces::read(&mut inbound_client, &mut first)).await??;
         let request: Request = codec::decode(&first).map_err(io::Error::other)?;
         let instance = request.instance.to_string();
-        if let Some(asker) = request.describe_for {
-            let json = serde_json::to_vec(&self.descriptions(peer, &asker, &instance).await?)?;
-            pieces::write(&mut guest, &[]).await?;
-            return timeout(OPEN_MAX, pieces::write_all(&mut guest, &json)).await?;
+        if let Some(requester) = request.describe_for {
+            let json = serde_json::to_vec(&self.descriptions(peer, &requester, &instance).await?)?;
+            pieces::write(&mut inbound_client, &[]).await?;
+            return timeout(OPEN_MAX, pieces::write_all(&mut inbound_client, &json)).await?;
         }
         let protocol = if request.datagrams { Protocol::Udp } else { Protocol::Tcp };
         let arrival = match request.visit {
@@ -46,19 +52,19 @@ impl Tunnels {
         if request.datagrams {
             // Datagrams are passed on or lost at once, so their stream never stalls.
             let server = self.local.datagrams(&arrival).await?;
-            pieces::write(&mut guest, &[]).await?;
+            pieces::write(&mut inbound_client, &[]).await?;
             return tokio::select! {
-                ended = pieces::carry_datagrams(&server, &mut guest) => ended,
+                ended = pieces::carry_datagrams(&server, &mut inbound_client) => ended,
                 _ = self.place_for_datagrams(&server, false) => Ok(()),
             };
         }
-        // A guest that waited would hold its window all the same.
+        // A client that waited for memory would still hold its window.
         let is_neighbour = matches!(arrival.call, Call::Visit(_));
         let _memory = timeout(Duration::ZERO, self.memory_for(is_neighbour)).await??;
         let mut server = self.local.connect(&arrival).await?;
-        pieces::write(&mut guest, &[]).await?;
+        pieces::write(&mut inbound_client, &[]).await?;
         // The board at which the client has arrived counts its bytes.
-        pieces::carry(&mut server, &mut guest, &Default::default()).await
+        pieces::carry(&mut server, &mut inbound_client, &Default::default()).await
     }
 
     /// The call of a client to a named port, if its instance runs on this board.
@@ -101,16 +107,17 @@ impl Tunnels {
         Ok(Arrival { instance, target, call: Call::Visit(visit), loopback: Loopback::Last })
     }
 
-    /// The descriptions of those containers of an instance on this board that share a network with `asker`.
+    /// The descriptions of those containers of an instance on this board that share a network with `requester`.
     pub(super) async fn descriptions(
         &self,
         peer: NodeId,
-        asker: &str,
+        requester: &str,
         instance: &str,
     ) -> io::Result<Descriptions> {
-        let networks = self.neighbours.shared(peer, asker, instance)?;
+        let networks = self.neighbours.shared(peer, requester, instance)?;
         let folder = (self.local.folders)(instance).ok_or(io::ErrorKind::NotFound)?;
-        let answer = Door::ask(&folder, instance, Wish::Describe(networks)).await?;
+        let answer =
+            SupervisorSocket::ask(&folder, instance, Operation::Describe(networks)).await?;
         Ok(answer.ok_or(io::ErrorKind::NotFound)?.value)
     }
 }

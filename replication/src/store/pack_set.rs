@@ -18,14 +18,14 @@ use crate::manifest::{CkptId, Manifest, ManifestError, SealedManifest};
 const INSTANCE_BYTES_MAX: usize = 100;
 
 #[derive(Debug)]
-pub(crate) struct Shelf {
+pub(crate) struct PackSet {
     name: String,
     pub(super) packs: BTreeMap<u64, Pack>,
     pub(super) index: BTreeMap<ChunkId, Location>,
     /// Packs that could not be read, by path.
     pub(super) damaged: Vec<String>,
     pub(crate) incoming: BTreeMap<TransferId, Incoming>,
-    /// What the states name that have been kept for long.
+    /// The chunks that long-kept states refer to.
     pub(super) older: Named,
     next_serial: u64,
 }
@@ -63,7 +63,7 @@ pub(super) fn check_name(instance: &str) -> Result<(), StoreError> {
     Err(StoreError::BadInstance { name: instance.chars().take(INSTANCE_BYTES_MAX).collect() })
 }
 
-impl Shelf {
+impl PackSet {
     pub(super) fn new(name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -82,35 +82,35 @@ impl Shelf {
         name: &str,
         report: &mut OpenReport,
     ) -> Result<Self, StoreError> {
-        let mut shelf = Self::new(name);
+        let mut pack_set = Self::new(name);
         let mut parts = Vec::new();
         for found in disk.list(name)? {
             let path = format!("{name}/{}", found.name);
             match found.name.rsplit_once('.') {
-                Some((_, "tmp")) => shelf.remove_leftover(disk, path, report)?,
+                Some((_, "tmp")) => pack_set.remove_leftover(disk, path, report)?,
                 Some((stem, "pack")) => match u64::from_str_radix(stem, 16) {
-                    Ok(serial) => shelf.load_pack(disk, serial, found.len_bytes, report)?,
+                    Ok(serial) => pack_set.load_pack(disk, serial, found.len_bytes, report)?,
                     Err(_) => report.foreign.push(path),
                 },
-                Some((stem, "head")) => match shelf.load_head(disk, &path, stem)? {
+                Some((stem, "head")) => match pack_set.load_head(disk, &path, stem)? {
                     true => {}
-                    false => shelf.remove_leftover(disk, path, report)?,
+                    false => pack_set.remove_leftover(disk, path, report)?,
                 },
                 Some((stem, "part")) => parts.push((stem.to_owned(), path)),
                 _ => report.foreign.push(path),
             }
         }
-        shelf.name_newest_anew(disk)?;
+        pack_set.renumber_newest(disk)?;
         // A state is listed, and so acknowledged, only if its name cannot vanish any more.
         disk.sync_folder(name)?;
-        shelf.find_complete(disk)?;
-        shelf.drop_finished_transfers(disk, report)?;
+        pack_set.find_complete(disk)?;
+        pack_set.drop_finished_transfers(disk, report)?;
         for (stem, path) in parts {
-            if !shelf.incoming.keys().any(|id| id.to_string() == stem) {
-                shelf.remove_leftover(disk, path, report)?;
+            if !pack_set.incoming.keys().any(|id| id.to_string() == stem) {
+                pack_set.remove_leftover(disk, path, report)?;
             }
         }
-        Ok(shelf)
+        Ok(pack_set)
     }
 
     /// Gives the newest pack another number, and so a name that the next sync writes.
@@ -119,7 +119,7 @@ impl Shelf {
     /// have failed. Then the kernel still shows the name but has dropped it, and reports success for the next
     /// sync. Only the newest pack can be in this state: a store whose sync failed writes no more, and this
     /// runs whenever a store is opened. The bytes of a pack are synced before it gets its name.
-    fn name_newest_anew(&mut self, disk: &Disk) -> Result<(), StoreError> {
+    fn renumber_newest(&mut self, disk: &Disk) -> Result<(), StoreError> {
         let Some((old, pack)) = self.packs.pop_last() else { return Ok(()) };
         let new = self.take_serial();
         disk.rename(&self.pack_path(old), &self.pack_path(new))?;

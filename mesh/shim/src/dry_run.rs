@@ -12,18 +12,19 @@ use serde::{Deserialize, Serialize};
 use super::contain::Own;
 use super::instance::{DataFolder, Files};
 use super::owner::{Owner, OwnerError};
-use super::program::{ProgramError, Sought};
+use super::program::{ProgramError, ProgramLookup};
 use super::view::View;
 
 /// What a start would need.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Rehearsal {
+pub(crate) struct DryRun {
     pub(crate) owner: Owner,
     /// The folder that is hidden from services.
     pub(crate) data: Option<DataFolder>,
     /// The folder with the sockets of the service.
     pub(crate) sockets: PathBuf,
-    pub(crate) sought: Sought,
+    #[serde(rename = "sought")]
+    pub(crate) lookup: ProgramLookup,
 }
 
 /// Why a service could not be started on this board.
@@ -50,7 +51,7 @@ pub enum CheckError {
     Reported(String),
 }
 
-impl Rehearsal {
+impl DryRun {
     /// Blocks until the other process has ended. `shim`: the program of the shims.
     ///
     /// # Errors
@@ -79,24 +80,24 @@ impl Rehearsal {
             let files = Files::new(&self.sockets).ok()?;
             Some(View::of(
                 data,
-                &self.sought.folder,
+                &self.lookup.folder,
                 &files,
-                std::slice::from_ref(&self.sought.program),
+                std::slice::from_ref(&self.lookup.program),
             ))
         });
         let cannot = |error| CheckError::Assume(self.owner.name().to_owned(), error);
         Own::take(view.as_ref()).map_err(cannot)?;
         self.owner.assume(false).map_err(cannot)?;
         let data = self.data.as_ref().map(|data| data.path.as_path());
-        self.owner.reaches(&self.sought.folder, data)?;
-        Ok(self.sought.find()?)
+        self.owner.reaches(&self.lookup.folder, data)?;
+        Ok(self.lookup.find()?)
     }
 }
 
-/// `shim --rehearse`: reads a rehearsal from standard input and prints its result, both as JSON.
+/// `shim --rehearse`: reads a dry run from standard input and prints its result, both as JSON.
 pub(crate) fn main() -> ExitCode {
-    let result = match serde_json::from_reader::<_, Rehearsal>(io::stdin()) {
-        Ok(rehearsal) => rehearsal.perform(),
+    let result = match serde_json::from_reader::<_, DryRun>(io::stdin()) {
+        Ok(dry_run) => dry_run.perform(),
         Err(error) => Err(CheckError::Input(error)),
     };
     println!("{}", serde_json::json!(result.map_err(|error| error.to_string())));

@@ -1,4 +1,4 @@
-//! News from the supervisor for the agent. They are files, so that an agent that starts later finds them, too.
+//! Reports from the supervisor for the agent. They are files, so that an agent that starts later finds them, too.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -25,7 +25,7 @@ pub enum Failure {
     /// A container could not continue with its memory. Another state may work.
     #[error("{0}")]
     NotRestored(String),
-    /// A container ends again and again, and the service cannot do without it.
+    /// A container ends repeatedly, and the service cannot do without it.
     #[error("{0}")]
     Ended(String),
     /// A container fails its health check, also after a restart, and no other one works.
@@ -33,11 +33,11 @@ pub enum Failure {
     Unhealthy(String),
 }
 
-/// The news about one run of a service. A disk that cannot take them does not stop the service.
+/// The reports about one run of a service. A failure to write them does not stop the service.
 #[derive(Clone, Debug)]
-pub struct News(PathBuf);
+pub struct Reports(PathBuf);
 
-impl News {
+impl Reports {
     /// The news in the folder of a service.
     pub fn of(service: &Path) -> Self {
         Self(service.join(FOLDER))
@@ -71,18 +71,18 @@ impl News {
         serde_json::from_slice(&fs::read(self.0.join(FAILURE)).ok()?).ok()
     }
 
-    pub(super) fn tell_address(&self, ip: Ipv4Addr) {
+    pub(super) fn report_address(&self, ip: Ipv4Addr) {
         let _ = fs::write(self.0.join(ADDRESS), ip.to_string());
     }
 
-    /// The agent says this, and the supervisor takes it back: that also works on a full disk.
-    pub(super) fn tell_starting(&self, is_starting: bool) {
+    /// The agent creates this file, and the supervisor removes it. A removal also works on a full disk.
+    pub(super) fn report_starting(&self, is_starting: bool) {
         let path = self.0.join(STARTING);
         let _ = if is_starting { fs::write(path, "") } else { fs::remove_file(path) };
     }
 
     /// Empty: no container fails.
-    pub(super) fn tell_failing(&self, text: &str) {
+    pub(super) fn report_failing(&self, text: &str) {
         let (path, next) = (self.0.join(FAILING), self.0.join(FAILING).with_extension("next"));
         let _ = match text {
             "" => fs::remove_file(path),
@@ -90,13 +90,13 @@ impl News {
         };
     }
 
-    pub(super) fn tell_works(&self, works: bool) {
+    pub(super) fn report_works(&self, works: bool) {
         let path = self.0.join(WORKS);
         let _ = if works { fs::write(path, "") } else { fs::remove_file(path) };
     }
 
     /// None: the container is not late.
-    pub(super) fn tell_late(&self, container: &str, why: Option<&str>) {
+    pub(super) fn report_late(&self, container: &str, why: Option<&str>) {
         let (folder, file) = (self.0.join(LATE), self.0.join(LATE).join(container));
         let _ = match why {
             Some(why) => fs::create_dir_all(folder).and_then(|()| fs::write(file, why)),
@@ -104,7 +104,11 @@ impl News {
         };
     }
 
-    pub(super) fn tell_failure(&self, failure: &Failure) {
+    pub(super) fn report_failure(&self, failure: &Failure) {
         let _ = fs::write(self.0.join(FAILURE), serde_json::json!(failure).to_string());
     }
 }
+
+// Released name.
+#[doc(hidden)]
+pub use self::Reports as News;

@@ -1,4 +1,4 @@
-//! The way from a port of this board to the instances behind it, and for how long a client may stay with one of them.
+//! The instances behind a port of this board, and for how long a client may stay with one of them.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,9 +13,9 @@ use hedgerow_core::service::routing::Weighing;
 use tokio::sync::watch;
 
 use super::Tunnels;
-use super::door::{Call, Client, Visit};
 use super::local::{Arrival, Local, Loopback, Router};
 use super::pick::{Choice, Place};
+use super::supervisor_socket::{Call, Client, Visit};
 
 /// Ports of instances, and where each leads now. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -157,19 +157,19 @@ impl Route {
     }
 }
 
-/// The way to a service, wherever it runs. Cheap to clone.
+/// The instances of a service, wherever they run. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Way {
+pub(super) struct Upstream {
     pub(super) to: Destination,
     pub(super) places: watch::Receiver<Places>,
     pub(super) tunnels: Option<Arc<Tunnels>>,
-    /// In a supervisor: the way to its containers.
+    /// In a supervisor: opens sockets to its containers.
     pub(super) router: Option<Router>,
     /// The call, if the client is a neighbour.
     pub(super) visit: Option<Visit>,
 }
 
-impl Way {
+impl Upstream {
     pub(super) fn new(
         to: Destination,
         places: watch::Receiver<Places>,
@@ -183,7 +183,7 @@ impl Way {
         self.visit.clone().map_or_else(|| Call::Port(route.port.name.clone(), client), Call::Visit)
     }
 
-    /// The agent's way to an instance that runs on this board. None: it runs on another one.
+    /// How the agent reaches an instance that runs on this board. None: it runs on another one.
     pub(super) fn arrival(
         &self,
         route: &Route,

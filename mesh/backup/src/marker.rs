@@ -1,7 +1,7 @@
 //! Marks: the empty files in `running/` that say who uses the repository.
 //!
-//! A mark excludes nobody. It only keeps a prune from deleting. Anyone may remove a mark that looks dead, and that guess
-//! may be wrong: a backup looks for its mark after its last write, and fails without it.
+//! A marker is not a lock: it only keeps a prune from deleting. Any process may remove a marker that seems stale, and may be
+//! wrong. So a backup checks its marker after its last write, and fails if the marker is gone.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -17,31 +17,31 @@ use crate::{Error, Repository, Result};
 
 const RUNNING: &str = "running";
 const RENEW_EVERY: Duration = Duration::from_secs(60);
-/// A mark whose time is so far from the present counts as dead.
+/// A marker is stale if its time differs from the present by more than this.
 const DEAD_AFTER: Duration = Duration::from_secs(30 * 60);
 const ATTEMPTS_MAX: usize = 3;
 
-/// The mark of this process: `running/RUN.COMPUTER`. Its unfinished files are `running/RUN.RANDOM.tmp`.
+/// The marker of this process: `running/RUN.COMPUTER`. Its unfinished files are `running/RUN.RANDOM.tmp`.
 #[derive(Debug)]
-pub(crate) struct Mark {
+pub(crate) struct Marker {
     folder: PathBuf,
     run: String,
     computer: String,
     renewer: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
 }
 
-impl Mark {
+impl Marker {
     pub(crate) fn set(repository: &Repository) -> Result<Self> {
         let folder = repository.path().join(RUNNING);
         folder::create(&folder)?;
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let computer = repository.key().shelf_folder(&format!("computer {host}"));
-        let mut mark = Self { folder, run: String::new(), computer, renewer: None };
+        let computer = repository.key().pack_set_folder(&format!("computer {host}"));
+        let mut marker = Self { folder, run: String::new(), computer, renewer: None };
         for _ in 0..ATTEMPTS_MAX {
-            mark.run = random_name();
-            let path = mark.path();
+            marker.run = random_name();
+            let path = marker.path();
             let file = File::create_new(&path).map_err(Error::io("create", &path))?;
-            // Another process may take the mark for dead before it is locked. A file system may have no locks.
+            // Another process may consider the marker stale before it is locked. A file system may have no locks.
             let locked = flock(&file, FlockOperation::NonBlockingLockExclusive);
             if locked != Err(rustix::io::Errno::WOULDBLOCK) && path.exists() {
                 let (stop, stopped) = mpsc::channel();
@@ -53,8 +53,8 @@ impl Mark {
                 };
                 let thread =
                     thread::Builder::new().spawn(renew).map_err(Error::io("renew", &path))?;
-                mark.renewer = Some((stop, thread));
-                return Ok(mark);
+                marker.renewer = Some((stop, thread));
+                return Ok(marker);
             }
         }
         Err(Error::GivenUp)
@@ -64,22 +64,22 @@ impl Mark {
         NewFile::create(self.folder.join(format!("{}.{}.tmp", self.run, random_name())))
     }
 
-    /// Fails if another process has removed this mark.
+    /// Fails if another process has removed this marker.
     pub(crate) fn confirm(&self) -> Result<()> {
         let name = format!("{}.{}", self.run, self.computer);
         folder::names(&self.folder)?.contains(&name).then_some(()).ok_or(Error::GivenUp)
     }
 
-    /// Removes the marks and unfinished files of dead processes. Returns whether no other mark is left.
-    pub(crate) fn is_alone(&self) -> Result<bool> {
+    /// Removes the markers and unfinished files of dead processes. Returns whether no other marker is left.
+    pub(crate) fn is_only_user(&self) -> Result<bool> {
         let names = folder::names(&self.folder)?;
         let parts = names.iter().filter_map(|name| Some((name, name.split_once('.')?)));
         let others =
             parts.filter(|(_, (run, _))| folder::is_hex(run, NAME_DIGITS) && *run != self.run);
-        let (unfinished, marks): (Vec<_>, Vec<_>) =
+        let (unfinished, markers): (Vec<_>, Vec<_>) =
             others.partition(|(name, _)| name.ends_with(".tmp"));
         let mut living = Vec::new();
-        for (name, (run, computer)) in marks {
+        for (name, (run, computer)) in markers {
             if !self.remove_if_dead(name, computer == self.computer)? {
                 living.push(run);
             }
@@ -114,13 +114,13 @@ impl Mark {
     }
 }
 
-impl Drop for Mark {
+impl Drop for Marker {
     fn drop(&mut self) {
         if let Some((stop, thread)) = self.renewer.take() {
             drop(stop);
             let _ = thread.join();
         }
-        // A mark that stays is found dead.
+        // A marker that stays is found dead.
         let _ = fs::remove_file(self.path());
     }
 }

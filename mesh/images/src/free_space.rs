@@ -7,36 +7,36 @@ use std::path::{Path, PathBuf};
 use crate::ImageError;
 
 /// What images leave free on the disk, bytes.
-pub const ROOM_LEFT_FREE: u64 = 64 * 1024 * 1024;
-/// After so many written bytes, the space is measured again.
+pub const RESERVED_BYTES: u64 = 64 * 1024 * 1024;
+/// After this many written bytes, the space is measured again.
 const MEASURE_EVERY: u64 = 16 * 1024 * 1024;
 
 /// The disk that has a folder.
-pub(crate) struct Room {
+pub(crate) struct FreeSpace {
     folder: PathBuf,
     unmeasured: u64,
 }
 
-impl Room {
+impl FreeSpace {
     /// Fails if the disk has no space for `bytes` more.
-    pub(crate) fn of(folder: &Path, bytes: u64) -> Result<Room, ImageError> {
-        let room = Room { folder: folder.to_owned(), unmeasured: 0 };
-        room.measure(bytes)?;
-        Ok(room)
+    pub(crate) fn of(folder: &Path, bytes: u64) -> Result<FreeSpace, ImageError> {
+        let free_space = FreeSpace { folder: folder.to_owned(), unmeasured: 0 };
+        free_space.measure(bytes)?;
+        Ok(free_space)
     }
 
     fn measure(&self, bytes: u64) -> Result<(), ImageError> {
         let disk = rustix::fs::statvfs(&self.folder)
             .map_err(ImageError::disk("measure the free space of", &self.folder))?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        let needed = bytes.saturating_add(ROOM_LEFT_FREE);
+        let needed = bytes.saturating_add(RESERVED_BYTES);
         if free < needed {
             return Err(ImageError::NoRoom { folder: self.folder.clone(), free, needed });
         }
         Ok(())
     }
 
-    /// Copies all of `from`, which people know as `what`. Returns the number of bytes.
+    /// Copies all of `from`, which messages call `what`. Returns the number of bytes.
     pub(crate) fn copy(
         &mut self,
         what: &str,

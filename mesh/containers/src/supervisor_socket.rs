@@ -1,4 +1,4 @@
-//! The supervisor's side of the [door](hedgerow_network::publish::door).
+//! The server side of the [supervisor socket](hedgerow_network::publish::supervisor_socket).
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hedgerow_core::service::networks::Protocol;
-use hedgerow_network::publish::door::{ANSWER_MAX, Call, Door, Outgoing, Request, Seen, Wish};
+use hedgerow_network::publish::supervisor_socket::{
+    ANSWER_MAX, Call, Operation, Outgoing, Request, Seen, SupervisorSocket,
+};
 use serde::Serialize;
 use tokio::net::UnixListener;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -15,22 +17,22 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::container::Group;
 use super::description;
-use super::network::{Catcher, Peer, Router};
+use super::network::{Interceptor, Peer, Router};
 
 /// How long a call waits for an agent, which may be restarting.
 const AGENT_MAX: Duration = Duration::from_secs(10);
 /// The time in which a new agent learns the table, and gets the orders and the descriptions of the neighbours.
 const LEARNS_FOR: Duration = Duration::from_secs(10);
-/// The most calls that wait for an agent. Further ones wait in the kernel.
+/// The maximum number of calls that wait for an agent. Further ones wait in the kernel.
 const WAITING_MAX: usize = 256;
 /// The pause when no file descriptor is free.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 
-/// The other instances in the networks of the containers. None: no agent has told them yet.
+/// The other instances in the networks of the containers. None: no agent has sent them yet.
 pub(super) type Neighbours = watch::Receiver<Option<Vec<Seen>>>;
 
 /// Answers the agent.
-pub(super) struct Keeper {
+pub(super) struct AgentLink {
     pub(super) group: Arc<Group>,
     pub(super) router: Arc<Router>,
     /// Whether the containers take clients.
@@ -40,19 +42,19 @@ pub(super) struct Keeper {
     agent: watch::Sender<Option<mpsc::Sender<(Outgoing, OwnedFd)>>>,
 }
 
-impl Keeper {
-    /// Begins to answer, but takes no client until [`Keeper::take_clients`] is called.
+impl AgentLink {
+    /// Begins to answer, but takes no client until [`AgentLink::take_clients`] is called.
     pub(super) fn start(
         group: Arc<Group>,
         router: Arc<Router>,
         listener: UnixListener,
-        catcher: Catcher,
+        interceptor: Interceptor,
     ) -> Arc<Self> {
         let (is_open, neighbours, agent) = Default::default();
-        let keeper = Arc::new(Self { group, router, is_open, neighbours, agent });
-        tokio::spawn(keeper.clone().accept(listener));
-        tokio::spawn(keeper.clone().hand_over(catcher));
-        keeper
+        let agent_link = Arc::new(Self { group, router, is_open, neighbours, agent });
+        tokio::spawn(agent_link.clone().accept(listener));
+        tokio::spawn(agent_link.clone().hand_over(interceptor));
+        agent_link
     }
 
     pub(super) fn take_clients(&self) {
@@ -76,45 +78,54 @@ impl Keeper {
             match listener.accept().await {
                 Ok((stream, _)) => {
                     let this = self.clone();
-                    tokio::spawn(async move { this.answer(Door::new(stream)?).await });
+                    tokio::spawn(async move { this.answer(SupervisorSocket::new(stream)?).await });
                 }
                 Err(_) => sleep(ACCEPT_AGAIN).await,
             }
         }
     }
 
-    async fn answer(&self, door: Door) -> io::Result<()> {
-        let (Request { instance, wish }, _) = timeout(ANSWER_MAX, door.receive()).await??;
+    async fn answer(&self, supervisor_socket: SupervisorSocket) -> io::Result<()> {
+        let (Request { instance, wish: operation }, _) =
+            timeout(ANSWER_MAX, supervisor_socket.receive()).await??;
         if instance != self.group.plan.service {
             return Err(io::ErrorKind::NotFound.into());
         }
-        match wish {
-            Wish::Open(call, protocol) => match self.open(&call, protocol) {
-                Ok(socket) => door.send(&Ok::<_, String>(()), Some(socket.as_fd())).await,
-                Err(error) => reply::<()>(&door, Err(error)).await,
+        match operation {
+            Operation::Open(call, protocol) => match self.open(&call, protocol) {
+                Ok(socket) => {
+                    supervisor_socket.send(&Ok::<_, String>(()), Some(socket.as_fd())).await
+                }
+                Err(error) => reply::<()>(&supervisor_socket, Err(error)).await,
             },
-            Wish::Describe(networks) => reply(&door, description::of(&self.group, &networks)).await,
-            Wish::HasClients => reply(&door, self.router.has_clients()).await,
-            Wish::List => reply(&door, Ok(description::views(&self.group))).await,
-            Wish::Restart(name) => reply(&door, self.group.restart(&name)).await,
-            Wish::Join => {
-                reply(&door, Ok(description::is_wanted(&self.group.plan))).await?;
-                let told = watch::Sender::new(None);
-                let follow = self.follow(told.subscribe());
-                tokio::try_join!(self.listen_to(&door, &told), follow, self.send_calls(&door))
-                    .map(drop)
+            Operation::Describe(networks) => {
+                reply(&supervisor_socket, description::of(&self.group, &networks)).await
+            }
+            Operation::HasClients => reply(&supervisor_socket, self.router.has_clients()).await,
+            Operation::List => reply(&supervisor_socket, Ok(description::views(&self.group))).await,
+            Operation::Restart(name) => reply(&supervisor_socket, self.group.restart(&name)).await,
+            Operation::Join => {
+                reply(&supervisor_socket, Ok(description::is_wanted(&self.group.plan))).await?;
+                let updates = watch::Sender::new(None);
+                let follow = self.follow(updates.subscribe());
+                tokio::try_join!(
+                    self.listen_to(&supervisor_socket, &updates),
+                    follow,
+                    self.send_calls(&supervisor_socket)
+                )
+                .map(drop)
             }
         }
     }
 
     async fn listen_to(
         &self,
-        door: &Door,
-        told: &watch::Sender<Option<Vec<Seen>>>,
+        supervisor_socket: &SupervisorSocket,
+        updates: &watch::Sender<Option<Vec<Seen>>>,
     ) -> io::Result<()> {
         loop {
-            let (all, _) = door.receive::<Vec<Seen>>().await?;
-            // A container that has continued with its memory knows stand-ins without asking.
+            let (all, _) = supervisor_socket.receive::<Vec<Seen>>().await?;
+            // A container that has continued with its memory knows virtual IPs without asking.
             for (seen, member) in
                 all.iter().flat_map(|seen| seen.members.iter().map(move |it| (seen, it)))
             {
@@ -126,7 +137,7 @@ impl Keeper {
                     .filter(|net| member.networks.contains_key(&net.name));
                 for net in shared {
                     if let Err(why) =
-                        self.router.stand_in(&Peer::new(&net.name, &seen.instance, &member.name))
+                        self.router.virtual_ip(&Peer::new(&net.name, &seen.instance, &member.name))
                     {
                         eprintln!(
                             "hedgerow: the containers do not reach {} of {}: {why}",
@@ -135,17 +146,17 @@ impl Keeper {
                     }
                 }
             }
-            told.send_replace(Some(all));
+            updates.send_replace(Some(all));
         }
     }
 
-    /// Passes on what an agent tells. An agent that has just started knows little, so at first nothing is forgotten.
-    async fn follow(&self, mut told: Neighbours) -> io::Result<()> {
+    /// Applies the updates from an agent. A new agent knows little, so at first no neighbour is removed.
+    async fn follow(&self, mut updates: Neighbours) -> io::Result<()> {
         let (before, until) =
             (self.neighbours.borrow().clone().unwrap_or_default(), Instant::now() + LEARNS_FOR);
         loop {
             let is_learning = Instant::now() < until;
-            if let Some(mut all) = told.borrow_and_update().clone() {
+            if let Some(mut all) = updates.borrow_and_update().clone() {
                 for old in before.iter().filter(|_| is_learning) {
                     match all.iter_mut().find(|it| it.instance == old.instance) {
                         Some(new) if new.descriptions.is_empty() => {
@@ -158,34 +169,34 @@ impl Keeper {
                 self.neighbours.send_replace(Some(all));
             }
             tokio::select! {
-                changed = told.changed() => changed.map_err(io::Error::other)?,
+                changed = updates.changed() => changed.map_err(io::Error::other)?,
                 () = sleep_until(until), if is_learning => {}
             }
         }
     }
 
-    async fn send_calls(&self, door: &Door) -> io::Result<()> {
+    async fn send_calls(&self, supervisor_socket: &SupervisorSocket) -> io::Result<()> {
         let (sender, mut calls) = mpsc::channel(1);
         self.agent.send_replace(Some(sender));
         while let Some((call, socket)) = calls.recv().await {
-            door.send(&call, Some(socket.as_fd())).await?;
+            supervisor_socket.send(&call, Some(socket.as_fd())).await?;
         }
         Err(io::Error::other("another agent has joined"))
     }
 
     /// Gives each call of a container to the agent.
-    async fn hand_over(self: Arc<Self>, catcher: Catcher) {
-        let room = Arc::new(Semaphore::new(WAITING_MAX));
+    async fn hand_over(self: Arc<Self>, interceptor: Interceptor) {
+        let permits = Arc::new(Semaphore::new(WAITING_MAX));
         loop {
-            for call in catcher.next(&self.router, &self.group.plan.service).await {
-                let Ok(place) = room.clone().acquire_owned().await else { return };
+            for call in interceptor.next(&self.router, &self.group.plan.service).await {
+                let Ok(permit) = permits.clone().acquire_owned().await else { return };
                 let mut agent = self.agent.subscribe();
                 let give = async move {
                     let is_there = |it: &Option<mpsc::Sender<_>>| {
                         it.as_ref().is_some_and(|it| !it.is_closed())
                     };
                     let sender = agent.wait_for(is_there).await.ok()?.clone()?;
-                    sender.send(call).await.ok().map(|()| drop(place))
+                    sender.send(call).await.ok().map(|()| drop(permit))
                 };
                 tokio::spawn(timeout(AGENT_MAX, give));
             }
@@ -193,6 +204,9 @@ impl Keeper {
     }
 }
 
-async fn reply<T: Serialize>(door: &Door, answer: io::Result<T>) -> io::Result<()> {
-    door.send(&answer.map_err(|error| error.to_string()), None).await
+async fn reply<T: Serialize>(
+    supervisor_socket: &SupervisorSocket,
+    answer: io::Result<T>,
+) -> io::Result<()> {
+    supervisor_socket.send(&answer.map_err(|error| error.to_string()), None).await
 }
