@@ -118,47 +118,45 @@ const HASH_BYTES: usize = 5;
 mod tests {
     use std::os::unix::fs::symlink;
 
+    use hedgerow_testkit::TempDir;
+
     use super::super::instance::{Files, NAME_BYTES_MAX};
     use super::*;
 
-    fn folder(name: &str) -> PathBuf {
-        let path = PathBuf::from(format!("/dev/shm/hr-test-{name}-{}", std::process::id()));
-        fs::create_dir_all(&path).unwrap();
-        path
+    fn tmpfs_dir() -> TempDir {
+        TempDir::new_in("/dev/shm").unwrap()
     }
 
     #[test]
     fn two_agents_never_share_a_folder() {
-        let [one, other] = ["one", "other"].map(folder);
+        let folders = [tmpfs_dir(), tmpfs_dir()];
+        let [one, other] = folders.each_ref().map(TempDir::path);
         assert_eq!(
-            name(&one, "node").unwrap(),
+            name(one, "node").unwrap(),
             name(&one.join("../").join(one.file_name().unwrap()), "node").unwrap()
         );
-        assert_ne!(name(&one, "node").unwrap(), name(&other, "node").unwrap(), "a copy");
-        assert_ne!(name(&one, "node").unwrap(), name(&one, "another node").unwrap(), "made anew");
-        for path in [one, other] {
-            fs::remove_dir(path).unwrap();
-        }
+        assert_ne!(name(one, "node").unwrap(), name(other, "node").unwrap(), "a copy");
+        assert_ne!(name(one, "node").unwrap(), name(one, "another node").unwrap(), "another node");
     }
 
     #[test]
     fn what_another_user_has_planted_is_not_used() {
-        let place = folder("planted");
+        let folder = tmpfs_dir();
+        let place = folder.path();
         symlink("/tmp", place.join("link")).unwrap();
         fs::write(place.join("file"), "").unwrap();
-        assert!(open_in(&place, "link").is_err());
-        assert!(open_in(&place, "file").is_err());
+        assert!(open_in(place, "link").is_err());
+        assert!(open_in(place, "file").is_err());
         if geteuid().is_root() {
             fs::create_dir(place.join("other")).unwrap();
             std::os::unix::fs::chown(place.join("other"), Some(54_321), None).unwrap();
-            assert!(open_in(&place, "other").is_err());
+            assert!(open_in(place, "other").is_err());
         } else {
             hedgerow_testkit::skip("only root can create a folder of another user");
         }
         fs::create_dir(place.join("open")).unwrap();
-        let own = open_in(&place, "open").unwrap();
+        let own = open_in(place, "open").unwrap();
         assert_eq!(fs::metadata(&own).unwrap().permissions().mode() & 0o777, 0o700);
-        fs::remove_dir_all(place).unwrap();
     }
 
     #[test]

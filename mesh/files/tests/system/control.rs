@@ -10,7 +10,7 @@ use hedgerow_files::wire::Control;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::Position;
 
-use crate::harness::{FIRST, Place, Served, assert_wait, eventually, map, open};
+use crate::harness::{FIRST, Fixture, Served, assert_wait, eventually, map, open};
 
 const SECOND: CkptId = CkptId { epoch: 1, seq: 2 };
 
@@ -36,8 +36,8 @@ fn each_kind_of_fsync_waits_for_its_own_answer() {
         let path = served.path("file");
         fs::write(&path, ticket.to_string()).unwrap();
         let waiting = [thread::spawn(move || call(&path))];
-        let told = follower.until(|progress| progress.ticket == ticket);
-        assert_eq!(told.end, served.control.flush().unwrap().end, "a change was not flushed");
+        let reported = follower.until(|progress| progress.ticket == ticket);
+        assert_eq!(reported.end, served.control.flush().unwrap().end, "a change was not flushed");
         follower.answer(ticket - 1);
         assert_wait(&waiting);
         // This must not count for the next fsync.
@@ -68,9 +68,9 @@ fn hundreds_of_fsyncs_wait_without_a_follower_and_other_calls_go_on() {
 
 #[test]
 fn a_follower_that_does_not_read_delays_nothing_and_gets_the_newest_progress() {
-    let Some(mut place) = Place::new() else { return };
-    (place.settings.waits, place.settings.every_ms) = (false, 600_000);
-    let served = place.serve();
+    let Some(mut fixture) = Fixture::new() else { return };
+    (fixture.settings.waits, fixture.settings.every_ms) = (false, 600_000);
+    let served = fixture.serve();
     let (follower, file) = (served.follow(), open(served.path("file")).unwrap());
     (0..1500).for_each(|_| file.sync_data().unwrap());
     follower.until(|progress| progress.ticket == 1500);
@@ -95,9 +95,9 @@ fn the_follower_hears_of_changes_without_an_fsync_and_of_a_broken_log() {
 
 #[test]
 fn a_hold_stops_changes_but_neither_reads_nor_answers() {
-    let Some(place) = Place::new() else { return };
-    fs::write(place.settings.state.join("old"), "old").unwrap();
-    let served = place.serve();
+    let Some(fixture) = Fixture::new() else { return };
+    fs::write(fixture.settings.state.join("old"), "old").unwrap();
+    let served = fixture.serve();
     let files: Vec<_> = (0..30).map(|n| open(served.path(&n.to_string())).unwrap()).collect();
     assert!(served.control.cut(SECOND).is_err(), "a cut needs a hold");
     let held = served.control.hold().unwrap();
@@ -120,7 +120,7 @@ fn a_hold_stops_changes_but_neither_reads_nor_answers() {
 #[test]
 fn a_hold_ends_with_its_connection() {
     let Some(served) = Served::new() else { return };
-    let other = Control::connect(&served.place.settings.socket).unwrap();
+    let other = Control::connect(&served.fixture.settings.socket).unwrap();
     other.hold().unwrap();
     assert_eq!(served.control.cut(SECOND).unwrap_err().kind(), ErrorKind::Other);
     served.control.release().unwrap();
@@ -147,9 +147,9 @@ fn the_pages_of_a_mapping_come_by_themselves() {
 
 #[test]
 fn a_flush_waits_for_the_pages_but_not_for_an_fsync() {
-    let Some(mut place) = Place::new() else { return };
-    place.settings.every_ms = 600_000;
-    let served = place.serve();
+    let Some(mut fixture) = Fixture::new() else { return };
+    fixture.settings.every_ms = 600_000;
+    let served = fixture.serve();
     let (file, backing) = (open(served.path("file")).unwrap(), served.backing());
     file.set_len(1 << 20).unwrap();
     let mut pages = map(&file);

@@ -9,7 +9,7 @@ use std::process::Command;
 use rustix::fs::{FlockOperation, OFlags, SeekFrom, XattrFlags};
 use rustix::io::Errno;
 
-use crate::harness::{Place, Served, eventually, open};
+use crate::harness::{Fixture, Served, eventually, open};
 
 #[test]
 fn a_write_is_logged_as_what_it_changes() {
@@ -27,12 +27,12 @@ fn a_write_is_logged_as_what_it_changes() {
 
 #[test]
 fn a_file_is_logged_under_a_name_that_nobody_has_looked_up() {
-    let Some(place) = Place::new() else { return };
-    let state = &place.settings.state;
+    let Some(fixture) = Fixture::new() else { return };
+    let state = &fixture.settings.state;
     fs::create_dir_all(state.join("far/away")).unwrap();
     fs::write(state.join("file"), "old").unwrap();
     fs::hard_link(state.join("file"), state.join("far/away/same")).unwrap();
-    let served = place.serve();
+    let served = fixture.serve();
     let file = open(served.path("file")).unwrap();
     fs::remove_file(served.path("file")).unwrap();
     file.write_all_at(b"new", 0).unwrap();
@@ -43,13 +43,13 @@ fn a_file_is_logged_under_a_name_that_nobody_has_looked_up() {
 
 #[test]
 fn a_link_in_the_place_of_a_known_entry_is_not_followed() {
-    let Some(place) = Place::new() else { return };
-    let outside = place.folder.path().join("outside");
+    let Some(fixture) = Fixture::new() else { return };
+    let outside = fixture.folder.path().join("outside");
     fs::create_dir(&outside).unwrap();
     fs::write(outside.join("file"), "outside").unwrap();
-    fs::create_dir(place.settings.state.join("folder")).unwrap();
-    fs::write(place.settings.state.join("file"), "inside").unwrap();
-    let served = place.serve();
+    fs::create_dir(fixture.settings.state.join("folder")).unwrap();
+    fs::write(fixture.settings.state.join("file"), "inside").unwrap();
+    let served = fixture.serve();
     let backing = served.backing();
     for (name, target) in [("folder", outside.clone()), ("file", outside.join("file"))] {
         assert!(served.path(name).exists());
@@ -112,12 +112,12 @@ fn many_entries_need_few_descriptors() {
 
 #[test]
 fn a_file_in_lost_and_found_is_logged_under_its_other_name() {
-    let Some(place) = Place::new() else { return };
-    let state = &place.settings.state;
+    let Some(fixture) = Fixture::new() else { return };
+    let state = &fixture.settings.state;
     fs::create_dir(state.join("lost+found")).unwrap();
     fs::write(state.join("known"), "old").unwrap();
     fs::hard_link(state.join("known"), state.join("lost+found/known")).unwrap();
-    let served = place.serve();
+    let served = fixture.serve();
     let file = open(served.path("lost+found/known")).unwrap();
     assert!(served.path("known").exists());
     file.write_all_at(b"new", 0).unwrap();

@@ -21,7 +21,7 @@ use rustix::mount::MountPropagationFlags;
 use rustix::net::{RecvFlags, SendFlags};
 use rustix::thread::UnshareFlags;
 
-use crate::picture::assert_same;
+use crate::snapshot::assert_same;
 
 /// Not a test: the main function of the server's process.
 #[test]
@@ -34,14 +34,14 @@ fn server_process() {
 }
 
 /// A temporary folder with an empty `state` in it.
-pub(crate) struct Place {
+pub(crate) struct Fixture {
     pub(crate) settings: Settings,
     pub(crate) folder: TempDir,
 }
 
-impl Place {
-    /// None, with a message, if this computer cannot mount.
-    pub(crate) fn new() -> Option<Place> {
+impl Fixture {
+    /// None: this computer cannot mount, and the test is skipped.
+    pub(crate) fn new() -> Option<Fixture> {
         if let Err(why) = hedgerow_files::check() {
             skip(&why.to_string());
             return None;
@@ -56,7 +56,7 @@ impl Place {
         rustix::fs::chmod(&top, 0o755.into()).unwrap();
         let (state, log, socket) = (top.join("state"), top.join("log"), top.join("socket"));
         fs::create_dir(&state).unwrap();
-        Some(Place {
+        Some(Fixture {
             settings: Settings { state, log, socket, waits: true, every_ms: 200 },
             folder,
         })
@@ -90,7 +90,7 @@ impl Place {
             }
         });
         let control = Control::connect(&self.settings.socket).unwrap();
-        let served = Served { child, connection, control, _alive: alive, place: self };
+        let served = Served { child, connection, control, _alive: alive, fixture: self };
         served.cut(FIRST);
         served
     }
@@ -101,16 +101,16 @@ pub(crate) struct Served {
     pub(crate) connection: u32,
     pub(crate) control: Control,
     _alive: mpsc::Sender<()>,
-    pub(crate) place: Place,
+    pub(crate) fixture: Fixture,
 }
 
 impl Served {
     pub(crate) fn new() -> Option<Served> {
-        Place::new().map(Place::serve)
+        Fixture::new().map(Fixture::serve)
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.place.settings.state.join(name)
+        self.fixture.settings.state.join(name)
     }
 
     pub(crate) fn backing(&self) -> Folder {
@@ -124,14 +124,14 @@ impl Served {
     }
 
     pub(crate) fn follow(&self) -> Follower {
-        Follower(wire::follow(&self.place.settings.socket).unwrap())
+        Follower(wire::follow(&self.fixture.settings.socket).unwrap())
     }
 
     /// The mount shows the backing folder, and the log turns the copy into it. Call it once.
     pub(crate) fn assert_replays(&self) {
         assert!(self.control.flush().unwrap().end.is_some(), "the log is broken");
-        let (copy, backing) = (self.place.folder.path().join("copy"), self.backing());
-        log::replay(&self.place.settings.log, FIRST, &copy, RestoreOptions::default()).unwrap();
+        let (copy, backing) = (self.fixture.folder.path().join("copy"), self.backing());
+        log::replay(&self.fixture.settings.log, FIRST, &copy, RestoreOptions::default()).unwrap();
         assert_same(&backing.proc_path(), &self.path(""), |_| true);
         assert_same(&backing.proc_path(), &copy, |entry| !entry.is_special());
     }
@@ -141,7 +141,7 @@ impl Drop for Served {
     fn drop(&mut self) {
         drop(self.child.stdin.take());
         let _ = self.child.wait();
-        let _ = hedgerow_files::unmount_dead(&self.place.settings.state);
+        let _ = hedgerow_files::unmount_dead(&self.fixture.settings.state);
     }
 }
 

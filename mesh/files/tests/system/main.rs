@@ -5,6 +5,6 @@
 mod control;
 mod folder;
 mod harness;
-mod life;
-mod picture;
+mod lifecycle;
 mod random;
+mod snapshot;

@@ -6,12 +6,11 @@ use std::os::unix::fs::{FileExt, MetadataExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use hedgerow_replication::CkptId;
-use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{Rng, SeedableRng};
+use hedgerow_testkit::Rng;
 use rustix::fs::{AtFlags, CWD, FallocateFlags, FileType, RenameFlags, Timespec, XattrFlags};
 
-use crate::harness::{FIRST, Place, as_user, copy, map, open};
-use crate::picture::{access_list, assert_same};
+use crate::harness::{FIRST, Fixture, as_user, copy, map, open};
+use crate::snapshot::{access_list, assert_same};
 
 #[test]
 fn random_calls_do_what_they_do_in_a_plain_folder() {
@@ -20,16 +19,16 @@ fn random_calls_do_what_they_do_in_a_plain_folder() {
 }
 
 fn run(seed: u64) {
-    let Some(mut place) = Place::new() else { return };
-    place.settings.waits = false;
-    let (state, plain) = (place.settings.state.clone(), place.folder.path().join("plain"));
+    let Some(mut fixture) = Fixture::new() else { return };
+    fixture.settings.waits = false;
+    let (state, plain) = (fixture.settings.state.clone(), fixture.folder.path().join("plain"));
     rustix::fs::chmod(&state, 0o777.into()).unwrap();
     // The server meets entries and hard links that it has not made.
     let mut before = Actor::new(&state, !seed);
     (0..STEPS / 2).for_each(|_| drop(before.step()));
     drop(before);
     copy(&state, &plain);
-    let served = place.serve();
+    let served = fixture.serve();
     let mut actors = [&state, &plain].map(|root| Actor::new(root, seed));
     for step in 1..=STEPS {
         let [mounted, expected] = actors.each_mut().map(Actor::step);
@@ -48,18 +47,14 @@ fn run(seed: u64) {
 
 struct Actor {
     root: PathBuf,
-    random: ChaCha8Rng,
+    rng: Rng,
     /// They stay open while their names change and go.
     files: [Option<File>; 4],
 }
 
 impl Actor {
     fn new(root: &Path, seed: u64) -> Actor {
-        Actor {
-            root: root.into(),
-            random: ChaCha8Rng::seed_from_u64(seed),
-            files: Default::default(),
-        }
+        Actor { root: root.into(), rng: Rng::new(seed), files: Default::default() }
     }
 
     /// Which call it was, and what it returned.
@@ -115,8 +110,8 @@ impl Actor {
             _ => {
                 let it = path.symlink_metadata()?;
                 let size = if it.is_file() { it.len() } else { 0 };
-                let facts = (it.uid(), it.gid(), it.nlink(), size);
-                return Ok(format!("{:o} {facts:?}", it.mode()).into_bytes());
+                let attributes = (it.uid(), it.gid(), it.nlink(), size);
+                return Ok(format!("{:o} {attributes:?}", it.mode()).into_bytes());
             }
         }
         Ok(Vec::new())
@@ -126,7 +121,7 @@ impl Actor {
         let (path, slot) = (self.path(), self.below(4) as usize);
         let longest = if self.below(20) == 0 { 600_000 } else { 9000 };
         let (offset, length) = (self.below(30_000), 1 + self.below(longest));
-        let (number, spots) = (self.below(256), [(); 3].map(|()| self.below(length) as usize));
+        let (number, offsets) = (self.below(256), [(); 3].map(|()| self.below(length) as usize));
         if call < 2 {
             if !path.symlink_metadata().is_ok_and(|status| !status.is_file()) {
                 self.files[slot] = Some(open(path)?);
@@ -142,7 +137,7 @@ impl Actor {
             3 => file.write_all_at(&vec![number as u8; bytes.len()], offset)?,
             4 => {
                 file.read_at(&mut bytes, offset)?;
-                spots.iter().take(number as usize % 4).for_each(|&at| bytes[at] ^= 1);
+                offsets.iter().take(number as usize % 4).for_each(|&at| bytes[at] ^= 1);
                 file.write_all_at(&bytes, offset)?;
             }
             5 => file.set_len(offset)?,
@@ -165,7 +160,7 @@ impl Actor {
     }
 
     fn below(&mut self, limit: u64) -> u64 {
-        self.random.next_u64() % limit
+        self.rng.below(limit)
     }
 }
 

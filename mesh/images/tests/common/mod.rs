@@ -7,7 +7,8 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::Command;
 
-use hedgerow_images::{Blobs, Imported, Store};
+use hedgerow_images::{Blobs, ImageError, Imported, Store};
+use hedgerow_testkit::until;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tar::{EntryType, Header};
@@ -74,20 +75,20 @@ pub fn architecture() -> &'static str {
     }
 }
 
-/// The parts of images on "another board".
+/// The image blobs on "another board".
 #[derive(Default, Clone)]
-pub struct Parts(pub BTreeMap<String, Vec<u8>>);
+pub struct MemoryBlobs(pub BTreeMap<String, Vec<u8>>);
 
-impl Blobs for Parts {
+impl Blobs for MemoryBlobs {
     fn copy(&self, digest: &str, size: u64, to: &mut File) -> io::Result<bool> {
-        let Some(part) = self.0.get(digest) else { return Ok(false) };
-        assert!(part.len() as u64 <= size);
-        to.write_all(part)?;
+        let Some(blob) = self.0.get(digest) else { return Ok(false) };
+        assert!(blob.len() as u64 <= size);
+        to.write_all(blob)?;
         Ok(true)
     }
 }
 
-impl Parts {
+impl MemoryBlobs {
     pub fn add(&mut self, bytes: Vec<u8>) -> String {
         let digest = digest(&bytes);
         self.0.insert(digest.clone(), bytes);
@@ -135,8 +136,8 @@ impl Parts {
             ("oci-layout".to_owned(), br#"{"imageLayoutVersion":"1.0.0"}"#.to_vec()),
             ("index.json".to_owned(), index.to_string().into_bytes()),
         ];
-        for (digest, part) in &self.0 {
-            files.push((format!("blobs/{}", digest.replace(':', "/")), part.clone()));
+        for (digest, blob) in &self.0 {
+            files.push((format!("blobs/{}", digest.replace(':', "/")), blob.clone()));
         }
         files
     }
@@ -176,4 +177,13 @@ pub fn check_imported(store: &Store, imported: &Imported) {
     let image = store.fetch("", &imported.digest, &(), &|_| {}).unwrap();
     assert_eq!(fs::read_to_string(image.root.join("a")).unwrap(), "text");
     assert_eq!(store.get(&imported.digest).unwrap().root, image.root);
+}
+
+/// Opens a store that this process may just have closed. A child that another test spawns shares the lock until its `exec`.
+pub fn reopen(folder: &Path) -> Store {
+    let mut result = None;
+    until("the store is unlocked", || {
+        !matches!(result.insert(Store::open(folder)), Err(ImageError::InUse(_)))
+    });
+    result.unwrap().unwrap()
 }

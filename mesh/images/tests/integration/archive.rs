@@ -8,18 +8,19 @@ use serde_json::{Value, json};
 use tar::EntryType;
 
 use crate::common::{
-    self, Parts, architecture, archive, check_imported, digest, entry, file, gzip, link,
+    self, MemoryBlobs, architecture, archive, check_imported, digest, entry, file, gzip, link,
+    reopen,
 };
 
-fn layout() -> (Parts, String) {
-    let mut parts = Parts::default();
-    let image = parts.image(architecture(), &[archive(&[file("a", "text")])]);
-    (parts, image)
+fn layout() -> (MemoryBlobs, String) {
+    let mut blobs = MemoryBlobs::default();
+    let image = blobs.image(architecture(), &[archive(&[file("a", "text")])]);
+    (blobs, image)
 }
 
 /// An archive as `docker save` writes it since 2024, with an OCI layout.
-fn saved(parts: &Parts, image: &str) -> Vec<u8> {
-    let files = parts.layout(image, "docker.io/library/test:1");
+fn saved(blobs: &MemoryBlobs, image: &str) -> Vec<u8> {
+    let files = blobs.layout(image, "docker.io/library/test:1");
     let entries: Vec<_> =
         files.iter().map(|(name, content)| entry(EntryType::Regular, name, "", content)).collect();
     archive(&entries)
@@ -28,16 +29,16 @@ fn saved(parts: &Parts, image: &str) -> Vec<u8> {
 fn import(home: &TempDir, content: &[u8]) -> Result<(Store, Imported), ImageError> {
     let path = home.path().join("image.tar");
     fs::write(&path, content).unwrap();
-    let store = Store::open(&home.path().join("images"))?;
+    let store = reopen(&home.path().join("images"));
     store.import(&path).map(|imported| (store, imported))
 }
 
 #[test]
 fn takes_in_the_oci_layout_as_file_and_folder() {
-    let (parts, image) = layout();
+    let (blobs, image) = layout();
     let expected =
         Imported { name: Some("docker.io/library/test:1".into()), digest: image.clone() };
-    let plain = saved(&parts, &image);
+    let plain = saved(&blobs, &image);
     let zstd = zstd::encode_all(&plain[..], 1).unwrap();
     for (name, content) in [("plain", plain.clone()), ("gzip", gzip(&plain)), ("zstd", zstd)] {
         let home = temp_dir();
@@ -46,7 +47,7 @@ fn takes_in_the_oci_layout_as_file_and_folder() {
         check_imported(&store, &imported);
     }
     let home = temp_dir();
-    common::write(&home.path().join("layout"), &parts.layout(&image, "1"));
+    common::write(&home.path().join("layout"), &blobs.layout(&image, "1"));
     let store = Store::open(&home.path().join("images")).unwrap();
     let imported = store.import(&home.path().join("layout")).unwrap();
     // A tag alone is no name.
@@ -80,8 +81,8 @@ fn takes_in_the_old_format_of_docker() {
 
 #[test]
 fn explains_what_is_wrong_with_a_file() {
-    let (parts, image) = layout();
-    let whole = saved(&parts, &image);
+    let (blobs, image) = layout();
+    let whole = saved(&blobs, &image);
     let home = temp_dir();
     let fails = |content: &[u8]| {
         import(&home, content).map(|(_, imported)| imported).unwrap_err().to_string()
@@ -95,8 +96,8 @@ fn explains_what_is_wrong_with_a_file() {
         fails(&archive(&[file("readme", "x")]))
             .contains("is not a container image: it has no index.json")
     );
-    let mut missing = parts;
-    missing.0.retain(|_, part| !part.starts_with(&[0x1f, 0x8b]));
+    let mut missing = blobs;
+    missing.0.retain(|_, blob| !blob.starts_with(&[0x1f, 0x8b]));
     // Parts that are in the store already need not be in the file.
     let home = temp_dir();
     let error = import(&home, &saved(&missing, &image)).map(|(_, imported)| imported).unwrap_err();
@@ -105,30 +106,30 @@ fn explains_what_is_wrong_with_a_file() {
 
 #[test]
 fn names_the_processors_of_an_image_for_others() {
-    let mut parts = Parts::default();
+    let mut blobs = MemoryBlobs::default();
     let layer = archive(&[file("a", "text")]);
     let mut variants = Vec::new();
     for processor in ["s390x", "mips64le"] {
-        let image = parts.image(processor, std::slice::from_ref(&layer));
-        let mut variant = parts.descriptor(&image, "application/vnd.oci.image.manifest.v1+json");
+        let image = blobs.image(processor, std::slice::from_ref(&layer));
+        let mut variant = blobs.descriptor(&image, "application/vnd.oci.image.manifest.v1+json");
         variant["platform"] = json!({ "os": "linux", "architecture": processor });
         variants.push(variant);
     }
     let alone = variants[0]["digest"].as_str().unwrap().to_owned();
-    let index = parts.json(&json!({ "schemaVersion": 2, "manifests": variants }));
+    let index = blobs.json(&json!({ "schemaVersion": 2, "manifests": variants }));
     let home = temp_dir();
     let store = Store::open(home.path()).unwrap();
-    let error = store.fetch("", &index, &parts, &|_| {}).unwrap_err().to_string();
+    let error = store.fetch("", &index, &blobs, &|_| {}).unwrap_err().to_string();
     assert!(error.contains("It has: linux/s390x, linux/mips64le"), "{error}");
-    let error = store.fetch("", &alone, &parts, &|_| {}).unwrap_err().to_string();
+    let error = store.fetch("", &alone, &blobs, &|_| {}).unwrap_err().to_string();
     assert!(error.contains("It has: linux/s390x"), "{error}");
 
-    let image = parts.image(architecture(), &[layer]);
-    let mut variant = parts.descriptor(&image, "application/vnd.oci.image.manifest.v1+json");
+    let image = blobs.image(architecture(), &[layer]);
+    let mut variant = blobs.descriptor(&image, "application/vnd.oci.image.manifest.v1+json");
     variant["platform"] = json!({ "os": "linux", "architecture": architecture() });
     variants.push(variant);
-    let index = parts.json(&json!({ "schemaVersion": 2, "manifests": variants }));
-    let root = store.fetch("", &index, &parts, &|_| {}).unwrap().root;
+    let index = blobs.json(&json!({ "schemaVersion": 2, "manifests": variants }));
+    let root = store.fetch("", &index, &blobs, &|_| {}).unwrap().root;
     // The index and its manifest mean the same image.
     assert_eq!(store.get(&image).unwrap().root, root);
 }
@@ -136,41 +137,41 @@ fn names_the_processors_of_an_image_for_others() {
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
 /// The entry of an index for an image on this processor.
-fn variant(parts: &Parts, image: &str, processor: &str) -> Value {
-    let mut variant = parts.descriptor(image, MANIFEST);
+fn variant(blobs: &MemoryBlobs, image: &str, processor: &str) -> Value {
+    let mut variant = blobs.descriptor(image, MANIFEST);
     variant["platform"] = json!({ "os": "linux", "architecture": processor });
     variant
 }
 
 /// The entry of an index for a manifest with the empty configuration, as attestations and signatures have it.
-fn note(parts: &mut Parts, annotations: Value) -> Value {
-    let (empty, statement) = (parts.json(&json!({})), parts.json(&annotations));
-    let manifest = parts.json(&json!({
+fn note(blobs: &mut MemoryBlobs, annotations: Value) -> Value {
+    let (empty, statement) = (blobs.json(&json!({})), blobs.json(&annotations));
+    let manifest = blobs.json(&json!({
         "schemaVersion": 2,
-        "config": parts.descriptor(&empty, "application/vnd.oci.empty.v1+json"),
-        "layers": [parts.descriptor(&statement, "application/vnd.in-toto+json")],
+        "config": blobs.descriptor(&empty, "application/vnd.oci.empty.v1+json"),
+        "layers": [blobs.descriptor(&statement, "application/vnd.in-toto+json")],
     }));
-    let mut note = parts.descriptor(&manifest, MANIFEST);
+    let mut note = blobs.descriptor(&manifest, MANIFEST);
     note["annotations"] = annotations;
     note
 }
 
 #[test]
 fn an_attestation_in_an_archive_is_skipped() {
-    let (mut parts, image) = layout();
+    let (mut blobs, image) = layout();
     let marks = json!({ "vnd.docker.reference.type": "attestation-manifest" });
-    let manifests = [variant(&parts, &image, architecture()), note(&mut parts, marks)];
-    let index = parts.json(&json!({ "schemaVersion": 2, "manifests": manifests }));
+    let manifests = [variant(&blobs, &image, architecture()), note(&mut blobs, marks)];
+    let index = blobs.json(&json!({ "schemaVersion": 2, "manifests": manifests }));
     let home = temp_dir();
-    let (store, imported) = import(&home, &saved(&parts, &index)).unwrap();
+    let (store, imported) = import(&home, &saved(&blobs, &index)).unwrap();
     check_imported(&store, &imported);
 }
 
 #[test]
 fn a_signature_in_an_archive_is_no_second_image() {
-    let (mut parts, image) = layout();
-    let signature = note(&mut parts, json!({ "io.containerd.manifest.subject": image }));
-    let mut files = parts.layout(&image, "1");
+    let (mut blobs, image) = layout();
+    let signature = note(&mut blobs, json!({ "io.containerd.manifest.subject": image }));
+    let mut files = blobs.layout(&image, "1");
     let mut index: Value = serde_json::from_slice(&files[1].1).unwrap();
     index["manifests"].as_array_mut().unwrap().insert(0, signature);
     files[1].1 = index.to_string().into_bytes();
@@ -187,14 +188,14 @@ fn the_index_tells_the_processor_and_32_bits_are_the_last_choice() {
     let home = temp_dir();
     let store = Store::open(home.path()).unwrap();
     let chosen = |variants: &[(&str, Option<&str>)]| {
-        let mut parts = Parts::default();
+        let mut blobs = MemoryBlobs::default();
         let entries = variants.iter().map(|(built_on, listed)| {
-            let image = parts.image(built_on, &[archive(&[file("a", built_on)])]);
-            listed.map_or(parts.descriptor(&image, MANIFEST), |it| variant(&parts, &image, it))
+            let image = blobs.image(built_on, &[archive(&[file("a", built_on)])]);
+            listed.map_or(blobs.descriptor(&image, MANIFEST), |it| variant(&blobs, &image, it))
         });
         let entries: Vec<_> = entries.collect();
-        let index = parts.json(&json!({ "schemaVersion": 2, "manifests": entries }));
-        let image = store.fetch("", &index, &parts, &|_| {});
+        let index = blobs.json(&json!({ "schemaVersion": 2, "manifests": entries }));
+        let image = store.fetch("", &index, &blobs, &|_| {});
         image.map(|image| fs::read_to_string(image.root.join("a")).unwrap()).ok()
     };
     let own = architecture();

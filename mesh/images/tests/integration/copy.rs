@@ -12,12 +12,12 @@ use hedgerow_testkit::temp_dir;
 use tar::{EntryType, Header};
 
 /// A root with some files, and a secret beside it.
-struct Scene {
+struct Fixture {
     scratch: hedgerow_testkit::TempDir,
     root: Folder,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let scratch = temp_dir();
         for folder in ["root/src/sub", "root/dest", "outside"] {
@@ -85,9 +85,9 @@ fn the_destination_is_chosen_as_by_docker() {
         ("/src/.", "/new", "new/a"),
         ("/src/sub/..", "/dest/", "dest/a"),
     ] {
-        let scene = Scene::new();
-        scene.copy(from, to, false).unwrap();
-        assert_eq!(fs::read_to_string(scene.path(then)).unwrap(), "root/src/a", "{from} {to}");
+        let fixture = Fixture::new();
+        fixture.copy(from, to, false).unwrap();
+        assert_eq!(fs::read_to_string(fixture.path(then)).unwrap(), "root/src/a", "{from} {to}");
     }
     for (from, to, why) in [
         ("/none", "/dest", "/none does not exist"),
@@ -95,24 +95,24 @@ fn the_destination_is_chosen_as_by_docker() {
         ("/src", "/new/deeper", "/new does not exist"),
         ("/src", "/old", "/old is not a folder"),
     ] {
-        assert_eq!(Scene::new().copy(from, to, false).unwrap_err().to_string(), why);
+        assert_eq!(Fixture::new().copy(from, to, false).unwrap_err().to_string(), why);
     }
 }
 
 #[test]
 fn links_modes_and_times_come_along() {
-    let scene = Scene::new();
-    scene.copy("/link", "/dest", false).unwrap();
-    assert_eq!(fs::read_link(scene.path("dest/link")).unwrap(), Path::new("/src/a"));
-    scene.copy("/link", "/dest", true).unwrap();
-    assert_eq!(fs::read_to_string(scene.path("dest/link")).unwrap(), "root/src/a");
+    let fixture = Fixture::new();
+    fixture.copy("/link", "/dest", false).unwrap();
+    assert_eq!(fs::read_link(fixture.path("dest/link")).unwrap(), Path::new("/src/a"));
+    fixture.copy("/link", "/dest", true).unwrap();
+    assert_eq!(fs::read_to_string(fixture.path("dest/link")).unwrap(), "root/src/a");
 
-    fs::hard_link(scene.path("src/a"), scene.path("src/sub/same")).unwrap();
-    fs::set_permissions(scene.path("src/a"), PermissionsExt::from_mode(0o4751)).unwrap();
-    fs::set_permissions(scene.path("src/sub"), PermissionsExt::from_mode(0o750)).unwrap();
-    fs::File::open(scene.path("src/sub")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
-    scene.copy("/src", "/new", false).unwrap();
-    let [file, folder] = ["new/a", "new/sub"].map(|it| fs::metadata(scene.path(it)).unwrap());
+    fs::hard_link(fixture.path("src/a"), fixture.path("src/sub/same")).unwrap();
+    fs::set_permissions(fixture.path("src/a"), PermissionsExt::from_mode(0o4751)).unwrap();
+    fs::set_permissions(fixture.path("src/sub"), PermissionsExt::from_mode(0o750)).unwrap();
+    fs::File::open(fixture.path("src/sub")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    fixture.copy("/src", "/new", false).unwrap();
+    let [file, folder] = ["new/a", "new/sub"].map(|it| fs::metadata(fixture.path(it)).unwrap());
     assert_eq!((file.nlink(), file.mode() & 0o7777), (2, 0o751), "without set-user-id");
     assert_eq!((folder.mtime(), folder.mode() & 0o7777), (0, 0o750));
 }
@@ -130,24 +130,24 @@ fn a_stream_writes_nothing_beside_its_copy() {
         &[top, (Link, "top/evil", "../old")],
         &[top, (Link, "top/evil", "mine")],
     ] {
-        let scene = Scene::new();
-        fs::write(scene.path("dest/mine"), "").unwrap();
+        let fixture = Fixture::new();
+        fs::write(fixture.path("dest/mine"), "").unwrap();
         let stream = archive(entries);
-        let ended = unpack(&scene.root, "/dest", (Shape::One("asked"), false), &stream[..]);
-        assert!(ended.is_err() && !scene.path("dest/asked/evil").exists(), "{entries:?}");
-        assert_eq!(scene.names("dest"), ["asked", "mine"], "{entries:?}");
+        let ended = unpack(&fixture.root, "/dest", (Shape::One("asked"), false), &stream[..]);
+        assert!(ended.is_err() && !fixture.path("dest/asked/evil").exists(), "{entries:?}");
+        assert_eq!(fixture.names("dest"), ["asked", "mine"], "{entries:?}");
     }
 }
 
 #[test]
 fn a_broken_stream_leaves_the_old_file() {
-    let scene = Scene::new();
-    let (stream, before) = (scene.packed("/src/a", false).unwrap(), scene.names(""));
+    let fixture = Fixture::new();
+    let (stream, before) = (fixture.packed("/src/a", false).unwrap(), fixture.names(""));
     for to in ["/old", "/new"] {
-        unpack(&scene.root, to, (Shape::One("a"), false), &stream[..515]).unwrap_err();
+        unpack(&fixture.root, to, (Shape::One("a"), false), &stream[..515]).unwrap_err();
     }
-    assert_eq!(fs::read_to_string(scene.path("old")).unwrap(), "root/old");
-    assert_eq!(scene.names(""), before);
+    assert_eq!(fs::read_to_string(fixture.path("old")).unwrap(), "root/old");
+    assert_eq!(fixture.names(""), before);
 }
 
 #[test]
@@ -162,30 +162,30 @@ fn a_file_that_shrinks_does_not_look_complete() {
             Ok(())
         }
     }
-    let scene = Scene::new();
-    let mut stream = Shrinks(scene.path("src/a"), Vec::new());
-    pack(&scene.root, ("/src/a", "a"), false, &mut stream).unwrap_err();
-    unpack(&scene.root, "/dest", (Shape::One("a"), false), &stream.1[..]).unwrap_err();
-    assert!(scene.names("dest").is_empty());
+    let fixture = Fixture::new();
+    let mut stream = Shrinks(fixture.path("src/a"), Vec::new());
+    pack(&fixture.root, ("/src/a", "a"), false, &mut stream).unwrap_err();
+    unpack(&fixture.root, "/dest", (Shape::One("a"), false), &stream.1[..]).unwrap_err();
+    assert!(fixture.names("dest").is_empty());
 }
 
 #[test]
 fn no_link_leads_out_of_the_root_while_links_are_swapped() {
-    let (scene, is_done) = (Scene::new(), AtomicBool::new(false));
-    let outside = scene.scratch.path().join("outside");
-    symlink(&outside, scene.path("src/other")).unwrap();
+    let (fixture, is_done) = (Fixture::new(), AtomicBool::new(false));
+    let outside = fixture.scratch.path().join("outside");
+    symlink(&outside, fixture.path("src/other")).unwrap();
     let stream = archive(&[(EntryType::Regular, "sub/evil", "")]);
     let leaked = std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
-                scene.root.exchange("src/sub", &scene.root, "src/other").unwrap();
+                fixture.root.exchange("src/sub", &fixture.root, "src/other").unwrap();
             }
         });
         let leaked = (0..100).any(|_| {
             for to in ["/src", "/src/sub"] {
-                let _ = unpack(&scene.root, to, (Shape::Archive, false), &stream[..]);
+                let _ = unpack(&fixture.root, to, (Shape::Archive, false), &stream[..]);
             }
-            let read = ["/src", "/src/sub", "/src/sub/secret"].map(|it| scene.packed(it, true));
+            let read = ["/src", "/src/sub", "/src/sub/secret"].map(|it| fixture.packed(it, true));
             read.iter().flatten().any(|it| it.windows(14).any(|part| part == b"outside/secret"))
         });
         is_done.store(true, Ordering::Relaxed);

@@ -10,7 +10,7 @@ use hedgerow_images::{Store, resolve};
 use hedgerow_testkit::temp_dir;
 use serde_json::json;
 
-use crate::common::{self, Parts, architecture, archive, file, in_own_process};
+use crate::common::{self, MemoryBlobs, architecture, archive, file, in_own_process};
 
 /// Answers one request. The first time, the connection breaks in the middle.
 fn answer(connection: &mut TcpStream, content: &[u8], ranges: &Mutex<Vec<String>>) {
@@ -49,16 +49,16 @@ fn a_broken_download_goes_on_where_it_stopped() {
     if !in_own_process(home.path()) {
         return;
     }
-    let mut parts = Parts::default();
-    let image = parts.image(architecture(), &[archive(&[file("a", "text")])]);
-    let layers: BTreeMap<_, _> = parts
+    let mut blobs = MemoryBlobs::default();
+    let image = blobs.image(architecture(), &[archive(&[file("a", "text")])]);
+    let layers: BTreeMap<_, _> = blobs
         .0
         .iter()
-        .filter(|(_, part)| part.starts_with(&[0x1f, 0x8b]))
+        .filter(|(_, blob)| blob.starts_with(&[0x1f, 0x8b]))
         .map(|(k, v)| (k.clone(), v.clone()))
         .collect();
     let (digest, layer) = layers.first_key_value().unwrap();
-    parts.0.remove(digest);
+    blobs.0.remove(digest);
 
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let name = format!("{}/test:1", listener.local_addr().unwrap());
@@ -70,7 +70,7 @@ fn a_broken_download_goes_on_where_it_stopped() {
             }
         });
         let store = Store::open(&home.path().join("images")).unwrap();
-        let root = store.fetch(&name, &image, &parts, &|_| {}).unwrap().root;
+        let root = store.fetch(&name, &image, &blobs, &|_| {}).unwrap().root;
         assert_eq!(fs::read_to_string(root.join("a")).unwrap(), "text");
         server.join().unwrap();
     });
@@ -136,7 +136,7 @@ fn tokens_are_renewed_and_no_answer_is_read_without_end() {
         // An error means that the client has stopped reading.
         listener.incoming().for_each(|it| drop(answer_with_tokens(it.unwrap(), &mut token)));
     });
-    for (name, told) in [
+    for (name, expected) in [
         ("endless-token", "is too large"),
         ("endless-manifest", "is too large"),
         ("endless-error", "500 Internal Server Error"),
@@ -144,7 +144,7 @@ fn tokens_are_renewed_and_no_answer_is_read_without_end() {
         ("busy", "slow down (429 Too Many Requests)"),
     ] {
         let error = resolve(&format!("{address}/{name}:1")).unwrap_err().to_string();
-        assert!(error.contains(told), "{name}: {error}");
+        assert!(error.contains(expected), "{name}: {error}");
     }
     assert_eq!(resolve(&format!("{address}/good:1")).unwrap(), common::digest(b"{}"));
 }

@@ -9,7 +9,7 @@ use hedgerow_images::{ImageError, Store};
 use hedgerow_testkit::temp_dir;
 use rustix::fs::inotify;
 
-use crate::common::{self, Parts};
+use crate::common::{self, MemoryBlobs};
 
 #[test]
 fn another_board_gets_the_files_with_their_modes_and_links() {
@@ -28,10 +28,10 @@ fn another_board_gets_the_files_with_their_modes_and_links() {
 
     fs::create_dir(&into).unwrap();
     assert!(matches!(other.unpack_files(&packed, &(), &into), Err(ImageError::FilesGone)));
-    let (mut parts, mut part) = (Parts::default(), Vec::new());
-    one.blob(&packed.digest).unwrap().read_to_end(&mut part).unwrap();
-    parts.add(part);
-    other.unpack_files(&packed, &parts, &into).unwrap();
+    let (mut blobs, mut content) = (MemoryBlobs::default(), Vec::new());
+    one.blob(&packed.digest).unwrap().read_to_end(&mut content).unwrap();
+    blobs.add(content);
+    other.unpack_files(&packed, &blobs, &into).unwrap();
     for (name, content) in files {
         assert!(fs::read(into.join(&name)).unwrap() == content, "{name}");
     }

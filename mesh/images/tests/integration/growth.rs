@@ -8,7 +8,7 @@ use hedgerow_testkit::temp_dir;
 use serde_json::json;
 use tar::EntryType;
 
-use crate::common::{Parts, architecture, archive, entry, file};
+use crate::common::{MemoryBlobs, architecture, archive, entry, file};
 
 /// An extended header with one record of this length.
 fn header(key: &str, bytes: usize) -> Vec<u8> {
@@ -23,11 +23,11 @@ fn the_headers_of_a_file_count_together_and_the_image_is_tried_once() {
     let store = Store::open(home.path()).unwrap();
     let global = entry(EntryType::XGlobalHeader, "g", "", b"");
     for headers in [header("comment", 400_000).repeat(3), global.repeat(3000)] {
-        let mut parts = Parts::default();
-        let image = parts.image(architecture(), &[archive(&[headers, file("a", "")])]);
+        let mut blobs = MemoryBlobs::default();
+        let image = blobs.image(architecture(), &[archive(&[headers, file("a", "")])]);
         for is_first in [true, false] {
             let works = Cell::new(false);
-            let error = store.fetch("./image", &image, &parts, &|_| works.set(true)).unwrap_err();
+            let error = store.fetch("./image", &image, &blobs, &|_| works.set(true)).unwrap_err();
             assert!(error.to_string().contains("the headers of a file are too long"), "{error}");
             assert_eq!(works.get(), is_first);
         }
@@ -37,15 +37,15 @@ fn the_headers_of_a_file_count_together_and_the_image_is_tried_once() {
 #[test]
 fn a_configuration_has_a_limited_number_of_values() {
     let home = temp_dir();
-    let mut parts = Parts::default();
-    let configuration = parts.json(&json!({
+    let mut blobs = MemoryBlobs::default();
+    let configuration = blobs.json(&json!({
         "architecture": architecture(), "os": "linux", "history": vec![json!({}); 60_000],
         "rootfs": { "type": "layers", "diff_ids": [] },
     }));
-    let config = parts.descriptor(&configuration, "application/vnd.oci.image.config.v1+json");
-    let image = parts.json(&json!({ "schemaVersion": 2, "config": config, "layers": [] }));
+    let config = blobs.descriptor(&configuration, "application/vnd.oci.image.config.v1+json");
+    let image = blobs.json(&json!({ "schemaVersion": 2, "config": config, "layers": [] }));
     let error =
-        Store::open(home.path()).unwrap().fetch("./a", &image, &parts, &|_| {}).unwrap_err();
+        Store::open(home.path()).unwrap().fetch("./a", &image, &blobs, &|_| {}).unwrap_err();
     assert!(matches!(error, ImageError::TooLarge { .. }), "{error}");
 }
 

@@ -5,7 +5,7 @@ use std::fs;
 use hedgerow_images::{LAYERS_MAX, Store};
 use hedgerow_testkit::temp_dir;
 
-use crate::common::{Parts, architecture, archive, file};
+use crate::common::{MemoryBlobs, architecture, archive, file};
 
 #[test]
 fn thousands_of_layers_become_one_root_and_more_are_refused() {
@@ -13,11 +13,11 @@ fn thousands_of_layers_become_one_root_and_more_are_refused() {
     let store = Store::open(home.path()).unwrap();
     let mut layers = vec![archive(&[file("a", "below")]); LAYERS_MAX];
     layers.push(archive(&[file("a", "on top")]));
-    let mut parts = Parts::default();
-    let too_many = parts.image(architecture(), &layers);
-    let error = store.fetch("./deep", &too_many, &parts, &|_| {}).unwrap_err();
+    let mut blobs = MemoryBlobs::default();
+    let too_many = blobs.image(architecture(), &layers);
+    let error = store.fetch("./deep", &too_many, &blobs, &|_| {}).unwrap_err();
     assert_eq!(error.to_string(), "the image ./deep is too large: at most 4096 layers are allowed");
-    let most = parts.image(architecture(), &layers[1..]);
-    let image = store.fetch("./deep", &most, &parts, &|_| {}).unwrap();
+    let most = blobs.image(architecture(), &layers[1..]);
+    let image = store.fetch("./deep", &most, &blobs, &|_| {}).unwrap();
     assert_eq!(fs::read_to_string(image.root.join("a")).unwrap(), "on top");
 }

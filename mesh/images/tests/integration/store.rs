@@ -8,24 +8,24 @@ use std::sync::Mutex;
 use hedgerow_images::{Blobs, ImageError, Store};
 use hedgerow_testkit::temp_dir;
 
-use crate::common::{Parts, architecture, archive, file};
+use crate::common::{MemoryBlobs, architecture, archive, file, reopen};
 
 #[test]
-fn removes_images_and_then_parts_until_the_quota_fits() {
-    let mut parts = Parts::default();
+fn removes_images_and_then_blobs_until_the_quota_fits() {
+    let mut blobs = MemoryBlobs::default();
     let images: Vec<_> = ["1", "2"]
         .iter()
-        .map(|text| parts.image(architecture(), &[archive(&[file("a", text)])]))
+        .map(|text| blobs.image(architecture(), &[archive(&[file("a", text)])]))
         .collect();
     let home = temp_dir();
     let store = Store::open(&home.path().join("images")).unwrap();
     for image in &images {
-        store.fetch("", image, &parts, &|_| {}).unwrap();
+        store.fetch("", image, &blobs, &|_| {}).unwrap();
     }
     let removed = store.keep_only(&[&images[0]], u64::MAX).unwrap();
     assert_eq!((removed.images, removed.bytes), (1, 1));
     assert!(store.get(&images[0]).is_some() && store.get(&images[1]).is_none());
-    // The parts are still here, so no neighbour is needed.
+    // The blobs are still here, so no neighbour is needed.
     store.fetch("", &images[1], &(), &|_| {}).unwrap();
 
     store.keep_only(&[&images[0]], 0).unwrap();
@@ -42,13 +42,13 @@ fn a_store_has_one_user_and_forgets_what_was_not_complete() {
     assert!(matches!(Store::open(home.path()), Err(ImageError::InUse(_))));
     drop(store);
     fs::create_dir_all(home.path().join("work/7/root/etc")).unwrap();
-    let store = Store::open(home.path()).unwrap();
+    let store = reopen(home.path());
     assert!(!home.path().join("work/7").exists());
     assert!(store.blob("sha256:../../etc/passwd").is_none());
 }
 
-/// Counts how often each part is asked for.
-struct Counted(Parts, Mutex<BTreeMap<String, usize>>);
+/// Counts how often each blob is asked for.
+struct Counted(MemoryBlobs, Mutex<BTreeMap<String, usize>>);
 
 impl Blobs for Counted {
     fn copy(&self, digest: &str, size: u64, to: &mut File) -> io::Result<bool> {
@@ -58,11 +58,11 @@ impl Blobs for Counted {
 }
 
 #[test]
-fn many_callers_get_each_part_once() {
-    let mut parts = Parts::default();
+fn many_callers_get_each_blob_once() {
+    let mut blobs = MemoryBlobs::default();
     let layers: Vec<_> = (0..50).map(|n| archive(&[file(&format!("{n}"), "x")])).collect();
-    let image = parts.image(architecture(), &layers);
-    let others = Counted(parts.clone(), Mutex::default());
+    let image = blobs.image(architecture(), &layers);
+    let others = Counted(blobs.clone(), Mutex::default());
     let home = temp_dir();
     let store = Store::open(home.path()).unwrap();
     std::thread::scope(|scope| {
@@ -72,22 +72,22 @@ fn many_callers_get_each_part_once() {
         scope.spawn(|| store.keep_only(&[], 0).unwrap());
     });
     let asked = others.1.into_inner().unwrap();
-    assert_eq!(asked.len(), parts.0.len());
+    assert_eq!(asked.len(), blobs.0.len());
     assert!(asked.values().all(|times| *times == 1), "{asked:?}");
     let mut content = Vec::new();
     store.blob(&image).unwrap().read_to_end(&mut content).unwrap();
-    assert_eq!(content, parts.0[&image]);
+    assert_eq!(content, blobs.0[&image]);
     assert_eq!(fs::read_dir(store.get(&image).unwrap().root).unwrap().count(), 50);
 }
 
 #[test]
-fn a_damaged_part_of_a_neighbour_is_not_used() {
-    let mut parts = Parts::default();
-    let image = parts.image(architecture(), &[archive(&[file("a", "text")])]);
-    parts.0.get_mut(&image).unwrap()[0] = b' ';
+fn a_damaged_blob_of_a_neighbour_is_not_used() {
+    let mut blobs = MemoryBlobs::default();
+    let image = blobs.image(architecture(), &[archive(&[file("a", "text")])]);
+    blobs.0.get_mut(&image).unwrap()[0] = b' ';
     let home = temp_dir();
     let store = Store::open(home.path()).unwrap();
     // The next one to ask is the registry, and "" names none.
-    assert!(matches!(store.fetch("", &image, &parts, &|_| {}), Err(ImageError::Name { .. })));
+    assert!(matches!(store.fetch("", &image, &blobs, &|_| {}), Err(ImageError::Name { .. })));
     assert!(store.blob(&image).is_none());
 }

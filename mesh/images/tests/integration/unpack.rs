@@ -1,21 +1,23 @@
-//! Layers, honest and other ones, become one folder. All parts come from a "neighbour", so there is no network.
+//! Valid and malicious layers become one folder. All blobs come from a "neighbour", so there is no network.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::PathBuf;
 
-use hedgerow_images::{ImageError, Store};
+use hedgerow_images::ImageError;
 use hedgerow_testkit::{TempDir, skip, temp_dir};
 use tar::EntryType;
 
-use crate::common::{Parts, architecture, archive, entry, file, folder, hard_link, link};
+use crate::common::{
+    MemoryBlobs, architecture, archive, entry, file, folder, hard_link, link, reopen,
+};
 
 /// Unpacks an image. No registry has a name such as "", so nobody is asked.
 fn unpack(home: &TempDir, layers: &[Vec<u8>]) -> Result<PathBuf, ImageError> {
-    let mut parts = Parts::default();
-    let image = parts.image(architecture(), layers);
-    let store = Store::open(&home.path().join("images"))?;
-    store.fetch("", &image, &parts, &|_| {}).map(|image| image.root)
+    let mut blobs = MemoryBlobs::default();
+    let image = blobs.image(architecture(), layers);
+    let store = reopen(&home.path().join("images"));
+    store.fetch("", &image, &blobs, &|_| {}).map(|image| image.root)
 }
 
 fn read(path: PathBuf) -> String {
@@ -209,7 +211,7 @@ fn a_deep_image_can_be_removed() {
     assert!(root.join("x/".repeat(1200)).is_dir());
     let error = unpack(&home, &[archive(&folders), archive(&[file(".wh.x", "")])]).unwrap_err();
     assert!(matches!(error, ImageError::Disk { .. }), "{error}");
-    let store = Store::open(&home.path().join("images")).unwrap();
+    let store = reopen(&home.path().join("images"));
     assert_eq!(store.keep_only(&[], 0).unwrap().images, 1);
     assert_eq!(fs::read_dir(home.path().join("images/work")).unwrap().count(), 0);
 }

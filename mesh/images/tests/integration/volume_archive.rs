@@ -8,7 +8,7 @@ use std::process::Command;
 use hedgerow_images::{ImageError, Store, VolumeArchive};
 use hedgerow_testkit::{skip, temp_dir};
 
-use crate::common::{self, Parts};
+use crate::common::{self, MemoryBlobs};
 
 fn archive(home: &Path, words: &str) -> PathBuf {
     let path = home.join("archive");
@@ -82,13 +82,13 @@ fn a_volume_gets_owners_links_and_sparse_files_out_of_a_compressed_archive() {
     let path = archive(home.path(), "--posix --sparse --owner=70 --group=71 logs db");
     fs::write(&path, zstd::encode_all(File::open(&path).unwrap(), 1).unwrap()).unwrap();
 
-    let (found, mut part) = (find(&path, None).unwrap().unwrap(), Vec::new());
-    found.write(&mut part).unwrap();
-    let mut parts = Parts::default();
-    parts.add(part);
+    let (found, mut blob) = (find(&path, None).unwrap().unwrap(), Vec::new());
+    found.write(&mut blob).unwrap();
+    let mut blobs = MemoryBlobs::default();
+    blobs.add(blob);
     fs::create_dir(&into).unwrap();
     let store = Store::open(&home.path().join("store")).unwrap();
-    store.unpack_files(&found.packed().unwrap(), &parts, &into).unwrap();
+    store.unpack_files(&found.packed().unwrap(), &blobs, &into).unwrap();
     assert_eq!(fs::read_dir(&into).unwrap().count(), 4);
     for name in ["s".repeat(120), "two".to_owned()] {
         assert!(fs::read(into.join(&name)).unwrap() == fs::read(db.join(&name)).unwrap());

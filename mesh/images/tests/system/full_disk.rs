@@ -6,10 +6,10 @@ use std::process::Command;
 use hedgerow_images::{ImageError, Store};
 use hedgerow_testkit::{skip, temp_dir};
 
-use crate::common::{Parts, architecture, archive, file};
+use crate::common::{MemoryBlobs, architecture, archive, file};
 
 #[test]
-fn an_image_without_room_is_refused_and_gives_the_room_back() {
+fn an_image_that_does_not_fit_is_refused_and_frees_its_space() {
     const DISK: &str = "HEDGEROW_SMALL_DISK";
     let Some(disk) = std::env::var_os(DISK).map(PathBuf::from) else {
         // The test runs again, in a process that has a disk of 80 MiB.
@@ -32,11 +32,11 @@ fn an_image_without_room_is_refused_and_gives_the_room_back() {
         return assert!(again.unwrap().success());
     };
     let store = Store::open(&disk).unwrap();
-    let mut parts = Parts::default();
-    let large = parts.image(architecture(), &[archive(&[file("a", &"0".repeat(17 << 20))])]);
-    let error = store.fetch("./large", &large, &parts, &|_| {}).unwrap_err();
+    let mut blobs = MemoryBlobs::default();
+    let large = blobs.image(architecture(), &[archive(&[file("a", &"0".repeat(17 << 20))])]);
+    let error = store.fetch("./large", &large, &blobs, &|_| {}).unwrap_err();
     assert!(matches!(error, ImageError::NoRoom { .. }), "{error}");
     assert!(store.get(&large).is_none());
-    let small = parts.image(architecture(), &[archive(&[file("a", "fits")])]);
-    store.fetch("./small", &small, &parts, &|_| {}).unwrap();
+    let small = blobs.image(architecture(), &[archive(&[file("a", "fits")])]);
+    store.fetch("./small", &small, &blobs, &|_| {}).unwrap();
 }

@@ -14,7 +14,7 @@ use serde_json::json;
 use tar::EntryType;
 
 use crate::common::{
-    self, Parts, architecture, archive, entry, file, folder, hard_link, in_own_process, link,
+    self, MemoryBlobs, architecture, archive, entry, file, folder, hard_link, in_own_process, link,
 };
 
 /// Makes a certificate for `nas.test` as the manual of the registry does: it is its own authority. Returns the settings of a
@@ -106,9 +106,9 @@ fn fetches_what_skopeo_pushed() {
         file("etc/old", "1"),
     ]);
     let above = archive(&[file("etc/.wh.old", ""), file("usr/bin/new", "2")]);
-    let mut parts = Parts::default();
-    let image = parts.image(architecture(), &[below, above]);
-    common::write(&home.path().join("layout"), &parts.layout(&image, "1"));
+    let mut blobs = MemoryBlobs::default();
+    let image = blobs.image(architecture(), &[below, above]);
+    common::write(&home.path().join("layout"), &blobs.layout(&image, "1"));
 
     // The user "user" has the password "secret".
     let users = home.path().join("users");

@@ -52,7 +52,7 @@ fn regular_signing_keeps_all_roles_fresh_for_years() {
 }
 
 #[test]
-fn a_signature_from_the_future_is_noticed_and_a_rotation_mends_it() {
+fn a_signature_from_the_future_is_noticed_and_a_rotation_fixes_it() {
     let (mut repository, mut board) = start();
     board.absorb(&release(&mut repository, "2", NOW + 3650 * DAY)).unwrap();
     assert!(matches!(repository.sign(&keys(TIMESTAMP), NOW), Err(AuthorError::Clock { .. })));

@@ -40,13 +40,14 @@ fn a_signed_root_that_breaks_a_rule_is_refused_with_that_rule() {
         assert!(error.contains(why), "{why}: {error}");
     };
     let key = keys(ROOT)[0].public();
-    let mut twin = json!(key);
-    twin["keyval"]["public"] = twin["keyval"]["public"].as_str().unwrap().to_uppercase().into();
+    let mut duplicate = json!(key);
+    duplicate["keyval"]["public"] =
+        duplicate["keyval"]["public"].as_str().unwrap().to_uppercase().into();
     for (path, value, why) in [
         ("roles/snapshot/threshold", json!(0), "threshold is 0"),
         ("roles/root/keyids", json!([key.id(), key.id()]), "one key id twice"),
         ("roles", json!({}), "role is missing"),
-        ("keys/twin", twin, "two key ids"),
+        ("keys/twin", duplicate, "two key ids"),
         ("_type", json!("targets"), "_type"),
         ("spec_version", json!("2.0.0"), "spec_version"),
         ("version", json!(0), "version is 0"),

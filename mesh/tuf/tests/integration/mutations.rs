@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use hedgerow_testkit::Rng;
 use hedgerow_tuf::{Files, Trusted};
-use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use crate::forge::*;
@@ -19,21 +18,22 @@ const DOCUMENTS: [(&str, &[u8]); 5] = [
 
 #[test]
 fn no_mutated_document_leads_to_a_wrong_install() {
-    let ((before, honest), mut outcomes) = (scene(), BTreeMap::<String, u64>::new());
+    let ((before, honest), mut outcomes) = (fixture(), BTreeMap::<String, u64>::new());
     let genuine: Vec<_> =
         honest.values().chain(held(&before).values()).map(|raw| signed(raw)).collect();
     for seed in 0..count() {
-        let (mut dice, mut files, mut board) = (Dice::new(seed), honest.clone(), before.clone());
-        let (name, seeds) = *dice.pick(&DOCUMENTS);
+        let (mut mutator, mut files, mut board) =
+            (Mutator::new(seed), honest.clone(), before.clone());
+        let (name, seeds) = *mutator.pick(&DOCUMENTS);
         let raw = files.get_mut(name).unwrap();
         while *raw == honest[name] {
-            match dice.below(3) {
-                0 => (0..=dice.below(3)).for_each(|_| dice.mutate_bytes(raw)),
-                1 => *raw = dice.mutate(serde_json::from_slice(raw).unwrap()).to_string().into(),
+            match mutator.below(3) {
+                0 => (0..=mutator.below(3)).for_each(|_| mutator.mutate_bytes(raw)),
+                1 => *raw = mutator.mutate(serde_json::from_slice(raw).unwrap()).to_string().into(),
                 // A thief who has one key too few, and the key of another role.
                 _ => {
                     *raw = seal(
-                        &dice.mutate(signed(raw)),
+                        &mutator.mutate(signed(raw)),
                         &[&seeds[..seeds.len() / 2], CANARY].concat(),
                     )
                 }
@@ -55,11 +55,12 @@ fn no_mutated_document_leads_to_a_wrong_install() {
 
 #[test]
 fn no_mutated_document_with_valid_signatures_causes_a_panic() {
-    let ((before, honest), mut accepted) = (scene(), 0);
+    let ((before, honest), mut accepted) = (fixture(), 0);
     for seed in 0..count() / 5 {
-        let (mut dice, mut files, mut board) = (Dice::new(seed), honest.clone(), before.clone());
-        let (name, seeds) = *dice.pick(&DOCUMENTS);
-        files.insert(name.into(), seal(&dice.mutate(signed(&honest[name])), seeds));
+        let (mut mutator, mut files, mut board) =
+            (Mutator::new(seed), honest.clone(), before.clone());
+        let (name, seeds) = *mutator.pick(&DOCUMENTS);
+        files.insert(name.into(), seal(&mutator.mutate(signed(&honest[name])), seeds));
         accepted += u64::from(board.absorb(&files).is_ok());
         let restored = Trusted::restore(&held(&board), [&board.floors(), &[]]).unwrap();
         assert_eq!(restored.target(WEB, NOW), board.target(WEB, NOW), "seed {seed}");
@@ -73,7 +74,7 @@ fn count() -> u64 {
 }
 
 /// A board, and a release in which all five documents are new. No hash shields a document from the parser.
-fn scene() -> (Trusted, Files) {
+fn fixture() -> (Trusted, Files) {
     let (mut repository, board) = start();
     ["root", "targets"].iter().for_each(|role| repository.renew(role).unwrap());
     let mut files = release(&mut repository, "2", NOW);
@@ -81,19 +82,19 @@ fn scene() -> (Trusted, Files) {
     (board, files)
 }
 
-struct Dice(ChaCha8Rng);
+struct Mutator(Rng);
 
-impl Dice {
+impl Mutator {
     fn new(seed: u64) -> Self {
-        Self(ChaCha8Rng::seed_from_u64(seed))
+        Self(Rng::new(seed))
     }
 
     fn below(&mut self, end: usize) -> usize {
-        self.0.next_u32() as usize % end
+        self.0.below(end as u64) as usize
     }
 
     fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
-        &items[self.below(items.len())]
+        self.0.pick(items)
     }
 
     fn mutate_bytes(&mut self, raw: &mut Vec<u8>) {

@@ -13,7 +13,7 @@ use hedgerow_testkit::{TempDir, has_programs, temp_dir};
 use serde_json::{Value, json};
 
 use super::{Server, certificate, push, registry};
-use crate::common::{self, Parts, architecture, archive, file, in_own_process};
+use crate::common::{self, MemoryBlobs, architecture, archive, file, in_own_process};
 
 const NAME: &str = "nas.test:5000/busybox:1";
 
@@ -82,9 +82,9 @@ fn begin() -> Option<TempDir> {
 
 /// A registry without TLS that has `busybox:1`. Others in the same folder have the image, too.
 fn filled(home: &Path) -> Server {
-    let mut parts = Parts::default();
-    let image = parts.image(architecture(), &[archive(&[file("a", "text")])]);
-    common::write(&home.join("layout"), &parts.layout(&image, "1"));
+    let mut blobs = MemoryBlobs::default();
+    let image = blobs.image(architecture(), &[archive(&[file("a", "text")])]);
+    common::write(&home.join("layout"), &blobs.layout(&image, "1"));
     let server = registry(home, &Value::Null, &Value::Null);
     push(&home.join("layout"), &server, &[]);
     server

@@ -27,7 +27,7 @@ impl Entry {
 /// `counts` may also clear what is not to be compared.
 #[track_caller]
 pub(crate) fn assert_same(one: &Path, other: &Path, counts: impl Fn(&mut Entry) -> bool) {
-    let [mut ones, mut others] = [one, other].map(picture);
+    let [mut ones, mut others] = [one, other].map(snapshot);
     ones.retain(|_, entry| counts(entry));
     others.retain(|_, entry| counts(entry));
     for path in ones.keys().chain(others.keys()) {
@@ -35,17 +35,17 @@ pub(crate) fn assert_same(one: &Path, other: &Path, counts: impl Fn(&mut Entry) 
     }
 }
 
-fn picture(root: &Path) -> BTreeMap<PathBuf, Entry> {
+fn snapshot(root: &Path) -> BTreeMap<PathBuf, Entry> {
     let (mut all, mut firsts) = (BTreeMap::new(), BTreeMap::new());
     let mut ahead = vec![PathBuf::from(".")];
     while let Some(path) = ahead.pop() {
-        let place = root.join(&path);
-        let status = place.symlink_metadata().unwrap();
+        let fixture = root.join(&path);
+        let status = fixture.symlink_metadata().unwrap();
         let kind = status.file_type();
         let mut content = Vec::new();
         if kind.is_dir() {
             let mut names = Vec::new();
-            for entry in fs::read_dir(&place).unwrap().map(Result::unwrap) {
+            for entry in fs::read_dir(&fixture).unwrap().map(Result::unwrap) {
                 let status = entry.metadata().unwrap();
                 assert_eq!(entry.file_type().unwrap(), status.file_type());
                 assert_eq!(entry.ino(), status.ino());
@@ -54,10 +54,10 @@ fn picture(root: &Path) -> BTreeMap<PathBuf, Entry> {
             names.sort();
             ahead.extend(names);
         } else if kind.is_file() {
-            content = fs::read(&place).unwrap();
+            content = fs::read(&fixture).unwrap();
             assert_eq!(content.len() as u64, status.len());
         } else if kind.is_symlink() {
-            content = place.read_link().unwrap().into_os_string().into_encoded_bytes();
+            content = fixture.read_link().unwrap().into_os_string().into_encoded_bytes();
         }
         let mut hasher = std::hash::DefaultHasher::new();
         std::hash::Hasher::write(&mut hasher, &content);
@@ -67,7 +67,7 @@ fn picture(root: &Path) -> BTreeMap<PathBuf, Entry> {
             owner: (status.uid(), status.gid()),
             mtime: (status.mtime(), status.mtime_nsec()),
             content: (content.len(), std::hash::Hasher::finish(&hasher)),
-            xattrs: xattrs(&place),
+            xattrs: xattrs(&fixture),
             first: match kind.is_file() {
                 true => firsts.entry(status.ino()).or_insert(path.clone()).clone(),
                 false => path.clone(),
@@ -91,7 +91,7 @@ fn xattrs(path: &Path) -> BTreeMap<Vec<u8>, Vec<u8>> {
     names.filter(|name| hedgerow_replication::log::is_copied_xattr(name)).map(with_value).collect()
 }
 
-/// An access list that gives the owner and `user` all rights, and the others none.
+/// An access list that gives the owner and `user` all permissions, and the others none.
 pub(crate) fn access_list(user: u32) -> Vec<u8> {
     let entries: [(u16, u16, u32); 5] =
         [(1, 7, u32::MAX), (2, 7, user), (4, 5, u32::MAX), (16, 7, u32::MAX), (32, 0, u32::MAX)];

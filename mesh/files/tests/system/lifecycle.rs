@@ -9,23 +9,23 @@ use std::time::Duration;
 
 use hedgerow_files::{is_mounted, open_abort, unmount_dead};
 
-use crate::harness::{Place, Served, eventually, map, open};
+use crate::harness::{Fixture, Served, eventually, map, open};
 
 #[test]
 fn at_the_end_of_its_input_the_server_leaves_a_plain_folder() {
-    let Some(mut place) = Place::new() else { return };
+    let Some(mut fixture) = Fixture::new() else { return };
     // This is too long for the address of a socket.
-    let far = place.folder.path().join("x".repeat(120));
+    let far = fixture.folder.path().join("x".repeat(120));
     fs::create_dir(&far).unwrap();
-    place.settings.socket = far.join("socket");
-    let mut served = place.serve();
-    let settings = served.place.settings.clone();
+    fixture.settings.socket = far.join("socket");
+    let mut served = fixture.serve();
+    let settings = served.fixture.settings.clone();
     assert!(is_mounted(&settings.state));
     assert_eq!(settings.socket.metadata().unwrap().mode() & 0o777, 0o600);
     assert_eq!(settings.log.metadata().unwrap().mode() & 0o777, 0o700);
     let mut still_open = open(served.path("file")).unwrap();
     still_open.write_all(b"x").unwrap();
-    let (mut second, line) = served.place.spawn();
+    let (mut second, line) = served.fixture.spawn();
     assert!(line.contains("another file server") && !second.wait().unwrap().success(), "{line}");
     drop(served.child.stdin.take());
     assert!(served.child.wait().unwrap().success());
@@ -44,13 +44,13 @@ fn an_abort_frees_a_killed_process_that_waits_in_fsync() {
     open_abort(served.connection).unwrap().write_all(b"1").unwrap();
     eventually(|| service.try_wait().unwrap().is_some());
     eventually(|| served.child.try_wait().unwrap().is_some());
-    assert!(!is_mounted(&served.place.settings.state));
+    assert!(!is_mounted(&served.fixture.settings.state));
 }
 
 #[test]
 fn a_killed_server_ends_while_it_waits_for_itself_and_its_mount_can_be_removed() {
     let Some(mut served) = Served::new() else { return };
-    let state = served.place.settings.state.clone();
+    let state = served.fixture.settings.state.clone();
     let file = open(served.path("file")).unwrap();
     file.set_len(4096).unwrap();
     let mut pages = map(&file);
@@ -63,24 +63,24 @@ fn a_killed_server_ends_while_it_waits_for_itself_and_its_mount_can_be_removed()
     assert!(is_mounted(&state));
     assert!(unmount_dead(&state).unwrap());
     assert!(!is_mounted(&state) && !unmount_dead(&state).unwrap());
-    let (mut next, line) = served.place.spawn();
+    let (mut next, line) = served.fixture.spawn();
     assert!(line.starts_with("ready "), "{line}");
     assert!(next.wait().unwrap().success());
 }
 
 #[test]
 fn the_server_mounts_behind_no_link_and_over_no_other_mount() {
-    let Some(mut place) = Place::new() else { return };
-    let (inner, link) = (place.settings.state.join("inner"), place.folder.path().join("link"));
+    let Some(mut fixture) = Fixture::new() else { return };
+    let (inner, link) = (fixture.settings.state.join("inner"), fixture.folder.path().join("link"));
     fs::create_dir(&inner).unwrap();
     rustix::mount::mount_bind(&inner, &inner).unwrap();
-    let (mut child, line) = place.spawn();
+    let (mut child, line) = fixture.spawn();
     assert!(line.contains("is a mount point") && !child.wait().unwrap().success(), "{line}");
     assert!(!unmount_dead(&inner).unwrap());
     rustix::mount::unmount(&inner, rustix::mount::UnmountFlags::empty()).unwrap();
-    std::os::unix::fs::symlink(&place.settings.state, &link).unwrap();
-    place.settings.state = link;
-    let (mut child, line) = place.spawn();
+    std::os::unix::fs::symlink(&fixture.settings.state, &link).unwrap();
+    fixture.settings.state = link;
+    let (mut child, line) = fixture.spawn();
     assert!(line.contains("link") && !child.wait().unwrap().success(), "{line}");
 }
 
@@ -105,7 +105,7 @@ fn an_idle_server_does_not_wake_up() {
 #[test]
 fn a_server_that_ends_leaves_a_mount_over_its_own() {
     let Some(mut served) = Served::new() else { return };
-    let state = served.place.settings.state.clone();
+    let state = served.fixture.settings.state.clone();
     rustix::mount::mount("disk", &state, "tmpfs", rustix::mount::MountFlags::empty(), None)
         .unwrap();
     fs::write(state.join("file"), "x").unwrap();
@@ -119,9 +119,9 @@ fn a_server_that_ends_leaves_a_mount_over_its_own() {
 
 #[test]
 fn of_two_servers_that_start_together_one_mounts() {
-    let Some(place) = Place::new() else { return };
+    let Some(fixture) = Fixture::new() else { return };
     let both = thread::scope(|scope| {
-        [(); 2].map(|()| scope.spawn(|| place.spawn())).map(|it| it.join().unwrap())
+        [(); 2].map(|()| scope.spawn(|| fixture.spawn())).map(|it| it.join().unwrap())
     });
     assert_eq!(both.iter().filter(|(_, line)| line.starts_with("ready ")).count(), 1);
     assert!(both.iter().any(|(_, line)| line.contains("another file server runs")));
