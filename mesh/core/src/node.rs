@@ -155,6 +155,7 @@ impl Node {
                     self.rise(now, Incarnation(0), out);
                 }
             }
+            Input::BuildCommit(commit) => self.on_build_commit(now, &commit, out),
             Input::Paths(news) => self.on_paths(now, news, out),
             Input::OtherMemory(bytes) => self.on_other_memory(now, bytes, out),
             Input::Discovered { node, address } => self.on_discovered(now, node, &address),
@@ -348,6 +349,13 @@ impl Node {
     /// What this node knows about services, to read.
     pub fn directory(&self) -> &Directory {
         &self.directory
+    }
+
+    fn on_build_commit(&mut self, now: Time, commit: &str, out: &mut Effects) {
+        self.me.set_commit(commit);
+        if self.phase == Phase::Running {
+            self.rise(now, Incarnation(0), out);
+        }
     }
 
     fn on_discovered(&mut self, now: Time, node: NodeId, address: &Address) {

@@ -170,6 +170,8 @@ pub enum Input {
         /// The report.
         report: LogReport,
     },
+    /// The Git commit from which this program was built. Given at the start, if it is known.
+    BuildCommit(String),
 }
 
 /// Something that the driver must do.

@@ -4,8 +4,14 @@
 //! `W` is the type of explanations: a [`Reason`](super::reason::Reason) in the core, a sentence everywhere
 //! else.
 
-use serde::{Deserialize, Deserializer, Serialize};
+mod extended;
+mod states;
 
+use serde::{Deserialize, Serialize};
+
+pub use self::extended::ExtendedNodeView;
+use self::states::one_of_names;
+pub use self::states::{BoardRole, BoardState, FsyncState, LinkState, ServiceState};
 use crate::base::id::{Digest16, MeshId, NodeId};
 use crate::service::drill::Drill;
 use crate::service::job::{JobRun, Turn};
@@ -277,62 +283,7 @@ pub struct MoveView {
     pub why: String,
 }
 
-/// What a service is doing.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum ServiceState {
-    /// No master has told this board what runs since its start.
-    Unknown,
-    /// It is being removed.
-    Removing,
-    /// An operator has stopped it, and it has not ended yet.
-    Stopping,
-    /// An operator has stopped it.
-    Stopped,
-    /// Its board is down.
-    Down,
-    /// It runs.
-    Running,
-    /// Its board starts it, perhaps after a failure.
-    Starting,
-    /// It is a job between two runs.
-    Idle,
-}
-
-impl ServiceState {
-    const ALL: [Self; 8] = [
-        Self::Unknown,
-        Self::Removing,
-        Self::Stopping,
-        Self::Stopped,
-        Self::Down,
-        Self::Running,
-        Self::Starting,
-        Self::Idle,
-    ];
-
-    /// The value of [`InstanceView::state`].
-    pub(crate) fn name(self) -> StateName {
-        match self {
-            Self::Unknown => UNKNOWN,
-            Self::Removing => "removing",
-            Self::Stopping => "stopping",
-            Self::Stopped => "stopped",
-            Self::Down => "down",
-            Self::Running => "running",
-            Self::Starting => "starting",
-            Self::Idle => "idle",
-        }
-    }
-}
-
 impl<W> InstanceView<W> {
-    /// The field `state` as a type.
-    pub fn service_state(&self) -> ServiceState {
-        let known = ServiceState::ALL.into_iter().find(|state| state.name() == self.state);
-        known.unwrap_or(ServiceState::Unknown)
-    }
-
     /// Whether it runs, or is a job that waits for its next run.
     pub fn is_up(&self) -> bool {
         matches!(self.service_state(), ServiceState::Running | ServiceState::Idle)
@@ -512,18 +463,6 @@ pub struct WhyView<W = String> {
     pub object: String,
     /// One sentence for each fact, most important first.
     pub findings: Vec<W>,
-}
-
-/// The states and paths of members and instances.
-const NAMES: [&str; 14] = [
-    "up", "suspect", "down", "left", "self", "linked", "-", "running", "starting", "stopping",
-    "stopped", "removing", "idle", "asleep",
-];
-
-fn one_of_names<'de, D: Deserializer<'de>>(from: D) -> Result<&'static str, D::Error> {
-    let name = String::deserialize(from)?;
-    // A board with a later version may send other names.
-    Ok(NAMES.into_iter().find(|known| *known == name).unwrap_or(UNKNOWN))
 }
 
 impl<W> StatusView<W> {

@@ -54,6 +54,6 @@ impl Node {
         let waits_in_vain = told == Some(FsyncStatus::Waiting) && !is_up;
         let told = if waits_in_vain { Some(FsyncStatus::ByTheRow) } else { told };
         let status = here.and_then(Assignment::fsync_status).or(told).or_else(ordered);
-        status.map_or("", |status| status.name(row.ready))
+        status.map_or("", |status| status.state(row.ready).name())
     }
 }

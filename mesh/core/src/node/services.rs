@@ -9,7 +9,7 @@ use crate::base::id::Epoch;
 use crate::base::machine::Time;
 use crate::interface::io::InstanceView;
 use crate::interface::reason::{CommitBlocker, Finding, Reason, ServiceReason, StandbyFinding};
-use crate::interface::views::{ServiceState as Phase, UNKNOWN};
+use crate::interface::views::{ServiceState, UNKNOWN};
 use crate::parts::copies::Source;
 use crate::parts::failover::active::{Assignment, Run};
 use crate::service::exit::ExitKind;
@@ -100,12 +100,13 @@ impl Node {
         let state = if told || runs_here {
             self.state_of(row, serves || runs_here)
         } else {
-            Phase::Unknown
+            ServiceState::Unknown
         };
         // The endpoints of a board that is down help nobody.
-        let there = serving.filter(|_| state != Phase::Down && state != Phase::Unknown);
+        let there =
+            serving.filter(|_| state != ServiceState::Down && state != ServiceState::Unknown);
         let endpoints = there.into_iter().flat_map(|serving| &serving.endpoints);
-        let here = here.filter(|_| state != Phase::Unknown);
+        let here = here.filter(|_| state != ServiceState::Unknown);
         let reach = self.directory.reach(&instance);
         let fault = there
             .filter(|serving| serving.runs)
@@ -113,7 +114,7 @@ impl Node {
         let current = serving.filter(|serving| serving.runs && serving.spec == row.spec);
         let containers = current.map(|serving| &serving.later.containers);
         let failing = containers.map(|it| &*it.failing);
-        let failing = failing.filter(|it| state == Phase::Running && !it.is_empty());
+        let failing = failing.filter(|it| state == ServiceState::Running && !it.is_empty());
         let why =
             self.with_failing(row, failing, self.instance_why(now, row, state, here, serving));
         let (job, spec) = (self.job_view(now, row), self.specs.get(&row.spec));
@@ -130,7 +131,11 @@ impl Node {
             // A row from the journal says nothing about other boards.
             ready: told && self.is_ready(row),
             unable: row.able == Some(false),
-            fill: row.fill.as_ref().filter(|_| state != Phase::Down).map(|fill| self.name_of(fill)),
+            fill: row
+                .fill
+                .as_ref()
+                .filter(|_| state != ServiceState::Down)
+                .map(|fill| self.name_of(fill)),
             copy_age_ms: self.copy_age_ms(now, &instance),
             spec: spec.map(ServiceSpec::digest),
             current: containers.is_some_and(|it| !it.is_starting || job.is_some())
@@ -140,7 +145,7 @@ impl Node {
             // The end of the run with the former specification is no failure of the present one.
             failing: failing.is_some()
                 || job.as_ref().is_some_and(|job| job.went_wrong && !row.retiring)
-                || state == Phase::Starting
+                || state == ServiceState::Starting
                     && there
                         .is_some_and(|it| !it.runs && !it.why.is_empty() && it.spec == row.spec),
             published: reach
@@ -162,22 +167,25 @@ impl Node {
         }
     }
 
-    fn state_of(&self, row: &Row, runs: bool) -> Phase {
+    fn state_of(&self, row: &Row, runs: bool) -> ServiceState {
         match (row.retiring, self.members.is_up(&row.active)) {
-            (true, _) if row.removing => Phase::Removing,
-            (true, true) if runs => Phase::Stopping,
-            (true, _) => Phase::Stopped,
-            (false, false) => Phase::Down,
-            (false, true) if runs => Phase::Running,
-            (false, true) => Phase::Starting,
+            (true, _) if row.removing => ServiceState::Removing,
+            (true, true) if runs => ServiceState::Stopping,
+            (true, _) => ServiceState::Stopped,
+            (false, false) => ServiceState::Down,
+            (false, true) if runs => ServiceState::Running,
+            (false, true) => ServiceState::Starting,
         }
     }
 
     /// The active of a job says that it runs for as long as it is ready for the due times.
-    fn with_runs(&self, row: &Row, state: Phase) -> Phase {
-        match self.job_record(row).filter(|job| state == Phase::Running && job.running.is_none()) {
-            Some(job) if job.next == 0 => Phase::Starting,
-            Some(_) => Phase::Idle,
+    fn with_runs(&self, row: &Row, state: ServiceState) -> ServiceState {
+        match self
+            .job_record(row)
+            .filter(|job| state == ServiceState::Running && job.running.is_none())
+        {
+            Some(job) if job.next == 0 => ServiceState::Starting,
+            Some(_) => ServiceState::Idle,
             None => state,
         }
     }
@@ -290,7 +298,7 @@ impl Node {
         &self,
         now: Time,
         row: &Row,
-        state: Phase,
+        state: ServiceState,
         here: Option<&Assignment>,
         serving: Option<&Serving>,
     ) -> Reason {
@@ -301,39 +309,45 @@ impl Node {
         let active = || self.name_of(&row.active);
         let commits_wait = self.commits_wait(now, row);
         let reason = match (state, ended) {
-            (Phase::Unknown, _) => ServiceReason::Remembered,
-            (Phase::Removing, _) => ServiceReason::Removing(active()),
-            (Phase::Stopping, _) => ServiceReason::Stopping,
-            (Phase::Stopped, _) => ServiceReason::Stopped { only_on: self.lone_copy(row) },
-            (Phase::Down, _) if !self.can_decide() => ServiceReason::DownUndecided(active()),
-            (Phase::Down, _) if self.is_ready(row) => ServiceReason::DownTakenOver(active()),
-            (Phase::Down, _) if row.able == Some(false) => {
+            (ServiceState::Unknown, _) => ServiceReason::Remembered,
+            (ServiceState::Removing, _) => ServiceReason::Removing(active()),
+            (ServiceState::Stopping, _) => ServiceReason::Stopping,
+            (ServiceState::Stopped, _) => ServiceReason::Stopped { only_on: self.lone_copy(row) },
+            (ServiceState::Down, _) if !self.can_decide() => ServiceReason::DownUndecided(active()),
+            (ServiceState::Down, _) if self.is_ready(row) => ServiceReason::DownTakenOver(active()),
+            (ServiceState::Down, _) if row.able == Some(false) => {
                 ServiceReason::DownUnable { active: active(), service: row.instance().to_string() }
             }
-            (Phase::Down, _) if self.is_without_data(row, serving) => {
+            (ServiceState::Down, _) if self.is_without_data(row, serving) => {
                 ServiceReason::DownWithoutData(active())
             }
-            (Phase::Down, _) => ServiceReason::Down(active()),
-            (Phase::Starting, _) if here.is_some_and(|it| it.lease.waits_for_master(now)) => {
+            (ServiceState::Down, _) => ServiceReason::Down(active()),
+            (ServiceState::Starting, _)
+                if here.is_some_and(|it| it.lease.waits_for_master(now)) =>
+            {
                 ServiceReason::NeedsMaster
             }
             _ if self.failover.finishes_clients(&row.instance()) => ServiceReason::FinishesClients,
             _ if here.is_some_and(Assignment::is_moving) => ServiceReason::Moving,
-            (Phase::Starting, Some(why)) if row.lost => {
+            (ServiceState::Starting, Some(why)) if row.lost => {
                 ServiceReason::StateMissing { active: active(), why }
             }
             _ if row.lost => ServiceReason::StateLost(active()),
-            (Phase::Starting, Some(exit)) => self.starts_again(row, exit),
-            (Phase::Starting, None) => ServiceReason::Starting,
-            (Phase::Running, before) if self.is_unchecked(row, serving, before.as_deref()) => {
+            (ServiceState::Starting, Some(exit)) => self.starts_again(row, exit),
+            (ServiceState::Starting, None) => ServiceReason::Starting,
+            (ServiceState::Running, before)
+                if self.is_unchecked(row, serving, before.as_deref()) =>
+            {
                 ServiceReason::Unchecked { before }
             }
-            (Phase::Running, Some(why)) => ServiceReason::NotCopied { active: active(), why },
-            (Phase::Running, _) if commits_wait.is_some() => {
+            (ServiceState::Running, Some(why)) => {
+                ServiceReason::NotCopied { active: active(), why }
+            }
+            (ServiceState::Running, _) if commits_wait.is_some() => {
                 let seconds = commits_wait.unwrap_or_default();
                 ServiceReason::CommitWaits { seconds, blocked: self.waits_for(row) }
             }
-            (Phase::Running, _) if self.is_isolated(now, here) => ServiceReason::Isolated,
+            (ServiceState::Running, _) if self.is_isolated(now, here) => ServiceReason::Isolated,
             _ if self.awaits_version(row) => ServiceReason::AwaitsVersion,
             _ if self.is_operator_revoked(row) => ServiceReason::OperatorRevoked,
             _ => match self.standby_why(row) {
@@ -529,13 +543,15 @@ fn standby_finding(row: &Row, view: &InstanceView<Reason>, is_up: bool) -> Optio
     let standby = view.standby.as_ref().filter(|_| !row.retiring)?;
     let active = || view.active.clone();
     let finding = match (row.ready, &view.fill) {
-        (true, _) if row.able == Some(false) && view.state == Phase::Down.name() => {
+        (true, _) if row.able == Some(false) && view.service_state() == ServiceState::Down => {
             StandbyFinding::Unable
         }
         (true, _) if row.able == Some(false) => StandbyFinding::WouldBeUnable(active()),
         (true, _) if !view.ready && is_up => StandbyFinding::Fetching,
         (true, _) if !view.ready => StandbyFinding::Away,
-        (true, None) if view.state == Phase::Running.name() => StandbyFinding::CarriesOn(active()),
+        (true, None) if view.service_state() == ServiceState::Running => {
+            StandbyFinding::CarriesOn(active())
+        }
         (true, None) => StandbyFinding::Holds,
         (true, Some(fill)) => StandbyFinding::Replaced(fill.clone()),
         (false, _) => StandbyFinding::NotFilled,

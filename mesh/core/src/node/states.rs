@@ -13,6 +13,7 @@ use crate::base::machine::{Time, Timeout};
 use crate::interface::effects::Effects;
 use crate::interface::io::{Effect, Reply, StateView, StatesView};
 use crate::interface::reason::CommandError;
+use crate::interface::views::BoardRole;
 use crate::service::order::Instance;
 use crate::state::holdings::Holdings;
 use crate::state::table::{CheckpointId, Row};
@@ -183,21 +184,23 @@ impl Node {
         let rows = self.rows();
         let row = rows.get(&question.instance);
         let role = |node: &NodeId| match row {
-            Some(row) if row.active == *node => "active",
-            Some(row) if row.standby == Some(*node) => "standby",
-            _ => "other",
+            Some(row) if row.active == *node => BoardRole::Active,
+            Some(row) if row.standby == Some(*node) => BoardRole::Standby,
+            _ => BoardRole::Other,
         };
         let all = question.found.iter();
         let mut all: Vec<(&NodeId, &KeptState)> =
             all.flat_map(|(node, states)| states.iter().map(move |state| (node, state))).collect();
-        let rank = |node| ["active", "standby"].iter().position(|first| *first == role(node));
+        let rank = |node| {
+            [BoardRole::Active, BoardRole::Standby].iter().position(|first| *first == role(node))
+        };
         all.sort_by_key(|(node, state)| (core::cmp::Reverse(state.id), rank(node).unwrap_or(2)));
         let states = all.into_iter().map(|(node, state)| StateView {
             state: format!("{}.{}", state.id.epoch.0, state.id.seq),
             at: Some(state.at).filter(|at| *at > 0),
             node: *node,
             board: self.name_of(node),
-            role: role(node).to_owned(),
+            role: role(node).name().to_owned(),
             pinned: state.pinned,
         });
         let parties = row.map(|row| parties(row)).unwrap_or_default();

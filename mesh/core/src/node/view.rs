@@ -10,6 +10,7 @@ use crate::interface::io::{MasterView, NodeView, Reply, StatusView, ViewState, W
 use crate::interface::reason::{
     BoardReason, CommandError, Finding, Gap, MasterReason, Outdated, Reason, ViewReason,
 };
+use crate::interface::views::{BoardState, LinkState};
 use crate::state::members::Member;
 use crate::state::table::Row;
 use crate::trust::ticket::Revoked;
@@ -23,7 +24,7 @@ const DOUBT_SHOWN: Duration = Duration::from_secs(60);
 impl Node {
     pub(super) fn status(&self, now: Time) -> StatusView<Reason> {
         let nodes = self.nodes(now);
-        let count = |state| nodes.iter().filter(|node| node.state == state).count() as u32;
+        let count = |state| nodes.iter().filter(|node| node.board_state() == state).count() as u32;
         let (view, view_why) = self.view(now);
         let survival = self.survival();
         StatusView {
@@ -34,10 +35,10 @@ impl Node {
             incarnation: self.me.record().incarnation.0,
             view,
             view_why,
-            up: count("up"),
-            suspect: count("suspect"),
-            down: count("down"),
-            left: count("left"),
+            up: count(BoardState::Up),
+            suspect: count(BoardState::Suspect),
+            down: count(BoardState::Down),
+            left: count(BoardState::Left),
             outdated: self.outdated().map_or(Reason::Nothing, Reason::from),
             wire: (WIRE_VERSION_MIN..WIRE_VERSION)
                 .find(|wire| self.members.below(wire + 1).next().is_some())
@@ -251,28 +252,28 @@ impl Node {
         let watch = self.membership.watch(node);
         let suspect = self.membership.suspicions().get(node).is_some();
         let state = match member.standing {
-            Standing::Up if suspect => "suspect",
-            Standing::Up => "up",
-            Standing::Down if self.sleeps(member) => "asleep",
-            Standing::Down => "down",
-            Standing::Left => "left",
+            Standing::Up if suspect => BoardState::Suspect,
+            Standing::Up => BoardState::Up,
+            Standing::Down if self.sleeps(member) => BoardState::Asleep,
+            Standing::Down => BoardState::Down,
+            Standing::Left => BoardState::Left,
         };
         // A connection to a board that was declared down stays open only until that board notices.
         let linked = self.links.is_usable(node) && member.standing != Standing::Down;
         let path = match (me, linked) {
-            (true, _) => "self",
-            (false, true) => "linked",
-            (false, false) => "-",
+            (true, _) => LinkState::Local,
+            (false, true) => LinkState::Linked,
+            (false, false) => LinkState::Unlinked,
         };
         NodeView {
             node: *node,
             name: member.record.name.to_string(),
             me,
-            state,
+            state: state.name(),
             class: member.record.board.class,
             incarnation: member.incarnation().0,
             version: member.record.board.version.to_string(),
-            path,
+            path: path.name(),
             seen_ms: watch.and_then(|w| w.heard).map(|heard| now.since(heard).as_millis() as u64),
             rtt_us: watch.and_then(|w| w.rtt).map(|rtt| rtt.as_micros() as u64),
             addresses: member.record.addresses.iter().map(ToString::to_string).collect(),
@@ -349,6 +350,7 @@ impl Node {
     fn findings(&self, now: Time, node: &NodeId, member: &Member) -> Vec<Reason> {
         let view = self.node_view(now, node, member);
         let seconds = now.since(member.since).as_secs();
+        let is_linked = view.link_state() == LinkState::Linked;
         let is_told = matches!(view.why, Reason::Board(BoardReason::Resting(_)));
         let mut findings = vec![Finding::Board(view.state, seconds, Box::new(view.why))];
         findings.extend(view.power.filter(|_| !is_told).map(|it| Finding::Power(it.why)));
@@ -375,7 +377,7 @@ impl Node {
         }
         if let Some(link) = self.links.get(node) {
             let at = link.address.as_ref().map_or("?", |address| address).to_owned();
-            if view.path == "linked" {
+            if is_linked {
                 findings.push(Finding::Connected(at));
             } else if self.links.is_usable(node) {
                 findings.push(Finding::Silent(at));

@@ -19,6 +19,7 @@ pub enum Exit {
         signal: i32,
     },
     /// Its lease ran out.
+    // Other boards read the first words: see `ExitKind::decode`.
     #[error("its lease ran out, so it was killed")]
     Fenced,
     /// This node stopped it.
@@ -48,9 +49,15 @@ pub enum Exit {
 
 /// The kinds of [`Exit`] that another board must tell apart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ExitKind {
+#[doc(hidden)]
+#[non_exhaustive]
+pub enum ExitKind {
+    /// [`Exit::Failed`].
     NotStarted,
+    /// [`Exit::Unhealthy`].
     Unhealthy,
+    /// [`Exit::Fenced`].
+    Fenced,
     /// Another exit, or a text that is no exit.
     Other,
 }
@@ -58,11 +65,13 @@ pub(crate) enum ExitKind {
 impl ExitKind {
     /// Decodes the text of an exit. The report of an active has only that text, so this is the one place that reads
     /// it. The words are those that released boards send.
-    pub(crate) fn decode(text: &str) -> Self {
+    pub fn decode(text: &str) -> Self {
         if text.starts_with("it could not be started") {
             Self::NotStarted
         } else if text.starts_with("it did not pass its health check") {
             Self::Unhealthy
+        } else if text.starts_with("its lease ran out") {
+            Self::Fenced
         } else {
             Self::Other
         }
@@ -107,6 +116,7 @@ mod tests {
         for (exit, kind) in [
             (Exit::Failed { why: why() }, ExitKind::NotStarted),
             (Exit::Unhealthy { why: why() }, ExitKind::Unhealthy),
+            (Exit::Fenced, ExitKind::Fenced),
             (Exit::Error { why: why() }, ExitKind::Other),
         ] {
             assert_eq!(ExitKind::decode(&exit.to_string()), kind);

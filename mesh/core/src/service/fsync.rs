@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::interface::views::FsyncState;
+
 /// When an fsync of a service with the write log is answered. It always waits for the disk of its own board.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -31,14 +33,14 @@ pub enum FsyncStatus {
 }
 
 impl FsyncStatus {
-    /// The word for users.
-    pub(crate) fn name(self, is_ready: bool) -> &'static str {
+    /// The state that users see.
+    pub(crate) fn state(self, is_ready: bool) -> FsyncState {
         match self {
-            Self::ByTheRow if is_ready => "protected",
-            Self::ByTheRow | Self::Alone => "unprotected",
-            Self::Waiting => "waiting",
-            Self::Local => "local",
-            Self::Off => "off",
+            Self::ByTheRow if is_ready => FsyncState::Protected,
+            Self::ByTheRow | Self::Alone => FsyncState::Unprotected,
+            Self::Waiting => FsyncState::Waiting,
+            Self::Local => FsyncState::Local,
+            Self::Off => FsyncState::Off,
         }
     }
 }

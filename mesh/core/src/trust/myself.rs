@@ -3,8 +3,8 @@
 //! An incarnation must be durable before it is used (rule `reserved-incarnations`). They are reserved in
 //! blocks, so a refutation does not wait for a slow disk.
 
-use super::power::{self, PowerClaims};
-use super::record::{Admission, Board, Leave, Name, NodeRecord, Reachability};
+use super::power::PowerClaims;
+use super::record::{Admission, Board, Leave, Name, NodeRecord, POWER, Reachability};
 use super::ticket::{ADDRESSES_MAX, Address};
 use crate::base::bounded::List;
 use crate::base::codec;
@@ -142,13 +142,19 @@ impl Myself {
         self.signed = seal(&self.config, &self.record);
     }
 
+    /// Sets the commit of this program. Announce the record with a new incarnation then.
+    pub(crate) fn set_commit(&mut self, commit: &str) {
+        self.record.set_commit(commit);
+        self.signed = seal(&self.config, &self.record);
+    }
+
     /// Sets what this node says about power. Returns whether that has changed, as [`Myself::set_addresses`] does.
     pub(crate) fn set_power(&mut self, claims: &PowerClaims) -> bool {
         if self.record.power() == *claims {
             return false;
         }
         let bytes = codec::encode(claims).ok().filter(|_| *claims != PowerClaims::default());
-        self.record.set_extension(power::EXTENSION, bytes);
+        self.record.set_extension(POWER, bytes);
         self.signed = seal(&self.config, &self.record);
         true
     }
@@ -207,6 +213,6 @@ impl Myself {
 
 fn seal(config: &Config, record: &NodeRecord) -> Signed<NodeRecord> {
     // The limit is 4 KiB. 8 addresses and 8 labels at their limits take about 2.5 KiB. The extensions of this
-    // version add less than 300 bytes.
+    // version add less than 400 bytes.
     Signed::seal(record, &config.keypair).expect("a record is below the limit")
 }

@@ -4,14 +4,12 @@ use core::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use super::record::NodeRecord;
+use super::record::{NodeRecord, POWER};
 use crate::base::bounded::List;
 use crate::base::codec;
 
 /// The most boards that one board can switch. So many fit one extension of a record.
 pub const SWITCHED_MAX: usize = 32;
-/// The extension of the record.
-pub(super) const EXTENSION: u16 = 2;
 
 /// What the settings of a board allow.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -72,12 +70,12 @@ impl PowerAbilities {
 impl NodeRecord {
     /// Whether the board says anything about power.
     pub(crate) fn tells_power(&self) -> bool {
-        self.extension(EXTENSION).is_some()
+        self.extension(POWER).is_some()
     }
 
     /// What the board says about power. What cannot be read counts as not said.
     pub(crate) fn power(&self) -> PowerClaims {
-        self.extension(EXTENSION).and_then(|bytes| codec::decode(bytes).ok()).unwrap_or_default()
+        self.extension(POWER).and_then(|bytes| codec::decode(bytes).ok()).unwrap_or_default()
     }
 
     /// Whether the board has a hook that suspends it.

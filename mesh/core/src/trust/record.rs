@@ -51,8 +51,27 @@ pub struct NodeRecord {
 
 /// The extension with the memory that programs other than Hedgerow and its services use: MiB as u32, little endian.
 const OTHER_MEMORY: u16 = 1;
+/// The extension with the board's [`PowerClaims`](super::power::PowerClaims).
+pub(super) const POWER: u16 = 2;
+/// The extension with the Git commit of the board's program, as ASCII.
+const COMMIT: u16 = 3;
+/// The longest name of a commit, bytes.
+const COMMIT_BYTES_MAX: usize = 64;
 
 impl NodeRecord {
+    /// The Git commit from which the board's program was built. None if the board reports none, or one that is not safe
+    /// to print.
+    pub fn commit(&self) -> Option<&str> {
+        let is_safe = |byte: &u8| byte.is_ascii_alphanumeric() || b"-+.".contains(byte);
+        let bytes = self.extension(COMMIT)?;
+        let is_valid = (1..=COMMIT_BYTES_MAX).contains(&bytes.len()) && bytes.iter().all(is_safe);
+        core::str::from_utf8(bytes).ok().filter(|_| is_valid)
+    }
+
+    pub(super) fn set_commit(&mut self, commit: &str) {
+        self.set_extension(COMMIT, Some(commit.bytes().take(COMMIT_BYTES_MAX).collect()));
+    }
+
     /// The memory that other programs use on the board, MiB. 0 if the board does not say.
     pub fn other_memory_mib(&self) -> u32 {
         self.extension(OTHER_MEMORY)

@@ -1,0 +1,47 @@
+//! Views with the fields that were added after their release.
+//!
+//! A new field in a released struct breaks programs that build or destructure it. So the field goes into a
+//! `non_exhaustive` wrapper. In JSON, both are one flat object. See docs/design/architecture.md, "Extending a type".
+
+use core::ops::Deref;
+
+use serde::{Deserialize, Serialize};
+
+use super::NodeView;
+use crate::state::members::Members;
+
+/// One member as seen from one node, with the fields that `NodeView` lacks.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct ExtendedNodeView {
+    /// The fields of the released view.
+    #[serde(flatten)]
+    pub base: NodeView,
+    /// The Git commit from which its program was built. None: the member does not report one.
+    #[serde(default)]
+    pub commit: Option<String>,
+}
+
+impl ExtendedNodeView {
+    /// Completes a view from the record of its member.
+    #[doc(hidden)]
+    pub fn new(base: NodeView, members: &Members) -> Self {
+        let commit = members.get(&base.node).and_then(|member| member.record.commit());
+        Self { commit: commit.map(str::to_owned), base }
+    }
+}
+
+impl From<NodeView> for ExtendedNodeView {
+    fn from(base: NodeView) -> Self {
+        Self { base, commit: None }
+    }
+}
+
+impl Deref for ExtendedNodeView {
+    type Target = NodeView;
+
+    fn deref(&self) -> &NodeView {
+        &self.base
+    }
+}
