@@ -59,7 +59,7 @@ pub enum Request {
 
 /// Why the updater does not carry out a request.
 #[derive(Debug, thiserror::Error)]
-enum Refusal {
+pub(crate) enum Refusal {
     #[error(transparent)]
     Updater(#[from] hedgerow_updates::Error),
     #[error(
@@ -102,10 +102,15 @@ impl Handle {
     /// # Errors
     /// Why it was refused, for users.
     pub async fn ask(&self, request: Request) -> Result<Status, String> {
+        self.request(request).await.map_err(|why| why.to_string())
+    }
+
+    /// As [`Handle::ask`], with a typed error.
+    pub(crate) async fn request(&self, request: Request) -> Result<Status, Refusal> {
         let (reply, answer) = oneshot::channel();
         // A request that finds no room is dropped, and its answer with it.
         let _ = self.events.try_send(Event::Request(request, reply));
-        answer.await.unwrap_or(Err(Refusal::Busy)).map_err(|why| why.to_string())
+        answer.await.unwrap_or(Err(Refusal::Busy))
     }
 
     /// None: the updater is busy or broken.

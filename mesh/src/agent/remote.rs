@@ -69,10 +69,23 @@ pub(super) enum Call {
     Allow(Access),
     #[cfg_attr(not(feature = "control"), expect(dead_code, reason = "there is no control API"))]
     ServeClients(mpsc::Sender<Box<dyn Stream>>),
-    Open(NodeId, oneshot::Sender<Result<Box<dyn Stream>, String>>),
+    Open(NodeId, oneshot::Sender<Result<Box<dyn Stream>, OpenError>>),
     Judge(Box<Asked>, oneshot::Sender<Result<Task, Failure>>),
     #[cfg(feature = "control")]
     Errands(errands::Call),
+}
+
+/// Why no stream to a board could be opened.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpenError {
+    #[error("the board is busy, or runs a release before 0.3.0")]
+    Refused,
+    #[error("no connection: the board is off, has no network, or has left the mesh")]
+    NotConnected,
+    #[error(transparent)]
+    Network(BulkError),
+    #[error(transparent)]
+    Gone(#[from] Gone),
 }
 
 /// A request as it has arrived.
@@ -102,7 +115,12 @@ impl Client {
     /// # Errors
     /// Why the board cannot be reached, for users.
     pub async fn open_remote(&self, target: NodeId) -> Result<Box<dyn Stream>, String> {
-        self.call(|answer| Call::Open(target, answer)).await.map_err(|gone| gone.to_string())?
+        self.open_stream(target).await.map_err(|error| error.to_string())
+    }
+
+    /// As [`Client::open_remote`], with a typed error.
+    pub(crate) async fn open_stream(&self, target: NodeId) -> Result<Box<dyn Stream>, OpenError> {
+        self.call(|answer| Call::Open(target, answer)).await?
     }
 
     /// Sends the streams of clients to `control` from here on. Each client has proven the key of an operator.
@@ -208,16 +226,12 @@ impl Remote {
     }
 }
 
-async fn open(swarm: &Swarm, target: NodeId) -> Result<Box<dyn Stream>, String> {
+async fn open(swarm: &Swarm, target: NodeId) -> Result<Box<dyn Stream>, OpenError> {
     match swarm.open_remote(target).await {
         Ok(stream) => Ok(Box::new(stream.for_tokio())),
-        Err(BulkError::Refused(_)) => {
-            Err("the board is busy, or runs a release before 0.3.0".into())
-        }
-        Err(BulkError::NotConnected) => {
-            Err("no connection: the board is off, has no network, or has left the mesh".into())
-        }
-        Err(error) => Err(error.to_string()),
+        Err(BulkError::Refused(_)) => Err(OpenError::Refused),
+        Err(BulkError::NotConnected) => Err(OpenError::NotConnected),
+        Err(error) => Err(OpenError::Network(error)),
     }
 }
 

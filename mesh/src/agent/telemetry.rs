@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::interface::io::{Command, NodeView, Reply};
+use hedgerow_core::interface::io::{Command, NodeView, Reply, ReplyError};
 use hedgerow_core::trust::remote::Verb;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,8 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::timeout;
 
 pub(super) use self::sampler::start;
+use super::error::Gone;
+use super::remote::OpenError;
 use super::{AskError, Client};
 use crate::board::home::HomeLock;
 use crate::remote::{Asker, Channel, service_task};
@@ -50,8 +52,23 @@ const AGE_MAX: Duration = Duration::from_secs(30);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// The first wire version with telemetry.
 const WIRE_MIN: u16 = 4;
-const SILENT: &str = "the board does not answer";
-const TOO_OLD: &str = "the board runs release 0.3.0, which has no telemetry: update it";
+
+/// Why the telemetry of a board is not available.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum QueryError {
+    #[error("the board does not answer")]
+    NoAnswer,
+    #[error("the board runs release 0.3.0, which has no telemetry: update it")]
+    TooOld,
+    #[error("the answer of the board cannot be read")]
+    Unreadable,
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Refused(#[from] ReplyError),
+    #[error(transparent)]
+    Gone(#[from] Gone),
+}
 
 /// What the sampler and all clients of a node share.
 #[derive(Debug)]
@@ -128,8 +145,9 @@ impl Client {
     }
 
     /// The answer to another board.
-    pub(super) async fn report_here(&self) -> Result<Report, &'static str> {
-        let (at, report) = self.shared().sampled(SAMPLE_WAIT).await.report.ok_or(SILENT)?;
+    pub(super) async fn report_here(&self) -> Result<Report, QueryError> {
+        let (at, report) =
+            self.shared().sampled(SAMPLE_WAIT).await.report.ok_or(QueryError::NoAnswer)?;
         let age_ms = at.elapsed().as_millis().try_into().unwrap_or(u32::MAX);
         Ok(Report { age_ms, ..Report::clone(&report) })
     }
@@ -166,7 +184,7 @@ impl Client {
         answered(&known, BOARD_WAIT).await
     }
 
-    async fn report_of(&self, board: NodeId) -> Result<Report, String> {
+    async fn report_of(&self, board: NodeId) -> Result<Report, QueryError> {
         let mut report: Report = self.ask_board(board, &Question::Present, ANSWER_WAIT).await?;
         report.bound();
         let checked = self.look(move |_, node| {
@@ -174,7 +192,7 @@ impl Client {
             report.check_instances(board, rows);
             report
         });
-        checked.await.map_err(|gone| gone.to_string())
+        Ok(checked.await?)
     }
 
     /// `sign_of_life` is the time in which the board must take the question.
@@ -183,25 +201,25 @@ impl Client {
         board: NodeId,
         question: &Question,
         sign_of_life: Duration,
-    ) -> Result<T, String> {
+    ) -> Result<T, QueryError> {
         let wire = self.look(move |_, node| Some(node.members().get(&board)?.record.board.wire.1));
         if wire.await.ok().flatten().is_some_and(|wire| wire < WIRE_MIN) {
-            return Err(TOO_OLD.to_owned());
+            return Err(QueryError::TooOld);
         }
         let begin = async {
             // A task needs the name of a service. This verb does not read it.
-            let task =
-                service_task("board", Verb::GetTelemetry, question).map_err(|it| it.message)?;
-            let channel = Channel::new(self.open_remote(board).await?);
-            channel.begin(board, Asker::Member, task).await.map_err(|it| it.message)?;
-            Ok::<_, String>(channel)
+            let task = service_task("board", Verb::GetTelemetry, question)?;
+            let channel = Channel::new(self.open_stream(board).await?);
+            channel.begin(board, Asker::Member, task).await?;
+            Ok::<_, QueryError>(channel)
         };
         let answer = async {
-            let channel = timeout(sign_of_life, begin).await.map_err(|_| SILENT)??;
-            channel.output_up_to(ANSWER_BYTES_MAX).await.map_err(|it| it.message)
+            let channel =
+                timeout(sign_of_life, begin).await.map_err(|_| QueryError::NoAnswer)??;
+            channel.output_up_to(ANSWER_BYTES_MAX).await.map_err(QueryError::Refused)
         };
-        let json = timeout(ANSWER_WAIT, answer).await.map_err(|_| SILENT)??;
-        serde_json::from_slice(&json).map_err(|_| "the answer of the board cannot be read".into())
+        let json = timeout(ANSWER_WAIT, answer).await.map_err(|_| QueryError::NoAnswer)??;
+        serde_json::from_slice(&json).map_err(|_| QueryError::Unreadable)
     }
 
     fn shared(&self) -> &Arc<Shared> {
@@ -241,8 +259,8 @@ impl Known {
         is_due
     }
 
-    fn take(&mut self, answer: Result<Report, String>) {
-        (self.is_asking, self.failure) = (false, answer.as_ref().err().cloned());
+    fn take(&mut self, answer: Result<Report, QueryError>) {
+        (self.is_asking, self.failure) = (false, answer.as_ref().err().map(ToString::to_string));
         if let Ok(report) = answer {
             let (now, age) = (Instant::now(), Duration::from_millis(report.age_ms.into()));
             self.report = Some((now.checked_sub(age).unwrap_or(now), Arc::new(report)));
@@ -255,11 +273,11 @@ impl Known {
         let stale = match board.state {
             "down" => Some("the board is down".to_owned()),
             "asleep" => Some("the board sleeps".to_owned()),
-            "suspect" => Some(SILENT.to_owned()),
+            "suspect" => Some(QueryError::NoAnswer.to_string()),
             _ if self.failure.is_some() => self.failure.clone(),
             _ if age.is_some_and(|age| age < age_max) => None,
             _ if board.me => Some("the board has not finished its measurement".to_owned()),
-            _ => Some(SILENT.to_owned()),
+            _ => Some(QueryError::NoAnswer.to_string()),
         };
         let report = self.report.as_ref().map(|(_, it)| Report::clone(it)).unwrap_or_default();
         BoardTelemetry {

@@ -15,7 +15,7 @@ use hedgerow_core::base::signed::Signed;
 use hedgerow_core::policy::paths::ip_in;
 use hedgerow_core::trust::remote::{Request, SignedRequest, Task};
 use hedgerow_core::words::plain::clean;
-use hedgerow_network::swarm::client::{Dialled, Line, dial, dial_over, discover};
+use hedgerow_network::swarm::client::{DialError, Dialled, Line, dial, dial_over, discover};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Contact, Error, Profile, Wishes};
@@ -61,6 +61,20 @@ struct Miss {
     /// Whether it does not accept the operator.
     is_refusal: bool,
     why: String,
+}
+
+/// Why there is no connection to a board.
+#[derive(Debug, thiserror::Error)]
+enum ReachError {
+    #[error(transparent)]
+    Dial(DialError),
+    /// The message of [`Detour::open`](super::Detour::open).
+    #[error("{0}")]
+    Federation(String),
+    #[error("no answer")]
+    Timeout,
+    #[error("{0}; through the federation: {1}")]
+    Both(Box<Self>, Box<Self>),
 }
 
 pub(super) async fn search(
@@ -134,17 +148,17 @@ fn candidates(profile: &Profile, wishes: &Wishes) -> Result<Vec<Contact>, Error>
 }
 
 /// Dials one board at its addresses, and through the federation.
-async fn reach(board: &Contact, profile: &Profile, wishes: &Wishes) -> Result<Dialled, String> {
+async fn reach(board: &Contact, profile: &Profile, wishes: &Wishes) -> Result<Dialled, ReachError> {
     let addresses: Vec<String> = board.addresses.iter().map(ToString::to_string).collect();
-    let mut direct = pin!(dial(board.node, &addresses).map_err(|error| error.to_string()));
+    let mut direct = pin!(dial(board.node, &addresses).map_err(ReachError::Dial));
     let Some(detour) = &wishes.detour else { return direct.await };
     let mut around = pin!(async {
         sleep(DIRECT_HEAD_START).await;
-        let stream = detour.open(profile.mesh(), board.node).await?;
-        dial_over(board.node, stream).await.map_err(|error| error.to_string())
+        let stream =
+            detour.open(profile.mesh(), board.node).await.map_err(ReachError::Federation)?;
+        dial_over(board.node, stream).await.map_err(ReachError::Dial)
     });
-    let both =
-        |direct: String, around: String| format!("{direct}; through the federation: {around}");
+    let both = |direct, around| ReachError::Both(Box::new(direct), Box::new(around));
     tokio::select! {
         dialled = &mut direct => match dialled {
             Err(why) => around.await.map_err(|around| both(why, around)),
@@ -153,7 +167,7 @@ async fn reach(board: &Contact, profile: &Profile, wishes: &Wishes) -> Result<Di
         dialled = &mut around => match dialled {
             Err(why) => {
                 let late = timeout(DIRECT_WAIT, direct).await;
-                late.unwrap_or(Err("no answer".to_owned())).map_err(|direct| both(direct, why))
+                late.unwrap_or(Err(ReachError::Timeout)).map_err(|direct| both(direct, why))
             }
             dialled => dialled,
         },
@@ -168,7 +182,7 @@ async fn ask(
     wishes: &Wishes,
 ) -> Result<Found, Miss> {
     let miss = |why: &str| Miss { board: board.clone(), is_refusal: false, why: clean(why) };
-    let dialled = reach(&board, profile, wishes).await.map_err(|why| miss(&why))?;
+    let dialled = reach(&board, profile, wishes).await.map_err(|why| miss(&why.to_string()))?;
     let mut line = dialled.line;
     let verdict = async {
         let challenge = challenge(&line.receive(MESSAGE_BYTES_MAX).await.ok()?, &dialled.key);

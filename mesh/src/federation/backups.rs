@@ -18,7 +18,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::time::timeout;
 
 use self::folder::{Folder, Listing, rank};
-pub(super) use self::keeper::Keeper;
+pub(super) use self::keeper::{Keeper, OpenError};
 pub use self::keeper::{Kept, kept, set_kept};
 use crate::remote::Stream;
 

@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use hedgerow_core::base::id::{MeshId, NodeId};
-use hedgerow_core::interface::io::{Command, Reply};
+use hedgerow_core::interface::io::{Command, Reply, ReplyError};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::{GatewayView, Shared};
+use super::{GatewayView, Shared, backups};
 use crate::agent::remote::errands::Server;
+use crate::remote::pipe::failed;
 use crate::remote::{CHUNK_BYTES_MAX, Channel, Stream};
 
 /// The next gateway is asked after so long. The first one may have died a moment ago.
@@ -35,16 +36,53 @@ pub(crate) enum Errand {
     Backups,
 }
 
+/// Why no gateway of a cluster has accepted a request.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SendError {
+    #[error("this cluster has no gateway in the federation")]
+    NoGateway,
+    #[error("no gateway of {0} is up")]
+    AllDown(String),
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    AllFailed(Vec<GatewayError>),
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{gateway}: {error}")]
+pub(crate) struct GatewayError {
+    gateway: String,
+    error: ReplyError,
+}
+
+/// Why this gateway refuses a request. The sender shows the message after the gateway's name.
+#[derive(Debug, thiserror::Error)]
+enum ServeError {
+    #[error("it does not know this request: update its program")]
+    UnknownRequest,
+    #[error("it has not heard of your cluster yet")]
+    UnknownCluster,
+    #[error("its cluster has no such board")]
+    UnknownBoard,
+    #[error("its board does not answer")]
+    NoAnswer,
+    #[error("it cannot connect to {0} over TCP")]
+    Connect(String),
+    #[error("it stops")]
+    Stopping,
+    #[error(transparent)]
+    Backups(#[from] backups::OpenError),
+}
+
 impl Shared {
-    /// Gives the errand to a gateway of this cluster. The error is for people.
+    /// Gives the errand to a gateway of this cluster.
     pub(crate) async fn send(
         &self,
         mesh: MeshId,
         errand: Errand,
-    ) -> Result<Box<dyn Stream>, String> {
+    ) -> Result<Box<dyn Stream>, SendError> {
         let clusters = self.clusters();
         let cluster = clusters.iter().find(|it| it.mesh == mesh);
-        let cluster = cluster.ok_or("this cluster has no gateway in the federation")?;
+        let cluster = cluster.ok_or(SendError::NoGateway)?;
         let mut gateways: Vec<_> = cluster.gateways.iter().filter(|it| it.is_up).collect();
         gateways.truncate(ASKED_MAX);
         gateways.reverse();
@@ -57,44 +95,43 @@ impl Shared {
                 asked = running.next() => match asked {
                     Some(Ok(channel)) => return Ok(as_stream(channel)),
                     Some(Err(miss)) => misses.push(miss),
-                    None if misses.is_empty() => return Err(format!("no gateway of {} is up", cluster.name)),
-                    None => return Err(misses.join("; ")),
+                    None if misses.is_empty() => return Err(SendError::AllDown(cluster.name.clone())),
+                    None => return Err(SendError::AllFailed(misses)),
                 },
                 () = sleep(NEXT_GATEWAY), if races => {}
             }
         }
     }
 
-    async fn ask(&self, gateway: &GatewayView, errand: Errand) -> Result<Channel, String> {
+    async fn ask(&self, gateway: &GatewayView, errand: Errand) -> Result<Channel, GatewayError> {
         let asked = async {
-            let channel = Channel::new(self.node.open_remote(gateway.node).await?);
+            let channel = Channel::new(self.node.open_stream(gateway.node).await.map_err(failed)?);
             channel.begin_errand(&serde_json::json!(errand).to_string()).await.map(|()| channel)
         };
-        asked.await.map_err(|why| format!("{}: {why}", gateway.name))
+        asked.await.map_err(|error| GatewayError { gateway: gateway.name.clone(), error })
     }
 
-    async fn serve(&self, from: NodeId, errand: &str) -> Result<Box<dyn Stream>, String> {
-        let unknown = |_| "it does not know this request: update its program".to_owned();
-        match serde_json::from_str(errand).map_err(unknown)? {
+    async fn serve(&self, from: NodeId, errand: &str) -> Result<Box<dyn Stream>, ServeError> {
+        match serde_json::from_str(errand).map_err(|_| ServeError::UnknownRequest)? {
             Errand::Board(board) => Ok(Box::new(self.connect(board).await?)),
             Errand::Backups => {
                 let clusters = self.clusters();
                 let own = clusters.iter().find(|it| it.gateways.iter().any(|it| it.node == from));
-                self.keeper.open(own.ok_or("it has not heard of your cluster yet")?).await
+                Ok(self.keeper.open(own.ok_or(ServeError::UnknownCluster)?).await?)
             }
         }
     }
 
-    async fn connect(&self, board: NodeId) -> Result<TcpStream, String> {
+    async fn connect(&self, board: NodeId) -> Result<TcpStream, ServeError> {
         {
             let _turn = self.connects.lock().await;
             sleep(CONNECT_PAUSE).await;
         }
         let Ok(Reply::Nodes(nodes)) = self.board.ask(Command::Nodes).await else {
-            return Err("its board does not answer".to_owned());
+            return Err(ServeError::NoAnswer);
         };
         let member = nodes.into_iter().find(|it| it.node == board && it.state != "left");
-        let member = member.ok_or("its cluster has no such board")?;
+        let member = member.ok_or(ServeError::UnknownBoard)?;
         let addresses = match member.me {
             true => self.board.papers().await.map(|it| it.listening).unwrap_or_default(),
             false => member.addresses,
@@ -110,7 +147,7 @@ impl Shared {
             None
         };
         let stream = timeout(CONNECT_MAX, first).await.ok().flatten();
-        stream.ok_or_else(|| format!("it cannot connect to {} over TCP", member.name))
+        stream.ok_or(ServeError::Connect(member.name))
     }
 }
 
@@ -119,7 +156,8 @@ pub(super) fn server(shared: &Arc<Shared>) -> Server {
     let shared = Arc::downgrade(shared);
     Arc::new(move |from, errand| {
         let shared = shared.upgrade();
-        async move { shared.ok_or("it stops")?.serve(from, &errand).await }.boxed()
+        let served = async move { shared.ok_or(ServeError::Stopping)?.serve(from, &errand).await };
+        served.map_err(failed).boxed()
     })
 }
 

@@ -9,12 +9,12 @@ use hedgerow_replication::vfs::OsVfs;
 use hedgerow_updates::federation::{Cargo, Carried, ClusterRollout, Held, hold};
 use hedgerow_updates::message::Versions;
 use hedgerow_updates::{Status, read_metadata};
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::Instant;
 
 use super::{Shared, whole_id};
 use crate::board::home::{Home, KeyFile};
-use crate::updates::{FOLDER, Request};
+use crate::updates::{FOLDER, Refusal, Request};
 
 /// The pause after an import that failed.
 const RETRY: Duration = Duration::from_secs(30);
@@ -26,13 +26,23 @@ const OTHER_REPOSITORY: &str = "it trusts another repository than the federation
 /// What an import has given to the cluster: the metadata, unless the cluster has kept its own, and the contents.
 type Given = (Option<Versions>, Vec<Carried>);
 
+#[derive(Debug, thiserror::Error)]
+enum ImportError {
+    #[error(transparent)]
+    Metadata(#[from] hedgerow_updates::Error),
+    #[error(transparent)]
+    Panicked(#[from] JoinError),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+}
+
 #[derive(Default)]
 pub(super) struct Importer {
     /// Whether the cluster and the federation have the same first root.
     has_same_root: bool,
     last: Option<Given>,
     /// Why the last import failed, and when.
-    fault: Option<(String, Instant)>,
+    fault: Option<(ImportError, Instant)>,
 }
 
 impl Importer {
@@ -76,7 +86,7 @@ impl Importer {
             }
             self.last = Some(given);
         }
-        (status, held.or(self.fault.as_ref().map(|(why, _)| why.clone())).unwrap_or_default())
+        (status, held.or(self.fault.as_ref().map(|(why, _)| why.to_string())).unwrap_or_default())
     }
 }
 
@@ -88,28 +98,28 @@ fn explain(held: &Held, shared: &Shared) -> String {
     }
 }
 
-async fn import(shared: &Shared, (metadata, carried): &Given) -> Result<Status, String> {
+async fn import(shared: &Shared, (metadata, carried): &Given) -> Result<Status, ImportError> {
     // With its own metadata, a cluster still gets the contents of the releases that it knows.
     let source = if metadata.is_some() { &shared.folder } else { &shared.home };
     let files = read_files(source.join(FOLDER)).await?;
     if let Some(judged) = metadata {
         // Newer metadata may have a release that nobody has held yet.
-        let now = shared.node.updates().ask(Request::Status).await?;
+        let now = shared.node.updates().request(Request::Status).await?;
         if now.metadata != *judged {
-            return shared.board.updates().ask(Request::Status).await;
+            return Ok(shared.board.updates().request(Request::Status).await?);
         }
     } else if !files.contains_key("timestamp.json") {
-        return shared.board.updates().ask(Request::Status).await;
+        return Ok(shared.board.updates().request(Request::Status).await?);
     }
     let place = |it: &Carried| {
         Some((it.release.content, (shared.folder.join(FOLDER).join(it.file.as_ref()?), 0)))
     };
     let files = files.into_iter().map(|(name, it)| (name, String::from_utf8_lossy(&it).into()));
     let (files, contents) = (files.collect(), carried.iter().filter_map(place).collect());
-    shared.board.updates().ask(Request::Import { files, contents }).await
+    Ok(shared.board.updates().request(Request::Import { files, contents }).await?)
 }
 
-async fn read_files(folder: PathBuf) -> Result<hedgerow_updates::Files, String> {
+async fn read_files(folder: PathBuf) -> Result<hedgerow_updates::Files, ImportError> {
     let read = spawn_blocking(move || read_metadata(Arc::new(OsVfs::new(folder)?))).await;
-    Ok(read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?.0)
+    Ok(read??.0)
 }

@@ -21,6 +21,15 @@ const LOG: &str = "build.log";
 const TAIL_LINES_MAX: usize = 12;
 const TAIL_BYTES_MAX: u64 = 2048;
 
+/// Why neither docker nor podman can build.
+#[derive(Debug, thiserror::Error)]
+enum EngineError {
+    #[error("neither is installed: install one")]
+    NotInstalled,
+    #[error("`{engine} version` fails ({stderr})")]
+    Fails { engine: &'static str, stderr: String },
+}
+
 /// Gives a digest to each container whose image has a build. `is_forced`: all are built, also those that exist.
 ///
 /// # Errors
@@ -121,7 +130,7 @@ async fn keep(
 async fn build_or_keep(
     orders: &Orders,
     service: &str,
-    engine: &Result<&'static str, String>,
+    engine: &Result<&'static str, EngineError>,
     build: &Build,
 ) -> Result<String> {
     let context = build.arguments.last().map(Path::new);
@@ -146,7 +155,7 @@ fn leave_unread(containers: &mut Containers, builds: &[Build]) {
 }
 
 /// The first program that can build, or why there is none.
-async fn engine() -> Result<&'static str, String> {
+async fn engine() -> Result<&'static str, EngineError> {
     let mut why = None;
     for engine in ENGINES {
         match command(engine).arg("version").output().await {
@@ -154,12 +163,12 @@ async fn engine() -> Result<&'static str, String> {
             Ok(output) => {
                 let told = String::from_utf8_lossy(&output.stderr);
                 let told = told.trim().lines().last().unwrap_or_default();
-                why.get_or_insert(format!("`{engine} version` fails ({told})"));
+                why.get_or_insert(EngineError::Fails { engine, stderr: told.to_owned() });
             }
             Err(_) => {}
         }
     }
-    Err(why.unwrap_or_else(|| "neither is installed: install one".to_owned()))
+    Err(why.unwrap_or(EngineError::NotInstalled))
 }
 
 /// Builds the image, and returns its digest.

@@ -44,7 +44,7 @@ pub fn service_task(name: &str, verb: Verb, details: &impl Serialize) -> Result<
 impl Channel {
     /// Gives a gateway an errand, and waits until it has begun.
     #[cfg(feature = "control")]
-    pub(crate) async fn begin_errand(&self, errand: &str) -> Result<(), String> {
+    pub(crate) async fn begin_errand(&self, errand: &str) -> Result<(), ReplyError> {
         let begun = async {
             let Frame::Challenge(_) = self.receive().await? else { return Err(Closed) };
             self.expect_window();
@@ -53,8 +53,8 @@ impl Channel {
         };
         match timeout(CHALLENGE_WAIT, begun).await {
             Ok(Ok(Frame::Output(_))) => Ok(()),
-            Ok(Ok(Frame::Failed { message, .. })) => Err(clean(&message)),
-            _ => Err("it does not answer, or it is busy".to_owned()),
+            Ok(Ok(Frame::Failed { code, message })) => Err(failed(&code, &message)),
+            _ => Err(failed("unreachable", "it does not answer, or it is busy")),
         }
     }
 

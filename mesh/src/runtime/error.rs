@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 #[cfg(feature = "containers")]
 use hedgerow_containers::memory::probe::ProbeError;
+use hedgerow_core::interface::io::ReplyError;
 #[cfg(feature = "containers")]
 use hedgerow_core::service::containers::ContainersError;
 #[cfg(feature = "containers")]
@@ -32,7 +33,7 @@ pub(super) enum StartError {
     #[error("{NO_CONTAINERS}")]
     NoContainers,
     #[error("no copy of {service}: {why}")]
-    NotRead { service: String, why: String },
+    NotRead { service: String, why: ReplyError },
     #[error("the clock of this board is not set")]
     NoClock,
     #[error(transparent)]

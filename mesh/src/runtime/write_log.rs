@@ -23,8 +23,8 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), StartError> {
 pub(super) fn of(job: &Job, run: &Run) -> Result<Option<WriteLog>, StartError> {
     let Some((fsync, folder)) = job.spec.later.log.zip(run.log.as_ref()) else { return Ok(None) };
     check(&job.spec)?;
-    if let Err(why) = hedgerow_files::check().and_then(|()| check_folder(job)) {
-        tracing::info!("service {} runs without the write log: {why}", job.instance);
+    if hedgerow_files::check().is_err() || !may_serve_folder(job) {
+        tracing::info!("service {} runs without the write log: {}", job.instance, why_off());
         return Ok(None);
     }
     let state = links::started_in(&job.folder).ok_or(StartError::NoStartMark)?;
@@ -37,12 +37,9 @@ pub(super) fn of(job: &Job, run: &Run) -> Result<Option<WriteLog>, StartError> {
 }
 
 /// Only a file that asks for the log puts a file server over a user's link or disk.
-fn check_folder(job: &Job) -> Result<(), String> {
+fn may_serve_folder(job: &Job) -> bool {
     let link = job.folder.join(job.spec.state.as_deref().unwrap_or_default());
-    if job.spec.later.engine != Engine::Auto || is_own_folder(&job.folder, &link) {
-        return Ok(());
-    }
-    Err(ON_OWN_DISK.to_owned())
+    job.spec.later.engine != Engine::Auto || is_own_folder(&job.folder, &link)
 }
 
 /// Why a service on this board has no file server, and what to do.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use hedgerow_core::base::id::{NodeId, PublicKey};
+use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::node::Node;
 use hedgerow_core::trust::remote::Task;
 use hedgerow_core::trust::ticket::Credential;
@@ -14,9 +15,9 @@ use super::session::Failure;
 use crate::agent::Client;
 use crate::remote::{Channel, Closed, Stream};
 
-/// Begins the errand of a member, and returns the stream with which that member is joined. The error is for people.
+/// Begins the errand of a member, and returns the stream with which that member is joined.
 pub(crate) type Server = Arc<
-    dyn Fn(NodeId, String) -> BoxFuture<'static, Result<Box<dyn Stream>, String>> + Send + Sync,
+    dyn Fn(NodeId, String) -> BoxFuture<'static, Result<Box<dyn Stream>, ReplyError>> + Send + Sync,
 >;
 
 /// What only the driver of a board knows about that board.

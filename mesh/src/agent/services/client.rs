@@ -1,6 +1,7 @@
 //! The methods of a [`Client`] that deal with the services of its board.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -32,6 +33,22 @@ pub(in crate::agent) struct Handle {
     pub(super) alerts: super::alerts::Alerts,
     pub(super) chronicle: super::chronicle::Chronicle,
     pub(super) name_conflicts: hedgerow_network::names::Conflicts,
+}
+
+/// Why an operation on the images of this board has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ImagesError {
+    #[error("{NO_CONTAINERS}")]
+    NoContainers,
+    #[error(transparent)]
+    Gone(#[from] Gone),
+    #[error(transparent)]
+    NoThread(#[from] std::io::Error),
+    #[error(transparent)]
+    Panicked(#[from] oneshot::error::RecvError),
+    /// Boxed, because a build without containers lacks the type.
+    #[error(transparent)]
+    Store(Box<dyn Error + Send + Sync>),
 }
 
 impl Client {
@@ -78,7 +95,9 @@ impl Client {
     /// # Errors
     /// There is no image, or no space for it, for users.
     pub async fn import_image(&self, path: PathBuf) -> Result<String, String> {
-        self.with_images(move |images| images.import(&path)).await
+        self.with_images(move |images| images.import(&path))
+            .await
+            .map_err(|error| error.to_string())
     }
 
     /// Packs a file or folder of this board, so that a volume on any board can begin with it.
@@ -86,12 +105,12 @@ impl Client {
     /// # Errors
     /// The files cannot be read, change meanwhile, or have no space, for users.
     pub async fn import_files(&self, path: PathBuf) -> Result<Seed, String> {
-        self.with_images(move |images| images.pack(&path)).await
+        self.with_images(move |images| images.pack(&path)).await.map_err(|error| error.to_string())
     }
 
     /// Keeps the files that a client has packed, as [`Client::import_files`] does.
     #[cfg(feature = "control")]
-    pub(crate) async fn take_files(&self, part: std::fs::File) -> Result<Seed, String> {
+    pub(crate) async fn take_files(&self, part: std::fs::File) -> Result<Seed, ImagesError> {
         self.with_images(move |images| images.take_files(part)).await
     }
 
@@ -107,25 +126,26 @@ impl Client {
         progress: impl Fn(u64, u64) + Send + 'static,
     ) -> Result<(), String> {
         let swarm = self.tunnels.swarm();
-        self.with_images(move |images| images.pull(&image, &logins, &swarm, &progress)).await
+        self.with_images(move |images| images.pull(&image, &logins, &swarm, &progress))
+            .await
+            .map_err(|error| error.to_string())
     }
 
-    pub(in crate::agent) fn images(&self) -> Result<Arc<Images>, String> {
-        let images = self.services.images.as_ref().ok_or(NO_CONTAINERS)?;
-        images.upgrade().ok_or_else(|| Gone.to_string())
+    pub(in crate::agent) fn images(&self) -> Result<Arc<Images>, ImagesError> {
+        let images = self.services.images.as_ref().ok_or(ImagesError::NoContainers)?;
+        Ok(images.upgrade().ok_or(Gone)?)
     }
 
-    pub(super) async fn with_images<T: Send + 'static, E: ToString>(
+    pub(super) async fn with_images<T: Send + 'static, E: Error + Send + Sync + 'static>(
         &self,
         work: impl FnOnce(&Images) -> Result<T, E> + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, ImagesError> {
         let images = self.images()?;
         // A runtime that stops would wait for a blocking task, and a download can take an hour.
         let (done, result) = oneshot::channel();
         let thread = std::thread::Builder::new().name("hedgerow-images".to_owned());
-        let work = move || done.send(work(&images).map_err(|error| error.to_string()));
-        thread.spawn(work).map_err(|error| error.to_string())?;
-        result.await.unwrap_or_else(|error| Err(error.to_string()))
+        thread.spawn(move || drop(done.send(work(&images))))?;
+        result.await?.map_err(|error| ImagesError::Store(error.into()))
     }
 
     /// The services here that can reach the keys and the other services' data on this board. Each has a

@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::Services;
+use super::client::ImagesError;
 use super::sweep::Sweep;
 use crate::agent::Client;
 use crate::agent::error::Gone;
@@ -103,13 +104,13 @@ impl Client {
         let has_images = ids.iter().any(|id| id == UNUSED_IMAGES);
         let mut failed = on_thread(move || remove(&home, sweep.as_ref(), &ids)).await?;
         if has_images && let Err(why) = self.unused_images(true).await? {
-            failed.insert(UNUSED_IMAGES.to_owned(), why);
+            failed.insert(UNUSED_IMAGES.to_owned(), why.to_string());
         }
         Ok(failed)
     }
 
     /// The bytes of the images that no service needs. They are removed if `remove` is set.
-    async fn unused_images(&self, remove: bool) -> Result<Result<u64, String>, Gone> {
+    async fn unused_images(&self, remove: bool) -> Result<Result<u64, ImagesError>, Gone> {
         // Until a service runs as ordered and is protected, its boards may fetch parts that only this board has.
         let is_settled = |it: &InstanceView| {
             let runs = it.is_up() && it.current && it.update != Some(Update::OnTrial);

@@ -103,9 +103,10 @@ async fn ask(client: &Client, name: &PolicyName, runner: &mut Runner, view: View
         Ok(proposals) => {
             proposals.into_iter().map(|it| Provision::Propose(name.clone(), it)).collect()
         }
-        Err(why) => {
-            services.into_iter().map(|it| Provision::PolicyFails(it, Why::capped(why))).collect()
-        }
+        Err(why) => services
+            .into_iter()
+            .map(|it| Provision::PolicyFails(it, Why::capped(&why.to_string())))
+            .collect(),
     };
     for news in news {
         if let Ok(Reply::Error(error)) = client.ask(Command::Provision(news)).await {

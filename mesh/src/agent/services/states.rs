@@ -14,6 +14,7 @@ use hedgerow_core::trust::remote::Verb;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use crate::agent::error::Gone;
 use crate::agent::{AskError, Client};
 use crate::copies::earlier::Earlier;
 use crate::copies::folder::adopt_after_reboot;
@@ -28,6 +29,14 @@ const CAPTURES_MAX: u32 = 10;
 const CAPTURE_AGAIN: Duration = Duration::from_millis(500);
 
 type Result<T> = std::result::Result<T, ReplyError>;
+
+#[derive(Debug, thiserror::Error)]
+enum CaptureError {
+    #[error(transparent)]
+    Gone(#[from] Gone),
+    #[error("its present files cannot be copied: {0}")]
+    Failed(AskError),
+}
 
 impl Client {
     /// A state in the store of this board, and why it may lack the newest writes. `wanted` is none for the present state. None:
@@ -48,7 +57,7 @@ impl Client {
         let doubt = match (wanted, is_first_here) {
             _ if !has_state => return Ok(None),
             (Some(_), _) => None,
-            (None, Some(_)) => self.capture(&instance).await.err(),
+            (None, Some(_)) => self.capture(&instance).await.err().map(|it| it.to_string()),
             (None, None) => Some("the board that runs the service has not sent it".to_owned()),
         };
         let (answer, lent) = oneshot::channel();
@@ -75,8 +84,8 @@ impl Client {
         }
     }
 
-    /// Brings all that an instance of this board has written into its store. The error says why that failed.
-    async fn capture(&self, instance: &Instance) -> std::result::Result<(), String> {
+    /// Brings all that an instance of this board has written into its store.
+    async fn capture(&self, instance: &Instance) -> std::result::Result<(), CaptureError> {
         let of = instance.clone();
         let adopt = self.look(move |services, node| {
             let (spec, epoch) = node.ordered(&of)?;
@@ -86,13 +95,13 @@ impl Client {
             let queue = services.copies.store(&of).filter(|_| is_plain)?;
             row_of(node, &of)?.retiring.then(|| queue.put(move |it| adopt_after_reboot(it, epoch)))
         });
-        adopt.await.map_err(|gone| gone.to_string())?;
+        adopt.await?;
         let mut tries = 1;
         loop {
             match self.answer(Command::Capture(instance.clone())).await {
                 Ok(_) => return Ok(()),
                 Err(AskError::Refused(_)) if tries < CAPTURES_MAX => tries += 1,
-                Err(why) => return Err(format!("its present files cannot be copied: {why}")),
+                Err(why) => return Err(CaptureError::Failed(why)),
             }
             sleep(CAPTURE_AGAIN).await;
         }
@@ -163,7 +172,7 @@ impl Client {
             let client = client.clone();
             Box::pin(async move {
                 let volume = Some(&*read.volume).filter(|volume| !volume.is_empty());
-                client.copy_state(&read.service, volume, into).await.map_err(|why| why.message)
+                client.copy_state(&read.service, volume, into).await
             })
         }))
     }

@@ -3,15 +3,15 @@
 use std::thread;
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use hedgerow_core::interface::io::{NodeView, ReplyError};
 use hedgerow_sys::clock::unix_now;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{ANSWER_WAIT, BOARD_WAIT, Question, SILENT};
+use super::{ANSWER_WAIT, BOARD_WAIT, QueryError, Question};
 use crate::agent::{AskError, Client};
 use crate::telemetry::TelemetryHistory;
 use crate::telemetry::history::{Points, Subject, Window};
@@ -77,12 +77,13 @@ impl Client {
     pub(super) async fn collect_past(&self, boards: &[NodeView], past: Past) -> TelemetryHistory {
         let (window, mut points, mut silent) =
             (past.window(past.now), Points::default(), Vec::new());
-        let asked = boards.iter().map(|board| self.past_at(board, past.clone()));
+        let asked =
+            boards.iter().map(|board| self.past_at(board, past.clone()).map(move |it| (board, it)));
         let mut answers: FuturesUnordered<_> = asked.collect();
-        while let Some(answer) = answers.next().await {
+        while let Some((board, answer)) = answers.next().await {
             match answer {
                 Ok(part) => points.add(window, part),
-                Err(name) => silent.push(name),
+                Err(_) => silent.push(board.name.clone()),
             }
         }
         silent.sort();
@@ -94,18 +95,18 @@ impl Client {
         }
     }
 
-    /// The error is the name of the board.
-    async fn past_at(&self, board: &NodeView, past: Past) -> Result<Points, String> {
-        let points = match board.state {
-            _ if board.me => self.past_here(past).await.ok(),
-            "up" => self.ask_board(board.node, &Question::Past(past), BOARD_WAIT).await.ok(),
-            _ => None,
-        };
-        points.ok_or_else(|| board.name.clone())
+    async fn past_at(&self, board: &NodeView, past: Past) -> Result<Points, QueryError> {
+        if board.me {
+            self.past_here(past).await
+        } else if board.state == "up" {
+            self.ask_board(board.node, &Question::Past(past), BOARD_WAIT).await
+        } else {
+            Err(QueryError::NoAnswer)
+        }
     }
 
     /// The part of this board. With a clock that differs from that of the asker, it is the time before its own present.
-    pub(in crate::agent) async fn past_here(&self, past: Past) -> Result<Points, &'static str> {
+    pub(in crate::agent) async fn past_here(&self, past: Past) -> Result<Points, QueryError> {
         let (shared, now) = (self.shared().clone(), unix_now());
         let now = if past.now.abs_diff(now) <= SKEW_MAX { past.now } else { now };
         let read = async {
@@ -116,7 +117,7 @@ impl Client {
             })
             .await
         };
-        timeout(ANSWER_WAIT, read).await.ok().flatten().ok_or(SILENT)
+        timeout(ANSWER_WAIT, read).await.ok().flatten().ok_or(QueryError::NoAnswer)
     }
 
     /// Writes the history to the disk. A slow disk goes on with it after the return.

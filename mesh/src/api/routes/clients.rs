@@ -114,7 +114,7 @@ async fn upload_image(State(gateway): State<Gateway>, body: Body) -> Result<Resp
 async fn upload_files(State(gateway): State<Gateway>, body: Body) -> Result<Response, Problem> {
     let Upload { file, _turn } = gateway.receive(body).await?;
     let seed = gateway.node.take_files(file).await;
-    answer(&seed.map_err(|why| Problem::bad_request("import", why))?)
+    answer(&seed.map_err(|why| Problem::bad_request("import", why.to_string()))?)
 }
 
 async fn upload_update(State(gateway): State<Gateway>, body: Body) -> Result<Response, Problem> {

@@ -136,8 +136,9 @@ impl Board {
         let gateway = self.gateway()?;
         let far = async {
             let sent = timeout(REACHED_WAIT, gateway.send(mesh, errand)).await;
-            let sent = sent.unwrap_or_else(|_| Err("no gateway answers".to_owned()));
-            sent.map_err(|why| Problem::new(StatusCode::BAD_GATEWAY, "unreachable", why))
+            let unreachable = |why: &str| Problem::new(StatusCode::BAD_GATEWAY, "unreachable", why);
+            let sent = sent.map_err(|_| unreachable("no gateway answers"))?;
+            sent.map_err(|error| unreachable(&error.to_string()))
         };
         join(&self.node, request, far).await
     }

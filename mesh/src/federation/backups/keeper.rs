@@ -45,6 +45,19 @@ pub(in crate::federation) struct Keeper {
     turns: Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<()>>>>,
 }
 
+/// Why a cluster gets no access to its backups.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::federation) enum OpenError {
+    #[error("cannot read {FILE}: {0}")]
+    Permissions(io::Error),
+    #[error(
+        "it keeps no backups for this cluster; `hedgerow federation keep {0} DIR --limit SIZE` there allows that"
+    )]
+    NotAllowed(MeshId),
+    #[error("another copy of these backups is under way")]
+    Busy,
+}
+
 impl Kept {
     /// A permission for this cluster.
     pub fn new(cluster: &Cluster, folder: PathBuf, bytes_max: u64) -> Self {
@@ -76,24 +89,20 @@ impl Keeper {
         Self { folder: folder.to_owned(), turns: Mutex::default() }
     }
 
-    /// Begins the visit of a cluster. The error is for people.
+    /// Begins the visit of a cluster.
     pub(in crate::federation) async fn open(
         &self,
         of: &Cluster,
-    ) -> Result<Box<dyn Stream>, String> {
-        let all = kept(&self.folder).map_err(|error| format!("cannot read {FILE}: {error}"))?;
-        let kept = all.into_iter().find(|it| it.mesh == of.mesh).ok_or_else(|| {
-            format!(
-                "it keeps no backups for this cluster; `hedgerow federation keep {} DIR --limit SIZE` there allows that",
-                of.mesh
-            )
-        })?;
+    ) -> Result<Box<dyn Stream>, OpenError> {
+        let all = kept(&self.folder).map_err(OpenError::Permissions)?;
+        let kept =
+            all.into_iter().find(|it| it.mesh == of.mesh).ok_or(OpenError::NotAllowed(of.mesh))?;
         let turn = {
             let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
             turns.entry(kept.folder.clone()).or_default().clone()
         };
         let turn = timeout(TURN_WAIT, turn.lock_owned()).await;
-        let turn = turn.map_err(|_| "another copy of these backups is under way")?;
+        let turn = turn.map_err(|_| OpenError::Busy)?;
         let (near, far) = tokio::io::duplex(64 << 10);
         tokio::spawn(
             async move { (serve(Box::new(far), &kept.folder, kept.bytes_max).await, turn) },

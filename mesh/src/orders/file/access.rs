@@ -19,27 +19,33 @@ pub(super) struct Network(Name);
 #[serde(try_from = "String")]
 pub(super) struct Used(Name, u16);
 
-impl TryFrom<String> for Network {
-    type Error = String;
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NameError {
+    #[error(
+        "`{0}` cannot be the name of a network: use up to 63 letters, digits, `-`, `_` and `.`"
+    )]
+    Network(String),
+    #[error("`{0}` is not a valid name with a port: write it like \"postgres:5432\"")]
+    Used(String),
+}
 
-    fn try_from(text: String) -> Result<Self, String> {
-        plain(&text).map(Self).ok_or_else(|| {
-            format!("`{text}` cannot be the name of a network: use up to 63 letters, digits, `-`, `_` and `.`")
-        })
+impl TryFrom<String> for Network {
+    type Error = NameError;
+
+    fn try_from(text: String) -> Result<Self, NameError> {
+        plain(&text).map(Self).ok_or(NameError::Network(text))
     }
 }
 
 impl TryFrom<String> for Used {
-    type Error = String;
+    type Error = NameError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, NameError> {
         let read = |(name, port): (&str, &str)| {
             Some(Self(plain(name)?, port.parse().ok().filter(|it| *it > 0)?))
         };
         let used = text.rsplit_once(':').and_then(read);
-        used.ok_or_else(|| {
-            format!("`{text}` is not a valid name with a port: write it like \"postgres:5432\"")
-        })
+        used.ok_or(NameError::Used(text))
     }
 }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, de};
 
 use super::File;
 use crate::orders::amount::Millis;
-use crate::orders::placing;
+use crate::orders::placing::{PlacingError, count};
 
 /// The least and the most `cores`.
 const CORES: std::ops::RangeInclusive<f64> = 0.01..=256.0;
@@ -29,6 +29,16 @@ pub(super) struct ScaleTable {
     retire: Option<List<Word, COMMAND_WORDS_MAX>>,
     retire_below: Option<Percent>,
     retire_within: Option<Millis>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ScaleError {
+    #[error(transparent)]
+    Count(#[from] PlacingError),
+    #[error("the service begins with {0} instances: raise `max`")]
+    MaxTooLow(u64),
+    #[error("name a program in `retire`, as in retire = [\"./hand-over\"]")]
+    NoRetireProgram,
 }
 
 /// In thousandths. A compose file gives a fraction as a text.
@@ -73,28 +83,24 @@ pub(super) fn of(
     placement: &mut Placement,
 ) -> Result<Option<Scaling>, (Range<usize>, String)> {
     let read = |it: &toml::Spanned<ScaleTable>| {
-        it.get_ref().scaling(placement).map_err(|told| (it.span(), told))
+        it.get_ref().scaling(placement).map_err(|error| (it.span(), error.to_string()))
     };
     file.scale.as_ref().map(read).transpose()
 }
 
 impl ScaleTable {
-    fn scaling(&self, placement: &mut Placement) -> Result<Scaling, String> {
-        let count = |given| placing::count(given).map_err(|error| error.to_string());
+    fn scaling(&self, placement: &mut Placement) -> Result<Scaling, ScaleError> {
         let mut it = Scaling::default();
         it.min = self.min.map_or(Ok(placement.instances()), count)?;
         it.max = count(self.max)?;
         if placement.instances() > it.max {
-            return Err(format!(
-                "the service begins with {} instances: raise `max`",
-                placement.count
-            ));
+            return Err(ScaleError::MaxTooLow(placement.count.into()));
         }
         if it.min > placement.instances() {
             placement.count = it.min;
         }
         if self.retire.as_ref().map_or(self.retire_within.is_some(), |words| words.is_empty()) {
-            return Err("name a program in `retire`, as in retire = [\"./hand-over\"]".into());
+            return Err(ScaleError::NoRetireProgram);
         }
         let millis = |time: Option<Millis>, default| time.map_or(default, |time| time.0);
         it.policy = self.policy.clone().unwrap_or(it.policy);

@@ -9,6 +9,7 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::service::job::{READS, Read};
 use hedgerow_shim::owner::Owner;
 use hedgerow_sys::beneath::Folder;
@@ -26,7 +27,7 @@ const TRY_AGAIN: Duration = Duration::from_secs(1);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// Why a copy may lack the newest writes, or why there is none.
-type Copied = Result<Option<String>, String>;
+type Copied = Result<Option<String>, ReplyError>;
 type Copier = dyn Fn(Read, PathBuf) -> BoxFuture<'static, Copied> + Send + Sync;
 
 /// Replaces a folder with the present data of a service.

@@ -19,11 +19,21 @@ const ANSWER_WAIT: Duration = Duration::from_millis(500);
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// A policy that has panicked is made again after this time.
 const RESTART_AFTER: Duration = Duration::from_secs(60);
-const UNKNOWN: &str =
-    "the program of the master has no such policy: check the name, or give it to all boards";
-const PANICS: &str = "the policy has panicked, and is tried again each minute";
-const HANGS: &str = "the policy has not answered for 10 s";
-const NO_THREAD: &str = "the master cannot start a thread for the policy";
+
+/// Why a policy makes no proposals.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PolicyError {
+    #[error(
+        "the program of the master has no such policy: check the name, or give it to all boards"
+    )]
+    Unknown,
+    #[error("the policy has panicked, and is tried again each minute")]
+    Panicked,
+    #[error("the policy has not answered for 10 s")]
+    Timeout,
+    #[error("the master cannot start a thread for the policy")]
+    NoThread,
+}
 
 type Make = Arc<dyn Fn() -> Box<dyn Policy> + Send + Sync>;
 type Question = (View, oneshot::Sender<Vec<Proposal>>);
@@ -88,12 +98,9 @@ impl Runner {
     }
 
     /// The proposals for this view, or for an earlier one that the policy has needed longer for.
-    ///
-    /// # Errors
-    /// Why the policy cannot be asked, for people.
-    pub(super) async fn ask(&mut self, view: View) -> Result<Vec<Proposal>, &'static str> {
+    pub(super) async fn ask(&mut self, view: View) -> Result<Vec<Proposal>, PolicyError> {
         if self.panicked_at.is_some_and(|at| at.elapsed() < RESTART_AFTER) {
-            return Err(PANICS);
+            return Err(PolicyError::Panicked);
         }
         let (asked, mut answer) = match self.open.take() {
             Some(open) => open,
@@ -105,20 +112,22 @@ impl Runner {
             Ok(Ok(proposals)) => proposals,
             Ok(Err(_)) => {
                 (self.thread, self.panicked_at) = (None, Some(Instant::now()));
-                return Err(PANICS);
+                return Err(PolicyError::Panicked);
             }
             Err(_) => {
                 self.open = Some((asked, answer));
                 Vec::new()
             }
         };
-        if is_late { Err(HANGS) } else { Ok(proposals) }
+        if is_late { Err(PolicyError::Timeout) } else { Ok(proposals) }
     }
 
-    fn send(&mut self, view: View) -> Result<oneshot::Receiver<Vec<Proposal>>, &'static str> {
+    fn send(&mut self, view: View) -> Result<oneshot::Receiver<Vec<Proposal>>, PolicyError> {
         let thread = match self.thread.take() {
             Some(thread) => thread,
-            None => spawn(self.make.clone().ok_or(UNKNOWN)?, self.wants_history.clone())?,
+            None => {
+                spawn(self.make.clone().ok_or(PolicyError::Unknown)?, self.wants_history.clone())?
+            }
         };
         let (tell, answer) = oneshot::channel();
         // If the thread has ended, the missing answer says so.
@@ -131,7 +140,7 @@ impl Runner {
 fn spawn(
     make: Make,
     wants_history: Arc<AtomicBool>,
-) -> Result<mpsc::SyncSender<Question>, &'static str> {
+) -> Result<mpsc::SyncSender<Question>, PolicyError> {
     let (sender, questions) = mpsc::sync_channel::<Question>(1);
     let work = move || {
         let mut policy = make();
@@ -142,5 +151,5 @@ fn spawn(
         }
     };
     let spawned = thread::Builder::new().name("hedgerow-policy".to_owned()).spawn(work);
-    spawned.map(|_| sender).map_err(|_| NO_THREAD)
+    spawned.map(|_| sender).map_err(|_| PolicyError::NoThread)
 }

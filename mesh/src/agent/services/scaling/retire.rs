@@ -10,11 +10,12 @@ use hedgerow_core::service::placement::CLIENTS_TIME_MAX;
 use hedgerow_core::state::scales::Why;
 use hedgerow_core::trust::record::Name;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
+use tokio::task::{AbortHandle, JoinError, JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::agent::Client;
-use crate::runtime::inside::{Site, Told};
+use crate::agent::error::Gone;
+use crate::runtime::inside::{Refusal, Site, Told};
 
 /// Until all boards have the table, they may send the shard new clients.
 const NEWS_SPREADS: Duration = Duration::from_secs(3);
@@ -25,6 +26,29 @@ const LOOK_AGAIN: Duration = Duration::from_millis(200);
 const ERRORS_BYTES_MAX: usize = 120;
 /// Programs in the background may hold the output open.
 const LINGER: Duration = Duration::from_millis(200);
+
+/// Why a shard cannot retire. `detail` is empty, or a colon and the last line of the command's stderr.
+#[derive(Debug, thiserror::Error)]
+enum RetireError {
+    #[error("it still has clients after {CLIENTS_TIME_MAX:?}")]
+    HasClients,
+    #[error("a client has connected to it during `retire`")]
+    NewClient,
+    #[error("`retire` has not ended within {0:?}")]
+    Timeout(Duration),
+    #[error("`retire` ended with code {code}{detail}")]
+    Exit { code: u8, detail: String },
+    #[error("`retire` was cut short{detail}")]
+    Interrupted { detail: String },
+    #[error("`retire` failed: {0}")]
+    Failed(Refusal),
+    #[error(transparent)]
+    NotStarted(#[from] Refusal),
+    #[error(transparent)]
+    Panicked(#[from] JoinError),
+    #[error(transparent)]
+    Gone(#[from] Gone),
+}
 
 /// Follows the table until the node stops. A command that is not wanted any more is killed.
 pub(super) async fn serve(client: Client) -> Option<()> {
@@ -49,33 +73,33 @@ pub(super) async fn serve(client: Client) -> Option<()> {
 }
 
 async fn retire(client: Client, retiring: Retiring) {
-    let result = hand_over(&client, &retiring).await.map_err(|why| Why::capped(&why));
+    let result = hand_over(&client, &retiring).await.map_err(|why| Why::capped(&why.to_string()));
     // An error means that the node has stopped. The next agent runs the command again.
     let _ = client.ask(Command::Provision(Provision::Retired(retiring, result))).await;
 }
 
-async fn hand_over(client: &Client, retiring: &Retiring) -> Result<(), String> {
+async fn hand_over(client: &Client, retiring: &Retiring) -> Result<(), RetireError> {
     let began = Instant::now();
     sleep(NEWS_SPREADS).await;
     let instance = retiring.instance.clone();
     let check = client.look(move |services, _| services.workloads.client_check(&instance));
-    let has_clients = check.await.map_err(text)?;
+    let has_clients = check.await?;
     // What a client writes after the command would be lost.
     if !clients_leave(has_clients.clone(), began + CLIENTS_TIME_MAX).await? {
-        return Err(format!("it still has clients after {CLIENTS_TIME_MAX:?}"));
+        return Err(RetireError::HasClients);
     }
-    let site = client.site(Name::capped(&retiring.instance.to_string())).await.map_err(text)?;
-    let late = |_| format!("`retire` has not ended within {:?}", retiring.within);
+    let site = client.site(Name::capped(&retiring.instance.to_string())).await?;
+    let late = |_| RetireError::Timeout(retiring.within);
     timeout(retiring.within, run(site, retiring.clone())).await.map_err(late)??;
     let is_alone = clients_leave(has_clients, Instant::now() + COMMAND_LEAVES).await?;
-    is_alone.then_some(()).ok_or_else(|| "a client has connected to it during `retire`".to_owned())
+    is_alone.then_some(()).ok_or(RetireError::NewClient)
 }
 
 async fn clients_leave(
     has_clients: impl FnOnce() -> bool + Clone + Send + 'static,
     until: Instant,
-) -> Result<bool, String> {
-    while spawn_blocking(has_clients.clone()).await.map_err(text)? {
+) -> Result<bool, RetireError> {
+    while spawn_blocking(has_clients.clone()).await? {
         if Instant::now() >= until {
             return Ok(false);
         }
@@ -85,13 +109,13 @@ async fn clients_leave(
 }
 
 /// The helper kills the command if this future is dropped.
-async fn run(site: Site, retiring: Retiring) -> Result<(), String> {
+async fn run(site: Site, retiring: Retiring) -> Result<(), RetireError> {
     let started = spawn_blocking(move || {
         let shards = ("HEDGEROW_SHARDS".to_owned(), retiring.instance.ordinal.to_string());
         let work = site.own_command(retiring.command, BTreeMap::from([shards]))?;
         site.spawn().map(|helper| (work, helper))
     });
-    let (work, (helper, mut child)) = started.await.map_err(text)?.map_err(text)?;
+    let (work, (helper, mut child)) = started.await??;
     let output =
         [tokio::spawn(end_of(child.stderr.take())), tokio::spawn(end_of(child.stdout.take()))];
     let ended = async {
@@ -101,16 +125,21 @@ async fn run(site: Site, retiring: Retiring) -> Result<(), String> {
             told => Ok(told),
         }
     };
-    let how = match ended.await {
+    let code = match ended.await {
         Ok(Told::Ended(0)) => return Ok(()),
-        Ok(Told::Ended(code)) => format!("`retire` ended with code {code}"),
-        Ok(Told::Failed(refusal)) => return Err(format!("`retire` failed: {refusal}")),
-        Ok(Told::Started) | Err(_) => "`retire` was cut short".to_owned(),
+        Ok(Told::Ended(code)) => Some(code),
+        Ok(Told::Failed(refusal)) => return Err(RetireError::Failed(refusal)),
+        Ok(Told::Started) | Err(_) => None,
     };
     let [errors, _] = output;
     let errors = timeout(LINGER, errors).await.ok().and_then(Result::ok).unwrap_or_default();
     let errors = String::from_utf8_lossy(&errors);
-    Err(errors.lines().rfind(|it| !it.is_empty()).map_or(how.clone(), |it| format!("{how}: {it}")))
+    let last_line = errors.lines().rfind(|it| !it.is_empty());
+    let detail = last_line.map(|line| format!(": {line}")).unwrap_or_default();
+    Err(match code {
+        Some(code) => RetireError::Exit { code, detail },
+        None => RetireError::Interrupted { detail },
+    })
 }
 
 /// Reads all, so that the command never waits for its pipe.
@@ -122,8 +151,4 @@ async fn end_of(source: Option<impl AsyncRead + Unpin>) -> Vec<u8> {
         end.drain(..end.len().saturating_sub(ERRORS_BYTES_MAX));
     }
     end
-}
-
-fn text(error: impl ToString) -> String {
-    error.to_string()
 }
