@@ -36,6 +36,7 @@ use hedgerow_core::state::table::CheckpointId;
 use hedgerow_network::swarm::BulkStream;
 use hedgerow_replication::delta::HEAD_BYTES_MAX;
 use hedgerow_replication::transfer::SEGMENTS_MAX;
+use hedgerow_sys::frame;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -190,11 +191,8 @@ impl Incoming {
             Ok(Ok(count)) => self.fill(&mut length[count..]).await?,
             Ok(Err(error)) => return Err(error.into()),
         }
-        let length = u32::from_le_bytes(length) as usize;
-        if length > MESSAGE_BYTES_MAX {
-            let what = format!("{length} bytes announced, at most {MESSAGE_BYTES_MAX} allowed");
-            return Err(WireError::Garbled(what));
-        }
+        let length = frame::body_len(length, MESSAGE_BYTES_MAX)
+            .map_err(|error| WireError::Garbled(error.to_string()))?;
         let mut body = vec![0; length];
         self.fill(&mut body).await?;
         self.bytes += 4 + length as u64;
@@ -224,9 +222,7 @@ impl Incoming {
 
 /// The bytes of a message, with its length.
 pub(super) fn framed<T: Serialize>(message: &T) -> Result<Vec<u8>, WireError> {
-    let body = codec::encode(message)?;
-    let length = u32::try_from(body.len()).expect("the codec limits it to a frame");
-    Ok([&length.to_le_bytes()[..], &body].concat())
+    Ok(frame::encode(&codec::encode(message)?))
 }
 
 impl Outgoing {

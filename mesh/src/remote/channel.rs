@@ -16,7 +16,7 @@ use hedgerow_core::trust::remote::{
     Challenge, REQUEST_BYTES_MAX, ServiceTask, SignedRequest, Task,
 };
 use hedgerow_network::pace::Pace;
-use hedgerow_sys::clock;
+use hedgerow_sys::{clock, frame};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{Mutex, mpsc, watch};
@@ -227,8 +227,9 @@ async fn read(
 ) -> Option<()> {
     let mut stream = BufReader::new(stream);
     loop {
-        let length = stream.read_u32_le().await.ok()? as usize;
-        let mut body = (length <= FRAME_BYTES_MAX).then(|| vec![0; length])?;
+        let mut prefix = [0; frame::PREFIX_BYTES];
+        stream.read_exact(&mut prefix).await.ok()?;
+        let mut body = vec![0; frame::body_len(prefix, FRAME_BYTES_MAX).ok()?];
         stream.read_exact(&mut body).await.ok()?;
         match codec::decode(&body).ok()? {
             Frame::Taken => {
@@ -251,9 +252,7 @@ async fn write(
     while unsent.recv_many(&mut frames, WRITTEN_TOGETHER_MAX).await > 0 {
         let mut bytes = Vec::new();
         for frame in frames.drain(..) {
-            let body = codec::encode(&frame).ok()?;
-            bytes.extend_from_slice(&u32::try_from(body.len()).ok()?.to_le_bytes());
-            bytes.extend_from_slice(&body);
+            frame::append(&mut bytes, &codec::encode(&frame).ok()?);
         }
         stream.write_all(&bytes).await.ok()?;
         stream.flush().await.ok()?;

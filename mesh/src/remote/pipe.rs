@@ -8,6 +8,7 @@ use std::time::Duration;
 use hedgerow_core::base::bounded::Blob;
 use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::words::plain::clean;
+use hedgerow_sys::frame;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
@@ -64,8 +65,7 @@ impl<'a> Pipe<'a> {
 
     /// Sends a message that fits one frame, however long the other side takes. The caller limits the time.
     pub(super) async fn send_short(self, message: &[u8]) -> std::result::Result<(), Closed> {
-        let length = u32::try_from(message.len()).map_err(|_| Closed)?.to_le_bytes();
-        self.frame(&[&length[..], message].concat()).await
+        self.frame(&frame::encode(message)).await
     }
 
     pub(crate) async fn send_json(self, value: &impl Serialize) -> Result<()> {
@@ -76,10 +76,8 @@ impl<'a> Pipe<'a> {
     pub(crate) async fn receive(self, bytes_max: usize) -> Result<Option<Vec<u8>>> {
         let Some(first) = self.piece().await? else { return Ok(None) };
         let (length, first) = first.split_first_chunk().ok_or_else(garbled)?;
-        let (length, mut message) = (u32::from_le_bytes(*length) as usize, first.to_vec());
-        if length > bytes_max {
-            return Err(garbled());
-        }
+        let length = frame::body_len(*length, bytes_max).map_err(|_| garbled())?;
+        let mut message = first.to_vec();
         while message.len() < length {
             message.extend_from_slice(&self.piece().await?.ok_or_else(garbled)?);
         }

@@ -7,9 +7,10 @@ use std::io;
 use std::sync::{Arc, mpsc as sync};
 use std::time::Duration;
 
-use futures::{AsyncReadExt, AsyncWriteExt};
+use futures::AsyncWriteExt;
 use hedgerow_core::base::id::NodeId;
-use hedgerow_network::swarm::{BulkStream, Swarm};
+use hedgerow_network::swarm::{BulkStream, Swarm, read_frame};
+use hedgerow_sys::frame;
 use hedgerow_updates::message::MESSAGE_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
@@ -54,7 +55,7 @@ async fn send(swarm: Swarm, to: NodeId, mut queued: mpsc::Receiver<Queued>) -> i
     loop {
         match timeout(IDLE_MAX, queued.recv()).await {
             Ok(Some((message, _room))) => {
-                let frame = [&(message.len() as u32).to_le_bytes()[..], &message].concat();
+                let frame = frame::encode(&message);
                 timeout(MESSAGE_MAX, stream.write_all(&frame)).await??;
                 timeout(MESSAGE_MAX, stream.flush()).await??;
             }
@@ -73,15 +74,8 @@ pub(super) async fn receive(
     let turn = Arc::new(Semaphore::new(1));
     loop {
         let turn = turn.clone().acquire_owned().await.ok()?;
-        let message = timeout(MESSAGE_MAX, read(&mut stream)).await.ok()??;
+        let message =
+            timeout(MESSAGE_MAX, read_frame(&mut stream, MESSAGE_BYTES_MAX)).await.ok()?.ok()?;
         events.try_send(Event::Message(from, message, turn)).ok()?;
     }
-}
-
-async fn read(stream: &mut BulkStream) -> Option<Vec<u8>> {
-    let mut length = [0; 4];
-    stream.read_exact(&mut length).await.ok()?;
-    let length = Some(u32::from_le_bytes(length) as usize).filter(|it| *it <= MESSAGE_BYTES_MAX)?;
-    let mut message = vec![0; length];
-    stream.read_exact(&mut message).await.ok().map(|()| message)
 }
