@@ -7,7 +7,6 @@
 use std::error::Error;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -80,19 +79,10 @@ impl Drop for Program {
     }
 }
 
-struct Folder(PathBuf);
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
-
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let folder =
-        Folder(std::env::temp_dir().join(format!("hedgerow-forward-{}", std::process::id())));
-    let board = Mesh::builder().name("board").data_dir(&folder.0).found("home");
+    let folder = hedgerow_testkit::temp_dir();
+    let board = Mesh::builder().name("board").data_dir(folder.path()).found("home");
     let mesh = board.listen(&format!("/ip4/{HOST}/tcp/0")).start().await?;
     mesh.service("source").port("raw", 0).publish("raw", PUBLISHED).host(Source).await?;
     let address = loop {
@@ -102,7 +92,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
     };
     let port = address.rsplit(':').next().unwrap_or_default().to_owned();
-    let config = folder.0.join("haproxy.cfg");
+    let config = folder.path().join("haproxy.cfg");
     let text = format!(
         "defaults\n mode tcp\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n\
          listen source\n bind {HOST}:{HAPROXY}\n server it 127.0.0.1:{port}\n"

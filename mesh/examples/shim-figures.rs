@@ -47,8 +47,8 @@ fn main() -> ExitCode {
 }
 
 fn measure(runs: usize) -> Result<f64> {
-    let folder = std::env::temp_dir().join(format!("shim-figures-{}", std::process::id()));
-    let runtime = ProcessRuntime::new(&std::env::current_exe()?, &folder)?;
+    let folder = hedgerow_testkit::temp_dir();
+    let runtime = ProcessRuntime::new(&std::env::current_exe()?, folder.path())?;
     println!("{}", serde_json::json!(runtime.probe()?));
     let mut figures: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
     for _ in 0..runs {
@@ -88,7 +88,7 @@ fn measure(runs: usize) -> Result<f64> {
         println!("{name}: p50 {:.2} p99 {:.2} worst {:.2} ms", at(50), at(99), at(100));
     }
     memory(&mut runtime.start(&instance(), clock::now_ns() + 20_000_000_000)?)?;
-    fs::remove_dir_all(&folder)?;
+    folder.close()?;
     let pauses = &figures["6 fence after a pause: late"];
     Ok(pauses[(pauses.len() * 99).div_ceil(100).max(1) - 1])
 }

@@ -398,7 +398,7 @@ mod tests {
     use super::*;
 
     fn home() -> (tempfile::TempDir, Home) {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = hedgerow_testkit::temp_dir();
         let home = Home::open(scratch.path().join("home")).unwrap();
         (scratch, home)
     }

@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn appended_records_are_there_after_reopening_and_a_torn_tail_is_not() {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = hedgerow_testkit::temp_dir();
         let path = folder.path().join("journal");
         let (mut journal, _) = Journal::open(path.clone()).unwrap();
         journal.append(&[record(1), record(2)]).unwrap();
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn an_opened_journal_does_not_depend_on_the_old_file() {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = hedgerow_testkit::temp_dir();
         let [path, platter] = ["journal", "platter"].map(|name| folder.path().join(name));
         let (mut journal, _) = Journal::open(path.clone()).unwrap();
         journal.append(&[record(1)]).unwrap();
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn a_journal_stays_small_however_much_is_written() {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = hedgerow_testkit::temp_dir();
         let path = folder.path().join("journal");
         let (mut journal, _) = Journal::open(path.clone()).unwrap();
         for n in 1..=200 {

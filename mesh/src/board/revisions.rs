@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn failed_trials_do_not_push_the_present_revision_out() {
-        let home = tempfile::tempdir().unwrap();
+        let home = hedgerow_testkit::temp_dir();
         Home::open(home.path()).unwrap().make_key(KeyFile::Identity).unwrap();
         let (shelf, present) = (Shelf::of(home.path()), Digest16([1; 16]));
         for number in 1..=25 {

@@ -582,7 +582,7 @@ mod tests {
 
     #[test]
     fn the_name_of_an_empty_folder_is_not_trusted_and_no_other_is_touched() {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = hedgerow_testkit::temp_dir();
         let folder = scratch.path().join("store");
         own_folder(&folder).unwrap();
         // As long as the folder is open, its inode number is not used again.

@@ -18,7 +18,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::record::Name;
 use hedgerow_replication::capture::OpenFiles;
-use tempfile::TempDir;
+use hedgerow_testkit::{TempDir, random_bytes, skip};
 
 use super::capture::{CaptureFailure, Freezer, Frozen, capture_as};
 use super::folder::{self, Begun};
@@ -34,7 +34,7 @@ struct Home(PathBuf, #[expect(dead_code, reason = "its end deletes the folder")]
 
 impl Home {
     fn new() -> Self {
-        Self::of(tempfile::tempdir().unwrap())
+        Self::of(hedgerow_testkit::temp_dir())
     }
 
     fn below(disk: &Path) -> Self {
@@ -124,13 +124,4 @@ fn stores(home: &Home) -> (StoreWorkers, Queue) {
     let (store_workers, _held) = StoreWorkers::open(&home.0).unwrap();
     let queue = store_workers.of(&shop()).unwrap();
     (store_workers, queue)
-}
-
-/// Bytes that do not compress.
-fn noise(seed: u64, bytes: usize) -> Vec<u8> {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&seed.to_le_bytes());
-    let mut out = vec![0; bytes];
-    hasher.finalize_xof().fill(&mut out);
-    out
 }

@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn only_a_whole_state_that_fits_its_name_is_kept() {
-        let home = tempfile::tempdir().unwrap();
+        let home = hedgerow_testkit::temp_dir();
         let uploads = Uploads::at(home.path());
         let mut state = ManifestBuilder::new(CkptId::default(), Layer::Instance, 4096);
         let path = RelPath::new("file").unwrap();

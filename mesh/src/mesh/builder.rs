@@ -364,7 +364,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_board_keeps_its_port_while_that_is_free() {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = hedgerow_testkit::temp_dir();
         let home = folder.path();
         let first = kept_port(home).await;
         keep_port(home, first);

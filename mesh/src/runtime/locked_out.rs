@@ -123,7 +123,7 @@ mod tests {
         let rights = Rights::parse(STATUS).unwrap();
         assert_eq!(rights, Rights { uid: 102, groups: vec![4, 106, 106], everywhere: false });
         let root = Rights::parse(&STATUS.replace("0000\n", "01ff\n")).unwrap();
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = hedgerow_testkit::temp_dir();
         let home = scratch.path().to_owned();
         let state = home.join("services/mqtt/state");
         fs::create_dir_all(&state).unwrap();

@@ -187,7 +187,7 @@ mod tests {
 
     /// A service's folder with a state of this owner, which has a program with a special right.
     fn service(of: (u32, u32)) -> (tempfile::TempDir, std::path::PathBuf) {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = hedgerow_testkit::temp_dir();
         let service = scratch.path().join("service");
         fs::create_dir_all(service.join("data/db/deep")).unwrap();
         for name in ["data/db/deep/table", "data/db/tool", "data/db/foreign"] {
@@ -211,7 +211,7 @@ mod tests {
     fn skips() -> bool {
         let skips = !geteuid().is_root();
         if skips {
-            eprintln!("SKIPPED: only root can give files away; nothing was tested");
+            hedgerow_testkit::skip("only root can change the owner of a file");
         }
         skips
     }
@@ -275,7 +275,7 @@ mod tests {
 
     #[test]
     fn a_new_state_is_open_to_a_program_that_changes_its_user_and_an_old_one_keeps_its_mode() {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = hedgerow_testkit::temp_dir();
         let service = scratch.path().join("service");
         let state = service.join("state");
         fs::create_dir_all(&state).unwrap();

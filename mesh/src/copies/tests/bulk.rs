@@ -90,7 +90,7 @@ impl Board {
     async fn capture(&mut self, seq: u64) {
         if seq == 1 {
             begin(&self.queue, &self.home.service(), 1, ANEW).await;
-            fs::write(self.home.state().join("db"), noise(1, BYTES)).unwrap();
+            fs::write(self.home.state().join("db"), random_bytes(1, BYTES)).unwrap();
         }
         let db = fs::File::options().write(true).open(self.home.state().join("db")).unwrap();
         db.write_all_at(&seq.to_le_bytes(), BYTES as u64 / 2).unwrap();

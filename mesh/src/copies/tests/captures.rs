@@ -170,7 +170,7 @@ async fn an_idle_service_is_not_frozen_unless_the_freeze_writes_its_state() {
     let (_shelves, queue) = stores(&home);
     begin(&queue, &home.service(), 3, ANEW).await;
     if rustix::fs::statfs(home.state()).unwrap().f_type as u64 == TMPFS {
-        return eprintln!("SKIPPED: temporary files are on tmpfs");
+        return skip("temporary files are on tmpfs");
     }
     let capture = async |seq: u64, last: bool, writes_state: bool| {
         let service = Service { writes_state, ..Service::new(&home) };

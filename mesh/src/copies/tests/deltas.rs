@@ -72,9 +72,9 @@ async fn capture_db(board: &Board, seq: u64, db: &[u8]) {
 async fn ten_cuts_in_20_mb_send_less_than_a_twentieth_twice() {
     const BYTES: usize = 20_000_000;
     let (mut a, mut b) = pair(TCP).await;
-    capture_db(&a, 2, &noise(2, BYTES)).await;
+    capture_db(&a, 2, &random_bytes(2, BYTES)).await;
     let mut sum = 0;
-    for draw in noise(3, 10) {
+    for draw in random_bytes(3, 10) {
         let (cut, bytes) =
             fetch_with(&mut a, &mut b, 2, Fault::CutAt(1000 + usize::from(draw) * 7801)).await;
         assert!(cut.unwrap_err().why.contains("the stream broke"));
@@ -101,7 +101,7 @@ async fn moved_content_is_sent_again_only_in_the_older_version() {
         let (mut a, mut b) = pair(TCP).await;
         fetch(&mut a, &mut b, 1).await.0.unwrap();
         b.copies.on_admitted(&a.id);
-        capture_db(&a, 2, &noise(1, 1_000_005)[5..]).await;
+        capture_db(&a, 2, &random_bytes(1, 1_000_005)[5..]).await;
         let cost = fetch_with(&mut a, &mut b, 2, fault).await.0.unwrap();
         assert!(!cost.full && bytes.contains(&cost.wire_bytes), "{cost:?}");
     }
@@ -128,7 +128,7 @@ async fn a_rotten_chunk_on_the_standby_is_named_and_the_whole_state_is_fetched()
     let (mut a, mut b) = pair(TCP).await;
     fetch(&mut a, &mut b, 1).await.0.unwrap();
     rot(&b);
-    capture_db(&a, 2, &noise(1, 2_000_000)[5..]).await;
+    capture_db(&a, 2, &random_bytes(1, 2_000_000)[5..]).await;
     let why = fetch(&mut a, &mut b, 2).await.0.unwrap_err().why;
     assert!(why.contains(".pack is rotten"), "{why}");
     assert_eq!(on(&b.queue, |worker| worker.complete().unwrap()).await, []);

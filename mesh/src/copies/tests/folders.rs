@@ -206,7 +206,7 @@ impl Disk {
         let disk = Self(Path::new("/dev/shm").join(name));
         let device = |path: &Path| fs::metadata(path).map(|meta| meta.dev()).ok();
         if fs::create_dir(&disk.0).is_err() || device(&disk.0) == device(&home.0) {
-            eprintln!("SKIPPED: /dev/shm is no disk of its own; nothing was tested");
+            skip("/dev/shm is not a separate file system");
             return None;
         }
         fs::create_dir_all(home.service()).unwrap();

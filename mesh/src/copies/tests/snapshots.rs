@@ -7,7 +7,7 @@ use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::service::spec::{
     Commit, Engine, Later, Limits, OnIsolation, Replicate, Restart, ServiceSpec,
 };
-use hedgerow_replication::btrfs::{Image, Unsupported, support};
+use hedgerow_replication::btrfs::{Image, support};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount as unmount_disk,
 };
@@ -37,11 +37,7 @@ impl Drop for Board {
 pub(super) fn with_mounts() -> Option<Board> {
     let home = Home::new();
     if let Err(why) = support(&home.0) {
-        // Nothing can be installed that gives a container a right, or a kernel btrfs.
-        let installable = matches!(why, Unsupported::NoMkfs);
-        let ci = std::env::var_os("CI").is_some_and(|ci| ci == "true");
-        assert!(!(ci && installable), "in CI this must work: {why}");
-        eprintln!("SKIPPED: {why}; nothing was tested");
+        skip(&why.to_string());
         return None;
     }
     hedgerow_shim::contain::unshare(UnshareFlags::NEWNS).unwrap();
@@ -82,7 +78,7 @@ pub(super) async fn standby(home: &Home) -> (StoreWorkers, Queue) {
     fs::create_dir_all(active.state()).unwrap();
     assert_eq!(begin(&queue, &active.service(), 3, ANEW).await, Begun::Ready);
     fs::write(active.state().join("orders"), "old").unwrap();
-    fs::write(active.state().join("large"), noise(1, 3 << 20)).unwrap();
+    fs::write(active.state().join("large"), random_bytes(1, 3 << 20)).unwrap();
     captured(&queue, &active.service(), id(3, 1)).await.unwrap();
     filled(&queue, Engine::Snapshots).await;
     (store_workers, queue)
@@ -197,7 +193,7 @@ async fn a_broken_image_stops_no_takeover() {
     assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
     drop((queue, shelves));
     unmount(&home);
-    fs::write(home.service().join(".hedgerow-image"), noise(2, 1 << 20)).unwrap();
+    fs::write(home.service().join(".hedgerow-image"), random_bytes(2, 1 << 20)).unwrap();
     let (_shelves, queue) = stores(&home);
     let begun = begin(&queue, &home.service(), 4, GO_ON).await;
     assert!(matches!(&begun, Begun::Missing(why) if why.contains("mount")), "{begun:?}");

@@ -7,7 +7,7 @@ use super::*;
 const NO_LIMIT: u64 = 1 << 40;
 
 fn folder(files: &[(&str, usize)]) -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = hedgerow_testkit::temp_dir();
     for (name, bytes) in files {
         let path = folder.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -122,7 +122,7 @@ mod tests {
 
     /// The service of a compose file with these settings, which begin in line 3.
     fn applied(service: &str, settings: &str) -> Result<ServiceSpec, String> {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = hedgerow_testkit::temp_dir();
         let path = folder.path().join("compose.yaml");
         let settings = settings.replace('\n', "\n  ");
         let text =

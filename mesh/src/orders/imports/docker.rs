@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn only_a_volume_of_this_project_with_files_counts() {
-        let docker = tempfile::tempdir().unwrap();
+        let docker = hedgerow_testkit::temp_dir();
         for folder in ["my_shop_db/_data/base", "my_shop_cache/_data", "blog_log/_data/old"] {
             fs::create_dir_all(docker.path().join(folder)).unwrap();
         }

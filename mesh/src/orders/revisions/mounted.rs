@@ -2,19 +2,17 @@
 
 use std::fs::{self, File};
 use std::io::{self, Seek as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use hedgerow_core::service::containers::{Containers, Seed, Source};
 use hedgerow_images::{Blobs, Packed, Store};
 use hedgerow_sys::files::RESERVED;
+use tempfile::TempDir;
 
 use super::{Error, Orders, Result, Revision};
 
 /// A larger import into a writable volume is old data, and no configuration.
 const DATA_BYTES_MAX: u64 = 64 << 20;
-
-/// A folder that is removed at the end.
-struct Scratch(PathBuf);
 
 /// An archive that is on this computer already.
 struct Fetched(File);
@@ -32,15 +30,17 @@ impl Orders {
         (project, path): (&Path, &Path),
     ) -> Result<Option<String>> {
         let all = revision.spec.containers().unwrap_or_default();
-        let scratch = Scratch(project.join(format!("{RESERVED}-import")));
-        let files = scratch.0.join("files");
         let unwritten = |error| Error::file("write", path, error);
+        fs::create_dir_all(project).map_err(unwritten)?;
+        let scratch =
+            TempDir::with_prefix_in(format!("{RESERVED}-import"), project).map_err(unwritten)?;
+        let files = scratch.path().join("files");
         fs::create_dir_all(&files).map_err(unwritten)?;
         let is_data = |seed: &&Seed| all.can_write(volume) && seed.bytes > DATA_BYTES_MAX;
         let mut warning = None;
         let is_partial = revision.written.listings.contains_key(volume);
         if let Some(seed) = all.seeds.get(volume).filter(|seed| !is_data(seed))
-            && let Err(why) = self.unpack(&revision.service, seed, &scratch.0, &files).await
+            && let Err(why) = self.unpack(&revision.service, seed, scratch.path(), &files).await
             && (!write_texts(&all, volume, &files).map_err(unwritten)? || is_partial)
         {
             warning = Some(format!("{} is incomplete: {why}.", path.display()));
@@ -103,11 +103,5 @@ impl Blobs for Fetched {
         let mut archive = &self.0;
         archive.rewind()?;
         io::copy(&mut archive, to).map(|_| true)
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }

@@ -42,7 +42,7 @@ fn files(home: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn a_new_agent_has_the_minutes_of_the_old_one() {
-    let home = tempfile::tempdir().unwrap();
+    let home = hedgerow_testkit::temp_dir();
     let old = History::new(home.path());
     run(&old, NOON - 60..NOON + 30, 2.0);
     run(&old, NOON + 30..NOON + 60, 4.0);
@@ -70,7 +70,7 @@ fn replicas_add_up_and_a_move_makes_no_peak() {
 
 #[test]
 fn damage_costs_only_the_records_that_it_hits() {
-    let home = tempfile::tempdir().unwrap();
+    let home = hedgerow_testkit::temp_dir();
     let history = History::new(home.path());
     for minute in 0..3 {
         run(&history, NOON + minute * 60..NOON + minute * 60 + 60, minute as f64 + 1.0);
@@ -91,7 +91,7 @@ fn damage_costs_only_the_records_that_it_hits() {
 
 #[test]
 fn a_leap_of_the_clock_takes_the_newest_values_along_and_doubles_none() {
-    let home = tempfile::tempdir().unwrap();
+    let home = hedgerow_testkit::temp_dir();
     let history = History::new(home.path());
     run(&history, 60..120, 1.0);
     run(&history, NOON..NOON + 60, 2.0);
@@ -104,7 +104,7 @@ fn a_leap_of_the_clock_takes_the_newest_values_along_and_doubles_none() {
 
 #[test]
 fn the_files_are_bounded_and_the_board_comes_first() {
-    let home = tempfile::tempdir().unwrap();
+    let home = hedgerow_testkit::temp_dir();
     let history = History::new(home.path());
     for hour in 0..FILES + 2 {
         let history = History::new(home.path());
@@ -128,7 +128,7 @@ fn the_files_are_bounded_and_the_board_comes_first() {
 
 #[test]
 fn what_the_disk_refuses_is_written_later() {
-    let home = tempfile::tempdir().unwrap();
+    let home = hedgerow_testkit::temp_dir();
     let history = History::new(home.path());
     fs::write(home.path().join(NAME), "").unwrap();
     run(&history, NOON..NOON + 60, 1.0);

@@ -7,7 +7,7 @@ struct Board(tempfile::TempDir);
 
 impl Board {
     fn with(files: &[(&str, &str)]) -> Self {
-        let board = Self(tempfile::tempdir().unwrap());
+        let board = Self(hedgerow_testkit::temp_dir());
         board.write(files);
         board
     }

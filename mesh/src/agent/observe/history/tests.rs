@@ -50,7 +50,7 @@ fn what_strangers_repeat_does_not_wake_the_writer() {
 
 #[test]
 fn a_file_that_ends_anywhere_gives_its_whole_lines_and_goes_on() {
-    let (home, history) = (tempfile::tempdir().unwrap(), History::default());
+    let (home, history) = (hedgerow_testkit::temp_dir(), History::default());
     let mut writer = Writer::open(home.path(), &history);
     history.add(about("one"));
     history.add(about("two"));
@@ -70,7 +70,7 @@ fn a_file_that_ends_anywhere_gives_its_whole_lines_and_goes_on() {
 
 #[test]
 fn lines_that_the_disk_refused_are_written_later() {
-    let (place, history) = (tempfile::tempdir().unwrap(), History::default());
+    let (place, history) = (hedgerow_testkit::temp_dir(), History::default());
     let home = place.path().join("missing");
     let mut writer = Writer::open(&home, &history);
     history.add(about("one"));
@@ -83,7 +83,7 @@ fn lines_that_the_disk_refused_are_written_later() {
 
 #[test]
 fn the_file_is_bounded_and_has_the_newest_lines() {
-    let (home, history) = (tempfile::tempdir().unwrap(), History::default());
+    let (home, history) = (hedgerow_testkit::temp_dir(), History::default());
     let mut writer = Writer::open(home.path(), &history);
     for number in 0..600 {
         history.add(about(&format!("{number:1000}")));

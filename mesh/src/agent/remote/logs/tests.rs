@@ -7,7 +7,7 @@ struct Folder(tempfile::TempDir);
 
 impl Folder {
     fn new() -> Self {
-        let home = tempfile::tempdir().unwrap();
+        let home = hedgerow_testkit::temp_dir();
         fs::create_dir_all(home.path().join("run/shop.0")).unwrap();
         Self(home)
     }

@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn imported_files_never_replace_what_a_container_has_written() {
-        let scratch = tempfile::tempdir().unwrap();
+        let scratch = hedgerow_testkit::temp_dir();
         let volumes = scratch.path().to_owned();
         let after = |name: &str, wanted: &str, text: &str| {
             fill_one(&volumes, name, wanted, |into| Ok(fs::write(into.join("file"), text)?))

@@ -103,12 +103,6 @@ fn digest(content: &[u8]) -> String {
     format!("sha256:{}", data_encoding::HEXLOWER.encode(&Sha256::digest(content)))
 }
 
-fn noise() -> Vec<u8> {
-    let mut bytes = vec![0; BYTES];
-    blake3::Hasher::new().finalize_xof().fill(&mut bytes);
-    bytes
-}
-
 /// The content that arrives, if a board gives it.
 async fn wanted(swarm: &Swarm, content: &[u8]) -> Option<Vec<u8>> {
     wanted_of(None, swarm, content).await
@@ -130,7 +124,7 @@ async fn wanted_of(only: Option<NodeId>, swarm: &Swarm, content: &[u8]) -> Optio
 async fn a_board_that_sends_something_else_or_dies_is_replaced_by_the_next_one() {
     let (swarm, _events, mut others) = mesh(3).await;
     others.iter().for_each(|other| assert!(other.swarm.admit(swarm_id())));
-    let content = noise();
+    let content = hedgerow_testkit::random_bytes(0, BYTES);
     let part = Arc::new(Part::new(&content));
     let failed = Arc::new(AtomicU32::new(0));
     // The right board has the part only after both others have failed.
