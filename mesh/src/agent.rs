@@ -46,7 +46,7 @@ use hedgerow_sys::{clock, random_seed};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 
-pub use self::answers::{AskError, Network, PathView, Pings, Status};
+pub use self::answers::{AskError, ExtendedStatus, Network, PathView, Pings, Status};
 pub use self::client::Client;
 pub(crate) use self::client::TryTellError;
 use self::driver::Driver;

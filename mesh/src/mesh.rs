@@ -34,7 +34,7 @@ use std::time::Duration;
 pub use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Reply, ViewState};
 pub use hedgerow_core::interface::io::{Event, InstanceView};
-pub use hedgerow_core::interface::views::ServiceState;
+pub use hedgerow_core::interface::views::{BoardState, FsyncState, LinkState, ServiceState};
 pub use hedgerow_core::service::address::{AddressError, FloatingAddress};
 pub use hedgerow_core::service::order::Action;
 pub use hedgerow_core::trust::record::Class;
@@ -61,7 +61,7 @@ pub use self::service::{Service, ServiceBuilder};
 use self::streams::Streams;
 pub use self::topic::{Heard, PublishError, Subscriber, Topic};
 use crate::agent::{Client, Node};
-pub use crate::agent::{Observed, Stamped, Status};
+pub use crate::agent::{ExtendedStatus, Observed, Stamped, Status};
 #[cfg(feature = "control")]
 use crate::api::Control;
 #[cfg(feature = "net")]

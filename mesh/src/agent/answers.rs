@@ -11,6 +11,8 @@ use hedgerow_core::interface::io::{
     Command, InstanceView, PublishedView, Reply, ReplyError, StatusView, WhyView,
 };
 use hedgerow_core::interface::reason::{Finding, Reason};
+#[cfg(feature = "control")]
+use hedgerow_core::interface::views::ExtendedNodeView;
 use hedgerow_core::words::Explain as _;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +21,7 @@ use super::Client;
 #[cfg(feature = "net")]
 use super::MeshProblem;
 use crate::agent::error::Gone;
+use crate::board::commit::build_commit;
 use crate::board::faults;
 #[cfg(feature = "net")]
 use crate::copies::efforts::DeltaView;
@@ -68,6 +71,27 @@ impl Deref for Status {
 
     fn deref(&self) -> &StatusView {
         &self.seen
+    }
+}
+
+/// The mesh as seen from one board, with the fields that `Status` lacks. In JSON, both are one flat object.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct ExtendedStatus {
+    /// The released fields.
+    #[serde(flatten)]
+    pub base: Status,
+    /// The Git commit of the program on the board that answers. None: unknown.
+    #[serde(default)]
+    pub commit: Option<String>,
+}
+
+impl Deref for ExtendedStatus {
+    type Target = Status;
+
+    fn deref(&self) -> &Status {
+        &self.base
     }
 }
 
@@ -157,6 +181,26 @@ impl Client {
             Status { exposed, not_copied: self.not_copied(&status.workloads).await?, ..status }
         };
         Ok(status)
+    }
+
+    /// As [`Client::status`], with the newer fields.
+    ///
+    /// # Errors
+    /// The node has stopped.
+    pub async fn extended_status(&self) -> Result<ExtendedStatus, AskError> {
+        Ok(ExtendedStatus { base: self.status().await?, commit: build_commit() })
+    }
+
+    /// All members, with the fields that the node's own answer lacks.
+    #[cfg(feature = "control")]
+    pub(crate) async fn extended_nodes(&self) -> Result<Vec<ExtendedNodeView>, AskError> {
+        let Reply::Nodes(views) = self.answer(Command::Nodes).await? else {
+            return Err(AskError::bug());
+        };
+        let extended = self.look(|_, node| {
+            views.into_iter().map(|view| ExtendedNodeView::new(view, node.members())).collect()
+        });
+        Ok(extended.await?)
     }
 
     /// Every instance of every service.

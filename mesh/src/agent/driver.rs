@@ -33,6 +33,7 @@ use super::remote::{self, Remote};
 use super::restart::Restart;
 use super::services::Services;
 use crate::agent::error::RunError;
+use crate::board::commit::build_commit;
 use crate::board::journal::{Persisted, Worker};
 
 /// How often the board's clock of day and its interfaces are looked at.
@@ -102,6 +103,7 @@ impl Driver {
         let mut timer = readable(timer).map_err(RunError::Timer)?;
         let mut look = tokio::time::interval(LOOK_INTERVAL);
         self.state.backlog.extend(self.services.first_input());
+        self.state.backlog.extend(build_commit().map(Input::BuildCommit));
         self.tell_addresses(Interfaces::read().await);
         loop {
             self.settle();

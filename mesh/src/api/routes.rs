@@ -66,7 +66,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use super::problem::Problem;
-use super::schema::Version;
+use super::schema::ExtendedVersion;
 use crate::agent::Client as NodeClient;
 use crate::updates;
 
@@ -164,7 +164,7 @@ async fn within(request: Request, next: Next) -> Response {
 }
 
 async fn status(State(board): State<Board>) -> Result<Response, Problem> {
-    answer(&board.node.status().await?)
+    answer(&board.node.extended_status().await?)
 }
 
 async fn instances(State(board): State<Board>) -> Result<Response, Problem> {
@@ -241,10 +241,7 @@ async fn order(
 }
 
 async fn nodes(State(board): State<Board>) -> Result<Response, Problem> {
-    match ask(&board, Command::Nodes).await? {
-        Reply::Nodes(views) => answer(&views),
-        _ => Err(Problem::bug()),
-    }
+    answer(&board.node.extended_nodes().await?)
 }
 
 async fn why(State(board): State<Board>, Path(object): Path<String>) -> Result<Response, Problem> {
@@ -266,7 +263,7 @@ async fn revocations(State(board): State<Board>) -> Result<Response, Problem> {
 }
 
 async fn version() -> Result<Response, Problem> {
-    answer(&Version::of_this())
+    answer(&ExtendedVersion::of_this())
 }
 
 async fn rollouts(State(board): State<Board>) -> Result<Response, Problem> {

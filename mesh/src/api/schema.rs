@@ -3,15 +3,21 @@
 //! Programs read all of this, so fields may be added but never renamed, and readers ignore fields that they do not know.
 //! Ids are in their text form (base32, lower case).
 
+use std::ops::Deref;
+
 pub use hedgerow_core::interface::io::{
     InstanceView, MasterView, MoveView, NodeView, ResolvedView, ViewState, WhyView,
+};
+pub use hedgerow_core::interface::views::{
+    BoardRole, BoardState, ExtendedNodeView, FsyncState, LinkState, ServiceState,
 };
 use hedgerow_core::service::containers::{Image, Logins};
 use hedgerow_core::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 pub use hedgerow_network::publish::door::{ContainerState, ContainerView};
 use serde::{Deserialize, Serialize};
 
-pub use crate::agent::{Detail, EventLine, MeshProblem, Status};
+pub use crate::agent::{Detail, EventLine, ExtendedStatus, MeshProblem, Status};
+use crate::board::commit::build_commit;
 pub use crate::telemetry::{
     BoardTelemetry, InstanceTelemetry, Readings, Telemetry, TelemetryHistory,
 };
@@ -32,6 +38,27 @@ pub struct Version {
     pub wire_max: u16,
     /// The processor's architecture.
     pub arch: String,
+}
+
+/// The version of a program, with the fields that `Version` lacks. In JSON, both are one flat object.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct ExtendedVersion {
+    /// The released fields.
+    #[serde(flatten)]
+    pub base: Version,
+    /// The Git commit from which the program was built. None: unknown.
+    #[serde(default)]
+    pub commit: Option<String>,
+}
+
+impl Deref for ExtendedVersion {
+    type Target = Version;
+
+    fn deref(&self) -> &Version {
+        &self.base
+    }
 }
 
 /// `POST /v1/image`.
@@ -94,6 +121,13 @@ impl Version {
     }
 }
 
+impl ExtendedVersion {
+    /// The version of this program.
+    pub fn of_this() -> Self {
+        Self { base: Version::of_this(), commit: build_commit() }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use hedgerow_core::base::id::Keypair;
@@ -102,6 +136,16 @@ mod tests {
 
     use super::*;
     use crate::agent::Stamped;
+
+    #[test]
+    fn old_and_new_programs_read_each_others_version() {
+        let new = ExtendedVersion { base: Version::of_this(), commit: Some("0a1b2c3d".to_owned()) };
+        let json = serde_json::json!(new);
+        assert_eq!(json["commit"], "0a1b2c3d");
+        assert_eq!(serde_json::from_value::<Version>(json).unwrap(), new.base);
+        let old: ExtendedVersion = serde_json::from_value(serde_json::json!(new.base)).unwrap();
+        assert_eq!(old, ExtendedVersion { commit: None, ..new });
+    }
 
     #[test]
     fn the_text_of_an_event_is_the_sentence_of_this_board() {

@@ -10,6 +10,7 @@ pub use crate::agent::{
     AskError, Client, EVENTS_KEPT, EVENTS_LAG_MAX, Events, ListenError, Network, Node, Observed,
     PathView, Pings, RECORDING_BYTES_MAX, Settings, Stamped, Status, TOPIC_LAG_MAX,
 };
+pub use crate::board::commit::set_build_commit;
 pub use crate::board::facts::{Hardware, outlives_power_cut};
 pub use crate::board::home::{Home, HomeError, HomeLock, KeyFile};
 pub use crate::board::journal::JournalError;

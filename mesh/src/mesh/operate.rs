@@ -9,7 +9,9 @@ use hedgerow_core::service::order::SignedOrder;
 use tokio::time::timeout;
 
 use super::admission::unless_refused;
-use super::{Action, LOOK_AGAIN, Mesh, MeshError, OperatorKey, RefusalCode, Status};
+use super::{
+    Action, ExtendedStatus, LOOK_AGAIN, Mesh, MeshError, OperatorKey, RefusalCode, Status,
+};
 use crate::agent::{AskError, Client};
 use crate::board::operator::random_nonce;
 
@@ -23,6 +25,14 @@ impl Mesh {
     /// [`MeshError::Gone`].
     pub async fn status(&self) -> Result<Status, MeshError> {
         Ok(self.client.status().await?)
+    }
+
+    /// As [`Mesh::status`], with the newer fields. A new field in [`Status`] would break programs, so it goes here.
+    ///
+    /// # Errors
+    /// [`MeshError::Gone`].
+    pub async fn extended_status(&self) -> Result<ExtendedStatus, MeshError> {
+        Ok(self.client.extended_status().await?)
     }
 
     /// Everything that this board knows about a service or a member, in sentences, the most important first. `object` is a

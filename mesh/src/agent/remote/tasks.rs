@@ -22,8 +22,8 @@ struct Program(Child);
 pub(super) async fn run(task: Task, client: &Client, channel: &Channel) -> Result<u8, Failure> {
     match task {
         Task::Status => {
-            let status =
-                serde_json::to_vec(&client.status().await.map_err(failed)?).map_err(failed)?;
+            let status = serde_json::to_vec(&client.extended_status().await.map_err(failed)?)
+                .map_err(failed)?;
             send_all(&status[..], Frame::Output, channel).await.map(|()| 0)
         }
         #[cfg(feature = "net")]
