@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{InstanceView, NodeView, StatusView, ViewState};
 use hedgerow_core::interface::reason::{BoardReason, MasterReason, Reason, ViewReason};
+use hedgerow_core::interface::views::BoardState;
 use hedgerow_core::state::power::PowerPhase;
 use hedgerow_core::wire::hello::Refusal;
 use hedgerow_core::words::shell::quote;
@@ -274,7 +275,7 @@ impl Facts<'_> {
     /// The name of a board, or the beginning of its id if another board has that name. Commands take both.
     fn name_of(&self, board: &NodeView<Reason>) -> String {
         let namesakes = self.status.nodes.iter().filter(|it| it.name == board.name);
-        match namesakes.filter(|it| it.state != "left").count() {
+        match namesakes.filter(|it| it.board_state() != BoardState::Left).count() {
             0 | 1 => board.name.clone(),
             _ => board.node.short(),
         }

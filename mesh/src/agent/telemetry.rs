@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, NodeView, Reply, ReplyError};
+use hedgerow_core::interface::views::BoardState;
 use hedgerow_core::trust::remote::Verb;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -157,7 +158,7 @@ impl Client {
         let Reply::Nodes(mut all) = self.answer(Command::Nodes).await? else {
             return Err(AskError::bug());
         };
-        all.retain(|it| it.state != "left");
+        all.retain(|it| it.board_state() != BoardState::Left);
         let mut others = self.shared().others.lock().unwrap_or_else(PoisonError::into_inner);
         others.retain(|board, _| all.iter().any(|it| it.node == *board));
         Ok(all)
@@ -170,7 +171,7 @@ impl Client {
         let (board, others) = (view.node, &self.shared().others);
         let known =
             others.lock().unwrap_or_else(PoisonError::into_inner).entry(board).or_default().clone();
-        if view.state != "up" {
+        if view.board_state() != BoardState::Up {
             return known.borrow().clone();
         }
         if known.send_if_modified(Known::begin_asking) {
@@ -270,10 +271,10 @@ impl Known {
     fn view(&self, board: &NodeView) -> BoardTelemetry {
         let age = self.report.as_ref().map(|(at, _)| at.elapsed());
         let age_max = if self.is_asking && !board.me { OVERDUE } else { AGE_MAX };
-        let stale = match board.state {
-            "down" => Some("the board is down".to_owned()),
-            "asleep" => Some("the board sleeps".to_owned()),
-            "suspect" => Some(QueryError::NoAnswer.to_string()),
+        let stale = match board.board_state() {
+            BoardState::Down => Some("the board is down".to_owned()),
+            BoardState::Asleep => Some("the board sleeps".to_owned()),
+            BoardState::Suspect => Some(QueryError::NoAnswer.to_string()),
             _ if self.failure.is_some() => self.failure.clone(),
             _ if age.is_some_and(|age| age < age_max) => None,
             _ if board.me => Some("the board has not finished its measurement".to_owned()),

@@ -7,6 +7,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use hedgerow_core::base::id::{MeshId, NodeId};
 use hedgerow_core::interface::io::{Command, Reply, ReplyError};
+use hedgerow_core::interface::views::BoardState;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -130,7 +131,8 @@ impl Shared {
         let Ok(Reply::Nodes(nodes)) = self.board.ask(Command::Nodes).await else {
             return Err(ServeError::NoAnswer);
         };
-        let member = nodes.into_iter().find(|it| it.node == board && it.state != "left");
+        let member =
+            nodes.into_iter().find(|it| it.node == board && it.board_state() != BoardState::Left);
         let member = member.ok_or(ServeError::UnknownBoard)?;
         let addresses = match member.me {
             true => self.board.papers().await.map(|it| it.listening).unwrap_or_default(),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hedgerow_core::base::id::{NodeId, PublicKey};
 use hedgerow_core::interface::io::{Command, NodeView, Reply, ViewState};
+use hedgerow_core::interface::views::{BoardState, LinkState, ServiceState};
 use hedgerow_sys::clock::unix_now;
 use hedgerow_updates::federation::{BULLETIN_BYTES_MAX, Cargo, ClusterRollout};
 use tokio::time::sleep;
@@ -113,13 +114,17 @@ impl Survey {
         };
         // A node that is cut off declares nobody down.
         let is_cut_off = status.view != ViewState::Whole;
-        let is_up = |it: &NodeView| it.me || it.state == "up" && (!is_cut_off || it.path != "-");
+        let is_up = |it: &NodeView| {
+            it.me
+                || it.board_state() == BoardState::Up
+                    && (!is_cut_off || it.link_state() != LinkState::Unlinked)
+        };
         for node in status.nodes.iter().filter(|it| is_up(it)) {
             if let Some((_, Some(report))) = self.reports.get_mut(&node.node) {
                 report.heard = unix_now();
             }
         }
-        let members = status.nodes.iter().filter(|it| it.state != "left");
+        let members = status.nodes.iter().filter(|it| it.board_state() != BoardState::Left);
         let reports = members.filter_map(|it| Some((it, self.reports.get(&it.node)?.1.as_ref()?)));
         self.shared.clusters.send_replace(clusters::list(reports, is_up).into());
         Some(())
@@ -127,15 +132,25 @@ impl Survey {
 }
 
 fn summary(status: &Status, updates: &hedgerow_updates::Status) -> Summary {
-    let boards = || status.nodes.iter().filter(|it| it.state != "left");
-    let is_wanted = |state: &str| !matches!(state, "stopped" | "stopping" | "removing" | "idle");
-    let services = || status.workloads.iter().filter(|it| is_wanted(it.state));
+    let boards = || status.nodes.iter().filter(|it| it.board_state() != BoardState::Left);
+    let is_wanted = |state| {
+        !matches!(
+            state,
+            ServiceState::Stopped
+                | ServiceState::Stopping
+                | ServiceState::Removing
+                | ServiceState::Idle
+        )
+    };
+    let services = || status.workloads.iter().filter(|it| is_wanted(it.service_state()));
     let problems = status.problems.iter().flatten().take(PROBLEMS_MAX);
     Summary {
         boards: boards().count(),
-        boards_up: boards().filter(|it| it.state == "up").count(),
+        boards_up: boards().filter(|it| it.board_state() == BoardState::Up).count(),
         services: services().count(),
-        services_running: services().filter(|it| it.state == "running").count(),
+        services_running: services()
+            .filter(|it| it.service_state() == ServiceState::Running)
+            .count(),
         problems: problems
             .map(|it| ClusterProblem { code: it.code.clone(), subject: it.subject.clone() })
             .collect(),

@@ -10,7 +10,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hedgerow_core::interface::io::{Command, Reply, UNKNOWN};
+use hedgerow_core::interface::io::{Command, Reply};
+use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::order::Action;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_sys::files::write_durably;
@@ -249,7 +250,10 @@ async fn declare(
                 note.settle();
             }
             // If an operator has stopped it, the next start of this program looks again.
-            if is_first || note.is_settled() || matches!(view.state, "stopped" | "stopping") {
+            if is_first
+                || note.is_settled()
+                || matches!(view.service_state(), ServiceState::Stopped | ServiceState::Stopping)
+            {
                 if is_met == Some(false) && !has_ordered {
                     tracing::warn!("{}", wish.unmet());
                 }
@@ -293,7 +297,7 @@ fn was_interrupted(error: &MeshError) -> bool {
 
 /// What a board remembers may have been removed meanwhile.
 fn is_known(view: &InstanceView) -> bool {
-    view.state != UNKNOWN
+    view.service_state() != ServiceState::Unknown
 }
 
 /// What this board knows of a service.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Event, NodeView, Reply, StatusView, ViewState};
+use hedgerow_core::interface::views::{BoardState, LinkState};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -100,11 +101,16 @@ impl Contacts {
 
     fn members(&mut self, status: StatusView) -> Members {
         let views = status.nodes;
-        self.met.extend(views.iter().filter(|view| view.path == "linked").map(|view| view.node));
+        self.met.extend(
+            views
+                .iter()
+                .filter(|view| view.link_state() == LinkState::Linked)
+                .map(|view| view.node),
+        );
         let is_whole = status.view == ViewState::Whole && !self.met.is_empty();
         self.whole_since = is_whole.then(|| self.whole_since.unwrap_or_else(Instant::now));
         if self.whole_since.is_some_and(|since| since.elapsed() >= VOUCHED_AFTER) {
-            let up = views.iter().filter(|view| view.state == "up");
+            let up = views.iter().filter(|view| view.board_state() == BoardState::Up);
             self.reported.extend(up.map(|view| view.node));
         }
         let mut all: Vec<Member> = views.into_iter().map(|view| self.member(view)).collect();
@@ -117,13 +123,13 @@ impl Contacts {
         Member {
             id: view.node,
             met,
-            name: view.name,
-            standing: match view.state {
-                "up" if met || self.reported.contains(&view.node) => Standing::Up,
-                "up" | "suspect" => Standing::Suspect,
-                "left" => Standing::Left,
+            standing: match view.board_state() {
+                BoardState::Up if met || self.reported.contains(&view.node) => Standing::Up,
+                BoardState::Up | BoardState::Suspect => Standing::Suspect,
+                BoardState::Left => Standing::Left,
                 _ => Standing::Down,
             },
+            name: view.name,
             me: view.me,
             version: view.version,
             addresses: view.addresses,

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, ResolvedView};
+use hedgerow_core::interface::views::{BoardState, LinkState};
 use hedgerow_network::publish::service_of;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::socket_cookie;
@@ -104,7 +105,7 @@ impl Streams {
         for stream in streams {
             let board = nodes.iter().find(|view| view.node == stream.board);
             let Some(why) = stream.end(&services, board) else {
-                doubts |= board.is_some_and(|board| board.state != "up");
+                doubts |= board.is_some_and(|board| board.board_state() != BoardState::Up);
                 continue;
             };
             if stream.socket().is_some_and(|socket| reset(&socket)) {
@@ -127,7 +128,9 @@ impl Stream {
     fn end(&self, all: &[InstanceView], board: Option<&NodeView>) -> Option<End> {
         let own = all.iter().find(|view| view.instance == self.instance);
         // A board that is cut off from the mesh hears of no new epoch, and declares nobody down.
-        let is_lost = board.is_none_or(|board| board.state != "up" && board.path == "-");
+        let is_lost = board.is_none_or(|board| {
+            board.board_state() != BoardState::Up && board.link_state() == LinkState::Unlinked
+        });
         match own.map(InstanceView::service_state) {
             _ if own.is_some_and(|own| own.epoch > self.epoch) => Some(End::NewEpoch),
             _ if is_lost => Some(End::Unreachable),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::{InstanceView, ReplyError};
+use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_sys::files::write_durably;
 use hedgerow_updates::{Kind, Status};
@@ -76,12 +77,12 @@ pub(super) async fn run(orders: &Orders, spec: ServiceSpec, draft: Draft) -> Res
     let mut looks = 0;
     let settled = orders.wait(&name, IMAGES_WAIT, |it: &InstanceView| {
         looks = if it.current { looks + 1 } else { 0 };
-        looks >= STEADY_LOOKS || it.failing || it.state == "stopped"
+        looks >= STEADY_LOOKS || it.failing || it.service_state() == ServiceState::Stopped
     });
     match settled.await?.0 {
         Some(it) if it.current && !it.failing => Ok(Started::Running(Box::new(it))),
         // It waits for free capacity.
-        Some(it) if it.state == "stopped" => Ok(Started::OnOtherBoards(name)),
+        Some(it) if it.service_state() == ServiceState::Stopped => Ok(Started::OnOtherBoards(name)),
         other => {
             let message = format!(
                 "the order for {name} was accepted, but it does not run here: {}",
@@ -141,7 +142,10 @@ pub(super) async fn refuse_conflicts(
         // A dry run asks no master. Services with addresses of their own can share a number.
         let master_would_refuse = orders.is_preview()
             && *other.service() != *spec.name
-            && !matches!(other.state, "stopping" | "stopped" | "removing")
+            && !matches!(
+                other.service_state(),
+                ServiceState::Stopping | ServiceState::Stopped | ServiceState::Removing
+            )
             && spec.later.addresses.is_empty();
         let message = match (**name == *spec.name, shared) {
             (true, _) if other.is_everywhere() != is_everywhere => {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use hedgerow_core::base::id::Digest16;
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::interface::reason::{Reason, ServiceReason};
+use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::placement::CLIENTS_TIME_MAX;
 use hedgerow_core::service::spec::ServiceSpec;
 use tokio::time::sleep;
@@ -55,7 +56,9 @@ impl Goal {
                 true => RUN_WAIT + Duration::from_millis(health.grace_ms.into()).min(GRACE_WAIT),
                 false => IMAGES_WAIT,
             },
-            may_roll: before.iter().any(|it| it.ordinal > 0 && it.state == "running"),
+            may_roll: before
+                .iter()
+                .any(|it| it.ordinal > 0 && it.service_state() == ServiceState::Running),
             others: Vec::new(),
         }
     }
@@ -104,7 +107,11 @@ impl Goal {
             Some((is, wanted)) => is != wanted,
             None => !it.current && !it.failing,
         };
-        later.filter(|it| it.state == "running").filter(is_old).map(|it| &*it.instance).collect()
+        later
+            .filter(|it| it.service_state() == ServiceState::Running)
+            .filter(is_old)
+            .map(|it| &*it.instance)
+            .collect()
     }
 }
 
@@ -155,7 +162,9 @@ impl Orders {
             let awaited = all.iter().find(|it| it.ordinal == next.min(goal.count - 1));
             if let Some(it) = awaited {
                 self.report(Progress::Instance(it));
-                let is_slow = begun.elapsed() > SLOW_START && it.state == "starting" && !it.failing;
+                let is_slow = begun.elapsed() > SLOW_START
+                    && it.service_state() == ServiceState::Starting
+                    && !it.failing;
                 if is_slow && std::mem::take(&mut explains) {
                     let note = format!(
                         "{} gets and unpacks the images. That may take minutes.",
@@ -166,7 +175,11 @@ impl Orders {
                 is_update |= goal.may_roll && !goal.behind(&all, it).is_empty();
             }
             let has_failed = awaited.is_some_and(|it| {
-                let most = if it.state == "running" { CONTAINER_WAIT } else { RUN_WAIT };
+                let most = if it.service_state() == ServiceState::Running {
+                    CONTAINER_WAIT
+                } else {
+                    RUN_WAIT
+                };
                 let fails = is_failing(it) && goal.is_ordered(it);
                 fails && fails_since.get_or_insert_with(Instant::now).elapsed() > most
             });
@@ -197,7 +210,7 @@ impl Orders {
                 "the update of {name} has halted: {which} does not run as ordered after {seconds} s. {old}. The update \
                  continues by itself if {which} recovers. To go back, give the old file to `{program} run`"
             )
-        } else if stuck.state == "running" && stuck.failing {
+        } else if stuck.service_state() == ServiceState::Running && stuck.failing {
             format!("{} runs, but not as ordered: {}", stuck.instance, stuck.why)
         } else {
             format!(

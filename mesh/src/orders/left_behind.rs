@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use futures::stream::{FuturesOrdered, StreamExt as _};
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::interface::io::{InstanceView, NodeView};
+use hedgerow_core::interface::views::{BoardState, ServiceState};
 use hedgerow_core::service::containers::{Container, Containers};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
@@ -87,7 +88,7 @@ impl Orders {
         // Each shard has data of its own.
         for shard in self.instances_of(&spec.name).await?.into_iter().skip(1) {
             if parts.is_empty()
-                && !matches!(shard.state, "removing" | "unknown")
+                && !matches!(shard.service_state(), ServiceState::Removing | ServiceState::Unknown)
                 && let Some(present) = self.present(shard).await?
             {
                 parts = self.left_behind(&present, spec).await;
@@ -138,7 +139,11 @@ impl Orders {
         // All are asked at once, so that boards which do not answer cost one wait together.
         let (mut asked, mut answers) = (BTreeSet::new(), FuturesOrdered::new());
         for name in names {
-            for board in status.nodes.iter().filter(|it| it.name == *name && it.state == "up") {
+            for board in status
+                .nodes
+                .iter()
+                .filter(|it| it.name == *name && it.board_state() == BoardState::Up)
+            {
                 if asked.insert(board.node) {
                     let service = view.instance.clone();
                     answers
@@ -174,7 +179,7 @@ impl Orders {
     /// The service that an earlier try has stopped, because its project got this name.
     async fn stopped_for(&self, name: &str) -> Result<Option<Name>> {
         let former = self.board.instances().await?.into_iter().find(|it| {
-            matches!(it.state, "stopped" | "stopping")
+            matches!(it.service_state(), ServiceState::Stopped | ServiceState::Stopping)
                 && fs::read_to_string(self.note_of(&it.instance, RENAMED))
                     .is_ok_and(|new| new == name)
         });
@@ -287,7 +292,8 @@ impl Orders {
         // Another board has run the file. Two services with the same ports are not meant to run side by side.
         let ports: BTreeSet<u16> = spec.later.publish.iter().map(|it| it.port).collect();
         let shares = |port: &u16| view.published.iter().any(|it| it.ends_with(&format!("={port}")));
-        let may_clash = !ports.is_empty() && (view.state == "stopped" || ports.iter().any(shares));
+        let may_clash = !ports.is_empty()
+            && (view.service_state() == ServiceState::Stopped || ports.iter().any(shares));
         if view.is_everywhere() || !(is_same_file || has_moved || origin.is_none() && may_clash) {
             return Ok(None);
         }
@@ -343,8 +349,10 @@ impl Checked {
         if let Some(began) = self.began
             && let (Ok(Some(view)), Ok(status)) =
                 (orders.find(name).await, orders.board.status().await)
-            && let Some(board) =
-                status.nodes.iter().find(|it| it.name == view.active && it.state == "up")
+            && let Some(board) = status
+                .nodes
+                .iter()
+                .find(|it| it.name == view.active && it.board_state() == BoardState::Up)
             && let Some(data) = orders.look(board, name, &[]).await
         {
             let is_new = |age: u64| age <= began.elapsed().as_secs() + 1;

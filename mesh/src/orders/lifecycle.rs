@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::interface::views::{BoardState, ServiceState};
 use hedgerow_core::service::order::Action;
 use hedgerow_core::service::scaling::{AUTO, PolicyName, Scaling, ScalingError};
 use hedgerow_core::trust::record::Name;
@@ -42,7 +43,7 @@ impl Orders {
     pub async fn start(&self, name: &Name) -> Result<Vec<InstanceView>> {
         self.board_speaks(WIRE_STARTS, "start a service without its file").await?;
         let mut all = self.instances_of(name).await?;
-        all.retain(|it| it.state != "removing");
+        all.retain(|it| it.service_state() != ServiceState::Removing);
         if all.iter().any(InstanceView::is_everywhere) {
             return self.follow(&Goal::of_start(name, &all)).await;
         }
@@ -54,7 +55,7 @@ impl Orders {
         }
         let _step = self.step(Progress::Began(&format!("{name} starts")));
         // The old process would look like the new one.
-        self.await_end(name, |it| it.state == "stopping").await?;
+        self.await_end(name, |it| it.service_state() == ServiceState::Stopping).await?;
         let surplus = self.surplus_shards(name, &all).await?;
         all.retain(|it| !surplus.contains(&it.ordinal));
         if surplus.is_empty() {
@@ -72,7 +73,9 @@ impl Orders {
 
     /// The ordinals of the shards that `scale` has stopped, if `all` are the instances of a whole service.
     async fn surplus_shards(&self, name: &str, all: &[InstanceView]) -> Result<Vec<u16>> {
-        let stopped = all.iter().filter(|it| matches!(it.state, "stopped" | "stopping"));
+        let stopped = all.iter().filter(|it| {
+            matches!(it.service_state(), ServiceState::Stopped | ServiceState::Stopping)
+        });
         let mut ordinals: Vec<u16> = stopped.map(|it| it.ordinal).collect();
         if all.len() < 2 || ordinals.is_empty() {
             return Ok(Vec::new());
@@ -95,10 +98,10 @@ impl Orders {
         let begun = Instant::now();
         loop {
             let all = self.instances_of(name).await?;
-            if !all.is_empty() && all.iter().all(|it| it.state == "stopped") {
+            if !all.is_empty() && all.iter().all(|it| it.service_state() == ServiceState::Stopped) {
                 return Ok(Stopped::Done);
             }
-            let is_stopping = all.iter().any(|it| it.state == "stopping");
+            let is_stopping = all.iter().any(|it| it.service_state() == ServiceState::Stopping);
             if begun.elapsed() > if is_stopping { GRACE_WAIT } else { STOP_WAIT } {
                 return Ok(Stopped::Pending);
             }
@@ -162,7 +165,10 @@ impl Orders {
 
     /// Waits until the instances from this ordinal on have ended.
     pub(super) async fn await_surplus(&self, name: &str, count: u16) -> Result<()> {
-        self.await_end(name, |it| it.ordinal >= count && it.state != "stopped").await
+        self.await_end(name, |it| {
+            it.ordinal >= count && it.service_state() != ServiceState::Stopped
+        })
+        .await
     }
 
     /// Waits until no instance of this name is left that `must_end`.
@@ -175,11 +181,13 @@ impl Orders {
             self.report(Progress::Instance(&it));
             // Before that, the order may not have reached this board yet.
             if begun.elapsed() > REMOVE_WAIT {
-                if !matches!(it.state, "removing" | "stopping") {
+                if !matches!(it.service_state(), ServiceState::Removing | ServiceState::Stopping) {
                     return Ok(());
                 }
                 let nodes = self.board.status().await?.nodes;
-                let is_up = nodes.iter().any(|node| node.name == it.active && node.state == "up");
+                let is_up = nodes
+                    .iter()
+                    .any(|node| node.name == it.active && node.board_state() == BoardState::Up);
                 if !is_up || begun.elapsed() > GRACE_WAIT {
                     return Err(Error::Removing { name: it.instance, why: it.why });
                 }

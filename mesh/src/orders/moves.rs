@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{InstanceView, MoveView};
+use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::order::{Action, Pace};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::wire::WIRE_PLACES;
@@ -63,7 +64,9 @@ impl Orders {
             let is_there = it.active == board;
             let serves = it.is_up() && !(had_endpoints && it.endpoints.is_empty());
             looks = if is_there && serves { looks + 1 } else { 0 };
-            let is_lost = !is_there || it.failing || !(it.is_up() || it.state == "starting");
+            let is_lost = !is_there
+                || it.failing
+                || !(it.is_up() || it.service_state() == ServiceState::Starting);
             looks >= STEADY_LOOKS || is_lost && begun.elapsed() > MOVE_WAIT
         });
         match waited.await?.0 {

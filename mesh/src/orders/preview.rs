@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hedgerow_compose::{Decision, Kept};
+use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::containers::{Container, Containers, Mount, Source};
 use hedgerow_core::service::job::{Job, NEVER};
 use hedgerow_core::service::networks::Protocol;
@@ -184,7 +185,8 @@ impl Orders {
         let has_count = is_everywhere || has == count;
         let mut preview =
             std::mem::take(&mut *found.lock().unwrap_or_else(PoisonError::into_inner));
-        preview.stopped = present.as_ref().is_some_and(|view| view.state == "stopped");
+        preview.stopped =
+            present.as_ref().is_some_and(|view| view.service_state() == ServiceState::Stopped);
         preview.change = match present.map(|view| view.spec) {
             None => "new",
             Some(None) => "unknown",

@@ -13,7 +13,7 @@ use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use hedgerow_core::base::id::{CellId, Digest16, MeshId, NodeId};
 use hedgerow_core::interface::io::{InstanceView, StatusView};
-use hedgerow_core::interface::views::UNKNOWN;
+use hedgerow_core::interface::views::{BoardState, ServiceState};
 use hedgerow_core::service::order::{Action, SignedOrder};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::remote::Verb;
@@ -127,7 +127,9 @@ impl Orders {
         let (status, instances) = (self.board.status().await?, self.board.instances().await?);
         let mut all: BTreeSet<String> = instances.iter().map(|it| it.service().into()).collect();
         let updates = super::everywhere::known_status(self).await;
-        let doubt = if status.master.is_none() || instances.iter().any(|it| it.state == UNKNOWN) {
+        let doubt = if status.master.is_none()
+            || instances.iter().any(|it| it.service_state() == ServiceState::Unknown)
+        {
             Some(format!("no master has told {} what runs", status.name))
         } else if updates.is_none() {
             Some(format!("{} has not told which services run everywhere", status.name))
@@ -525,8 +527,11 @@ impl std::fmt::Debug for Revision {
 
 /// The boards that are up and that `views` name, the first active first. For a service that runs everywhere, any boards.
 fn boards_of(status: &StatusView, views: &[InstanceView]) -> Vec<NodeId> {
-    let mut up: Vec<_> =
-        status.nodes.iter().filter(|it| matches!(it.state, "up" | "suspect")).collect();
+    let mut up: Vec<_> = status
+        .nodes
+        .iter()
+        .filter(|it| matches!(it.board_state(), BoardState::Up | BoardState::Suspect))
+        .collect();
     if views.first().is_none_or(InstanceView::is_everywhere) {
         up.sort_by_key(|it| (!it.me, it.node));
     } else {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::interface::views::{BoardState, ServiceState};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_images::is_path;
 
@@ -75,7 +76,11 @@ impl Orders {
             ));
         };
         let views = self.instances_of(service).await?;
-        if !views.is_empty() && views.iter().all(|it| matches!(it.state, "stopped" | "stopping")) {
+        if !views.is_empty()
+            && views.iter().all(|it| {
+                matches!(it.service_state(), ServiceState::Stopped | ServiceState::Stopping)
+            })
+        {
             let message =
                 format!("{service} is stopped, so nothing can try a new image: start it first");
             return Err(Error::refused("stopped", message));
@@ -180,11 +185,14 @@ impl Orders {
     async fn keep_count(&self, history: &History, spec: &mut ServiceSpec) -> Result<()> {
         let views = self.instances_of(&spec.name).await?;
         // `scale` leaves the shards that it takes away as stopped instances.
-        let is_stopped = |it: &InstanceView| matches!(it.state, "stopped" | "stopping");
+        let is_stopped = |it: &InstanceView| {
+            matches!(it.service_state(), ServiceState::Stopped | ServiceState::Stopping)
+        };
         let shards = history.shards().unwrap_or(u16::MAX);
-        let counted = views
-            .iter()
-            .filter(|it| it.state != "removing" && !(it.ordinal >= shards && is_stopped(it)));
+        let counted = views.iter().filter(|it| {
+            it.service_state() != ServiceState::Removing
+                && !(it.ordinal >= shards && is_stopped(it))
+        });
         let Some(last) = counted.map(|it| it.ordinal).max() else { return Ok(()) };
         let mut counted = spec.clone();
         counted.later.placement.count = if last == 0 { 0 } else { last + 1 };
@@ -204,7 +212,8 @@ impl Orders {
     ) -> Result<()> {
         let Some(mut all) = spec.containers() else { return Ok(()) };
         let nodes = self.board.status().await?.nodes;
-        let is_up = |board| nodes.iter().any(|it| it.node == board && it.state == "up");
+        let is_up =
+            |board| nodes.iter().any(|it| it.node == board && it.board_state() == BoardState::Up);
         let mut lost: Vec<_> =
             all.seeds.values_mut().filter(|it| !it.packer.is_none_or(is_up)).collect();
         if lost.is_empty() {

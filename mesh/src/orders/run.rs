@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use hedgerow_compose::{Files, Options};
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::interface::views::{BoardState, ServiceState};
 use hedgerow_core::policy::scaling::built_in;
 use hedgerow_core::service::placement::COUNT_MAX;
 use hedgerow_core::service::scaling::MANUAL;
@@ -184,7 +185,9 @@ impl Orders {
             // The volumes of a service that runs so have begun already, and a restart would change nothing.
             let digest = encrypt(plain.clone()).await?.digest();
             let found = self.find(&plain.name).await?;
-            if found.is_some_and(|it| it.state == "running" && it.spec == Some(digest)) {
+            if found.is_some_and(|it| {
+                it.service_state() == ServiceState::Running && it.spec == Some(digest)
+            }) {
                 spec = plain;
             }
         }
@@ -286,7 +289,9 @@ impl Orders {
         alike.later.update_by_move |= present.adds_trial && spec.later.placement.count <= 1;
         if let (Some(mut all), Some(running)) = (spec.containers(), present.spec.containers()) {
             let nodes = self.board.status().await?.nodes;
-            let is_up = |board| nodes.iter().any(|it| it.node == board && it.state == "up");
+            let is_up = |board| {
+                nodes.iter().any(|it| it.node == board && it.board_state() == BoardState::Up)
+            };
             for (volume, seed) in &mut all.seeds {
                 let packer = running.seeds.get(volume).and_then(|it| it.packer);
                 seed.packer = packer.filter(|board| is_up(*board)).or(seed.packer);
@@ -327,7 +332,9 @@ impl Orders {
         drop(preparing);
         // A service that scales keeps the instances that it has.
         let count = if spec.later.scaling.is_some() { COUNT_MAX } else { count };
-        let going = before.iter().filter(|it| it.ordinal >= count && it.state == "running");
+        let going = before
+            .iter()
+            .filter(|it| it.ordinal >= count && it.service_state() == ServiceState::Running);
         if let going @ 1.. = going.count() {
             self.report(Progress::Note(&format!(
                 "The order sets the number of instances of {name} to {count}, so the others end ({going})."

@@ -6,6 +6,7 @@ use std::io::Write;
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{InstanceView, NodeView, ReplyError};
+use hedgerow_core::interface::views::BoardState;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::remote::Verb;
 use serde::Serialize;
@@ -147,7 +148,7 @@ impl Orders {
 
     async fn boards_for(&self, views: &[InstanceView]) -> Result<Boards> {
         let mut up = self.board.status().await?.nodes;
-        up.retain(|it| matches!(it.state, "up" | "suspect"));
+        up.retain(|it| matches!(it.board_state(), BoardState::Up | BoardState::Suspect));
         let roles = views.iter().flat_map(|it| [Some(&it.active), it.standby.as_ref()]).flatten();
         let place = |board: &NodeView| roles.clone().position(|name| *name == board.name);
         up.sort_by_key(|it| (place(it), !it.me));

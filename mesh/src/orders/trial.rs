@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::order::{Action, Update};
 use hedgerow_core::service::spec::ServiceSpec;
 use tokio::time::sleep;
@@ -37,7 +38,8 @@ pub(super) async fn order(
     let mut looks = 0;
     let ended = orders.wait(&name, IMAGES_WAIT, |it| {
         // This board may learn of the move a moment later.
-        let is_over = it.update != Some(Update::OnTrial) && (it.state == "running" || it.failing);
+        let is_over = it.update != Some(Update::OnTrial)
+            && (it.service_state() == ServiceState::Running || it.failing);
         looks = if is_over { looks + 1 } else { 0 };
         looks >= STEADY_LOOKS
     });

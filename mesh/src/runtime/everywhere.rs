@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use hedgerow_core::base::id::{Digest16, NodeId};
 use hedgerow_core::interface::io::{InstanceView, PublishedView, Target};
-use hedgerow_core::interface::views::{Dial, NO_EPOCH, Scope};
+use hedgerow_core::interface::views::{Dial, NO_EPOCH, Scope, ServiceState};
 use hedgerow_core::service::networks::{Offer, Protocol};
 use hedgerow_core::service::order::{Condition, Instance};
 use hedgerow_core::service::spec::ServiceSpec;
@@ -239,9 +239,9 @@ impl Everywhere {
             InstanceView {
                 instance: spec.name.to_string(),
                 state: match (&serving, lack) {
-                    (Some(_), _) => "running",
-                    (None, Some(_)) => "stopped",
-                    (None, None) => "starting",
+                    (Some(_), _) => ServiceState::Running.name(),
+                    (None, Some(_)) => ServiceState::Stopped.name(),
+                    (None, None) => ServiceState::Starting.name(),
                 },
                 active: "everywhere".to_owned(),
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, NodeView, Reply, ReplyError};
+use hedgerow_core::interface::views::{BoardState, LinkState};
 use hedgerow_core::trust::record::Reachability;
 use hedgerow_network::swarm::{Nat, Path, Route, Seen};
 use serde::{Deserialize, Serialize};
@@ -98,7 +99,10 @@ impl Client {
     pub(super) fn network(&self, nodes: &[NodeView]) -> Network {
         let seen = self.tunnels.swarm().seen();
         let view = |member: &NodeView| {
-            let route = seen.routes.get(&member.node).filter(|_| member.path == "linked")?;
+            let route = seen
+                .routes
+                .get(&member.node)
+                .filter(|_| member.link_state() == LinkState::Linked)?;
             let (name, address) = (member.name.clone(), route.address.clone());
             Some((member.node, PathView { name, path: label(route.path, nodes), address }))
         };
@@ -117,7 +121,7 @@ impl Client {
 
     /// Boards that seem to be down may only be out of reach. The operator must know that before a `recover`.
     pub(super) fn cut_off(&self, nodes: &[NodeView]) -> Option<String> {
-        let misses_boards = nodes.iter().any(|member| member.state == "down");
+        let misses_boards = nodes.iter().any(|member| member.board_state() == BoardState::Down);
         (misses_boards && has_no_relay(&self.tunnels.swarm().seen()))
             .then(|| format!("boards that are down here may be running: {NO_RELAY}"))
     }
@@ -130,12 +134,15 @@ impl Client {
             let metered = plan.settings.metered.then(|| "its link is metered".to_owned());
             return own_findings(&seen, nodes).into_iter().chain(metered).collect();
         }
-        let Some(route) = seen.routes.get(&member.node).filter(|_| member.path == "linked") else {
+        let Some(route) =
+            seen.routes.get(&member.node).filter(|_| member.link_state() == LinkState::Linked)
+        else {
             let is_cut_off = has_no_relay(&seen);
-            let must_call =
-                member.state == "down" && plan.has_relays() && !plan.relays.contains(&member.node);
+            let must_call = member.board_state() == BoardState::Down
+                && plan.has_relays()
+                && !plan.relays.contains(&member.node);
             let hints = [is_cut_off.then_some(NO_RELAY), must_call.then_some(MUST_CALL)];
-            let unlinked = (member.state == "up").then(|| {
+            let unlinked = (member.board_state() == BoardState::Up).then(|| {
                 format!(
                     "this board has no link to it now: `{} ping {name}` makes one, and shows its path", self.terms.hedgerow
                 )
@@ -256,7 +263,7 @@ fn name_of(node: &NodeId, nodes: &[NodeView]) -> String {
 
 /// A name counts before the beginning of an id.
 fn find<'a>(nodes: &'a [NodeView], board: &str) -> Result<&'a NodeView, AskError> {
-    let members = || nodes.iter().filter(|it| it.state != "left");
+    let members = || nodes.iter().filter(|it| it.board_state() != BoardState::Left);
     let mut found: Vec<_> = members().filter(|it| it.name == board).collect();
     if found.is_empty() {
         found.extend(members().filter(|it| it.node.to_string().starts_with(board)));

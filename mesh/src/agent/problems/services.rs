@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::interface::io::{Exit, InstanceView, NodeView};
+use hedgerow_core::interface::io::{InstanceView, NodeView};
 use hedgerow_core::interface::reason::{CommitBlocker, Reason, ServiceReason};
-use hedgerow_core::interface::views::ServiceState;
+use hedgerow_core::interface::views::{BoardState, ServiceState};
+use hedgerow_core::service::exit::ExitKind;
 use hedgerow_core::words::Explain as _;
 
 use super::{Examined, Facts, Harm, MeshProblem, Remark, Verdict, span};
@@ -77,7 +78,7 @@ impl Facts<'_> {
             Meaning::UnderWay if !has_master && is_starting => {
                 return harms.without_master.push(name);
             }
-            Meaning::Fails(how) if !has_master && how == Exit::Fenced.to_string() => {
+            Meaning::Fails(how) if !has_master && ExitKind::decode(how) == ExitKind::Fenced => {
                 return harms.without_master.push(name);
             }
             Meaning::Down => {
@@ -118,7 +119,7 @@ impl Facts<'_> {
         };
         let about = |command: &str| self.command(&format!("{command} {}", view.instance));
         let failing = |how: &str| {
-            let next = if how.starts_with("it could not be started") { "why" } else { "logs" };
+            let next = if ExitKind::decode(how) == ExitKind::NotStarted { "why" } else { "logs" };
             entry("service-failing", view, how).with_next(about(next))
         };
         let wrong = |code, text: &str| entry(code, view, text).with_next(about("why"));
@@ -146,7 +147,7 @@ impl Facts<'_> {
 
     /// The board with this name that is down. Without a name: any such board.
     fn dead(&self, name: Option<&str>) -> Option<NodeId> {
-        let mut down = self.status.nodes.iter().filter(|it| it.state == "down");
+        let mut down = self.status.nodes.iter().filter(|it| it.board_state() == BoardState::Down);
         let fits = |it: &&NodeView<Reason>| match name {
             Some(name) => it.name == name,
             None => !self.drained.contains(&it.node),
@@ -160,7 +161,7 @@ impl Facts<'_> {
     }
 
     fn boards_for_services(&self) -> usize {
-        let present = self.status.nodes.iter().filter(|it| it.state != "left");
+        let present = self.status.nodes.iter().filter(|it| it.board_state() != BoardState::Left);
         present.filter(|it| !self.drained.contains(&it.node)).count()
     }
 }

@@ -18,6 +18,7 @@ use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::base::codec;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, NodeView, Reply, ViewState};
+use hedgerow_core::interface::views::BoardState;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::{Challenge, RequestError, Task};
 use hedgerow_core::trust::ticket::{ADDRESSES_MAX, Address, Credential};
@@ -166,9 +167,14 @@ impl Visit {
         }
         let reachable = self.node.reachable();
         let mut nodes = status.nodes;
-        nodes.retain(|it| it.state != "left");
+        nodes.retain(|it| it.board_state() != BoardState::Left);
         nodes.sort_by_key(|it| {
-            (!it.me, matches!(it.state, "down" | "asleep"), !reachable.contains(&it.node), it.node)
+            (
+                !it.me,
+                matches!(it.board_state(), BoardState::Down | BoardState::Asleep),
+                !reachable.contains(&it.node),
+                it.node,
+            )
         });
         let contact = |it: &NodeView| Contact {
             node: it.node,

@@ -7,6 +7,7 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply};
+use hedgerow_core::interface::views::BoardState;
 use hedgerow_core::service::containers::CONTAINERS_MAX;
 use hedgerow_core::trust::remote::Verb;
 use tokio::time::{sleep, timeout};
@@ -32,7 +33,7 @@ impl Client {
         let nodes = self.boards_to_describe().await?;
         let mut all = self.instances().await?;
         all.retain(|it| service.is_none_or(|name| it.service() == name));
-        let boards = nodes.iter().filter(|board| board.state == "up");
+        let boards = nodes.iter().filter(|board| board.board_state() == BoardState::Up);
         let asked = boards.map(|board| timeout(BOARD_WAIT, self.details_of(board, &all)));
         Ok(join_all(asked).await.into_iter().flatten().flatten().flatten().collect())
     }
@@ -59,7 +60,9 @@ impl Client {
         let Reply::Nodes(mut nodes) = self.answer(Command::Nodes).await? else {
             return Err(AskError::bug());
         };
-        nodes.retain(|it| !matches!(it.state, "down" | "asleep" | "left"));
+        nodes.retain(|it| {
+            !matches!(it.board_state(), BoardState::Down | BoardState::Asleep | BoardState::Left)
+        });
         Ok(nodes)
     }
 

@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::trust::remote::ServiceTask;
 use hedgerow_network::publish::door::{ContainerState, ContainerView, Wish};
 use serde::{Deserialize, Serialize};
@@ -83,7 +84,14 @@ pub(super) async fn serve(
 async fn find(client: &Client, name: &str) -> Result<Here, Failure> {
     let found = client.here(|it| it.instance == name).await.map_err(failed)?.pop();
     match found {
-        Some(it) if matches!(it.view.state, "running" | "starting") => Ok(it),
+        Some(it)
+            if matches!(
+                it.view.service_state(),
+                ServiceState::Running | ServiceState::Starting
+            ) =>
+        {
+            Ok(it)
+        }
         Some(it) => Err(Failure::new("stopped", format!("{name} is {}", it.view.state))),
         None => Err(Failure::new("not-running", format!("{name} does not run on this board"))),
     }
@@ -127,7 +135,11 @@ impl Before {
             Self::Instance { needs_endpoints: true, .. } if view.endpoints.is_empty() => {
                 Seen::Waits
             }
-            Self::Instance { .. } if view.state == "running" && view.current => Seen::Runs,
+            Self::Instance { .. }
+                if view.service_state() == ServiceState::Running && view.current =>
+            {
+                Seen::Runs
+            }
             Self::Instance { .. } => Seen::Waits,
             Self::Container { name, restarts, run_id } => {
                 let all: Option<Vec<ContainerView>> = now.ask(Wish::List).await.unwrap_or_default();

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use hedgerow_core::interface::views::ServiceState;
+use hedgerow_updates::RolloutState;
 use tokio::time::{sleep, timeout};
 
 use self::changes::{Changes, Placed};
@@ -148,8 +149,9 @@ impl Client {
         }
         told.drain(..).for_each(|line| self.watcher.history().add(line));
         if let Ok(Ok(status)) = timeout(UPDATER_WAIT, self.updates().ask(Request::Status)).await {
-            let halted =
-                status.releases.iter().filter(|it| matches!(&*it.state, "halted" | "stuck"));
+            let halted = status.releases.iter().filter(|it| {
+                matches!(it.rollout_state(), RolloutState::Halted | RolloutState::Stuck)
+            });
             self.services.chronicle.past().halted = halted
                 .map(|it| {
                     (it.release.name.clone(), format!("its rollout is {}: {}", it.state, it.why))

@@ -6,6 +6,7 @@ use std::time::Duration;
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::{Instance, Update};
 use hedgerow_core::trust::record::Name;
@@ -114,7 +115,8 @@ impl Client {
         // Until a service runs as ordered and is protected, its boards may fetch parts that only this board has.
         let is_settled = |it: &InstanceView| {
             let runs = it.is_up() && it.current && it.update != Some(Update::OnTrial);
-            it.state == "stopped" || runs && it.fill.is_none() && (it.ready || it.standby.is_none())
+            it.service_state() == ServiceState::Stopped
+                || runs && it.fill.is_none() && (it.ready || it.standby.is_none())
         };
         let also_parts = self.instances().await.is_ok_and(|all| all.iter().all(is_settled));
         let needed = self.look(|services, node| {

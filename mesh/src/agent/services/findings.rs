@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, StatusView, UNKNOWN};
+use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, StatusView};
 use hedgerow_core::interface::reason::Reason;
+use hedgerow_core::interface::views::{BoardState, FsyncState, ServiceState};
 use hedgerow_core::service::containers::{Containers, Source};
 use hedgerow_core::service::order::Update;
 use hedgerow_core::state::members::MEMBERS_MAX;
@@ -90,8 +91,10 @@ impl Client {
         let drained = drained.await?.unwrap_or_default();
         let instances = self.examined().await?;
         let views: Vec<InstanceView> = instances.iter().map(|it| it.view.clone()).collect();
-        let misses_board =
-            status.nodes.iter().any(|it| it.state == "down" && !drained.contains(&it.node));
+        let misses_board = status
+            .nodes
+            .iter()
+            .any(|it| it.board_state() == BoardState::Down && !drained.contains(&it.node));
         let mut own: Vec<Remark> = [
             faults::clock(unix_now()).map(|it| Remark::problem("clock", it.with_fix())),
             faults::room(&self.home).map(|it| Remark::problem("disk", it.with_fix())),
@@ -184,7 +187,9 @@ impl Client {
         let failing = failing.map(|why| format!("this board cannot fetch its state: {why}"));
         all.extend(failing.map(problem("not-copied")));
         // In the state `unknown`, this board has only old information. The time of its newest copy shows how old.
-        let newest = (view.state == UNKNOWN).then(|| home.newest_state(name)).flatten();
+        let newest = (view.service_state() == ServiceState::Unknown)
+            .then(|| home.newest_state(name))
+            .flatten();
         let since = newest.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let state = since.map(|since| {
             format!("its newest state on this board is from {} UTC", date(since.as_secs()))
@@ -195,7 +200,7 @@ impl Client {
         all.extend(failed_drill(view).map(problem("drill-failed")));
         #[cfg(feature = "containers")]
         {
-            let runs = runs_here && view.state == "running";
+            let runs = runs_here && view.service_state() == ServiceState::Running;
             let late = runs.then(|| home.late_containers(name)).into_iter().flatten();
             all.extend(late.map(notice("container-late")));
             all.extend(self.services.firewall.fault_of(name).into_iter().map(problem("firewall")));
@@ -278,10 +283,12 @@ fn update(update: &Update) -> Remark {
 /// What the write log of a running service cannot do now.
 fn fsyncs(view: &InstanceView) -> Option<Remark> {
     let runs_here = view.starts.is_some();
-    match &*view.fsync {
-        _ if view.state != "running" => None,
-        "waiting" => Some(Remark::problem("fsyncs-wait", "its fsyncs wait for another board")),
-        "off" if runs_here => Some(Remark::notice(
+    match view.fsync_state()? {
+        _ if view.service_state() != ServiceState::Running => None,
+        FsyncState::Waiting => {
+            Some(Remark::problem("fsyncs-wait", "its fsyncs wait for another board"))
+        }
+        FsyncState::Off if runs_here => Some(Remark::notice(
             "no-write-log",
             format!("a takeover can lose what it has synced: {}", write_log::why_off()),
         )),

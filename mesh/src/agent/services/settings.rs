@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use hedgerow_core::interface::io::{InstanceView, UNKNOWN};
+use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::spec::ServiceSpec;
 
 use crate::agent::Client;
@@ -23,7 +24,7 @@ pub(crate) struct Wish {
 impl Wish {
     /// Whether the mesh has these settings. None: this board cannot tell.
     pub(crate) fn is_met(&self, view: &InstanceView) -> Option<bool> {
-        if view.state == UNKNOWN {
+        if view.service_state() == ServiceState::Unknown {
             return None;
         }
         match view.spec {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use hedgerow_core::interface::io::{NodeView, ReplyError};
+use hedgerow_core::interface::views::BoardState;
 use hedgerow_sys::clock::unix_now;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -98,7 +99,7 @@ impl Client {
     async fn past_at(&self, board: &NodeView, past: Past) -> Result<Points, QueryError> {
         if board.me {
             self.past_here(past).await
-        } else if board.state == "up" {
+        } else if board.board_state() == BoardState::Up {
             self.ask_board(board.node, &Question::Past(past), BOARD_WAIT).await
         } else {
             Err(QueryError::NoAnswer)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::order::Instance;
 use hedgerow_network::publish::PortTraffic;
 use hedgerow_network::publish::door::{ContainerState, ContainerView};
@@ -86,7 +87,7 @@ impl Sampler {
     async fn sample(&mut self, board: Readings) -> Report {
         let here = self
             .client
-            .here(|it| !matches!(it.state, "stopped" | "idle"))
+            .here(|it| !matches!(it.service_state(), ServiceState::Stopped | ServiceState::Idle))
             .await
             .unwrap_or_default();
         let (details, usage) =
@@ -152,10 +153,11 @@ impl Sampler {
             (it.name.clone(), readings)
         };
         let view = &here.view;
-        let mut readings = match view.state == "running" && here.run_id().is_some() {
-            true => used(None, "it has no process of its own"),
-            false => used(None, NOT_RUNNING),
-        };
+        let mut readings =
+            match view.service_state() == ServiceState::Running && here.run_id().is_some() {
+                true => used(None, "it has no process of its own"),
+                false => used(None, NOT_RUNNING),
+            };
         // The starts of a job are no restarts, and nothing counts those of a process that runs everywhere.
         if view.job.is_none() && (view.starts.is_some() || !detail.containers.is_empty()) {
             let inner: u64 = detail.containers.iter().map(|it| u64::from(it.restarts)).sum();

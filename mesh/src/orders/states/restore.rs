@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::{InstanceView, NodeView};
+use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::order::{Action, Instance};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::table::CheckpointId;
@@ -101,7 +102,9 @@ impl Orders {
         // A trial on the present data may fail, and would bring the present version back. A stopped service has no trial.
         let pauses = revision.spec.later.update_by_move
             && !replaced.is_empty()
-            && before.iter().any(|it| !matches!(it.state, "stopped" | "stopping"));
+            && before.iter().any(|it| {
+                !matches!(it.service_state(), ServiceState::Stopped | ServiceState::Stopping)
+            });
         if pauses {
             self.stop(&name).await?;
         }

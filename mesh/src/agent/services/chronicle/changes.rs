@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::reason::{Reason, ServiceReason};
+use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Update;
 use hedgerow_core::state::scales::{Decision, Deed, ScaleRecord};
@@ -128,7 +129,9 @@ impl Changes {
                 let place = if view.is_everywhere() { "this board" } else { &view.active };
                 tell("failing", &view.active, format!("{name} fails on {place}: {how}"));
             }
-            (true, false) if matches!(view.state, "running" | "idle") => {
+            (true, false)
+                if matches!(view.service_state(), ServiceState::Running | ServiceState::Idle) =>
+            {
                 tell("recovered", &view.active, format!("{name} works again"));
             }
             _ => {}
