@@ -1,8 +1,8 @@
 //! `cargo run --release -p hedgerow --example forward`
 //!
 //! Forwards connections to one service in three ways: over its published port, with HAProxy and with socat (both from
-//! Debian). Prints the throughput of a download, and the round trip of 64 bytes. The ways take turns, and each figure is the
-//! median of all rounds.
+//! Debian). Prints the throughput of a download, and the round trip of 64 bytes. The methods take turns, and each value is
+//! the median of all rounds.
 
 use std::error::Error;
 use std::fs;

@@ -2,9 +2,9 @@
 //!
 //! `cargo run --release -p hedgerow --no-default-features --features workloads --example shim-figures [RUNS]`
 //!
-//! Prints one line per figure: how long start, kill, kill by the shim's death, fence after a pause
-//! and freeze take (p50, p99, worst of RUNS, 50 unless told), and the memory of shim and init.
-//! "Late" is what came after the deadline itself. Exits with 1 if a pause was not fixed in 50 ms.
+//! Prints one line per value: how long start, kill, kill by the shim's death, fence after a pause and freeze take (p50,
+//! p99, worst of RUNS, 50 by default), and the memory of shim and init. "Late" is what came after the deadline itself.
+//! Exits with 1 if a pause was not fixed in 50 ms.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -101,7 +101,7 @@ fn fence(runtime: &ProcessRuntime, pause: Option<Duration>) -> Result<f64> {
     handle.start(until)?;
     let mut due = until - u64::from(D_MS) * 1_000_000;
     if let Some(pause) = pause {
-        // The service goes on first: the worse order.
+        // The service continues first: the worse order.
         let paused = [process(handle.pid())?, process(Some(handle.shim_pid()))?];
         paused.iter().try_for_each(|it| pidfd_send_signal(it, Signal::STOP))?;
         reach(until + u64::try_from(pause.as_nanos())?)?;

@@ -1,4 +1,4 @@
-//! The agent: real sockets, real files and the one real clock around the pure core.
+//! The agent: connects the pure core to sockets, files and the clock.
 //!
 //! ```text
 //! swarm (libp2p) ─┐                        ┌─▶ swarm
@@ -71,7 +71,7 @@ use crate::board::{facts, faults};
 #[cfg(feature = "net")]
 use crate::runtime::hosts::{Hosts, Overrun};
 
-/// Commands that wait for the node.
+/// Capacity of the node's command queue.
 const REQUESTS_MAX: usize = 256;
 /// How long the journal's thread of a node that was dropped a moment ago may take to end.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
@@ -97,8 +97,7 @@ pub struct Settings {
     pub membership: MembershipTiming,
     /// Lease timing.
     pub preset: Preset,
-    /// A file, which must not exist yet, for a [recording] of this life. It will hold
-    /// the board's private key.
+    /// A file, which must not exist yet, for a [recording] of this run. It will hold the board's private key.
     pub record: Option<PathBuf>,
     /// The program that is run as shim, see [`workload::dispatch`](hedgerow_shim::dispatch). Empty: this
     /// node runs no processes.
@@ -314,7 +313,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // First what it runs, so that nothing outlives it by a moment.
+        // Stop the services first, so that none outlives the node.
         #[cfg(feature = "net")]
         self.hosts.crash();
         self.task.abort();
@@ -355,7 +354,7 @@ async fn lock_soon(home: &Home) -> Result<HomeLock, HomeError> {
     }
 }
 
-/// The journal, what it says, and the key that it belongs to: from the first start on.
+/// Opens the journal. Returns it with its recovered state and the key of the node.
 fn open_journal(home: &Home) -> Result<(Journal, Durable, Keypair), StartError> {
     let (mut journal, durable) = Journal::open(home.journal())?;
     let identity = home.identity(durable.identity)?;

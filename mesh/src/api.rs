@@ -5,7 +5,8 @@
 //! that holds the lock of the folder replaces an old socket. Connections, headers, bodies and waiting times are
 //! limited, so that a faulty program on the board cannot stop the node.
 //!
-//! The same API is served through the mesh to [clients](crate::agent::remote::clients), apart from the routes that mean this computer.
+//! The same API is served through the mesh to [clients](crate::agent::remote::clients), apart from the routes that refer to
+//! this computer.
 //!
 //! This module moves requests and bytes. `routes` handles their content, and [`schema`] has the answers. The commands of
 //! the `hedgerow` program are clients of this socket, so they also work beside a program that embeds a board.
@@ -39,9 +40,9 @@ use crate::board::home::Home;
 use crate::federation::Federation;
 use crate::remote::Stream;
 
-/// The most connections at once. Further ones wait in the kernel.
+/// The maximum number of connections at once. Further ones wait in the kernel.
 const CONNECTIONS_MAX: usize = 64;
-/// The most connections of all clients at once. Further ones wait in their sessions.
+/// The maximum number of connections of all clients at once. Further ones wait in their sessions.
 const CLIENT_CONNECTIONS_MAX: usize = 256;
 /// The longest time from the connection, or from the last answer, to the end of the next request's header.
 const HEADER_WAIT: Duration = Duration::from_secs(10);

@@ -1,9 +1,9 @@
-//! A client: a computer that has the key of an operator, and is no board.
+//! A client: a computer that has the key of an operator, and is not a board.
 //!
 //! It runs no agent. Each command connects to one board, its gateway, which serves the control API on that connection. The board's
 //! side is in `agent::remote::clients`.
 //!
-//! [`Profile`] is the folder of a client. [`Gateway`] opens streams, and takes another board when the present one is gone.
+//! [`Profile`] is the folder of a client. [`Gateway`] opens streams, and takes another board when the current one is gone.
 
 mod join;
 mod profile;
@@ -29,16 +29,16 @@ use crate::orders;
 use crate::remote::Stream;
 pub use hedgerow_images::Packed;
 
-/// A gateway that gives no sign of life for so long is gone. It gives one each second.
+/// A gateway counts as gone after this time without a heartbeat. It sends one each second.
 const SILENCE_MAX: Duration = Duration::from_secs(6);
-/// The time in which the end of a connection reaches the socket.
+/// The time that the close of a connection needs to reach the socket.
 const GOODBYE: Duration = Duration::from_millis(2);
 
-/// The way from a client to its mesh. It connects when the first stream is opened.
+/// The connection from a client to its mesh. It connects when the first stream is opened.
 pub struct Gateway {
     home: PathBuf,
     wishes: Wishes,
-    /// Boards that are no gateways for this command.
+    /// Boards that are not gateways for this command.
     avoided: Mutex<Vec<NodeId>>,
     link: Mutex<Option<Link>>,
 }
@@ -47,15 +47,15 @@ pub struct Gateway {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Wishes {
-    /// Only the board with this name, or with this beginning of its id.
+    /// Only the board with this name, or with this prefix of its id.
     pub via: Option<String>,
     /// Whether the client never looks for boards on the LAN.
     pub no_mdns: bool,
-    /// The way to boards that the client cannot dial.
+    /// The route to boards that the client cannot dial.
     pub detour: Option<Arc<dyn Detour>>,
 }
 
-/// A way to the TCP port of a board through a federation. The client does not trust it.
+/// A route to the TCP port of a board through a federation. The client does not trust it.
 pub trait Detour: std::fmt::Debug + Send + Sync {
     /// Opens a stream. The error is for people.
     fn open(&self, mesh: MeshId, board: NodeId) -> BoxFuture<'_, Result<Box<dyn Stream>, String>>;
@@ -203,7 +203,7 @@ impl Drop for Link {
 }
 
 impl Drop for Gateway {
-    /// Without a goodbye, the board keeps a QUIC connection until its time is over.
+    /// Without an explicit close, the board keeps a QUIC connection until its timeout.
     fn drop(&mut self) {
         if self.link.get_mut().take().is_some() {
             std::thread::sleep(GOODBYE);

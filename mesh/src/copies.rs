@@ -1,7 +1,7 @@
-//! The bulk plane: states of instances on this board's disk, and their transfer between boards.
+//! Replication: the states of instances on this board's disk, and their transfer between boards.
 //!
-//! The node says what to capture, serve, fetch and keep, and is told the results. This module does the work
-//! between the node and the disk.
+//! The node says what to capture, serve, fetch and keep, and receives the results. This module does the work between the
+//! node and the disk.
 //!
 //! ```text
 //! Capture ─▶ capture ─┐                                         ┌─▶ Captured
@@ -10,8 +10,8 @@
 //! Serve ──▶ serve ── efforts ──┘      messages, pace: what a stream carries, and how fast
 //! ```
 //!
-//! Nothing here decides about the worth of a state: which one a start uses, which boards must hold it before
-//! a commit is answered, or when it is deleted. See [`hedgerow_core::parts::copies`].
+//! This module does not decide which state a start uses, which boards must hold it before a commit is answered, or when it
+//! is deleted. See [`hedgerow_core::parts::copies`].
 
 pub(crate) mod aside;
 pub(crate) mod capture;
@@ -145,7 +145,7 @@ impl Copies {
             .remove(&(instance.clone(), id))
     }
 
-    /// The node is about to get this input. The write logs learn from it, too.
+    /// Call it before the node gets this input, so that the write logs see it too.
     pub(crate) fn before(&mut self, input: &Input) {
         match input {
             Input::Fetched { instance, id, result: Ok(_), .. } => {
@@ -182,17 +182,17 @@ impl Copies {
         self.store_workers.known(instance)
     }
 
-    /// The same for a state that comes in another way than by [`Copies::fetch`].
+    /// The same for a state that does not come through [`Copies::fetch`].
     pub(crate) fn store_for(&self, instance: &Instance) -> Result<Queue, StoreWorkerError> {
         self.store_workers.of(instance)
     }
 
-    /// The way on which the node is told about such a state.
+    /// The channel that reports such a state to the node.
     pub(crate) fn inputs(&self) -> mpsc::Sender<Input> {
         self.inputs.clone()
     }
 
-    /// The efforts with which this board packs deltas.
+    /// The compression levels for the deltas of this board.
     pub(crate) fn efforts(&self) -> Efforts {
         self.server.efforts.clone()
     }
@@ -225,7 +225,7 @@ impl Copies {
         }
     }
 
-    /// Fetches a state. A transfer that is under way for the same instance is aborted. With `spec`, the state also gets
+    /// Fetches a state. A transfer that is in progress for the same instance is aborted. With `spec`, the state also gets
     /// ready for a start.
     pub(crate) fn fetch(
         &mut self,
@@ -258,7 +258,7 @@ impl Copies {
             let queue = store_workers.known(&of);
             let _ = inputs.send(Input::Fetched { instance: of, id, from, result }).await;
             if let (true, Some(queue), Some(spec)) = (arrived, queue, spec) {
-                // If the disk does not keep up, the next state will do.
+                // If the queue is full, the next state triggers this again.
                 let _ = queue.put(move |worker| worker.fill(&spec));
             }
         });
@@ -270,7 +270,7 @@ impl Copies {
     /// Removes the mirrors of the instances that `is_needed` does not name.
     pub(crate) fn remove_mirrors(&self, is_needed: impl Fn(&Instance) -> bool) {
         for queue in self.store_workers.except(is_needed) {
-            // If the disk does not keep up, the next call will do.
+            // If the queue is full, the next call tries again.
             queue.put(StoreWorker::remove_mirror);
         }
     }

@@ -38,7 +38,7 @@ pub const FOLDER: &str = crate::board::home::FEDERATION;
 /// The file in that folder that says why the second node does not run. `status` shows it.
 pub const FAULT: &str = crate::board::home::GATEWAY_FAULT;
 
-/// The way from the control API to the gateway of this board, while there is one. Cheap to clone.
+/// Connects the control API to the gateway of this board, while there is one. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Federation(watch::Sender<Option<Arc<Shared>>>);
 

@@ -30,9 +30,9 @@ pub type Fault = Box<dyn std::error::Error + Send + Sync>;
 
 /// A service that runs inside this program, on one board of the mesh at a time.
 ///
-/// On a board, Hedgerow first calls [`restore`](Self::restore) with the newest state. Then it polls
-/// [`run`](Self::run) while the board has a lease, and calls [`checkpoint`](Self::checkpoint) again and again
-/// meanwhile. When the board dies, the standby does the same with the newest state that it holds.
+/// On a board, Hedgerow first calls [`restore`](Self::restore) with the newest state. Then it polls [`run`](Self::run)
+/// while the board has a lease, and calls [`checkpoint`](Self::checkpoint) repeatedly meanwhile. When the board dies, the
+/// standby does the same with the newest state that it holds.
 ///
 /// ```
 /// use std::sync::Arc;

@@ -5,8 +5,8 @@
 //! runs services inside this program ([`Mesh::service`]) and finds services ([`Mesh::resolve`]).
 //! [`Meshes::builder`] starts several boards in one process for tests.
 //!
-//! **Dropping a `Mesh` is a crash.** Its services stop at once, other boards are not told, and they take over
-//! as after a power cut. Use [`Mesh::shutdown`] to move the services to their standbys first.
+//! **Dropping a `Mesh` is a crash.** Its services stop at once, other boards are not notified, and they take over as after
+//! a power cut. Use [`Mesh::shutdown`] to move the services to their standbys first.
 
 mod admission;
 mod builder;
@@ -79,7 +79,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 /// After that: how long a shutdown waits until services without a standby have ended.
 #[cfg(feature = "net")]
 const STOP_MAX: Duration = Duration::from_secs(6);
-/// The time between two checks of a condition that has no notification.
+/// The polling interval for a condition that has no notification.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 /// One board of a mesh, in this process. See the [module](self).
@@ -230,8 +230,8 @@ impl Mesh {
         }
     }
 
-    /// A stream of all events from now on, except messages on topics. The stream is bounded: a reader that is
-    /// 1,024 events late misses the oldest ones and is told how many. Events about services are those of this board;
+    /// A stream of all events from now on, except messages on topics. The stream is bounded: a reader that is 1,024 events
+    /// late misses the oldest ones and learns how many. Events about services are those of this board;
     /// [`Mesh::service_changes`] tells about all boards.
     pub fn events(&self) -> Events {
         Events::new(self.client.events())

@@ -1,4 +1,4 @@
-//! The one way to give an order: for the command line, for updates, and for routes in the agent's own process.
+//! Gives orders: for the command line, for updates, and for routes in the agent's own process.
 //!
 //! An order is signed with the operator's key of the data folder, and the board only passes it on. So an attacker who
 //! controls a board without that key cannot run anything on other boards.
@@ -92,7 +92,7 @@ pub use hedgerow_core::service::order::Pace;
 pub use hedgerow_core::service::routing::{Policy, Steering};
 pub use hedgerow_images::Registries;
 
-/// The time between two questions about an instance.
+/// The polling interval for the state of an instance.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 type Result<T, E = Error> = std::result::Result<T, E>;
@@ -125,7 +125,7 @@ pub trait Board: Debug + Send + Sync {
     /// Passes a signed note to all boards.
     fn spread(&self, note: Vec<u8>) -> Answer<'_, ()>;
 
-    /// Takes in the image at an absolute path. The answer is its digest.
+    /// Imports the image at an absolute path. The answer is its digest.
     fn import_image(&self, path: PathBuf) -> Answer<'_, String>;
 
     /// Packs the file or folder at an absolute path for a volume.
@@ -267,7 +267,7 @@ impl Orders {
         Ok(channel)
     }
 
-    /// After an update, the old program may still run here. It would call an order that it cannot read forged.
+    /// After an update, the old program may still run here. It would reject an order that it cannot read as forged.
     async fn board_speaks(&self, wire: u16, cannot: &'static str) -> Result<()> {
         if wire > WIRE_VERSION_MIN && self.board.wire_max().await? < wire {
             return Err(Error::UpdateFirst { cannot });

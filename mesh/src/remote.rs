@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The operator's agent only passes the bytes on: it signs nothing. The target's core
-//! [judges](hedgerow_core::trust::remote) the request.
+//! [authorizes](hedgerow_core::trust::remote) the request.
 //!
 //! This module has the end that asks, and what both ends share. The target is in `agent::remote`.
 

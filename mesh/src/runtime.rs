@@ -124,7 +124,7 @@ pub(crate) struct Start {
     pub(crate) taken_over: bool,
     /// Whether a stored state is continued with the write log that this board has received.
     pub(crate) replays_log: bool,
-    /// The run of a job. None: it is no job, or is only prepared.
+    /// The run of a job. None: it is not a job, or is only prepared.
     pub(crate) turn: Option<Turn>,
 }
 
@@ -139,7 +139,7 @@ fn may_run(found: &process::Found, name: &str) -> bool {
 }
 
 impl Workloads {
-    /// Finds the instances that an earlier agent left running, goes on with them, and reports them.
+    /// Finds the instances that an earlier agent left running, continues with them, and reports them.
     pub(crate) fn open(
         shim: &Path,
         home: &Path,
@@ -240,8 +240,7 @@ impl Workloads {
                 let found = Found { epoch, spec, ports: ports_of(&what) };
                 let is_everywhere = everywhere::Ordinal::of(&key).is_some();
                 let workers = if is_everywhere { &self.everywhere.workers } else { &self.workers };
-                // The driver reads only after all were found. An instance without room in the queue is not
-                // reported.
+                // The driver reads only after all were found. If the queue is full, an instance is not reported.
                 if workers.report(&key, Report::Found(found)) {
                     let _ = handle.status();
                     let backend = self.backends.of_shim(&what);
@@ -370,7 +369,7 @@ impl Workloads {
         ))
     }
 
-    /// Removes images that none of these containers needs, now and then.
+    /// Removes images that none of these containers needs, periodically.
     pub(crate) fn tidy(&self, containers: Vec<String>) {
         if let Some(images) = &self.backends.images {
             images.tidy([containers, self.everywhere.containers()].concat());
@@ -382,7 +381,7 @@ impl Workloads {
         self.workers.extend(instance, until);
     }
 
-    /// Lets a frozen instance go on.
+    /// Lets a frozen instance continue.
     pub(crate) fn thaw(&self, instance: &Instance) {
         self.workers.goes_on(instance);
         self.workers.tell(instance, Order::Thaw);
@@ -391,7 +390,7 @@ impl Workloads {
     /// Stops an instance. There is no report if it does not run.
     pub(crate) fn stop(&self, instance: &Instance, kill: bool) {
         if kill {
-            // A service that is paused for its last capture must not go on before it dies.
+            // A service that is paused for its last capture must not continue before it dies.
             if !self.workers.tell(instance, Order::Kill) {
                 self.workers.goes_on(instance);
             }

@@ -1,4 +1,4 @@
-//! What a board measures about itself and its services, and how the figures of several boards add up.
+//! What a board measures about itself and its services, and how the metrics of several boards add up.
 //!
 //! Nothing here knows the node or the network: `agent::telemetry` takes the samples, and asks the other boards.
 //! docs/reference/telemetry.md lists the metrics.
@@ -16,13 +16,13 @@ mod views;
 
 pub use self::views::{BoardTelemetry, InstanceTelemetry, Readings, Telemetry, TelemetryHistory};
 
-/// The only metric that is no sum over the instances of a service.
+/// The only metric that is not a sum over the instances of a service.
 pub(crate) const COPY_AGE: &str = "copy_age";
 /// The reason for a rate whose counter was read only once.
 pub(crate) const TOO_EARLY: &str = "it needs a second measurement";
 /// No value is larger. So sums of the values of other boards stay finite.
 const VALUE_MAX: f64 = 1e18;
-/// The most metrics of one board, instance or container.
+/// The maximum number of metrics of one board, instance or container.
 const METRICS_MAX: usize = 64;
 
 /// Whether another board may give a metric this name. Later releases may have more metrics.

@@ -88,7 +88,7 @@ pub(crate) struct GatewayCall {
     pub(crate) carries: bool,
 }
 
-/// The way to the updater of a node.
+/// The handle for the updater of a node.
 #[derive(Clone, Debug)]
 pub struct Handle {
     events: sync::SyncSender<Event>,
@@ -100,7 +100,7 @@ impl Handle {
     /// Carries out a request.
     ///
     /// # Errors
-    /// Why it was refused, for users.
+    /// Why it was refused. The text is for users.
     pub async fn ask(&self, request: Request) -> Result<Status, String> {
         self.request(request).await.map_err(|why| why.to_string())
     }
@@ -108,7 +108,7 @@ impl Handle {
     /// As [`Handle::ask`], with a typed error.
     pub(crate) async fn request(&self, request: Request) -> Result<Status, Refusal> {
         let (reply, answer) = oneshot::channel();
-        // A request that finds no room is dropped, and its answer with it.
+        // If the queue is full, the request is dropped together with its reply channel.
         let _ = self.events.try_send(Event::Request(request, reply));
         answer.await.unwrap_or(Err(Refusal::Busy))
     }
@@ -143,7 +143,7 @@ pub(crate) struct Updates {
 
 /// Something that the driver must do.
 pub(super) enum Call {
-    /// Show the mesh to the thread.
+    /// Send a snapshot of the mesh to the thread.
     Look(oneshot::Sender<MeshSnapshot>),
     /// A service that runs everywhere has other ports.
     Moved,
@@ -184,7 +184,7 @@ impl Updates {
         Ok(updates)
     }
 
-    /// Sets the way by which releases of services become orders. Call this before the driver runs.
+    /// Sets the client through which releases of services become orders. Call this before the driver runs.
     #[cfg(feature = "orders")]
     pub(super) fn give_orders_to(&self, agent: Arc<dyn crate::orders::Board>) {
         self.board.agent.get_or_init(|| agent);
@@ -215,7 +215,7 @@ impl Call {
 
 impl Drop for Updates {
     fn drop(&mut self) {
-        // If the queue is full, the thread is awake, and ends at its next look.
+        // If the queue is full, the thread is awake, and ends at its next check.
         let _ = self.handle.events.try_send(Event::Stop);
         self.handle.everywhere.detach();
     }

@@ -1,8 +1,8 @@
-//! The order in which this board tells others its addresses.
+//! The order in which this board announces its addresses.
 //!
-//! A record has room for [`ADDRESSES_MAX`] addresses, and a board may have many more. Docker alone adds one
-//! for each of its networks, and these are the same on every board and lead nowhere. So the addresses that
-//! other boards can use come first. The first one also becomes the host of a service in `hedgerow resolve`.
+//! A record holds at most [`ADDRESSES_MAX`] addresses, and a board may have many more. Docker alone adds one for each of
+//! its networks, and these are the same on every board and lead nowhere. So the addresses that other boards can use come
+//! first. The first one also becomes the host of a service in `hedgerow resolve`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -43,7 +43,7 @@ pub(super) struct Interfaces {
 }
 
 impl Interfaces {
-    /// Asks the kernel. Knows nothing if the kernel refuses.
+    /// Asks the kernel. The result is empty if the kernel refuses.
     pub(super) async fn read() -> Self {
         let asked = match rtnetlink::new_connection() {
             Ok((connection, handle, _)) => tokio::select! {

@@ -1,4 +1,4 @@
-//! The answers of a board about itself: those of its node, with what only the programs around the node see.
+//! Status queries: the answers of the node, plus the facts that only the agent has.
 
 mod paths;
 
@@ -57,7 +57,7 @@ pub struct Status {
     #[cfg(feature = "net")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problems: Option<Vec<MeshProblem>>,
-    /// What is worth knowing, and is not wrong: it was ordered, or should pass by itself.
+    /// Conditions that need no action: an operator has ordered them, or they should end by themselves.
     #[cfg(feature = "net")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notices: Vec<MeshProblem>,
@@ -220,7 +220,7 @@ impl Client {
     /// Everything known about one service or member.
     ///
     /// # Errors
-    /// Nothing is called so, or the node has stopped.
+    /// Nothing has this name, or the node has stopped.
     pub async fn why(&self, object: Text<128>) -> Result<WhyView, AskError> {
         let reply = self.ask_for_codes(Command::Why(object.clone())).await?;
         let member = member_in(&reply);

@@ -49,7 +49,7 @@ impl Client {
         Ok(self.in_words(self.ask_for_codes(command).await?))
     }
 
-    /// The same handle, with the advice of its replies in these terms.
+    /// A copy of this handle whose replies phrase their advice in these terms.
     pub(crate) fn in_terms(self, terms: &'static Terms) -> Self {
         Self { terms, ..self }
     }
@@ -64,7 +64,7 @@ impl Client {
         reply.await.map_err(|_| Gone)
     }
 
-    /// The services whose copies from or to this board fail again and again, and why.
+    /// The services whose copies from or to this board fail repeatedly, and why.
     pub fn failing_copies(&self) -> BTreeMap<String, String> {
         self.watcher.failing_copies()
     }
@@ -90,7 +90,7 @@ impl Client {
         self.requests.closed().await;
     }
 
-    /// Gives a command if there is room for it now. Does not wait for the reply.
+    /// Queues a command unless the queue is full. Does not wait for the reply.
     pub(crate) fn try_tell(&self, command: Command) -> Result<(), TryTellError> {
         self.requests.try_send((command, oneshot::channel().0)).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => TryTellError::Full,
@@ -103,7 +103,7 @@ impl Client {
         self.watcher.moves()
     }
 
-    /// The ways of this board to services in other networks.
+    /// The tunnels from this board to services in other networks.
     pub(crate) fn tunnels(&self) -> &Arc<publish::Tunnels> {
         &self.tunnels
     }
@@ -118,17 +118,17 @@ impl Client {
         self.watcher.subscribe_to(name, own)
     }
 
-    /// The events from now on. The queue is bounded: a slow listener is told how many it missed.
+    /// The events from now on. The queue is bounded: a slow listener learns how many it missed.
     pub fn events(&self) -> Events {
         self.watcher.subscribe()
     }
 
-    /// The last events, oldest first, and the stream that goes on right after them.
+    /// The last events, oldest first, and the stream that continues right after them.
     pub fn events_so_far(&self) -> (Vec<Stamped>, Events) {
         self.watcher.kept_and_subscribe()
     }
 
-    /// The history and the last routine events as lines of JSON, and the stream that goes on right after them.
+    /// The history and the last routine events as lines of JSON, and the stream that continues right after them.
     #[cfg(feature = "control")]
     pub(crate) fn history(&self) -> (Vec<Arc<str>>, broadcast::Receiver<Arc<str>>) {
         self.watcher.all_and_subscribe()

@@ -1,8 +1,8 @@
 //! The driver: one task that owns the node.
 //!
-//! It runs what is due, carries out the effects, waits for one input, and starts again. It waits for nothing
-//! else: the journal, the swarm and the callers of commands answer through bounded queues. A full queue drops
-//! and says so.
+//! It runs what is due, carries out the effects, waits for one input, and starts again. It waits for nothing else: the
+//! journal, the swarm and the callers of commands answer through bounded queues. A full queue drops its input and reports
+//! that.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -36,15 +36,15 @@ use crate::agent::error::RunError;
 use crate::board::commit::build_commit;
 use crate::board::journal::{Persisted, Worker};
 
-/// How often the board's clock of day and its interfaces are looked at.
+/// How often the wall clock and the network interfaces are read.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
-/// The most frames that are handled before their answers leave.
+/// The maximum number of frames that are handled before their answers leave.
 const ROUND_FRAMES_MAX: usize = 32;
 
 /// A command, and the channel for its reply.
 pub(crate) type Request = (Command, oneshot::Sender<Reply<Reason>>);
 
-/// Inputs that others can cause as fast as they like.
+/// Inputs whose rate peers or callers control.
 enum Work {
     Request(Request),
     Swarm(Option<SwarmEvent>),
@@ -97,7 +97,7 @@ impl State {
 }
 
 impl Driver {
-    /// Runs the node until it is told to stop or halts.
+    /// Runs the node until it is asked to stop or halts.
     pub(crate) async fn run(mut self) -> Result<(), RunError> {
         let timer = clock::Timer::new().map_err(RunError::Timer)?;
         let mut timer = readable(timer).map_err(RunError::Timer)?;
@@ -227,7 +227,7 @@ impl Driver {
                 }
                 Effect::Disconnect { peer } => drop(self.swarm.disconnect(peer)),
                 Effect::Admit { peer } => {
-                    // False if the peer has disconnected already; that comes as an input.
+                    // False if the peer has disconnected already; the node gets a separate input for that.
                     let _admitted_or_gone = self.swarm.admit(peer);
                     self.services.on_admitted(&peer);
                 }
@@ -416,7 +416,7 @@ impl Driver {
         self.restart.begin();
     }
 
-    /// What happened, as a sentence.
+    /// Formats an event for the log.
     fn told(&self, event: &Event) -> String {
         if let Event::Protected { instance, standby: None, .. } = event
             && let Some(why) = self.node.unprotected(instance)

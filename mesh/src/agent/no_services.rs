@@ -1,4 +1,4 @@
-//! In the place of `services.rs`, for a program that wants only membership and topics.
+//! Replaces `services.rs` in a program that wants only membership and topics.
 //!
 //! The record of such a board tells the master to give it no service. A master of release 0.3.0 does not
 //! read that, so the board also refuses each start.

@@ -1,6 +1,7 @@
 //! Observation: the one place where the node's events become logs and streams.
 //!
-//! error = the operator must act; warn = degraded; info = a line worth a day; debug = a round.
+//! Log levels: error if the operator must act, warn if the mesh is degraded, info for notable changes, debug for protocol
+//! steps.
 
 #[cfg(feature = "net")]
 mod history;
@@ -28,11 +29,11 @@ use self::rate::Rate;
 pub const EVENTS_LAG_MAX: usize = 1024;
 /// Past events that are kept for later listeners.
 pub const EVENTS_KEPT: usize = 256;
-/// How many of them may be alike: about copies of one instance to one board, or about strangers.
+/// Maximum number of similar events among them: about copies of one instance to one board, or about non-members.
 const ALIKE_KEPT: usize = 8;
-/// So many copies in a row must have failed until `ps` says so: one may fail when a board restarts.
+/// `ps` reports failed copies after this many in a row. A single one may fail when a board restarts.
 const FAILURES_MIN: usize = 3;
-/// The last failure is over after this time: nobody has tried again.
+/// A failure without a further attempt is no longer shown after this time.
 const FAILURE_SHOWN_MS: u64 = 60_000;
 /// Messages of one topic that a slow subscriber may lag behind before it misses some.
 pub const TOPIC_LAG_MAX: usize = 64;
@@ -105,7 +106,7 @@ pub struct Events {
 pub enum Observed {
     /// Something happened.
     Event(Stamped),
-    /// The listener was too slow and missed so many events.
+    /// The listener was too slow and missed this many events.
     Lagged(u64),
 }
 
@@ -156,14 +157,13 @@ impl Observer {
         self.places.subscribe()
     }
 
-    /// Notes how often services have moved. Each new number tells the listeners to ask where theirs are.
-    /// Returns whether that is news.
+    /// Records the counter of service moves, and wakes the listeners if it has changed. Returns whether it has.
     pub(crate) fn moved(&self, moves: u64) -> bool {
         self.moves.send_if_modified(|known| std::mem::replace(known, moves) != moves)
     }
 
-    /// Tells everybody who listens. `text` is the event as a sentence. `is_routine`: the cause of the event
-    /// belongs to each planned move.
+    /// Sends an event to all listeners. `text` is the event as a sentence. `is_routine`: every planned move causes this
+    /// event.
     pub(crate) fn event(&self, event: Event, text: String, is_routine: bool) {
         match Kind::of(&event) {
             Some((kind, node)) => self.log_rarely(level(&event, is_routine), kind, node, &text),
@@ -174,7 +174,7 @@ impl Observer {
         }
         let stamped = Stamped { at_ms: unix_ms(), event, text };
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        // Some are so frequent that they would displace all others.
+        // Some events are so frequent that they would displace all others.
         let alike = |(_, old): &(u64, Stamped)| is_alike(&stamped.event, &old.event);
         if kept.iter().filter(|old| alike(old)).count() >= ALIKE_KEPT {
             kept.iter().position(alike).map(|oldest| kept.remove(oldest));
@@ -191,7 +191,7 @@ impl Observer {
         let _ = self.live.send(stamped);
     }
 
-    /// Tells the subscribers of a topic. `is_own`: this board has published the message.
+    /// Delivers a message to the subscribers of a topic. `is_own`: this board has published the message.
     pub(crate) fn published(&self, topic: &str, from: NodeId, body: &[u8], is_own: bool) {
         let topics = self.topics.lock().unwrap_or_else(PoisonError::into_inner);
         let published = Published { topic: Arc::from(topic), from, body: Arc::from(body) };
@@ -202,7 +202,7 @@ impl Observer {
         }
     }
 
-    /// Writes something that others can cause as often as they like, unless there were too many such lines.
+    /// Logs a line that a peer can trigger, within a rate limit.
     pub(crate) fn log_rarely(&self, level: Level, kind: Kind, node: NodeId, text: &str) {
         let mut rate = self.rate.lock().unwrap_or_else(PoisonError::into_inner);
         if rate.allows(kind, node, text, Instant::now()) {
@@ -210,7 +210,7 @@ impl Observer {
         }
     }
 
-    /// Writes the summaries of lines that were not written. Called now and then.
+    /// Logs summaries of the suppressed lines. Called periodically.
     pub(crate) fn sum_up(&self) {
         let mut rate = self.rate.lock().unwrap_or_else(PoisonError::into_inner);
         rate.summaries(Instant::now()).iter().for_each(|text| log(Level::WARN, text));
@@ -239,7 +239,7 @@ impl Watcher {
         &self.history
     }
 
-    /// The history and the last routine events as lines of JSON, and a stream that goes on right after them.
+    /// The history and the last routine events as lines of JSON, and a stream that continues right after them.
     #[cfg(any(feature = "control", all(feature = "net", test)))]
     pub(crate) fn all_and_subscribe(&self) -> (Vec<Arc<str>>, broadcast::Receiver<Arc<str>>) {
         // `event` keeps and sends under this lock.
@@ -255,7 +255,7 @@ impl Watcher {
         Events { live: live.subscribe() }
     }
 
-    /// The last events, and a stream that goes on right after them: none is missing, none comes twice.
+    /// The last events, and a stream that continues right after them: none is missing, none comes twice.
     pub(crate) fn kept_and_subscribe(&self) -> (Vec<Stamped>, Events) {
         // `event` keeps and sends under this lock.
         let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
@@ -267,7 +267,7 @@ impl Watcher {
         self.kept_and_subscribe().0
     }
 
-    /// The services whose copies have failed again and again lately, and why the last one did.
+    /// The services whose copies have failed repeatedly lately, and why the last one did.
     pub(crate) fn failing_copies(&self) -> BTreeMap<String, String> {
         let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         let mut failed: BTreeMap<&str, (usize, &str, u64)> = BTreeMap::new();
@@ -338,8 +338,7 @@ fn unix_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Whether both are about copies of one instance to one board, or about something that others can cause as often as they
-/// like.
+/// Whether both events are about copies of one instance to one board, or are of the same rate-limited kind.
 fn is_alike(new: &Event, old: &Event) -> bool {
     match (new, old) {
         (Event::Copied { instance, by, .. }, Event::Copied { instance: of, by: whom, .. }) => {
@@ -354,7 +353,7 @@ fn is_alike(new: &Event, old: &Event) -> bool {
     }
 }
 
-/// How much an event matters to whoever reads the log.
+/// The log level of an event.
 fn level(event: &Event, is_routine: bool) -> Level {
     match event {
         Event::Ended { .. } | Event::SteppedDown { .. } if is_routine => Level::INFO,

@@ -1,4 +1,4 @@
-//! The driver's side of paths: tells the swarm what the node knows, and the node what the swarm has found.
+//! Network paths: passes the node's member list to the swarm, and the swarm's findings to the node.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,13 +17,14 @@ use super::addresses::Interfaces;
 
 /// A plan reads all members, so it is made at most this often.
 const PLAN_INTERVAL: Duration = Duration::from_millis(100);
-/// Outside addresses stand behind so many own ones in the record: the first one is the host of services on the LAN.
+/// In the record, this many local addresses precede the external ones. The first address is the host of services on the
+/// LAN.
 const OWN_FIRST: usize = 2;
 
-/// See the module. Dropping it closes the ports of the tunnels.
+/// Keeps the swarm's plan of paths up to date. Dropping it closes the ports of the tunnels.
 pub(crate) struct Planner {
     pub(super) tunnels: Arc<Tunnels>,
-    /// If not empty, other boards are told these addresses instead of the listening ones.
+    /// If not empty, these addresses are announced instead of the listening ones.
     announce: Vec<String>,
     plan: Plan,
     planned: Instant,
@@ -77,7 +78,7 @@ impl Planner {
         read.ok()
     }
 
-    /// Looks at the network of this board. Returns what its record must say.
+    /// Inspects the network of this board. Returns the facts for its record.
     pub(super) fn survey(&mut self, swarm: &Swarm, interfaces: Interfaces) -> [Input; 2] {
         let seen = swarm.seen();
         let listening = interfaces.reachable(swarm.listen_addresses());

@@ -1,7 +1,7 @@
 //! What is wrong with the mesh, as one board sees it: the list behind `status` and `status --check`.
 //!
-//! A *problem* needs an operator. A *notice* is worth knowing: it was ordered, or is expected to pass. Faults with one cause
-//! are one entry, so the services that a dead board leaves without a standby stand in the entry of that board.
+//! A *problem* needs an operator. A *notice* is worth knowing: it was ordered, or is expected to pass. Faults with one
+//! cause are one entry, so the services that a dead board leaves without a standby appear in the entry of that board.
 //!
 //! This module is a pure function of the [`Facts`]. The codes are listed in docs/reference/status.md.
 
@@ -40,7 +40,7 @@ pub struct MeshProblem {
     /// What to do, for people. Empty if `text` says it, or if there is nothing to do.
     #[serde(default)]
     pub next: String,
-    /// The instances that suffer from it.
+    /// The affected instances.
     #[serde(default)]
     pub instances: Vec<String>,
     /// The other board that has reported it. None: the board that answers has found it.
@@ -48,7 +48,7 @@ pub struct MeshProblem {
     pub board: Option<String>,
 }
 
-/// A remark of this board about itself or about an instance, which its node does not have.
+/// A finding of the agent about this board or an instance. The node does not know it.
 #[derive(Clone, Debug)]
 pub(super) struct Remark {
     pub(super) code: &'static str,
@@ -64,7 +64,7 @@ pub(super) struct Examined {
     pub(super) remarks: Vec<Remark>,
 }
 
-/// All that the list is made of.
+/// The inputs from which the problems are computed.
 pub(super) struct Facts<'a> {
     pub(super) status: &'a StatusView<Reason>,
     pub(super) instances: &'a [Examined],
@@ -73,9 +73,9 @@ pub(super) struct Facts<'a> {
     pub(super) records: &'a BTreeMap<String, Record>,
     /// The faults of this board.
     pub(super) own: &'a [Remark],
-    /// The thresholds that are passed on this board.
+    /// The thresholds that are exceeded on this board.
     pub(super) passed: &'a [MeshProblem],
-    /// The packages whose rollout does not go on, and why.
+    /// The packages whose rollout has halted, and why.
     pub(super) halted: &'a BTreeMap<String, String>,
     pub(super) terms: &'a Terms,
 }
@@ -160,7 +160,7 @@ impl Facts<'_> {
             ViewReason::Halted(_) | ViewReason::Left => ("halted", true),
             ViewReason::RefusedBy(_, Refusal::DuplicateKey)
             | ViewReason::Refuses(_, Refusal::DuplicateKey) => ("duplicate-key", true),
-            // Any stranger can cause a refusal. One that keeps a member out shows as a board that is down.
+            // Any non-member can cause a refusal. One that keeps a member out shows as a board that is down.
             ViewReason::RefusedBy(..) | ViewReason::Refuses(..) => {
                 ("refused", self.status.view != ViewState::Whole)
             }
@@ -250,7 +250,8 @@ impl Facts<'_> {
         verdict.add(true, MeshProblem { instances: [down, exposed].concat(), ..problem });
     }
 
-    /// A lack of capacity. All else that a death would cost has its own entry, or follows from the number of boards.
+    /// Reports a lack of spare capacity. Other risks of a board failure have their own entries, or follow from the number
+    /// of boards.
     fn survival(&self, verdict: &mut Verdict) {
         let Reason::Survival(survival) = &self.status.survives_why else { return };
         let is_short_handed = self.status.down > 0 || !self.drained.is_empty();
@@ -272,7 +273,7 @@ impl Facts<'_> {
         format!("`{} {words}`", self.terms.hedgerow)
     }
 
-    /// The name of a board, or the beginning of its id if another board has that name. Commands take both.
+    /// The name of a board, or the prefix of its id if another board has that name. Commands take both.
     fn name_of(&self, board: &NodeView<Reason>) -> String {
         let namesakes = self.status.nodes.iter().filter(|it| it.name == board.name);
         match namesakes.filter(|it| it.board_state() != BoardState::Left).count() {
@@ -282,7 +283,7 @@ impl Facts<'_> {
     }
 }
 
-/// What the death of one board does to services.
+/// The effect of one board's failure on services.
 #[derive(Default, Debug)]
 struct Harm {
     down: Vec<String>,

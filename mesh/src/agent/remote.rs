@@ -1,4 +1,4 @@
-//! The target of [remote commands](crate::remote): it judges each request, and carries out its task.
+//! The target of [remote commands](crate::remote): it authorizes each request, and carries out its task.
 
 pub(crate) mod clients;
 #[cfg(feature = "net")]
@@ -48,17 +48,17 @@ use crate::remote::{CHUNK_BYTES_MAX, Channel, Stream};
 #[cfg(feature = "containers")]
 pub use crate::runtime::inside::{CopyDetails, ExecDetails};
 
-/// The driver's part. Its sessions end with it.
+/// The state of remote commands in the driver. Dropping it ends all sessions.
 pub(crate) struct Remote {
     pub(super) calls: mpsc::Receiver<Call>,
     client: Client,
     access: Access,
     sessions: JoinSet<()>,
-    /// The way to the control API, if this board has one.
+    /// The channel to the control API, if this board has one.
     control: Option<mpsc::Sender<Box<dyn Stream>>>,
     /// One for each connection of a client, so the swarm limits them.
     clients: JoinSet<()>,
-    /// Whether this is the second node of a gateway, which tells its status and does nothing else for an operator.
+    /// Whether this is the second node of a gateway, which reports its status and does nothing else for an operator.
     is_gateway: bool,
     #[cfg(feature = "control")]
     errands: Option<errands::Server>,
@@ -96,7 +96,7 @@ pub(super) struct Asked {
     by: By,
 }
 
-/// In whose name a request is given.
+/// The identity in whose name a request is made.
 #[derive(Clone)]
 enum By {
     Operator(Box<SignedRequest>),
@@ -113,7 +113,7 @@ impl Client {
     /// Opens a stream for one remote command. A [`Channel`] speaks over it.
     ///
     /// # Errors
-    /// Why the board cannot be reached, for users.
+    /// Why the board cannot be reached. The text is for users.
     pub async fn open_remote(&self, target: NodeId) -> Result<Box<dyn Stream>, String> {
         self.open_stream(target).await.map_err(|error| error.to_string())
     }
@@ -123,7 +123,7 @@ impl Client {
         self.call(|answer| Call::Open(target, answer)).await?
     }
 
-    /// Sends the streams of clients to `control` from here on. Each client has proven the key of an operator.
+    /// Sends the streams of clients to `control` from now on. Each client has proven the key of an operator.
     #[cfg(feature = "control")]
     pub(crate) async fn serve_clients(&self, control: mpsc::Sender<Box<dyn Stream>>) {
         // A node that has stopped has no clients.
@@ -153,7 +153,7 @@ impl Remote {
         }
     }
 
-    /// Serves a stranger that says that it is a client.
+    /// Serves a non-member that says that it is a client.
     pub(super) fn serve_client(&mut self, peer: NodeId, line: Line, node: &Node, swarm: &Swarm) {
         while self.clients.try_join_next().is_some() {}
         let visit = clients::Visit {
@@ -235,5 +235,5 @@ async fn open(swarm: &Swarm, target: NodeId) -> Result<Box<dyn Stream>, OpenErro
     }
 }
 
-/// The commands of all members at the same time. The swarm limits those of one member.
+/// Maximum number of concurrent commands from all members. The swarm limits the commands of each member.
 const SESSIONS_MAX: usize = 48;

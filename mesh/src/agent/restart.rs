@@ -14,7 +14,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// A swarm and its events.
 type Started = (Swarm, mpsc::Receiver<SwarmEvent>);
 
-/// See the module. Dropping it ends the attempts.
+/// A restart of the swarm. Dropping it ends the attempts.
 pub(super) struct Restart {
     config: SwarmConfig,
     task: JoinSet<Started>,

@@ -19,7 +19,7 @@ impl Client {
         Ok(self.tunnels().routes(name_of))
     }
 
-    /// Gives the pickers the free CPU of the boards that they ask for, until the node stops.
+    /// Gives the load balancers the free CPU of the boards that they ask for, until the node stops.
     #[cfg(feature = "net")]
     pub(super) async fn supply_free_cpu(self) {
         let cpu = self.tunnels().free_cpu();

@@ -1,6 +1,6 @@
 //! The driver's side of services: their runtime, their copies, their names on the LAN, and updates.
 //!
-//! A program without the feature `net` has `no_services.rs` in the place of this module.
+//! A program without the feature `net` has `no_services.rs` in place of this module.
 
 mod alerts;
 mod chronicle;
@@ -63,13 +63,13 @@ use crate::updates::{self, Program, Updates};
 /// The variable with the secret by which a job with `reads_all` proves itself.
 #[cfg(feature = "control")]
 pub(crate) const READER_TOKEN: &str = "READER_TOKEN";
-/// Questions about data that wait for the driver.
+/// Capacity of the queue of queries for the driver.
 const LOOKS_MAX: usize = 16;
 
 /// The stores of this board.
 pub(super) type Stores = StoreWorkers;
 
-/// What the program around a node gives to its services.
+/// The settings for services that the embedding program provides.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     /// The services that are part of this program.
@@ -82,7 +82,7 @@ pub(crate) struct Options {
     pub(crate) is_gateway: bool,
 }
 
-/// See the module.
+/// The part of the driver that runs and replicates services.
 pub(super) struct Services {
     workloads: Workloads,
     reported: mpsc::Receiver<Reported>,
@@ -97,7 +97,7 @@ pub(super) struct Services {
     metering: Metering,
     switches: broadcast::Sender<Switch>,
     telemetry: Arc<telemetry::Shared>,
-    /// The memory of other programs at the start, if this board tells it.
+    /// The memory of other programs at the start, if this board reports it.
     other_memory: Option<u64>,
     _names: Option<Names>,
     name_conflicts: Conflicts,
@@ -221,7 +221,7 @@ impl Services {
         self.duties.start(client);
     }
 
-    /// Waits for news. Nothing is lost if the future is dropped.
+    /// Waits for the next event. Nothing is lost if the future is dropped.
     pub(super) async fn next(&mut self) -> News {
         tokio::select! {
             biased;
@@ -358,7 +358,7 @@ impl Services {
         self.copies.on_admitted(peer);
     }
 
-    /// Serves a stream for states, logs, updates or parts of images.
+    /// Serves a stream for states, logs, updates or image blobs.
     pub(super) fn on_stream(&mut self, event: SwarmEvent) {
         match event {
             SwarmEvent::Bulk { peer, stream } => self.copies.on_stream(peer, stream),
@@ -384,7 +384,7 @@ impl Services {
         self.given.watch(node);
     }
 
-    /// Removes the images and mirrors that no service needs, and sets aside what had to wait. Called now and then.
+    /// Removes the images and mirrors that no service needs, and sets aside what had to wait. Called periodically.
     pub(super) fn tidy(&self, node: &Node) {
         self.sweeper.go_on(node);
         if let Some(newest) = node.directory().newest() {
@@ -440,7 +440,7 @@ pub(super) async fn open_stores(home: &Path) -> Result<(Stores, Held, Vec<Input>
         .map_err(|error| failed(io::Error::other(error)))
 }
 
-/// Where the supervisors of containers have their doors.
+/// The folder with the sockets of container supervisors.
 pub(super) fn supervisors(home: &Path) -> publish::Folders {
     let services = home.join(SERVICES);
     Box::new(move |instance| Some(services.join(instance).join(hedgerow_shim::view::CONTAINERS)))

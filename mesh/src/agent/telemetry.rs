@@ -1,6 +1,7 @@
 //! The telemetry of this board and of the others.
 //!
-//! Boards send no figures while nobody looks. A board that is asked asks the others, and shares their answers among its callers.
+//! Metrics are sent only on request. A board that gets a request queries the other boards, and shares their answers among
+//! its callers.
 
 #![cfg_attr(
     not(feature = "control"),
@@ -41,9 +42,9 @@ use crate::telemetry::{BoardTelemetry, Telemetry};
 const FRESH: Duration = Duration::from_millis(1800);
 /// An answer waits so long for a board that has died and is not suspected yet.
 const BOARD_WAIT: Duration = Duration::from_millis(900);
-/// After this time, a busy board answers with its sample before, so that the answer is in time.
+/// After this time, a busy board answers with its previous sample, so that the answer is in time.
 const SAMPLE_WAIT: Duration = Duration::from_millis(550);
-/// A slow board has so long for its answer. It is there for the next caller.
+/// The timeout for a slow board. A late answer is cached for the next caller.
 const ANSWER_WAIT: Duration = Duration::from_secs(6);
 /// The values of another board are stale at this age, if newer ones were asked for and have not come.
 const OVERDUE: Duration = Duration::from_secs(5);
@@ -90,7 +91,7 @@ pub(super) struct Shared {
 struct Known {
     /// With the time at which it was measured.
     report: Option<(Instant, Arc<Report>)>,
-    /// Why the last question has brought no report.
+    /// Why the last request has brought no report.
     failure: Option<String>,
     asked: Option<Instant>,
     is_asking: bool,
@@ -107,7 +108,7 @@ pub(super) enum Question {
 }
 
 impl Client {
-    /// The newest values of a board. None: it is no member.
+    /// The newest values of a board. None: it is not a member.
     ///
     /// For this board, that is the last sample, which is up to ten seconds old: the call measures nothing. Another board is asked at
     /// most once in about two seconds, and awaited for less than one.
@@ -126,7 +127,7 @@ impl Client {
         Some(self.known(&view).await.view(&view))
     }
 
-    /// The newest values of the whole mesh. Stale values are no part of the sums for services.
+    /// The newest values of the whole mesh. Stale values are not part of the sums for services.
     pub(crate) async fn telemetry(&self) -> Result<Telemetry, AskError> {
         self.telemetry_among(|_| true).await
     }
@@ -176,7 +177,7 @@ impl Client {
         }
         if known.send_if_modified(Known::begin_asking) {
             let (client, known) = (self.clone(), known.clone());
-            // The task goes on if this caller gives up.
+            // The task continues if this caller gives up.
             tokio::spawn(async move {
                 let report = client.report_of(board).await;
                 known.send_modify(|known| known.take(report));
@@ -196,7 +197,7 @@ impl Client {
         Ok(checked.await?)
     }
 
-    /// `sign_of_life` is the time in which the board must take the question.
+    /// `accept_timeout` is the time in which the board must accept the request.
     async fn ask_board<T: DeserializeOwned>(
         &self,
         board: NodeId,
@@ -293,7 +294,7 @@ impl Known {
     }
 }
 
-/// Waits for the question under way, until `wait` after its start. So a silent board does not delay every caller.
+/// Waits for the request in progress, until `wait` after its start. So a silent board does not delay every caller.
 async fn answered(known: &watch::Sender<Known>, wait: Duration) -> Known {
     let waited = known.borrow().asked.map_or(wait, |at| at.elapsed());
     let mut changes = known.subscribe();

@@ -95,7 +95,7 @@ const DATA: &str = "/v1/data";
 const UPDATES: &str = "/v1/updates";
 /// The largest request about updates, bytes: all metadata, quoted as JSON.
 const UPDATE_BYTES_MAX: usize = 3 * hedgerow_updates::METADATA_BYTES_MAX;
-/// The most streams of events at once, so that streams cannot use up all connections.
+/// The maximum number of streams of events at once, so that streams cannot use up all connections.
 const FOLLOWERS_MAX: usize = 16;
 
 #[derive(Clone)]

@@ -1,7 +1,7 @@
 //! Text in the encodings that editors write.
 //!
-//! Editors on Windows save as UTF-16, or put a mark before UTF-8: both say themselves what they are. Older
-//! encodings such as Latin-1 do not, so a guess could change a password in silence.
+//! Editors on Windows save as UTF-16, or put a byte order mark before UTF-8. Both can be detected. Older encodings such as
+//! Latin-1 cannot, and a wrong guess could silently change a password.
 
 /// The text of a file with these bytes, without a mark of its encoding. The error is the first line that is not UTF-8.
 pub(crate) fn text_of(bytes: &[u8]) -> Result<String, usize> {

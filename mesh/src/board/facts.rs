@@ -54,7 +54,7 @@ pub(crate) fn read(home: &Home, given: Hardware) -> Board {
     }
 }
 
-/// Tries how much of a container this board can keep.
+/// Probes which parts of a container's state this board can copy.
 #[cfg(feature = "containers")]
 fn containers_keep(home: &Home) -> Fidelity {
     use hedgerow_containers::memory::probe::{installed, probe};
@@ -71,7 +71,7 @@ pub(crate) fn memory_bytes(name: &str) -> u64 {
     bytes_in(&fs::read_to_string("/proc/meminfo").unwrap_or_default(), name).unwrap_or_default()
 }
 
-/// The figure of a line such as `MemTotal: 1024 kB` in a file of `/proc`.
+/// The value of a line such as `MemTotal: 1024 kB` in a file of `/proc`.
 pub(crate) fn bytes_in(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let kib = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
@@ -96,7 +96,7 @@ fn macs() -> List<[u8; 6], 4> {
         })
         .filter(|mac| *mac != [0; 6])
         .collect();
-    // The addresses from a maker come first. Those of virtual cards change, and must not push them out.
+    // Manufacturer addresses come first. The addresses of virtual interfaces change, and must not displace them.
     cards.sort_unstable_by_key(|mac| (mac[0] & 0b10, *mac));
     List::capped(cards)
 }

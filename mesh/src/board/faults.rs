@@ -29,7 +29,7 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// The sentence, and the command behind it.
+    /// The sentence, and the command after it.
     pub(crate) fn with_fix(self) -> String {
         match self.fix {
             Some(fix) => format!("{}: `{fix}`", self.text),

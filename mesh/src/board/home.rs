@@ -54,7 +54,7 @@ pub(crate) const UPDATES: &str = "updates";
 pub(crate) const SET_ASIDE: &str = "set-aside";
 /// The folder with the releases of the program itself.
 const PROGRAM: &str = "program";
-/// The folder that tells from which compose file each service came.
+/// The folder that records from which compose file each service came.
 pub(crate) const ORIGINS: &str = "compose";
 /// The folders of the node. Services must not see them, except for their own part. The name of each further folder
 /// begins with [`RESERVED`](hedgerow_sys::files::RESERVED), so that this release hides it, too.
@@ -114,9 +114,9 @@ pub enum HomeError {
     Io {
         /// `read`, `write`, ….
         what: &'static str,
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// Another node runs here.
@@ -139,7 +139,7 @@ pub enum HomeError {
         "the journal in {0} is missing or belongs to another board. What this board promised is lost with it, so its key must not be used again: move the data folder away and join again with a ticket"
     )]
     LostJournal(PathBuf),
-    /// The folder was on a disk, and a reboot now sets it back.
+    /// The folder was on a disk, but a reboot would now discard its changes.
     #[error(
         "a reboot resets {0} (tmpfs or overlay), but this board votes or keeps a state, and would forget what it has promised. Put the folder on a disk again, or begin with an empty folder and a ticket file"
     )]

@@ -46,8 +46,8 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Hands a record over. The driver must tell the returned answers to the node first. There are none while
-    /// the worker runs. If it has ended, they are its last answers, and say what is wrong with the disk.
+    /// Queues a record. The driver must pass the returned answers to the node first. There are none while the worker runs.
+    /// If it has ended, they are its last answers, and say what is wrong with the disk.
     pub(crate) fn persist(&mut self, op: OpId, record: Record) -> Vec<Persisted> {
         let gone = match self.records.try_send((op, record)) {
             Ok(()) => return Vec::new(),
@@ -77,15 +77,15 @@ pub enum JournalError {
     Io {
         /// `read`, `write`, ….
         what: &'static str,
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// The content is damaged or of another version.
     #[error("{path}: {source}")]
     Scan {
-        /// Which file.
+        /// The file.
         path: PathBuf,
         /// What is wrong.
         source: ScanError,

@@ -1,9 +1,8 @@
 //! The operator of a data folder: the one signer of orders.
 //!
-//! The operator's key is in `operator.key`. `operator.credential` proves that this key may give orders: it
-//! has the chain of signatures from the root key over a ticket to this key. Founding a mesh writes both, and so does
-//! joining with a ticket of the role operator. So you can keep the root key offline. The credential is no
-//! secret, and useless without the key.
+//! The operator's key is in `operator.key`. `operator.credential` proves that this key may give orders: it has the chain of
+//! signatures from the root key over a ticket to this key. Founding a mesh writes both, and so does joining with a ticket
+//! of the role operator. So you can keep the root key offline. The credential is not a secret, and useless without the key.
 
 use std::path::PathBuf;
 use std::{fs, io};
@@ -123,7 +122,7 @@ impl std::fmt::Debug for Operator {
     }
 }
 
-/// The nonce of an order that is like no other.
+/// A nonce that makes an order unique.
 pub(crate) fn random_nonce() -> [u8; 16] {
     let seed = random_seed();
     std::array::from_fn(|index| seed[index])

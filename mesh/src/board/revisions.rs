@@ -1,8 +1,8 @@
 //! The revisions that this board keeps: what operators have ordered for a service, with its files and its secrets.
 //!
-//! An operator signs each revision, so a board can store it and pass it on, but cannot change it. A board reads only the [`Head`].
-//! Each revision is one file, `SERVICE/NUMBER-DIGEST-ID`, that never changes. It is encrypted with a key that the key of
-//! the board gives, so a search of the disk finds no password. All functions block.
+//! An operator signs each revision, so a board can store it and pass it on, but cannot change it. A board reads only the
+//! [`Head`]. Each revision is one file, `SERVICE/NUMBER-DIGEST-ID`, that never changes. It is encrypted with a key derived
+//! from the board's key, so a search of the disk finds no password. All functions block.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -45,7 +45,7 @@ struct Seal {
     signature: Signature,
 }
 
-/// The fields of a revision by which a board files it.
+/// The fields of a revision by which a board indexes it.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Head {
     service: String,
@@ -54,7 +54,7 @@ pub(crate) struct Head {
     is_everywhere: bool,
 }
 
-/// The question of `Verb::GetRevisions`.
+/// The request of `Verb::GetRevisions`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Wanted {
@@ -72,7 +72,7 @@ pub(crate) struct Held {
     pub(crate) revisions: Vec<Sealed>,
     /// All revocations. They also count for the revisions of other boards.
     pub(crate) revoked: Vec<Revoked>,
-    /// The present order and the key for its secrets, see [`to_text`].
+    /// The current order and the key for its secrets, see [`to_text`].
     pub(crate) order: Option<String>,
     /// The specification of a service that runs everywhere. No signature comes with it.
     pub(crate) everywhere: Option<serde_json::Value>,
@@ -106,7 +106,7 @@ impl Sealed {
         serde_json::from_str(&self.body).ok().filter(|head: &Head| head.service == service)
     }
 
-    /// All that a revocation can name to end the right of the signer.
+    /// The ids whose revocation would invalidate the signer.
     #[cfg(feature = "orders")]
     pub(crate) fn ended_by(&self) -> Option<Vec<Revoked>> {
         let Seal { signer, credential, .. } = from_text(&self.seal)?;

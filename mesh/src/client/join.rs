@@ -1,4 +1,4 @@
-//! Makes a folder that of a client.
+//! Sets a folder up for a client.
 
 use std::fs;
 use std::path::Path;

@@ -77,7 +77,7 @@ impl Profile {
     /// Reads the folder of a client.
     ///
     /// # Errors
-    /// It is none, or its file is damaged.
+    /// The folder is not a client's folder, or its file is damaged.
     pub fn read(home: &Path) -> Result<Self, Error> {
         let path = home.join(FILE);
         let bytes = fs::read(&path).map_err(|error| Error::file("read", &path, error))?;
@@ -127,7 +127,7 @@ impl Profile {
         }
     }
 
-    /// Takes the list of the gateway, which was reached as `reached`. Returns the gateway under its present name.
+    /// Takes the list of the gateway, which was reached as `reached`. Returns the gateway under its current name.
     pub(super) fn learn(&mut self, reached: &Contact, welcome: &Welcome, prefer: bool) -> Contact {
         let (before, mut gateway) = (self.clone(), reached.clone());
         let told = |node: NodeId| welcome.boards.iter().find(|it| it.node == node);
@@ -166,7 +166,7 @@ impl Profile {
         self.boards = List::capped(boards);
     }
 
-    /// Commands run at the same time, so each one has a draft of its own.
+    /// Commands run at the same time, so each one has a temporary file of its own.
     pub(super) fn write(&self) -> Result<(), Error> {
         let path = self.home.join(FILE);
         let draft = self.home.join(format!("client-{}.json", std::process::id()));

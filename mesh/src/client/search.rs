@@ -22,34 +22,35 @@ use super::{Contact, Error, Profile, Wishes};
 use crate::agent::remote::clients::{Verdict, Welcome, challenge};
 use crate::board::operator::Operator;
 
-/// The last gateway is dialled alone for so long. Successive commands should see the mesh from one board.
+/// The last gateway is dialled alone for this long. Successive commands should see the mesh from one board.
 const HEAD_START: Duration = Duration::from_millis(120);
-/// So many further boards are dialled at once, with this pause.
+/// This many further boards are dialled at once, with this pause.
 const WAVE: usize = 4;
 const WAVE_PAUSE: Duration = Duration::from_millis(250);
-/// After a board that is cut off has answered, the others get at least so long.
+/// After a board that is cut off has answered, the others get at least this long.
 const BETTER_WAIT: Duration = Duration::from_millis(150);
-/// After a refusal of the operator, the others get so long: the clock of one board may be wrong.
+/// After a refusal of the operator, the others get this long: the clock of one board may be wrong.
 const REFUSED_WAIT: Duration = Duration::from_secs(1);
-/// The client looks on the LAN after this time, and at least until the second one.
+/// The search on the LAN starts after this time, and lasts at least until `LAN_UNTIL`.
 const LAN_AFTER: Duration = Duration::from_millis(500);
 const LAN_UNTIL: Duration = Duration::from_secs(3);
-/// The most addresses from the LAN that are dialled.
+/// The maximum number of addresses from the LAN that are dialled.
 const DISCOVERED_MAX: usize = 64;
 const SEARCH_MAX: Duration = Duration::from_secs(7);
-/// With a federation, each board is dialled directly for so long first. If the federation fails, the dial gets the second time more.
+/// With a federation, each board is dialled directly for this long first. If the federation fails, the dial gets
+/// `DIRECT_WAIT` more.
 const DIRECT_HEAD_START: Duration = Duration::from_millis(300);
 const DIRECT_WAIT: Duration = Duration::from_secs(3);
-/// The search is so much longer then: the federation may have to find its own gateway.
+/// The extra search time with a federation, which may have to find its own gateway.
 const DETOUR_MAX: Duration = Duration::from_secs(6);
 /// The largest message of a board before the session, bytes.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
-/// The most boards that an error lists.
+/// The maximum number of boards that an error lists.
 const LISTED_MAX: usize = 8;
 
 /// A board that serves the client.
 pub(super) struct Found {
-    /// With the one address that has led there, unless the federation has.
+    /// Has only the address that worked, unless the connection goes through the federation.
     pub(super) board: Contact,
     pub(super) line: Line,
     pub(super) welcome: Welcome,

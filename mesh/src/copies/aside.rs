@@ -30,7 +30,7 @@ use crate::board::home::{SERVICES, SET_ASIDE};
 
 /// The folder that a file system has at its top. No capture reads it, and no restore replaces it.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
-/// The name of a note.
+/// The file name of a note, which holds the metadata of an entry.
 const NOTE: &str = ".note.json";
 /// No valid note is longer.
 const NOTE_BYTES_MAX: u64 = 16 << 10;
@@ -149,7 +149,7 @@ impl Aside {
         let mut names = from.list()?.collect::<io::Result<Vec<_>>>()?;
         names.retain(|name| name != LOST_AND_FOUND);
         let mut draft = self.draft(FILES, why)?;
-        // A new `lost+found` would keep programs away that want to begin in an empty folder.
+        // A new `lost+found` would break programs that require an empty folder.
         let on_its_disk = from.folder(LOST_AND_FOUND).and_then(|holder| {
             let there = draft.point_to(&holder)?;
             holder.make_folders(there, PRIVATE)
@@ -181,7 +181,7 @@ impl Aside {
         Ok(draft.keep().sync()?)
     }
 
-    /// Copies the entries that lie in `holder` to their notes, so that `holder` can go.
+    /// Copies the entries that lie in `holder` to their notes, so that `holder` can be removed.
     pub(crate) fn bring_from(&self, holder: &Folder) -> io::Result<()> {
         let place = path_of(holder)?;
         for mut entry in self.entries() {
@@ -329,7 +329,7 @@ impl Entry {
 
     fn holder(&self) -> io::Result<Folder> {
         match &self.note.outside {
-            // A service may have put a link on the way.
+            // A service may have put a link in the path.
             Some(path) => Folder::open("/")?.folder(path.strip_prefix("/").unwrap_or(path)),
             None => Folder::open(&self.folder),
         }
@@ -356,7 +356,7 @@ pub(crate) fn entries(home: &Path) -> Vec<Entry> {
     found
 }
 
-/// Whether `path` is the real state folder of a service, contains it, or lies in it. `lost+found` is no part of a state.
+/// Whether `path` is the real state folder of a service, contains it, or lies in it. `lost+found` is not part of a state.
 fn touches_state(home: &Path, path: &Path) -> bool {
     let real = |path: &Path| Way::of(path).map_or_else(|_| path.to_owned(), |way| way.real);
     let (services, path) = (home.join(SERVICES), real(path));
@@ -378,7 +378,7 @@ fn disk_of(folder: &Folder) -> io::Result<u64> {
     }
 }
 
-/// The present path of a folder, without links.
+/// The current path of a folder, without links.
 fn path_of(folder: &Folder) -> io::Result<PathBuf> {
     #[expect(clippy::disallowed_methods, reason = "the path names a descriptor of this process")]
     std::fs::read_link(folder.proc_path())

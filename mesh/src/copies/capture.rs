@@ -1,10 +1,10 @@
-//! One capture of an ordinary folder: read it while the service runs, freeze the service, read again what may have
-//! changed, let the service go on, and only then wait for the disk.
+//! One capture of an ordinary folder: read it while the service runs, freeze the service, read again what may have changed,
+//! let the service continue, and only then wait for the disk.
 //!
-//! New chunks go to a file meanwhile, but nothing is synced before the service runs again. The service's own
-//! thread takes no part, since it must go on passing on extensions of the lease.
+//! New chunks go to a file meanwhile, but nothing is synced before the service runs again. The service's own thread takes
+//! no part, since it must continue passing on extensions of the lease.
 //!
-//! A folder that [rests](TrackedFolder::rest) needs none of this, and its service is not frozen.
+//! A folder that [is idle](TrackedFolder::rest) needs none of this, and its service is not frozen.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -49,7 +49,7 @@ pub(crate) trait Freezer {
     /// Returns when the service is paused; `None` if it was not running.
     ///
     /// # Errors
-    /// Why the service runs on, for users.
+    /// Why the service runs on. The text is for users.
     fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, FreezeError>;
 }
 
@@ -59,14 +59,14 @@ pub(crate) trait Frozen {
     fn still(&self) -> bool;
     /// Whether the service is to stay frozen after its last capture.
     fn stays(&self) -> bool;
-    /// Lets the service go on.
+    /// Lets the service continue.
     fn thaw(&self);
 }
 
 /// Why a service runs on although a capture needs it frozen.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FreezeError {
-    /// This is no fault: the next capture follows soon.
+    /// This is not a fault: the next capture follows soon.
     #[error("it is being started")]
     BeingStarted,
     #[error("it is busy with other orders")]
@@ -213,7 +213,7 @@ fn by_reading(
     let began = Instant::now();
     let ready = look(folder, &mut draft, freezer, false);
     let raised = Raised::begin();
-    // From here on every error leaves chunks behind that were never stored.
+    // After this point, every error leaves chunks behind that were never stored.
     let frozen = ready.and_then(|()| freezer.freeze().map_err(CaptureFailure::NotFrozen));
     let frozen = frozen.inspect_err(|_| folder.doubt())?;
     let since = Instant::now();

@@ -1,4 +1,4 @@
-//! The effort with which this board packs deltas: one governor for each copy that it feeds, and the words for `status`.
+//! The compression effort for deltas: one governor for each receiver, and its description for `status`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

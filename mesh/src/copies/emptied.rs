@@ -16,13 +16,13 @@ use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
 
 /// The name of the note, beside the states of the service.
 const NOTE: &str = "full-state";
-/// A state with so many files or bytes has something to lose.
+/// Only a state with at least this many files or bytes is protected.
 const FILES_MIN: u64 = 20;
 const BYTES_MIN: u64 = 16 << 20;
-/// Files that hold less than this together may come and go.
+/// A loss of files that hold fewer bytes in total is ignored.
 const BYTES_OF_NOTE: u64 = 4096;
 
-/// How much a state holds.
+/// The size of a state, in files and bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Weight {
     files: u64,
@@ -52,7 +52,7 @@ impl Weight {
         self.files * 10 >= other.files * 9 && self.bytes * 10 >= other.bytes * 9
     }
 
-    /// Whether a state with this weight lost most of it, if `now` is left.
+    /// Whether most of this state is lost if only `now` is left.
     fn lost_most(self, now: Self) -> bool {
         let files = self.files >= FILES_MIN && now.files * 10 < self.files;
         let bytes = self.bytes >= BYTES_MIN && now.bytes * 10 < self.bytes;
@@ -82,7 +82,7 @@ impl StoreWorker {
             kept = None;
         }
         let Some((full, had)) = before.filter(|(_, had)| had.lost_most(now)) else { return Ok(()) };
-        // What a service writes after it has lost everything is no replacement for that.
+        // What a service writes after it has lost everything is not a replacement for that.
         if let Some(kept) = kept.filter(|kept| !had.equals(kept.had))
             && self.complete()?.contains(&kept.id)
         {
@@ -115,7 +115,7 @@ fn read(store: &Path) -> Option<FullState> {
     serde_json::from_slice(&fs::read(store.join(NOTE)).ok()?).ok()
 }
 
-/// What to tell the operator about the service whose states are in `store`. `runs_here`: this board can restore it.
+/// The message for the operator about the service whose states are in `store`. `runs_here`: this board can restore it.
 pub(crate) fn told(store: &Path, service: &str, runs_here: bool) -> Option<String> {
     let FullState { id, had, left } = read(store)?;
     let amount =

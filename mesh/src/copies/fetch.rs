@@ -36,7 +36,7 @@ use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, StoreWor
 
 /// Streams to one peer. The peer accepts no more.
 const STREAMS_MAX: usize = 2;
-/// How often an answer is tried for. A stream may have been closed, or the peer may still hold an old one.
+/// Maximum attempts to get an answer. A stream may have been closed, or the peer may still hold an old one.
 const ATTEMPTS: u32 = 4;
 /// The pause before the second attempt on a new stream; it doubles.
 const AGAIN: Duration = Duration::from_millis(50);
@@ -44,7 +44,7 @@ const AGAIN: Duration = Duration::from_millis(50);
 const REUSED_WAIT: Duration = Duration::from_millis(1500);
 /// How often a peer may say that it is still packing.
 const WAITS_MAX: u32 = 1200;
-/// After so many bytes, the sender is told that they were consumed.
+/// The sender gets flow-control credit each time this many bytes are consumed.
 const CREDIT_EVERY: u64 = 16 << 10;
 /// Bytes read from a stream at once.
 const READ_BYTES: usize = 16 << 10;
@@ -189,9 +189,8 @@ impl Fetcher {
         fetched
     }
 
-    /// The peer has connected again. Older streams may lead to an earlier process of it, and their answers
-    /// would be waited for ([`REUSED_WAIT`], [`SILENCE_MAX`]). Transfers that are under way ask again, but
-    /// only for the missing rest.
+    /// The peer has connected again. Older streams may lead to an earlier process of it, and their answers would be waited
+    /// for ([`REUSED_WAIT`], [`SILENCE_MAX`]). Transfers that are in progress ask again, but only for the missing rest.
     pub(super) fn begin_anew(&self, peer: &NodeId) {
         let by_peer = self.by_peer.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(streams) = by_peer.get(peer) {
@@ -334,7 +333,7 @@ impl Channel {
         Err(WireError::Silent)
     }
 
-    /// Receives so many bytes of the transfer. The buffer grows by what arrives, not by what was announced.
+    /// Receives this many bytes of the transfer. The buffer grows by what arrives, not by what was announced.
     pub(crate) async fn take(&mut self, bytes: usize) -> Result<Vec<u8>, WireError> {
         let mut taken = Vec::new();
         let mut piece = vec![0; READ_BYTES];

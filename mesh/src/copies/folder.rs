@@ -72,15 +72,15 @@ pub(crate) enum FolderError {
     /// A file operation failed.
     #[error("{path}: {source}")]
     Io {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// The folder is not the one in which the service ran.
     #[error("{0}")]
     Missing(String),
-    /// A link on the way to the folder is not followed.
+    /// A link in the path to the folder is not followed.
     #[error(transparent)]
     Link(#[from] links::LinkError),
     /// The folder is not there for a start that is still to come.
@@ -89,24 +89,24 @@ pub(crate) enum FolderError {
     /// The folder is a link to this path, whose parent is missing.
     #[error("its state folder is a link to {}, and its disk is missing", .0.display())]
     BrokenLink(PathBuf),
-    /// Files that must not be lost are in the way.
+    /// The folder has files that must be kept, and they could not be set aside.
     #[error("the files in {} cannot be set aside: {source}", path.display())]
     SetAside {
         /// The state folder.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// The state is not in the store, or cannot be read.
     #[error(transparent)]
     StoreWorker(#[from] StoreWorkerError),
-    /// A snapshot is in the way.
+    /// A snapshot could not be replaced.
     #[error(transparent)]
     Snapshot(#[from] NoSnapshot),
     /// The state could not be put in place.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The changes behind the state could not be applied.
+    /// The logged changes after the state could not be applied.
     #[error(
         "its write log cannot be replayed: {0}; `hedgerow restore` starts it from a state without the newest writes"
     )]
@@ -144,7 +144,7 @@ pub(crate) fn begin(
             {
                 return Ok(Begun::Missing(why));
             }
-            // The state would fill the card, and be hidden when the disk is back.
+            // The state would fill the SD card, and be hidden when the disk is back.
             Fit::Missing(why) => return Err(FolderError::Missing(why)),
             Fit::Empty(why) if begun.is_some() && had_files(worker)? => {
                 return Ok(Begun::Missing(why));
@@ -196,12 +196,12 @@ pub(crate) fn begin(
     finish(service, state, epoch)
 }
 
-/// Lets the folder of a stopped service count after a reboot, as its next start would. Then it can be captured.
+/// Accepts the folder of a stopped service after a reboot, as its next start would. Then the folder can be captured.
 pub(crate) fn adopt_after_reboot(worker: &mut StoreWorker, epoch: Epoch) {
     let service = worker.service.clone();
     let mark = Mark::read(&service).ok().flatten();
     if let Some(mark) = mark.filter(|mark| mark.epoch == epoch && mark.lost_power()) {
-        // The capture tells if the folder is not there.
+        // The capture reports a missing folder.
         let _ = begin(worker, &service, &mark.state, epoch, Begin::GoOn { after_power_cut: None });
     }
 }
@@ -213,7 +213,7 @@ fn finish(service: &Path, state: &str, epoch: Epoch) -> Result<Begun, FolderErro
     Ok(Begun::Ready)
 }
 
-/// Checks the links on the way to the state folder, and mounts its snapshots. Returns why the service must wait.
+/// Checks the links in the path to the state folder, and mounts its snapshots. Returns why the service must wait.
 fn reach(
     worker: &mut StoreWorker,
     service: &Path,

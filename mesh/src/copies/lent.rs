@@ -1,4 +1,4 @@
-//! A state of a store that somebody reads, and that stays for as long (rule `lent-states-stay`).
+//! Pins a state, so that its store keeps it while it is read (rule `lent-states-stay`).
 
 use std::sync::{Arc, Weak};
 
@@ -19,7 +19,7 @@ pub(crate) struct Pin(#[expect(dead_code, reason = "the store watches it")] Arc<
 #[derive(Debug, Default)]
 pub(super) struct Pins(Vec<(CheckpointId, Weak<()>)>);
 
-/// A state that can be read.
+/// A pinned state that can be read.
 #[derive(Debug)]
 pub(crate) struct Lent {
     pub(crate) manifest: SealedManifest,
@@ -43,7 +43,7 @@ impl Pins {
 }
 
 impl StoreWorker {
-    /// Lends a state, or the one with the highest name. None: it is not here. `queue` leads to this store.
+    /// Pins a state, or the one with the highest name. None: it is not here. `queue` leads to this store.
     pub(crate) fn lend(
         &mut self,
         wanted: Option<CheckpointId>,

@@ -1,4 +1,4 @@
-//! The write log on its way from the file server of a service to the boards that could take the service over.
+//! Replicates the write log from the file server of a service to the boards that could take the service over.
 //!
 //! ```text
 //!                 active                                            target
@@ -7,8 +7,8 @@
 //!      └────────── ledger ◀──────┘
 //! ```
 //!
-//! No fsync passes through the node. The node only says which boards an fsync needs, and is told how far they are behind. See
-//! `docs/design/fsync.md`.
+//! No fsync passes through the node. The node only says which boards an fsync needs, and learns how far they are behind.
+//! See `docs/design/fsync.md`.
 
 mod feed;
 mod inbox;

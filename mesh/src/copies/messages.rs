@@ -53,7 +53,7 @@ pub(super) const HELD_MAX: usize = 16;
 const MESSAGE_BYTES_MAX: usize = MISSING_BYTES_MAX + 256;
 /// One bit for each segment.
 pub(super) const MISSING_BYTES_MAX: usize = SEGMENTS_MAX / 8;
-/// A peer that is silent for so long during a transfer is gone.
+/// A peer that is silent for this long during a transfer is gone.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// A message from the board that wants a state.
@@ -61,11 +61,11 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
 pub(crate) enum Request {
     /// Asks for this state.
     Want(Box<Want>),
-    /// So many bytes of this transfer were consumed.
+    /// This many bytes of this transfer were consumed.
     Consumed(u64),
     /// The segments of the header's list that are to be sent: bit `n % 8` of byte `n / 8`.
     Missing(Blob<MISSING_BYTES_MAX>),
-    /// The receiver has so many chunks of this delta from earlier attempts.
+    /// The receiver has this many chunks of this delta from earlier attempts.
     Done(u32),
 }
 

@@ -1,6 +1,6 @@
 //! A standby's plain folder with a recent, large state of a service that has the write log. A takeover then writes only what is newer.
 //!
-//! The mirror proves nothing: a state counts when it is in the store. So its updates are not synced before a takeover, and
+//! The mirror is only a cache: a state counts when it is in the store. So its updates are not synced before a takeover, and
 //! only the process that has written it trusts it.
 
 #![warn(clippy::disallowed_methods)]
@@ -72,7 +72,7 @@ impl StoreWorker {
         let (stop, store) = (Arc::new(AtomicBool::new(false)), self.folder().to_owned());
         let stopped = stop.clone();
         let write = move || {
-            // The store goes on changing meanwhile.
+            // The store continues changing meanwhile.
             let packs = Store::open_to_read(&store)?;
             let chunks = UntilStopped(&packs.chunks(STATES), &stopped);
             write(from.as_ref(), &to, &chunks, &store.join(NAME)).map(|()| to)
@@ -85,7 +85,7 @@ impl StoreWorker {
     /// Waits for the thread, and returns the state that the mirror holds.
     fn mirrored(&mut self) -> Option<SealedManifest> {
         let Mirror { stop, thread } = self.mirror.take()?;
-        // A panic was printed.
+        // The panic hook has already printed the panic.
         let written = thread.join().ok()?;
         let failed = |error: &MirrorError| {
             if !stop.load(Ordering::Acquire) {

@@ -37,9 +37,9 @@ use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, StoreWor
 pub(super) const SERVED_MAX: usize = 8;
 /// How long a stream may wait for the next request.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
-/// While a transfer is packed, the other side is told this often that this side is alive.
+/// The interval of keep-alive messages while a transfer is packed.
 const WAIT_EVERY: Duration = Duration::from_millis(500);
-/// Bytes written at once. A heartbeat may always have to wait for so many.
+/// Bytes written at once. A heartbeat may always have to wait for this many.
 const PIECE_BYTES: usize = 16 << 10;
 
 /// Why a request is refused. The peer gets the text.
@@ -241,7 +241,7 @@ pub(crate) async fn credited(
     Ok(())
 }
 
-/// Sends bytes piece by piece, each as soon as there is room for it.
+/// Sends bytes piece by piece, each as soon as the window allows.
 pub(crate) async fn paced(
     outgoing: &mut Outgoing,
     pace: &Mutex<&mut Pace>,
@@ -263,7 +263,7 @@ fn locked<'a, 'p>(pace: &'a Mutex<&'p mut Pace>) -> MutexGuard<'a, &'p mut Pace>
     pace.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Waits for `work`, and tells the peer so.
+/// Waits for `work`, and sends keep-alive messages to the peer meanwhile.
 async fn while_waiting<T>(
     outgoing: &mut Outgoing,
     work: impl Future<Output = T>,

@@ -45,16 +45,16 @@ use crate::hosted;
 
 const IMAGE: &str = ".hedgerow-image";
 const FOLDER: &str = ".hedgerow-snapshots";
-/// A link that is about to get its place; then what was there.
+/// The temporary name of a new link. After the exchange, it names the replaced entry.
 const NEXT_LINK: &str = ".hedgerow-link";
 /// An ordinary folder that is about to take the place of the link.
 const PLAIN: &str = ".hedgerow-plain";
 /// The beginning of the names of folders that are being removed.
 const OLD: &str = ".hedgerow-old-";
-/// A program may become another user by itself, and must then pass. Only the service sees the folder.
+/// A program may become another user by itself, and must then be able to enter. Only the service sees the folder.
 const OPEN: u32 = 0o755;
 
-/// An image has so much more room than its state needs, bytes.
+/// The free space in an image beyond what its state needs, bytes.
 const ROOM_BYTES: u64 = 64 << 20;
 
 /// The snapshots of one service.
@@ -90,9 +90,9 @@ pub(crate) enum NoSnapshot {
     /// A link or a folder could not be made.
     #[error("{path}: {source}", path = path.display())]
     Io {
-        /// Which.
+        /// The path.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the operating system.
         source: io::Error,
     },
 }
@@ -149,7 +149,7 @@ impl StateSnapshots {
         Self::at(service, image).map(Some)
     }
 
-    /// Finds the snapshots of a service, or makes room for some.
+    /// Finds the snapshots of a service, or creates the storage for them.
     fn make(service: &Path) -> Result<Self, NoSnapshot> {
         if let Some(found) = Self::find(service)? {
             return Ok(found);
@@ -204,7 +204,7 @@ impl StateSnapshots {
             return Ok(());
         }
         if self.newest.is_none() {
-            // Nothing can be told about these, and the state needs their space.
+            // The content of these snapshots is unknown, and the state needs their space.
             self.all.keep(&[])?;
         }
         if let Some(image) = &self.image {
@@ -254,7 +254,7 @@ impl StateSnapshots {
 
     /// Gives the service an empty folder, and lets `link` lead to it.
     fn begin_empty(&mut self, link: &Path) -> Result<(), NoSnapshot> {
-        // What an earlier service has left, and its operator has removed the link to.
+        // Data of an earlier service, whose link an operator has removed.
         subvolume::delete(&self.all.live())?;
         self.all.begin_empty()?;
         self.give_room();
@@ -339,7 +339,7 @@ fn unmount_service(service: &Path) -> Result<(), BtrfsError> {
     Image::close(&service.join(IMAGE), &service.join(FOLDER))
 }
 
-/// The bytes of `to` that are not in `from`, with something for each entry and each chunk.
+/// The bytes of `to` that are not in `from`, plus an overhead for each entry and each chunk.
 fn new_bytes(from: Option<&SealedManifest>, to: &SealedManifest) -> u64 {
     const RECORD_BYTES: u64 = 512;
     let known: BTreeSet<_> = from.iter().flat_map(|from| from.chunks()).map(|(id, _)| id).collect();
@@ -375,7 +375,7 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Calls `act` with the folder that holds `path`, and the name in it. The links on the way there were checked.
+/// Calls `act` with the folder that holds `path`, and the name in it. The links in that path were checked.
 fn at<T>(path: &Path, act: impl FnOnce(&Folder, &Path) -> io::Result<T>) -> io::Result<T> {
     let name = Path::new(path.file_name().unwrap_or_default());
     act(&Folder::open(path.parent().unwrap_or(path))?, name)

@@ -1,8 +1,7 @@
 //! The segments for an older board, ready to be sent: in memory if it is small, else in a file without a name.
 //!
-//! Packing runs in one go on the store's thread, but sending takes as long as the network needs. In between,
-//! the transfer is stored here. So later changes of the store cannot break it, and the store does not wait
-//! for the network.
+//! Packing runs in one step on the store's thread, but sending takes as long as the network needs. In between, the
+//! transfer is stored here. So later changes of the store cannot break it, and the store does not wait for the network.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;

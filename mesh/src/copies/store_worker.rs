@@ -1,7 +1,7 @@
 //! The stores of this board: one for each instance, and each with its own thread.
 //!
-//! Only its own thread uses a store, for one job after another. So captures, packing, the end of a fetch and
-//! the removal of old states never meet. And a slow disk job delays neither another instance nor the driver.
+//! Only its own thread uses a store, for one job after another. So captures, packing, the end of a fetch and the removal of
+//! old states never overlap. And a slow disk job delays neither another instance nor the driver.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -49,7 +49,7 @@ const LOCK_WAIT: Duration = Duration::from_secs(10);
 const FREE_BYTES_MIN: u64 = 100 << 20;
 /// … but on a small disk, only this part of it must be free.
 const FREE_PART_MIN: u64 = 10;
-/// How often the node is told that the disk is still nearly full.
+/// The interval between two reports to the node that the disk is nearly full.
 const ROOM_AGAIN: Duration = Duration::from_secs(5);
 
 type Job = Box<dyn FnOnce(&mut StoreWorker) + Send>;
@@ -61,9 +61,9 @@ pub(crate) enum StoreWorkerError {
     /// A folder could not be created, read or moved.
     #[error("{path}: {source}; check the disk")]
     Io {
-        /// Which.
+        /// The path.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// The store reports an error.
@@ -86,7 +86,7 @@ pub(crate) struct StoreWorkers {
     tells: Tells,
 }
 
-/// The channel on which the node is told about unreadable states, once there is one.
+/// The channel for reports to the node, such as unreadable states. It is set after the start.
 type Tells = Arc<OnceLock<mpsc::WeakSender<Input>>>;
 
 /// The queue of jobs for one store.
@@ -110,7 +110,7 @@ pub(crate) struct StoreWorker {
     pub(crate) engine: Engine,
     /// Whether the service has begun here since it last left this board.
     pub(crate) has_begun: bool,
-    /// Whether the next start from a stored state goes on with the write log behind that state.
+    /// Whether the next start from a stored state continues with the write log behind that state.
     pub(crate) replays_log: bool,
     /// Locked while the write log that this board receives is written or replayed.
     pub(super) inbox_turn: Arc<Mutex<()>>,
@@ -133,13 +133,13 @@ pub(crate) struct StoreWorker {
     pub(super) without_ancestor: bool,
     /// The states that stay although the node does not need them.
     pub(super) pins: Pins,
-    /// When the node was last told that the disk is nearly full.
+    /// When the nearly full disk was last reported to the node.
     told_full: Option<Instant>,
     tells: Tells,
 }
 
 impl StoreWorkers {
-    /// From now on the node is told about unreadable states.
+    /// Reports unreadable states to the node from now on.
     pub(super) fn tell(&self, inputs: &mpsc::Sender<Input>) {
         let _ = self.tells.set(inputs.downgrade());
     }
@@ -257,8 +257,8 @@ impl StoreWorkers {
         let serve = move || {
             while let Some(job) = queue.blocking_recv() {
                 if catch_unwind(AssertUnwindSafe(|| job(&mut worker))).is_err() {
-                    // The panic was printed. The data in memory may be wrong, so the store is opened again
-                    // from the disk.
+                    // The panic hook has already printed the panic. The data in memory may be wrong, so the store is opened
+                    // again from the disk.
                     (worker.store, worker.previous, worker.snapshots) = (None, None, None);
                 }
             }
@@ -424,7 +424,7 @@ impl StoreWorker {
         Ok(())
     }
 
-    /// Reads the newest state, and [condemns](Self::condemn) it if it is damaged.
+    /// Reads the newest state, and [discards](Self::condemn) it if it is damaged.
     pub(crate) fn check_newest(&mut self) {
         let newest = self.complete().map(|mut all| all.pop());
         if let Err(error) = newest.and_then(|id| id.map_or(Ok(()), |id| self.condemn(id))) {
@@ -432,8 +432,8 @@ impl StoreWorker {
         }
     }
 
-    /// Handles a state that cannot be read. The lost states are removed from the index, and the node is told.
-    /// Otherwise it would go on offering them or starting from them. Blocks.
+    /// Handles a state that cannot be read. The lost states are removed from the index, and the node is notified. Otherwise
+    /// it would continue offering them or starting from them. Blocks.
     pub(super) fn condemn(&mut self, id: CheckpointId) -> Result<(), StoreWorkerError> {
         // Files that are unchanged since the last capture must be read again.
         self.previous = None;
@@ -514,9 +514,9 @@ impl StoreWorker {
     }
 }
 
-/// Creates a folder, if necessary, and makes its name durable. An empty folder is created anew: an earlier
-/// process may have failed to sync its name, and the next sync would still report success. Files are only put
-/// into a folder whose sync succeeded, so the name of any other folder is durable.
+/// Creates a folder, if necessary, and makes its name durable. An empty folder is created again: an earlier process may
+/// have failed to sync its name, and the next sync would still report success. Files are only put into a folder whose sync
+/// succeeded, so the name of any other folder is durable.
 fn own_folder(folder: &Path) -> io::Result<()> {
     // An error means that the folder is not empty, or does not exist.
     let _ = fs::remove_dir(folder);

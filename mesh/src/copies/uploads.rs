@@ -25,7 +25,7 @@ use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, has_less,
 const FOLDER: &str = ".hedgerow-uploads";
 /// An upload that no row names is removed after this time.
 const KEPT_FOR: Duration = Duration::from_secs(6 * 3600);
-/// The disk must have space for a state so many times: as an upload, in the store of its service, and as files.
+/// The disk must have space for a state this many times: as an upload, in the store of its service, and as files.
 const ROOM_TIMES: u64 = 3;
 
 /// Why a given state is not stored.

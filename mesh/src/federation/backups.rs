@@ -66,7 +66,7 @@ struct Wire(BufReader<Box<dyn Stream>>);
 /// Brings the copy at the other end of `stream` up to date. With `prunes`, it also loses the backups that `dir` lacks.
 ///
 /// # Errors
-/// A disk or the connection fails, or the other cluster refuses. What was copied stays, and the next call goes on.
+/// A disk or the connection fails, or the other cluster refuses. What was copied stays, and the next call continues.
 pub async fn push(stream: Box<dyn Stream>, dir: &Path, prunes: bool) -> io::Result<Copied> {
     if dir.join(FETCHING).exists() {
         return Err(io::Error::other("the folder is incomplete: repeat `hedgerow backup fetch`"));
@@ -85,7 +85,7 @@ pub async fn push(stream: Box<dyn Stream>, dir: &Path, prunes: bool) -> io::Resu
     let is_replaced = |name: &str| name.starts_with("keys/") || name.starts_with("inventory/");
     let mut extra: Vec<_> = there.keys().filter(|it| !here.contains_key(*it)).collect();
     extra.retain(|name| prunes || is_replaced(name));
-    // A backup goes before its packs.
+    // A backup is removed before its packs.
     extra.sort_by_key(|name| std::cmp::Reverse(rank(name)));
     for name in extra {
         wire.ask::<()>(&Request::Remove(name.clone())).await?;

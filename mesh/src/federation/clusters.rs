@@ -1,4 +1,4 @@
-//! The bulletins of gateways, and the list of clusters that follows from them.
+//! The cluster reports of gateways, and the list of clusters that is built from them.
 
 use std::collections::BTreeMap;
 
@@ -19,13 +19,13 @@ pub struct Cluster {
     pub name: String,
     /// The id of its mesh.
     pub mesh: MeshId,
-    /// Whether one of its gateways is up. Otherwise the other fields tell how it was.
+    /// Whether one of its gateways is up. Otherwise the other fields have the last known values.
     pub is_up: bool,
     /// If it is not up: when it was last heard, unix seconds.
     pub last_heard: Option<u64>,
     /// Its gateways.
     pub gateways: Vec<GatewayView>,
-    /// How it does.
+    /// Its health.
     #[serde(flatten)]
     pub summary: Summary,
 }
@@ -43,7 +43,7 @@ pub struct GatewayView {
     pub is_up: bool,
 }
 
-/// How a cluster does. It has no figure that changes by itself, because each change goes to every gateway.
+/// The health of a cluster. It has no value that changes by itself, because each change goes to every gateway.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -78,7 +78,7 @@ pub struct ClusterProblem {
     pub subject: String,
 }
 
-/// The text of a bulletin, as JSON.
+/// The report that a gateway publishes as JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Bulletin {
     /// A [`Proof`] in Base64.
@@ -98,7 +98,7 @@ struct Proof {
     signature: Signature,
 }
 
-/// A bulletin whose proof holds.
+/// A cluster report whose proof is valid.
 #[derive(Clone, Debug)]
 pub(super) struct Report {
     pub(super) mesh: MeshId,
@@ -119,13 +119,13 @@ pub(super) fn prove(
     Some(BASE64.encode(&codec::encode(&proof).ok()?))
 }
 
-/// It is no JSON, so its signature counts for no note.
+/// The signed bytes are not JSON, so their signature is never valid for a note.
 fn claim(gateway: NodeId) -> Vec<u8> {
     [b"gateway ", &gateway.0[..]].concat()
 }
 
 impl Report {
-    /// None: the bulletin is garbled, or `gateway` is no board of the cluster that it names.
+    /// None: the cluster report is garbled, or `gateway` is not a board of the cluster that it names.
     pub(super) fn of(gateway: NodeId, text: &str) -> Option<Self> {
         let bulletin: Bulletin = serde_json::from_str(text).ok()?;
         let Proof { root, credential, board, signature } =
@@ -137,7 +137,7 @@ impl Report {
     }
 }
 
-/// The clusters by name. `is_up` judges a member of the federation.
+/// The clusters by name. `is_up` says whether a member of the federation is up.
 pub(super) fn list<'a>(
     reports: impl Iterator<Item = (&'a NodeView, &'a Report)>,
     is_up: impl Fn(&NodeView) -> bool,

@@ -17,21 +17,22 @@ use crate::agent::remote::errands::Server;
 use crate::remote::pipe::failed;
 use crate::remote::{CHUNK_BYTES_MAX, Channel, Stream};
 
-/// The next gateway is asked after so long. The first one may have died a moment ago.
+/// The next gateway is asked after this long. The first one may have died a moment ago.
 const NEXT_GATEWAY: Duration = Duration::from_millis(1500);
-/// The most gateways of one cluster that are asked.
+/// The maximum number of gateways of one cluster that are asked.
 const ASKED_MAX: usize = 8;
 /// The time for a connection from a gateway to a board of its cluster.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 
-/// The pause between two of them. A board limits the handshakes from each address, and the gateway's own board needs some.
+/// The pause between two connections. A board limits the handshakes from each address, and the gateway's own board needs
+/// some.
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
 
 /// What a member asks of a gateway.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Errand {
-    /// A stream to the TCP port of this board. There the member is a stranger (rule `federations-only-carry`).
+    /// A stream to the TCP port of this board. That board treats the sender as a non-member (rule `federations-only-carry`).
     Board(NodeId),
     /// A stream to the backups that the gateway keeps for the cluster of the member.
     Backups,
@@ -75,7 +76,7 @@ enum ServeError {
 }
 
 impl Shared {
-    /// Gives the errand to a gateway of this cluster.
+    /// Sends the request to a gateway of this cluster.
     pub(crate) async fn send(
         &self,
         mesh: MeshId,

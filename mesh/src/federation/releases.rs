@@ -46,7 +46,7 @@ pub(super) struct Importer {
 }
 
 impl Importer {
-    /// Whether this gateway stores the releases of the federation. Strangers must not fill its disk.
+    /// Whether this gateway stores the releases of the federation. Other clusters must not fill its disk.
     pub(super) async fn carries(&mut self, shared: &Shared) -> bool {
         let root = |home: &Path| tokio::fs::read(home.join(FOLDER).join("root.json"));
         let roots = (root(&shared.home).await, root(&shared.folder).await);
@@ -103,7 +103,7 @@ async fn import(shared: &Shared, (metadata, carried): &Given) -> Result<Status, 
     let source = if metadata.is_some() { &shared.folder } else { &shared.home };
     let files = read_files(source.join(FOLDER)).await?;
     if let Some(judged) = metadata {
-        // Newer metadata may have a release that nobody has held yet.
+        // Newer metadata may have a release that was not yet checked against the canary clusters.
         let now = shared.node.updates().request(Request::Status).await?;
         if now.metadata != *judged {
             return Ok(shared.board.updates().request(Request::Status).await?);

@@ -1,4 +1,4 @@
-//! The loop of a gateway: it reports its cluster, reads the reports of the others, and lets releases in.
+//! The loop of a gateway: it reports its cluster, reads the reports of the others, and imports releases.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,19 +18,19 @@ use crate::agent::Status;
 use crate::board::home::{Home, KeyFile};
 use crate::updates::{GatewayCall, Request};
 
-/// The time between two rounds, and so between two bulletins.
+/// The time between two rounds, and so between two cluster reports.
 const ROUND: Duration = Duration::from_secs(2);
-/// The same while releases are on their way, and until the first bulletin.
+/// The same while releases are in transit, and until the first cluster report.
 const BUSY_ROUND: Duration = Duration::from_millis(500);
-/// The most problems in a bulletin.
+/// The maximum number of problems in a cluster report.
 const PROBLEMS_MAX: usize = 8;
 
 struct Survey {
     shared: Arc<Shared>,
     me: NodeId,
-    /// The last bulletin of this gateway.
+    /// The last cluster report of this gateway.
     own: Option<Bulletin>,
-    /// For each gateway: its last bulletin, and what that says. Signatures are checked once.
+    /// For each gateway: its last cluster report, and what that says. Signatures are checked once.
     reports: BTreeMap<NodeId, (Arc<str>, Option<Report>)>,
     importer: Importer,
 }
@@ -45,7 +45,7 @@ pub(super) async fn run(shared: Arc<Shared>, me: NodeId) {
 }
 
 impl Survey {
-    /// Returns whether releases are on their way. None: a node does not answer.
+    /// Returns whether releases are in transit. None: a node does not answer.
     async fn round(&mut self) -> Option<bool> {
         let shared = self.shared.clone();
         let status =
@@ -65,7 +65,7 @@ impl Survey {
             Err(why) => (Default::default(), why),
         };
         let mut summary = Summary { why_behind, ..summary(&status, &updates) };
-        // If a bulletin is too long, it keeps the rollouts that other clusters may wait for.
+        // If a cluster report is too long, it keeps the rollouts that other clusters may wait for.
         let is_awaited = |rollout: &ClusterRollout| {
             let mut all = cargo.releases.iter();
             all.any(|it| !it.canaries.is_empty() && it.release.target() == rollout.target)

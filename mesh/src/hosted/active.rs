@@ -24,10 +24,10 @@ pub trait Right: fmt::Debug + Send + Sync + 'static {
     /// See [`Active::epoch`].
     fn epoch(&self) -> u64;
 
-    /// How long the service may still act, even if it was told to end.
+    /// How long the service may still act, even if it was asked to end.
     fn left(&self) -> Duration;
 
-    /// Whether the service was told to end. Once true, it stays true.
+    /// Whether the service was asked to end. Once true, it stays true.
     fn is_fenced(&self) -> bool;
 
     /// See [`Active::fenced`].
@@ -120,7 +120,7 @@ impl Active {
     /// Runs a task beside `run`. It ends with the service: when `run` returns, when the lease is over, or when an
     /// operator stops the service. It shares one thread at a time with `run`, so it must not block either.
     ///
-    /// A task of `tokio::spawn` would go on while another board runs the service.
+    /// A task of `tokio::spawn` would continue while another board runs the service.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.add(Box::pin(task));
     }

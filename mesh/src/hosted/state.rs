@@ -29,7 +29,7 @@ pub(crate) const VERSION: &str = ".version";
 pub(crate) const VERSION_BYTES_MAX: u64 = 16;
 /// The longest name of a blob, bytes.
 const NAME_BYTES_MAX: usize = 128;
-/// The most blobs of one checkpoint.
+/// The maximum number of blobs of one checkpoint.
 const BLOBS_MAX: usize = 4096;
 
 /// What can go wrong with a hosted service's state.

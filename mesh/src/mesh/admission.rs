@@ -1,4 +1,4 @@
-//! Ends the waiting of a program whose board the mesh does not let in.
+//! Stops a program from waiting for ever if the mesh does not admit its board.
 
 use std::future::{Future, pending};
 
@@ -31,7 +31,7 @@ pub(super) enum Whom {
     Anybody,
 }
 
-/// Waits until a board has refused this one for a reason that does not pass by itself. An earlier refusal counts, too.
+/// Waits until a board has refused this one for a reason that does not end by itself. An earlier refusal counts, too.
 pub(super) async fn refused(client: &Client, whom: Whom) -> MeshError {
     let (past, mut events) = client.events_so_far();
     let mut found = past.iter().rev().find_map(|past| lasting(&past.event, whom));

@@ -15,7 +15,7 @@ use crate::agent::{AskError, Client};
 
 /// The pause between two attempts.
 const TRY_AGAIN: Duration = Duration::from_millis(20);
-/// How long a caller waits while another board takes over, unless it says otherwise.
+/// The default time that a caller waits while another board takes over.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Connects to one service; made by [`Mesh::client`]. Cheap to clone.
@@ -56,7 +56,7 @@ impl Caller {
         self
     }
 
-    /// Waits that long while the service cannot be reached. The default is 10 s.
+    /// Sets how long a connection attempt waits while the service cannot be reached. The default is 10 s.
     pub fn patience(mut self, longest: Duration) -> Self {
         self.patience = longest;
         self

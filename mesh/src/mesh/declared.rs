@@ -37,7 +37,8 @@ const SIGNED_FOR: Duration = Duration::from_secs(30);
 const OPERATOR_FIRST: Duration = Duration::from_secs(2);
 /// How long a program on a board without a key waits to learn whether the mesh has its settings.
 const UNKNOWN_MAX: Duration = Duration::from_secs(5);
-/// The longest time between two looks for the order of a service. It arrives soon after its table, and that is no event.
+/// The longest time between two checks for the order of a service. It arrives soon after its table, and that is not an
+/// event.
 const ORDER_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// How far the declaration of a service is. Cheap to clone.
@@ -162,7 +163,7 @@ impl Declared {
         if self.may_declare {
             return decided.await;
         }
-        // The log and the status tell what this board learns later.
+        // The log and the status show what this board learns later.
         timeout(UNKNOWN_MAX, decided).await.unwrap_or(Ok(()))
     }
 
@@ -201,7 +202,7 @@ async fn await_operator(
                 note.settle();
                 return Ok(());
             }
-            // The mesh has had these settings, so the present ones are those of a later release.
+            // The mesh has had these settings, so the current ones are those of a later release.
             Some(_) if note.is_settled() => return Ok(()),
             _ if begun.elapsed() < OPERATOR_FIRST => (Progress::Waits, None),
             None => (Progress::Waits, Some(wish.undeclared())),
@@ -249,7 +250,7 @@ async fn declare(
             if is_first {
                 note.settle();
             }
-            // If an operator has stopped it, the next start of this program looks again.
+            // If an operator has stopped it, the next start of this program checks again.
             if is_first
                 || note.is_settled()
                 || matches!(view.service_state(), ServiceState::Stopped | ServiceState::Stopping)

@@ -22,7 +22,7 @@ const OLDEST: Duration = Duration::from_secs(5);
 const OLDEST_WAITING: Duration = Duration::from_millis(200);
 
 /// In a large mesh, a board has no connection to most members. After this time in contact with the mesh, the others would
-/// have missed a member that is off.
+/// have detected a member that is off.
 const VOUCHED_AFTER: Duration = Duration::from_secs(15);
 
 /// All members that a board knows, sorted by name. Cheap to clone.
@@ -175,7 +175,7 @@ pub(super) fn keep(client: Client) -> (watch::Receiver<Members>, JoinHandle<()>)
         past.iter().for_each(|past| contacts.note(&past.event));
         while let Ok(Reply::Status(status)) = client.ask(Command::Status).await {
             let fresh = contacts.members(status);
-            // A connection is no event.
+            // A connection is not an event.
             let is_awaited = |member: &Member| !member.met && member.standing == Standing::Suspect;
             let waits = !members_met(&fresh) || fresh.iter().any(is_awaited);
             pause = if waits { (pause * 2).min(OLDEST_WAITING) } else { OLDEST };

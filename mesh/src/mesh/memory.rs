@@ -11,7 +11,7 @@ use hedgerow_network::swarm::{Cut, fresh_memory_address};
 use super::{Class, LeasePreset, Mesh, MeshError};
 use crate::board::home::HomeError;
 
-/// The most boards of one mesh in memory.
+/// The maximum number of boards of one mesh in memory.
 const BOARDS_MAX: usize = 64;
 /// How long the boards may take to see each other.
 const MEET_MAX: Duration = Duration::from_secs(60);
@@ -148,8 +148,8 @@ impl Meshes {
         }
     }
 
-    /// Cuts the network between these boards and all others, until [`heal`](Self::heal). No board is told. Call it again
-    /// for more parts. Connections to the ports of services are not cut: they use the loopback interface.
+    /// Cuts the network between these boards and all others, until [`heal`](Self::heal). No board is notified. Call it
+    /// again for more parts. Connections to the ports of services are not cut: they use the loopback interface.
     ///
     /// # Panics
     /// There is no such board.
@@ -162,8 +162,8 @@ impl Meshes {
         self.cuts.clear();
     }
 
-    /// Crashes a board as a power cut does: its services stop at once, nothing is flushed, and other boards
-    /// are not told. Every call on the board fails with [`MeshError::Gone`] until you restart it.
+    /// Crashes a board as a power cut does: its services stop at once, nothing is flushed, and other boards are not
+    /// notified. Every call on the board fails with [`MeshError::Gone`] until you restart it.
     ///
     /// # Panics
     /// There is no such board.

@@ -36,10 +36,10 @@ impl Mesh {
     }
 
     /// Everything that this board knows about a service or a member, in sentences, the most important first. `object` is a
-    /// name or the beginning of a member's id.
+    /// name or the prefix of a member's id.
     ///
     /// # Errors
-    /// Nothing is called so, or [`MeshError::Gone`].
+    /// Nothing has this name, or [`MeshError::Gone`].
     pub async fn why(&self, object: &str) -> Result<Vec<String>, MeshError> {
         Ok(self.client.why(Text::capped(object)).await?.findings)
     }
@@ -101,7 +101,7 @@ impl Mesh {
         self.order(Action::RecoverMesh { dead, begins, alone: Some(self.id) }).await
     }
 
-    /// Leaves the mesh for good. The services of this board move first. Returns when the board has left; then call
+    /// Leaves the mesh permanently. The services of this board move first. Returns when the board has left; then call
     /// [`Mesh::shutdown`]. To come back, the board needs a new ticket.
     ///
     /// # Errors

@@ -129,7 +129,7 @@ impl<'a> ServiceBuilder<'a> {
         self
     }
 
-    /// Runs so many instances, 1 to 64, on different boards. Each has its own state, which begins as the first state.
+    /// Runs this many instances, 1 to 64, on different boards. Each has its own state, which begins as the first state.
     /// Hedgerow splits no data: [`Mesh::client`] spreads connections, and `client("NAME.2")` reaches one shard. If a later
     /// release changes only this number, call [`Service::start`] to put it into effect.
     pub fn shards(mut self, count: u16) -> Self {
@@ -260,8 +260,8 @@ impl Service {
     /// limit: a mesh decides only when a majority of its voters is up. A board without a key waits five seconds at most,
     /// and returns `Ok` if it knows nothing by then. [`Service::view`] tells whether the mesh has the service.
     ///
-    /// It is no error if the mesh keeps other settings on purpose: those of a later release, or those that it had before
-    /// this operator's board first hosted the service. [`Mesh::why`] says so, and [`Service::start`] replaces them.
+    /// It is not an error if the mesh keeps other settings on purpose: those of a later release, or those that it had
+    /// before this operator's board first hosted the service. [`Mesh::why`] says so, and [`Service::start`] replaces them.
     ///
     /// # Errors
     /// - [`RefusalCode::OtherSettings`](super::RefusalCode::OtherSettings): the mesh has other settings, and this board has

@@ -25,7 +25,7 @@ use super::places::Moves;
 use super::{NodeId, ServiceState};
 use crate::agent::Client;
 
-/// The time between two looks at a board that does not answer: the loss of a link is no event.
+/// The polling interval for a board that does not answer. The loss of a link causes no event.
 const DOUBT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The open streams of one board. Cheap to clone.
@@ -134,7 +134,7 @@ impl Stream {
         match own.map(InstanceView::service_state) {
             _ if own.is_some_and(|own| own.epoch > self.epoch) => Some(End::NewEpoch),
             _ if is_lost => Some(End::Unreachable),
-            // It finishes its clients after it has withdrawn, and closes their connections itself.
+            // The instance finishes its clients after it has withdrawn, and closes their connections itself.
             _ if all.iter().any(|view| self.has_sibling_in(view)) => None,
             // A board that is back quickly keeps its epoch, and knows nothing of its former connections.
             None | Some(ServiceState::Stopped | ServiceState::Starting) => Some(End::Stopped),

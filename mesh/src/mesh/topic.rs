@@ -72,8 +72,8 @@ impl<T> Topic<T> {
         &self.name
     }
 
-    /// The messages that other boards publish from now on. A reader that is 64 messages late misses the
-    /// oldest ones and is told how many. A board does not receive its own messages.
+    /// The messages that other boards publish from now on. A reader that is 64 messages late misses the oldest ones and
+    /// learns how many. A board does not receive its own messages.
     ///
     /// In the name of the topic, `*` stands for any one part between colons. So `telemetry:*:temp` receives the
     /// temperatures of all boards, and [`Subscriber::topic`] has the name of each.

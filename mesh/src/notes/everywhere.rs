@@ -1,7 +1,8 @@
 //! The order about a service that runs everywhere.
 //!
-//! It travels in a note, as a [`Decree`]. The crate of updates knows no services, and a board must store and pass on an order of a
-//! newer release that it cannot read. So a decree has the specification as plain JSON. Only this module writes and reads that.
+//! It travels in a note, as a [`Decree`]. The crate of updates knows no services, and a board must store and pass on an
+//! order of a newer release that it cannot read. So the note has the specification as plain JSON. Only this module writes
+//! and reads that.
 
 use hedgerow_core::service::spec::{ServiceSpec, SpecError};
 use hedgerow_updates::Decree;
@@ -14,7 +15,7 @@ pub(crate) enum EverywhereAction {
     Stop,
 }
 
-/// Why this board cannot carry out a decree.
+/// Why this board cannot carry out the order.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DecreeError {
     #[error("cannot read its order, which may come from a newer release: {0}")]
@@ -24,7 +25,7 @@ pub(crate) enum DecreeError {
 }
 
 impl EverywhereAction {
-    /// The action in a decree. Its specification is checked.
+    /// The action in an order. Its specification is checked.
     pub(crate) fn of(decree: &Decree) -> Result<Self, DecreeError> {
         let Some(json) = &decree.service else { return Ok(Self::Stop) };
         let spec = ServiceSpec::deserialize(json)?;

@@ -19,11 +19,11 @@ pub struct Bytes(pub u64);
 #[serde(try_from = "String")]
 pub struct DrillEvery(pub(super) u32);
 
-/// A text that is no amount.
+/// A text that is not an amount.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AmountError {
-    /// It is no time.
+    /// It is not a time.
     #[error("`{0}` is not a valid time: write for instance \"500ms\", \"1s\" or \"2m\"")]
     Time(String),
     /// It is a number without a unit.
@@ -32,7 +32,7 @@ pub enum AmountError {
     /// The time is too long.
     #[error("`{0}` is longer than 49 days")]
     TooLong(String),
-    /// It is no size.
+    /// It is not a size.
     #[error("`{0}` is not a valid size: write for instance \"256 MiB\" or \"1 GiB\"")]
     Size(String),
     /// It is neither a time nor `off`.

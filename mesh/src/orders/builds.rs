@@ -1,4 +1,4 @@
-//! `build` in a compose file: docker or podman on this computer builds the image, and the board takes it in from there.
+//! `build` in a compose file: docker or podman on this computer builds the image, and the board imports it from there.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -33,7 +33,7 @@ enum EngineError {
 /// Gives a digest to each container whose image has a build. `is_forced`: all are built, also those that exist.
 ///
 /// # Errors
-/// An image is nowhere, and cannot be built.
+/// An image was not found, and cannot be built.
 pub(super) async fn find(
     orders: &Orders,
     containers: &mut Containers,
@@ -57,7 +57,7 @@ pub(super) async fn find(
             containers.containers.iter_mut().filter(|it| it.image.name == build.image).collect();
         let Some(first) = users.first().filter(|it| it.image.digest.is_empty()) else { continue };
         let when = if is_forced { BuildWhen::Always } else { build.when };
-        // docker may have a much older image of this name, which must not meet the newer data.
+        // docker may have a much older image of this name, which must not run on the newer data.
         let when = match when {
             BuildWhen::Nowhere if images::is_from_registry(orders, &build.image) => {
                 BuildWhen::NotInRegistry
@@ -70,7 +70,7 @@ pub(super) async fn find(
             }
             _ => None,
         };
-        // Another board may have taken the present image from the registry.
+        // Another board may have taken the current image from the registry.
         let mut running = present.containers.iter().map(|it| &it.image);
         let is_change =
             running.any(|it| it.name == build.image && Some(&it.digest) != local.as_ref());
@@ -126,7 +126,7 @@ async fn keep(
     Ok(())
 }
 
-/// Builds the image. Without its sources, the service keeps its present one.
+/// Builds the image. Without its sources, the service keeps its current one.
 async fn build_or_keep(
     orders: &Orders,
     service: &str,

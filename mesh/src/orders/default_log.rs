@@ -65,7 +65,7 @@ fn leaves_engine_open(spec: &ServiceSpec) -> bool {
 fn gains_from_log(spec: &ServiceSpec) -> bool {
     let keeps_more = spec.containers().is_some_and(|all| all.memory || all.disk);
     let can_wait = spec.on_isolation == OnIsolation::Fence && spec.later.placement.spare != Some(0);
-    // A program that commits has its promise already.
+    // A program that uses commits already has this guarantee.
     let commits = spec.is_hosted() || spec.replicate.commit == Commit::Standby;
     leaves_engine_open(spec) && can_wait && !spec.may_lack_data() && !keeps_more && !commits
 }

@@ -82,7 +82,7 @@ pub enum Error {
     /// The operator's key belongs to another mesh.
     #[error("{0}")]
     OtherMesh(String),
-    /// An image is nowhere.
+    /// An image was not found.
     #[error(transparent)]
     Image(ImageError),
     /// The image of a compose file cannot be built.
@@ -99,7 +99,7 @@ pub enum Error {
     /// Another service has the name or a published port.
     #[error("{0}")]
     Conflict(String),
-    /// The order was accepted, but the service does not run as ordered. `instance` is set if it tells more than the message.
+    /// The order was accepted, but the service does not run as ordered. `instance` is set if it says more than the message.
     #[error("{message}")]
     NotRunning { message: String, instance: Option<Box<InstanceView>> },
     /// The run of a job has not succeeded.

@@ -23,7 +23,7 @@ const APPEAR_WAIT: Duration = Duration::from_secs(2);
 const STATUS_WAIT: Duration = Duration::from_secs(15);
 
 impl Orders {
-    /// Writes the specification of a released service to the file `to`, as JSON. The board takes its images in.
+    /// Writes the specification of a released service to the file `to`, as JSON. The board imports its images.
     ///
     /// # Errors
     /// The file is wrong, an image is not found, or another service has the name or a published port.
@@ -107,7 +107,7 @@ fn readable_parts(spec: &ServiceSpec) -> Option<&'static str> {
     }
 }
 
-/// Stops the service on all boards. False: it is no service that runs everywhere.
+/// Stops the service on all boards. False: it is not a service that runs everywhere.
 pub(super) async fn stop(orders: &Orders, name: &str) -> Result<bool> {
     if !orders.find(name).await.is_ok_and(|found| found.is_none_or(|it| it.is_everywhere())) {
         return Ok(false);

@@ -34,9 +34,9 @@ pub(super) struct Goal {
     count: u16,
     /// None: any version.
     version: Option<Digest16>,
-    /// Whether an instance serves only when it has told its ports. It does that after its first health check.
+    /// Whether an instance serves only when it has announced its ports. It does that after its first health check.
     needs_endpoints: bool,
-    /// The time for each instance.
+    /// The timeout for each instance.
     patience: Duration,
     /// Whether several instances ran before the order, so that it may be a rolling update.
     may_roll: bool,
@@ -100,7 +100,7 @@ impl Goal {
         (0..self.count).find(|n| !serves(n) && !self.others.contains(n)).unwrap_or(self.count)
     }
 
-    /// The instances after `stuck` that a new version has not reached.
+    /// The instances after `stuck` that still have the old version.
     fn behind<'a>(&self, all: &'a [InstanceView], stuck: &InstanceView) -> Vec<&'a str> {
         let later = all.iter().filter(|it| (stuck.ordinal + 1..self.count).contains(&it.ordinal));
         let is_old = |it: &&InstanceView| match it.spec.zip(self.version) {

@@ -1,7 +1,7 @@
 //! Finds the images of containers, and gives each its digest, so that all boards run the same.
 //!
-//! An image is in a registry, in a file, or in docker or podman on this board. This board takes it in before the order is
-//! given, and the other boards get it from here. So a running service goes on during the download of its next image.
+//! An image is in a registry, in a file, or in docker or podman on this board. This board imports it before the order is
+//! given, and the other boards get it from here. So a running service continues during the download of its next image.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,11 +29,11 @@ const DIGESTS: &str = "image-digests.json";
 /// The code of the error for an image that a pasted file cannot have.
 pub(super) const NOT_PASTED: &str = "local-image";
 
-/// Finds all images that have no digest yet. Paths of files begin in `folder`. An image that this computer lacks stays as it is in
-/// the present revision of `service`.
+/// Finds all images that have no digest yet. Paths of files begin in `folder`. An image that this computer lacks stays as
+/// it is in the current revision of `service`.
 ///
 /// # Errors
-/// An image is nowhere.
+/// An image was not found.
 pub(super) async fn find(
     orders: &Orders,
     service: Option<&str>,
@@ -85,7 +85,7 @@ fn is_absent(error: &Error) -> bool {
     }
 }
 
-/// The digest that an image without a registry has in the present revision. So the files of a service can be run again on a
+/// The digest that an image without a registry has in the current revision. So the files of a service can be run again on a
 /// computer that never had the image.
 ///
 /// # Errors
@@ -146,7 +146,7 @@ pub(super) fn is_from_registry(orders: &Orders, name: &str) -> bool {
 /// The digest that the name of an image has in its registry now. If that is another one, this board downloads the image.
 ///
 /// # Errors
-/// The registry does not tell.
+/// The registry gives no digest.
 pub(super) async fn newest(orders: &Orders, image: &Image, logins: &mut Logins) -> Result<String> {
     let (name, known) = (image.name.clone(), logins.clone());
     let settings = registries::read(&orders.home).map_err(Error::Image)?;
@@ -193,7 +193,7 @@ async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result
             orders.report(Progress::Warning(&warning));
             Some(digest)
         }
-        // docker may have a much older image of this name, which must not meet the newer data.
+        // docker may have a much older image of this name, which must not run on the newer data.
         (ImageError::Name { .. } | ImageError::Digest(_), _) | (_, Some(_)) => None,
         (_, None) if orders.is_pasted => None,
         (_, None) if orders.is_preview() => is_in_engine(name).await.then(|| UNREAD.to_owned()),
@@ -202,8 +202,8 @@ async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result
     instead.ok_or(Error::Image(error))
 }
 
-/// This board downloads the image. Another board may have the room or the processor that this board lacks, so a failed download
-/// is only a warning.
+/// This board downloads the image. Another board may have the disk space or the processor that this board lacks, so a
+/// failed download is only a warning.
 async fn pull(orders: &Orders, image: Image, logins: Logins) -> Result<()> {
     let step = orders.step(Progress::Downloading(&short_name(&image.name)));
     let report = Arc::clone(&orders.progress);
@@ -234,7 +234,7 @@ async fn from_engine(orders: &Orders, name: &str) -> Result<Option<String>> {
 
 /// Takes the image from this one of the [`ENGINES`]. None: it does not have it.
 pub(super) async fn saved(orders: &Orders, engine: &str, name: &str) -> Result<Option<String>> {
-    // Beside the images of the board, since there must be room for the image anyway.
+    // Beside the images of the board, since there must be disk space for the image anyway.
     let unique = HEXLOWER.encode(&random_seed()[..8]);
     let archive = Archive(orders.home.join(format!("{engine}-{unique}.tar")));
     let mut save = Command::new(engine);
@@ -270,12 +270,12 @@ struct Archive(PathBuf);
 
 impl Drop for Archive {
     fn drop(&mut self) {
-        // It is not there if the program has none.
+        // The file is missing if docker or podman does not have the image.
         let _ = std::fs::remove_file(&self.0);
     }
 }
 
-/// The board takes in the image in an archive or folder.
+/// The board imports the image in an archive or folder.
 async fn import(orders: &Orders, path: &Path) -> Result<String> {
     if orders.is_preview() {
         return for_the_board(path).map(|_| UNREAD.to_owned());

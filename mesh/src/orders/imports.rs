@@ -66,7 +66,7 @@ pub(super) async fn add(
     Ok(())
 }
 
-/// Tells how to get the files that a job writes into a mounted folder. They never appear in that folder by themselves.
+/// Explains how to get the files that a job writes into a mounted folder. They never appear in that folder by themselves.
 pub(super) fn tell_of_results(orders: &Orders, compose: &Compose) {
     let written = compose.paths.iter().filter(|it| it.kept == Kept::State && it.is_writable);
     let paths: Vec<String> = written.map(|it| edits::shown(&it.path)).collect();
@@ -105,7 +105,7 @@ fn parse(containers: &Containers, text: &str) -> Result<Import> {
     Ok(Import { volume: volume.to_owned(), path: path.into() })
 }
 
-/// All files of an import, if they are texts and fit into `room`.
+/// All files of an import, if they are texts and fit into `budget`.
 #[warn(clippy::disallowed_methods)]
 fn texts(Import { volume, path }: &Import, room: &mut usize) -> Option<BTreeMap<String, String>> {
     // The operator has chosen `path`. A program may change what is below it.

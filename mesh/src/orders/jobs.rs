@@ -63,7 +63,7 @@ impl KeyError {
 }
 
 impl JobKeys<'_> {
-    /// None: the service is no job.
+    /// None: the service is not a job.
     pub(super) fn job(&self) -> Result<Option<Job>, KeyError> {
         let Some(cron) = self.schedule else {
             let given = [
@@ -147,7 +147,7 @@ impl Orders {
         }
     }
 
-    /// Stops the run of a job that is under way, and runs the job again.
+    /// Stops the run of a job that is in progress, and runs the job again.
     ///
     /// # Errors
     /// As for [`Orders::run_job`].
@@ -159,7 +159,7 @@ impl Orders {
         self.run_job(name).await
     }
 
-    /// Runs a job now, beside its schedule, and waits for the end of that run. It follows a run that is under way.
+    /// Runs a job now, beside its schedule, and waits for the end of that run. It follows a run that is in progress.
     ///
     /// # Errors
     /// There is no such job, it is stopped, this folder has no operator's key, or the run does not succeed.

@@ -1,7 +1,7 @@
 //! Keeps `run` from leaving data behind by accident.
 //!
 //! The board of the service sets such data aside in any case, when the new version starts. This module only asks before. If
-//! that board cannot be asked, any board that has the present order tells which volumes a container could write to. If none
+//! that board cannot be asked, any board that has the current order tells which volumes a container could write to. If none
 //! answers, the last order that this board gave does.
 
 use std::collections::BTreeSet;
@@ -22,9 +22,9 @@ use super::{Error, Orders, Progress, Result, Run, Started, containers, imports};
 use crate::board::home::ORIGINS;
 use crate::runtime::data::{Edited, Files, Ordered, ServiceData, VolumeData};
 
-/// How long a board may take to tell about a service …
+/// How long a board may take to describe a service …
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
-/// … and to look at its files.
+/// … and to inspect its files.
 const FILES_WAIT: Duration = Duration::from_secs(60);
 /// The note with the digest and the outline of the last order that this board gave for a service.
 const OUTLINE: &str = "outline";
@@ -110,7 +110,8 @@ impl Orders {
         }
     }
 
-    /// Warns of each `--import` into a volume that keeps its data. It is no error, because people repeat their commands.
+    /// Warns of each `--import` into a volume that keeps its data. It is not an error, because people repeat their
+    /// commands.
     async fn warn_of_idle_imports(&self, view: &InstanceView, run: &Run) -> Result<()> {
         let given = run.imports.iter().filter_map(|text| text.split_once('='));
         let volumes: Vec<String> = given.map(|(volume, _)| volume.to_owned()).collect();
@@ -131,7 +132,7 @@ impl Orders {
         Ok(())
     }
 
-    /// The present order of a service, from the first board that has it, or else from the note of this board.
+    /// The current order of a service, from the first board that has it, or else from the note of this board.
     pub(super) async fn present(&self, view: InstanceView) -> Result<Option<Present>> {
         let status = self.board.status().await?;
         let voters = status.master.iter().flat_map(|master| &master.voters);
@@ -326,7 +327,7 @@ impl Orders {
 }
 
 impl Checked {
-    /// Removes the service of a former name, and tells what was set aside. Returns `started`.
+    /// Removes the service of a former name, and reports what was set aside. Returns `started`.
     pub(super) async fn finish(self, orders: &Orders, started: Result<Started>) -> Result<Started> {
         let (name, program) = (&self.name, &orders.program);
         if let Some(former) = &self.former {

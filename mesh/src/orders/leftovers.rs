@@ -25,7 +25,7 @@ impl Orders {
         self.ask(board, DataTask::List, LIST_WAIT).await
     }
 
-    /// Removes leftovers of a board for good. Returns the id of each one that stays, and why.
+    /// Removes leftovers of a board permanently. Returns the id of each one that stays, and why.
     ///
     /// # Errors
     /// As for [`Orders::leftovers`].

@@ -121,11 +121,11 @@ impl Orders {
         self.await_end(name, |_| true).await.map(|()| Stopped::Done)
     }
 
-    /// Gives a service so many instances, and waits until they serve and the others have ended. Returns its instances. Shards
-    /// that were stopped are among them, because they keep their data.
+    /// Gives a service this many instances, and waits until they serve and the others have ended. Returns its instances.
+    /// Shards that were stopped are among them, because they keep their data.
     ///
     /// # Errors
-    /// As for [`Orders::remove`]; or the service cannot have so many instances, or one of them does not run.
+    /// As for [`Orders::remove`]; or the service cannot have this many instances, or one of them does not run.
     pub async fn scale(&self, name: &Name, count: u64) -> Result<Vec<InstanceView>> {
         let count = placing::count(count).map_err(|error| Error::Usage(error.to_string()))?;
         self.board_speaks(WIRE_PLACES, "scale a service").await?;

@@ -141,7 +141,7 @@ impl Pasted {
     }
 
     /// # Errors
-    /// `base` lacks the content of a mounted path, or the containers would use a made-up folder in the place of a real one.
+    /// `base` lacks the content of a mounted path, or the containers would use a made-up folder in place of a real one.
     pub(super) async fn check_paths(
         &self,
         orders: &Orders,

@@ -1,4 +1,5 @@
-//! What the mesh contributes to the decisions about mounted paths: the present order, the other services, and docker's socket.
+//! The facts from the mesh for the decisions about mounted paths: the current order, the other services, and docker's
+//! socket.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,7 +21,7 @@ const DOCKER_DATA: &str = "/var/lib/docker";
 const STATE_PATHS: &str = "state-paths";
 
 impl Orders {
-    /// Calls `read` with all that the mesh knows about the paths of a compose file, and tells the decisions.
+    /// Calls `read` with all that the mesh knows about the paths of a compose file, and reports the decisions.
     ///
     /// # Errors
     /// The file is wrong, or the user must decide about paths.
@@ -116,7 +117,7 @@ impl Orders {
 
     async fn has_real_socket(&self, name: &str) -> Result<bool> {
         let Some(present) = self.containers_of(name).await? else {
-            // Boards of 0.3.0 do not tell their orders, and have nothing but the real socket.
+            // Boards of 0.3.0 do not reveal their orders, and have nothing but the real socket.
             return Ok(
                 self.find(name).await?.is_some() && self.board.status().await?.wire < WIRE_NETWORKS
             );
@@ -126,7 +127,7 @@ impl Orders {
         }))
     }
 
-    /// The outline of the present containers of a service. None: there is no such service, or no board tells.
+    /// The outline of the current containers of a service. None: there is no such service, or no board answers.
     pub(super) async fn containers_of(&self, name: &str) -> Result<Option<Containers>> {
         let Some(view) = self.find(name).await? else { return Ok(None) };
         Ok(self.present(view).await?.map(|present| present.containers))

@@ -33,7 +33,7 @@ const DUE_TIMES: usize = 3;
 pub struct Preview {
     /// The name of the service.
     pub service: String,
-    /// `new`, `changed`, `unchanged`, or `unknown` if this board does not know the present order.
+    /// `new`, `changed`, `unchanged`, or `unknown` if this board does not know the current order.
     pub change: &'static str,
     /// Whether the service is stopped, so that it would start.
     pub stopped: bool,
@@ -210,7 +210,7 @@ impl Orders {
         self.preview.is_some()
     }
 
-    /// Returns the error. A preview notes it and goes on.
+    /// Returns the error. A preview notes it and continues.
     pub(super) fn refuse(&self, error: Error) -> Result<()> {
         if !self.is_preview() {
             return Err(error);
@@ -219,7 +219,7 @@ impl Orders {
         Ok(())
     }
 
-    /// Gives each image that a preview has not read the digest that its name has in the present order.
+    /// Gives each image that a preview has not read the digest that its name has in the current order.
     pub(super) async fn assume_images(&self, service: &str, all: &mut Containers) -> Result<()> {
         let present = self.containers_of(service).await?.unwrap_or_default().containers;
         let images = all.containers.iter_mut().map(|container| &mut container.image);

@@ -86,7 +86,7 @@ fn read(files: &Files, options: &Options) -> Result<Compose> {
 
 /// A project that runs everywhere has no state. It mounts the files of its folder from the slot, which each board has.
 fn options_for(files: &Files) -> Options {
-    // The next reading tells an error, unless the present order of the service avoids it.
+    // The next read reports an error, unless the current order of the service avoids it.
     let Ok(project) = read(files, &Options::default()) else { return Options::default() };
     let is_everywhere = project.settings.as_ref().is_some_and(Settings::is_everywhere);
     let paths = project.paths.into_iter().map(|it| it.path);

@@ -38,7 +38,7 @@ const ANSWER_WAIT: Duration = Duration::from_secs(10);
 const OTHERS_WAIT: Duration = Duration::from_secs(1);
 /// How long the board behind the API may take to learn of a new service.
 const APPEAR_WAIT: Duration = Duration::from_secs(2);
-/// The most boards that are asked, or that get a revision.
+/// The maximum number of boards that are asked, or that get a revision.
 const BOARDS_MAX: usize = 8;
 
 /// One version of a service, as an operator has ordered it. It has the secrets of the service.
@@ -74,7 +74,7 @@ pub struct Revision {
     /// Whether the operator who has signed it is revoked.
     #[serde(skip)]
     pub is_revoked: bool,
-    /// Each revocation that would end the right of its signer. Empty: it is only the word of a board.
+    /// Each revocation that would end the right of its signer. Empty: a board has reported it without a signature.
     #[serde(skip)]
     pub ended_by: Vec<Revoked>,
 }
@@ -84,9 +84,9 @@ pub struct Revision {
 pub(super) struct History {
     /// Oldest first.
     pub(super) revisions: Vec<Revision>,
-    /// The specification in the present order, with encrypted secrets. None: no board has shown a signed one.
+    /// The specification in the current order, with encrypted secrets. None: no board has shown a signed one.
     pub(super) ordered: Option<ServiceSpec>,
-    /// Where the present revision comes from, if no board has stored it.
+    /// Where the current revision comes from, if no board has stored it.
     pub(super) derived: Option<Derived>,
     /// Whether no board has answered.
     is_unknown: bool,
@@ -96,7 +96,7 @@ pub(super) struct History {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Derived {
     FromOrder,
-    /// From the word of a board. It must not be signed (rule `revisions-are-signed`).
+    /// From a board's unsigned report. It must not be signed (rule `revisions-are-signed`).
     FromBoard,
 }
 
@@ -161,7 +161,7 @@ impl Orders {
     /// The revision that a service has now.
     ///
     /// # Errors
-    /// As for [`Orders::revisions`], or no board has the present order.
+    /// As for [`Orders::revisions`], or no board has the current order.
     pub async fn present_revision(&self, service: &str) -> Result<Revision> {
         self.known_history(service).await?.require_present(service).cloned()
     }
@@ -229,7 +229,7 @@ impl Orders {
         Ok(answers.into_iter().flat_map(of_board).collect())
     }
 
-    /// Stores the revision of an accepted order, unless it is the present one. `digest` is that of the order.
+    /// Stores the revision of an accepted order, unless it is the current one. `digest` is that of the order.
     pub(super) async fn record(
         &self,
         mut draft: Draft,

@@ -30,8 +30,8 @@ impl Orders {
         self.run(&Run::of_revision(revision.clone(), "restore".to_owned())).await
     }
 
-    /// Orders the revision with this number again, or the one that ran before the present one. The data of the service and the
-    /// number of its instances stay. Returns the number of that revision.
+    /// Orders the revision with this number again, or the one that ran before the current one. The data of the service and
+    /// the number of its instances stay. Returns the number of that revision.
     ///
     /// # Errors
     /// There is no such revision. Or as for [`Orders::run`].
@@ -181,7 +181,7 @@ impl Orders {
         Err(Error::refused("untrusted-revision", message))
     }
 
-    /// Gives an earlier specification the present number of instances.
+    /// Gives an earlier specification the current number of instances.
     async fn keep_count(&self, history: &History, spec: &mut ServiceSpec) -> Result<()> {
         let views = self.instances_of(&spec.name).await?;
         // `scale` leaves the shards that it takes away as stopped instances.
@@ -247,8 +247,8 @@ impl Revision {
         all.iter().rfind(|it| it.number == number)
     }
 
-    /// The revision that ran before the present one, and that differs from it in more than its files. If none is present, the
-    /// last one.
+    /// The revision that ran before the current one, and that differs from it in more than its files. If none is present,
+    /// the last one.
     pub fn before_present(all: &[Self]) -> Option<&Self> {
         let Some(present) = all.iter().find(|it| it.is_present) else { return all.last() };
         let before = |it: &&Self| Self::numbered(all, it.previous.filter(|n| *n < it.number)?);

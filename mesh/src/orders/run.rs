@@ -81,7 +81,7 @@ pub struct ImageService {
     pub env: Vec<String>,
     /// Empty: the command of the image.
     pub command: Vec<String>,
-    /// A cron expression or `once`. None: the service is no job.
+    /// A cron expression or `once`. None: the service is not a job.
     pub schedule: Option<String>,
     /// The time zone of the schedule. None: that of this computer.
     pub time_zone: Option<String>,
@@ -149,7 +149,7 @@ impl Orders {
         }
     }
 
-    /// Reads the description, takes in its images and files, and encrypts it.
+    /// Reads the description, imports its images and files, and encrypts it.
     pub(super) async fn prepare(&self, run: &Run) -> Result<(Prepared, Draft)> {
         let (mut spec, is_everywhere, mut written) = self.read(run).await?;
         let history = self.history(&spec.name, is_everywhere).await?;
@@ -270,8 +270,8 @@ impl Orders {
         Ok((spec, read.is_everywhere))
     }
 
-    /// The present specification, plain and encrypted, if `spec` would run the same. A new encryption would restart the service if
-    /// the present order was given on another board.
+    /// The current specification, plain and encrypted, if `spec` would run the same. A new encryption would restart the
+    /// service if the current order was given on another board.
     async fn unchanged(
         &self,
         spec: &ServiceSpec,

@@ -16,7 +16,7 @@ use super::syntax::read_text;
 use super::{Error, FileKind, Orders, Pasted, Result, Written};
 use crate::board::home::{Home, KeyFile};
 
-/// A client asks so many gateways for a key, if they die one after the other.
+/// A client asks this many gateways for a key, if they die one after the other.
 const GATEWAYS_MAX: usize = 3;
 
 /// Environment variables whose values only the boards of the service can read.

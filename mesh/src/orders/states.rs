@@ -1,4 +1,4 @@
-//! Reads states, and the parts of images and imports, from the boards that have them. [`restore`] brings them back.
+//! Reads states, and the blobs of images and imports, from the boards that have them. [`restore`] brings them back.
 
 mod restore;
 
@@ -19,7 +19,7 @@ use crate::remote::pipe::{self, NO_PART, NO_STATE, Pipe};
 pub use crate::remote::states::StateReader;
 use crate::remote::{parts, service_task, states};
 
-/// The most boards that are asked for one state or part.
+/// The maximum number of boards that are asked for one state or blob.
 const BOARDS_MAX: usize = 32;
 
 /// Which state of an instance is read.
@@ -81,8 +81,8 @@ impl Orders {
         newest.map(Some).ok_or_else(|| failures.or(NO_STATE, missing))
     }
 
-    /// The parts of an image of a service, as far as its boards have them: an index has only the manifests for their processors.
-    /// The archives of imports are parts too: `Containers::seeds` has their digests and sizes.
+    /// The blobs of an image of a service, as far as its boards have them: an index has only the manifests for their
+    /// processors. The archives of imports are blobs too: `Containers::seeds` has their digests and sizes.
     ///
     /// # Errors
     /// The order of the service names no image with this digest, or no board has all of it (code `no-such-part`).
@@ -102,11 +102,12 @@ impl Orders {
         if all.is_empty() { Err(failures.or(NO_PART, missing)) } else { Ok(all) }
     }
 
-    /// Writes a part of an image of a service, or the archive of one of its imports, to `out`, which may block. The digest is
-    /// checked at the end: after an error, throw away what was written. Returns the number of bytes.
+    /// Writes a blob of an image of a service, or the archive of one of its imports, to `out`, which may block. The digest
+    /// is checked at the end: after an error, throw away what was written. Returns the number of bytes.
     ///
     /// # Errors
-    /// The order of the service does not name the part, no board has it (code `no-such-part`), or the board is gone or silent.
+    /// The order of the service does not name the blob, no board has it (code `no-such-part`), or the board is gone or
+    /// silent.
     pub async fn read_part(
         &self,
         service: &str,

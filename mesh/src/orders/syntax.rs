@@ -76,7 +76,7 @@ fn read_limited(from: impl Read) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Says what to write instead of the parser's and the compiler's own words.
+/// Replaces the jargon of the parser and of Rust's types with advice.
 fn plainer(told: String) -> String {
     let told = match told.contains("invalid float") {
         true => "text needs quotes, as in \"text\"".to_owned(),

@@ -1,4 +1,4 @@
-//! The side of a remote command that gives it.
+//! The client side of a remote command.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ const CHALLENGE_WAIT: Duration = Duration::from_secs(30);
 pub enum Asker {
     /// An operator signs it.
     Operator(Box<Operator>),
-    /// The board that has opened the stream asks for what the table gives it.
+    /// The board that has opened the stream asks for data that the table assigns to it.
     Member,
 }
 
@@ -42,7 +42,7 @@ pub fn service_task(name: &str, verb: Verb, details: &impl Serialize) -> Result<
 }
 
 impl Channel {
-    /// Gives a gateway an errand, and waits until it has begun.
+    /// Sends a request to a gateway, and waits until the gateway accepts it.
     #[cfg(feature = "control")]
     pub(crate) async fn begin_errand(&self, errand: &str) -> Result<(), ReplyError> {
         let begun = async {

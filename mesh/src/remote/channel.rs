@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinHandle;
 
-/// The most bytes of input or output in one frame.
+/// The maximum number of bytes of input or output in one frame.
 pub const CHUNK_BYTES_MAX: usize = 16 * 1024;
 
 /// Bytes in both directions.
@@ -59,7 +59,7 @@ pub enum Frame {
     },
     /// In place of [`Frame::Request`]: a task that a board gives in its own name.
     OfMember(Box<ServiceTask>),
-    /// The sender has room for so many frames. The channel sends and handles this frame by itself.
+    /// The sender can buffer this many frames. The channel sends and handles this frame by itself.
     Window(u16),
     /// The terminal has a new size.
     Resize {
@@ -93,9 +93,9 @@ pub struct Channel {
 /// The windows of both directions.
 #[derive(Debug)]
 struct Flow {
-    /// The frames for which this side has room.
+    /// The number of frames that this side can buffer.
     own_window: usize,
-    /// The frames for which the other side has room.
+    /// The number of frames that the other side can buffer.
     window: usize,
     /// Whether this side answers an offer of a wide window with its own.
     answers_offer: bool,
@@ -108,7 +108,7 @@ impl Channel {
     /// Starts to read and write the stream, on the current tokio runtime.
     pub fn new(stream: impl Stream) -> Self {
         let (reader, writer) = tokio::io::split(stream);
-        // There is room for a window of frames, as many receipts, and the offer.
+        // The queue holds a window of frames, as many receipts, and the offer.
         let (outbox, mut unsent) = mpsc::channel(2 * WIDE + 1);
         let (arrived, inbox) = mpsc::channel(WIDE);
         let flow = watch::Sender::new(Flow {
@@ -142,7 +142,7 @@ impl Channel {
         self.flow.send_modify(|flow| flow.answers_offer = true);
     }
 
-    /// Sends a frame when the other side has room for it.
+    /// Sends a frame when the window of the other side allows it.
     ///
     /// # Errors
     /// The stream has ended.
@@ -165,7 +165,7 @@ impl Channel {
     /// The stream has ended, and all its frames were taken.
     pub async fn receive(&self) -> Result<Frame, Closed> {
         let frame = self.inbox.lock().await.recv().await.ok_or(Closed)?;
-        // The outbox has room as long as the other side keeps to its window.
+        // The outbox is never full as long as the other side keeps to its window.
         let _ = self.outbox.try_send(Frame::Taken);
         Ok(frame)
     }
@@ -209,7 +209,7 @@ impl Flow {
         self.untaken.push_back(self.pace.sent());
     }
 
-    /// Returns false if no frame was on its way.
+    /// Returns false if no frame was in flight.
     ///
     /// The pace grows only by what is taken from a full window. So it learns of receipts that arrive together with the last one.
     fn on_taken(&mut self, is_last: bool) -> bool {
@@ -264,9 +264,9 @@ async fn write(
 const TAKEN: [u8; 5] = [1, 0, 0, 0, 0];
 /// The window at the start, in frames.
 const NARROW: usize = 4;
-/// The largest window, in frames: 1 MiB. That is twice as much as QUIC lets one stream have on its way.
+/// The largest window, in frames: 1 MiB. That is twice as much as QUIC lets one stream have in flight.
 const WIDE: usize = 64;
-/// The most frames in one write.
+/// The maximum number of frames in one write.
 const WRITTEN_TOGETHER_MAX: usize = 8;
 /// A request with its credential is the largest frame.
 const FRAME_BYTES_MAX: usize = REQUEST_BYTES_MAX + 12 * 1024;
@@ -283,7 +283,7 @@ mod tests {
         assert_eq!(framed(Frame::Taken), TAKEN);
         let beyond_the_window = framed(Frame::InputEnd).repeat(NARROW + 1);
         let (oversize, unknown) = (vec![0, 0, 1, 0], vec![1, 0, 0, 0, 99]);
-        // An offer of the other side gives it no more room on this side.
+        // An offer from the other side does not enlarge the window of this side.
         let offered = [&[2, 0, 0, 0][..], &codec::encode(&Frame::Window(64)).unwrap()].concat();
         let after_an_offer = [offered, beyond_the_window.clone()].concat();
         for bytes in [beyond_the_window, after_an_offer, framed(Frame::Taken), oversize, unknown] {

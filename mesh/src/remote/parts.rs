@@ -1,7 +1,7 @@
-//! The tasks that move a part of an image, or the archive of an import, between a board and a command.
+//! The tasks that move a blob of an image, or the archive of an import, between a board and a command.
 //!
-//! The side that has the part sends its bytes in messages. Before that, the target of `GetPart` tells their number, and the
-//! target of `PutPart` tells that it wants them.
+//! The side that has the blob sends its bytes in messages. Before that, the target of `GetPart` sends their number, and the
+//! target of `PutPart` confirms that it wants them.
 
 use std::io::Read;
 
@@ -27,18 +27,18 @@ pub struct Part {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Which {
     pub(crate) digest: String,
-    /// The digest is that of an image, and the answer is the list of its parts.
+    /// The digest is that of an image, and the answer is the list of its blobs.
     pub(crate) is_list: bool,
 }
 
 impl Part {
-    /// The part with this digest and size.
+    /// The blob with this digest and size.
     pub fn new(digest: String, bytes: u64) -> Self {
         Self { digest, bytes }
     }
 }
 
-/// Sends so many bytes of `from`, which may block.
+/// Sends this many bytes of `from`, which may block.
 pub(crate) async fn send(
     pipe: Pipe<'_>,
     from: Box<dyn Read + Send>,
@@ -57,7 +57,7 @@ pub(crate) async fn send(
     Ok(())
 }
 
-/// The next piece of a part of which `left` bytes are still to come.
+/// The next piece of a blob of which `left` bytes are still to come.
 pub(crate) async fn next_piece(pipe: Pipe<'_>, left: &mut u64) -> pipe::Result<Vec<u8>> {
     let piece = pipe.expect(PIECE_BYTES).await?;
     *left =

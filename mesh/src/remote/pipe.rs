@@ -23,7 +23,7 @@ const STALL_MAX: Duration = Duration::from_secs(120);
 const IDLE_MAX: Duration = Duration::from_secs(3600);
 /// How long one step may take, such as a capture or a sync of 16 GB on an SD card.
 const WORK_MAX: Duration = Duration::from_secs(1800);
-/// How often a side says that it is still at work.
+/// The interval of keep-alive frames during long work.
 const WORKING_EVERY: Duration = Duration::from_secs(5);
 /// The longest message of JSON, bytes: an image has some thousand parts at most.
 const JSON_BYTES_MAX: usize = 1 << 20;
@@ -47,7 +47,7 @@ impl<'a> Pipe<'a> {
         Self { channel, is_target: true }
     }
 
-    /// Sends a message. The other side must go on taking its frames.
+    /// Sends a message. The other side must continue taking its frames.
     pub(crate) async fn send(self, message: &[u8]) -> Result<()> {
         let patience = if self.is_target { IDLE_MAX } else { STALL_MAX };
         let length = u32::try_from(message.len()).map_err(failed)?.to_le_bytes();
@@ -93,7 +93,7 @@ impl<'a> Pipe<'a> {
         serde_json::from_slice(&self.expect(JSON_BYTES_MAX).await?).map_err(|_| garbled())
     }
 
-    /// Waits for `work`, and tells the other side so.
+    /// Waits for `work`, and sends keep-alive frames meanwhile.
     pub(crate) async fn working<T>(self, work: impl Future<Output = T>) -> Result<T> {
         let signs = async {
             loop {
@@ -131,7 +131,7 @@ impl<'a> Pipe<'a> {
         Err(silent())
     }
 
-    /// Why a channel has ended. The frames that have arrived may tell.
+    /// Why a channel has ended, if the received frames give a reason.
     async fn last_words(self) -> ReplyError {
         loop {
             if let Err(error) = self.piece().await {

@@ -12,7 +12,7 @@ use super::{CHUNK_BYTES_MAX, Channel, Closed, Frame, Stream};
 const LAST_FRAMES_WAIT: Duration = Duration::from_secs(20);
 
 impl Channel {
-    /// Tells the side that has given an errand that its bytes may come.
+    /// Tells the sender of a gateway request that it may send its bytes.
     pub(crate) async fn accept_errand(&self) -> Result<(), Closed> {
         self.send(Frame::Output(Blob::default())).await
     }

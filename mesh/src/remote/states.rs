@@ -26,7 +26,7 @@ pub(crate) use self::reader::on_thread;
 /// The details of `GetState`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Which {
-    /// None: the present state.
+    /// None: the current state.
     pub(crate) state: Option<CheckpointId>,
     /// Only this folder of the state.
     pub(crate) volume: Option<String>,

@@ -1,6 +1,7 @@
-//! The seam between the agent and the ways to run a service: as a process, in containers, or inside this program.
+//! The interface between the agent and the backends that run a service: as a process, in containers, or inside this
+//! program.
 //!
-//! A further way implements [`Backend`], and gets a line in [`Backends::of`].
+//! A new backend implements [`Backend`], and gets a line in [`Backends::of`].
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -31,10 +32,10 @@ use crate::runtime::hosts::Hosts;
 
 /// In a drill or a trial, a service must [work](Backend::works) for this time. Without a health check, that is the whole test.
 pub(super) const STEADY: Duration = Duration::from_secs(2);
-/// There, a part may keep failing for this time: it may wait for a database.
+/// In a drill or a trial, a part may keep failing for this time: it may wait for a database.
 const FAILING_MAX: Duration = Duration::from_secs(20);
 
-/// One way to run services. Each call has a thread of its own, and may block.
+/// Runs one kind of service. Each call has a thread of its own, and may block.
 pub(super) trait Backend: Debug + Send + Sync {
     /// Finds out whether this board could start the service, and fetches what a start needs. None: that is not known yet.
     fn check(&self, job: &Job) -> Option<Result<(), StartError>>;
@@ -56,7 +57,7 @@ pub(super) trait Backend: Debug + Send + Sync {
         Err(StartError::NoShim.into())
     }
 
-    /// Goes on with a service that an earlier agent has left running under this shim.
+    /// Continues with a service that an earlier agent has left running under this shim.
     fn adopt(&self, _: &Thread, _: &instance::Instance, _: Handle) -> Exit {
         Exit::Failed { why: "its backend has no shims".to_owned() }
     }
@@ -66,18 +67,18 @@ pub(super) trait Backend: Debug + Send + Sync {
         true
     }
 
-    /// The parts of the service in this folder that keep failing while the others run, for users.
+    /// The parts of the service in this folder that keep failing while the others run. The text is for users.
     fn failing(&self, _folder: &Path) -> Option<String> {
         None
     }
 }
 
-/// Finds out when a part of a service has failed for so long that its trial or its drill has failed, too.
+/// Detects that a part of a service has failed for too long, so that its trial or its drill has failed, too.
 #[derive(Default)]
 pub(super) struct Patience(Option<Instant>);
 
 impl Patience {
-    /// Call it again and again. Returns what fails when the patience is over.
+    /// Call it repeatedly. Returns the failure once it has lasted too long.
     pub(super) fn look(&mut self, backend: &dyn Backend, folder: &Path) -> Option<String> {
         let failing = backend.failing(folder);
         self.0 = failing.as_ref().map(|_| self.0.unwrap_or_else(Instant::now));
@@ -106,7 +107,7 @@ impl Job {
     }
 }
 
-/// The terms of one run.
+/// The parameters of one run.
 pub(super) struct Run {
     pub(super) epoch: Epoch,
     /// The end of the lease at the start.

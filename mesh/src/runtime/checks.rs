@@ -12,7 +12,8 @@ use hedgerow_core::state::specs::SpecHash;
 
 use super::workers::locked;
 
-/// The most versions of one instance that are checked at once: the present one, a new one, and one that was given up.
+/// The maximum number of versions of one instance that are checked at once: the current one, a new one, and one that was
+/// given up.
 const VERSIONS_MAX: usize = 3;
 
 /// An instance, and the order with its specification.
@@ -22,7 +23,7 @@ type Version = (Instance, SpecHash);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Checks(Arc<Mutex<BTreeSet<Version>>>);
 
-/// A check that is under way.
+/// A check that is in progress.
 struct Turn(Checks, Version);
 
 impl Checks {

@@ -1,4 +1,4 @@
-//! An instance that goes finishes its clients before it gets its stop signal.
+//! Drains the clients of an instance before the instance gets its stop signal.
 //!
 //! Each client has a TCP connection to a port of this board, or one that the supervisor of containers knows. A thread of its own
 //! watches those connections. So the thread of the instance extends the lease and obeys a kill as ever.
@@ -15,7 +15,7 @@ use hedgerow_shim::view::CONTAINERS;
 use super::workers::Order;
 use super::{Workloads, listeners};
 
-/// Until all boards have heard that the instance goes, they may send it new clients.
+/// Until all boards have heard that the instance stops, they may send it new clients.
 const NEWS_SPREADS: Duration = Duration::from_secs(1);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 

@@ -106,7 +106,7 @@ impl Backend for Oci {
         if plan.memory {
             WithMemory::set(thread, &what.folder);
         }
-        // A plan that cannot be read tells nothing.
+        // A plan that cannot be read is empty, and must not be reported.
         if !plan.containers.is_empty() {
             thread.report(Report::Keeps { epoch: thread.epoch, has_data: !plan.is_without_data() });
         }

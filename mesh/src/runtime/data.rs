@@ -1,4 +1,4 @@
-//! What a board tells its operator about data: that of a service before an order, and that which `prune` can remove.
+//! What a board reports about data: that of a service before an order, and that which `prune` can remove.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -48,13 +48,13 @@ pub(crate) type NotPruned = BTreeMap<String, String>;
 pub(crate) struct ServiceData {
     /// None: the board does not have the order.
     pub(crate) order: Option<Ordered>,
-    /// None: the present files are not on this board.
+    /// None: the current files are not on this board.
     pub(crate) files: Option<Files>,
     /// What is set aside on this board, without sizes.
     pub(crate) set_aside: Vec<Leftover>,
 }
 
-/// The parts of the present order that say where the data is.
+/// The parts of the current order that say where the data is.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Ordered {
     pub(crate) state: Option<String>,
@@ -139,7 +139,8 @@ impl Ordered {
 }
 
 impl ServiceData {
-    /// Looks at a service that has this order and this epoch, and closely at `paths`: volumes, and texts in volumes. Blocks.
+    /// Inspects a service with this order and epoch. `paths` are the volumes, and the texts in volumes, to inspect in
+    /// detail. Blocks.
     pub(crate) fn look(
         service: &Path,
         known: Option<(ServiceSpec, Epoch)>,

@@ -1,4 +1,5 @@
-//! When a standby holds a [drill](hedgerow_core::service::drill). A board holds one at a time, and ends it when a real service starts.
+//! Decides when a standby runs a [drill](hedgerow_core::service::drill). A board runs one at a time, and ends it when a
+//! real service starts.
 
 mod run;
 mod sandbox;
@@ -103,7 +104,7 @@ impl Drills {
         schedule.all.get_mut(instance).is_some_and(|entry| std::mem::take(&mut entry.in_doubt))
     }
 
-    /// Ends the drill that is under way. It is held again later.
+    /// Ends the drill that is in progress. It is run again later.
     pub(super) fn cancel(&self) {
         self.cancelled.store(true, Ordering::Release);
     }
@@ -133,7 +134,7 @@ impl Drills {
     }
 }
 
-/// Without a thread, the next time will do.
+/// If no thread can be started, the next call tries again.
 fn spawn(work: impl FnOnce() + Send + 'static) -> Option<thread::JoinHandle<()>> {
     thread::Builder::new().name("hedgerow-drill".to_owned()).spawn(work).ok()
 }

@@ -53,7 +53,7 @@ impl Ordinal {
 #[derive(Clone, Debug)]
 pub(crate) struct Wanted {
     pub(crate) spec: ServiceSpec,
-    /// It tells this version from others.
+    /// Identifies this version.
     pub(crate) digest: Digest16,
     /// The folder with its files. None: it gets an empty one.
     pub(crate) folder: Option<PathBuf>,
@@ -81,7 +81,7 @@ struct Seen {
     /// The wanted version, if it has ended, and how.
     ended: Option<(Digest16, String)>,
     wanted: Digest16,
-    /// How the containers of the wanted version do.
+    /// The health of the containers of the wanted version.
     containers: Condition,
     /// Why it does not run, if the board lacks what its command names.
     lack: Option<&'static str>,
@@ -136,13 +136,13 @@ impl Everywhere {
         });
     }
 
-    /// Waits until a wanted service names a figure of the board.
+    /// Waits until a wanted service names a resource value of the board.
     pub(crate) async fn needs_figures(&self) {
         // This handle has the sender, so the channel is open.
         let _ = self.wish.subscribe().wait_for(Wish::needs_figures).await;
     }
 
-    /// Call it again and again while [`Self::needs_figures`] returns.
+    /// Call it repeatedly while [`Self::needs_figures`] returns.
     pub(crate) fn set_figures(&self, figures: Figures) {
         self.wish.send_modify(|wish| wish.figures = wish.needs_figures().then_some(figures));
     }
@@ -278,7 +278,7 @@ impl Everywhere {
         all.into_iter().max_by_key(|it| (Some(it.ordinal) == serves, self.workers.has(it)))
     }
 
-    /// Asks an instance to end. The keeper starts its service again.
+    /// Asks an instance to end. The reconciler starts its service again.
     pub(crate) fn restart(&self, instance: &Instance) {
         self.workers.tell(instance, Order::Stop);
     }

@@ -13,9 +13,9 @@ use hedgerow_shim::tree;
 use super::workers::{Order, Worker, Workers};
 use crate::copies::capture::{FreezeError, Freezer, Frozen};
 
-/// A runtime's own way to hold a service still. Without one, the shim freezes the service.
+/// A backend's own method to freeze a service. Without one, the shim freezes the service.
 pub(super) trait Pause: Debug + Send + Sync {
-    /// As [`Freezer::freeze`]. `stays` is true as long as the service must not go on after the capture.
+    /// As [`Freezer::freeze`]. `stays` is true as long as the service must not continue after the capture.
     fn freeze(
         self: Arc<Self>,
         stays: Arc<AtomicBool>,

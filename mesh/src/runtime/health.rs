@@ -1,8 +1,8 @@
 //! The health checks of the services that are processes.
 //!
-//! A task asks the service again and again, and tells the thread of the service what to know: that it was reached
-//! for the first time, or that it does not work any more. Nothing else waits for the answers. While the service
-//! is paused for a capture, its time to answer does not run.
+//! A task asks the service repeatedly, and reports to the thread of the service that the service was reached for the first
+//! time, or that it does not work any more. Nothing else waits for the answers. While the service is paused for a capture,
+//! its time to answer does not run.
 
 mod http;
 

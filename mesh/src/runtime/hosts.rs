@@ -1,10 +1,9 @@
 //! Services that run inside this program, as futures instead of processes.
 //!
-//! The node treats them like other services: it gives them a lease, captures their state folder, and starts
-//! them from a copy. But they cannot be killed from outside: a future can only be dropped between two of its
-//! steps. So the service is told to end some time before its lease ends, and is dropped a little later. If one
-//! of its steps still runs when the lease ends, the whole program is aborted. Nothing less keeps a second copy
-//! from running beside it.
+//! The node treats them like other services: it gives them a lease, captures their state folder, and starts them from a
+//! copy. But they cannot be killed from outside: a future can only be dropped between two of its steps. So the service is
+//! asked to end some time before its lease ends, and is dropped a little later. If one of its steps still runs when the
+//! lease ends, the whole program is aborted. Nothing less keeps a second copy from running beside it.
 //!
 //! ```text
 //! registry ([`Hosts`])  what this program can host, by name; how each begins
@@ -60,7 +59,7 @@ pub(crate) enum HostError {
 pub(crate) enum Overrun {
     /// The program is aborted.
     Abort,
-    /// The program goes on, and the service may too: two copies may run.
+    /// The program continues, and the service may too: two copies may run.
     GoOn,
 }
 
@@ -108,7 +107,7 @@ impl Hosts {
         self.0.overrun
     }
 
-    /// Registers a service, which `restore` makes from its state. Its first state is the present content of `first`.
+    /// Registers a service, which `restore` makes from its state. Its first state is the current content of `first`.
     pub(crate) fn register<T: Hosted>(
         &self,
         name: &str,

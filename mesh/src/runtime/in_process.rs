@@ -268,7 +268,7 @@ impl Watch<'_> {
                 let _ = poll(&mut fds, None);
                 timer.clear();
             }
-            // There are no file descriptors left. The lease must be watched all the same.
+            // There are no file descriptors left. The lease must be watched anyway.
             None => std::thread::sleep(Duration::from_millis(5)),
         }
         let mut count = [0; 8];

@@ -48,7 +48,7 @@ pub(crate) struct Site {
     spec: Option<ServiceSpec>,
     /// The files and the process id of its shim, while it runs.
     shim: Option<(Files, Pid)>,
-    /// The program that runs shims.
+    /// The executable that runs shims.
     program: PathBuf,
 }
 
@@ -83,7 +83,7 @@ pub(crate) struct Root {
     owner: Option<Owner>,
 }
 
-/// What a helper tells.
+/// A message from a helper to the agent.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Told {
     /// The input or the terminal comes with this frame, if there is one.
@@ -338,8 +338,8 @@ fn in_volume(
     Ok((state.join(volume), format!("{part}{inside}")))
 }
 
-/// The rest of `path` behind the folder `top`. It is empty or begins with `/`, and keeps a `/` or `/.` at its end.
-/// None: `path` lies elsewhere, or leaves `top` through `..`.
+/// The rest of `path` after the folder `top`. It is empty or begins with `/`, and keeps a `/` or `/.` at its end. None:
+/// `path` lies elsewhere, or leaves `top` through `..`.
 fn below(path: &str, top: &str) -> Option<String> {
     let inside = Path::new("/").join(path);
     let inside = inside.strip_prefix(Path::new("/").join(top)).ok()?;

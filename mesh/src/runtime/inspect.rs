@@ -31,7 +31,7 @@ impl Home {
         changed(log.segments()) > changed(log.inbox()).filter(|_| has_received)
     }
 
-    /// The folder with the write log that this board has behind a state of a service, as its active or as its standby.
+    /// The folder with the write log that this board has after a state of a service, as its active or as its standby.
     #[doc(hidden)]
     pub fn write_log_behind(&self, service: &str, state: CkptId) -> Option<PathBuf> {
         let log = LogFolder::in_store(&self.store_of(service));
@@ -59,9 +59,9 @@ impl Home {
         snapshots::told(&self.path().join(SERVICES).join(service))
     }
 
-    /// Gives back what this board has outside of this folder, so that the folder can be removed: mounted state folders,
-    /// the folder with the sockets of services, and the firewall rules for containers. Call it when the board has ended
-    /// for good. Returns false, and does nothing, while a service still runs.
+    /// Gives back what this board has outside of this folder, so that the folder can be removed: mounted state folders, the
+    /// folder with the sockets of services, and the firewall rules for containers. Call it when the board has ended
+    /// permanently. Returns false, and does nothing, while a service still runs.
     pub fn release(&self) -> bool {
         let run = self.path().join(RUN);
         if run_folder::is_used(&run) || run_folder::is_used(&run.join(LIVE)) {

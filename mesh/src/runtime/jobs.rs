@@ -54,7 +54,7 @@ impl Workloads {
     }
 }
 
-/// Fails if this board could not tell the due times of a job.
+/// Fails if this board could not compute the due times of a job.
 pub(super) fn check(spec: &ServiceSpec) -> Result<(), StartError> {
     match calendar_of(spec)? {
         Some(_) if unix_now() < BUILD_UNIX => Err(StartError::NoClock),

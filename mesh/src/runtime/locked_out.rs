@@ -38,11 +38,11 @@ pub(super) fn find(shim: Pid, service: &Path, hidden: Option<&Path>) -> Option<S
     let state = Mark::read(service).ok()??.state;
     links::way(service, &state).ok()?;
     let state = service.join(state);
-    // The first one is the init, which is no part of the service.
+    // The first one is the init, which is not part of the service.
     let processes =
         tree::below(shim).ok()?.into_iter().skip(1).filter(|process| !process.is_dead());
     let all: Vec<Rights> = processes.filter_map(|process| Rights::of(process.pid)).collect();
-    // The way through the data folder is made again for each service, and open.
+    // The path through the data folder is created separately for each service, and is open to all users.
     let is_new = |folder: &Path| {
         hidden.is_some_and(|hidden| folder.starts_with(hidden) && service.starts_with(folder))
     };
@@ -88,7 +88,7 @@ impl Rights {
         })
     }
 
-    /// The first folder on the way to `state` that is closed to this process, and the right that it lacks there.
+    /// The first folder in the path to `state` that is closed to this process, and the right that it lacks there.
     fn barrier(&self, way: &[&Path], state: &Path) -> Option<(PathBuf, u32)> {
         let steps = way.iter().map(|folder| (*folder, ENTER));
         let all = steps.chain([(state, ENTER), (state, WRITE)]);
@@ -104,7 +104,7 @@ impl Rights {
             false if self.groups.contains(&meta.gid()) => mode >> 3,
             false => mode,
         };
-        // A list may give the right to single users.
+        // An access control list may give the right to single users.
         self.everywhere || class & right != 0 || lgetxattr(folder, ACCESS_LIST, &mut [0; 0]).is_ok()
     }
 }

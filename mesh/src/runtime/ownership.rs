@@ -1,8 +1,8 @@
 //! Gives the folders of a service to the user that it runs as.
 //!
-//! The numbers of users differ between boards, and a copied state has those of another board. So one rule holds
-//! everywhere: what belongs to the owner of the state folder belongs to the service's user. If the folder has
-//! another owner, that owner's files change hands with it. Files of third users keep their numbers.
+//! The numbers of users differ between boards, and a copied state has those of another board. So one rule holds everywhere:
+//! what belongs to the owner of the state folder belongs to the service's user. If the folder has another owner, that
+//! owner's files get the new owner too. Files of third users keep their numbers.
 //!
 //! Nothing of the service runs meanwhile.
 
@@ -20,15 +20,15 @@ use super::error::StartError;
 use crate::copies::aside::LOST_AND_FOUND;
 use crate::copies::folder::{FolderError, links};
 
-/// Passes through the folder, and reads it: all users. Only the service sees it, since the data folder is closed.
+/// Lets all users enter and read the folder. Only the service sees it, since the data folder is closed.
 const OPEN: u32 = 0o755;
 const SPECIAL: u32 = 0o6000;
 const CAPABILITY: &str = "security.capability";
 /// The longest value of that attribute, bytes.
 const CAPABILITY_BYTES_MAX: usize = 64;
 
-/// Makes the folder of a service, or finds it. A program may start as root and then become another user by
-/// itself, so that user must be able to pass.
+/// Makes the folder of a service, or finds it. A program may start as root and then become another user by itself, so that
+/// user must be able to enter.
 ///
 /// # Errors
 /// It cannot be made, or not be given to the owner. For users.
@@ -80,7 +80,7 @@ pub(super) fn hand_over(
     };
     let own = Folder::open(service).map_err(failed)?;
     for above in Path::new(state).ancestors().skip(1).filter(|it| !it.as_os_str().is_empty()) {
-        // What lies behind a link, on the way to another disk, is not the service's.
+        // Files behind a link to another disk do not belong to the service.
         if let Ok(folder) = own.folder(above) {
             give_one(&folder, &service.join(above), owner)?;
         }
@@ -96,7 +96,7 @@ pub(super) fn hand_over(
     }
 }
 
-/// The folder itself comes last, so that the next start goes on if this one is interrupted.
+/// The folder itself comes last, so that the next start continues if this one is interrupted.
 fn give_all(top: &Folder, found: &Status, owner: &Owner) -> io::Result<()> {
     let former = ids(found);
     let mut folders = vec![PathBuf::new()];
@@ -131,7 +131,7 @@ fn change(
     if uid.is_none() && gid.is_none() {
         return Ok(());
     }
-    // A new owner costs a program its special rights. A folder keeps them.
+    // A change of owner clears the setuid and setgid bits and the capabilities of a program. A folder keeps its bits.
     if !status.is_file() || status.mode & (SPECIAL | 0o111) == 0 {
         return folder.set_owner(name, uid, gid);
     }

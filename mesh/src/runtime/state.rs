@@ -39,7 +39,7 @@ impl State {
         }
     }
 
-    /// Unwraps something that the start needs. If this board lacks it after a takeover, the log is replayed all the same: only
+    /// Unwraps something that the start needs. If this board lacks it after a takeover, the log is replayed anyway: only
     /// then can another board get the state (rule `base-lacks-the-tail`).
     pub(super) fn needs<T>(
         self,

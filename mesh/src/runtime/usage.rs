@@ -1,8 +1,9 @@
-//! Measures the CPU time and the memory of the instances and containers on this board, and the memory of all other programs.
-//! Placement gets reports about memory. Telemetry asks for whole passes.
+//! Measures the CPU time and the memory of the instances and containers on this board, and the memory of all other
+//! programs. Placement gets reports about memory. Telemetry asks for complete samples.
 //!
-//! The figure of a cgroup is cheap. Without one, an instance counts the proportional set size (PSS) of its processes. For that the
-//! kernel walks through all their pages, so it is asked again only when their resident size has changed.
+//! The counter of a cgroup is cheap to read. Without one, an instance counts the proportional set size (PSS) of its
+//! processes. For that the kernel walks through all their pages, so it is asked again only when their resident size has
+//! changed.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -25,13 +26,14 @@ use crate::board::facts::bytes_in;
 
 /// The time between two reports.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// A report may be so much early or late, so that it shares its pass with telemetry.
+/// A report may be early or late by this time, so that it shares its sample with telemetry.
 const LEEWAY: Duration = Duration::from_secs(1);
-/// A PSS is read again if the resident size differs by such a part …
+/// A PSS is read again if the resident size differs by this fraction …
 const DIFFERS_BY_ONE_IN: u64 = 32;
 /// … or after this time, since other programs begin and cease to share pages.
 const PSS_AGE_MAX: Duration = Duration::from_secs(300);
-/// The pages of a process cannot be read while it waits for one, as on a board that swaps. The other figures matter most then.
+/// The pages of a process cannot be read while it waits for one, as on a board that swaps. The other values matter most
+/// then.
 const PASS_WAIT: Duration = Duration::from_secs(5);
 /// The names that the processes of a shim give themselves.
 const SHIM_NAMES: [&str; 4] = ["hedgerow-shim", "hedgerow-init", "hedgerow-writer", "hedgerow-lan"];
@@ -52,11 +54,11 @@ pub(crate) struct Metering {
     pub(crate) gauge: Gauge,
 }
 
-/// Asks the meter for a pass.
+/// Asks the meter for a sample.
 #[derive(Clone)]
 pub(crate) struct Gauge(sync::SyncSender<oneshot::Sender<Pass>>);
 
-/// The result of one pass.
+/// One measurement of all instances.
 pub(crate) type Pass = BTreeMap<Instance, InstanceUsage>;
 
 /// What an instance with a shim uses.
@@ -75,7 +77,7 @@ pub(crate) struct Usage {
     pub(crate) at: Instant,
     pub(crate) cpu_time: Option<Duration>,
     pub(crate) memory_bytes: u64,
-    /// The part of that memory which the processes of the shim use. They need room on the board, but are not the service.
+    /// The part of that memory which the processes of the shim use. They need memory on the board, but are not the service.
     pub(crate) shim_bytes: u64,
 }
 
@@ -107,7 +109,7 @@ impl Meter {
         others_beside(&self.measure()?)
     }
 
-    /// Reports the memory of each instance again and again. `with_others`: that of other programs, too.
+    /// Reports the memory of each instance repeatedly. `with_others`: that of other programs, too.
     pub(crate) fn start(mut self, with_others: bool) -> io::Result<Metering> {
         let ((tell, others), (ask, asked)) = (mpsc::channel(1), sync::sync_channel(1));
         let gauge = Gauge(ask);
@@ -134,7 +136,7 @@ impl Meter {
         Ok(Metering { others, gauge })
     }
 
-    /// If a queue is full, the next report will do.
+    /// If a queue is full, the report is dropped. The next one replaces it.
     fn report(&self, pass: &Pass, others: Option<&mpsc::Sender<u64>>) {
         let _ = others.and_then(|others| others.try_send(others_beside(pass)?).ok());
         for (instance, used) in placed(pass) {
@@ -147,7 +149,7 @@ impl Meter {
     fn measure(&mut self) -> Option<Pass> {
         let all = [self.workers.shims(), self.everywhere.shims()].concat();
         let shims: Vec<Pid> = all.iter().map(|(.., shim)| *shim).collect();
-        // Only an instance whose group lacks a figure needs the walk through all processes.
+        // Only an instance whose group lacks a value needs the walk through all processes.
         let below = LazyCell::new(|| tree::below_each(&shims).ok());
         let (before, mut pass) = (std::mem::take(&mut self.trees), Pass::new());
         for (place, (instance, epoch, shim)) in all.into_iter().enumerate() {

@@ -48,7 +48,7 @@ pub(super) struct Thread {
 /// What this thread has asked of its shim.
 #[derive(Default)]
 struct Asked {
-    /// The end of the lease that was last told to the shim.
+    /// The end of the lease that was last sent to the shim.
     until: u64,
     /// The request to freeze the service, and the caller that waits for the answer.
     freeze: Option<(u64, sync::SyncSender<Stands>)>,
@@ -56,7 +56,7 @@ struct Asked {
     still: Option<Arc<AtomicBool>>,
     /// The same for the health checks.
     stands_still: Arc<AtomicBool>,
-    /// The health checks, until the service is told to end.
+    /// The health checks, until the service is asked to end.
     checks: Option<Checks>,
     /// The error of the health check because of which the service is being killed.
     unhealthy: Option<String>,
@@ -74,14 +74,14 @@ pub(super) struct Watched {
 }
 
 impl Thread {
-    /// Reports to the driver, and waits until there is room in the queue.
+    /// Reports to the driver. Waits while the queue is full.
     pub(super) fn report(&self, mut report: Report) {
         if let Report::Started { epoch, .. } = report
             && let Some(gate) = self.gate.take()
         {
             let _ = gate.send(std::mem::replace(&mut report, Report::Prepares { epoch }));
         }
-        // An error means that the driver is gone; the shim goes on without it.
+        // An error means that the driver is gone; the shim continues without it.
         let _ = self.reports.blocking_send((self.instance.clone(), report));
     }
 
@@ -307,7 +307,7 @@ pub(super) fn report_address(
 }
 
 impl Asked {
-    /// The service is not frozen from now on, even if a caller relied on it.
+    /// Marks the service as no longer frozen, also for a caller that relies on the freeze.
     fn goes_on(&mut self) {
         if let Some(still) = self.still.take() {
             still.store(false, Ordering::Release);

@@ -36,7 +36,7 @@ pub(crate) struct Workers {
     reports: mpsc::Sender<Reported>,
     /// Shims number their commits from one. With this number in front, no two commits of one agent are alike.
     run_ids: Arc<AtomicU32>,
-    /// Services that stay frozen after their last capture, until they are told to go on.
+    /// Services that stay frozen after their last capture, until they are thawed.
     last: Arc<Mutex<BTreeMap<Instance, Arc<AtomicBool>>>>,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct Worker {
 /// The facts that a thread and its handle share.
 #[derive(Debug, Default)]
 pub(super) struct Shared {
-    /// The newest end of the lease. It is no order, since an order could be lost in a full queue.
+    /// The newest end of the lease. It is not an order, since an order could be lost in a full queue.
     pub(super) until: AtomicU64,
     /// Whether the service may be running: from then on it can be frozen.
     pub(super) launched: AtomicBool,
@@ -87,9 +87,9 @@ pub(super) type Stands = Result<Arc<AtomicBool>, FreezeError>;
 pub(super) enum Order {
     /// Freeze the service, and answer.
     Freeze(sync::SyncSender<Stands>),
-    /// Let the service go on.
+    /// Let the service continue.
     Thaw,
-    /// The service finishes its clients, and `Stop` follows. Let it go on, and end its health checks.
+    /// The service finishes its clients, and `Stop` follows. Let it continue, and end its health checks.
     Finish,
     /// Ask the service to end, and kill it if it does not.
     Stop,
@@ -160,7 +160,7 @@ impl Workers {
         }
     }
 
-    /// Reports to the driver, if there is room in the queue.
+    /// Reports to the driver, unless the queue is full.
     pub(super) fn report(&self, instance: &Instance, report: Report) -> bool {
         self.reports.try_send((instance.clone(), report)).is_ok()
     }
@@ -207,8 +207,8 @@ impl Workers {
         told.map(|(name, why)| (name.to_string(), why)).collect()
     }
 
-    /// The handle with which a capture freezes an instance. `last`: the instance stays frozen until it is
-    /// told to go on.
+    /// The handle with which a capture freezes an instance. `last`: the instance stays frozen until it is asked to
+    /// continue.
     pub(crate) fn freezer(&self, instance: &Instance, last: bool) -> impl Freezer + Send + 'static {
         let stays = Arc::new(AtomicBool::new(last));
         if last {
@@ -237,7 +237,7 @@ impl Workers {
         Some(self.all().get(instance)?.run_id)
     }
 
-    /// For how long the shim of an instance has run. The kernel tells it, so it also counts the time of an earlier agent.
+    /// For how long the shim of an instance has run. The kernel reports it, so it also counts the time of an earlier agent.
     pub(crate) fn uptime(&self, instance: &Instance) -> Option<Duration> {
         let stat = format!("/proc/{}/stat", self.shim(instance)?.as_raw_nonzero());
         let stat = std::fs::read_to_string(stat).ok()?;

@@ -1,4 +1,4 @@
-//! The past of a board: ten minutes in memory, and seven days of minute averages [on its disk](file).
+//! The metric history of a board: ten minutes in memory, and seven days of minute averages [on its disk](file).
 //!
 //! Each value is a mean with the seconds for which it holds. So the histories of two boards add up for replicas that ran side by
 //! side, and join without a peak for a service that has moved.
@@ -26,16 +26,16 @@ const FINE: u64 = 10;
 const FINE_KEPT: u64 = 600;
 /// The resolution on the disk, seconds.
 const MINUTE: u64 = 60;
-/// The most cells of one metric in memory. For minutes, that is how long a full disk loses nothing.
+/// The maximum number of cells of one metric in memory. For minutes, that is how long a full disk loses nothing.
 const CELLS_MAX: usize = 64;
-/// The most subjects in memory.
+/// The maximum number of subjects in memory.
 const SUBJECTS_MAX: usize = 1024;
-/// The clock of day has leapt if it differs so much from the time that has passed, seconds.
+/// The wall clock has jumped if it differs by this many seconds from the elapsed time.
 const LEAP_MIN: u64 = 5;
-/// A sample tells about so many seconds at most. Before that, the agent was paused.
+/// A sample covers this many seconds at most. Before that, the agent was paused.
 const SAMPLE_MAX: u64 = 30;
 
-/// Whose past it is. The order is that of importance, if not all fit.
+/// What a history is about. If not all subjects fit, the earlier variants have priority.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Subject {
@@ -45,11 +45,11 @@ pub(crate) enum Subject {
     Container(String, String),
 }
 
-/// See the module.
+/// The metric history of this board.
 #[derive(Debug)]
 pub(crate) struct History {
     memory: Mutex<Memory>,
-    /// It is locked first, and for the whole way of a cell from memory to disk. So a reader finds each cell once.
+    /// It is locked first, and stays locked while a cell moves from memory to disk. So a reader finds each cell once.
     ring: Mutex<Ring>,
 }
 
@@ -78,7 +78,7 @@ impl History {
         Self { memory: Mutex::default(), ring: Mutex::new(Ring::new(home)) }
     }
 
-    /// Notes a sample at the unix second `now`. `passed` is the time since the one before, by a clock that does not leap.
+    /// Notes a sample at the unix second `now`. `passed` is the time since the one before, by a clock that does not jump.
     pub(crate) fn record(&self, now: u64, passed: Duration, sample: &BTreeMap<Subject, Readings>) {
         let memory = &mut *self.memory();
         let expected = now.saturating_sub(passed.as_secs());
@@ -86,7 +86,7 @@ impl History {
         let start = expected.min(now.saturating_sub(1));
         let (mut first, mut last) = memory.sampled.unwrap_or((start, start));
         if last.abs_diff(expected) >= LEAP_MIN {
-            // A board without a battery learns the time after its start. What it has measured until then moves along.
+            // A board without a battery learns the time after its start. Its earlier samples are shifted by the jump.
             let shift = |time: u64| (time + expected).saturating_sub(last);
             let all = memory.fine.values_mut().chain(memory.unsaved.values_mut());
             for cell in all.flat_map(BTreeMap::values_mut).flatten() {

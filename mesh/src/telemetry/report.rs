@@ -1,4 +1,4 @@
-//! What one board tells another about the present, and the sum of several such reports.
+//! The current metrics that one board sends to another, and the sum of several such reports.
 
 #[cfg(test)]
 mod tests;
@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use super::traffic::{self, BUCKETS};
 use super::{InstanceTelemetry, METRICS_MAX, Readings, VALUE_MAX, is_metric};
 
-/// The most instances, and the most services with clients, in one report.
+/// The maximum number of instances, and of services with clients, in one report.
 const INSTANCES_MAX: usize = 512;
-/// The most counters of ports in one report.
+/// The maximum number of counters of ports in one report.
 const PORTS_MAX: usize = 2048;
 /// The longest name or reason, bytes.
 const TEXT_BYTES_MAX: usize = 200;
@@ -39,8 +39,8 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Keeps the instances that the rows of the table give to `board`, and those without a row, which run everywhere. So a board
-    /// speaks only for itself.
+    /// Keeps the instances that the rows of the table give to `board`, and those without a row, which run everywhere. So a
+    /// board reports only its own instances.
     pub(crate) fn check_instances(&mut self, board: NodeId, rows: &[Row]) {
         self.instances.retain(|name, it| {
             let mut rows = rows.iter().filter(|row| *row.service == *it.service).peekable();
@@ -53,7 +53,7 @@ impl Report {
         });
     }
 
-    /// Removes what no sound board would send.
+    /// Removes invalid and excess entries.
     pub(crate) fn bound(&mut self) {
         bound(&mut self.board);
         keep(&mut self.instances, INSTANCES_MAX, |name, it| {
@@ -63,7 +63,7 @@ impl Report {
             is_text(name) && is_service_name(&it.service)
         });
         keep(&mut self.clients, INSTANCES_MAX, |service, it| {
-            // What a service uses is told only with an instance, which the table must confirm.
+            // What a service uses is reported only with an instance, which the table must confirm.
             let is_rate = |metric: &str| matches!(metric, "requests" | "errors" | "connections");
             it.values.retain(|metric, value| {
                 *value >= 0.0 && (is_rate(metric) || traffic::bucket_of(metric).is_some())
@@ -106,7 +106,7 @@ fn bound(readings: &mut Readings) {
     keep(&mut readings.missing, METRICS_MAX, |name, why| is_metric(name) && is_text(why));
 }
 
-/// Keeps the first entries that are sound.
+/// Keeps the first entries that are valid.
 pub(super) fn keep<T>(
     all: &mut BTreeMap<String, T>,
     most: usize,

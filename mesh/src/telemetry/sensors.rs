@@ -90,7 +90,8 @@ impl Sensors {
         kilohertz.map(|it| it as f64 * 1e3).ok_or("the kernel has no cpufreq driver for this board")
     }
 
-    /// Bridges, tunnels and the cables of containers would count the same bytes again. They count only if there is no real card.
+    /// Bridges, tunnels and the veth interfaces of containers would count the same bytes again. They count only if there is
+    /// no real card.
     fn network(&self) -> Sensed<[u64; 2]> {
         let text = self.text("proc/net/dev");
         let all = text.lines().filter_map(|line| {
@@ -124,7 +125,7 @@ impl Sensors {
         let flags = firmware.find_map(|it| {
             u64::from_str_radix(word(&it.join("get_throttled")).trim_start_matches("0x"), 16).ok()
         });
-        // Kernels without that file tell only a low voltage.
+        // Kernels without that file report only a low voltage.
         let alarm = || number(&self.monitors(|it| it == "rpi_volt").pop()?.join("in0_lcrit_alarm"));
         match flags.ok_or_else(alarm) {
             Ok(flags) => Ok(f64::from(u8::from(flags & THROTTLED_NOW != 0))),
@@ -134,7 +135,7 @@ impl Sensors {
         }
     }
 
-    /// A meter in the supply, such as the INA219. The meter of a graphics card does not tell the power of the board.
+    /// A meter in the supply, such as the INA219. The meter of a graphics card does not measure the power of the board.
     fn power(&self) -> Option<f64> {
         let meters = self.monitors(|name| name.starts_with("ina") || name == "power_meter");
         let files =
@@ -184,7 +185,7 @@ impl Sensors {
         Some(self.root.join("sys/class/block").join(source.file_name()?))
     }
 
-    /// The devices of hwmon with such a name. Others are left alone: a look at a disk would wake it up.
+    /// The devices of hwmon with such a name. Others are left alone: reading the sensor of a disk would wake it up.
     fn monitors(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
         let mut all = entries(&self.root.join("sys/class/hwmon"), "hwmon");
         all.retain(|it| is_wanted(&word(&it.join("name"))));
@@ -259,7 +260,7 @@ fn number(file: &Path) -> Option<u64> {
 const NO_PROC: &str = "/proc does not report it";
 /// Parts of the names of thermal zones and monitors that belong to the processor.
 const PROCESSORS: [&str; 6] = ["cpu", "CPU", "soc", "x86_pkg", "coretemp", "k10temp"];
-/// Low voltage, a capped frequency, throttling, and the soft limit of temperature. Higher bits tell the past.
+/// Low voltage, a capped frequency, throttling, and the soft limit of temperature. Higher bits record past events.
 const THROTTLED_NOW: u64 = 0xf;
 /// The kernel counts in this unit, whatever the device has.
 const SECTOR_BYTES: u64 = 512;

@@ -20,7 +20,7 @@ const BUCKET: &str = "bucket_";
 /// Requests in each bucket.
 pub(super) type Histogram = [f64; BUCKETS];
 
-/// The rates of each service between two looks at the counters. Empty buckets are left out.
+/// The rates of each service between two readings of the counters. Empty buckets are left out.
 pub(crate) fn rates(
     before: &[PortTraffic],
     now: &[PortTraffic],

@@ -6,7 +6,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_network::publish::PortTraffic;
 use serde::{Deserialize, Serialize};
 
-/// The present values of one board, service, instance or container.
+/// The current values of one board, service, instance or container.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]

@@ -21,7 +21,7 @@ use crate::orders::{self, Orders, Progress, Run, UpdateBy};
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 impl Job<'_> {
-    /// Writes the specification of a service that runs everywhere to `to`, and takes its images in.
+    /// Writes the specification of a service that runs everywhere to `to`, and imports its images.
     pub(super) fn describe(&self, file: &Path, to: &Path) -> Result<(), StepError> {
         let (file, to) = (file.to_owned(), to.to_owned());
         self.order("its service file", async move |orders| orders.describe(&file, &to).await)

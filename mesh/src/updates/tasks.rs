@@ -19,7 +19,7 @@ use crate::runtime::everywhere::TrialError;
 /// The time between two health checks before the first good one, and after it.
 const CHECK_SOON: Duration = Duration::from_millis(200);
 const CHECK_LATE: Duration = Duration::from_secs(1);
-/// So many failed checks in a row end the soak time.
+/// This many failed checks in a row end the soak time.
 const FAILURES_MAX: u32 = 3;
 /// The time that the launcher adds to a trial, for the start and the commit.
 const LAUNCH_MS: u64 = 10_000;
@@ -106,7 +106,7 @@ pub(super) fn spawn(
             return;
         }
         let result = job.run(step);
-        // The stop of the board is no fault of the release. The next start repeats the step.
+        // The stop of the board is not a fault of the release. The next start repeats the step.
         if result.is_err() && board.look().is_none() {
             return;
         }
@@ -121,7 +121,7 @@ pub(super) fn spawn(
 impl Job<'_> {
     /// Asks for a restart if another version of the program shall run. That version repeats the step.
     fn restarts(&self) -> bool {
-        // The paths do not tell: the running file may have left its slot.
+        // The paths cannot be compared: the running file may have left its slot.
         let file = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino())).ok();
         let restarts = self.new.release.kind == Kind::Program
             && file(&self.programs.due().program)

@@ -24,9 +24,9 @@ use super::{Event, FOLDER, Handle, MeshSnapshot, Program, Refusal, Request, task
 use crate::board::home::{Home, HomeLock, KeyFile};
 use crate::notes::{Keys, Trust};
 
-/// The shortest time between two looks at the mesh.
+/// The shortest time between two snapshots of the mesh.
 const LOOK_MS: u64 = 250;
-/// The room on the disk that releases leave to the journal and to states.
+/// The disk space that releases leave to the journal and to states.
 const RESERVE_BYTES: u64 = 128 << 20;
 
 /// The things that the worker shares with the threads of its tasks.
@@ -51,7 +51,7 @@ impl Board {
         snapshot.blocking_recv().ok()
     }
 
-    /// The first look after the start of the node.
+    /// The first snapshot after the start of the node.
     fn first_look(&self) -> Option<MeshSnapshot> {
         loop {
             match self.look()? {

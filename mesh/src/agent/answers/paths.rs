@@ -67,10 +67,10 @@ pub struct Pings {
 
 impl Client {
     /// Measures one round trip to a member, on the connection that carries its heartbeats. Links to the member first, if
-    /// necessary. `board` is a name, or the beginning of an id.
+    /// necessary. `board` is a name, or the prefix of an id.
     ///
     /// # Errors
-    /// No member or several are called so, the member's version is too old, or the node has stopped.
+    /// No member or several have this name, the member's version is too old, or the node has stopped.
     pub async fn ping(&self, board: &str) -> Result<Pings, AskError> {
         let Reply::Nodes(nodes) = self.answer(Command::Nodes).await? else {
             return Err(AskError::bug());
@@ -261,7 +261,7 @@ fn name_of(node: &NodeId, nodes: &[NodeView]) -> String {
     nodes.iter().find(|it| it.node == *node).map_or_else(|| node.short(), |it| it.name.clone())
 }
 
-/// A name counts before the beginning of an id.
+/// A name takes precedence over a prefix of an id.
 fn find<'a>(nodes: &'a [NodeView], board: &str) -> Result<&'a NodeView, AskError> {
     let members = || nodes.iter().filter(|it| it.board_state() != BoardState::Left);
     let mut found: Vec<_> = members().filter(|it| it.name == board).collect();

@@ -44,7 +44,7 @@ pub struct EventLine {
     pub fields: Map<String, Value>,
 }
 
-/// See the module. Cheap to clone.
+/// The event history of this board. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct History(Arc<Mutex<Lines>>);
 
@@ -83,7 +83,7 @@ impl EventLine {
             Some(Value::String(event)) => event,
             _ => "unknown".to_owned(),
         };
-        // What the other side said when it refused this board: the sentence is this board's own.
+        // If a peer has refused this board, the line shows this board's sentence and not the peer's text.
         fields.remove("text");
         Self { at_ms: stamped.at_ms, event, text: stamped.text.clone(), fields }
     }
@@ -94,7 +94,7 @@ impl EventLine {
         Self { at_ms: unix_ms(), event: event.to_owned(), text, fields: fields.collect() }
     }
 
-    /// Events without a name are alike whoever caused them, because strangers can choose any id.
+    /// Events without a name are alike whoever caused them, because non-members can choose any id.
     fn key(&self) -> String {
         let subject = ["instance", "name", "package"].iter().find_map(|it| self.fields.get(*it));
         format!("{} {}", self.event, subject.and_then(Value::as_str).unwrap_or_default())
@@ -173,7 +173,7 @@ impl Lines {
         while self.bytes > KEPT_BYTES_MAX {
             self.bytes -= self.kept.pop_front().map_or(self.bytes, |old| old.json.len());
         }
-        // What repeats itself quickly waits for the next regular write. That spares the card.
+        // Frequent repeats wait for the next periodic write, to reduce wear on the SD card.
         let is_repeated = displaced.is_some_and(|old| old.at_ms.abs_diff(line.at_ms) < REPEATED_MS);
         if let Some(writer) = self.writer.as_ref().filter(|_| !is_repeated) {
             // An error means that the thread has been woken already.
@@ -197,7 +197,7 @@ fn routine(stamped: &Stamped) -> Arc<str> {
     line.json()
 }
 
-/// Whether an operator cares about it. There is no arm for "all others", so that each new kind needs a decision.
+/// Whether the history keeps this event. The match has no wildcard, so that each new kind needs a decision.
 fn is_notable(event: &Event) -> bool {
     match event {
         Event::JobEnded { run, .. } => run.went_wrong() || run.turn.missed > 0,
@@ -223,7 +223,7 @@ fn is_notable(event: &Event) -> bool {
         | Event::Left
         | Event::Stays
         | Event::Halted { .. } => true,
-        // Every board tells orders, takeovers and moves from the table. These are their steps on one board.
+        // Each board derives orders, takeovers and moves from the table. These events are only their local steps.
         Event::Takes { .. }
         | Event::Appointed { .. }
         | Event::Runs { .. }

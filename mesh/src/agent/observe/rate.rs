@@ -1,7 +1,7 @@
-//! The rate of log lines that others can cause. A stranger with patience would otherwise fill an SD card.
+//! Rate limits for log lines that peers can trigger. Without them, a non-member could slowly fill an SD card.
 //!
-//! The first lines of each kind are written. Further ones are counted, and a summary follows: after a minute, and ever
-//! more rarely while they go on.
+//! The first lines of each kind are written. Further ones are counted, and a summary follows: after a minute, and ever more
+//! rarely while they continue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -10,17 +10,17 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::Event;
 use hedgerow_network::bucket::Bucket;
 
-/// So many lines of one kind are written at once.
+/// This many lines of one kind are written at once.
 const BURST: u32 = 5;
 /// After this time, one more line may be written.
 const REFILL: Duration = Duration::from_secs(600);
 /// The time from the first line that is only counted to the summary. It doubles with each summary.
 const SUMMARY_MIN: Duration = Duration::from_secs(60);
 const SUMMARY_MAX: Duration = Duration::from_secs(3600);
-/// So many boards are counted apart.
+/// Maximum number of boards that are counted separately.
 const BOARDS_MAX: usize = 1000;
 
-/// What a line is about. Members are limited in number, so each has its own lines. Strangers are not.
+/// What a line is about. Members are limited in number, so each has its own lines. Non-members are not.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Kind {
     /// This board did not let others in.
@@ -44,7 +44,7 @@ pub(crate) struct Rate(BTreeMap<Kind, Lines>);
 #[derive(Debug)]
 struct Lines {
     bucket: Bucket,
-    /// Those that were not written since the last summary.
+    /// The lines that were suppressed since the last summary.
     hidden: u64,
     boards: BTreeSet<NodeId>,
     last: String,
@@ -97,7 +97,7 @@ impl Rate {
     pub(crate) fn summaries(&mut self, now: Instant) -> Vec<String> {
         let due = |lines: &&mut Lines| lines.hidden > 0 && now >= lines.summary_at;
         let told = self.0.values_mut().filter(due).map(Lines::summary).collect();
-        // Nothing has happened for so long that the next line is news.
+        // After a long quiet period, the limit starts over.
         self.0.retain(|_, lines| lines.hidden > 0 || !lines.bucket.is_full(now));
         told
     }

@@ -20,7 +20,7 @@ const COMMIT_WAIT_SECONDS_MAX: u64 = 10;
 /// The recent past of an instance.
 #[derive(Clone, Default, Debug)]
 pub(in crate::agent) struct Record {
-    /// For how long it [is under way](is_under_way).
+    /// How long the instance has been [in transition](is_under_way).
     pub(in crate::agent) under_way: Duration,
     /// Whether it has ended repeatedly until a moment ago. It may run between two failures.
     pub(in crate::agent) keeps_failing: bool,
@@ -37,11 +37,11 @@ pub(super) struct Harms {
 #[derive(Debug)]
 enum Meaning<'a> {
     Well,
-    /// It should pass by itself.
+    /// The condition should end by itself.
     UnderWay,
-    /// It does not run because its board is down.
+    /// The instance does not run because its board is down.
     Down,
-    /// It ended or fails, in this way.
+    /// The instance has ended or fails. The text says how.
     Fails(&'a str),
     /// No standby is up.
     Unprotected,
@@ -51,7 +51,7 @@ enum Meaning<'a> {
     Notice(&'static str),
 }
 
-/// Whether the instance is on its way from one steady state to another.
+/// Whether the instance is between two steady states.
 pub(in crate::agent) fn is_under_way(it: &Examined) -> bool {
     matches!(meaning_of(it), Meaning::UnderWay)
 }
@@ -178,7 +178,7 @@ fn meaning_of(it: &Examined) -> Meaning<'_> {
         _ if it.view.service_state() == ServiceState::Starting => Meaning::UnderWay,
         _ => Meaning::Well,
     };
-    // The view has the last word: jobs and services that run everywhere fail without a reason of the node.
+    // The view takes precedence: jobs and services that run everywhere can fail although the node has no reason for them.
     match meaning {
         Meaning::Well | Meaning::UnderWay | Meaning::Unprotected | Meaning::Notice(_)
             if it.view.failing && it.view.service_state() != ServiceState::Stopped =>
@@ -189,7 +189,7 @@ fn meaning_of(it: &Examined) -> Meaning<'_> {
     }
 }
 
-/// Has no arm for "all others", so that each new reason needs a decision.
+/// The match has no wildcard, so that each new reason needs a decision.
 fn meaning(reason: &ServiceReason) -> Meaning<'_> {
     use ServiceReason as R;
     match reason {

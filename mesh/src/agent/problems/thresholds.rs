@@ -1,6 +1,6 @@
 //! The limits for the disk, the memory and the temperature of this board, and for the age of its copies.
 //!
-//! A value that has passed its limit is a problem until it is clearly below that limit again.
+//! A value that has exceeded its limit is a problem until it is clearly below that limit again.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,10 +12,10 @@ const DISK_PERCENT: f64 = 90.0;
 /// By default, a disk with more free space is not full, whatever its size.
 const DISK_FREE_BYTES: f64 = 2.0 * GIB;
 const MEMORY_PERCENT: f64 = 95.0;
-/// A Raspberry Pi slows down from here on.
+/// A Raspberry Pi throttles at this temperature.
 const TEMPERATURE: f64 = 80.0;
 const COPY_AGE_SECONDS: f64 = 900.0;
-/// By default, a peak of memory or temperature that is shorter is no problem.
+/// By default, a peak of memory or temperature that is shorter is not a problem.
 const PEAK_MAX: Duration = Duration::from_secs(300);
 /// How far a value must fall below its limit: points of percent, or degrees.
 const DISK_MARGIN: f64 = 2.0;
@@ -54,12 +54,12 @@ pub enum Threshold {
 pub(in crate::agent) struct LastCopy {
     pub(in crate::agent) service: String,
     pub(in crate::agent) instance: String,
-    /// The time since the standby was last known to have the present state. So it stays small while nothing is written.
+    /// The time since the standby was last known to have the current state. So it stays small while nothing is written.
     pub(in crate::agent) age: Duration,
     pub(in crate::agent) every: Duration,
 }
 
-/// The limits, and the values that have passed them.
+/// The limits, and the values that have exceeded them.
 #[derive(Default, Debug)]
 pub(in crate::agent) struct Gauges {
     limits: Thresholds,
@@ -92,7 +92,7 @@ impl Gauges {
         });
     }
 
-    /// Compares the values with the limits. A value that is missing is no problem.
+    /// Compares the values with the limits. A value that is missing is not a problem.
     pub(in crate::agent) fn measure(
         &mut self,
         board: &Readings,

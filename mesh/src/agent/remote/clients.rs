@@ -1,4 +1,4 @@
-//! Clients: computers with the key of an operator that are no boards. This board is their gateway.
+//! Clients: computers with the key of an operator that are not boards. This board is their gateway.
 //!
 //! ```text
 //! client                                       board
@@ -9,8 +9,8 @@
 //!                                              ◀── a sign of life each second
 //! ```
 //!
-//! The challenge depends on the random number and on the key of the connection (rule `clients-prove-first`). The core judges the
-//! request again each second, like that of any remote command.
+//! The challenge depends on the random number and on the key of the connection (rule `clients-prove-first`). The core
+//! authorizes the request again each second, like that of any remote command.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ use super::{Asked, By};
 use crate::agent::Client;
 use crate::remote::{Closed, Stream};
 
-/// The most boards that a client knows.
+/// The maximum number of boards that a client knows.
 pub(crate) const CONTACTS_MAX: usize = 32;
 /// The largest proof of a client, bytes: as for the hello of a board.
 const PROOF_BYTES_MAX: usize = hedgerow_core::wire::hello::HELLO_BYTES_MAX;
@@ -52,7 +52,7 @@ pub(crate) enum Verdict {
     Welcome(Box<Welcome>),
 }
 
-/// What a board tells a client that has passed.
+/// The first message to an authenticated client.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Welcome {
     /// The proof that the board was let into the mesh.
@@ -82,9 +82,9 @@ pub(super) struct Visit {
     pub(super) peer: NodeId,
     pub(super) node: Client,
     pub(super) swarm: Swarm,
-    /// That of this board. None while it starts.
+    /// The credential of this board. None while the board starts.
     pub(super) credential: Option<Credential>,
-    /// The way to the control API, if this board has one.
+    /// The channel to the control API, if this board has one.
     pub(super) control: Option<mpsc::Sender<Box<dyn Stream>>>,
 }
 
@@ -193,7 +193,7 @@ async fn tell(line: &mut Line, verdict: &Verdict) -> Result<(), Closed> {
     line.send(&codec::encode(verdict).map_err(|_| Closed)?).await.map_err(|_| Closed)
 }
 
-/// A board that loses its power closes nothing, and the transports wait for much longer than a user.
+/// Sends heartbeats. A board that loses power closes no connection, and the transport timeouts are too long for a user.
 async fn give_signs_of_life(session: &Session) -> Option<()> {
     let mut stream = session.open().await?;
     loop {

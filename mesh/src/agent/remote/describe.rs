@@ -17,7 +17,7 @@ use crate::remote::{Asker, Channel, service_task};
 
 /// `ps` waits so long for a board that has died and is not suspected yet.
 const BOARD_WAIT: Duration = Duration::from_secs(1);
-/// The wait for an answer that the asker cannot do without. The control API gives a request 10 s.
+/// The timeout for an answer that the caller cannot do without. The control API gives a request 10 s.
 const PATIENT_WAIT: Duration = Duration::from_secs(8);
 const LOOK_AGAIN: Duration = Duration::from_millis(400);
 /// The largest answer of one board.
@@ -38,7 +38,7 @@ impl Client {
         Ok(join_all(asked).await.into_iter().flatten().flatten().flatten().collect())
     }
 
-    /// The details from the first board of a service that tells any. It waits for a slow board, but not for one that is down.
+    /// The details from the first board of a service that has any. It waits for a slow board, but not for one that is down.
     #[cfg_attr(not(feature = "control"), expect(dead_code, reason = "only the API asks"))]
     pub(crate) async fn first_details(&self, service: Option<&str>) -> Result<Details, AskError> {
         let nodes = self.boards_to_describe().await?;
@@ -82,7 +82,7 @@ impl Client {
         }
     }
 
-    /// One question is about all instances of a board, because a board serves few streams at a time.
+    /// One request is about all instances of a board, because a board serves few streams at a time.
     async fn details_of(&self, board: &NodeView, all: &[InstanceView]) -> Option<Details> {
         let is_there = |it: &&InstanceView| match it.is_everywhere() {
             true => board.me,
@@ -94,7 +94,7 @@ impl Client {
         channel.begin(board.node, Asker::Member, task).await.ok()?;
         let json = channel.output_up_to(ANSWER_BYTES_MAX).await.ok()?;
         let mut details: Details = serde_json::from_slice(&json).ok()?;
-        // A board speaks only for its own instances.
+        // A board may report only its own instances.
         details
             .retain(|name, it| there.contains(&&**name) && it.containers.len() <= CONTAINERS_MAX);
         Some(details)

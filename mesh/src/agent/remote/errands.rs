@@ -15,12 +15,12 @@ use super::session::Failure;
 use crate::agent::Client;
 use crate::remote::{Channel, Closed, Stream};
 
-/// Begins the errand of a member, and returns the stream with which that member is joined.
+/// Accepts the request of a federation member. Returns the stream to connect that member to.
 pub(crate) type Server = Arc<
     dyn Fn(NodeId, String) -> BoxFuture<'static, Result<Box<dyn Stream>, ReplyError>> + Send + Sync,
 >;
 
-/// What only the driver of a board knows about that board.
+/// The identity and addresses of a board, which only its driver knows.
 #[derive(Debug)]
 pub(crate) struct Papers {
     pub(crate) root: PublicKey,
@@ -59,9 +59,9 @@ impl Client {
         &self.home
     }
 
-    /// Gives the errands of members to `server` from here on.
+    /// Passes the requests of federation members to `server` from now on.
     pub(crate) async fn serve_errands(&self, server: Server) {
-        // A node that has stopped gets no errands.
+        // A node that has stopped gets no requests.
         let _ = self.remote.send(super::Call::Errands(Call::Serve(server))).await;
     }
 

@@ -25,7 +25,7 @@ use crate::runtime::inside::{ExecDetails, Refusal, Told, Work};
 const LINGER: Duration = Duration::from_secs(2);
 /// The most output after that time: no pipe holds more.
 const LEFT_BYTES_MAX: usize = 1 << 20;
-/// The most bytes of the last words of a helper.
+/// Maximum size of a helper's error output.
 const COMPLAINT_BYTES_MAX: u64 = 512;
 
 /// Returns the exit code.

@@ -1,6 +1,6 @@
 //! The output of a service on this board.
 //!
-//! A reader gets [`Batch`]es. Each one ends with the places in the files up to which it goes. A reader that comes back with
+//! A reader gets [`Batch`]es. Each one ends with the file positions that it has reached. A reader that comes back with
 //! those marks gets each further line once, whatever has happened to the connection, the agent or the clock.
 
 mod cursor;
@@ -32,7 +32,7 @@ use crate::runtime::everywhere::Ordinal;
 /// A board that follows a log sends a batch at least this often, so silence means that it is gone.
 pub const SIGN_OF_LIFE: Duration = Duration::from_secs(2);
 const LOOK_AGAIN: Duration = Duration::from_millis(150);
-/// A batch ends after so many bytes of the files.
+/// A batch ends after this many bytes of the files.
 const BATCH_BYTES: u64 = 128 * 1024;
 
 /// The streams that may wait for further lines. A board serves 24 streams of a peer, and other commands need some of them.
@@ -51,13 +51,13 @@ pub struct Query {
     pub since: Option<String>,
     /// The time after the last one.
     pub until: Option<String>,
-    /// Begin with so many of the last lines of each log.
+    /// Begin with this many of the last lines of each log.
     pub tail: Option<usize>,
     /// Begin so long ago by the clock of the board, which may differ from that of the reader.
     pub ago_ms: Option<u64>,
-    /// Go on behind these marks, in place of `tail` and `ago_ms`.
+    /// Continue after these marks, in place of `tail` and `ago_ms`.
     pub marks: Option<Marks>,
-    /// Wait for further lines. A board with too many followers ends the stream all the same, and the reader asks again.
+    /// Wait for further lines. A board with too many followers ends the stream anyway, and the reader asks again.
     pub follows: bool,
     /// Join the pieces of a long line.
     pub joins: bool,
@@ -74,7 +74,7 @@ pub struct Marks(BTreeMap<String, Mark>);
 pub struct Batch {
     /// The lines as the files have them.
     pub lines: Vec<String>,
-    /// The places behind them.
+    /// The file positions after these lines.
     pub marks: Marks,
     /// Whether a file was rotated away before the reader came back to it.
     pub has_gap: bool,
@@ -104,7 +104,7 @@ impl<'a> Line<'a> {
         }
     }
 
-    /// What may be the name of its container, and the text behind that.
+    /// Splits the text into a possible container name and the rest.
     pub fn label(&self) -> Option<(&'a str, &'a str)> {
         self.text
             .split_once(LABEL_END)
@@ -115,9 +115,9 @@ impl<'a> Line<'a> {
 /// Whose lines a log holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Holds {
-    /// Those of one of several containers.
+    /// The lines of one of several containers.
     One,
-    /// Those of their supervisor, and those from the time of an earlier release.
+    /// The lines of the supervisor, and lines that an earlier release wrote.
     Rest,
     /// All: those of a single container, which have no label, or those of an earlier release.
     All,
@@ -199,7 +199,7 @@ impl Reader {
             batch.lines.extend(Some(line).filter(|line| self.query.admits(line, log.holds)));
         }
         self.read_bytes += bytes;
-        // A service may write faster than the reader takes it, and that has got all that was there at the start.
+        // A service may write faster than the reader reads. The reader already has all lines that existed at its start.
         let has_all = self.read_bytes > 2 * logs * u64::from(FILES_MAX) * FILE_BYTES_MAX;
         self.is_at_end = bytes < BATCH_BYTES || has_all && !self.query.follows;
         self.query.marks = Some(batch.marks.clone());

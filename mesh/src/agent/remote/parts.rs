@@ -1,4 +1,4 @@
-//! The target of the [tasks that move a part](crate::remote::parts) of an image, or the archive of an import.
+//! The target of the [tasks that move a blob](crate::remote::parts) of an image, or the archive of an import.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -18,7 +18,7 @@ use crate::remote::states::on_thread;
 /// The messages that have arrived and wait for the disk.
 const WAITING_MAX: usize = 4;
 
-/// The pieces of a part, for the store of images.
+/// The pieces of a blob, for the store of images.
 struct Pieces(Mutex<mpsc::Receiver<Vec<u8>>>);
 
 pub(super) async fn get(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {

@@ -1,4 +1,4 @@
-//! Restarts an instance on this board, or one of its containers, and tells when it runs again.
+//! Restarts an instance on this board, or one of its containers, and reports when it runs again.
 //!
 //! The node or the supervisor does the work. The task only watches, so its end never leaves a service stopped.
 
@@ -20,7 +20,7 @@ use crate::remote::{Channel, Frame};
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// A service that ends at once does not count as running.
 const STEADY: Duration = Duration::from_millis(500);
-/// How long it may fail: it may need a container that is not up yet.
+/// How long the service may keep failing. It may need a container that is not up yet.
 const FAILING_MAX: Duration = Duration::from_secs(10);
 /// More than the longest grace period, the time for clients, and a slow start.
 const RESTART_MAX: Duration = Duration::from_secs(900);
@@ -36,13 +36,13 @@ pub struct Restart {
     pub container: Option<String>,
 }
 
-/// How the run before the restart is told from the next one.
+/// Identifies the run before the restart.
 enum Before {
     Instance { run_id: Option<u32>, needs_endpoints: bool },
     Container { name: String, restarts: u32, run_id: Option<u32> },
 }
 
-/// What has become of a restart.
+/// The progress of a restart.
 enum Seen {
     Waits,
     Runs,

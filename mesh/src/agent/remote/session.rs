@@ -65,10 +65,10 @@ async fn carry_out(client: &Client, asked: &Asked, channel: &Channel) -> Result<
     let task = judge(client, asked).await?;
     channel.offer_window(&task);
     let id = data_encoding::HEXLOWER.encode(&asked.challenge[..4]);
-    // Boards ask each other often, and only for what the table gives them.
+    // Boards ask each other often, and only for data that the table assigns to them.
     let operator = if let By::Operator(signed) = &asked.by { Some(signed.operator) } else { None };
     if let Some(operator) = operator {
-        // This is no event, because services may read events, and a command line may hold a password.
+        // This is not an event, because services may read events, and a command line may hold a password.
         let task = without_secrets(task.clone());
         tracing::info!(%id, %operator, from = %asked.from.short(), ?task, "remote command");
     }
@@ -111,6 +111,6 @@ pub(super) async fn judge(client: &Client, asked: &Asked) -> Result<Task, Failur
     client.call(|answer| Call::Judge(Box::new(asked.clone()), answer)).await.map_err(|_| Closed)?
 }
 
-/// The time for the request, and the time for the last frames.
+/// The timeout for the request, and for the last frames.
 const PATIENCE: Duration = Duration::from_secs(20);
 const JUDGE_INTERVAL: Duration = Duration::from_secs(1);

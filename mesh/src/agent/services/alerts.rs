@@ -43,7 +43,7 @@ struct Shared {
 }
 
 impl Alerts {
-    /// The thresholds that are passed on this board, which has this name.
+    /// The exceeded thresholds of this board. The entries carry the given board name.
     pub(super) fn passed(&self, board: &str) -> Vec<MeshProblem> {
         let mut all = self.shared().gauges.problems.clone();
         all.iter_mut().filter(|it| it.subject.is_empty()).for_each(|it| it.subject = board.into());
@@ -70,7 +70,7 @@ impl Alerts {
 }
 
 impl Client {
-    /// Sets the limits of this board, and compares the present values with them.
+    /// Sets the limits of this board, and compares the current values with them.
     ///
     /// # Errors
     /// The node has stopped.
@@ -79,7 +79,7 @@ impl Client {
         self.measure_thresholds(&self.coded_instances().await?).await
     }
 
-    /// Lets the status have these entries, too, instead of those of the last call.
+    /// Adds these entries to the status. They replace the entries of the previous call.
     pub fn add_to_status(&self, problems: Vec<MeshProblem>, notices: Vec<MeshProblem>) {
         self.services.alerts.shared().added = Verdict { problems, notices };
     }

@@ -1,8 +1,8 @@
-//! Follows the services of the whole mesh over time.
+//! Monitors the services of the whole mesh.
 //!
 //! The node has events only about the instances of its own board. This task compares each state of the mesh with the one
-//! before, and writes the differences into the history. It also remembers what a single look cannot show: how long a start
-//! has lasted, and that a service which runs at this moment has failed again and again.
+//! before, and writes the differences into the history. It also remembers what a single poll cannot show: how long a start
+//! has lasted, and that a service which runs at this moment has failed repeatedly.
 
 mod changes;
 
@@ -20,15 +20,15 @@ use crate::agent::{AskError, Client};
 use crate::board::home::HomeLock;
 use crate::updates::Request;
 
-/// The least time between two looks. A takeover changes the table many times in a row.
+/// The least time between two checks. A takeover changes the table many times in a row.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The longest time between two looks. Rollouts and services that run everywhere change without a new table.
+/// The longest time between two checks. Rollouts and services that run everywhere change without a new table.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 /// The updater may be busy with a large release.
 const UPDATER_WAIT: Duration = Duration::from_secs(1);
-/// A service that has failed for this long keeps failing.
+/// After this time, a failure counts as persistent.
 const FAILING_MIN: Duration = Duration::from_secs(2);
-/// A service is well again when it has not failed for this long.
+/// A service counts as recovered when it has not failed for this long.
 const CALM: Duration = Duration::from_secs(30);
 
 /// What the task remembers. Cheap to clone.
@@ -38,7 +38,7 @@ pub(in crate::agent) struct Chronicle(Arc<Mutex<Past>>);
 #[derive(Default, Debug)]
 struct Past {
     instances: BTreeMap<String, Course>,
-    /// The packages whose rollout does not go on, and why.
+    /// The packages whose rollout has halted, and why.
     halted: BTreeMap<String, String>,
 }
 
@@ -46,15 +46,15 @@ struct Past {
 #[derive(Default, Debug)]
 struct Course {
     under_way_since: Option<Instant>,
-    /// The first and the last time at which it was found failing, without a calm time between them.
+    /// The first and the last failure, with no recovery between them.
     failed: Option<(Instant, Instant)>,
     /// Whether the instance as a whole had ended at that last time.
     had_ended: bool,
-    /// Whether it had ended at the last look.
+    /// Whether it had ended at the last check.
     is_ended: bool,
     /// Its number of starts at the first of these failures. Only its own board knows.
     first_starts: Option<u64>,
-    /// Whether it has ended a second time. One end with a slow start after it also fails for long.
+    /// Whether the instance has ended twice. A single exit followed by a slow start also looks like a long failure.
     has_ended_again: bool,
 }
 
@@ -79,7 +79,7 @@ impl Course {
         if self.failed.is_none() {
             (self.first_starts, self.has_ended_again) = (it.view.starts, false);
         } else {
-            // A short run may lie between two looks.
+            // A short run may lie between two checks.
             let starts = self.first_starts.zip(it.view.starts);
             self.has_ended_again |= is_ended && !self.is_ended && self.had_ended
                 || starts.is_some_and(|(first, last)| last.saturating_sub(first) > 1);

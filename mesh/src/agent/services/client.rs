@@ -15,7 +15,7 @@ use crate::agent::error::Gone;
 use crate::copies::efforts::Efforts;
 use crate::runtime::{Images, NO_CONTAINERS, Workers};
 
-/// The way from a [`Client`] to the services.
+/// Connects a [`Client`] to the services.
 #[derive(Clone, Debug)]
 pub(in crate::agent) struct Handle {
     pub(super) workers: Workers,
@@ -52,7 +52,7 @@ pub(crate) enum ImagesError {
 }
 
 impl Client {
-    /// The way to the signed updates of this board.
+    /// The handle for the signed updates of this board.
     pub fn updates(&self) -> &crate::updates::Handle {
         &self.services.updates
     }
@@ -89,11 +89,11 @@ impl Client {
         let _ = self.ask(Command::Vacate).await;
     }
 
-    /// Takes in the container image in an archive or a folder of this board, so that all boards can get it from here. Returns
-    /// its digest.
+    /// Imports the container image in an archive or a folder of this board, so that all boards can get it from here.
+    /// Returns its digest.
     ///
     /// # Errors
-    /// There is no image, or no space for it, for users.
+    /// There is no image, or no space for it. The text is for users.
     pub async fn import_image(&self, path: PathBuf) -> Result<String, String> {
         self.with_images(move |images| images.import(&path))
             .await
@@ -103,7 +103,7 @@ impl Client {
     /// Packs a file or folder of this board, so that a volume on any board can begin with it.
     ///
     /// # Errors
-    /// The files cannot be read, change meanwhile, or have no space, for users.
+    /// The files cannot be read, change meanwhile, or have no space. The text is for users.
     pub async fn import_files(&self, path: PathBuf) -> Result<Seed, String> {
         self.with_images(move |images| images.pack(&path)).await.map_err(|error| error.to_string())
     }
@@ -118,7 +118,7 @@ impl Client {
     /// and all bytes.
     ///
     /// # Errors
-    /// The registry does not give the image for this board, or the image has no space, for users.
+    /// The registry does not give the image for this board, or the image has no space. The text is for users.
     pub async fn pull_image(
         &self,
         image: Image,
@@ -141,7 +141,7 @@ impl Client {
         work: impl FnOnce(&Images) -> Result<T, E> + Send + 'static,
     ) -> Result<T, ImagesError> {
         let images = self.images()?;
-        // A runtime that stops would wait for a blocking task, and a download can take an hour.
+        // Not `spawn_blocking`: the runtime waits for such tasks when it stops, and a download can take an hour.
         let (done, result) = oneshot::channel();
         let thread = std::thread::Builder::new().name("hedgerow-images".to_owned());
         thread.spawn(move || drop(done.send(work(&images))))?;

@@ -34,7 +34,7 @@ const MOUNT: &str = "mount:";
 /// The id of the images that no service needs.
 const UNUSED_IMAGES: &str = ":images";
 
-/// Work that needs the driver's data.
+/// A function that runs in the driver, with access to its data.
 pub(in crate::agent) type Look = Box<dyn FnOnce(&Services, &Node) + Send>;
 
 impl Client {
@@ -77,7 +77,7 @@ impl Client {
 
     async fn leftovers(&self) -> Result<Vec<Leftover>, Gone> {
         if let Some(sweep) = self.sweep().await? {
-            // What takes longer is in the next list.
+            // Data that takes longer appears in the next list.
             let _ = timeout(SWEEP_WAIT, on_thread(move || sweep.run())).await;
         }
         let (home, sweep) = (self.home.clone(), self.sweep().await?);
@@ -112,7 +112,7 @@ impl Client {
 
     /// The bytes of the images that no service needs. They are removed if `remove` is set.
     async fn unused_images(&self, remove: bool) -> Result<Result<u64, ImagesError>, Gone> {
-        // Until a service runs as ordered and is protected, its boards may fetch parts that only this board has.
+        // Until a service runs as ordered and is protected, its boards may fetch blobs that only this board has.
         let is_settled = |it: &InstanceView| {
             let runs = it.is_up() && it.current && it.update != Some(Update::OnTrial);
             it.service_state() == ServiceState::Stopped
@@ -231,7 +231,7 @@ fn json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("all keys are texts")
 }
 
-/// A runtime that stops would wait for a blocking task, and a disk can take long.
+/// Not `spawn_blocking`: the runtime waits for such tasks when it stops, and a disk can be slow.
 pub(super) async fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Gone> {

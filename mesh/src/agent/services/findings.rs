@@ -1,4 +1,4 @@
-//! What this board sees of its services beyond the answers of its node.
+//! Findings about services that the agent adds to the answers of the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -27,7 +27,7 @@ use crate::runtime::write_log;
 /// No file below these paths outlives a reboot.
 const WITHOUT_DATA: [&str; 6] = ["/dev", "/proc", "/run", "/sys", "/tmp/.X11-unix", "/var/run"];
 
-/// Boards without a disk join as new members after each reboot, and the list has no place for that without end.
+/// Boards without a disk join as new members after each reboot, and the list of members is limited.
 fn nearly_full(members: usize) -> Option<Remark> {
     let text = format!(
         "the mesh has had {members} members, and lets no board in at {MEMBERS_MAX}. Look for a board without a disk \
@@ -248,7 +248,7 @@ fn written_paths(containers: &str) -> BTreeSet<String> {
     paths.filter(|path| !has_no_data(Path::new(path))).collect()
 }
 
-/// How clients reach a service that do not know which board runs it.
+/// The addresses for clients that do not know which board runs the service.
 fn reach(view: &InstanceView) -> Vec<String> {
     let ports = view.published.iter().filter_map(|port| port.split_once('='));
     let ports = ports

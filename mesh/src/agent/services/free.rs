@@ -1,7 +1,7 @@
 //! Measures the free capacity of this board, while a service that runs everywhere names it.
 //!
-//! Placement counts such a service among the other programs, and by a figure that is five minutes old. So its free memory would
-//! shrink by what the service itself uses, and cannot serve here.
+//! Placement counts such a service among the other programs, and by a value that is five minutes old. So its free memory
+//! would shrink by what the service itself uses, and cannot serve here.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// The memory that stays with the system, as in placement.
 const SYSTEM_BYTES: u64 = 256 << 20;
 
-/// What the record of this board and the table say.
+/// The capacity of this board by its record, and the reservations in the table.
 struct Booked {
     address: String,
     free_slots: u64,

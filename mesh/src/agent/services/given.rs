@@ -1,5 +1,5 @@
-//! Brings a state that an operator has given into the store of the board that shall begin with it, and removes the uploads that
-//! have served.
+//! Fetches a state that an operator has uploaded into the store of the board that starts from it. Removes uploads after
+//! their use.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,11 +29,11 @@ const ASK_AGAIN_MIN: Duration = Duration::from_millis(100);
 const ASK_AGAIN_MAX: Duration = Duration::from_secs(10);
 const TIDY_EVERY: Duration = Duration::from_secs(10);
 
-/// Why instances of this board wait for their states, for users.
+/// Why instances of this board wait for their states. The text is for users.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Waiting(Arc<Mutex<BTreeMap<String, String>>>);
 
-/// The driver's part. Its tasks end with it.
+/// The fetches of uploaded states. Dropping this value ends them.
 #[derive(Default)]
 pub(super) struct Given {
     client: Option<Client>,
@@ -83,7 +83,7 @@ impl Waiting {
     }
 }
 
-/// Tries until the node does not wait for the state.
+/// Retries as long as the node waits for the state.
 async fn bring(client: &Client, instance: &Instance, id: CheckpointId) -> Result<(), Gone> {
     let (mut pause, mut stored) = (ASK_AGAIN_MIN, None::<(Queue, Pin)>);
     loop {
@@ -175,7 +175,7 @@ async fn tidy(client: &Client) -> Result<(), Gone> {
         all
     });
     let spent = spent.await?;
-    // The next look tries again.
+    // The next check tries again.
     let _ = on_thread(move || spent.iter().for_each(|upload| uploads.remove(upload))).await;
     Ok(())
 }

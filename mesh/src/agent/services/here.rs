@@ -30,7 +30,7 @@ const LIST_WAIT: Duration = Duration::from_millis(500);
 pub struct Detail {
     /// The time since its last start, if it runs.
     pub uptime_ms: Option<u64>,
-    /// How often the present agent has started it again in this epoch.
+    /// How often the current agent has started it again in this epoch.
     pub restarts: u64,
     /// Its containers. A process has none.
     pub containers: Vec<ContainerView>,
@@ -40,7 +40,7 @@ pub struct Detail {
 pub(in crate::agent) struct Here {
     pub(in crate::agent) view: InstanceView,
     pub(in crate::agent) containers: Vec<Container>,
-    /// Whether it tells its ports only after its first health check.
+    /// Whether the instance announces its ports only after its first health check.
     pub(in crate::agent) is_checked: bool,
     pub(in crate::agent) instance: Instance,
     workers: Workers,

@@ -1,4 +1,4 @@
-//! The driver's part in power. Every board sends magic packets. The program around the node runs the hooks.
+//! Power management in the driver. Every board sends Wake-on-LAN packets. The embedding program runs the hooks.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -22,7 +22,7 @@ impl Client {
         self.services.switches.subscribe()
     }
 
-    /// Gives the node news about power. Returns false if the node has stopped.
+    /// Reports a power event to the node. Returns false if the node has stopped.
     pub async fn tell_power(&self, mut news: PowerNews) -> bool {
         if let PowerNews::Abilities(abilities) = &mut news
             && abilities.wake_mac.is_some()

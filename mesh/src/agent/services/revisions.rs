@@ -23,17 +23,17 @@ use crate::board::revisions::{Held, REVISIONS_MAX, Sealed, Shelf, Wanted, to_tex
 use crate::remote::{Asker, Channel, service_task};
 use crate::runtime::Images;
 
-/// The pause before the first question. The revision mostly comes from its command within this time.
+/// The pause before the first request. The revision mostly comes from its command within this time.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
-/// The pause doubles while the present revision is missing, up to this time. Then boards compare their revisions so often.
+/// The pause doubles while the current revision is missing, up to this time. Then boards compare their revisions so often.
 const LAST_PAUSE: Duration = Duration::from_secs(3600);
 const ANSWER_WAIT: Duration = Duration::from_secs(30);
-/// The most other boards that are asked for one service.
+/// The maximum number of other boards that are asked for one service.
 const ASKED_MAX: usize = 3;
 /// A revision may come before the table that names its service.
 const TABLE_WAIT: Duration = Duration::from_secs(600);
 
-/// The driver's part: tells the task what the table says.
+/// Passes the assignments in the table to the background task.
 #[derive(Default)]
 pub(super) struct Duties {
     seen: Option<Version>,
@@ -73,7 +73,7 @@ impl Duties {
 
 async fn follow(client: Client, mut services: watch::Receiver<BTreeMap<Name, Option<Duty>>>) {
     let mut known = BTreeMap::new();
-    // When each service is looked at next, and the pause before that.
+    // The time of the next check of each service, and the delay before it.
     let mut due: BTreeMap<Name, (Instant, Duration)> = BTreeMap::new();
     loop {
         let next = due.iter().min_by_key(|(_, (at, _))| *at).map(|(name, it)| (name.clone(), *it));
@@ -102,7 +102,7 @@ async fn follow(client: Client, mut services: watch::Receiver<BTreeMap<Name, Opt
     }
 }
 
-/// The secrets of a removed service go with it.
+/// Deletes the revisions of removed services, because they contain secrets.
 async fn forget<T>(client: &Client, before: &BTreeMap<Name, T>, now: &BTreeMap<Name, T>) {
     let names = |all: &BTreeMap<Name, T>| all.keys().map(ToString::to_string).collect();
     let (before, now): (BTreeSet<String>, BTreeSet<String>) = (names(before), names(now));
@@ -153,7 +153,7 @@ impl Client {
         .await
     }
 
-    /// Returns whether a board has answered, and the revision of the present order is here.
+    /// Returns whether a board has answered, and the revision of the current order is here.
     async fn fetch_revisions(&self, service: &Name, others: &[NodeId]) -> Result<bool, Gone> {
         let names = || {
             let (shelf, service) = (Shelf::of(&self.home), service.clone());

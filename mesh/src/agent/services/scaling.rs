@@ -57,7 +57,7 @@ async fn provision(client: Client, policies: Policies) -> Option<()> {
     }
 }
 
-/// None: nothing is to do before the next table.
+/// None: there is nothing to do until the next table.
 fn boards_to_ask(node: &Node) -> Option<BTreeSet<NodeId>> {
     let newest = node.directory().newest()?;
     if newest.master != node.id() || newest.table.scales.is_empty() {

@@ -1,4 +1,4 @@
-//! Lends the states of this board to remote tasks, and reads those of other boards as a member.
+//! Pins the states of this board for remote tasks, and reads those of other boards as a member.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -39,8 +39,8 @@ enum CaptureError {
 }
 
 impl Client {
-    /// A state in the store of this board, and why it may lack the newest writes. `wanted` is none for the present state. None:
-    /// the instance has no state.
+    /// A state in the store of this board, and why it may lack the newest writes. `wanted` is none for the current state.
+    /// None: the instance has no state.
     pub(in crate::agent) async fn lend_state(
         &self,
         name: &Name,
@@ -131,9 +131,9 @@ impl Client {
         Ok(spec.await.map_err(failed)?.and_then(|spec| spec.containers()))
     }
 
-    /// Replaces the folder `into`, in one step, with the present state of an instance such as `db` or `db.2`, or with one of its
-    /// volumes. The folder above it must exist. This board asks the active, else the standby, in its own name. Content that
-    /// `into` has already is not sent. Returns why the copy may lack the newest writes.
+    /// Replaces the folder `into`, in one step, with the current state of an instance such as `db` or `db.2`, or with one
+    /// of its volumes. The folder above it must exist. This board asks the active, else the standby, in its own name.
+    /// Content that `into` has already is not sent. Returns why the copy may lack the newest writes.
     ///
     /// # Errors
     /// No board gives the state, or the disk is full. The folder is unchanged then.

@@ -1,4 +1,5 @@
-//! Forgets the earlier lives of boards whose data folder is on a tmpfs (docs/design/membership.md#boards-without-a-disk).
+//! Forgets the former identities of boards whose data folder is on a tmpfs
+//! (docs/design/membership.md#boards-without-a-disk).
 //!
 //! Such a board joins with a new key after each reboot. A board with an operator's key then does what a person would do:
 //! `hedgerow forget`. The master checks that order as any other, and a board that returns is a member again. So a mistake
@@ -18,7 +19,7 @@ use crate::agent::Client;
 use crate::board::home::{Home, KeyFile};
 use crate::orders::Orders;
 
-/// The time between two looks at the members.
+/// The time between two checks of the members.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Client {

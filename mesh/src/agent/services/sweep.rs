@@ -1,4 +1,5 @@
-//! Sets the folders of this board aside that the table has no use for. The node has no effect for that: it knows no folders.
+//! Sets aside the folders on this board that the table no longer needs. The node cannot do that, because it knows no
+//! folders.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -23,18 +24,18 @@ use crate::copies::folder::{FolderError, Mark};
 use crate::copies::store_worker::{StoreWorker, StoreWorkers};
 use crate::runtime::Workers;
 
-/// The driver's part.
+/// Decides when a sweep is due.
 pub(super) struct Sweeper {
     home: PathBuf,
     stores: StoreWorkers,
     workers: Workers,
-    /// The table that was looked at last, and its services.
+    /// The last table that was checked, and its services.
     seen: Option<(Version, Vec<Instance>)>,
     /// Whether a folder waits for its service to end, or for its disk.
     is_due: Arc<AtomicBool>,
 }
 
-/// One look at all folders.
+/// One scan of all folders.
 pub(super) struct Sweep {
     pub(super) home: PathBuf,
     pub(super) stores: StoreWorkers,
@@ -63,7 +64,7 @@ impl Sweeper {
         }
     }
 
-    /// Sweeps if a folder had to wait. Call it now and then.
+    /// Sweeps if a folder had to wait. Call it periodically.
     pub(super) fn go_on(&self, node: &Node) {
         if self.is_due.swap(false, Ordering::Relaxed) {
             self.start(node);
@@ -100,7 +101,7 @@ impl Sweeper {
         }
     }
 
-    /// None until a master has told this board which services there are.
+    /// None until a master has informed this board which services there are.
     pub(super) fn sweep(&self, node: &Node) -> Option<Sweep> {
         let table = table_of(node)?;
         Some(Sweep {

@@ -15,12 +15,12 @@ use crate::telemetry::Readings;
 use crate::telemetry::history::{SECONDS_MAX, Subject};
 
 const METRIC: &str = "demand";
-/// An older figure is of a reign that has ended.
+/// An older value is from a leadership term that has ended.
 const AGE_MAX: Duration = Duration::from_secs(6);
 /// A week in one answer would have steps of half an hour.
 const DAY: u64 = 86_400;
 
-/// The last figure of each service in thousandths of a core, and their time.
+/// The last value of each service in thousandths of a core, and their time.
 pub(super) type Demand = Option<(Instant, BTreeMap<String, u32>)>;
 
 impl Client {

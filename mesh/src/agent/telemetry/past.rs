@@ -17,19 +17,19 @@ use crate::agent::{AskError, Client};
 use crate::telemetry::TelemetryHistory;
 use crate::telemetry::history::{Points, Subject, Window};
 
-/// A stop waits so long for the disk.
+/// A stop waits this long for the disk.
 const SAVE_WAIT: Duration = Duration::from_secs(1);
 /// Clocks that differ by less count as the same, seconds.
 const SKEW_MAX: u64 = 30;
 
-/// A question about the past.
+/// A request for the history of a subject.
 #[derive(Clone, Serialize, Deserialize)]
 pub(in crate::agent) struct Past {
     pub(super) subject: Subject,
     pub(super) seconds: u64,
     /// The clock of the board that asks, unix seconds.
     pub(super) now: u64,
-    /// The window ends so many seconds before now.
+    /// The window ends this many seconds before now.
     #[serde(default)]
     pub(super) back: u64,
 }
@@ -106,7 +106,8 @@ impl Client {
         }
     }
 
-    /// The part of this board. With a clock that differs from that of the asker, it is the time before its own present.
+    /// This board's part of a history. If the clocks of the two boards differ, the window is relative to this board's
+    /// clock.
     pub(in crate::agent) async fn past_here(&self, past: Past) -> Result<Points, QueryError> {
         let (shared, now) = (self.shared().clone(), unix_now());
         let now = if past.now.abs_diff(now) <= SKEW_MAX { past.now } else { now };
@@ -121,7 +122,7 @@ impl Client {
         timeout(ANSWER_WAIT, read).await.ok().flatten().ok_or(QueryError::NoAnswer)
     }
 
-    /// Writes the history to the disk. A slow disk goes on with it after the return.
+    /// Writes the history to the disk. On a slow disk, the write continues in the background.
     pub(in crate::agent) async fn save_telemetry(&self) {
         let shared = self.shared().clone();
         let saved = on_thread(move || {
@@ -135,7 +136,7 @@ impl Client {
     }
 }
 
-/// A runtime that stops would wait for a blocking task, and a disk may stall.
+/// Not `spawn_blocking`: the runtime waits for such tasks when it stops, and a disk may stall.
 async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let (done, result) = oneshot::channel();
     let thread = thread::Builder::new().name("hedgerow-history".to_owned());

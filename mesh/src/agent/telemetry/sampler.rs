@@ -21,11 +21,11 @@ use crate::telemetry::report::Report;
 use crate::telemetry::sensors::Sensors;
 use crate::telemetry::{COPY_AGE, InstanceTelemetry, Readings, TOO_EARLY, traffic};
 
-/// The time between two samples while nobody looks.
+/// The time between two samples while nobody requests metrics.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two writes of the history.
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
-/// A counter that is read for the first time is read again after this time. So the first look has its rate.
+/// A counter that is read for the first time is read again after this time. So the first request already gets a rate.
 const FIRST_RATE: Duration = Duration::from_millis(300);
 /// The variable that names a folder with `proc` and `sys`, in place of `/`.
 const SENSORS_ROOT: &str = "HEDGEROW_SENSORS_ROOT";
@@ -74,7 +74,7 @@ impl Sampler {
                 let client = self.client.clone();
                 tokio::spawn(async move { client.save_telemetry().await });
             }
-            // A wish that the last sample has met may still wake this task.
+            // A request that the last sample has already served may still wake this task.
             let wanted = async {
                 while !shared.own.borrow().is_asking {
                     shared.wanted.notified().await;
@@ -158,7 +158,7 @@ impl Sampler {
                 true => used(None, "it has no process of its own"),
                 false => used(None, NOT_RUNNING),
             };
-        // The starts of a job are no restarts, and nothing counts those of a process that runs everywhere.
+        // The starts of a job are not restarts, and nothing counts those of a process that runs everywhere.
         if view.job.is_none() && (view.starts.is_some() || !detail.containers.is_empty()) {
             let inner: u64 = detail.containers.iter().map(|it| u64::from(it.restarts)).sum();
             let is_told = detail.containers.iter().all(|it| it.state != ContainerState::Unknown);

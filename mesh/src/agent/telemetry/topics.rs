@@ -1,4 +1,4 @@
-//! The metrics as topics, for an application. They never pass the mesh as messages: this board asks, and tells its listener.
+//! The metrics as topics, for an application. They are not published in the mesh: this board polls them for its subscriber.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The API for clients. They get all routes of the socket, apart from those that mean this computer (rule
+//! The API for clients. They get all routes of the socket, apart from those that refer to this computer (rule
 //! `clients-name-no-path`). They upload what a command on a board gives as a path.
 //!
 //! | method | path | answer |
@@ -54,7 +54,7 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 struct Gateway {
     home: Home,
     node: NodeClient,
-    /// Uploads take turns, so that each one finds the room that was measured for it.
+    /// Uploads run one at a time, so that the free space that was measured for one is still there.
     turn: Arc<Semaphore>,
 }
 

@@ -21,7 +21,7 @@ use super::{NodeClient, Problem, REACHED_WAIT, answer};
 use crate::api::remote::{is_gateway, is_of_reader, join};
 use crate::federation::{Errand, Federation, Shared};
 
-/// The beginnings of the paths that a client of the federation may ask. None of them lets a gateway fetch or run anything.
+/// The path prefixes that a client of the federation may request. None of them lets a gateway fetch or run anything.
 const FOR_CLIENTS: [&str; 14] = [
     "/v1/clusters",
     "/v1/status",

@@ -34,7 +34,7 @@ pub(super) async fn pull(State(board): State<Board>, body: Given) -> Result<Resp
     refuse_services(&board)?;
     let Pull { image, logins } = serde_json::from_slice(&whole(body, CONTAINERS_BYTES_MAX)?)
         .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;
-    // A slow reader gets only the newest line, and the download goes on without a reader.
+    // A slow reader gets only the newest line, and the download continues without a reader.
     let (tell, told) = watch::channel(Pulled::default());
     tokio::spawn(async move {
         let meanwhile = tell.clone();

@@ -1,4 +1,4 @@
-//! The routes of telemetry. They are not for services: the load of a board tells what other services do.
+//! The routes of telemetry. They are not for services: the load of a board reveals what other services do.
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};

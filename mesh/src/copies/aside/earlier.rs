@@ -7,7 +7,7 @@ use hedgerow_sys::beneath::Folder;
 
 use super::{Aside, Why, path_of, touches_state};
 
-/// The most such names in one folder. A service can make them, too.
+/// The maximum number of such names in one folder. A service can make them, too.
 const NAMES_MAX: usize = 64;
 
 impl Aside {

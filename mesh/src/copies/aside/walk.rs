@@ -1,4 +1,4 @@
-//! Looks at all files below a path that a service can change.
+//! Visits all files below a path that a service can change.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_sys::beneath::{Folder, Status};
 
-/// The most names that one walk looks at: four times as many as a state can have.
+/// The maximum number of names that one walk visits: four times as many as a state can have.
 const NAMES_MAX: usize = 1 << 21;
 
-/// Calls `visit` for everything at and below `path` that is no folder, until it breaks. Returns whether it did.
+/// Calls `visit` for everything at and below `path` that is not a folder, until it breaks. Returns whether it did.
 pub(crate) fn files(
     top: &Folder,
     path: &Path,

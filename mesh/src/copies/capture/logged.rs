@@ -1,6 +1,7 @@
 //! One capture of a folder with the write log. The log says which chunks have changed, so only these are read.
 //!
-//! The service is not frozen. Its file server holds changes back for the last look, and begins a new segment at that moment.
+//! The service is not frozen. Its file server holds changes back for the last scan, and begins a new segment at that
+//! moment.
 
 use std::time::{Duration, Instant};
 
@@ -20,11 +21,11 @@ use crate::copies::folder::links;
 use crate::copies::log::{LogFolder, scratch_segment};
 use crate::copies::store_worker::{STATES, StoreWorker, ckpt};
 
-/// Looks while the service writes on. Each reads what has changed during the one before.
+/// Maximum number of scans while the service keeps writing. Each scan reads what has changed during the previous one.
 const OPEN_LOOKS_MAX: u32 = 4;
 /// Flushes of a frozen service, until one finds nothing new.
 const FLUSHES_MAX: u32 = 120;
-/// After a look that was shorter, the next one is the last.
+/// After a scan that was shorter, the next one is the last.
 const SHORT_LOOK: Duration = Duration::from_millis(10);
 
 /// As [`super::capture_as`], for a service with this file server.
@@ -77,7 +78,7 @@ pub(super) fn capture(
     Ok(Capture { bytes, stood_ms, unchanged: false })
 }
 
-/// The looks of one capture.
+/// The scans of one capture.
 struct Looks<'a> {
     server: Control,
     log: LogFolder,
@@ -110,7 +111,7 @@ impl Looks<'_> {
             let began = Instant::now();
             self.look(end, false, draft)?;
             let took = began.elapsed();
-            // If the service writes faster than this reads, each further look makes the last one longer.
+            // If the service writes faster than this reads, each further scan makes the last one longer.
             if took < SHORT_LOOK || took >= std::mem::replace(&mut before, took) {
                 break;
             }
@@ -141,7 +142,7 @@ impl Looks<'_> {
         Err(CaptureFailure::Moved("its files change although it is frozen".to_owned()))
     }
 
-    /// Reads what has changed before `end`. If the log does not tell, that is everything.
+    /// Reads what has changed before `end`. Reads everything if the log does not list the changes.
     fn look(
         &mut self,
         end: Option<Position>,

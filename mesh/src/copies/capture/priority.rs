@@ -25,7 +25,7 @@ pub(super) struct Raised {
 }
 
 impl Raised {
-    /// `None` without the right to it (root, `CAP_SYS_NICE` or `RLIMIT_NICE`).
+    /// `None` without the privilege (root, `CAP_SYS_NICE` or `RLIMIT_NICE`).
     pub(super) fn begin() -> Option<Self> {
         let nice = getpriority_process(Some(gettid())).ok()?;
         setpriority_process(Some(gettid()), nice - STEPS).ok()?;

@@ -1,5 +1,5 @@
 //! One capture of a state folder of which there can be snapshots: write to the disk what waits in memory, freeze the
-//! service, take a snapshot, let the service go on, and only then read what has changed.
+//! service, take a snapshot, let the service continue, and only then read what has changed.
 
 use std::time::{Duration, Instant};
 
@@ -73,7 +73,7 @@ pub(super) fn capture(
         }
         Err(error) => {
             go_on();
-            // What is in no state costs room. An image may be full, or the former state unreadable.
+            // Snapshots that belong to no state waste space. An image may be full, or the previous state unreadable.
             match error {
                 CaptureFailure::Btrfs(_) | CaptureFailure::Snapshot(SnapshotError::Btrfs(_)) => {
                     snapshots.forget()?;

@@ -1,4 +1,4 @@
-//! Another state than the one that the node has chosen, for a service that keeps its memory.
+//! Fallback states for a service that keeps its memory, if it cannot start from the state that the node has chosen.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};

@@ -1,12 +1,12 @@
 //! Whether a state folder is still the one in which its service ran.
 //!
-//! After a power cut, the disk with the state may be missing. Its mount point is an empty folder then, and that
-//! must never replace the state. So the folder bears a mark, and a note beside it says which mark it had.
+//! After a power cut, the disk with the state may be missing. Its mount point is an empty folder then, and that must never
+//! replace the state. So the folder carries a mark, and a note beside it says which mark it had.
 //!
-//! The mark is an attribute of the folder itself ([`MARK`]). A missing, another or an empty disk does not have it.
-//! It stays when a program replaces all files, and `mv` and `cp -a` take it along to another disk. A file in the
-//! folder would do neither, and would keep programs away that want to begin in an empty folder. The UUID of a
-//! file system is no replacement: a user may not be able to read it, and it changes when data moves to a new disk.
+//! The mark is an attribute of the folder itself ([`MARK`]). A missing, another or an empty disk does not have it. It stays
+//! when a program replaces all files, and `mv` and `cp -a` take it along to another disk. A file in the folder would do
+//! neither, and would break programs that require an empty folder. The UUID of a file system is not a replacement: a user
+//! may not be able to read it, and it changes when data moves to a new disk.
 //!
 //! Some file systems, such as exFAT, have no attributes. There it counts whether the folder is on another disk than
 //! the folder of the service, as it was, and whether it is empty.
@@ -60,13 +60,13 @@ pub(crate) struct StateFolder {
 /// Whether a folder is the one that the note describes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Fit {
-    /// As far as anybody can tell.
+    /// No difference was found.
     Same,
     /// It is empty, on the right disk, and has no mark. That is wrong if it had files. The reason is for users.
     Empty(String),
     /// It is an empty folder on another disk, perhaps a new one. A state can be put there. The reason is for users.
     New(String),
-    /// It is not. The reason is for users.
+    /// It is another folder, or none. The reason is for users.
     Missing(String),
 }
 
@@ -120,8 +120,7 @@ impl StateFolder {
         }
     }
 
-    /// Why this cannot be the folder of a service that has run since the last start: that does not get to another disk
-    /// by itself. For users.
+    /// Detects a disk that was mounted over the folder of a running service. Returns the message for users.
     pub(crate) fn was_covered(&self) -> Option<String> {
         let note = self.note.as_ref()?;
         let moved = self.device.is_some_and(|device| device != note.device);

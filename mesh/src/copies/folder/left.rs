@@ -1,6 +1,6 @@
 //! Decides which content of a state folder is [set aside](crate::copies::aside), and when.
 //!
-//! A start may replace a folder only if that is an older version of the state with which the service goes on.
+//! A start may replace a folder only if that is an older version of the state with which the service continues.
 //!
 //! | the folder is not, because | this board knows it from |
 //! |---|---|
@@ -28,9 +28,9 @@ use crate::copies::snapshots::{self, is_own_link};
 use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, has_less};
 
 /// An attribute of the state folder, which travels with its states: the epoch in which the service began empty, or in which
-/// an operator let it begin on another board. A folder of an earlier epoch is no older version of such a state.
+/// an operator let it begin on another board. A folder of an earlier epoch is not an older version of such a state.
 const SINCE: &str = "user.hedgerow.since";
-/// A state is unpacked only if the disk has so much more room, bytes.
+/// A state is unpacked only if the disk has this much extra free space, bytes.
 const ROOM_BYTES: u64 = 128 << 20;
 
 /// Why the writes of an epoch are in no later state.
@@ -158,7 +158,7 @@ impl StoreWorker {
         if set_aside(self, &service, &mark.state, Why::new("removed", about))? {
             self.retired = Some(mark.epoch).filter(|_| !mark.lost_power());
         }
-        // As long as the mark is there, a list waits for the last place of the data.
+        // While the mark exists, a listing waits until the data has reached its final path.
         self.empty_image();
         for file in Superseded::ALL.map(Superseded::file).into_iter().chain([MARK]) {
             forget(&service, file)?;
@@ -251,7 +251,7 @@ pub(super) fn change_folder(
     forget_disk(service).map_err(failed(service))
 }
 
-/// Notes in the state that folders of earlier epochs are no older versions of it.
+/// Notes in the state that folders of earlier epochs are not older versions of it.
 pub(super) fn note_since(state: &Path, epoch: Epoch) {
     let Ok(folder) = Folder::open(state).and_then(|folder| folder.open_itself()) else { return };
     // Some file systems have no attributes. Then a board must have seen the removal.

@@ -1,6 +1,6 @@
-//! Which links on the way to a state folder are followed: those of the operator, and none of the service.
+//! Decides which links in the path of a state folder are followed: the operator's links, but never the service's.
 //!
-//! Both may be the same user, so the owner of a link says little. The time says it: the operator makes a link while the
+//! Both may be the same user, so the owner of a link says little. The time decides: the operator makes a link while the
 //! service does not run here. Two files that no service sees keep track of that:
 //!
 //! | file in `services/.marks` | is written | says |
@@ -41,7 +41,7 @@ struct Start {
 struct End {
     /// Whether the folder was there, and in its right place.
     in_order: bool,
-    /// The first link on the way to it.
+    /// The first link in the path to it.
     link: Option<Seen>,
 }
 
@@ -69,7 +69,7 @@ pub(crate) enum LinkError {
     Reserved { link: PathBuf, target: PathBuf },
 }
 
-/// The way to the state folder of the service in the folder `service`, if all its links may be followed.
+/// Resolves the path of the state folder of the service in the folder `service`, if all its links may be followed.
 pub(crate) fn way(service: &Path, state: &str) -> Result<Way, FolderError> {
     let (own, way) = trace(service, state)?;
     let Some(first) = way.links.first().filter(|_| way.real != live_in(&own)) else {
@@ -188,7 +188,7 @@ fn adopt(service: &Path, runs: bool) -> Result<(), FolderError> {
     start.write(service).map_err(|source| FolderError::Io { path, source })
 }
 
-/// The real path of the service's folder, and the way from there.
+/// The real path of the service's folder, and the resolved path below it.
 fn trace(service: &Path, state: &str) -> Result<(PathBuf, Way), FolderError> {
     let failed = |source| FolderError::Io { path: service.join(state), source };
     let own = Way::of(service).map_err(failed)?.real;

@@ -20,7 +20,7 @@ pub(super) fn read(folder: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// Writes a note durably, in the place of whatever has its name.
+/// Writes a note durably, in place of whatever has its name.
 pub(super) fn write(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let folder = Folder::open(folder)?;
     if folder.status(name).is_ok_and(|found| found.is_folder()) {

@@ -1,5 +1,4 @@
-//! What can be seen from outside about a state folder, for the operator: its disk is missing, or the service writes
-//! somewhere else.
+//! Diagnoses a state folder for the operator: its disk is missing, or the service writes somewhere else.
 
 use std::path::Path;
 

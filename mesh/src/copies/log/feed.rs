@@ -1,4 +1,5 @@
-//! The active's side: follows the file server of each service, answers its fsyncs, and tells the node how the log does.
+//! The active's side: follows the file server of each service, answers its fsyncs, and reports the state of the log to the
+//! node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -69,7 +70,7 @@ pub(super) struct Feed {
 struct Shared {
     ledger: Ledger,
     server: Option<Arc<UnixDatagram>>,
-    /// An answer for which the socket had no room.
+    /// An answer that did not fit into the socket's buffer.
     unsent: Option<u64>,
     targets: Vec<NodeId>,
     is_running: bool,
@@ -208,7 +209,7 @@ impl Feed {
             let (folder, was_running) = (self.folder.clone(), self.shared().is_running);
             let connected = spawn_blocking(move || wire::follow(folder.socket())).await;
             let connected = connected.unwrap_or_else(|error| Err(error.into()));
-            // The socket keeps the limits of its packets, as one for datagrams does.
+            // The socket preserves message boundaries, like a datagram socket.
             match connected.and_then(|socket| UnixDatagram::from_std(socket.into())) {
                 Ok(server) => {
                     let server = Arc::new(server);
@@ -258,7 +259,7 @@ impl Feed {
         }
     }
 
-    /// Tells the node each change, and removes the segments that nobody needs.
+    /// Reports each change to the node, and removes the segments that nobody needs.
     async fn report(self: Arc<Self>, inputs: mpsc::Sender<Input>) {
         let (mut told, mut cleaned) = (LogReport::default(), None);
         loop {

@@ -23,14 +23,14 @@ use super::LogFolder;
 use super::messages::{BATCH_BYTES_MAX, Receipt, Records};
 use crate::copies::store_worker::{StoreWorker, StoreWorkers, ckpt};
 
-/// While more bytes wait for the disk, the sender gets no credit. The stream is read all the same: unread bytes would use up the
+/// While more bytes wait for the disk, the sender gets no credit. The stream is read anyway: unread bytes would use up the
 /// window of the connection, and leases would wait for this disk.
 const WAITING_BYTES: usize = 2 << 20;
 /// A sender that keeps to its window never gets beyond this.
 const WAITING_BYTES_MAX: usize = WAITING_BYTES + (4 << 20) + BATCH_BYTES_MAX;
-/// After so many bytes the sender gets credit, also without a sync.
+/// After this many bytes the sender gets credit, also without a sync.
 const CREDIT_EVERY: u64 = 16 << 10;
-/// A longer segment goes as soon as the next state is here.
+/// A longer segment is deleted as soon as the next state is here.
 const SPARE_BYTES_MAX: u64 = 64 << 20;
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
@@ -62,7 +62,7 @@ struct Mail {
     waiting_bytes: usize,
     /// The bytes that were read from the stream.
     read: u64,
-    /// As many, when the last credit was due.
+    /// The value of `read` when the last credit was due.
     credited: u64,
     is_closed: bool,
 }
@@ -153,7 +153,7 @@ impl Session {
         self.receipt.send_modify(|_| ());
     }
 
-    /// So many bytes were read from the stream in all.
+    /// This many bytes were read from the stream in all.
     pub(super) fn on_read(&self, bytes: u64) {
         let mut mail = self.mail();
         mail.read = bytes;
@@ -171,7 +171,7 @@ impl Session {
         fits
     }
 
-    /// Little credit leaves with the next receipt.
+    /// A small amount of credit waits for the next receipt.
     fn credit(&self, mail: &mut Mail) {
         if mail.waiting_bytes <= WAITING_BYTES {
             let is_due = mail.read - mail.credited >= CREDIT_EVERY;
@@ -237,13 +237,13 @@ fn open_inbox(folder: &LogFolder, held: CkptId) -> Result<Inbox, InboxError> {
             _ => sync_folder(path)?,
         }
     }
-    // A full disk must get room before anything is written.
+    // On a full disk, space must be freed before anything is written.
     let older = log::segments(&folder.inbox())?.into_iter().rev().find(|(id, _)| *id < held);
     older.map_or(Ok(()), |(before, _)| log::remove_before(&folder.inbox(), before))?;
     Ok(Inbox::open(&folder.inbox(), held)?)
 }
 
-/// Applies the log that this board has received behind the state `id` to `root`, which holds that state. The session must be
+/// Applies the log that this board has received after the state `id` to `root`, which holds that state. The session must be
 /// closed. Blocks.
 pub(crate) fn replay(
     worker: &StoreWorker,

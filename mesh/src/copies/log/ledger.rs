@@ -12,15 +12,16 @@ use hedgerow_replication::log::Position;
 
 /// A longer segment asks for a new state. That bounds the disk space of the log, and the replay at a takeover.
 const SEGMENT_BYTES: u64 = 32 << 20;
-/// While a board still gets the log of a burst, a state would take half of the link. So it waits until the segment is so long, …
+/// While a board still gets the log of a burst, a state would take half of the link. So it waits until the segment is this
+/// long, …
 const BURST_BYTES_MAX: u64 = 768 << 20;
 /// … or takes this fraction of the free space.
 const BURST_DISK_DIVISOR: u64 = 16;
 /// A board that lacks more than this is getting a burst.
 const LAG_BYTES: u64 = 4 << 20;
-/// So long an fsync waits for boards that are slow, but make progress.
+/// The longest time that an fsync waits for boards that are slow, but make progress.
 const SLOW_WAIT_MAX: Duration = Duration::from_secs(60);
-/// Changes that lie closer together have one age.
+/// Changes within this time share one timestamp.
 const AGE_STEP: Duration = Duration::from_millis(20);
 /// Entries in each list. Beyond that, the newest entry grows.
 const ENTRIES_MAX: usize = 4096;
@@ -66,7 +67,7 @@ struct Waiting {
 }
 
 impl Ledger {
-    /// The file server has said how far it is.
+    /// Handles a progress report of the file server.
     pub(super) fn on_progress(&mut self, progress: &Progress, now: Instant) {
         let first = || Server { ticket: progress.answered, ..Server::default() };
         let server = self.server.get_or_insert_with(first);
@@ -182,8 +183,8 @@ impl Ledger {
         end.offset > SEGMENT_BYTES && (end.offset > burst || !self.receipts.values().any(lags))
     }
 
-    /// Since when an fsync has not come closer to its answer. The node gives a standby up by this time, and a standby that works
-    /// through a burst must stay.
+    /// Since when an fsync has made no progress. The node replaces a standby based on this time, and a standby that is
+    /// working through a burst must stay.
     fn stalled_since(&self, fsync: &Waiting, now: Instant) -> Instant {
         let FsyncNeed::Boards(boards) = &self.need else { return fsync.since };
         let lacks =
@@ -206,7 +207,7 @@ impl Server {
         match self.unconfirmed.back_mut() {
             Some((last, since)) if now - *since < AGE_STEP => *last = end,
             _ => {
-                // The second oldest entry goes, so the oldest one keeps its age.
+                // The second oldest entry is dropped, so the oldest one keeps its age.
                 if is_full && let Some((second, _)) = self.unconfirmed.remove(1) {
                     self.unconfirmed[0].0 = second;
                 }

@@ -12,9 +12,9 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_replication::log::{Position, RECORD_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
-/// So many bytes of records are read for one message. The last record may go beyond that.
+/// This many bytes of records are read for one message. The last record may go beyond that.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
-/// The most bytes of records in one message, before and after compression.
+/// The maximum number of bytes of records in one message, before and after compression.
 pub(super) const BATCH_BYTES_MAX: usize = BATCH_BYTES + RECORD_BYTES_MAX;
 
 #[derive(Debug, Serialize, Deserialize)]

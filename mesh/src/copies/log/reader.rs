@@ -27,8 +27,8 @@ impl Reader {
         Self { segments, open: None }
     }
 
-    /// The next message behind `from`, and the position behind it. None: the log does not continue there, so the target needs a
-    /// newer state.
+    /// The next message after `from`, and the position after it. None: the log does not continue there, so the target needs
+    /// a newer state.
     pub(super) async fn message(
         &mut self,
         from: Position,
@@ -52,7 +52,7 @@ impl Reader {
         Ok(Some((message, next)))
     }
 
-    /// The few records of a commit, if the kernel has them in memory. That saves the commit two changes of thread.
+    /// The few records of a commit, if the kernel has them in memory. That saves the commit two thread switches.
     fn cached(&self, from: Position, to: Position) -> Option<Vec<u8>> {
         let (_, file) = self.open.as_ref().filter(|(id, _)| [from.state, to.state] == [*id; 2])?;
         let length = usize::try_from(to.offset - from.offset).ok()?;

@@ -1,4 +1,4 @@
-//! Sends a delta while it is made. Each frame is one job on the store's thread, so captures go on between frames.
+//! Sends a delta while it is made. Each frame is one job on the store's thread, so captures continue between frames.
 //!
 //! ```text
 //! make ──frames──▶ write ──what is on its way──▶ confirm

@@ -1,4 +1,4 @@
-//! The thread that lets the size of an image follow the free space of its disk. The thread of the store cannot do that: one
+//! The thread that resizes a btrfs image to match the free space of its disk. The thread of the store cannot do that: one
 //! capture may take minutes.
 
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hedgerow_replication::btrfs::Image;
 
-/// Other programs must not use up within this time what an image leaves free on its disk.
+/// Must be so short that other programs cannot fill the space that an image leaves free on its disk.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 /// An attempt that fails can have moved much data.
 const AFTER_FAILURE: Duration = Duration::from_secs(2);
@@ -43,7 +43,7 @@ impl Follower {
 impl Drop for Follower {
     fn drop(&mut self) {
         let _ = self.stop.try_send(());
-        // A panic was printed.
+        // The panic hook has already printed the panic.
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }

@@ -48,7 +48,7 @@ impl Drop for LongFill {
     }
 }
 
-/// Chunks that can be read until the thread is told to stop.
+/// Chunks that can be read until the thread is asked to stop.
 pub(in crate::copies) struct UntilStopped<'a>(pub &'a dyn ChunkSource, pub &'a AtomicBool);
 
 impl ChunkSource for UntilStopped<'_> {
@@ -98,7 +98,8 @@ impl StoreWorker {
         Ok(self.snapshots.as_mut())
     }
 
-    /// A state has arrived on this standby. Makes it a snapshot now and then, or mirrors it, so that a takeover has little to write.
+    /// A state has arrived on this standby. Makes it a snapshot periodically, or mirrors it, so that a takeover has little
+    /// to write.
     pub(crate) fn fill(&mut self, spec: &ServiceSpec) {
         let Some(state) = &spec.state else { return };
         if spec.later.log.is_some() {
@@ -139,7 +140,7 @@ impl StoreWorker {
         let (service, folder) = (self.service.clone(), self.folder().to_owned());
         let write = move || {
             let mut snapshots = snapshots.map_or_else(|| StateSnapshots::make(&service), Ok)?;
-            // The store goes on changing meanwhile.
+            // The store continues changing meanwhile.
             let store = Store::open_to_read(&folder).map_err(StoreWorkerError::from)?;
             snapshots.put(state, &UntilStopped(&store.chunks(STATES), &stopped))?;
             Ok(snapshots)
@@ -157,7 +158,7 @@ impl StoreWorker {
         match first.thread.take().map(JoinHandle::join) {
             Some(Ok(Ok(snapshots))) => self.snapshots = Some(snapshots),
             Some(Ok(Err(error))) if !stop => self.do_without(&error),
-            // The panic was printed.
+            // The panic hook has already printed the panic.
             _ => {}
         }
     }
@@ -312,15 +313,16 @@ impl StoreWorker {
         }
     }
 
-    /// Mounts the image, so that data in it can be removed. Returns why that failed, for users.
+    /// Mounts the image, so that data in it can be removed. Returns why that failed. The text is for users.
     pub(crate) fn mount_image(&mut self) -> Option<String> {
         self.snapshots().err().map(|error| error.to_string())
     }
 
-    /// Unmounts and deletes the image of a removed service, unless data is in it. Returns why that failed, for users.
+    /// Unmounts and deletes the image of a removed service, unless data is in it. Returns why that failed. The text is for
+    /// users.
     pub(crate) fn remove_image(&mut self) -> Option<String> {
         let error = self.remove_snapshots().err()?;
-        // An image that cannot be mounted is still in the way.
+        // An image that cannot be mounted must be removed too.
         let [file, folder] = [IMAGE, FOLDER].map(|name| self.service.join(name));
         let is_unused = self.snapshots.is_none() && !self.has_begun;
         (!is_unused || Image::remove(&file, &folder).is_err()).then(|| error.to_string())

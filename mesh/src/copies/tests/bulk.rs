@@ -303,7 +303,7 @@ async fn said(a: &mut Board, b: &Board, messages: Vec<Vec<u8>>) -> Input {
     }
     stream.flush().await.unwrap();
     let outcome = a.outcome().await;
-    // The stream is closed, whatever was on its way.
+    // The stream is closed, whatever was in transit.
     let mut rest = Vec::new();
     let _end_or_reset = timeout(PATIENCE, stream.read_to_end(&mut rest)).await.expect("an end");
     outcome
@@ -338,7 +338,7 @@ async fn a_receiver_that_breaks_a_rule_is_reported_and_disconnected() {
             other => panic!("{other:?}"),
         }
     }
-    // The board itself goes on as usual.
+    // The board itself continues as usual.
     assert!(fetch(&mut a, &mut b, 1).await.0.is_ok());
 }
 

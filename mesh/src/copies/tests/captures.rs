@@ -1,4 +1,4 @@
-//! Captures: when a service is paused, and when it goes on.
+//! Captures: when a service is paused, and when it continues.
 
 use std::sync::{Arc, Mutex};
 
@@ -202,7 +202,7 @@ async fn the_last_full_state_is_kept_until_an_operator_lets_it_go() {
     let store = home.0.join("copies/shop.0");
     let told = || super::super::emptied::told(&store, "shop", true);
     assert_eq!(told(), None);
-    // Most is gone. What the service writes from now on is no replacement.
+    // Most is gone. What the service writes from now on is not a replacement.
     for (seq, files) in [(2, 0), (3, 30), (4, 1), (5, 2), (6, 3)] {
         fs::remove_dir_all(home.state()).unwrap();
         fs::create_dir(home.state()).unwrap();

@@ -324,7 +324,7 @@ async fn data_that_its_user_moves_to_another_disk_is_known_again() {
     fs::rename(&left, home.state()).unwrap();
     let begun = begin(&queue, &home.service(), 3, GO_ON).await;
     assert!(matches!(begun, Begun::Missing(_)), "{begun:?}");
-    // The operator wants to go on with it.
+    // The operator wants to continue with it.
     fs::remove_file(home.service().join(".hedgerow-disk")).unwrap();
     assert_eq!(begin(&queue, &home.service(), 3, GO_ON).await, Begun::Ready);
 }

@@ -1,4 +1,4 @@
-//! States that are kept for long: when they came, and what happens if one rots.
+//! States that are kept for long: when they came, and what happens if one is corrupted.
 
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, UNIX_EPOCH};

@@ -12,14 +12,14 @@ use tokio::time::timeout;
 
 use super::STALL_MAX;
 
-/// The most files in a folder: 4 TiB of packs.
+/// The maximum number of files in a folder: 4 TiB of packs.
 pub(super) const FILES_MAX: usize = 1 << 18;
 /// The largest file, bytes. A pack has about 16 MiB.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 /// The folders of the format, in the order in which their files are written.
 const FOLDERS: [&str; 4] = ["keys", "data", "backups", "inventory"];
 const PART_BYTES_MAX: usize = 48;
-/// A file on its way. Backups ignore hidden files.
+/// A file that is being received. Backups ignore hidden files.
 const DRAFT: &str = ".arriving";
 
 /// The size of each file.
@@ -78,7 +78,7 @@ impl Folder {
             let _ = fs::remove_file(&draft).await;
             return Err(named("write", &path)(error));
         }
-        // Shares make their names durable by themselves, and some refuse the call.
+        // Network shares make their names durable by themselves, and some refuse the call.
         let depth = name.split('/').count();
         let sync =
             move || path.ancestors().skip(1).take(depth).for_each(|it| drop(sync_folder(it)));
@@ -109,7 +109,7 @@ impl Folder {
     }
 }
 
-/// Copies exactly so many bytes.
+/// Copies exactly this many bytes.
 pub(super) async fn copy(
     source: impl AsyncRead + Unpin,
     mut target: impl AsyncWrite + Unpin,

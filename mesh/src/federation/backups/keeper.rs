@@ -1,4 +1,5 @@
-//! The gateway that keeps the backups of other clusters: of those that its operator has named, each within a limit.
+//! The server for the backups of other clusters. The gateway's operator names the clusters, and gives each one a size
+//! limit.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,9 +20,9 @@ use crate::remote::Stream;
 
 /// The file in the folder of the second node.
 const FILE: &str = "backups.json";
-/// Each file counts as so many bytes more: a block for its end, and one for its folder.
+/// Each file counts as this many bytes more: a block for its end, and one for its folder.
 const FILE_COST_BYTES: u64 = 8192;
-/// The time in which the last visit of a cluster ends.
+/// The time in which the last session of a cluster ends.
 const TURN_WAIT: Duration = Duration::from_secs(5);
 
 /// The permission of one cluster.
@@ -34,14 +35,14 @@ pub struct Kept {
     pub name: String,
     /// The folder on this board.
     pub folder: PathBuf,
-    /// The most bytes in that folder.
+    /// The maximum number of bytes in that folder.
     pub bytes_max: u64,
 }
 
 #[derive(Debug)]
 pub(in crate::federation) struct Keeper {
     folder: PathBuf,
-    /// One visit at a time for each folder, so that two visits cannot pass the limit together.
+    /// One session at a time for each folder, so that two sessions cannot pass the limit together.
     turns: Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<()>>>>,
 }
 
@@ -76,7 +77,7 @@ pub fn kept(folder: &Path) -> io::Result<Vec<Kept>> {
     }
 }
 
-/// Replaces the permissions. They count from the next visit on.
+/// Replaces the permissions. They count from the next session on.
 ///
 /// # Errors
 /// The file cannot be written.
@@ -89,7 +90,7 @@ impl Keeper {
         Self { folder: folder.to_owned(), turns: Mutex::default() }
     }
 
-    /// Begins the visit of a cluster.
+    /// Begins the session of a cluster.
     pub(in crate::federation) async fn open(
         &self,
         of: &Cluster,

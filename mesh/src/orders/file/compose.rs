@@ -1,4 +1,4 @@
-//! The keys of a service file that stand below `x-hedgerow` in a compose file.
+//! The keys of a service file that appear under `x-hedgerow` in a compose file.
 
 use std::ops::Range;
 

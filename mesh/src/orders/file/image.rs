@@ -48,7 +48,7 @@ pub(in crate::orders) enum ContainerError {
 /// Gives the container a mount, from a text such as `data:/data` or `/dev/dri:/dev/dri:ro`.
 ///
 /// # Errors
-/// The text is no mount, for users.
+/// The text is not a mount. The text is for users.
 pub(in crate::orders) fn add_mount(
     container: &mut Container,
     text: &str,
@@ -94,7 +94,7 @@ fn with_ports(word: &str, spec: &ServiceSpec) -> String {
 /// Makes the service one container of this image. The digest is looked up later.
 ///
 /// # Errors
-/// A key does not fit, for users.
+/// A key does not fit. The text is for users.
 pub(super) fn contain(
     spec: &mut ServiceSpec,
     image: &str,

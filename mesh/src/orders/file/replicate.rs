@@ -59,7 +59,7 @@ impl ReplicateTable {
         }
     }
 
-    /// The log lies over an ordinary folder.
+    /// The log is mounted over an ordinary folder.
     pub(super) fn engine(&self) -> Engine {
         match self.engine {
             EngineWord::Auto if self.fsync.is_none() => Engine::Auto,

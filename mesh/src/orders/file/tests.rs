@@ -1,4 +1,4 @@
-//! Service files that are right, and each way to get one wrong.
+//! Valid service files, and each kind of mistake.
 
 use hedgerow_core::service::containers::Containers;
 use hedgerow_core::service::health::{Check, Health, LocalPort};

@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 
 use super::super::{Error, OpenPart, Orders, Part, Progress, Result};
 
-/// The task that takes a part needs the name of a service, and the part belongs to none yet.
+/// The task that takes a blob needs the name of a service, and the blob belongs to none yet.
 const NO_SERVICE: &str = "import";
 
 /// The files with which a volume begins. None: the path is a folder, or a file that shall stay one.
@@ -69,11 +69,11 @@ fn split(path: &Path) -> (PathBuf, Option<String>) {
     parts.find(|(file, _)| file.is_file()).unwrap_or((path.to_owned(), None))
 }
 
-/// Makes the part once more while it is sent, so that it needs no room on this computer.
+/// Makes the blob once more while it is sent, so that it needs no disk space on this computer.
 fn opener(archive: VolumeArchive) -> OpenPart {
     Arc::new(move |_| {
         let ((from, to), archive) = (io::pipe()?, archive.clone());
-        // After an error, the part is too short or has another digest.
+        // After an error, the blob is too short or has another digest.
         std::thread::Builder::new().spawn(move || drop(archive.write(to)))?;
         Ok(Box::new(from) as Box<dyn Read + Send>)
     })

@@ -1,4 +1,4 @@
-//! Brings the user's edits into a volume that has data, and tells about those that stay behind.
+//! Brings the user's edits into a volume that has data, and warns about edits that are not applied.
 //!
 //! The first order carries the configuration files of such a folder. Later orders carry the same files, so the board sees which
 //! of them the user has changed, and whether the program has changed them, too. The board removes none of them.
@@ -20,9 +20,9 @@ use crate::orders::{Orders, Progress, Result, Revision, Run, Written};
 const TAKEN_BYTES_MAX: usize = 16 * 1024;
 /// … and how far edits may let it grow.
 const GROWN_BYTES_MAX: usize = 32 * 1024;
-/// The most files that a revision names, in all its folders.
+/// The maximum number of files that a revision names, in all its folders.
 const LISTED_MAX: usize = 2048;
-/// The most files of one folder that get a warning each.
+/// The maximum number of files of one folder that get a warning each.
 const WARNED_MAX: usize = 5;
 
 /// Texts by their paths in one volume.
@@ -296,7 +296,7 @@ pub(in crate::orders) fn texts_of(all: &Containers, volume: &str) -> Texts {
     all.files.iter().filter_map(inside).collect()
 }
 
-/// About the bytes that a text takes in an order.
+/// The approximate size of a text in an order.
 fn size(name: &str, text: &str) -> usize {
     serde_json::json!([name, text]).to_string().len()
 }

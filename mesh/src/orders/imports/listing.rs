@@ -1,4 +1,4 @@
-//! What a mounted folder holds, in short. With this, the next `run` knows which files the user has changed.
+//! A summary of a mounted folder. The next `run` uses it to find the files that the user has changed.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -14,7 +14,7 @@ const READ_BYTES_MAX: u64 = 256 * 1024;
 const ENDINGS: [&str; 10] =
     ["cfg", "cnf", "conf", "ini", "json", "properties", "toml", "xml", "yaml", "yml"];
 
-/// A mark for the content of each file, by its path in the volume.
+/// A fingerprint for the content of each file, by its path in the volume.
 pub(in crate::orders) type Marks = BTreeMap<String, String>;
 
 /// The files of a mounted folder that is more than a few texts.
@@ -23,7 +23,7 @@ pub(in crate::orders) type Marks = BTreeMap<String, String>;
 pub(in crate::orders) struct Listing {
     /// The files nearest to the top.
     pub(in crate::orders) files: Marks,
-    /// One mark for all other files. Empty: there are none.
+    /// One fingerprint for all other files. Empty: there are none.
     pub(in crate::orders) rest: String,
     /// The files that earlier orders have listed, and that are gone. They are still in the volume.
     pub(super) gone: Marks,

@@ -30,11 +30,11 @@ const STEMS: [&str; 10] = [
 ];
 /// In a mounted text, also the ends of names such as `accessKey` and `bindpw`.
 const ENDS: [&str; 3] = ["key", "pass", "pw"];
-/// A name that ends so tells where a secret is.
+/// A name with one of these suffixes gives the location of a secret, and not its value.
 const PLACES: [&str; 3] = ["file", "path", "dir"];
 /// A shorter value is hidden only beside its name. Elsewhere it is mostly something else.
 const VALUE_CHARS_MIN: usize = 4;
-/// A word of so many letters and digits counts as a key.
+/// A word of this many letters and digits counts as a key.
 const RANDOM_CHARS_MIN: usize = 20;
 
 /// Hides the secrets of one revision. The default one knows no secret, and goes by names and forms alone.
@@ -99,7 +99,7 @@ impl Hider {
             FileKind::Service => without_declared(&file.text),
             _ => file.text.clone(),
         };
-        // The indentation of the key whose value may go on in the next lines.
+        // The indentation of the key whose value may continue in the next lines.
         let mut open: Option<usize> = None;
         let lines = text.split_inclusive('\n').map(|whole| {
             let line = whole.trim_end_matches(['\r', '\n']);
@@ -170,7 +170,7 @@ impl Hider {
         shown + rest
     }
 
-    /// A line of a file of variables. A line that has no name may go on a quoted value.
+    /// A line of a file of variables. A line that has no name may continue a quoted value.
     fn variable(&self, line: &str) -> String {
         let is_name = |text: &str| {
             let name = text.trim_start_matches(['#', ' ']).trim_start_matches("export ").trim();
@@ -183,7 +183,7 @@ impl Hider {
         }
     }
 
-    /// Whether the value of a secret name goes on in the lines below.
+    /// Whether the value of a secret name continues in the lines below.
     fn opens_block(&self, line: &str) -> bool {
         let is_list = line.trim_start().starts_with("secrets:");
         self.value_start(line).is_some_and(|at| {

@@ -42,7 +42,7 @@ impl Revision {
         lines
     }
 
-    /// The specification with names in the place of lists, and without what differs from board to board.
+    /// The specification with names in place of lists, and without what differs from board to board.
     fn described(&self) -> Value {
         let mut value = json!(self.spec);
         let Some(fields) = value.as_object_mut() else { return value };

@@ -158,7 +158,7 @@ fn plain(path: &Path) -> PathBuf {
     })
 }
 
-/// The way from `folder` to `path`. A path that lies neither in the folder nor beside it stays absolute.
+/// The relative path from `folder` to `path`. A path that lies neither in the folder nor beside it stays absolute.
 fn relative(path: &Path, folder: &Path) -> PathBuf {
     let above = folder.parent().filter(|above| above.parent().is_some());
     let beside = || Some(Path::new("..").join(path.strip_prefix(above?).ok()?));

@@ -1,4 +1,4 @@
-//! Runs a revision with states and parts that come from outside of the mesh.
+//! Runs a revision with states and blobs that come from outside of the mesh.
 //!
 //! ```text
 //! parts, states ─▶ a board ─▶ Run, which names the states of new instances ─▶ Restore for each instance that existed
@@ -34,7 +34,7 @@ const TRIES_MAX: usize = 3;
 /// The code of an error of this side, which no other board would fix.
 const UNREADABLE: &str = "unreadable";
 
-/// Opens the bytes of a part. It is called on a thread that may block, and perhaps once for each of several boards.
+/// Opens the bytes of a blob. It is called on a thread that may block, and perhaps once for each of several boards.
 pub type OpenPart = Arc<dyn Fn(&Part) -> io::Result<Box<dyn Read + Send>> + Send + Sync>;
 
 /// The state with which one instance begins.
@@ -55,7 +55,8 @@ pub struct GivenState {
 pub struct Restored {
     /// One state for each instance that has one.
     pub states: Vec<GivenState>,
-    /// The parts of its images and imports that are at hand, and the way to their bytes. Other images come from their registries.
+    /// The blobs of its images and imports that are at hand, and a function that opens each one. Other images come from
+    /// their registries.
     pub parts: Option<(Vec<Part>, OpenPart)>,
 }
 
@@ -71,12 +72,12 @@ impl GivenState {
 }
 
 impl Orders {
-    /// Runs a revision with these states, and waits until it runs. A service that does not exist begins with them. In one that
-    /// exists, they replace the present states, whose files are set aside. Parts and states are on a board, and verified, before
-    /// any order is given.
+    /// Runs a revision with these states, and waits until it runs. A service that does not exist begins with them. In one
+    /// that exists, they replace the current states, whose files are set aside. Blobs and states are on a board, and
+    /// verified, before any order is given.
     ///
     /// # Errors
-    /// A state or part cannot be read or stored, and then nothing has changed. Or as for [`Orders::run_revision`].
+    /// A state or blob cannot be read or stored, and then nothing has changed. Or as for [`Orders::run_revision`].
     pub async fn restore_revision(&self, revision: &Revision, with: &Restored) -> Result<Started> {
         let mut revision = revision.clone();
         let name = revision.spec.name.clone();
@@ -99,7 +100,7 @@ impl Orders {
             replaced.extend(present.map(|it| (it.instance.clone(), id)));
         }
         let goal = Goal::of_scale(&name, revision.spec.later.placement.instances(), &[]);
-        // A trial on the present data may fail, and would bring the present version back. A stopped service has no trial.
+        // A trial on the current data may fail, and would bring the current version back. A stopped service has no trial.
         let pauses = revision.spec.later.update_by_move
             && !replaced.is_empty()
             && before.iter().any(|it| {
@@ -183,7 +184,7 @@ impl Orders {
         Err(failures.or("unreachable", down))
     }
 
-    /// Uploads parts to the board behind the API. An archive goes to the board that the order names for it, if that is up.
+    /// Uploads blobs to the board behind the API. An archive goes to the board that the order names for it, if that is up.
     async fn put_parts(
         &self,
         spec: &mut ServiceSpec,
@@ -240,7 +241,7 @@ impl Orders {
     }
 }
 
-/// In a service that exists, the revision first runs on the present data. The board fetches each archive before that, so an
+/// In a service that exists, the revision first runs on the current data. The board fetches each archive before that, so an
 /// archive that is gone would keep the states out, which have its files.
 fn fit_for_replacing(spec: &mut ServiceSpec, with: &Restored) -> Result<()> {
     let Some(mut all) = spec.containers() else { return Ok(()) };
@@ -274,7 +275,7 @@ async fn send_state(
 
 async fn send_part(channel: &Channel, part: &Part, open: &OpenPart) -> pipe::Result<()> {
     let pipe = Pipe::of_asker(channel);
-    // A board that has the part ends the task at once.
+    // A board that has the blob ends the task at once.
     if pipe.receive(parts::PIECE_BYTES).await?.is_some() {
         let (open, of) = (open.clone(), part.clone());
         parts::send(pipe, blocking(move || open(&of)).await?.map_err(failed)?, part.bytes).await?;

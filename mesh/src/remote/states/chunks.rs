@@ -19,7 +19,7 @@ use zstd::zstd_safe::compress_bound;
 
 use super::super::pipe::{Pipe, Result, failed, garbled};
 
-/// The chunks of one question: 512 KiB, and one job of a store.
+/// The chunks of one request: 512 KiB, and one job of a store.
 const BATCH_MAX: usize = 32;
 /// The batches that have arrived and wait for the disk.
 const WAITING_MAX: usize = 4;
@@ -68,7 +68,7 @@ pub(crate) async fn offer<F: Future<Output = Result<Vec<u8>>>>(
     Ok(())
 }
 
-/// The answer to one question. Blocks.
+/// The answer to one request. Blocks.
 pub(crate) fn pack(
     chunks: &dyn ChunkSource,
     ids: &[ChunkId],
@@ -92,7 +92,7 @@ pub(crate) async fn manifest(pipe: Pipe<'_>) -> Result<SealedManifest> {
     blocking(open).await?
 }
 
-/// The way from [`fetch`] to a thread.
+/// The queue from [`fetch`] to a thread.
 pub(crate) fn queue() -> (mpsc::Sender<Batch>, mpsc::Receiver<Batch>) {
     mpsc::channel(WAITING_MAX)
 }
@@ -106,7 +106,7 @@ pub(crate) async fn fetch(
     let ask = async {
         for batch in wanted.chunks(BATCH_MAX) {
             let hashes: Vec<u8> = batch.iter().flat_map(|(id, _)| id.0).collect();
-            // The missing answer tells why.
+            // The error shows when the answer is read.
             if pipe.send_short(&hashes).await.is_err() {
                 break;
             }

@@ -10,13 +10,13 @@ use hedgerow_core::service::order::Condition;
 
 use crate::runtime::worker::Thread;
 
-/// `run` waits for the news about a start.
+/// `run` waits for the result of a start, so this interval is short.
 const LOOK_AGAIN_AT_START: Duration = Duration::from_millis(100);
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// A node that has just started drops a report until it knows the row of the service.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
 
-/// Reports the present condition. Call it before a start, so that the service is never seen without one.
+/// Reports the current condition. Call it before a start, so that the service is never seen without one.
 pub(super) fn report(thread: &Thread, news: &News) {
     thread.report(Report::Containers { epoch: thread.epoch, condition: news.condition() });
 }
@@ -44,7 +44,7 @@ pub(super) fn report_during<T>(thread: &Thread, news: &News, watch: impl FnOnce(
             }
         }
     };
-    // The news are files, and the caller passes on the lease: it must not wait for a disk.
+    // The supervisor reports through files. The caller renews the lease, so it must not wait for a disk.
     thread::scope(|scope| {
         let name = "hedgerow-news".to_owned();
         if let Err(error) = thread::Builder::new().name(name).spawn_scoped(scope, follow) {

@@ -91,7 +91,7 @@ fn to_make(all: &[Container]) -> Vec<(&String, &String)> {
     missing
 }
 
-/// The way to the part of a path that exists, and the rest.
+/// The resolved part of a path that exists, and the rest.
 fn nearest(path: &Path) -> io::Result<(Way, &Path)> {
     let there = path.ancestors().find(|up| exists(up)).ok_or(io::ErrorKind::NotFound)?;
     Ok((Way::of(there)?, path.strip_prefix(there).expect("it is an ancestor")))
@@ -127,7 +127,7 @@ fn containers_of(plan: &Plan) -> Vec<Container> {
     plan.containers.iter().map(|planned| planned.container.clone()).collect()
 }
 
-/// A mount that one of the `running` containers may have made is no disk: the service would wait for itself.
+/// A mount that one of the `running` containers may have made is not a disk: the service would wait for itself.
 fn check_beside(service: &Path, all: &[Container], running: &[Container]) -> Result<(), OciError> {
     let shared = shared_sources(running);
     let is_disk = |point: &PathBuf| !shared.iter().any(|source| point.starts_with(source));

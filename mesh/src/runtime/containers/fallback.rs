@@ -32,12 +32,12 @@ const NOTE_BYTES_MAX: u64 = 1024;
 
 pub(super) struct Fallback<'a> {
     job: &'a Job,
-    /// The state that the node has chosen, and its store. None: the service goes on in its own folder.
+    /// The state that the node has chosen, and its store. None: the service continues in its own folder.
     newest: Option<(CheckpointId, Queue)>,
     /// Whether the state before is still to be tried.
     may_go_back: bool,
     lost_power: bool,
-    /// The store, if the service goes on in its own folder and may lose its newest writes.
+    /// The store, if the service continues in its own folder and may lose its newest writes.
     own_store: Option<Queue>,
 }
 

@@ -1,4 +1,4 @@
-//! The board's rules for containers: their way to other computers, and no way back in.
+//! The board's firewall rules for containers: they allow outbound connections, and no inbound ones.
 //!
 //! One thread of the agent keeps them, from the first service with containers on. The rules are the same for any number of
 //! services and agents, and they outlive the agent. Whatever must be remembered is in the kernel, so agents that share a network
@@ -6,7 +6,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`repair`] | one look at everything, and the removal of everything |
+//! | [`repair`] | checks, repairs and removes the rules |
 //! | [`table`] | the nftables table `inet hedgerow` |
 //! | [`forwarding`] | `net.ipv4.ip_forward`, and who has turned it on |
 //! | [`others`] | openings in iptables and firewalld |
@@ -35,11 +35,11 @@ use crate::board::faults::Fault;
 use crate::board::home::IMAGES;
 use crate::runtime::workers::locked;
 
-/// The names of all cables between the board and containers begin so.
+/// The name prefix of all veth interfaces between the board and containers.
 const CABLES: &str = "hedge-";
-/// The addresses on these cables.
+/// The addresses on these veth interfaces.
 const ADDRESSES: &str = "198.19.0.0/16";
-/// A look costs no process unless something has changed.
+/// A check starts no process unless something has changed.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// A firewall program that hangs delays the first container by this time at most.
 const FIRST_LOOK_MAX: Duration = Duration::from_secs(5);
@@ -50,13 +50,13 @@ pub(crate) struct Firewall(Arc<(Mutex<State>, Condvar)>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// Whether the thread runs, and shall go on.
+    /// Whether the thread runs, and shall continue.
     runs: bool,
-    /// Whether the thread shall look at once.
+    /// Whether the thread shall check at once.
     is_due: bool,
     has_looked: bool,
     fault: Option<Fault>,
-    /// The instances that run with a cable. A drill may add a name for a second time.
+    /// The instances that run with a veth interface. A drill may add a name for a second time.
     users: Vec<String>,
 }
 

@@ -37,7 +37,7 @@ use crate::runtime::error::OciError;
 
 /// An image that nothing needs stays for up to this time: it may be wanted again.
 const TIDY_EVERY: Duration = Duration::from_secs(3600);
-/// Parts that nothing here needs stay for other boards as long as all images together have at most so many bytes.
+/// Blobs that nothing here needs stay for other boards as long as all images together have at most this many bytes.
 const IMAGES_BYTES_MAX: u64 = 4 << 30;
 /// Programs that a board needs for containers, with the packages that have them.
 const PROGRAMS: [(&str, &str); 2] = [("runc", "runc"), ("nft", "nftables")];
@@ -50,7 +50,7 @@ pub(crate) struct Images {
     /// Opened at the first use.
     store: Mutex<Option<Store>>,
     seeker: Seeker,
-    /// For the parts that are sent to other boards.
+    /// Limits the blobs that are sent to other boards at the same time.
     turns: Semaphore,
     /// When images were removed last.
     tidied: Mutex<Instant>,
@@ -85,10 +85,10 @@ impl Images {
         }))
     }
 
-    /// Takes in the image in an archive or a folder, so that all boards can get it from here. Returns its digest. Blocks.
+    /// Imports the image in an archive or a folder, so that all boards can get it from here. Returns its digest. Blocks.
     ///
     /// # Errors
-    /// There is no image, or no space for it, for users.
+    /// There is no image, or no space for it. The text is for users.
     pub(crate) fn import(&self, path: &Path) -> Result<String, ImageError> {
         let imported = self.store().and_then(|store| store.import(path));
         self.put_off_tidying();
@@ -134,7 +134,7 @@ impl Images {
         self.store().and_then(load)
     }
 
-    /// Answers a peer that has opened a stream for a part of an image.
+    /// Answers a peer that has opened a stream for a blob of an image.
     pub(crate) async fn serve(
         self: Arc<Self>,
         peer: NodeId,
@@ -144,14 +144,14 @@ impl Images {
         parts::serve(&self.turns, stream, move |digest| images.find(digest, &peer)).await
     }
 
-    /// The digests among these whose parts are here. Blocks.
+    /// The digests among these whose blobs are here. Blocks.
     pub(crate) fn having(&self, mut digests: Vec<String>) -> Vec<String> {
         let store = self.folder.exists().then(|| self.store().ok()).flatten();
         digests.retain(|digest| store.as_ref().is_some_and(|it| it.blob(digest).is_some()));
         digests
     }
 
-    /// Looks for a part of an image for another board. Blocks.
+    /// Looks for a blob of an image for another board. Blocks.
     fn find(&self, digest: &str, peer: &NodeId) -> Found {
         if !self.folder.exists() {
             return Found::Nothing;
@@ -170,7 +170,7 @@ impl Images {
         store.arriving(digest).map_or(Found::Nothing, promise)
     }
 
-    /// This board is the only source of a new part, so other boards need time to fetch it.
+    /// Postpones the clean-up. This board is the only source of a new blob, so other boards need time to fetch it.
     fn put_off_tidying(&self) {
         *self.tidied.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
@@ -191,7 +191,7 @@ impl Images {
     /// for as long as that takes. With `has_data`, it sets aside what the containers leave behind.
     ///
     /// # Errors
-    /// This board cannot run them, for users.
+    /// This board cannot run them. The text is for users.
     pub(super) fn command(&self, job: &Job, has_data: bool) -> Result<Vec<String>, OciError> {
         let Job { instance, folder, swarm, .. } = job;
         let containers = super::containers_of(job)?;
@@ -254,7 +254,7 @@ impl Images {
                 Err(error) => tracing::warn!(%error, "cannot remove old images"),
             }
         };
-        // Without a thread, the next time will do.
+        // If no thread can be started, the next call tries again.
         let _ = std::thread::Builder::new().name("hedgerow-images".to_owned()).spawn(tidy);
     }
 
@@ -346,7 +346,7 @@ fn digests_of(containers: &[String]) -> Option<Vec<String>> {
 fn planned(containers: &Containers, images: &[Image]) -> Vec<Planned> {
     let planned = containers.in_order().into_iter().map(|container| {
         let image = images.iter().find(|image| image.digest == container.image.digest)?;
-        // Docker stops no container for its check, so many images have one that fails with other settings.
+        // Docker stops no container for its check. Therefore many images have one that fails with other settings.
         let is_awaited = containers::is_awaited(&containers.containers, container);
         let health = image.health.as_ref().filter(|_| is_awaited).map(health_of);
         Some(Planned {

@@ -25,7 +25,7 @@ use crate::runtime::data::{Edited, VolumeData};
 
 /// The notes of texts keep those of earlier orders, too.
 const TEXT_NOTES_BYTES_MAX: u64 = 4 << 20;
-/// A larger file is no text of an order. Its size and its time stand for its content.
+/// A larger file is not a text of an order. Its size and its time stand for its content.
 const TEXT_BYTES_MAX: u64 = CONTAINERS_BYTES_MAX as u64;
 /// The file in the folder of the service that names the order which ran last.
 const LAST_ORDER: &str = ".hedgerow-order";
@@ -72,7 +72,7 @@ impl Volumes {
             Some(sum) => self.sum(name).is_ok_and(|found| found == sum),
             None => self.has_only_texts(name),
         };
-        // Nothing tells what an earlier release has filled a read-only volume with.
+        // Nothing records what an earlier release has filled a read-only volume with.
         let is_sure = filled.is_some() || seed.is_none() || self.has_edited_texts(name);
         let ignores_imports = match self.note(name) {
             Some(noted) => noted == WRITABLE,
@@ -145,7 +145,7 @@ impl Volumes {
             let mut why =
                 Why::new("volume", format!("the volume `{name}`, which no container mounts"));
             why.belongs_to = last.as_ref().map(|last| key(last, name));
-            // It is safe where it is, so the service need not wait for room on the disk.
+            // It is safe where it is, so the service need not wait for free disk space.
             if let Err(error) = self.drop_volume(name, why) {
                 tracing::warn!(%error, "service {}: the unused volume {name} stays", plan.service);
             }
@@ -172,7 +172,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Its notes go first, so that a later volume of this name is filled.
+    /// Its notes are removed first, so that a later volume of this name is filled.
     fn drop_volume(&self, name: &str, why: Why) -> io::Result<()> {
         let (folder, found) = (&self.state.folder, self.look(name));
         // Only texts in a read-only volume surely come from files beside the compose file, and not from `--import`.

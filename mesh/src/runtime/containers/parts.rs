@@ -1,4 +1,5 @@
-//! Parts of container images, from board to board. A part is a layer, a manifest or a configuration, and its digest is its name.
+//! Transfers the blobs of container images between boards. A blob is a layer, a manifest or a configuration, and its digest
+//! is its name.
 //!
 //! ```text
 //! board that wants a part                board that may have it
@@ -9,8 +10,8 @@
 //!   Consumed{bytes} … ──▶                  credit, as for a state
 //! ```
 //!
-//! Each question has a stream of its own. Only members can open one. The parts have the same pace as states, so heartbeats do not
-//! wait behind them. This module gives parts, and [`fetch`] gets them.
+//! Each request has a stream of its own. Only members can open one. The blobs have the same pace as states, so heartbeats
+//! do not wait behind them. This module gives blobs, and [`fetch`] gets them.
 
 pub(crate) mod fetch;
 mod promise;
@@ -32,9 +33,9 @@ use tokio::task::spawn_blocking;
 use crate::copies::messages::{Incoming, Outgoing, SILENCE_MAX, WireError, halves};
 use crate::copies::serve::{credited, paced};
 
-/// Parts that are sent to other boards at the same time. The next board is told to ask again.
+/// Blobs that are sent to other boards at the same time. The next board must ask again later.
 pub(super) const SENT_MAX: usize = 4;
-/// In [`Answer::Later`]: the part is here, and other boards are served first.
+/// In [`Answer::Later`]: the blob is here, and other boards are served first.
 const BUSY: u64 = u64::MAX;
 /// Bytes read from the disk at once.
 const READ_BYTES: usize = 64 << 10;
@@ -42,38 +43,38 @@ const READ_BYTES: usize = 64 << 10;
 /// `sha256:` and 64 digits.
 type Digest = Text<71>;
 
-/// A message from the board that wants a part.
+/// A message from the board that wants a blob.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Question {
-    /// Asks for the part with this digest.
+    /// Asks for the blob with this digest.
     Has(Digest),
-    /// Wants the bytes of the part that is there.
+    /// Wants the bytes of the blob that is there.
     Send,
 }
 
 /// The answer to [`Question::Has`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Answer {
-    /// The part is not here.
+    /// The blob is not here.
     No,
-    /// The part is on its way here, and so many bytes have come. Ask again.
+    /// The blob is being fetched, and this many bytes have come. Ask again.
     Later(u64),
-    /// The part is here, and has so many bytes.
+    /// The blob is here, and has this many bytes.
     Here(u64),
 }
 
-/// What this board has of a part.
+/// What this board has of a blob.
 #[derive(Debug)]
 pub(crate) enum Found {
     /// Nothing.
     Nothing,
-    /// So many bytes, and the others are on their way.
+    /// This many bytes. The rest is being fetched.
     Some(u64),
     /// All of it.
     All(File),
 }
 
-/// Answers one question. `find` looks for the part, and may block.
+/// Answers one request. `find` looks for the blob, and may block.
 pub(super) async fn serve(
     turns: &Semaphore,
     stream: BulkStream,

@@ -1,4 +1,4 @@
-//! Holds containers still for a capture that includes their memory.
+//! Pauses containers for a capture that includes their memory.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};

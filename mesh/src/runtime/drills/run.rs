@@ -58,7 +58,7 @@ pub(super) enum Outcome {
     NoCopy,
 }
 
-/// Holds a drill. The calling thread loses its network, so it must end afterwards.
+/// Runs a drill. The calling thread loses its network, so it must end afterwards.
 pub(super) fn drill(
     home: &Path,
     mut backends: Backends,

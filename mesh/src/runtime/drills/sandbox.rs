@@ -1,5 +1,5 @@
-//! The room of a drill: an isolated network namespace, and a scratch folder in the place of the service's folder. Only the thread of
-//! the drill is in this room, with the threads and processes that it starts.
+//! The sandbox of a drill: an isolated network namespace, and a scratch folder in place of the service's folder. Only the
+//! thread of the drill is in this sandbox, with the threads and processes that it starts.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -23,14 +23,14 @@ use crate::runtime::backend::Job;
 use crate::runtime::ownership;
 
 const SCRATCH: &str = "drill-state";
-/// A drill leaves so much room on the disk for the real copies, bytes.
+/// A drill leaves this much free space on the disk for the real copies, bytes.
 const RESERVE_BYTES: u64 = 256 << 20;
 
 /// Everything that the service has written is removed when this is dropped.
 pub(super) struct Room(PathBuf);
 
 impl Room {
-    /// Takes this thread into a room with the newest copy of the service, for good. None: there is no copy yet.
+    /// Moves this thread permanently into a sandbox with the newest copy of the service. None: there is no copy yet.
     pub(super) fn enter(home: &Path, job: &Job) -> Result<Option<Self>, Box<dyn Error>> {
         unshare(UnshareFlags::NEWNET | UnshareFlags::NEWNS)
             .map_err(|error| format!("a drill needs an agent that runs as root ({error})"))?;
@@ -77,7 +77,8 @@ pub(super) fn remove(scratch: &Path) {
     }
 }
 
-/// Writes the newest state of a store and the log behind it to a folder, and checks each chunk. The store and the log grow meanwhile.
+/// Writes the newest state of a store and the log after it to a folder, and checks each chunk. The store and the log grow
+/// meanwhile.
 fn copy_newest(store: &Path, folder: &Folder, to: &Path) -> Result<bool, Box<dyn Error>> {
     if Folder::open(store).is_err() {
         return Ok(false);
@@ -86,7 +87,7 @@ fn copy_newest(store: &Path, folder: &Folder, to: &Path) -> Result<bool, Box<dyn
     let Some(newest) = store.states(STATES).pop() else { return Ok(false) };
     let state = store.manifest(STATES, newest.ckpt)?;
     let (disk, bytes) = (fstatvfs(folder)?, state.files().map(|(_, body)| body.size));
-    // A takeover during the drill needs room for the state, too.
+    // A takeover during the drill needs space for the state, too.
     let needed = bytes.map(|size| size.saturating_mul(2)).fold(RESERVE_BYTES, u64::saturating_add);
     if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
         return Err(format!("a drill needs {} MiB of free disk", needed >> 20).into());

@@ -1,7 +1,7 @@
-//! The figures of its board that a service can name in its command, and when they call for a restart.
+//! The resources of its board that a service can name in its command, and when a change of them needs a restart.
 //!
-//! This is the adaptive configuration of the Findex paper, section 3.4. A program reads its arguments once, so new figures need a new
-//! start. A service that names no figure gets none, and is never restarted for one.
+//! This is the adaptive configuration of the Findex paper, section 3.4. A program reads its arguments once, so new resource
+//! values need a new start. A service that names no resource value gets none, and is never restarted for one.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,15 +10,16 @@ use std::time::{Duration, Instant};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_shim::instance::BOARD_VARIABLES;
 
-/// A restart costs the work that is under way, so a figure must differ for this time. It is the interval of the paper.
+/// A restart costs the work that is in progress, so a resource value must differ for this time. It is the interval of the
+/// paper.
 const DIFFERS_FOR: Duration = Duration::from_secs(60);
-/// Measured memory is never constant. It must differ by such a part.
+/// Measured memory is never constant. It must differ by this fraction.
 const DIFFERS_BY_ONE_IN: u64 = 8;
 const ADDRESS: &str = BOARD_VARIABLES[0];
 const SLOTS: &str = BOARD_VARIABLES[1];
 const MEMORY: &str = BOARD_VARIABLES[2];
 
-/// What this board has for a service that fills it.
+/// The resources that this board offers to such a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Figures {
     /// The first host that the board announces.
@@ -28,18 +29,18 @@ pub(crate) struct Figures {
     pub(crate) memory_mib: u64,
 }
 
-/// The figures that one service names, as its variables.
+/// The resource values that one service names, as its variables.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(super) struct Named(pub(super) BTreeMap<String, String>);
 
-/// The figures with which an instance runs.
+/// The resource values with which an instance runs.
 #[derive(Default)]
 pub(super) struct Given {
     named: Named,
     differs_since: Option<Instant>,
 }
 
-/// Whether the command names any figure.
+/// Whether the command names any resource value.
 pub(super) fn names_any(spec: &ServiceSpec) -> bool {
     BOARD_VARIABLES.iter().any(|variable| names(spec, variable))
 }
@@ -55,7 +56,7 @@ fn names(spec: &ServiceSpec, variable: &str) -> bool {
 }
 
 impl Named {
-    /// None: the service names a figure, and the board has not measured yet.
+    /// None: the service names a resource value, and the board has not measured yet.
     pub(super) fn by(spec: &ServiceSpec, figures: Option<&Figures>) -> Option<Self> {
         if !names_any(spec) {
             return Some(Self::default());
@@ -74,7 +75,7 @@ impl Named {
         Self(all.map(|(variable, value)| (variable.to_owned(), value)).into())
     }
 
-    /// Why the service cannot run with these figures, for users.
+    /// Why the service cannot run with these resource values. The text is for users.
     pub(super) fn lack(&self) -> Option<&'static str> {
         match (self.number(SLOTS), self.number(MEMORY)) {
             (Some(0), _) => Some("it waits until this board has a free slot"),
@@ -106,7 +107,7 @@ impl Given {
         Self { named, differs_since: None }
     }
 
-    /// Whether the instance must end. Call it again and again.
+    /// Whether the instance must end. Call it repeatedly.
     pub(super) fn is_outdated(&mut self, present: &Named, now: Instant) -> bool {
         let differs = self.named.differs_from(present);
         self.differs_since = differs.then(|| self.differs_since.unwrap_or(now));

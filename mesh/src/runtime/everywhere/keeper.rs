@@ -1,7 +1,8 @@
 //! Starts the wanted services and stops all others.
 //!
-//! A new version starts beside the old one, and gets the clients when it is healthy. If it has a fixed port, the old one must
-//! stop first. An instance whose [figures](super::figures) are outdated stops, and the next one gets the present ones.
+//! A new version starts beside the old one, and gets the clients when it is healthy. If it has a fixed port, the old one
+//! must stop first. An instance whose [resource values](super::figures) are outdated stops, and the next one gets the
+//! current ones.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -35,7 +36,7 @@ const DRAIN: Duration = Duration::from_secs(1);
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// The pause before a service is started again doubles up to this time.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The most bytes of the log that become a part of a reason.
+/// The maximum number of bytes of the log that become a part of a reason.
 const TAIL_BYTES: usize = 120;
 
 pub(super) struct Keeper {
@@ -80,7 +81,8 @@ impl Keeper {
         seen: watch::Sender<BTreeMap<Name, Seen>>,
     ) {
         loop {
-            // The memory of a process that ends counts as that of other programs. So its successor gets the figures from before.
+            // The memory of a process that ends counts as that of other programs. So its successor gets the resource values
+            // from before.
             let is_settled = !self.running.values().any(|it| it.is_stopping);
             tokio::select! {
                 biased;

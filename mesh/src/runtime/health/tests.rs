@@ -111,7 +111,7 @@ async fn failures_do_not_count_while_a_service_starts() {
     let patient = Health { grace_ms: u32::MAX, ..health(http(port)) };
     let checks = start(&patient, &Arc::default());
     assert_eq!(verdict(&checks), Verdict::Works);
-    // After the first good answer, they do.
+    // After the first good answer, failures count.
     assert!(matches!(verdict(&checks), Verdict::Fails(_)));
 }
 

@@ -133,7 +133,7 @@ impl Live {
         self.asked_to_stop.load(Ordering::Acquire)
     }
 
-    /// Stops polling the service for good. It has ended when its present step has, if there is one.
+    /// Stops polling the service permanently. It has ended when its current step has, if there is one.
     pub(crate) fn kill(self: &Arc<Self>) {
         self.fence();
         if let Ok(mut slot) = self.slot.try_lock() {
@@ -193,7 +193,7 @@ impl Live {
         locked(&self.slot).still = true;
     }
 
-    /// Lets the service go on, if it was frozen.
+    /// Lets the service continue, if it was frozen.
     pub(crate) fn go_on(&self) {
         let mut slot = locked(&self.slot);
         slot.still = false;
@@ -220,8 +220,8 @@ impl Live {
         }
     }
 
-    /// Freezes the service and makes it write its state, for a capture. `stays`: the service is frozen
-    /// already, and stays so until it is told to go on.
+    /// Freezes the service and makes it write its state, for a capture. `stays`: the service is frozen already, and stays
+    /// so until it is asked to continue.
     pub(crate) fn freeze(
         self: &Arc<Self>,
         stays: Arc<AtomicBool>,
@@ -359,8 +359,8 @@ struct Still {
 
 impl Frozen for Still {
     fn still(&self) -> bool {
-        // Only captures make a hosted service write its files. So it may go on during a capture, unless this
-        // is the last one.
+        // Only captures make a hosted service write its files. So it may continue during a capture, unless this is the last
+        // one.
         !self.last || locked(&self.live.slot).still
     }
 

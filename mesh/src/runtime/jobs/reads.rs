@@ -23,14 +23,14 @@ use crate::runtime::worker::Thread;
 /// How long a run waits for a fresh copy: longer than a takeover of the service that it reads.
 const PATIENCE: Duration = Duration::from_secs(30);
 const TRY_AGAIN: Duration = Duration::from_secs(1);
-/// The time between two looks whether the run was stopped.
+/// How often a wait checks whether the run was stopped.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// Why a copy may lack the newest writes, or why there is none.
 type Copied = Result<Option<String>, ReplyError>;
 type Copier = dyn Fn(Read, PathBuf) -> BoxFuture<'static, Copied> + Send + Sync;
 
-/// Replaces a folder with the present data of a service.
+/// Replaces a folder with the current data of a service.
 #[derive(Clone)]
 pub(crate) struct Reader(pub(crate) Arc<Copier>);
 
@@ -52,7 +52,7 @@ pub(in crate::runtime) fn places(job: &Job) -> impl Iterator<Item = (&Read, Stri
 /// Removes the copies from the folder of a job that reads some. Nothing of the job may run.
 pub(super) fn remove(job: &Job) {
     if places(job).next().is_some() {
-        // What stays keeps the next run from starting, and is told then.
+        // If something is left, the next run fails to start and reports that.
         let _ = Folder::open(&job.folder).and_then(|folder| folder.remove_tree(READS));
     }
 }

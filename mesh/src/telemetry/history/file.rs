@@ -3,8 +3,9 @@
 //! Records are appended without a sync, and a file is emptied when its hour comes round again. So nothing is ever rewritten, the
 //! size is bounded, and a wrong clock destroys only one hour for each hour in which it is wrong.
 //!
-//! A record has the cells of one subject: [`MAGIC`], the hour and the length of the body (u32, little endian), 8 bytes of the hash
-//! of the subject, 8 bytes of the hash of the body, and the body. After damage, a reader goes on at the next [`MAGIC`].
+//! A record has the cells of one subject: [`MAGIC`], the hour and the length of the body (u32, little endian), 8 bytes of
+//! the hash of the subject, 8 bytes of the hash of the body, and the body. After damage, a reader continues at the next
+//! [`MAGIC`].
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -21,7 +22,8 @@ use super::{Cell, Cells, SECONDS_MAX, Subject};
 pub(super) const NAME: &str = ".hedgerow-telemetry";
 /// The largest file, bytes.
 pub(super) const FILE_BYTES_MAX: usize = 6 * WRITE_BYTES_MAX;
-/// The most bytes that one write adds to a file: about 100 services with a container each. So the whole hour finds room.
+/// The maximum number of bytes that one write adds to a file: about 100 services with a container each. So the whole hour
+/// fits.
 const WRITE_BYTES_MAX: usize = 64 << 10;
 const HOUR: u64 = 3600;
 pub(super) const FILES: u64 = SECONDS_MAX / HOUR + 1;
@@ -30,7 +32,7 @@ const MAGIC: [u8; 4] = *b"hrt1";
 /// For each metric, its cells: the first second within the hour, the length in seconds, and the mean.
 type Body = BTreeMap<String, Vec<(u16, u8, f32)>>;
 
-/// See the module.
+/// The ring of hourly files.
 #[derive(Debug)]
 pub(super) struct Ring(PathBuf);
 

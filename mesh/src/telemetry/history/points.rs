@@ -11,7 +11,7 @@ use crate::telemetry::{COPY_AGE, METRICS_MAX, VALUE_MAX, is_metric};
 
 /// The longest window: seven days.
 pub(crate) const SECONDS_MAX: u64 = 7 * 86_400;
-/// The most points of one metric.
+/// The maximum number of points of one metric.
 const POINTS_MAX: u64 = 360;
 
 /// The times of the points. `start` is a multiple of `step`.
@@ -65,7 +65,7 @@ impl Points {
         }
     }
 
-    /// After its clock was set back, a board has lived through some seconds twice. They must not count as two replicas.
+    /// After its clock was set back, a board has recorded some seconds twice. They must not count as two replicas.
     pub(super) fn without_overlaps(mut self) -> Self {
         for point in self.0.values_mut().flat_map(BTreeMap::values_mut) {
             let covered = point.covered();
@@ -74,7 +74,7 @@ impl Points {
         self
     }
 
-    /// Adds the points of a board, apart from what no sound board would send.
+    /// Adds the points of a board, except invalid ones.
     pub(crate) fn add(&mut self, window: Window, mut other: Self) {
         keep(&mut other.0, METRICS_MAX, |metric, _| is_metric(metric));
         for (metric, points) in other.0 {
@@ -93,7 +93,7 @@ impl Points {
         }
     }
 
-    /// The values of each metric, with percentiles in the place of buckets.
+    /// The values of each metric, with percentiles in place of buckets.
     pub(crate) fn series(&self, window: Window) -> BTreeMap<String, Vec<Option<f64>>> {
         let mut histograms = vec![[0.0; BUCKETS]; window.count.into()];
         let mut all = BTreeMap::new();

@@ -7,7 +7,7 @@ fn report(json: Value) -> Report {
     serde_json::from_value(json).unwrap()
 }
 
-/// A board at which so many requests have arrived within two seconds, all in one bucket.
+/// A board at which this many requests have arrived within two seconds, all in one bucket.
 fn with_requests(count: u64, bucket: usize) -> Report {
     let mut port = PortTraffic::default();
     (port.service, port.is_http, port.latency) = ("web".into(), true, vec![7; BUCKETS]);

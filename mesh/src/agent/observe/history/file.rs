@@ -20,7 +20,7 @@ use crate::board::home::HomeLock;
 pub(super) const NAME: &str = ".hedgerow-events";
 /// The largest file, bytes.
 pub(super) const FILE_BYTES_MAX: u64 = 2 * KEPT_BYTES_MAX as u64;
-/// Repeated events, and those that the disk has refused, wait for so long at most.
+/// Repeated events, and those that the disk has refused, wait for this long at most.
 const WRITE_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Copies new lines into the file.
@@ -95,7 +95,7 @@ impl Writer {
     }
 }
 
-/// The lines behind the one with this number, and the number of the last event.
+/// The lines after the one with this number, and the number of the last event.
 fn after(history: &History, number: u64) -> (String, u64) {
     let lines = history.lines();
     let newer = lines.kept.iter().filter(|line| line.number > number);

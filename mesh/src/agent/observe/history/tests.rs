@@ -57,7 +57,7 @@ fn a_file_that_ends_anywhere_gives_its_whole_lines_and_goes_on() {
     writer.write(&history).unwrap();
     let whole = fs::read(home.path().join(NAME)).unwrap();
     for end in 0..=whole.len() {
-        // After a power cut, zeros may stand in the place of the rest.
+        // After a power cut, zeros may stand in place of the rest.
         fs::write(home.path().join(NAME), [&whole[..end], &[0; 300]].concat()).unwrap();
         let history = History::default();
         let mut writer = Writer::open(home.path(), &history);

@@ -14,10 +14,10 @@ const TIME_BYTES: usize = 24;
 const HEAD_BYTES: usize = TIME_BYTES + " out".len();
 /// Further pieces stay lines of their own.
 const JOINED_BYTES_MAX: usize = 64 * 1024;
-/// How often the files are opened if each time a rotation comes between.
+/// Maximum attempts to open the files if rotations interfere.
 const TRIES_MAX: usize = 16;
 
-/// A place behind a line: the number of its file, which a rotation does not change, and an offset.
+/// A position after a line: the number of its file, which a rotation does not change, and an offset.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Mark(u64, u64);
 
@@ -30,7 +30,7 @@ pub(super) struct Cursor {
 }
 
 impl Cursor {
-    /// Begins behind the mark, or with the oldest line. True: the file of the mark is gone.
+    /// Begins after the mark, or with the oldest line. True: the file of the mark is gone.
     pub(super) fn open(newest: &Path, mark: Option<Mark>, joins: bool) -> io::Result<(Self, bool)> {
         let inode = || newest.metadata().map(|it| it.ino()).ok();
         for _ in 0..TRIES_MAX {
@@ -48,7 +48,7 @@ impl Cursor {
         self.files.last().map(|(_, mark)| *mark)
     }
 
-    /// The next whole line, and the place behind it.
+    /// The next whole line, and the position after it.
     pub(super) fn next(&mut self) -> io::Result<Option<(String, Mark)>> {
         let Some((mut line, mut mark)) = self.piece()? else { return Ok(None) };
         let mut is_cut = line.len() > HEAD_BYTES + LINE_BYTES_MAX;

@@ -1,6 +1,6 @@
 //! The differences between two states of the mesh, as lines of the history.
 //!
-//! The first state after a start of the agent is only noted: what happened while this board was off is not told.
+//! The first state after a start of the agent is only noted: what happened while this board was off is not reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +40,7 @@ pub(super) struct Placed {
     decisions: BTreeMap<String, Decision>,
 }
 
-/// What was last told about the health of an instance.
+/// The last reported health of an instance.
 #[derive(Default, Debug)]
 struct Condition {
     is_failing: bool,
@@ -50,7 +50,7 @@ struct Condition {
 }
 
 impl Placed {
-    /// None until a master has told a table.
+    /// None until a master has sent a table.
     pub(super) fn of(node: &Node) -> Option<Self> {
         let newest = node.directory().newest()?;
         let table = &newest.table;
@@ -71,10 +71,11 @@ impl Changes {
         Self { is_first_start, ..Self::default() }
     }
 
-    /// Tells orders, takeovers and moves. Returns the instances that have a new version.
+    /// Reports orders, takeovers and moves. Returns the instances that have a new version.
     pub(super) fn of_table(&mut self, now: Placed, told: &mut Vec<EventLine>) -> BTreeSet<String> {
         let mut replaced = BTreeSet::new();
-        // The first table that a board sees is no news. But a new mesh began empty, and its first order can come before this look.
+        // The first table that a board sees produces no events, except in a new mesh: its first order can precede this
+        // poll.
         if self.is_first_start && now.is_own {
             self.placed.get_or_insert_default();
         }
@@ -105,7 +106,7 @@ impl Changes {
         replaced
     }
 
-    /// Tells failures, and their end. `is_failing` stays true between two failures that follow each other closely.
+    /// Reports failures, and their end. `is_failing` stays true between two failures that follow each other closely.
     pub(super) fn of_instance(
         &mut self,
         it: &Examined,
@@ -156,7 +157,7 @@ impl Changes {
         self.conditions.retain(|name, _| exists(name));
     }
 
-    /// Tells the steps of rollouts, and the orders for services that run everywhere.
+    /// Reports the steps of rollouts, and the orders for services that run everywhere.
     pub(super) fn of_updates(
         &mut self,
         status: &hedgerow_updates::Status,

@@ -11,7 +11,7 @@ use crate::telemetry::{BoardTelemetry, Readings, Telemetry};
 
 /// Older values of a board count as missing.
 const AGE_MS_MAX: u64 = 6000;
-/// The boards read a week of files for a history.
+/// How long a history is cached. To build one, the boards read a week of files.
 const HISTORY_KEPT: Duration = Duration::from_secs(3600);
 
 /// The past demand of each service whose policy wants it, and when the boards were asked.

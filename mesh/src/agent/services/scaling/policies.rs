@@ -13,7 +13,7 @@ use hedgerow_sys::clock::now_ns;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-/// One round waits so long for a policy. A later answer counts in a later round.
+/// One round waits this long for a policy. A later answer counts in a later round.
 const ANSWER_WAIT: Duration = Duration::from_millis(500);
 /// After this time the policy counts as hanging, and its answer as too old.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -38,7 +38,7 @@ pub(super) enum PolicyError {
 type Make = Arc<dyn Fn() -> Box<dyn Policy> + Send + Sync>;
 type Question = (View, oneshot::Sender<Vec<Proposal>>);
 
-/// The policies of the program around a node, by name.
+/// The policies of the embedding program, by name.
 #[derive(Clone, Default)]
 pub(crate) struct Policies(BTreeMap<String, Make>);
 
@@ -46,7 +46,7 @@ pub(crate) struct Policies(BTreeMap<String, Make>);
 pub(super) struct Runner {
     make: Option<Make>,
     thread: Option<mpsc::SyncSender<Question>>,
-    /// The question without an answer, and when it was asked. There is one at most.
+    /// The pending request, and when it was sent. There is at most one.
     open: Option<(Instant, oneshot::Receiver<Vec<Proposal>>)>,
     panicked_at: Option<Instant>,
     wants_history: Arc<AtomicBool>,
@@ -88,7 +88,7 @@ impl Runner {
         Self { make, thread: None, open: None, panicked_at: None, wants_history: Arc::default() }
     }
 
-    /// Whether its thread works on a question. A second thread for the same policy might hang, too.
+    /// Whether its thread works on a request. A second thread for the same policy might hang, too.
     pub(super) fn is_busy(&self) -> bool {
         self.open.as_ref().is_some_and(|(_, answer)| answer.is_empty())
     }

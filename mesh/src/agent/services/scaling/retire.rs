@@ -22,7 +22,7 @@ const NEWS_SPREADS: Duration = Duration::from_secs(3);
 /// The command may have been a client of its own shard. Its connections take a moment to close.
 const COMMAND_LEAVES: Duration = Duration::from_secs(2);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
-/// So much of the end of the command's errors is told, bytes.
+/// Maximum bytes from the end of the command's stderr that are reported.
 const ERRORS_BYTES_MAX: usize = 120;
 /// Programs in the background may hold the output open.
 const LINGER: Duration = Duration::from_millis(200);

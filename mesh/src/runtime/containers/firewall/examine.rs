@@ -1,4 +1,4 @@
-//! What `hedgerow doctor` says about the way of containers to other computers.
+//! What `hedgerow doctor` says about the outbound connections of containers.
 
 use hedgerow_containers::{WayOutError, try_way_out};
 

@@ -17,7 +17,7 @@ const INTERFACES: &str = "/proc/sys/net/ipv4/conf";
 const OFF: &str = "0";
 const OURS: &str = "2";
 const THEIRS: &str = "1";
-/// The files and folders in which a board is told to forward from its start.
+/// The files and folders in which a board is configured to forward at boot.
 const SETTINGS: [&str; 8] = [
     "/etc/sysctl.conf",
     "/etc/sysctl.d",

@@ -60,7 +60,7 @@ fn drops(rules: &Ruleset, base: &Chain, card: &str) -> bool {
     })
 }
 
-/// One packet on its way through one table.
+/// One packet that traverses one table.
 struct Walk<'a> {
     rules: &'a [&'a Rule],
     card: &'a str,

@@ -44,7 +44,7 @@ pub(super) fn has_legacy_table(name: &str) -> bool {
     names.is_ok_and(|names| names.lines().any(|line| line == name))
 }
 
-/// An administrator may have chosen another zone for the cables.
+/// An administrator may have chosen another zone for the veth interfaces.
 fn has_zone(rules: Option<&Ruleset>) -> bool {
     let Some(rules) = rules else {
         return run("firewall-cmd", &[&format!("--get-zone-of-interface={CABLES}+")]).is_ok();

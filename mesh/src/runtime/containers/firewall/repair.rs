@@ -1,4 +1,4 @@
-//! Brings the rules in order after a change, and removes them in the end.
+//! Repairs the rules after a change, and removes them when they are no longer needed.
 
 use std::fs::File;
 use std::thread::sleep;
@@ -11,27 +11,27 @@ use super::ruleset::{Chain, Generation, Rule, Ruleset};
 use super::{FirewallError, obstacles, others, table};
 use crate::board::faults::Fault;
 
-/// The pause between two looks at what has no generation number, and the longest one after an error.
+/// The polling interval for settings without a generation number, and the longest delay after an error.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 /// Each user can take the lock, so nothing waits for it longer than this.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(2);
-/// The kernel removes a cable a moment after its containers have ended.
+/// The kernel removes a veth interface a moment after its containers have ended.
 const CABLES_WAIT_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What the last look has seen.
+/// What the last check has seen.
 #[derive(Default)]
 pub(super) struct Repairer {
     generation: Generation,
     seen: Option<Signs>,
-    /// When to look although nothing has changed.
+    /// When to check although nothing has changed.
     due: Option<Instant>,
     errors_in_a_row: u32,
     /// The text that was given to `nft`, and what it has listed for that.
     written: Option<(String, Listed)>,
 }
 
-/// What can be read without a process.
+/// The indicators that can be read without starting a process.
 #[derive(PartialEq)]
 struct Signs {
     generation: Option<u32>,
@@ -42,10 +42,10 @@ struct Signs {
 type Listed = (Vec<Chain>, Vec<Rule>);
 
 impl Repairer {
-    /// Repairs what has changed, and tells whether containers have their way out. None: nothing has changed, or `goes_on`
-    /// has returned false.
+    /// Repairs what has changed, and returns whether containers can connect outwards. None: nothing has changed, or
+    /// `goes_on` has returned false.
     pub(super) fn look(&mut self, goes_on: impl Fn() -> bool) -> Option<Result<(), Fault>> {
-        // A change during the repair, also one of our own, causes another look.
+        // A change during the repair, also one of our own, causes another check.
         let signs = self.signs();
         if self.seen.as_ref() == Some(&signs) && self.due.is_none_or(|due| Instant::now() < due) {
             return None;

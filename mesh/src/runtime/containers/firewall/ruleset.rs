@@ -98,7 +98,7 @@ impl Rule {
 pub(super) struct Generation(Option<OwnedFd>);
 
 impl Generation {
-    /// None if the kernel does not tell.
+    /// None if the kernel does not answer.
     pub(super) fn read(&mut self) -> Option<u32> {
         const REQUEST: u16 = 1;
         const GET_GENERATION: u16 = (10 << 8) | 16;

@@ -7,9 +7,9 @@ use super::{ADDRESSES, CABLES, FirewallError, program};
 pub(super) const OURS: Table<'static> = ("inet", "hedgerow");
 /// Each supervisor of release 0.3.0 writes this table when it starts. Ours does the same for its containers.
 pub(super) const OLD: Table<'static> = ("ip", "hedgerow");
-/// The board's end of every cable.
+/// The board's end of every veth interface.
 const GATEWAY: &str = "198.19.0.1";
-/// The cables of routers. On the others, containers of release 0.3.0 reach each other through the board.
+/// The veth interfaces of routers. On the others, containers of release 0.3.0 reach each other through the board.
 const ROUTERS: &str = "hedge-r";
 /// The chain that keeps the board from routing between its network cards.
 const GUARD: &str = "between_cards";
@@ -22,7 +22,8 @@ pub(super) fn text(forwarding: &Forwarding) -> String {
         true => Default::default(),
         false => (guard(&forwarding.interfaces), format!("meta nfproto ipv4 goto {GUARD}")),
     };
-    // All cables have the same address on the board. The kernel drops its own packets to them if it must translate those.
+    // All veth interfaces have the same address on the board. The kernel drops its own packets to them if it must translate
+    // those.
     format!(
         r#"table inet hedgerow {{
             chain postrouting {{
@@ -64,7 +65,7 @@ pub(super) fn is_without_guard(rules: &Ruleset) -> bool {
     rules.has(OURS) && !rules.chains_of(OURS).any(|chain| chain.name == GUARD)
 }
 
-/// Puts `text` in the place of both tables. It is one transaction, so no packet meets a part of it.
+/// Puts `text` in place of both tables. It is one transaction, so no packet meets a part of it.
 pub(super) fn replace(text: &str) -> Result<(), FirewallError> {
     // Only a table that exists can be deleted.
     let delete =

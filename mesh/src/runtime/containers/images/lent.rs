@@ -1,4 +1,4 @@
-//! The parts of the images and imports of a service, for a command that saves them or brings them back. All methods block.
+//! The blobs of the images and imports of a service, for a command that saves them or brings them back. All methods block.
 
 use std::fs::File;
 
@@ -8,7 +8,7 @@ use hedgerow_network::swarm::Swarm;
 
 use super::{Images, Others};
 
-/// Why a part is not stored.
+/// Why a blob is not stored.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PartError {
     #[error("the part {0} is damaged, or the disk does not take it")]
@@ -18,14 +18,14 @@ pub(crate) enum PartError {
 }
 
 impl Images {
-    /// The parts of one of the images of these containers. None: it is not theirs, or not all of it is here.
+    /// The blobs of one of the images of these containers. None: it is not theirs, or not all of it is here.
     pub(crate) fn parts_of(&self, containers: &Containers, image: &str) -> Option<Vec<Packed>> {
         containers.containers.iter().find(|it| it.image.digest == image)?;
         self.store().ok()?.parts_of(image)
     }
 
-    /// Opens a part that these containers name (rule `only-named-parts`). The archive of an import may have to come from the
-    /// board that has packed it.
+    /// Opens a blob that these containers name (rule `only-named-parts`). The archive of an import may have to come from
+    /// the board that has packed it.
     pub(crate) fn open_part(
         &self,
         containers: &Containers,
@@ -35,7 +35,7 @@ impl Images {
         let store = self.store().ok()?;
         if let Some(seed) = containers.seeds.values().find(|seed| seed.digest == digest) {
             let packed = Packed { digest: seed.digest.clone(), bytes: seed.bytes };
-            // Without it, the part is missing below.
+            // Without it, the blob is missing below.
             let _ = store.fetch_files(&packed, &Others(&self.seeker, swarm, seed.packer));
         } else {
             let images = containers.containers.iter().map(|it| &it.image.digest);
@@ -49,7 +49,7 @@ impl Images {
         self.store().is_ok_and(|store| store.blob(digest).is_some())
     }
 
-    /// Stores a part, if it has this digest, so that all boards can get it from here.
+    /// Stores a blob, if it has this digest, so that all boards can get it from here.
     pub(crate) fn take_part(
         &self,
         digest: String,

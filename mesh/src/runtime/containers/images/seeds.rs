@@ -1,7 +1,7 @@
-//! Begins volumes with the files that `hedgerow run` has imported.
+//! Initializes volumes with the files that `hedgerow run` has imported.
 //!
-//! A note in the state tells which files a volume got. So a board that takes over needs neither the files nor the board that
-//! packed them.
+//! A note in the state records which files a volume got. So a board that takes over needs neither the files nor the board
+//! that packed them.
 
 #![warn(clippy::disallowed_methods)]
 

@@ -1,7 +1,7 @@
-//! Gets parts of images from other boards.
+//! Gets blobs of images from other boards.
 //!
-//! The members with the cheapest paths are asked first, and one that has the part sends it. If a board is about to have it, that
-//! board is asked again, so that a registry or an uplink carries each part once.
+//! The members with the cheapest paths are asked first, and one that has the blob sends it. If a board is about to have it,
+//! that board is asked again, so that a registry or an uplink carries each blob once.
 //!
 //! A board that is slow, dies, or sends something else costs a limited time, and then the next one is asked.
 
@@ -24,47 +24,47 @@ use super::{Answer, BUSY, Digest, Found, Question, READ_BYTES};
 use crate::copies::fetch::Channel;
 use crate::copies::messages::{WireError, halves};
 
-/// The longest time for an answer. A board that needs more is not asked again for this part.
+/// The longest time for an answer. A board that needs more is not asked again for this blob.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// Boards that are asked at the same time.
 const ASKED_MAX: usize = 16;
 /// Searches and transfers at the same time. The other boards accept a few more streams.
 const TURNS: usize = 2;
-/// The pause before a board is asked again that is about to have the part.
+/// The pause before a board is asked again that is about to have the blob.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
-/// A board that has broken a promise is not waited for during this time, whatever the part.
+/// A board that has not delivered a promised blob is not waited for during this time, for any blob.
 const DOUBTED_FOR: Duration = Duration::from_secs(600);
 
-/// Looks for parts on other boards.
+/// Looks for blobs on other boards.
 #[derive(Debug)]
 pub(crate) struct Seeker {
     turns: Semaphore,
-    /// The parts that are looked for now.
+    /// The blobs that are looked for now.
     sought: Mutex<BTreeMap<String, Stage>>,
     /// The boards that have broken a promise, and when.
     doubted: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
-/// How far the search for a part has come. Boards that wait for this board need to see progress.
+/// How far the search for a blob has come. Boards that wait for this board need to see progress.
 #[derive(Clone, Copy, Debug)]
 enum Stage {
-    /// This board asks others, or waits for a board that has promised so many bytes.
+    /// This board asks others, or waits for a board that has promised this many bytes.
     Waits(u64),
-    /// A board sends the part. The count goes on from that of the wait, so it can reach twice the size.
+    /// A board sends the blob. The count continues from that of the wait, so it can reach twice the size.
     Receives(u64),
 }
 
-/// A part that is looked for.
+/// A blob that is looked for.
 #[derive(Clone, Copy)]
 pub(crate) struct Wanted<'a> {
     pub(crate) digest: &'a str,
-    /// The most bytes that it can have.
+    /// The maximum number of bytes that it can have.
     pub(crate) size: u64,
     /// No other board may hear the digest. None: all members are asked.
     pub(crate) only: Option<NodeId>,
 }
 
-/// Why a board did not give a part.
+/// Why a board did not give a blob.
 #[derive(Debug, thiserror::Error)]
 enum NoPart {
     #[error(transparent)]
@@ -86,7 +86,7 @@ impl Default for Seeker {
 }
 
 impl Seeker {
-    /// The answer for a peer while this board is getting a part, of which a registry has sent `downloaded` bytes.
+    /// The answer for a peer while this board is getting a blob, of which a registry has sent `downloaded` bytes.
     ///
     /// Two boards that ask each other would wait for each other. So a board that waits makes a promise only if it `leads`.
     pub(crate) fn promise(&self, digest: &str, downloaded: u64, leads: bool) -> Found {
@@ -97,7 +97,7 @@ impl Seeker {
         }
     }
 
-    /// Writes the part to `to`. False: no board gives it. Blocks.
+    /// Writes the blob to `to`. False: no board gives it. Blocks.
     ///
     /// # Errors
     /// The system is out of resources.
@@ -125,7 +125,7 @@ impl Seeker {
         doubted
     }
 
-    /// Whether to wait for a board that has promised a part.
+    /// Whether to wait for a board that has promised a blob.
     fn waits_for(&self, peer: NodeId, promise: &Promise) -> bool {
         let (now, mut doubted) = (Instant::now(), self.doubted());
         if now >= promise.deadline() {
@@ -176,7 +176,7 @@ impl Seeker {
     }
 }
 
-/// The search for one part.
+/// The search for one blob.
 struct Search<'a> {
     seeker: &'a Seeker,
     swarm: &'a Swarm,
@@ -188,9 +188,9 @@ struct Search<'a> {
 
 /// The best answer of some boards.
 enum Offer {
-    /// This board has the part with so many bytes.
+    /// This board has the blob with this many bytes.
     Here(NodeId, Box<Channel>, u64),
-    /// A board is about to have the part, and has promised so many bytes.
+    /// A board is about to have the blob, and has promised this many bytes.
     Coming(u64),
     Nothing,
 }
@@ -202,7 +202,7 @@ impl Search<'_> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for (peer, cost) in self.swarm.sources() {
             if !self.useless.contains(&peer) && self.wanted.only.is_none_or(|only| only == peer) {
-                // A doubted board is the last choice, but it may be the only one with the part.
+                // An unreliable board is the last choice, but it may be the only one with the blob.
                 groups.entry((doubted.contains_key(&peer), cost)).or_default().push(peer);
             }
         }
@@ -290,7 +290,7 @@ async fn receive(
         received += length;
         promise.reached(received, Instant::now());
     }
-    // The part is complete, even if the other board does not hear that.
+    // The blob is complete, even if the other board does not hear that.
     let _ = channel.credit().await;
     match format!("sha256:{}", HEXLOWER.encode(&hash.finalize())) == digest {
         true => Ok(()),

@@ -1,4 +1,4 @@
-//! How long a board is waited for that has promised a part: as long as the part grows fast enough.
+//! How long a board is waited for that has promised a blob: as long as the blob grows fast enough.
 
 use std::time::Duration;
 
@@ -6,12 +6,12 @@ use tokio::time::Instant;
 
 /// The longest time without a new byte.
 const GRACE: Duration = Duration::from_secs(20);
-/// A board that gets or sends a part more slowly, in bytes per second, is not waited for.
+/// A board that gets or sends a blob more slowly, in bytes per second, is not waited for.
 const SLOWEST: u64 = 8 << 10;
-/// The longest wait for a board that has the part, and sends to others first.
+/// The longest wait for a board that has the blob, and sends to others first.
 const BUSY_MAX: Duration = Duration::from_secs(600);
 
-/// A part that another board gets or sends.
+/// A blob that another board gets or sends.
 pub(super) struct Promise {
     bytes: u64,
     began: Instant,
@@ -23,7 +23,7 @@ impl Promise {
         Self { bytes: 0, began: now, deadline: now + GRACE }
     }
 
-    /// The part has so many bytes now. New bytes earn time, but a board cannot save up more than [`GRACE`].
+    /// The blob has this many bytes now. New bytes extend the deadline, to at most [`GRACE`] from now.
     pub(super) fn reached(&mut self, bytes: u64, now: Instant) {
         let earned_ms = bytes.saturating_sub(self.bytes).saturating_mul(1000) / SLOWEST;
         self.deadline = (self.deadline + Duration::from_millis(earned_ms)).min(now + GRACE);
@@ -45,7 +45,7 @@ impl Promise {
 mod tests {
     use super::*;
 
-    /// The second at which a promise is broken, if the part has so many bytes at each second.
+    /// The second at which a promise is broken, if the blob has this many bytes at each second.
     fn broken_at(bytes: impl Fn(u64) -> u64) -> Option<u64> {
         let start = Instant::now();
         let mut promise = Promise::new(start);

@@ -1,4 +1,4 @@
-//! Boards that give each other parts of images, over a real swarm on the loopback interface.
+//! Boards that give each other blobs of images, over a real swarm on the loopback interface.
 
 use std::fs;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ impl Board {
         timeout(PATIENCE, stream).await.unwrap()
     }
 
-    /// Answers all questions with what `find` finds.
+    /// Answers all requests with what `find` finds.
     fn serve(mut self, find: impl Fn() -> Found + Clone + Send + 'static) {
         tokio::spawn(async move {
             let turns = Arc::new(Semaphore::new(SENT_MAX));
@@ -84,7 +84,7 @@ impl Board {
     }
 }
 
-/// A board that wants parts, and others that it has admitted.
+/// A board that wants blobs, and others that it has admitted.
 async fn mesh(others: u8) -> (Swarm, mpsc::Receiver<SwarmEvent>, Vec<Board>) {
     let mut wants = Board::new(1).await;
     let mut all = Vec::new();
@@ -127,7 +127,7 @@ async fn a_board_that_sends_something_else_or_dies_is_replaced_by_the_next_one()
     let content = hedgerow_testkit::random_bytes(0, BYTES);
     let part = Arc::new(Part::new(&content));
     let failed = Arc::new(AtomicU32::new(0));
-    // The right board has the part only after both others have failed.
+    // The right board has the blob only after both others have failed.
     let (right, failures) = (part.clone(), failed.clone());
     others.pop().unwrap().serve(move || match failures.load(Ordering::SeqCst) {
         2.. => Found::All(right.open()),
@@ -140,7 +140,7 @@ async fn a_board_that_sends_something_else_or_dies_is_replaced_by_the_next_one()
     });
     let mut dies = others.pop().unwrap();
     let death = tokio::spawn(async move {
-        // The first question may have come to nothing, because the other board was faster.
+        // The first request may have come to nothing, because the other board was faster.
         loop {
             let (mut incoming, mut outgoing) = halves(dies.stream().await);
             let _: Option<Question> = incoming.receive(PATIENCE).await.unwrap();
@@ -260,7 +260,7 @@ async fn a_board_that_only_promises_delays_one_part_and_no_further_ones() {
     assert!(first > 1 && second == 1, "{first} questions, then {second}");
 }
 
-/// Lets a board get a part after so many questions. Returns the counter of the questions.
+/// Lets a board get a blob after this many requests. Returns the counter of the requests.
 fn has_after(board: Board, questions: u32) -> Arc<AtomicU32> {
     board.swarm.admit(swarm_id());
     let (part, asked) = (Arc::new(Part::new(b"part")), Arc::new(AtomicU32::new(0)));
