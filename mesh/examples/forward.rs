@@ -106,15 +106,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let listen = format!("TCP-LISTEN:{SOCAT},bind={HOST},fork,reuseaddr,nodelay");
     let _socat = run("socat", &["-b", "65536", &listen, &format!("TCP:127.0.0.1:{port},nodelay")])?;
 
-    let ways: [(&str, SocketAddr); 4] = [
+    let methods: [(&str, SocketAddr); 4] = [
         ("direct", format!("127.0.0.1:{port}").parse()?),
         ("published port", format!("{HOST}:{PUBLISHED}").parse()?),
         ("HAProxy", format!("{HOST}:{HAPROXY}").parse()?),
         ("socat", format!("{HOST}:{SOCAT}").parse()?),
     ];
-    let mut figures = vec![(Vec::new(), Vec::new(), Vec::new()); ways.len()];
+    let mut samples = vec![(Vec::new(), Vec::new(), Vec::new()); methods.len()];
     for _ in 0..ROUNDS {
-        for ((_, address), (speeds, medians, slowest)) in ways.iter().zip(&mut figures) {
+        for ((_, address), (speeds, medians, slowest)) in methods.iter().zip(&mut samples) {
             speeds.push(download(*address).await?);
             let (median, p99) = pings(*address).await?;
             medians.push(median);
@@ -122,9 +122,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
     }
     println!("{:<16}{:>10}{:>16}{:>16}", "way", "GB/s", "round trip, µs", "p99, µs");
-    for ((way, _), (speeds, medians, slowest)) in ways.iter().zip(figures) {
+    for ((method, _), (speeds, medians, slowest)) in methods.iter().zip(samples) {
         let (speed, median, p99) = (middle(speeds), middle(medians), middle(slowest));
-        println!("{way:<16}{speed:>10.2}{median:>16.0}{p99:>16.0}");
+        println!("{method:<16}{speed:>10.2}{median:>16.0}{p99:>16.0}");
     }
     mesh.shutdown().await;
     Ok(())

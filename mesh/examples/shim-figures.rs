@@ -50,26 +50,26 @@ fn measure(runs: usize) -> Result<f64> {
     let folder = hedgerow_testkit::temp_dir();
     let runtime = ProcessRuntime::new(&std::env::current_exe()?, folder.path())?;
     println!("{}", serde_json::json!(runtime.probe()?));
-    let mut figures: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
+    let mut samples: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
     for _ in 0..runs {
         let began = clock::now_ns();
         let mut handle = runtime.prepare(&instance())?;
-        figures.entry("1 prepare: spawn a shim").or_default().push(ms_since(began));
+        samples.entry("1 prepare: spawn a shim").or_default().push(ms_since(began));
         let began = clock::now_ns();
         handle.start(began + 20_000_000_000)?;
-        figures.entry("2 start: ask to exec").or_default().push(ms_since(began));
+        samples.entry("2 start: ask to exec").or_default().push(ms_since(began));
         let began = clock::now_ns();
         handle.freeze()?;
-        figures.entry("3 freeze").or_default().push(ms_since(began));
+        samples.entry("3 freeze").or_default().push(ms_since(began));
         handle.thaw()?;
         let began = clock::now_ns();
         handle.kill()?;
         let exit = handle.wait_exit(WAIT)?.ok_or("not dead")?;
-        figures.entry("4 kill: ask to confirmed").or_default().push(ms(exit.at_ns - began));
+        samples.entry("4 kill: ask to confirmed").or_default().push(ms(exit.at_ns - began));
 
-        figures.entry("5 fence: late").or_default().push(fence(&runtime, None)?);
+        samples.entry("5 fence: late").or_default().push(fence(&runtime, None)?);
         let pause = Duration::from_millis(300);
-        figures
+        samples
             .entry("6 fence after a pause: late")
             .or_default()
             .push(fence(&runtime, Some(pause))?);
@@ -79,17 +79,17 @@ fn measure(runs: usize) -> Result<f64> {
         let began = clock::now_ns();
         handle.connection().abort()?;
         wait(&service)?;
-        figures.entry("7 shim killed: service gone").or_default().push(ms_since(began));
+        samples.entry("7 shim killed: service gone").or_default().push(ms_since(began));
         runtime.adopt()?;
     }
-    for (name, figures) in &mut figures {
-        figures.sort_by(f64::total_cmp);
-        let at = |part: usize| figures[(figures.len() * part).div_ceil(100).max(1) - 1];
+    for (name, samples) in &mut samples {
+        samples.sort_by(f64::total_cmp);
+        let at = |part: usize| samples[(samples.len() * part).div_ceil(100).max(1) - 1];
         println!("{name}: p50 {:.2} p99 {:.2} worst {:.2} ms", at(50), at(99), at(100));
     }
     memory(&mut runtime.start(&instance(), clock::now_ns() + 20_000_000_000)?)?;
     folder.close()?;
-    let pauses = &figures["6 fence after a pause: late"];
+    let pauses = &samples["6 fence after a pause: late"];
     Ok(pauses[(pauses.len() * 99).div_ceil(100).max(1) - 1])
 }
 
@@ -123,9 +123,9 @@ fn memory(handle: &mut Handle) -> Result<()> {
         let lines = rollup
             .lines()
             .filter(|line| kept.iter().any(|key| line.starts_with(&format!("{key}:"))));
-        let figures: Vec<String> =
+        let samples: Vec<String> =
             lines.map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-        println!("memory of the {name}: {}", figures.join(", "));
+        println!("memory of the {name}: {}", samples.join(", "));
     }
     handle.kill()?;
     handle.wait_exit(WAIT)?;

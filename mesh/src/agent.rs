@@ -48,7 +48,7 @@ use tokio::task::JoinHandle;
 
 pub use self::answers::{AskError, ExtendedStatus, Network, PathView, Pings, Status};
 pub use self::client::Client;
-pub(crate) use self::client::TryTellError;
+pub(crate) use self::client::TrySubmitError;
 use self::driver::Driver;
 #[cfg(feature = "net")]
 pub use self::observe::EventLine;
@@ -74,7 +74,7 @@ use crate::runtime::hosts::{Hosts, Overrun};
 /// Capacity of the node's command queue.
 const REQUESTS_MAX: usize = 256;
 /// How long the journal's thread of a node that was dropped a moment ago may take to end.
-const LOCK_WAIT: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How to start a node.
 #[derive(Clone, Debug)]
@@ -189,7 +189,7 @@ impl Node {
         settings: Settings,
         nat: NatSettings,
     ) -> Result<Self, StartError> {
-        let (hosts, policies) = (Hosts::new(Overrun::GoOn), Default::default());
+        let (hosts, policies) = (Hosts::new(Overrun::Continue), Default::default());
         let options = Options { hosts, installed: None, policies, is_gateway: true };
         let settings = Settings { shim: PathBuf::new(), mdns: false, ..settings };
         Self::start_hosting(settings, nat, options, facts::Hardware::default(), Terms::COMMANDS)
@@ -205,7 +205,7 @@ impl Node {
         terms: &'static Terms,
     ) -> Result<Self, StartError> {
         let home = Home::open(&settings.home)?;
-        let lock = Arc::new(lock_soon(&home).await?);
+        let lock = Arc::new(lock_with_timeout(&home).await?);
         let (journal, durable, identity) = open_journal(&home)?;
         let config = config(&settings, identity.clone(), facts::read(&home, hardware));
         let (stores, held, dates) = services::open_stores(home.path()).await?;
@@ -342,12 +342,12 @@ fn recorder(settings: &Settings, head: &Head) -> Result<Option<Recorder>, StartE
 }
 
 /// Locks the folder; waits a moment for the threads of a node that was dropped in this process.
-async fn lock_soon(home: &Home) -> Result<HomeLock, HomeError> {
+async fn lock_with_timeout(home: &Home) -> Result<HomeLock, HomeError> {
     const STEP: Duration = Duration::from_millis(20);
     let mut waited = Duration::ZERO;
     loop {
         match home.lock() {
-            Err(HomeError::Locked(_)) if waited < LOCK_WAIT => tokio::time::sleep(STEP).await,
+            Err(HomeError::Locked(_)) if waited < LOCK_TIMEOUT => tokio::time::sleep(STEP).await,
             other => return other,
         }
         waited += STEP;

@@ -45,7 +45,7 @@ const CONNECTIONS_MAX: usize = 64;
 /// The maximum number of connections of all clients at once. Further ones wait in their sessions.
 const CLIENT_CONNECTIONS_MAX: usize = 256;
 /// The longest time from the connection, or from the last answer, to the end of the next request's header.
-const HEADER_WAIT: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest request line with header, bytes.
 const HEADER_BYTES_MAX: usize = 16 * 1024;
 /// How long open answers may take when the board stops.
@@ -139,11 +139,11 @@ fn bind(socket: &Path, link: &Path) -> io::Result<UnixListener> {
     // A service of root may run as another user. Nobody else gets through the data folder, if that is closed.
     let home = link.parent().unwrap_or(link);
     let is_closed = fs::metadata(home)?.permissions().mode() & 0o077 == 0;
-    let (way, rights) = match geteuid().is_root() && is_closed {
+    let (folder_mode, rights) = match geteuid().is_root() && is_closed {
         true => (0o711, 0o666),
         false => (0o700, 0o600),
     };
-    fs::set_permissions(folder, Permissions::from_mode(way))?;
+    fs::set_permissions(folder, Permissions::from_mode(folder_mode))?;
     remove(socket)?;
     // Nobody else can connect before the permissions are set: this folder or the data folder is closed to others.
     let listener = ShortPath::of(socket).and_then(|short| UnixListener::bind(short.path()))?;
@@ -165,7 +165,7 @@ fn remove(path: &Path) -> io::Result<()> {
 }
 
 async fn accept(listener: UnixListener, routers: Routers, stopped: watch::Receiver<bool>) {
-    let mut told = stopped.clone();
+    let mut stop = stopped.clone();
     let free = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     let work = async {
@@ -186,7 +186,7 @@ async fn accept(listener: UnixListener, routers: Routers, stopped: watch::Receiv
     };
     tokio::select! {
         () = work => {}
-        () = told_to_stop(&mut told) => {}
+        () = stop_requested(&mut stop) => {}
     }
     drop(listener);
     while connections.join_next().await.is_some() {}
@@ -196,7 +196,7 @@ async fn accept_clients(router: Router, node: NodeClient, stopped: watch::Receiv
     let (control, mut streams) = mpsc::channel(1);
     node.serve_clients(control).await;
     let free = Arc::new(Semaphore::new(CLIENT_CONNECTIONS_MAX));
-    let (mut connections, mut told) = (JoinSet::new(), stopped.clone());
+    let (mut connections, mut stop) = (JoinSet::new(), stopped.clone());
     let work = async {
         while let Ok(permit) = free.clone().acquire_owned().await
             && let Some(stream) = streams.recv().await
@@ -208,7 +208,7 @@ async fn accept_clients(router: Router, node: NodeClient, stopped: watch::Receiv
     // Clients repeat their open requests on another board.
     tokio::select! {
         () = work => {}
-        () = told_to_stop(&mut told) => {}
+        () = stop_requested(&mut stop) => {}
     }
 }
 
@@ -220,14 +220,14 @@ async fn serve(
 ) {
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_WAIT)
+        .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(HEADER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router))
         .with_upgrades();
     let mut connection = std::pin::pin!(connection);
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
-        () = told_to_stop(&mut stopped) => {
+        () = stop_requested(&mut stopped) => {
             connection.as_mut().graceful_shutdown();
             match timeout(DRAIN_WAIT, connection).await {
                 Ok(ended) => ended,
@@ -240,7 +240,7 @@ async fn serve(
     }
 }
 
-async fn told_to_stop(stopped: &mut watch::Receiver<bool>) {
+async fn stop_requested(stopped: &mut watch::Receiver<bool>) {
     // An error means that the `Control` was dropped, which also stops the server.
     let _ = stopped.wait_for(|stop| *stop).await;
 }

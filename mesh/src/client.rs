@@ -30,23 +30,26 @@ use crate::remote::Stream;
 pub use hedgerow_images::Packed;
 
 /// A gateway counts as gone after this time without a heartbeat. It sends one each second.
-const SILENCE_MAX: Duration = Duration::from_secs(6);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(6);
 /// The time that the close of a connection needs to reach the socket.
-const GOODBYE: Duration = Duration::from_millis(2);
+const CLOSE_DELAY: Duration = Duration::from_millis(2);
 
 /// The connection from a client to its mesh. It connects when the first stream is opened.
 pub struct Gateway {
     home: PathBuf,
-    wishes: Wishes,
+    options: ConnectOptions,
     /// Boards that are not gateways for this command.
     avoided: Mutex<Vec<NodeId>>,
     link: Mutex<Option<Link>>,
 }
 
+#[doc(hidden)]
+pub use self::ConnectOptions as Wishes;
+
 /// How a gateway is chosen.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
-pub struct Wishes {
+pub struct ConnectOptions {
     /// Only the board with this name, or with this prefix of its id.
     pub via: Option<String>,
     /// Whether the client never looks for boards on the LAN.
@@ -99,8 +102,8 @@ pub enum Error {
 
 impl Gateway {
     /// For the client in this folder.
-    pub fn new(home: PathBuf, wishes: Wishes) -> Self {
-        Self { home, wishes, avoided: Mutex::default(), link: Mutex::new(None) }
+    pub fn new(home: PathBuf, options: ConnectOptions) -> Self {
+        Self { home, options, avoided: Mutex::default(), link: Mutex::new(None) }
     }
 
     /// Opens a stream to the control API of the gateway.
@@ -148,7 +151,7 @@ impl Gateway {
             None => {
                 let avoided = self.avoided.lock().await.clone();
                 let connect =
-                    runtime()?.spawn(connect(self.home.clone(), self.wishes.clone(), avoided));
+                    runtime()?.spawn(connect(self.home.clone(), self.options.clone(), avoided));
                 kept.insert(connect.await.map_err(failed)??)
             }
         };
@@ -156,9 +159,13 @@ impl Gateway {
     }
 }
 
-async fn connect(home: PathBuf, wishes: Wishes, avoided: Vec<NodeId>) -> Result<Link, Error> {
+async fn connect(
+    home: PathBuf,
+    options: ConnectOptions,
+    avoided: Vec<NodeId>,
+) -> Result<Link, Error> {
     let mut profile = Profile::read(&home)?;
-    let found = match search::search(&profile, &profile.operator()?, &wishes, &avoided).await {
+    let found = match search::search(&profile, &profile.operator()?, &options, &avoided).await {
         // This client could make the ticket only through a board.
         Err(Error::Refused { board, why }) if profile.root_key() == RootKey::Valid => {
             let key = home.join("operator.key");
@@ -169,7 +176,7 @@ async fn connect(home: PathBuf, wishes: Wishes, avoided: Vec<NodeId>) -> Result<
     };
     let before = profile.clone();
     let board =
-        profile.learn(&found.board, &found.welcome, wishes.via.is_none() && avoided.is_empty());
+        profile.learn(&found.board, &found.welcome, options.via.is_none() && avoided.is_empty());
     if profile != before {
         // The command works without it, and the next one tries again.
         let _ = profile.write();
@@ -179,8 +186,8 @@ async fn connect(home: PathBuf, wishes: Wishes, avoided: Vec<NodeId>) -> Result<
 }
 
 async fn watch(session: Arc<Session>) {
-    if let Ok(Some(mut signs)) = timeout(SILENCE_MAX, session.accept()).await {
-        while let Ok(Ok(1..)) = timeout(SILENCE_MAX, signs.read(&mut [0; 64])).await {}
+    if let Ok(Some(mut signs)) = timeout(SILENCE_TIMEOUT, session.accept()).await {
+        while let Ok(Ok(1..)) = timeout(SILENCE_TIMEOUT, signs.read(&mut [0; 64])).await {}
     }
     session.close();
 }
@@ -206,7 +213,7 @@ impl Drop for Gateway {
     /// Without an explicit close, the board keeps a QUIC connection until its timeout.
     fn drop(&mut self) {
         if self.link.get_mut().take().is_some() {
-            std::thread::sleep(GOODBYE);
+            std::thread::sleep(CLOSE_DELAY);
         }
     }
 }

@@ -15,12 +15,12 @@
 
 pub(crate) mod aside;
 pub(crate) mod capture;
-pub(crate) mod earlier;
 pub(crate) mod efforts;
 pub(crate) mod emptied;
 pub(crate) mod folder;
-pub(crate) mod lent;
 pub(crate) mod log;
+pub(crate) mod pinned;
+pub(crate) mod previous;
 pub(crate) mod snapshots;
 pub(crate) mod store_worker;
 pub(crate) mod uploads;
@@ -52,7 +52,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use self::capture::{CaptureFailure, FreezeError, Freezer, capture_as};
 use self::efforts::Efforts;
 use self::fetch::{FetchError, Fetcher, Job};
-use self::folder::left::Superseded;
+use self::folder::preserve::Superseded;
 use self::log::{Feeds, Inboxes};
 use self::messages::WireError;
 use self::serve::Server;
@@ -85,7 +85,7 @@ impl Copies {
     /// Works with these stores. The results come out of the queue.
     pub(crate) fn new(store_workers: StoreWorkers) -> (Self, mpsc::Receiver<Input>) {
         let (inputs, outcomes) = mpsc::channel(INPUTS_MAX);
-        store_workers.tell(&inputs);
+        store_workers.report_to(&inputs);
         let copies = Self {
             feeds: Feeds::new(store_workers.clone(), inputs.clone()),
             inboxes: Inboxes::new(store_workers.clone()),
@@ -126,7 +126,7 @@ impl Copies {
                 too_early.lock().unwrap_or_else(PoisonError::into_inner).insert((of.clone(), id));
             }
             let result = result.map_err(|error| error.to_string());
-            worker.watch_room();
+            worker.check_free_space();
             // An error means that the driver is gone.
             let _ = inputs.blocking_send(Input::Captured { instance: of, id, result });
             if let Some(panic) = panic {
@@ -245,7 +245,7 @@ impl Copies {
                 && let Some(queue) = store_workers.known(&of)
             {
                 // An error means that the store's thread is gone.
-                let _ = queue.run(StoreWorker::watch_room).await;
+                let _ = queue.run(StoreWorker::check_free_space).await;
             }
             if let Err(FetchError::Wire(WireError::Garbled(what))) = &result {
                 let _ = inputs.send(Input::Garbled { from, what: what.clone() }).await;
@@ -278,7 +278,7 @@ impl Copies {
     /// A peer was admitted on a new connection.
     pub(crate) fn on_admitted(&self, peer: &NodeId) {
         self.feeds.on_admitted(peer);
-        self.fetcher.begin_anew(peer);
+        self.fetcher.on_reconnect(peer);
     }
 
     /// A peer opened a bulk stream.

@@ -3,17 +3,17 @@
 //! A gateway is a board that runs a second node. That node has a folder, a key and a port of its own, and runs no service.
 //!
 //! ```text
-//! cluster's node ── status ──▶ survey ── bulletin ──▶ second node ◀──▶ other gateways
+//! cluster's node ── status ──▶ survey ─── report ───▶ second node ◀──▶ other gateways
 //!                ◀── import ── releases ◀── cargo ───
-//!                ◀── TCP ───── errands ◀─────────────
+//!                ◀── TCP ───── requests ◀────────────
 //! ```
 //!
 //! A cluster trusts the federation as little as the Internet. `docs/reference/federation.md` has the rules.
 
 pub mod backups;
 mod clusters;
-mod errands;
 mod releases;
+mod requests;
 mod survey;
 
 use std::path::{Path, PathBuf};
@@ -27,8 +27,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub use self::clusters::{Cluster, ClusterProblem, GatewayView, Summary};
-pub(crate) use self::errands::Errand;
 pub use self::releases::NO_REPOSITORY;
+pub(crate) use self::requests::GatewayRequest;
 use crate::agent::error::StartError;
 use crate::agent::{Client, Node, Settings};
 
@@ -61,7 +61,7 @@ pub(crate) struct Shared {
     node: Client,
     folder: PathBuf,
     clusters: watch::Sender<Arc<[Cluster]>>,
-    keeper: backups::Keeper,
+    keeper: backups::BackupServer,
     /// Whether it stores the releases of the federation.
     carries: AtomicBool,
     /// Connections into the cluster take turns.
@@ -90,13 +90,13 @@ impl Federation {
             board,
             home: home.to_owned(),
             node: node.client(),
-            keeper: backups::Keeper::new(&folder),
+            keeper: backups::BackupServer::new(&folder),
             folder,
             carries: AtomicBool::new(false),
             connects: tokio::sync::Mutex::default(),
             clusters: watch::Sender::new(Arc::default()),
         });
-        shared.node.serve_errands(errands::server(&shared)).await;
+        shared.node.serve_gateway_requests(requests::server(&shared)).await;
         shared.node.allow_remote(Access::Read).await;
         let mut survey = JoinSet::new();
         survey.spawn(survey::run(shared.clone(), node.id()));

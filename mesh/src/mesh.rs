@@ -21,7 +21,7 @@ mod guard;
 mod members;
 mod memory;
 mod operate;
-mod places;
+mod resolve;
 #[cfg(feature = "net")]
 mod service;
 mod streams;
@@ -44,7 +44,7 @@ pub use hedgerow_network::publish::{RouteTarget, RouteView};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use self::admission::{Whom, refused, unless_refused};
+use self::admission::{RefusalScope, refused, unless_refused};
 pub use self::builder::{Builder, LeasePreset};
 pub use self::caller::Caller;
 pub use self::error::{MeshError, RefusalCode};
@@ -54,8 +54,8 @@ pub use self::founding::OperatorKey;
 pub use self::guard::{Connection, Guarded};
 pub use self::members::{Member, Members, Standing};
 pub use self::memory::{Meshes, MeshesBuilder};
-use self::places::Moves;
-pub use self::places::{Resolved, ServiceChange};
+use self::resolve::Moves;
+pub use self::resolve::{Resolved, ServiceChange};
 #[cfg(feature = "net")]
 pub use self::service::{Service, ServiceBuilder};
 use self::streams::Streams;
@@ -80,7 +80,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 #[cfg(feature = "net")]
 const STOP_MAX: Duration = Duration::from_secs(6);
 /// The polling interval for a condition that has no notification.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// One board of a mesh, in this process. See the [module](self).
 #[derive(Debug)]
@@ -226,7 +226,7 @@ impl Mesh {
         tokio::select! {
             biased;
             met = self.until(members::members_met) => met.map(drop),
-            error = refused(&self.client, Whom::Anybody) => Err(error),
+            error = refused(&self.client, RefusalScope::Anybody) => Err(error),
         }
     }
 
@@ -358,7 +358,7 @@ impl Mesh {
         };
         tokio::select! {
             () = left => {}
-            error = refused(&self.client, Whom::Newcomer) => return error,
+            error = refused(&self.client, RefusalScope::Newcomer) => return error,
             ended = stopped => {
                 return ended.map_or_else(MeshError::Stopped, |()| MeshError::Gone);
             }
@@ -378,7 +378,7 @@ impl Mesh {
     #[cfg(feature = "net")]
     async fn wait(&self, done: impl Fn(&Self) -> bool) {
         while !done(self) {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -392,7 +392,7 @@ impl Mesh {
         loop {
             match self.ask(Command::Status).await? {
                 Reply::Status(status) if status.view != ViewState::Starting => return Ok(()),
-                _ => tokio::time::sleep(LOOK_AGAIN).await,
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }

@@ -93,7 +93,7 @@ pub use hedgerow_core::service::routing::{Policy, Steering};
 pub use hedgerow_images::Registries;
 
 /// The polling interval for the state of an instance.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -290,7 +290,7 @@ impl Orders {
             if is_so || begun.elapsed() > most {
                 return Ok((found, is_so));
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -15,10 +15,10 @@
 
 #[cfg(feature = "net")]
 mod ask;
-mod channel;
 #[cfg(feature = "containers")]
 #[cfg_attr(not(feature = "orders"), allow(unreachable_pub, reason = "only `orders` exports it"))]
-pub(crate) mod parts;
+pub(crate) mod blobs;
+mod channel;
 #[cfg(feature = "net")]
 pub(crate) mod pipe;
 #[cfg(feature = "control")]

@@ -189,7 +189,7 @@ impl Workloads {
         let all = workloads.backends.shims.launcher.adopt()?;
         links::review(&workloads.services, |name| all.iter().any(|found| may_run(found, name)));
         for found in all {
-            workloads.go_on(found);
+            workloads.adopt(found);
         }
         Ok((workloads, reported))
     }
@@ -224,7 +224,7 @@ impl Workloads {
         self.services.join(instance.to_string())
     }
 
-    fn go_on(&self, found: process::Found) {
+    fn adopt(&self, found: process::Found) {
         match found {
             process::Found::Running(mut handle) => {
                 let what = instance::Instance::load(handle.files()).ok();
@@ -257,7 +257,7 @@ impl Workloads {
                 }
             }
             process::Found::Unclear { error, .. } => tracing::warn!(%error, "an unclear shim"),
-            process::Found::Ended { instance, exit, .. } => self.tell_last_run(&instance, &exit),
+            process::Found::Ended { instance, exit, .. } => self.report_last_run(&instance, &exit),
             // The instance has died.
             _ => {}
         }
@@ -313,7 +313,7 @@ impl Workloads {
         let reads_state = self.version_check(&instance, order, spec.as_ref());
         let (job, workers) = (self.job(&instance, spec, swarm), self.workers.clone());
         let drills = self.drills.clone();
-        if drills.take_doubt(&instance)
+        if drills.take_needs_verification(&instance)
             && let Some(store) = self.store_workers.known(&instance)
         {
             store.put(|worker| worker.check_newest());
@@ -370,9 +370,9 @@ impl Workloads {
     }
 
     /// Removes images that none of these containers needs, periodically.
-    pub(crate) fn tidy(&self, containers: Vec<String>) {
+    pub(crate) fn clean_up(&self, containers: Vec<String>) {
         if let Some(images) = &self.backends.images {
-            images.tidy([containers, self.everywhere.containers()].concat());
+            images.clean_up([containers, self.everywhere.containers()].concat());
         }
     }
 
@@ -383,26 +383,26 @@ impl Workloads {
 
     /// Lets a frozen instance continue.
     pub(crate) fn thaw(&self, instance: &Instance) {
-        self.workers.goes_on(instance);
-        self.workers.tell(instance, Order::Thaw);
+        self.workers.mark_thawed(instance);
+        self.workers.send(instance, Order::Thaw);
     }
 
     /// Stops an instance. There is no report if it does not run.
     pub(crate) fn stop(&self, instance: &Instance, kill: bool) {
         if kill {
             // A service that is paused for its last capture must not continue before it dies.
-            if !self.workers.tell(instance, Order::Kill) {
-                self.workers.goes_on(instance);
+            if !self.workers.send(instance, Order::Kill) {
+                self.workers.mark_thawed(instance);
             }
         } else {
-            self.workers.goes_on(instance);
-            self.workers.tell(instance, Order::Stop);
+            self.workers.mark_thawed(instance);
+            self.workers.send(instance, Order::Stop);
         }
     }
 
     /// Answers a service's commit.
     pub(crate) fn commit(&self, instance: &Instance, ticket: u64, outcome: CommitOutcome) {
-        self.workers.tell(instance, Order::Commit { ticket, outcome });
+        self.workers.send(instance, Order::Commit { ticket, outcome });
     }
 }
 

@@ -83,7 +83,7 @@ enum Event {
 #[derive(Debug)]
 pub(crate) struct GatewayCall {
     /// The report about its cluster.
-    pub(crate) bulletin: Option<String>,
+    pub(crate) cluster_report: Option<String>,
     /// Whether it gives the releases of the federation space on its disk.
     pub(crate) carries: bool,
 }
@@ -136,7 +136,7 @@ pub(super) struct Program {
 /// The driver's end. Dropping it ends the thread.
 pub(crate) struct Updates {
     pub(super) handle: Handle,
-    looks: mpsc::Receiver<oneshot::Sender<MeshSnapshot>>,
+    snapshot_requests: mpsc::Receiver<oneshot::Sender<MeshSnapshot>>,
     #[cfg(feature = "orders")]
     board: Arc<worker::Board>,
 }
@@ -144,7 +144,7 @@ pub(crate) struct Updates {
 /// Something that the driver must do.
 pub(super) enum Call {
     /// Send a snapshot of the mesh to the thread.
-    Look(oneshot::Sender<MeshSnapshot>),
+    Snapshot(oneshot::Sender<MeshSnapshot>),
     /// A service that runs everywhere has other ports.
     Moved,
 }
@@ -158,7 +158,7 @@ impl Updates {
     ) -> std::io::Result<Self> {
         let (lock, everywhere) = (Arc::downgrade(lock), workloads.everywhere.clone());
         let (events, inbox) = sync::sync_channel(EVENTS_MAX);
-        let (look, looks) = mpsc::channel(1);
+        let (request_snapshot, snapshot_requests) = mpsc::channel(1);
         let handle = Handle { events, restart: Arc::default(), everywhere };
         let (home, runtime) = (std::path::absolute(home)?, tokio::runtime::Handle::current());
         let board = Arc::new(worker::Board {
@@ -167,14 +167,14 @@ impl Updates {
             program,
             is_gateway,
             handle: handle.clone(),
-            look,
+            request_snapshot,
             runtime,
             #[cfg(feature = "orders")]
             agent: std::sync::OnceLock::new(),
         });
         let updates = Self {
             handle,
-            looks,
+            snapshot_requests,
             #[cfg(feature = "orders")]
             board: board.clone(),
         };
@@ -192,7 +192,7 @@ impl Updates {
 
     pub(super) async fn call(&mut self) -> Option<Call> {
         tokio::select! {
-            Some(look) = self.looks.recv() => Some(Call::Look(look)),
+            Some(request_snapshot) = self.snapshot_requests.recv() => Some(Call::Snapshot(request_snapshot)),
             true = self.handle.everywhere.changed() => Some(Call::Moved),
             else => None,
         }
@@ -206,7 +206,7 @@ impl Updates {
 impl Call {
     /// Returns whether the published ports may have changed.
     pub(super) fn answer(self, node: &Node, swarm: &Swarm) -> bool {
-        let Self::Look(reply) = self else { return true };
+        let Self::Snapshot(reply) = self else { return true };
         // An error means that the thread has ended.
         let _ = reply.send(MeshSnapshot::of(node, swarm));
         false

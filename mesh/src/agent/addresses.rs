@@ -98,8 +98,8 @@ async fn ask(handle: &rtnetlink::Handle) -> Result<Interfaces, rtnetlink::Error>
     let mut interfaces: BTreeMap<u32, Usefulness> =
         links.iter().map(|link| (link.header.index, kind_of(link))).collect();
     for (index, metric) in routes.iter().flat_map(default_routes) {
-        let way = Usefulness::DefaultRoute { metric };
-        interfaces.entry(index).and_modify(|known| *known = way.min(*known)).or_insert(way);
+        let rank = Usefulness::DefaultRoute { metric };
+        interfaces.entry(index).and_modify(|known| *known = rank.min(*known)).or_insert(rank);
     }
     let known = addresses.iter().filter_map(|address| {
         let interface = *interfaces.get(&address.header.index)?;

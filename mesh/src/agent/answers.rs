@@ -197,7 +197,7 @@ impl Client {
         let Reply::Nodes(views) = self.answer(Command::Nodes).await? else {
             return Err(AskError::bug());
         };
-        let extended = self.look(|_, node| {
+        let extended = self.query(|_, node| {
             views.into_iter().map(|view| ExtendedNodeView::new(view, node.members())).collect()
         });
         Ok(extended.await?)

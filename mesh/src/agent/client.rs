@@ -33,7 +33,7 @@ pub struct Client {
 }
 
 /// Why a command was not accepted.
-pub(crate) enum TryTellError {
+pub(crate) enum TrySubmitError {
     /// Too many commands wait already.
     Full,
     /// The node has stopped.
@@ -91,10 +91,10 @@ impl Client {
     }
 
     /// Queues a command unless the queue is full. Does not wait for the reply.
-    pub(crate) fn try_tell(&self, command: Command) -> Result<(), TryTellError> {
+    pub(crate) fn try_submit(&self, command: Command) -> Result<(), TrySubmitError> {
         self.requests.try_send((command, oneshot::channel().0)).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => TryTellError::Full,
-            mpsc::error::TrySendError::Closed(_) => TryTellError::Gone,
+            mpsc::error::TrySendError::Full(_) => TrySubmitError::Full,
+            mpsc::error::TrySendError::Closed(_) => TrySubmitError::Gone,
         })
     }
 

@@ -37,7 +37,7 @@ use crate::board::commit::build_commit;
 use crate::board::journal::{Persisted, Worker};
 
 /// How often the wall clock and the network interfaces are read.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum number of frames that are handled before their answers leave.
 const ROUND_FRAMES_MAX: usize = 32;
 
@@ -101,10 +101,10 @@ impl Driver {
     pub(crate) async fn run(mut self) -> Result<(), RunError> {
         let timer = clock::Timer::new().map_err(RunError::Timer)?;
         let mut timer = readable(timer).map_err(RunError::Timer)?;
-        let mut look = tokio::time::interval(LOOK_INTERVAL);
+        let mut poll = tokio::time::interval(POLL_INTERVAL);
         self.state.backlog.extend(self.services.first_input());
         self.state.backlog.extend(build_commit().map(Input::BuildCommit));
-        self.tell_addresses(Interfaces::read().await);
+        self.announce_addresses(Interfaces::read().await);
         loop {
             self.settle();
             self.flush();
@@ -131,8 +131,8 @@ impl Driver {
                     ready.get_inner_mut().clear();
                     ready.clear_ready();
                 }
-                news = self.services.next() => {
-                    let (input, moved) = self.services.on_news(news, &self.node, &self.swarm);
+                event = self.services.next() => {
+                    let (input, moved) = self.services.on_event(event, &self.node, &self.swarm);
                     self.state.backlog.extend(input);
                     self.state.members_changed |= moved;
                 }
@@ -141,15 +141,15 @@ impl Driver {
                     self.services.use_swarm(&self.swarm);
                     self.planner.read_interfaces();
                 }
-                Some(interfaces) = self.planner.interfaces() => self.tell_addresses(interfaces),
-                _ = look.tick() => {
+                Some(interfaces) = self.planner.interfaces() => self.announce_addresses(interfaces),
+                _ = poll.tick() => {
                     self.input(Input::WallClock(unix_now()));
                     // Another interface may have the default route now.
                     self.planner.read_interfaces();
                     // Another board may have another address, too.
                     self.state.members_changed = true;
-                    self.observer.sum_up();
-                    self.services.tidy(&self.node);
+                    self.observer.log_summaries();
+                    self.services.clean_up(&self.node);
                 }
                 // These three take turns: a program that floods a topic must not keep heartbeats out.
                 work = async {
@@ -233,8 +233,8 @@ impl Driver {
                 }
                 Effect::Send { to, message } => self.send(to, &message),
                 Effect::Persist { op, record } => {
-                    let told = self.journal.persist(op, record).into_iter();
-                    self.state.backlog.extend(told.map(persisted));
+                    let answers = self.journal.persist(op, record).into_iter();
+                    self.state.backlog.extend(answers.map(persisted));
                 }
                 Effect::Reply { op, reply } => {
                     if let Some(answer) = self.state.waiting.remove(&op) {
@@ -273,7 +273,7 @@ impl Driver {
                 | Event::MemberLeft { .. }
                 | Event::Power { .. }
         );
-        let text = self.told(&event);
+        let text = self.describe(&event);
         let is_planned = match event {
             Event::SteppedDown { .. } => self.node.authority().has_handed_over(),
             // The active may hear before this board that another one has taken its place.
@@ -364,9 +364,9 @@ impl Driver {
                 let name = self.node.name_of(&peer);
                 let text =
                     format!("the link to {name} is too slow: {frames} messages were dropped");
-                self.observer.log_rarely(Level::WARN, Kind::Slow(peer), peer, &text);
+                self.observer.log_rate_limited(Level::WARN, Kind::Slow(peer), peer, &text);
             }
-            SwarmEvent::Paths(news) => self.input(Input::Paths(news)),
+            SwarmEvent::Paths(event) => self.input(Input::Paths(event)),
             SwarmEvent::Reachability => self.planner.read_interfaces(),
             SwarmEvent::Tunnel { .. }
             | SwarmEvent::Bulk { .. }
@@ -417,7 +417,7 @@ impl Driver {
     }
 
     /// Formats an event for the log.
-    fn told(&self, event: &Event) -> String {
+    fn describe(&self, event: &Event) -> String {
         if let Event::Protected { instance, standby: None, .. } = event
             && let Some(why) = self.node.unprotected(instance)
         {
@@ -426,7 +426,7 @@ impl Driver {
         words::sentence_in(event, &|node| self.node.name_of(node), self.terms)
     }
 
-    fn tell_addresses(&mut self, interfaces: Interfaces) {
+    fn announce_addresses(&mut self, interfaces: Interfaces) {
         for input in self.planner.survey(&self.swarm, interfaces) {
             self.input(input);
         }

@@ -31,7 +31,7 @@ pub(super) struct Handle;
 
 pub(super) struct Services;
 
-pub(super) enum News {}
+pub(super) enum ServiceEvent {}
 
 impl Services {
     pub(super) fn is_gateway(&self) -> bool {
@@ -58,12 +58,17 @@ impl Services {
         Handle
     }
 
-    pub(super) async fn next(&mut self) -> News {
+    pub(super) async fn next(&mut self) -> ServiceEvent {
         std::future::pending().await
     }
 
-    pub(super) fn on_news(&mut self, news: News, _: &Node, _: &Swarm) -> (Option<Input>, bool) {
-        match news {}
+    pub(super) fn on_event(
+        &mut self,
+        event: ServiceEvent,
+        _: &Node,
+        _: &Swarm,
+    ) -> (Option<Input>, bool) {
+        match event {}
     }
 
     pub(super) fn take_routine(&self, _: &Input) -> bool {
@@ -96,7 +101,7 @@ impl Services {
 
     pub(super) fn watch(&mut self, _: &Node) {}
 
-    pub(super) fn tidy(&self, _: &Node) {}
+    pub(super) fn clean_up(&self, _: &Node) {}
 
     pub(super) fn everywhere_ports(&self) -> Vec<PublishedView> {
         Vec::new()

@@ -144,11 +144,11 @@ impl Observer {
     /// Where the published ports lead from now on.
     pub(crate) fn published_ports(&self, places: Places) {
         self.places.send_if_modified(|known| {
-            let is_news = *known != places;
-            if is_news {
+            let has_changed = *known != places;
+            if has_changed {
                 *known = places;
             }
-            is_news
+            has_changed
         });
     }
 
@@ -166,7 +166,9 @@ impl Observer {
     /// event.
     pub(crate) fn event(&self, event: Event, text: String, is_routine: bool) {
         match Kind::of(&event) {
-            Some((kind, node)) => self.log_rarely(level(&event, is_routine), kind, node, &text),
+            Some((kind, node)) => {
+                self.log_rate_limited(level(&event, is_routine), kind, node, &text)
+            }
             None => log(level(&event, is_routine), &text),
         }
         if let Event::Topic { topic, from, body } = &event {
@@ -196,14 +198,14 @@ impl Observer {
         let topics = self.topics.lock().unwrap_or_else(PoisonError::into_inner);
         let published = Published { topic: Arc::from(topic), from, body: Arc::from(body) };
         let wants = |(wanted, own): &(String, bool)| (*own || !is_own) && is_wanted(wanted, topic);
-        for (_, listeners) in topics.iter().filter(|(wish, _)| wants(wish)) {
+        for (_, listeners) in topics.iter().filter(|(subscription, _)| wants(subscription)) {
             // An error only means that there is no listener.
             let _ = listeners.send(published.clone());
         }
     }
 
     /// Logs a line that a peer can trigger, within a rate limit.
-    pub(crate) fn log_rarely(&self, level: Level, kind: Kind, node: NodeId, text: &str) {
+    pub(crate) fn log_rate_limited(&self, level: Level, kind: Kind, node: NodeId, text: &str) {
         let mut rate = self.rate.lock().unwrap_or_else(PoisonError::into_inner);
         if rate.allows(kind, node, text, Instant::now()) {
             log(level, text);
@@ -211,7 +213,7 @@ impl Observer {
     }
 
     /// Logs summaries of the suppressed lines. Called periodically.
-    pub(crate) fn sum_up(&self) {
+    pub(crate) fn log_summaries(&self) {
         let mut rate = self.rate.lock().unwrap_or_else(PoisonError::into_inner);
         rate.summaries(Instant::now()).iter().for_each(|text| log(Level::WARN, text));
     }
@@ -341,8 +343,8 @@ fn unix_ms() -> u64 {
 /// Whether both events are about copies of one instance to one board, or are of the same rate-limited kind.
 fn is_alike(new: &Event, old: &Event) -> bool {
     match (new, old) {
-        (Event::Copied { instance, by, .. }, Event::Copied { instance: of, by: whom, .. }) => {
-            instance == of && by == whom
+        (Event::Copied { instance, by, .. }, Event::Copied { instance: of, by: scope, .. }) => {
+            instance == of && by == scope
         }
         (Event::Fetched { instance, .. }, Event::Fetched { instance: of, .. })
         | (Event::CopyFailed { instance, .. }, Event::CopyFailed { instance: of, .. }) => {
@@ -445,15 +447,15 @@ mod tests {
     #[test]
     fn a_copy_each_second_displaces_nothing_else_from_what_is_kept() {
         let observer = Observer::new();
-        let tell = |event| observer.event(event, String::new(), false);
+        let emit = |event| observer.event(event, String::new(), false);
         let copied = |seq, by| Event::Copied { instance: "kv".to_owned(), epoch: 1, seq, by };
         let (one, two) =
             (Keypair::from_seed(&[1; 32]).public(), Keypair::from_seed(&[2; 32]).public());
-        tell(Event::Left);
+        emit(Event::Left);
         for seq in 0..2 * EVENTS_KEPT as u64 {
-            tell(copied(seq, one));
+            emit(copied(seq, one));
         }
-        tell(copied(1, two));
+        emit(copied(1, two));
         let kept: Vec<Event> = observer.watcher().kept().into_iter().map(|it| it.event).collect();
         let newest =
             (2 * EVENTS_KEPT - ALIKE_KEPT..2 * EVENTS_KEPT).map(|seq| copied(seq as u64, one));
@@ -463,22 +465,22 @@ mod tests {
     }
 
     #[test]
-    fn copies_that_fail_again_and_again_are_told_until_one_arrives() {
+    fn copies_that_fail_repeatedly_are_reported_until_one_arrives() {
         let observer = Observer::new();
-        let tell = |event| observer.event(event, String::new(), false);
+        let emit = |event| observer.event(event, String::new(), false);
         let fails = |why: usize| {
             let (instance, why) = ("kv".to_owned(), format!("the disk is full {why}"));
-            tell(Event::CopyFailed { instance, why });
+            emit(Event::CopyFailed { instance, why });
         };
         let failing = || observer.watcher().failing_copies();
         (1..FAILURES_MIN).for_each(fails);
         assert!(failing().is_empty());
-        tell(Event::Left);
+        emit(Event::Left);
         (FAILURES_MIN..2 * EVENTS_KEPT).for_each(fails);
         assert_eq!(failing()["kv"], format!("the disk is full {}", 2 * EVENTS_KEPT - 1));
         assert!(observer.watcher().kept().iter().any(|it| it.event == Event::Left));
         let by = Keypair::from_seed(&[1; 32]).public();
-        tell(Event::Copied { instance: "kv".to_owned(), epoch: 1, seq: 1, by });
+        emit(Event::Copied { instance: "kv".to_owned(), epoch: 1, seq: 1, by });
         assert!(failing().is_empty());
     }
 }

@@ -22,7 +22,7 @@ use hedgerow_core::words::shell::quote;
 use hedgerow_core::words::{Explain as _, Terms};
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::services::{Record, is_under_way};
+pub(super) use self::services::{Record, is_in_transition};
 pub(super) use self::thresholds::{Gauges, LastCopy};
 pub use self::thresholds::{Threshold, Thresholds};
 
@@ -126,14 +126,14 @@ impl Verdict {
 impl Facts<'_> {
     pub(super) fn judge(&self) -> Verdict {
         let mut verdict = Verdict::default();
-        let (services, harm) = self.services();
+        let (services, impact) = self.services();
         self.view(&mut verdict);
         if let Some(mut problem) = self.no_master() {
-            problem.instances = harm.without_master;
+            problem.instances = impact.without_master;
             verdict.add(true, problem);
         }
         for board in &self.status.nodes {
-            self.board(board, harm.by_board.get(&board.node), &mut verdict);
+            self.board(board, impact.by_board.get(&board.node), &mut verdict);
         }
         for Remark { code, is_wrong, text } in self.own {
             verdict.add(*is_wrong, MeshProblem::new(code, &self.status.name, text));
@@ -190,11 +190,11 @@ impl Facts<'_> {
         is_stuck.then(|| self.about_mesh(CODE, &master.why))
     }
 
-    fn board(&self, board: &NodeView<Reason>, harm: Option<&Harm>, verdict: &mut Verdict) {
+    fn board(&self, board: &NodeView<Reason>, impact: Option<&Impact>, verdict: &mut Verdict) {
         let Reason::Board(reason) = &board.why else { return };
         let name = self.name_of(board);
         let code = match reason {
-            BoardReason::Down(seconds) => return self.down(board, *seconds, harm, verdict),
+            BoardReason::Down(seconds) => return self.down(board, *seconds, impact, verdict),
             BoardReason::Left(_) | BoardReason::Revoked | BoardReason::Resting(_) => return,
             // This board has a longer sentence about itself.
             BoardReason::Volatile if board.me => return,
@@ -214,15 +214,15 @@ impl Facts<'_> {
         &self,
         board: &NodeView<Reason>,
         seconds: u64,
-        harm: Option<&Harm>,
+        impact: Option<&Impact>,
         verdict: &mut Verdict,
     ) {
         let name = self.name_of(board);
         // Operators drain a board in order to switch it off.
-        if self.drained.contains(&board.node) && harm.is_none() {
+        if self.drained.contains(&board.node) && impact.is_none() {
             return verdict.add(false, MeshProblem::new("drained", &name, "drained, and off"));
         }
-        let (down, exposed) = harm.map_or((&[][..], &[][..]), |it| (&it.down, &it.exposed));
+        let (down, exposed) = impact.map_or((&[][..], &[][..]), |it| (&it.down, &it.exposed));
         let mut text = format!("down for {}", span(seconds));
         for (instances, what) in [(down, "not running"), (exposed, "without a standby")] {
             if !instances.is_empty() {
@@ -285,7 +285,7 @@ impl Facts<'_> {
 
 /// The effect of one board's failure on services.
 #[derive(Default, Debug)]
-struct Harm {
+struct Impact {
     down: Vec<String>,
     exposed: Vec<String>,
 }

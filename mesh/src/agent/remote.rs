@@ -1,17 +1,17 @@
 //! The target of [remote commands](crate::remote): it authorizes each request, and carries out its task.
 
+#[cfg(feature = "containers")]
+mod blobs;
 pub(crate) mod clients;
 #[cfg(feature = "net")]
 mod describe;
 #[cfg(feature = "control")]
-pub(crate) mod errands;
+pub(crate) mod gateway;
 #[cfg(feature = "containers")]
 mod inside;
 #[cfg(feature = "net")]
 #[doc(hidden)]
 pub mod logs;
-#[cfg(feature = "containers")]
-mod parts;
 #[cfg(feature = "net")]
 mod restart;
 #[cfg(feature = "net")]
@@ -61,7 +61,7 @@ pub(crate) struct Remote {
     /// Whether this is the second node of a gateway, which reports its status and does nothing else for an operator.
     is_gateway: bool,
     #[cfg(feature = "control")]
-    errands: Option<errands::Server>,
+    gateway_server: Option<gateway::Server>,
 }
 
 /// The work that needs the driver.
@@ -70,9 +70,9 @@ pub(super) enum Call {
     #[cfg_attr(not(feature = "control"), expect(dead_code, reason = "there is no control API"))]
     ServeClients(mpsc::Sender<Box<dyn Stream>>),
     Open(NodeId, oneshot::Sender<Result<Box<dyn Stream>, OpenError>>),
-    Judge(Box<Asked>, oneshot::Sender<Result<Task, Failure>>),
+    Authorize(Box<IncomingRequest>, oneshot::Sender<Result<Task, Failure>>),
     #[cfg(feature = "control")]
-    Errands(errands::Call),
+    Gateway(gateway::Call),
 }
 
 /// Why no stream to a board could be opened.
@@ -90,15 +90,15 @@ pub(crate) enum OpenError {
 
 /// A request as it has arrived.
 #[derive(Clone)]
-pub(super) struct Asked {
+pub(super) struct IncomingRequest {
     from: NodeId,
     challenge: Challenge,
-    by: By,
+    by: Principal,
 }
 
 /// The identity in whose name a request is made.
 #[derive(Clone)]
-enum By {
+enum Principal {
     Operator(Box<SignedRequest>),
     Member(ServiceTask),
 }
@@ -149,21 +149,21 @@ impl Remote {
             clients,
             is_gateway,
             #[cfg(feature = "control")]
-            errands: None,
+            gateway_server: None,
         }
     }
 
     /// Serves a non-member that says that it is a client.
     pub(super) fn serve_client(&mut self, peer: NodeId, line: Line, node: &Node, swarm: &Swarm) {
         while self.clients.try_join_next().is_some() {}
-        let visit = clients::Visit {
+        let connection = clients::ClientConnection {
             peer,
             node: self.client.clone(),
             swarm: swarm.clone(),
             credential: node.members().get(&node.id()).map(|me| me.credential.clone()),
             control: self.control.clone(),
         };
-        self.clients.spawn(visit.serve(line));
+        self.clients.spawn(connection.serve(line));
     }
 
     /// Serves a stream that a member has opened.
@@ -179,7 +179,7 @@ impl Remote {
         match call {
             Call::Allow(access) => self.access = access,
             #[cfg(feature = "control")]
-            Call::Errands(call) => call.answer(&mut self.errands, node, swarm),
+            Call::Gateway(call) => call.answer(&mut self.gateway_server, node, swarm),
             Call::ServeClients(control) => self.control = Some(control),
             Call::Open(target, answer) if target == node.id() => {
                 let (near, far) = tokio::io::duplex(CHUNK_BYTES_MAX);
@@ -190,26 +190,26 @@ impl Remote {
                 let swarm = swarm.clone();
                 tokio::spawn(async move { drop(answer.send(open(&swarm, target).await)) });
             }
-            Call::Judge(asked, answer) => {
+            Call::Authorize(asked, answer) => {
                 let verdict =
-                    self.judge(&asked, node).inspect_err(|Failure { message, .. }| {
+                    self.authorize(&asked, node).inspect_err(|Failure { message, .. }| {
                         let text = format!(
                             "refused a remote command from {}: {message}",
                             node.name_of(&asked.from)
                         );
-                        observer.log_rarely(Level::WARN, Kind::Remote, asked.from, &text);
+                        observer.log_rate_limited(Level::WARN, Kind::Remote, asked.from, &text);
                     });
                 let _ = answer.send(verdict);
             }
         }
     }
 
-    fn judge(&self, asked: &Asked, node: &Node) -> Result<Task, Failure> {
+    fn authorize(&self, asked: &IncomingRequest, node: &Node) -> Result<Task, Failure> {
         let task = match &asked.by {
-            By::Operator(signed) => {
+            Principal::Operator(signed) => {
                 node.judge_remote(Time(clock::now_ns()), signed, &asked.challenge)
             }
-            By::Member(task) => {
+            Principal::Member(task) => {
                 node.judge_member(asked.from, task).map(|()| Task::Service(task.clone()))
             }
         };

@@ -3,13 +3,12 @@
 //! A program without the feature `net` has `no_services.rs` in place of this module.
 
 mod alerts;
-mod chronicle;
+mod capacity;
 mod client;
 mod data;
 mod findings;
-mod free;
-mod given;
-mod here;
+mod local;
+mod monitor;
 #[cfg(feature = "orders")]
 mod orders;
 mod power;
@@ -20,6 +19,7 @@ mod states;
 #[cfg(feature = "orders")]
 mod successors;
 mod sweep;
+mod uploads;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -40,13 +40,13 @@ use tokio::sync::{broadcast, mpsc, watch};
 
 pub use self::alerts::{ALERTS_TOPIC, AlertCall};
 pub(super) use self::client::Handle;
-use self::data::{Look, board_names, look_through};
-pub use self::here::Detail;
-pub(super) use self::here::Here;
-use self::revisions::Duties;
+use self::data::{Query, board_names, query_through};
+pub use self::local::Detail;
+pub(super) use self::local::LocalInstance;
+use self::revisions::Assignments;
 pub(crate) use self::scaling::Policies;
-pub(crate) use self::settings::Wish;
-use self::settings::Wishes;
+pub(crate) use self::settings::DesiredSettings;
+use self::settings::HostedSettings;
 use self::sweep::Sweeper;
 use super::error::StartError;
 use super::{Settings, telemetry};
@@ -64,7 +64,7 @@ use crate::updates::{self, Program, Updates};
 #[cfg(feature = "control")]
 pub(crate) const READER_TOKEN: &str = "READER_TOKEN";
 /// Capacity of the queue of queries for the driver.
-const LOOKS_MAX: usize = 16;
+const QUERIES_MAX: usize = 16;
 
 /// The stores of this board.
 pub(super) type Stores = StoreWorkers;
@@ -90,10 +90,10 @@ pub(super) struct Services {
     copied: mpsc::Receiver<Input>,
     updates: Updates,
     sweeper: Sweeper,
-    duties: Duties,
-    given: given::Given,
+    assignments: Assignments,
+    given: uploads::Given,
     policies: Policies,
-    looks: (mpsc::Sender<Look>, mpsc::Receiver<Look>),
+    queries: (mpsc::Sender<Query>, mpsc::Receiver<Query>),
     metering: Metering,
     switches: broadcast::Sender<Switch>,
     telemetry: Arc<telemetry::Shared>,
@@ -104,12 +104,12 @@ pub(super) struct Services {
     is_gateway: bool,
 }
 
-/// Something that the driver must pass to [`Services::on_news`].
+/// Something that the driver must pass to [`Services::on_event`].
 #[expect(clippy::large_enum_variant, reason = "it is handled at once, and never stored")]
-pub(super) enum News {
+pub(super) enum ServiceEvent {
     Input(Input),
     Updates(updates::Call),
-    Look(Look),
+    Query(Query),
 }
 
 impl Services {
@@ -129,9 +129,9 @@ impl Services {
         let updates = Updates::start((home, lock), identity, (program, is_gateway), &workloads)
             .map_err(|source| StartError::System { what: "the thread of updates", source })?;
         let sweeper = Sweeper::new(home, stores.clone(), workloads.workers());
-        let looks = mpsc::channel(LOOKS_MAX);
+        let queries = mpsc::channel(QUERIES_MAX);
         let (copies, copied) = Copies::new(stores);
-        let (asks, name_conflicts) = (looks.0.clone(), Conflicts::default());
+        let (asks, name_conflicts) = (queries.0.clone(), Conflicts::default());
         let names = settings.mdns.then(|| {
             let boards = move || board_names(asks.clone());
             names::start(
@@ -156,10 +156,10 @@ impl Services {
             copied,
             updates,
             sweeper,
-            duties: Duties::default(),
-            given: given::Given::default(),
+            assignments: Assignments::default(),
+            given: uploads::Given::default(),
             policies,
-            looks,
+            queries,
             metering,
             switches: broadcast::Sender::new(power::SWITCHES_MAX),
             telemetry: telemetry::Shared::new(home, lock),
@@ -188,13 +188,13 @@ impl Services {
             #[cfg(feature = "containers")]
             firewall: self.workloads.firewall(),
             updates: self.updates.handle.clone(),
-            looks: self.looks.0.clone(),
+            queries: self.queries.0.clone(),
             telemetry: self.telemetry.clone(),
-            wishes: Wishes::default(),
+            hosted_settings: HostedSettings::default(),
             switches: self.switches.clone(),
-            waiting: given::Waiting::default(),
+            waiting: uploads::Waiting::default(),
             alerts: alerts::Alerts::default(),
-            chronicle: chronicle::Chronicle::default(),
+            monitor: monitor::Monitor::default(),
             name_conflicts: self.name_conflicts.clone(),
         }
     }
@@ -209,7 +209,7 @@ impl Services {
         #[cfg(feature = "orders")]
         self.updates.give_orders_to(Arc::new(client.clone()));
         #[cfg(feature = "orders")]
-        tokio::spawn(client.clone().forget_earlier_lives());
+        tokio::spawn(client.clone().forget_former_identities());
         self.given.start(client.clone());
         self.workloads.read_through(client.reader());
         telemetry::start(client.clone(), self.metering.gauge.clone());
@@ -218,33 +218,33 @@ impl Services {
         tokio::spawn(client.clone().supply_free_capacity(gauge, with_others));
         scaling::start(&client, self.policies.clone());
         tokio::spawn(client.clone().send_magic_packets(client.switches()));
-        self.duties.start(client);
+        self.assignments.start(client);
     }
 
     /// Waits for the next event. Nothing is lost if the future is dropped.
-    pub(super) async fn next(&mut self) -> News {
+    pub(super) async fn next(&mut self) -> ServiceEvent {
         tokio::select! {
             biased;
             Some((instance, report)) = self.reported.recv() => {
-                News::Input(Input::Workload { instance, report })
+                ServiceEvent::Input(Input::Workload { instance, report })
             }
-            Some(outcome) = self.copied.recv() => News::Input(outcome),
-            Some(call) = self.updates.call() => News::Updates(call),
-            Some(look) = self.looks.1.recv() => News::Look(look),
-            Some(bytes) = self.metering.others.recv() => News::Input(Input::OtherMemory(bytes)),
+            Some(outcome) = self.copied.recv() => ServiceEvent::Input(outcome),
+            Some(call) = self.updates.call() => ServiceEvent::Updates(call),
+            Some(query) = self.queries.1.recv() => ServiceEvent::Query(query),
+            Some(bytes) = self.metering.others.recv() => ServiceEvent::Input(Input::OtherMemory(bytes)),
             else => std::future::pending().await,
         }
     }
 
     /// Returns the input for the node, and whether the published ports may have changed.
-    pub(super) fn on_news(
+    pub(super) fn on_event(
         &mut self,
-        news: News,
+        event: ServiceEvent,
         node: &Node,
         swarm: &Swarm,
     ) -> (Option<Input>, bool) {
-        match news {
-            News::Input(input) => {
+        match event {
+            ServiceEvent::Input(input) => {
                 if let Input::Fetched { instance, id, result: Ok(_), .. } = &input
                     && !id.is_given()
                 {
@@ -253,9 +253,9 @@ impl Services {
                 self.copies.before(&input);
                 (Some(input), false)
             }
-            News::Updates(call) => (None, call.answer(node, swarm)),
-            News::Look(look) => {
-                look(self, node);
+            ServiceEvent::Updates(call) => (None, call.answer(node, swarm)),
+            ServiceEvent::Query(query) => {
+                query(self, node);
                 (None, false)
             }
         }
@@ -306,7 +306,7 @@ impl Services {
                 self.workloads.check(instance, order, spec, replaced, swarm);
             }
             Effect::Calendar { instance, question } => {
-                self.workloads.tell_due_times(instance, question)
+                self.workloads.report_due_times(instance, question)
             }
             Effect::Extend { instance, until, .. } => self.workloads.extend(&instance, until),
             Effect::KeepAside { instance, epoch } => {
@@ -363,8 +363,8 @@ impl Services {
         match event {
             SwarmEvent::Bulk { peer, stream } => self.copies.on_stream(peer, stream),
             SwarmEvent::Log { peer, stream } => {
-                let looks = self.looks.0.clone();
-                let open = move |instance, epoch| open_inbox(looks, instance, epoch, peer);
+                let queries = self.queries.0.clone();
+                let open = move |instance, epoch| open_inbox(queries, instance, epoch, peer);
                 self.copies.answer(peer, log::receive(stream, open));
             }
             SwarmEvent::Updates { peer, stream } => self.updates.on_stream(peer, stream),
@@ -380,20 +380,20 @@ impl Services {
     /// Sets the data of removed services aside, and fetches revisions and given states. Called after each round of inputs.
     pub(super) fn watch(&mut self, node: &Node) {
         self.sweeper.watch(node);
-        self.duties.watch(node);
+        self.assignments.watch(node);
         self.given.watch(node);
     }
 
     /// Removes the images and mirrors that no service needs, and sets aside what had to wait. Called periodically.
-    pub(super) fn tidy(&self, node: &Node) {
-        self.sweeper.go_on(node);
+    pub(super) fn clean_up(&self, node: &Node) {
+        self.sweeper.retry(node);
         if let Some(newest) = node.directory().newest() {
             let is_here =
                 |row: &Row| [Some(row.active), row.standby, row.fill].contains(&Some(node.id()));
             self.copies.remove_mirrors(|instance| newest.table.row(instance).is_some_and(is_here));
         }
         if let Some(containers) = data::needed_containers(node) {
-            self.workloads.tidy(containers);
+            self.workloads.clean_up(containers);
         }
     }
 
@@ -410,12 +410,12 @@ impl Services {
 
 /// Begins to take the write log of an instance from a peer, if the node allows that.
 async fn open_inbox(
-    looks: mpsc::Sender<Look>,
+    queries: mpsc::Sender<Query>,
     instance: Instance,
     epoch: Epoch,
     from: NodeId,
 ) -> Option<Arc<Session>> {
-    let opened = look_through(&looks, move |services, node| {
+    let opened = query_through(&queries, move |services, node| {
         let open =
             || services.copies.inboxes.open(&instance, epoch.0, node.newest_state(&instance));
         node.takes_log(&instance, epoch, from).then(open)

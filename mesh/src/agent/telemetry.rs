@@ -9,7 +9,7 @@
 )]
 
 mod demand;
-mod past;
+mod history;
 mod sampler;
 mod topics;
 
@@ -41,11 +41,11 @@ use crate::telemetry::{BoardTelemetry, Telemetry};
 /// Values of this age are used again. A caller that comes every two seconds always gets new ones.
 const FRESH: Duration = Duration::from_millis(1800);
 /// An answer waits so long for a board that has died and is not suspected yet.
-const BOARD_WAIT: Duration = Duration::from_millis(900);
+const BOARD_TIMEOUT: Duration = Duration::from_millis(900);
 /// After this time, a busy board answers with its previous sample, so that the answer is in time.
 const SAMPLE_WAIT: Duration = Duration::from_millis(550);
 /// The timeout for a slow board. A late answer is cached for the next caller.
-const ANSWER_WAIT: Duration = Duration::from_secs(6);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(6);
 /// The values of another board are stale at this age, if newer ones were asked for and have not come.
 const OVERDUE: Duration = Duration::from_secs(5);
 /// All values are stale at this age.
@@ -75,10 +75,10 @@ pub(super) enum QueryError {
 /// What the sampler and all clients of a node share.
 #[derive(Debug)]
 pub(super) struct Shared {
-    own: watch::Sender<Known>,
+    own: watch::Sender<CachedReport>,
     /// Wakes the sampler.
     wanted: Notify,
-    others: Mutex<BTreeMap<NodeId, watch::Sender<Known>>>,
+    others: Mutex<BTreeMap<NodeId, watch::Sender<CachedReport>>>,
     history: History,
     demand: Mutex<demand::Demand>,
     /// Readers of the history take turns, so a stalled disk holds one thread.
@@ -88,7 +88,7 @@ pub(super) struct Shared {
 
 /// The last values of a board.
 #[derive(Clone, Debug, Default)]
-struct Known {
+struct CachedReport {
     /// With the time at which it was measured.
     report: Option<(Instant, Arc<Report>)>,
     /// Why the last request has brought no report.
@@ -100,11 +100,11 @@ struct Known {
 /// The details of `Verb::GetTelemetry`.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Question {
+pub(super) enum Request {
     /// The answer is a [`Report`].
     Present,
     /// The answer is the points of that time.
-    Past(past::Past),
+    Past(history::Past),
 }
 
 impl Client {
@@ -165,9 +165,9 @@ impl Client {
         Ok(all)
     }
 
-    async fn known(&self, view: &NodeView) -> Known {
+    async fn known(&self, view: &NodeView) -> CachedReport {
         if view.me {
-            return self.shared().sampled(BOARD_WAIT).await;
+            return self.shared().sampled(BOARD_TIMEOUT).await;
         }
         let (board, others) = (view.node, &self.shared().others);
         let known =
@@ -175,7 +175,7 @@ impl Client {
         if view.board_state() != BoardState::Up {
             return known.borrow().clone();
         }
-        if known.send_if_modified(Known::begin_asking) {
+        if known.send_if_modified(CachedReport::begin_asking) {
             let (client, known) = (self.clone(), known.clone());
             // The task continues if this caller gives up.
             tokio::spawn(async move {
@@ -183,13 +183,13 @@ impl Client {
                 known.send_modify(|known| known.take(report));
             });
         }
-        answered(&known, BOARD_WAIT).await
+        answered(&known, BOARD_TIMEOUT).await
     }
 
     async fn report_of(&self, board: NodeId) -> Result<Report, QueryError> {
-        let mut report: Report = self.ask_board(board, &Question::Present, ANSWER_WAIT).await?;
+        let mut report: Report = self.ask_board(board, &Request::Present, ANSWER_TIMEOUT).await?;
         report.bound();
-        let checked = self.look(move |_, node| {
+        let checked = self.query(move |_, node| {
             let rows = node.directory().newest().map_or(&[][..], |newest| &newest.table.rows);
             report.check_instances(board, rows);
             report
@@ -201,26 +201,26 @@ impl Client {
     async fn ask_board<T: DeserializeOwned>(
         &self,
         board: NodeId,
-        question: &Question,
-        sign_of_life: Duration,
+        request: &Request,
+        accept_timeout: Duration,
     ) -> Result<T, QueryError> {
-        let wire = self.look(move |_, node| Some(node.members().get(&board)?.record.board.wire.1));
+        let wire = self.query(move |_, node| Some(node.members().get(&board)?.record.board.wire.1));
         if wire.await.ok().flatten().is_some_and(|wire| wire < WIRE_MIN) {
             return Err(QueryError::TooOld);
         }
         let begin = async {
             // A task needs the name of a service. This verb does not read it.
-            let task = service_task("board", Verb::GetTelemetry, question)?;
+            let task = service_task("board", Verb::GetTelemetry, request)?;
             let channel = Channel::new(self.open_stream(board).await?);
             channel.begin(board, Asker::Member, task).await?;
             Ok::<_, QueryError>(channel)
         };
         let answer = async {
             let channel =
-                timeout(sign_of_life, begin).await.map_err(|_| QueryError::NoAnswer)??;
+                timeout(accept_timeout, begin).await.map_err(|_| QueryError::NoAnswer)??;
             channel.output_up_to(ANSWER_BYTES_MAX).await.map_err(QueryError::Refused)
         };
-        let json = timeout(ANSWER_WAIT, answer).await.map_err(|_| QueryError::NoAnswer)??;
+        let json = timeout(ANSWER_TIMEOUT, answer).await.map_err(|_| QueryError::NoAnswer)??;
         serde_json::from_slice(&json).map_err(|_| QueryError::Unreadable)
     }
 
@@ -243,15 +243,15 @@ impl Shared {
     }
 
     /// The values of this board, after a new sample if the last one is not fresh.
-    async fn sampled(&self, wait: Duration) -> Known {
-        if self.own.send_if_modified(Known::begin_asking) {
+    async fn sampled(&self, wait: Duration) -> CachedReport {
+        if self.own.send_if_modified(CachedReport::begin_asking) {
             self.wanted.notify_one();
         }
         answered(&self.own, wait).await
     }
 }
 
-impl Known {
+impl CachedReport {
     /// Returns whether the caller must ask.
     fn begin_asking(&mut self) -> bool {
         let is_due = !self.is_asking && self.asked.is_none_or(|at| at.elapsed() >= FRESH);
@@ -295,7 +295,7 @@ impl Known {
 }
 
 /// Waits for the request in progress, until `wait` after its start. So a silent board does not delay every caller.
-async fn answered(known: &watch::Sender<Known>, wait: Duration) -> Known {
+async fn answered(known: &watch::Sender<CachedReport>, wait: Duration) -> CachedReport {
     let waited = known.borrow().asked.map_or(wait, |at| at.elapsed());
     let mut changes = known.subscribe();
     let answer = async { drop(changes.wait_for(|it| !it.is_asking).await) };

@@ -75,13 +75,13 @@ const BODY_BYTES_MAX: usize = PUBLICATION_BYTES_MAX;
 /// The largest order with its signature and credential, bytes.
 const SIGNED_ORDER_BYTES_MAX: usize = ORDER_BYTES_MAX + 8 * 1024;
 /// The longest time from the header of a request to the start of its answer.
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for `remote`, which may dial the other board first, and for a test of the alerts.
-const REACHED_WAIT: Duration = Duration::from_secs(40);
+const REMOTE_TIMEOUT: Duration = Duration::from_secs(40);
 /// The same for orders and `leave`, which wait while a service stops or gets an image. The node gives up earlier.
-const ORDERED_WAIT: Duration = ORDER_TIME_MAX.saturating_add(ANSWER_WAIT);
+const ORDER_TIMEOUT: Duration = ORDER_TIME_MAX.saturating_add(ANSWER_TIMEOUT);
 /// The same for `image` and `files`: many gigabytes on a slow disk.
-const IMPORTED_WAIT: Duration = Duration::from_secs(3600);
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The longest path of an image, bytes.
 const PATH_BYTES_MAX: usize = 4096;
 /// How long a board that leaves by force waits until its services have moved to their standbys.
@@ -152,10 +152,10 @@ pub(super) fn router(
 
 async fn within(request: Request, next: Next) -> Response {
     let wait = match request.uri().path() {
-        path if path.starts_with("/v1/remote/") || path == alerts::TEST => REACHED_WAIT,
-        ORDER | LEAVE => ORDERED_WAIT,
-        IMAGE | FILES | DATA | UPDATES => IMPORTED_WAIT,
-        _ => ANSWER_WAIT,
+        path if path.starts_with("/v1/remote/") || path == alerts::TEST => REMOTE_TIMEOUT,
+        ORDER | LEAVE => ORDER_TIMEOUT,
+        IMAGE | FILES | DATA | UPDATES => IMPORT_TIMEOUT,
+        _ => ANSWER_TIMEOUT,
     };
     timeout(wait, next.run(request)).await.unwrap_or_else(|_| {
         let message = "the board has not answered in time; its disk may hang, look at its log";

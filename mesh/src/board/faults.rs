@@ -40,7 +40,7 @@ impl Fault {
 
 /// All lasting faults of the board with this data folder, one sentence each, with the command to run.
 pub fn lasting(home: &Path) -> Vec<String> {
-    let faults = [clock(unix_now()), volatile(home), room(home)];
+    let faults = [clock(unix_now()), volatile(home), disk_space(home)];
     faults.into_iter().flatten().map(|it| format!("on this board, {}", it.with_fix())).collect()
 }
 
@@ -72,7 +72,7 @@ pub fn volatile(home: &Path) -> Option<Fault> {
 }
 
 /// Whether the disk with this folder is full, or takes no writes.
-pub fn room(folder: &Path) -> Option<Fault> {
+pub fn disk_space(folder: &Path) -> Option<Fault> {
     let disk = statvfs(folder).ok()?;
     if disk.f_flag.contains(StatVfsMountFlags::RDONLY) {
         return Some(unwritable(folder, &Errno::ROFS.into()));
@@ -85,8 +85,13 @@ pub fn room(folder: &Path) -> Option<Fault> {
             free >> 20,
             folder.display()
         ),
-        fix: Some(make_room()),
+        fix: Some(free_space_command()),
     })
+}
+
+#[doc(hidden)]
+pub fn room(folder: &Path) -> Option<Fault> {
+    disk_space(folder)
 }
 
 /// The free space that this user may use, bytes.
@@ -101,7 +106,7 @@ pub fn free(folder: &Path) -> Option<u64> {
 pub fn unwritable(folder: &Path, error: &io::Error) -> Fault {
     let text = format!("{} cannot be written: {error}", folder.display());
     let (text, fix) = match error.kind() {
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => (text, Some(make_room())),
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => (text, Some(free_space_command())),
         ErrorKind::ReadOnlyFilesystem => (
             text + ". After an error of the disk, the system makes it read-only",
             Some(as_root("dmesg --level err,warn")),
@@ -112,7 +117,7 @@ pub fn unwritable(folder: &Path, error: &io::Error) -> Fault {
 }
 
 /// System logs are the usual reason for a full SD card.
-fn make_room() -> String {
+fn free_space_command() -> String {
     as_root("journalctl --vacuum-size=50M")
 }
 

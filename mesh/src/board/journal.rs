@@ -56,10 +56,10 @@ impl Worker {
             }
             Err(TrySendError::Closed(_)) => (op, Err(PersistError::Ended)),
         };
-        let mut told: Vec<Persisted> =
+        let mut answers: Vec<Persisted> =
             std::iter::from_fn(|| self.answers.try_recv().ok()).collect();
-        told.push(gone);
-        told
+        answers.push(gone);
+        answers
     }
 
     /// The next answer; `None` once the worker has ended and all answers were taken.
@@ -120,13 +120,13 @@ impl Journal {
         };
         let scan = journal::scan(&bytes)
             .map_err(|source| JournalError::Scan { path: path.clone(), source })?;
-        let journal = Self::anew(path.clone(), &scan.durable).map_err(io_error("write"))?;
+        let journal = Self::create(path.clone(), &scan.durable).map_err(io_error("write"))?;
         let durable = journal.durable.clone();
         Ok((journal, durable))
     }
 
     /// Replaces whatever is at `path` by a snapshot of `durable`.
-    fn anew(path: PathBuf, durable: &Durable) -> io::Result<Self> {
+    fn create(path: PathBuf, durable: &Durable) -> io::Result<Self> {
         let snapshot = journal::snapshot(durable).map_err(io::Error::other)?;
         write_durably(&path, &snapshot)?;
         let file = OpenOptions::new().append(true).open(&path)?;
@@ -150,7 +150,7 @@ impl Journal {
             self.durable.apply(record.clone());
         }
         if journal::wants_compaction(self.len, self.snapshot_len) {
-            *self = Self::anew(self.path.clone(), &self.durable)?;
+            *self = Self::create(self.path.clone(), &self.durable)?;
         }
         Ok(())
     }
@@ -229,21 +229,21 @@ mod tests {
     #[test]
     fn an_opened_journal_does_not_depend_on_the_old_file() {
         let folder = hedgerow_testkit::temp_dir();
-        let [path, platter] = ["journal", "platter"].map(|name| folder.path().join(name));
+        let [path, on_disk] = ["journal", "platter"].map(|name| folder.path().join(name));
         let (mut journal, _) = Journal::open(path.clone()).unwrap();
         journal.append(&[record(1)]).unwrap();
         let safe = fs::metadata(&path).unwrap().len();
         journal.append(&[record(2)]).unwrap();
         drop(journal);
-        fs::hard_link(&path, &platter).unwrap();
+        fs::hard_link(&path, &on_disk).unwrap();
         assert_eq!(Journal::open(path.clone()).unwrap().1.incarnation, Incarnation(2));
         // Simulates a power cut after the fsync of the second record has failed.
-        OpenOptions::new().write(true).open(&platter).unwrap().set_len(safe).unwrap();
+        OpenOptions::new().write(true).open(&on_disk).unwrap().set_len(safe).unwrap();
         assert_eq!(Journal::open(path.clone()).unwrap().1.incarnation, Incarnation(2));
     }
 
     #[test]
-    fn a_record_that_meets_a_worker_that_has_just_failed_is_told_why_it_failed() {
+    fn a_record_that_meets_a_worker_that_has_just_failed_learns_why_it_failed() {
         let (records, queue) = mpsc::channel(1);
         let (answer, answers) = mpsc::channel(2);
         let mut worker = Worker { records, answers };
@@ -252,9 +252,9 @@ mod tests {
         let full = PersistError::Write { path: "journal".into(), source };
         answer.try_send((OpId(1), Err(full))).unwrap();
         drop(queue);
-        let told = worker.persist(OpId(2), record(2));
-        assert!(matches!(told[0], (OpId(1), Err(PersistError::Write { .. }))), "{told:?}");
-        assert_eq!(told.len(), 2, "the second one is answered, too");
+        let answers = worker.persist(OpId(2), record(2));
+        assert!(matches!(answers[0], (OpId(1), Err(PersistError::Write { .. }))), "{answers:?}");
+        assert_eq!(answers.len(), 2, "the second one is answered, too");
     }
 
     #[test]

@@ -82,7 +82,7 @@ pub(crate) struct Held {
 
 /// The revisions in a data folder.
 #[derive(Clone, Debug)]
-pub(crate) struct Shelf {
+pub(crate) struct RevisionStore {
     home: Home,
     folder: PathBuf,
 }
@@ -114,7 +114,7 @@ impl Sealed {
     }
 }
 
-impl Shelf {
+impl RevisionStore {
     pub(crate) fn of(home: &Path) -> Self {
         Self { home: Home::at(home), folder: home.join(format!("{RESERVED}-revisions")) }
     }
@@ -262,16 +262,16 @@ mod tests {
     fn failed_trials_do_not_push_the_present_revision_out() {
         let home = hedgerow_testkit::temp_dir();
         Home::open(home.path()).unwrap().make_key(KeyFile::Identity).unwrap();
-        let (shelf, present) = (Shelf::of(home.path()), Digest16([1; 16]));
+        let (store, present) = (RevisionStore::of(home.path()), Digest16([1; 16]));
         for number in 1..=25 {
             let sealed = sealed(Role::Operator, number);
             let head = sealed.open(&key(1).public(), "kv").unwrap();
-            shelf.keep(&sealed, &head, Some(present)).unwrap();
+            store.keep(&sealed, &head, Some(present)).unwrap();
         }
-        let names = shelf.names("kv");
+        let names = store.names("kv");
         assert_eq!(names.len(), REVISIONS_MAX);
-        let has = |number| Shelf::has(&names, Digest16([number; 16]));
+        let has = |number| RevisionStore::has(&names, Digest16([number; 16]));
         assert!(has(1) && !has(6) && has(7) && has(25));
-        assert_eq!(shelf.read("kv", &names[1..]).len(), 1);
+        assert_eq!(store.read("kv", &names[1..]).len(), 1);
     }
 }

@@ -8,7 +8,7 @@ use hedgerow_core::trust::ticket::Ticket;
 use hedgerow_sys::random_seed;
 
 use super::search::search;
-use super::{Contact, Error, Profile, Wishes};
+use super::{ConnectOptions, Contact, Error, Profile};
 use crate::board::home::{Home, KeyFile};
 use crate::board::operator::Operator;
 use crate::orders;
@@ -27,13 +27,13 @@ pub struct Joined {
 ///
 /// # Errors
 /// A board refuses the ticket, and nothing was changed. Or the folder cannot be written.
-pub async fn join(home: &Path, ticket: &Ticket, wishes: &Wishes) -> Result<Joined, Error> {
+pub async fn join(home: &Path, ticket: &Ticket, options: &ConnectOptions) -> Result<Joined, Error> {
     let mut profile = Profile::of_ticket(home, ticket);
     let with = async |key: Keypair| {
         let (credential, mesh_name) =
             (ticket.bind_operator(&key.public()), ticket.body().mesh_name);
         let operator = Operator { key, credential, mesh: profile.mesh(), mesh_name };
-        search(&profile, &operator, wishes, &[]).await
+        search(&profile, &operator, options, &[]).await
     };
     let fresh = || Keypair::from_seed(&random_seed());
     let earlier = Home::at(home).key(KeyFile::Operator).ok();

@@ -130,17 +130,18 @@ impl Profile {
     /// Takes the list of the gateway, which was reached as `reached`. Returns the gateway under its current name.
     pub(super) fn learn(&mut self, reached: &Contact, welcome: &Welcome, prefer: bool) -> Contact {
         let (before, mut gateway) = (self.clone(), reached.clone());
-        let told = |node: NodeId| welcome.boards.iter().find(|it| it.node == node);
+        let listed = |node: NodeId| welcome.boards.iter().find(|it| it.node == node);
         // A board may not know the address of its router, by which the client has reached it.
-        if let Some(told) = told(reached.node) {
-            let others = told.addresses.iter().filter(|it| !reached.addresses.contains(it));
-            gateway.name = told.name.clone();
+        if let Some(listed) = listed(reached.node) {
+            let others = listed.addresses.iter().filter(|it| !reached.addresses.contains(it));
+            gateway.name = listed.name.clone();
             gateway.addresses = List::capped(reached.addresses.iter().chain(others).cloned());
         }
         // A board that is cut off may not have heard of the others.
-        let untold = before.boards.iter().filter(|it| !welcome.is_whole && told(it.node).is_none());
+        let unlisted =
+            before.boards.iter().filter(|it| !welcome.is_whole && listed(it.node).is_none());
         let mut boards = vec![gateway.clone()];
-        boards.extend(welcome.boards.iter().chain(untold).cloned());
+        boards.extend(welcome.boards.iter().chain(unlisted).cloned());
         if !prefer && let Some(last) = before.boards.first() {
             boards.sort_by_key(|it| it.node != last.node);
         }

@@ -18,7 +18,7 @@ use hedgerow_core::words::plain::clean;
 use hedgerow_network::swarm::client::{DialError, Dialled, Line, dial, dial_over, discover};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{Contact, Error, Profile, Wishes};
+use super::{ConnectOptions, Contact, Error, Profile};
 use crate::agent::remote::clients::{Verdict, Welcome, challenge};
 use crate::board::operator::Operator;
 
@@ -57,7 +57,7 @@ pub(super) struct Found {
 }
 
 /// Why one board is not the gateway.
-struct Miss {
+struct Failure {
     board: Contact,
     /// Whether it does not accept the operator.
     is_refusal: bool,
@@ -81,13 +81,13 @@ enum ReachError {
 pub(super) async fn search(
     profile: &Profile,
     operator: &Operator,
-    wishes: &Wishes,
+    options: &ConnectOptions,
     avoided: &[NodeId],
 ) -> Result<Found, Error> {
-    let mut boards = candidates(profile, wishes)?;
+    let mut boards = candidates(profile, options)?;
     boards.retain(|it| !avoided.contains(&it.node));
     let is_local = |address: &Text<128>| ip_in(address).is_some_and(|ip| ip.is_loopback());
-    let looks = !wishes.no_mdns && !boards.iter().flat_map(|it| &it.addresses).all(is_local);
+    let uses_mdns = !options.no_mdns && !boards.iter().flat_map(|it| &it.addresses).all(is_local);
     let on_lan = sleep(LAN_AFTER).map(|()| discover()).flatten_stream().filter_map(|(node, at)| {
         let known = boards.iter().find(|it| it.node == node).cloned();
         let addresses = List::capped([Text::capped(&at)]);
@@ -95,15 +95,15 @@ pub(super) async fn search(
     });
     let mut on_lan = pin!(on_lan.take(DISCOVERED_MAX).chain(stream::pending()));
     let (begun, mut waiting) = (Instant::now(), VecDeque::from(boards.clone()));
-    let ask = |board| ask(board, profile, operator, wishes);
+    let ask = |board| ask(board, profile, operator, options);
     let mut running: FuturesUnordered<_> = waiting.pop_front().into_iter().map(ask).collect();
-    let longest = SEARCH_MAX + wishes.detour.as_ref().map_or(Duration::ZERO, |_| DETOUR_MAX);
+    let longest = SEARCH_MAX + options.detour.as_ref().map_or(Duration::ZERO, |_| DETOUR_MAX);
     let (mut next_wave, mut end) = (begun + HEAD_START, begun + longest);
-    let (mut cut_off, mut misses) = (None, Vec::<Miss>::new());
+    let (mut cut_off, mut failures) = (None, Vec::<Failure>::new());
     loop {
-        let has_answer = cut_off.is_some() || misses.iter().any(|it| it.is_refusal);
+        let has_answer = cut_off.is_some() || failures.iter().any(|it| it.is_refusal);
         let ends_at = match running.is_empty() && waiting.is_empty() {
-            true if looks && !has_answer => end.min(begun + LAN_UNTIL),
+            true if uses_mdns && !has_answer => end.min(begun + LAN_UNTIL),
             true => break,
             false => end,
         };
@@ -117,9 +117,9 @@ pub(super) async fn search(
                         end = end.min(now + BETTER_WAIT.max(2 * (now - begun)));
                         cut_off.get_or_insert(found);
                     }
-                    Err(miss) => {
-                        end = if miss.is_refusal { end.min(now + REFUSED_WAIT) } else { end };
-                        misses.push(miss);
+                    Err(failure) => {
+                        end = if failure.is_refusal { end.min(now + REFUSED_WAIT) } else { end };
+                        failures.push(failure);
                     }
                 }
             }
@@ -127,19 +127,19 @@ pub(super) async fn search(
                 running.extend(waiting.drain(..WAVE.min(waiting.len())).map(ask));
                 next_wave = Instant::now() + WAVE_PAUSE;
             }
-            Some(board) = on_lan.next(), if looks => running.push(ask(board)),
+            Some(board) = on_lan.next(), if uses_mdns => running.push(ask(board)),
             () = sleep_until(ends_at) => break,
         }
     }
     // A board that is cut off may not have heard of a revocation.
-    match misses.iter().find(|it| it.is_refusal) {
+    match failures.iter().find(|it| it.is_refusal) {
         Some(it) => Err(Error::Refused { board: clean(&it.board.name), why: it.why.clone() }),
-        None => cut_off.ok_or_else(|| unreachable(profile, &boards, &misses)),
+        None => cut_off.ok_or_else(|| unreachable(profile, &boards, &failures)),
     }
 }
 
-fn candidates(profile: &Profile, wishes: &Wishes) -> Result<Vec<Contact>, Error> {
-    let Some(via) = &wishes.via else { return Ok(profile.boards.to_vec()) };
+fn candidates(profile: &Profile, options: &ConnectOptions) -> Result<Vec<Contact>, Error> {
+    let Some(via) = &options.via else { return Ok(profile.boards.to_vec()) };
     let mut boards = profile.boards.to_vec();
     match boards.iter().any(|it| *it.name == **via) {
         true => boards.retain(|it| *it.name == **via),
@@ -149,10 +149,14 @@ fn candidates(profile: &Profile, wishes: &Wishes) -> Result<Vec<Contact>, Error>
 }
 
 /// Dials one board at its addresses, and through the federation.
-async fn reach(board: &Contact, profile: &Profile, wishes: &Wishes) -> Result<Dialled, ReachError> {
+async fn reach(
+    board: &Contact,
+    profile: &Profile,
+    options: &ConnectOptions,
+) -> Result<Dialled, ReachError> {
     let addresses: Vec<String> = board.addresses.iter().map(ToString::to_string).collect();
     let mut direct = pin!(dial(board.node, &addresses).map_err(ReachError::Dial));
-    let Some(detour) = &wishes.detour else { return direct.await };
+    let Some(detour) = &options.detour else { return direct.await };
     let mut around = pin!(async {
         sleep(DIRECT_HEAD_START).await;
         let stream =
@@ -180,10 +184,10 @@ async fn ask(
     board: Contact,
     profile: &Profile,
     operator: &Operator,
-    wishes: &Wishes,
-) -> Result<Found, Miss> {
-    let miss = |why: &str| Miss { board: board.clone(), is_refusal: false, why: clean(why) };
-    let dialled = reach(&board, profile, wishes).await.map_err(|why| miss(&why.to_string()))?;
+    options: &ConnectOptions,
+) -> Result<Found, Failure> {
+    let failure = |why: &str| Failure { board: board.clone(), is_refusal: false, why: clean(why) };
+    let dialled = reach(&board, profile, options).await.map_err(|why| failure(&why.to_string()))?;
     let mut line = dialled.line;
     let verdict = async {
         let challenge = challenge(&line.receive(MESSAGE_BYTES_MAX).await.ok()?, &dialled.key);
@@ -196,13 +200,13 @@ async fn ask(
         line.send(&codec::encode(&signed).ok()?).await.ok()?;
         codec::decode(&line.receive(MESSAGE_BYTES_MAX).await.ok()?).ok()
     };
-    match verdict.await.ok_or_else(|| miss("it closed the connection"))? {
+    match verdict.await.ok_or_else(|| failure("it closed the connection"))? {
         Verdict::Refused { code, message } => {
-            Err(Miss { is_refusal: &*code == "refused", ..miss(&message) })
+            Err(Failure { is_refusal: &*code == "refused", ..failure(&message) })
         }
         Verdict::Welcome(welcome) => {
             let is_member = welcome.credential.verify_node(&profile.root, &board.node);
-            is_member.map_err(|_| miss("it is not a board of this mesh"))?;
+            is_member.map_err(|_| failure("it is not a board of this mesh"))?;
             let addresses = match &*dialled.address {
                 "" => board.addresses.clone(),
                 address => List::capped([Text::capped(address)]),
@@ -212,10 +216,10 @@ async fn ask(
     }
 }
 
-fn unreachable(profile: &Profile, boards: &[Contact], misses: &[Miss]) -> Error {
+fn unreachable(profile: &Profile, boards: &[Contact], failures: &[Failure]) -> Error {
     let line = |board: &Contact| {
-        let miss = misses.iter().rfind(|it| it.board.node == board.node);
-        format!("\n  {}: {}", clean(&board.name), miss.map_or("no answer", |it| &it.why))
+        let failure = failures.iter().rfind(|it| it.board.node == board.node);
+        format!("\n  {}: {}", clean(&board.name), failure.map_or("no answer", |it| &it.why))
     };
     let tried = boards.iter().take(LISTED_MAX).map(line).collect();
     Error::Unreachable { mesh: clean(&profile.mesh_name), tried }

@@ -10,7 +10,7 @@
 
 #![warn(clippy::disallowed_methods)]
 
-mod earlier;
+mod legacy;
 pub(crate) mod walk;
 
 use std::ffi::{OsStr, OsString};
@@ -358,7 +358,8 @@ pub(crate) fn entries(home: &Path) -> Vec<Entry> {
 
 /// Whether `path` is the real state folder of a service, contains it, or lies in it. `lost+found` is not part of a state.
 fn touches_state(home: &Path, path: &Path) -> bool {
-    let real = |path: &Path| Way::of(path).map_or_else(|_| path.to_owned(), |way| way.real);
+    let real =
+        |path: &Path| Way::of(path).map_or_else(|_| path.to_owned(), |resolved| resolved.real);
     let (services, path) = (home.join(SERVICES), real(path));
     let names = Folder::open(&services).and_then(|all| all.list());
     names.into_iter().flatten().flatten().any(|name| {

@@ -32,7 +32,7 @@ use hedgerow_shim::handle::START_WAIT;
 use hedgerow_shim::wire::{Refusal, Reply};
 
 use self::priority::Raised;
-use super::emptied::Weight;
+use super::emptied::StateSize;
 use super::folder::{FolderError, Mark, in_use, links};
 use super::snapshots::{NoSnapshot, leads_here};
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
@@ -56,7 +56,7 @@ pub(crate) trait Freezer {
 /// A frozen service.
 pub(crate) trait Frozen {
     /// Whether the service was frozen all the time.
-    fn still(&self) -> bool;
+    fn stayed_frozen(&self) -> bool;
     /// Whether the service is to stay frozen after its last capture.
     fn stays(&self) -> bool;
     /// Lets the service continue.
@@ -158,7 +158,7 @@ pub(crate) struct Tracked {
     /// The state that was stored last.
     state: Option<SealedManifest>,
     /// With the write log: `folder` knows all changes before this position.
-    looked: Option<Position>,
+    scanned: Option<Position>,
 }
 
 /// Captures the state of the service in the folder `service` as `id`, and returns once it is durable. `unless`:
@@ -196,11 +196,11 @@ fn by_reading(
 ) -> Result<Capture, CaptureFailure> {
     let (store, kept) = worker.parts()?;
     let tracked = match kept.take().filter(|tracked| tracked.folder.is_at(root)) {
-        Some(tracked) => kept.insert(Tracked { looked: None, ..tracked }),
+        Some(tracked) => kept.insert(Tracked { scanned: None, ..tracked }),
         None => kept.insert(Tracked {
             folder: TrackedFolder::without_links(root, page_bytes(), true)?,
             state: None,
-            looked: None,
+            scanned: None,
         }),
     };
     let folder = &mut tracked.folder;
@@ -211,26 +211,26 @@ fn by_reading(
     }
     let mut draft = store.begin(STATES)?;
     let began = Instant::now();
-    let ready = look(folder, &mut draft, freezer, false);
+    let ready = scan(folder, &mut draft, freezer, false);
     let raised = Raised::begin();
     // After this point, every error leaves chunks behind that were never stored.
     let frozen = ready.and_then(|()| freezer.freeze().map_err(CaptureFailure::NotFrozen));
     let frozen = frozen.inspect_err(|_| folder.doubt())?;
     let since = Instant::now();
-    let read = look(folder, &mut draft, freezer, true);
+    let read = scan(folder, &mut draft, freezer, true);
     if may_rest && read.is_ok() {
         folder.rest(wall_ns(), || freezer.shared_mappings());
     }
-    let still = frozen.as_ref().is_none_or(|frozen| frozen.still());
+    let stayed_frozen = frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen());
     let go_on = || frozen.iter().for_each(|frozen| frozen.thaw());
-    if !last || read.is_err() || !still {
+    if !last || read.is_err() || !stayed_frozen {
         go_on();
     }
     drop(raised);
-    let stood = if frozen.is_some() { since.elapsed() } else { Duration::ZERO };
-    let stood_ms = u32::try_from(stood.as_millis()).unwrap_or(u32::MAX);
+    let paused_for = if frozen.is_some() { since.elapsed() } else { Duration::ZERO };
+    let stood_ms = u32::try_from(paused_for.as_millis()).unwrap_or(u32::MAX);
     let stored = read.and_then(|()| {
-        settled(folder.report(), still)?;
+        settled(folder.report(), stayed_frozen)?;
         if let Some(state) = known.filter(|_| !folder.has_changed()) {
             return Ok((state.clone(), true));
         }
@@ -245,13 +245,13 @@ fn by_reading(
                 go_on();
             }
             let bytes = state_bytes(&state);
-            let weight = Weight::of(&state);
-            let (read_bytes, stood_us) = (folder.report().read_bytes, stood.as_micros());
+            let size = StateSize::of(&state);
+            let (read_bytes, stood_us) = (folder.report().read_bytes, paused_for.as_micros());
             let (epoch, seq, all_us) = (id.epoch.0, id.seq, began.elapsed().as_micros());
             tracing::debug!(epoch, seq, bytes, read_bytes, stood_us, all_us, unchanged, "captured");
             tracked.state = Some(state);
             if !unchanged {
-                worker.weigh(id, weight);
+                worker.check_for_loss(id, size);
             }
             Ok(Capture { bytes, stood_ms, unchanged })
         }
@@ -288,12 +288,12 @@ fn by_snapshot(
     worker.snapshots = Some(snapshots);
     // The agent may have found the service running.
     worker.has_begun = true;
-    let (capture, weight) = captured?;
+    let (capture, size) = captured?;
     let Capture { bytes, stood_ms, unchanged } = capture;
     let (epoch, seq, all_us) = (id.epoch.0, id.seq, began.elapsed().as_micros());
     tracing::debug!(epoch, seq, bytes, stood_ms, all_us, unchanged, "captured by a snapshot");
-    if let Some(weight) = weight {
-        worker.weigh(id, weight);
+    if let Some(size) = size {
+        worker.check_for_loss(id, size);
     }
     Ok(capture)
 }
@@ -302,20 +302,20 @@ pub(super) fn page_bytes() -> u32 {
     u32::try_from(rustix::param::page_size()).unwrap_or(4096)
 }
 
-fn look(
+fn scan(
     folder: &mut TrackedFolder,
     draft: &mut Draft<'_>,
     freezer: &dyn Freezer,
-    still: bool,
+    is_frozen: bool,
 ) -> Result<(), CaptureFailure> {
     let (now_ns, open) = (wall_ns(), freezer.open_files());
-    Ok(folder.look(Look { now_ns, open: &open, still, full: false }, draft)?)
+    Ok(folder.look(Look { now_ns, open: &open, still: is_frozen, full: false }, draft)?)
 }
 
 /// Refuses a state that may mix two moments.
-fn settled(report: &CaptureReport, still: bool) -> Result<(), CaptureFailure> {
+fn settled(report: &CaptureReport, stayed_frozen: bool) -> Result<(), CaptureFailure> {
     match report.unsettled.first() {
-        _ if !still => {
+        _ if !stayed_frozen => {
             let what = "it was resumed while its files were read".to_owned();
             Err(CaptureFailure::Moved(what))
         }

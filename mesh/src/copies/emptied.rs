@@ -20,11 +20,11 @@ const NOTE: &str = "full-state";
 const FILES_MIN: u64 = 20;
 const BYTES_MIN: u64 = 16 << 20;
 /// A loss of files that hold fewer bytes in total is ignored.
-const BYTES_OF_NOTE: u64 = 4096;
+const LOSS_BYTES_MIN: u64 = 4096;
 
 /// The size of a state, in files and bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Weight {
+pub(crate) struct StateSize {
     files: u64,
     bytes: u64,
 }
@@ -33,11 +33,11 @@ pub(crate) struct Weight {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct FullState {
     id: CheckpointId,
-    had: Weight,
-    left: Weight,
+    had: StateSize,
+    left: StateSize,
 }
 
-impl Weight {
+impl StateSize {
     pub(super) fn of(state: &SealedManifest) -> Self {
         let add = |Self { files, bytes }, size| Self { files: files + 1, bytes: bytes + size };
         state.files().map(|(_, body)| body.size).fold(Self { files: 0, bytes: 0 }, add)
@@ -56,22 +56,22 @@ impl Weight {
     fn lost_most(self, now: Self) -> bool {
         let files = self.files >= FILES_MIN && now.files * 10 < self.files;
         let bytes = self.bytes >= BYTES_MIN && now.bytes * 10 < self.bytes;
-        files || bytes || (now.files == 0 && self.bytes >= BYTES_OF_NOTE)
+        files || bytes || (now.files == 0 && self.bytes >= LOSS_BYTES_MIN)
     }
 }
 
 impl StoreWorker {
     /// A new state is complete. If most of the state before it is gone, that one is kept.
-    pub(super) fn weigh(&mut self, id: CheckpointId, now: Weight) {
+    pub(super) fn check_for_loss(&mut self, id: CheckpointId, now: StateSize) {
         if let Err(error) = self.compare(id, now) {
             tracing::warn!(%error, "cannot tell whether a service has lost most of its files");
         }
     }
 
-    fn compare(&mut self, id: CheckpointId, now: Weight) -> Result<(), StoreWorkerError> {
-        let before = match self.weight.replace((id, now)) {
+    fn compare(&mut self, id: CheckpointId, now: StateSize) -> Result<(), StoreWorkerError> {
+        let before = match self.size.replace((id, now)) {
             Some(before) => Some(before),
-            None => self.weight_before(id)?,
+            None => self.size_before(id)?,
         };
         let path = self.folder().join(NOTE);
         let failed = |source| StoreWorkerError::Io { path: path.clone(), source };
@@ -90,19 +90,19 @@ impl StoreWorker {
         }
         let text = serde_json::to_vec(&FullState { id: full, had, left: now });
         write_durably(&path, &text.map_err(|error| failed(error.into()))?).map_err(failed)?;
-        self.tell_full(full);
+        self.report_full_state(full);
         Ok(())
     }
 
     /// The newest state in the store that is older than `id`, after a restart.
-    fn weight_before(
+    fn size_before(
         &mut self,
         id: CheckpointId,
-    ) -> Result<Option<(CheckpointId, Weight)>, StoreWorkerError> {
+    ) -> Result<Option<(CheckpointId, StateSize)>, StoreWorkerError> {
         let before = self.complete()?.into_iter().rfind(|other| *other < id);
         let Some(before) = before else { return Ok(None) };
         let state = self.store()?.manifest(STATES, ckpt(before));
-        Ok(state.ok().map(|state| (before, Weight::of(&state))))
+        Ok(state.ok().map(|state| (before, StateSize::of(&state))))
     }
 
     /// The state that is kept until an operator lets it go.
@@ -116,10 +116,10 @@ fn read(store: &Path) -> Option<FullState> {
 }
 
 /// The message for the operator about the service whose states are in `store`. `runs_here`: this board can restore it.
-pub(crate) fn told(store: &Path, service: &str, runs_here: bool) -> Option<String> {
+pub(crate) fn describe(store: &Path, service: &str, runs_here: bool) -> Option<String> {
     let FullState { id, had, left } = read(store)?;
     let amount =
-        |Weight { files, bytes }| format!("{files} files with {} KiB", bytes.div_ceil(1024));
+        |StateSize { files, bytes }| format!("{files} files with {} KiB", bytes.div_ceil(1024));
     let state = format!("{}.{}", id.epoch.0, id.seq);
     let back = match runs_here {
         true => format!("`hedgerow restore {service} --at {state}` brings them back"),

@@ -26,10 +26,10 @@ use hedgerow_sys::clock;
 use tokio::sync::{Notify, Semaphore};
 
 use super::capture::state_bytes;
-use super::emptied::Weight;
+use super::emptied::StateSize;
 use super::messages::{
-    HELD_MAX, HeldState, Incoming, Outgoing, RefusalCode, Request, Response, SILENCE_MAX, VERSION,
-    VERSION_OF_SEGMENTS, Want, WireError, halves,
+    HELD_MAX, HeldState, Incoming, Outgoing, RefusalCode, Request, Response, SILENCE_TIMEOUT,
+    VERSION, VERSION_OF_SEGMENTS, Want, WireError, halves,
 };
 use super::serve::IDLE_MAX;
 use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, StoreWorkers, named};
@@ -39,13 +39,13 @@ const STREAMS_MAX: usize = 2;
 /// Maximum attempts to get an answer. A stream may have been closed, or the peer may still hold an old one.
 const ATTEMPTS: u32 = 4;
 /// The pause before the second attempt on a new stream; it doubles.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long the first answer on a used stream may take: the peer may have died unnoticed.
 const REUSED_WAIT: Duration = Duration::from_millis(1500);
 /// How often a peer may say that it is still packing.
 const WAITS_MAX: u32 = 1200;
 /// The sender gets flow-control credit each time this many bytes are consumed.
-const CREDIT_EVERY: u64 = 16 << 10;
+const CREDIT_STEP_BYTES: u64 = 16 << 10;
 /// Bytes read from a stream at once.
 const READ_BYTES: usize = 16 << 10;
 
@@ -112,7 +112,7 @@ struct PeerStreams {
     turns: Semaphore,
     idle: Mutex<Vec<Channel>>,
     /// Notified when the peer has connected again.
-    anew: Notify,
+    reconnected: Notify,
 }
 
 impl std::fmt::Debug for PeerStreams {
@@ -146,7 +146,7 @@ impl Fetcher {
             tokio::select! {
                 fetched = self.transfer(swarm, &streams, &job) => return fetched,
                 // The stream may lead to an earlier process of the peer.
-                () = streams.anew.notified() => {}
+                () = streams.reconnected.notified() => {}
             }
         }
     }
@@ -190,12 +190,12 @@ impl Fetcher {
     }
 
     /// The peer has connected again. Older streams may lead to an earlier process of it, and their answers would be waited
-    /// for ([`REUSED_WAIT`], [`SILENCE_MAX`]). Transfers that are in progress ask again, but only for the missing rest.
-    pub(super) fn begin_anew(&self, peer: &NodeId) {
+    /// for ([`REUSED_WAIT`], [`SILENCE_TIMEOUT`]). Transfers that are in progress ask again, but only for the missing rest.
+    pub(super) fn on_reconnect(&self, peer: &NodeId) {
         let by_peer = self.by_peer.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(streams) = by_peer.get(peer) {
             streams.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
-            streams.anew.notify_waiters();
+            streams.reconnected.notify_waiters();
         }
     }
 
@@ -203,7 +203,7 @@ impl Fetcher {
         let mut by_peer = self.by_peer.lock().unwrap_or_else(PoisonError::into_inner);
         let new = || {
             let turns = Semaphore::new(STREAMS_MAX);
-            Arc::new(PeerStreams { turns, idle: Mutex::default(), anew: Notify::new() })
+            Arc::new(PeerStreams { turns, idle: Mutex::default(), reconnected: Notify::new() })
         };
         let streams = by_peer.entry(peer).or_insert_with(new).clone();
         by_peer.retain(|_, streams| {
@@ -238,7 +238,7 @@ async fn ask(
             Some(channel) => channel,
             None => Channel::new(halves(swarm.open_bulk(peer).await?)),
         };
-        let first_wait = if reused { REUSED_WAIT } else { SILENCE_MAX };
+        let first_wait = if reused { REUSED_WAIT } else { SILENCE_TIMEOUT };
         match channel.ask(want, first_wait).await {
             Ok(start) => return Ok((channel, start)),
             Err(WireError::Io(_) | WireError::Silent) if reused => {
@@ -246,7 +246,7 @@ async fn ask(
                 streams.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
             }
             Err(WireError::Io(_)) if attempt < ATTEMPTS => {
-                tokio::time::sleep(AGAIN * (1 << attempt)).await;
+                tokio::time::sleep(RETRY_DELAY * (1 << attempt)).await;
                 attempt += 1;
             }
             Err(error) => return Err(error.into()),
@@ -259,18 +259,18 @@ async fn store_state(
     queue: &Queue,
     finish: impl FnOnce(&mut StoreWorker) -> Result<Durable, FetchError> + Send + 'static,
 ) -> Result<u64, FetchError> {
-    let quit = Quit::default();
+    let quit = CancelOnDrop::default();
     let gone = quit.0.clone();
     let stored = queue.run(move |worker| {
         if gone.load(Ordering::Acquire) {
             return Err(BulkError::Closed.into());
         }
         let finished = finish(worker);
-        worker.watch_room();
+        worker.check_free_space();
         let ckpt = finished?.ckpt();
         worker.without_ancestor = false;
         let manifest = worker.store()?.manifest(STATES, ckpt).map_err(StoreWorkerError::from)?;
-        worker.weigh(named(ckpt), Weight::of(&manifest));
+        worker.check_for_loss(named(ckpt), StateSize::of(&manifest));
         Ok(state_bytes(&manifest))
     });
     stored.await?
@@ -278,9 +278,9 @@ async fn store_state(
 
 /// Cancels a waiting job when it is dropped.
 #[derive(Default)]
-struct Quit(Arc<AtomicBool>);
+struct CancelOnDrop(Arc<AtomicBool>);
 
-impl Drop for Quit {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Release);
     }
@@ -323,7 +323,7 @@ impl Channel {
     /// The next message that is not `Wait`.
     async fn answer(&mut self, first_wait: Duration) -> Result<Response, WireError> {
         for word in 0..WAITS_MAX {
-            let wait = if word == 0 { first_wait } else { SILENCE_MAX };
+            let wait = if word == 0 { first_wait } else { SILENCE_TIMEOUT };
             match self.incoming.receive(wait).await? {
                 Some(Response::Wait) => {}
                 Some(answer) => return Ok(answer),
@@ -338,11 +338,11 @@ impl Channel {
         let mut taken = Vec::new();
         let mut piece = vec![0; READ_BYTES];
         while taken.len() < bytes {
-            let room = piece.len().min(bytes - taken.len());
-            let count = self.incoming.some(&mut piece[..room]).await?;
+            let limit = piece.len().min(bytes - taken.len());
+            let count = self.incoming.some(&mut piece[..limit]).await?;
             taken.extend_from_slice(&piece[..count]);
             self.consumed += count as u64;
-            if self.consumed - self.credited >= CREDIT_EVERY {
+            if self.consumed - self.credited >= CREDIT_STEP_BYTES {
                 self.credit().await?;
             }
         }

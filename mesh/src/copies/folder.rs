@@ -13,13 +13,13 @@
 
 #![warn(clippy::disallowed_methods)]
 
+mod diagnosis;
 #[cfg(feature = "containers")]
-pub(crate) mod again;
+pub(crate) mod fallback;
 mod identity;
-pub(crate) mod left;
 pub(crate) mod links;
 mod notes;
-mod seen;
+pub(crate) mod preserve;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -32,9 +32,9 @@ use hedgerow_replication::restore::{RestoreError, RestoreOptions, restore, settl
 use hedgerow_sys::beneath::{Folder, Way};
 use hedgerow_sys::clock;
 
+pub(crate) use self::diagnosis::{can_hold, fault};
 pub(crate) use self::identity::forget_disk;
 use self::identity::{Fit, StateFolder, is_empty};
-pub(crate) use self::seen::{can_hold, fault};
 use super::aside::Why;
 use super::log;
 use super::snapshots::{NoSnapshot, is_own_link, plain_place};
@@ -130,7 +130,7 @@ pub(crate) fn begin(
     worker.unlink_if_dangling(&link)?;
     settle(&link).map_err(|source| FolderError::Io { path: link.clone(), source })?;
     if let Some(moved) = mark.as_ref().filter(|mark| mark.state != state) {
-        left::change_folder(worker, service, &moved.state)?;
+        preserve::change_folder(worker, service, &moved.state)?;
         if begun.is_some() {
             make_empty(worker, service, state)?;
             return finish(service, state, epoch);
@@ -167,7 +167,7 @@ pub(crate) fn begin(
         }
         (Begin::GoOn { .. }, _, _) | (Begin::From(_), true, false) => return Ok(Begun::Lost),
         (Begin::From(id), false, _) => {
-            left::before_replacing(worker, (service, state), (mark.as_ref(), epoch), id)?;
+            preserve::before_replacing(worker, (service, state), (mark.as_ref(), epoch), id)?;
             let found = StateFolder::find(service, state)?;
             let folder = found.path();
             let above = folder.parent().unwrap_or(service);
@@ -180,18 +180,18 @@ pub(crate) fn begin(
                 worker.since = Some(epoch);
             }
         }
-        (Begin::Empty { anew }, begun, _) => {
-            if anew && !begun && mark.is_some() && !is_empty(folder) {
+        (Begin::Empty { anew: is_fresh }, begun, _) => {
+            if is_fresh && !begun && mark.is_some() && !is_empty(folder) {
                 // This board has missed that a service of this name was removed.
                 let why = Why::new("removed", "the files of a removed service");
-                left::set_aside(worker, service, state, why)?;
+                preserve::set_aside(worker, service, state, why)?;
             }
             make_empty(worker, service, state)?;
             worker.since = Some(epoch);
         }
     }
     if worker.since.take_if(|since| *since == epoch).is_some() {
-        left::note_since(StateFolder::find(service, state)?.path(), epoch);
+        preserve::note_since(StateFolder::find(service, state)?.path(), epoch);
     }
     finish(service, state, epoch)
 }
@@ -221,11 +221,11 @@ fn reach(
     begin: Begin,
     has_begun: bool,
 ) -> Result<Option<String>, FolderError> {
-    match links::way(service, state) {
+    match links::resolve(service, state) {
         Err(FolderError::Link(why)) if has_begun || !matches!(begin, Begin::From(_)) => {
             return Ok(Some(why.to_string()));
         }
-        way => drop(way?),
+        resolved => drop(resolved?),
     }
     let Err(error) = worker.snapshots() else { return Ok(None) };
     let link = service.join(state);
@@ -323,7 +323,7 @@ fn restore_in_place(
         }
     };
     if placed.as_ref().is_err_and(FolderError::is_loss) {
-        worker.condemn(id)?;
+        worker.discard_damaged(id)?;
     }
     placed
 }

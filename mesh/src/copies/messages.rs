@@ -54,7 +54,7 @@ const MESSAGE_BYTES_MAX: usize = MISSING_BYTES_MAX + 256;
 /// One bit for each segment.
 pub(super) const MISSING_BYTES_MAX: usize = SEGMENTS_MAX / 8;
 /// A peer that is silent for this long during a transfer is gone.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
+pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A message from the board that wants a state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -147,7 +147,7 @@ pub(crate) enum WireError {
     #[error("the stream broke: {0}")]
     Io(#[from] io::Error),
     /// Nothing was received, or nothing could be sent, for too long.
-    #[error("the peer was silent for {SILENCE_MAX:?}")]
+    #[error("the peer was silent for {SILENCE_TIMEOUT:?}")]
     Silent,
     /// The received bytes break a rule.
     #[error("the peer broke a rule of the bulk protocol: {0}")]
@@ -182,10 +182,10 @@ impl Incoming {
     /// Receives the next message; `None` if the stream ends before it begins.
     pub(crate) async fn receive<T: DeserializeOwned>(
         &mut self,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Option<T>, WireError> {
         let mut length = [0; 4];
-        match timeout(patience, self.stream.read(&mut length)).await {
+        match timeout(time_limit, self.stream.read(&mut length)).await {
             Err(_elapsed) => return Err(WireError::Silent),
             Ok(Ok(0)) => return Ok(None),
             Ok(Ok(count)) => self.fill(&mut length[count..]).await?,
@@ -201,7 +201,7 @@ impl Incoming {
 
     /// Receives some raw bytes, at most as many as fit.
     pub(crate) async fn some(&mut self, into: &mut [u8]) -> Result<usize, WireError> {
-        match timeout(SILENCE_MAX, self.stream.read(into)).await {
+        match timeout(SILENCE_TIMEOUT, self.stream.read(into)).await {
             Err(_elapsed) => Err(WireError::Silent),
             Ok(Ok(0)) => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
             Ok(Ok(count)) => {
@@ -213,7 +213,7 @@ impl Incoming {
     }
 
     async fn fill(&mut self, into: &mut [u8]) -> Result<(), WireError> {
-        match timeout(SILENCE_MAX, self.stream.read_exact(into)).await {
+        match timeout(SILENCE_TIMEOUT, self.stream.read_exact(into)).await {
             Err(_elapsed) => Err(WireError::Silent),
             Ok(read) => Ok(read?),
         }
@@ -237,7 +237,7 @@ impl Outgoing {
             self.stream.write_all(bytes).await?;
             self.stream.flush().await
         };
-        match timeout(SILENCE_MAX, write).await {
+        match timeout(SILENCE_TIMEOUT, write).await {
             Err(_elapsed) => Err(WireError::Silent),
             Ok(written) => Ok(written?),
         }
@@ -246,6 +246,6 @@ impl Outgoing {
     /// Closes this half.
     pub(crate) async fn close(&mut self) {
         // A peer that does not read the end in time sees a reset.
-        let _closed_or_gone = timeout(SILENCE_MAX, self.stream.close()).await;
+        let _closed_or_gone = timeout(SILENCE_TIMEOUT, self.stream.close()).await;
     }
 }

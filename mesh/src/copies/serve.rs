@@ -28,7 +28,7 @@ use tokio::time::timeout;
 
 use super::efforts::Efforts;
 use super::messages::{
-    Incoming, Outgoing, Request, Response, SILENCE_MAX, VERSION, VERSION_OF_SEGMENTS, Want,
+    Incoming, Outgoing, Request, Response, SILENCE_TIMEOUT, VERSION, VERSION_OF_SEGMENTS, Want,
     WireError, halves,
 };
 use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, StoreWorkers, ckpt};
@@ -38,7 +38,7 @@ pub(super) const SERVED_MAX: usize = 8;
 /// How long a stream may wait for the next request.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The interval of keep-alive messages while a transfer is packed.
-const WAIT_EVERY: Duration = Duration::from_millis(500);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// Bytes written at once. A heartbeat may always have to wait for this many.
 const PIECE_BYTES: usize = 16 << 10;
 
@@ -199,7 +199,7 @@ impl Sending<'_> {
         let packed = self.queue.run(move |worker| {
             let packed = work(worker);
             if packed.as_ref().is_err_and(PackError::is_loss) {
-                worker.condemn(id)?;
+                worker.discard_damaged(id)?;
             }
             packed
         });
@@ -228,7 +228,7 @@ pub(crate) async fn credited(
     Range { start: mut consumed, end }: Range<u64>,
 ) -> Result<(), WireError> {
     while consumed < end {
-        consumed = match incoming.receive(SILENCE_MAX).await? {
+        consumed = match incoming.receive(SILENCE_TIMEOUT).await? {
             // A message without progress is an error: otherwise it could keep this task busy for ever.
             Some(Request::Consumed(total)) if total > consumed => total,
             Some(_) => return Err(WireError::Garbled("not a credit".to_owned())),
@@ -270,7 +270,7 @@ async fn while_waiting<T>(
 ) -> Result<T, WireError> {
     tokio::pin!(work);
     loop {
-        match timeout(WAIT_EVERY, &mut work).await {
+        match timeout(KEEPALIVE_INTERVAL, &mut work).await {
             Ok(done) => return Ok(done),
             Err(_elapsed) => outgoing.send(&Response::Wait).await?,
         }

@@ -18,7 +18,7 @@
 
 #![warn(clippy::disallowed_methods)]
 
-mod follower;
+mod resizer;
 mod worker;
 
 use std::collections::BTreeSet;
@@ -36,7 +36,7 @@ use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_replication::{CkptId, SealedManifest, Store, place};
 use hedgerow_sys::beneath::{Folder, Status};
 
-use self::follower::Follower;
+use self::resizer::Resizer;
 pub(crate) use self::worker::is_own_folder;
 pub(super) use self::worker::{LongFill, UntilStopped, is_large};
 use super::folder::{Mark, forget_disk};
@@ -55,7 +55,7 @@ const OLD: &str = ".hedgerow-old-";
 const OPEN: u32 = 0o755;
 
 /// The free space in an image beyond what its state needs, bytes.
-const ROOM_BYTES: u64 = 64 << 20;
+const RESERVE_BYTES: u64 = 64 << 20;
 
 /// The snapshots of one service.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ pub(super) struct StateSnapshots {
     /// What [`subvolume::changed_in`] said just before that.
     pub(super) changed_in: Option<u64>,
     /// Keeps the image as large as its disk allows, from the moment that a service can write to it.
-    follower: Option<Follower>,
+    resizer: Option<Resizer>,
 }
 
 /// Why a state is not held as a snapshot.
@@ -133,7 +133,7 @@ impl StateSnapshots {
         let Ok(own) = Folder::open(service) else { return Ok(None) };
         for name in own.list().into_iter().flatten().flatten() {
             if name.as_bytes().starts_with(OLD.as_bytes()) {
-                remove_soon(service.join(name));
+                remove_in_background(service.join(name));
             }
         }
         let image = match own.has(IMAGE) {
@@ -156,7 +156,7 @@ impl StateSnapshots {
         }
         #[expect(
             clippy::disallowed_methods,
-            reason = "no service can change the way to its folder"
+            reason = "no service can change the path to its folder"
         )]
         std::fs::create_dir_all(service).map_err(failed(service))?;
         let folder = service.join(FOLDER);
@@ -176,10 +176,10 @@ impl StateSnapshots {
         let all = Snapshots::open_own(&folder)?;
         Folder::open(service).and_then(|it| it.set_mode(FOLDER, OPEN)).map_err(failed(&folder))?;
         let service = service.to_owned();
-        let mut this = Self { service, image, all, newest: None, changed_in: None, follower: None };
+        let mut this = Self { service, image, all, newest: None, changed_in: None, resizer: None };
         // The service may have outlived the last agent.
         if open_image(&this.service).is_some_and(|folder| folder.has("live")) {
-            this.give_room();
+            this.grow_image();
         }
         Ok(this)
     }
@@ -209,7 +209,7 @@ impl StateSnapshots {
         }
         if let Some(image) = &self.image {
             let Room { total, free } = image.room()?;
-            let needed = new_bytes(self.newest.as_ref(), &to) + ROOM_BYTES;
+            let needed = new_bytes(self.newest.as_ref(), &to) + RESERVE_BYTES;
             image.grow(total + needed.saturating_sub(free))?;
         }
         self.all.put(self.newest.as_ref(), &to, chunks, RestoreOptions::default())?;
@@ -236,9 +236,9 @@ impl StateSnapshots {
     }
 
     /// Lets the service use the free space of the disk.
-    fn give_room(&mut self) {
-        if self.follower.is_none() {
-            self.follower = self.image.clone().and_then(Follower::start);
+    fn grow_image(&mut self) {
+        if self.resizer.is_none() {
+            self.resizer = self.image.clone().and_then(Resizer::start);
         }
     }
 
@@ -248,7 +248,7 @@ impl StateSnapshots {
         forget_disk(&self.service).map_err(failed(&self.service))?;
         self.all.begin_from(id)?;
         self.changed_in = None;
-        self.give_room();
+        self.grow_image();
         self.point(link).map_err(failed(link))
     }
 
@@ -257,7 +257,7 @@ impl StateSnapshots {
         // Data of an earlier service, whose link an operator has removed.
         subvolume::delete(&self.all.live())?;
         self.all.begin_empty()?;
-        self.give_room();
+        self.grow_image();
         self.point(link).map_err(failed(link))
     }
 
@@ -287,7 +287,7 @@ impl StateSnapshots {
         if !subvolume::list(&folder)?.is_empty() {
             return Ok(false);
         }
-        self.follower = None;
+        self.resizer = None;
         match self.image {
             Some(_) => Image::remove(&file, &folder)?,
             None => remove(&folder).map_err(failed(&folder))?,
@@ -297,7 +297,7 @@ impl StateSnapshots {
 }
 
 /// How this board holds the state of the service in the folder `service`, for its operator. None if it holds none.
-pub(crate) fn told(service: &Path) -> Option<String> {
+pub(crate) fn describe(service: &Path) -> Option<String> {
     if super::folder::links::is_served(service) {
         return Some("this board logs each write to its state".to_owned());
     }
@@ -358,12 +358,12 @@ fn discard(path: &Path) -> io::Result<()> {
     let old = path.with_file_name(format!("{OLD}{now}"));
     match at(path, |above, name| above.rename(name, above, old.file_name().unwrap_or_default())) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        renamed => renamed.map(|()| remove_soon(old)),
+        renamed => renamed.map(|()| remove_in_background(old)),
     }
 }
 
 /// If the board dies meanwhile, `find` removes the rest.
-fn remove_soon(path: PathBuf) {
+fn remove_in_background(path: PathBuf) {
     std::thread::spawn(move || remove(&path));
 }
 

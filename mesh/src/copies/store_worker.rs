@@ -31,10 +31,10 @@ use rustix::fs::{FlockOperation, flock, statvfs};
 use tokio::sync::{mpsc, oneshot};
 
 use super::capture::Tracked;
-use super::emptied::Weight;
-use super::lent::Pins;
+use super::emptied::StateSize;
 use super::log::LogFolder;
 use super::mirror::Mirror;
+use super::pinned::Pins;
 use super::snapshots::{LongFill, StateSnapshots};
 use crate::board::home::{COPIES, SERVICES};
 use crate::hosted;
@@ -44,13 +44,13 @@ pub(crate) const STATES: &str = "states";
 /// Jobs that wait for one store.
 const JOBS_MAX: usize = 64;
 /// How long the threads of a node that was just dropped may take to end.
-const LOCK_WAIT: Duration = Duration::from_secs(10);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// A disk with less free space is nearly full, bytes. `status` warns at the same limit …
 const FREE_BYTES_MIN: u64 = 100 << 20;
 /// … but on a small disk, only this part of it must be free.
 const FREE_PART_MIN: u64 = 10;
 /// The interval between two reports to the node that the disk is nearly full.
-const ROOM_AGAIN: Duration = Duration::from_secs(5);
+const FULL_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 type Job = Box<dyn FnOnce(&mut StoreWorker) + Send>;
 
@@ -83,11 +83,11 @@ pub(crate) struct StoreWorkers {
     queues: Arc<Mutex<BTreeMap<Instance, Queue>>>,
     /// Only one process, and one node in it, uses these stores at a time.
     lock: Arc<File>,
-    tells: Tells,
+    inputs: InputSender,
 }
 
 /// The channel for reports to the node, such as unreadable states. It is set after the start.
-type Tells = Arc<OnceLock<mpsc::WeakSender<Input>>>;
+type InputSender = Arc<OnceLock<mpsc::WeakSender<Input>>>;
 
 /// The queue of jobs for one store.
 #[derive(Clone, Debug)]
@@ -128,20 +128,20 @@ pub(crate) struct StoreWorker {
     /// Finds moved content for the deltas that this board sends.
     pub(super) index: Index,
     /// The newest state, and how much it holds.
-    pub(super) weight: Option<(CheckpointId, Weight)>,
+    pub(super) size: Option<(CheckpointId, StateSize)>,
     /// A transfer did not fit its ancestor, so whole states are fetched until one is stored.
     pub(super) without_ancestor: bool,
     /// The states that stay although the node does not need them.
     pub(super) pins: Pins,
     /// When the nearly full disk was last reported to the node.
-    told_full: Option<Instant>,
-    tells: Tells,
+    reported_full_at: Option<Instant>,
+    inputs: InputSender,
 }
 
 impl StoreWorkers {
     /// Reports unreadable states to the node from now on.
-    pub(super) fn tell(&self, inputs: &mpsc::Sender<Input>) {
-        let _ = self.tells.set(inputs.downgrade());
+    pub(super) fn report_to(&self, inputs: &mpsc::Sender<Input>) {
+        let _ = self.inputs.set(inputs.downgrade());
     }
 
     /// Opens every store below `home`, and lists its complete states. Blocks.
@@ -153,11 +153,11 @@ impl StoreWorkers {
         };
         own_folder(&root).map_err(failed(&root))?;
         let path = root.join(".lock");
-        let lock = File::create(&path).and_then(lock_soon).map_err(failed(&path))?;
-        let (queues, tells) = (Arc::default(), Tells::default());
+        let lock = File::create(&path).and_then(lock_with_timeout).map_err(failed(&path))?;
+        let (queues, inputs) = (Arc::default(), InputSender::default());
         let services = home.join(SERVICES);
         let store_workers =
-            Self { root: root.clone(), services, queues, lock: Arc::new(lock), tells };
+            Self { root: root.clone(), services, queues, lock: Arc::new(lock), inputs };
         let mut held = Held::new();
         for entry in fs::read_dir(&root).map_err(failed(&root))? {
             let name = entry.map_err(failed(&root))?.file_name();
@@ -237,11 +237,11 @@ impl StoreWorkers {
             fill_next: None,
             previous: None,
             index: Index::default(),
-            weight: None,
+            size: None,
             without_ancestor: false,
             pins: Pins::default(),
-            told_full: None,
-            tells: self.tells.clone(),
+            reported_full_at: None,
+            inputs: self.inputs.clone(),
         }
     }
 
@@ -366,16 +366,17 @@ impl StoreWorker {
 
     /// Tells the node if the disk is nearly full, so that it removes what it needs least. Not more often than the
     /// node's answer may take.
-    pub(super) fn watch_room(&mut self) {
-        let told = self.told_full.is_some_and(|at| at.elapsed() < ROOM_AGAIN);
+    pub(super) fn check_free_space(&mut self) {
+        let was_reported =
+            self.reported_full_at.is_some_and(|at| at.elapsed() < FULL_REPORT_INTERVAL);
         // A takeover without a snapshot or a mirror writes the whole state once more.
-        let next = self.weight.filter(|_| self.snapshots.is_none() && self.mirror.is_none());
-        let next = next.map_or(0, |(_, weight)| weight.bytes());
-        if told || !(is_nearly_full(&self.folder) || has_less(&self.folder, next)) {
+        let next = self.size.filter(|_| self.snapshots.is_none() && self.mirror.is_none());
+        let next = next.map_or(0, |(_, size)| size.bytes());
+        if was_reported || !(is_nearly_full(&self.folder) || has_less(&self.folder, next)) {
             return;
         }
-        self.told_full = Some(Instant::now());
-        if let Some(inputs) = self.tells.get().and_then(mpsc::WeakSender::upgrade) {
+        self.reported_full_at = Some(Instant::now());
+        if let Some(inputs) = self.inputs.get().and_then(mpsc::WeakSender::upgrade) {
             // An error means that the driver is gone.
             let _ = inputs.blocking_send(Input::DiskNearlyFull);
         }
@@ -389,7 +390,7 @@ impl StoreWorker {
             let full = is_nearly_full(&self.folder);
             self.store()?.save_room(full);
             let report = match self.store()?.gc(STATES, &pinned) {
-                Err(error) if error.is_loss() => return self.condemn_unreadable(),
+                Err(error) if error.is_loss() => return self.discard_unreadable(),
                 done => done?,
             };
             for id in &report.rotten {
@@ -397,7 +398,7 @@ impl StoreWorker {
             }
             return Ok(());
         }
-        (self.previous, self.weight, self.has_begun) = (None, None, false);
+        (self.previous, self.size, self.has_begun) = (None, None, false);
         self.remove_mirror();
         self.empty_image();
         if let Err(error) = self.remove_snapshots() {
@@ -414,27 +415,27 @@ impl StoreWorker {
     }
 
     /// Handles the states whose lists of files cannot be read. Otherwise nothing could be removed any more.
-    fn condemn_unreadable(&mut self) -> Result<(), StoreWorkerError> {
+    fn discard_unreadable(&mut self) -> Result<(), StoreWorkerError> {
         for id in self.complete()? {
             let read = self.store()?.manifest(STATES, ckpt(id));
             if read.is_err_and(|error| error.is_loss()) {
-                self.condemn(id)?;
+                self.discard_damaged(id)?;
             }
         }
         Ok(())
     }
 
-    /// Reads the newest state, and [discards](Self::condemn) it if it is damaged.
+    /// Reads the newest state, and [discards](Self::discard_damaged) it if it is damaged.
     pub(crate) fn check_newest(&mut self) {
         let newest = self.complete().map(|mut all| all.pop());
-        if let Err(error) = newest.and_then(|id| id.map_or(Ok(()), |id| self.condemn(id))) {
+        if let Err(error) = newest.and_then(|id| id.map_or(Ok(()), |id| self.discard_damaged(id))) {
             tracing::error!(instance = %self.instance, %error, "its newest state cannot be checked");
         }
     }
 
     /// Handles a state that cannot be read. The lost states are removed from the index, and the node is notified. Otherwise
     /// it would continue offering them or starting from them. Blocks.
-    pub(super) fn condemn(&mut self, id: CheckpointId) -> Result<(), StoreWorkerError> {
+    pub(super) fn discard_damaged(&mut self, id: CheckpointId) -> Result<(), StoreWorkerError> {
         // Files that are unchanged since the last capture must be read again.
         self.previous = None;
         let was_there = self.complete()?.contains(&id);
@@ -449,7 +450,7 @@ impl StoreWorker {
         }
         // If there are too many, the newest ones matter.
         let states = List::capped(lost.into_iter().rev());
-        if let Some(inputs) = self.tells.get().and_then(mpsc::WeakSender::upgrade) {
+        if let Some(inputs) = self.inputs.get().and_then(mpsc::WeakSender::upgrade) {
             // An error means that the driver is gone.
             let _ = inputs.blocking_send(Input::Spoilt { instance: self.instance.clone(), states });
         }
@@ -457,8 +458,8 @@ impl StoreWorker {
     }
 
     /// Tells the node to keep this state, since most of its files are gone.
-    pub(super) fn tell_full(&self, state: CheckpointId) {
-        if let Some(inputs) = self.tells.get().and_then(mpsc::WeakSender::upgrade) {
+    pub(super) fn report_full_state(&self, state: CheckpointId) {
+        if let Some(inputs) = self.inputs.get().and_then(mpsc::WeakSender::upgrade) {
             // An error means that the driver is gone.
             let _ = inputs.blocking_send(Input::Emptied { instance: self.instance.clone(), state });
         }
@@ -559,13 +560,13 @@ fn is_nearly_full(folder: &Path) -> bool {
     })
 }
 
-fn lock_soon(file: File) -> io::Result<File> {
+fn lock_with_timeout(file: File) -> io::Result<File> {
     const STEP: Duration = Duration::from_millis(20);
     let mut waited = Duration::ZERO;
     loop {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(file),
-            Err(rustix::io::Errno::WOULDBLOCK) if waited < LOCK_WAIT => {
+            Err(rustix::io::Errno::WOULDBLOCK) if waited < LOCK_TIMEOUT => {
                 std::thread::sleep(STEP);
                 waited += STEP;
             }

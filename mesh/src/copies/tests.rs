@@ -25,9 +25,9 @@ use super::folder::{self, Begun};
 use super::store_worker::{Queue, StoreWorker, StoreWorkers};
 
 /// The first start of a service.
-const ANEW: Begin = Begin::Empty { anew: true };
+const FRESH: Begin = Begin::Empty { anew: true };
 /// The restart of a service that syncs its files itself.
-const GO_ON: Begin = Begin::GoOn { after_power_cut: None };
+const RESUME: Begin = Begin::GoOn { after_power_cut: None };
 
 /// A data folder that is deleted after the test.
 struct Home(PathBuf, #[expect(dead_code, reason = "its end deletes the folder")] TempDir);

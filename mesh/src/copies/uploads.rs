@@ -18,7 +18,7 @@ use hedgerow_replication::vfs::OsVfs;
 use hedgerow_replication::{ChunkId, CkptId, SealedManifest, Store, StoreConfig};
 use hedgerow_sys::files::sync_folder;
 
-use super::lent::Pin;
+use super::pinned::Pin;
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, has_less, named};
 
 /// The folder in the data folder. Its name hides it from services.
@@ -26,7 +26,7 @@ const FOLDER: &str = ".hedgerow-uploads";
 /// An upload that no row names is removed after this time.
 const KEPT_FOR: Duration = Duration::from_secs(6 * 3600);
 /// The disk must have space for a state this many times: as an upload, in the store of its service, and as files.
-const ROOM_TIMES: u64 = 3;
+const SPACE_FACTOR: u64 = 3;
 
 /// Why a given state is not stored.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +34,7 @@ pub(crate) enum UploadError {
     #[error("the name of the state does not fit its content")]
     Misnamed,
     #[error("the disk has less than {0} MB free, which the state needs on its way")]
-    NoRoom(u64),
+    NoSpace(u64),
     #[error("{}: {source}; check the disk", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(transparent)]
@@ -112,9 +112,9 @@ impl Uploads {
         let made = made.and_then(|()| sync_folder(&self.0)).and_then(|()| sync_folder(&path));
         let new = NewUpload(Some(path.clone()));
         made.map_err(|source| UploadError::Io { path, source })?;
-        let bytes = state.chunks().map(|(_, length)| u64::from(length)).sum::<u64>() * ROOM_TIMES;
+        let bytes = state.chunks().map(|(_, length)| u64::from(length)).sum::<u64>() * SPACE_FACTOR;
         match has_less(&self.0, bytes) {
-            true => Err(UploadError::NoRoom(bytes.div_ceil(1_000_000))),
+            true => Err(UploadError::NoSpace(bytes.div_ceil(1_000_000))),
             false => Ok(new),
         }
     }

@@ -4,7 +4,7 @@
 //! JSON, and the bytes of a file follow their line.
 
 mod folder;
-mod keeper;
+mod server;
 #[cfg(test)]
 mod tests;
 
@@ -18,8 +18,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::time::timeout;
 
 use self::folder::{Folder, Listing, rank};
-pub(super) use self::keeper::{Keeper, OpenError};
-pub use self::keeper::{Kept, kept, set_kept};
+pub(super) use self::server::{BackupServer, OpenError};
+pub use self::server::{Kept, kept, set_kept};
 use crate::remote::Stream;
 
 /// The longest request, and the longest answer, bytes. The largest listing fits.

@@ -80,7 +80,7 @@ pub struct ClusterProblem {
 
 /// The report that a gateway publishes as JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Bulletin {
+pub(super) struct ClusterReport {
     /// A [`Proof`] in Base64.
     pub(super) proof: String,
     /// When the summary last changed, unix seconds.
@@ -103,7 +103,7 @@ struct Proof {
 pub(super) struct Report {
     pub(super) mesh: MeshId,
     name: String,
-    pub(super) bulletin: Bulletin,
+    pub(super) cluster_report: ClusterReport,
     /// When its gateway was last up, unix seconds.
     pub(super) heard: u64,
 }
@@ -127,13 +127,13 @@ fn claim(gateway: NodeId) -> Vec<u8> {
 impl Report {
     /// None: the cluster report is garbled, or `gateway` is not a board of the cluster that it names.
     pub(super) fn of(gateway: NodeId, text: &str) -> Option<Self> {
-        let bulletin: Bulletin = serde_json::from_str(text).ok()?;
+        let cluster_report: ClusterReport = serde_json::from_str(text).ok()?;
         let Proof { root, credential, board, signature } =
-            codec::decode(&BASE64.decode(bulletin.proof.as_bytes()).ok()?).ok()?;
+            codec::decode(&BASE64.decode(cluster_report.proof.as_bytes()).ok()?).ok()?;
         let grant = credential.verify_node(&root, &board).ok()?;
         board.verify(Domain::UpdateNote, &claim(gateway), &signature).then_some(())?;
         let (mesh, name) = (MeshId::of_root(&root), grant.body.mesh_name.to_string());
-        Some(Self { mesh, name, heard: bulletin.at, bulletin })
+        Some(Self { mesh, name, heard: cluster_report.at, cluster_report })
     }
 }
 
@@ -147,8 +147,8 @@ pub(super) fn list<'a>(
     let cluster = |all: Vec<(&NodeView, &Report)>| {
         // Of two gateways that are up, the one that sees more of its cluster.
         let (node, best) = all.iter().max_by_key(|(node, it)| {
-            let Summary { boards_up, timestamp, .. } = it.bulletin.summary;
-            (is_up(node).then_some((boards_up, timestamp)), it.heard, it.bulletin.at)
+            let Summary { boards_up, timestamp, .. } = it.cluster_report.summary;
+            (is_up(node).then_some((boards_up, timestamp)), it.heard, it.cluster_report.at)
         })?;
         let view = |(node, _): &(&NodeView, &Report)| GatewayView {
             name: node.name.clone(),
@@ -161,7 +161,7 @@ pub(super) fn list<'a>(
             is_up: is_up(node),
             last_heard: (!is_up(node)).then_some(best.heard),
             gateways: all.iter().map(view).collect(),
-            summary: best.bulletin.summary.clone(),
+            summary: best.cluster_report.summary.clone(),
         })
     };
     let mut all: Vec<_> = by_mesh.into_values().filter_map(cluster).collect();
@@ -179,19 +179,20 @@ mod tests {
     #[test]
     fn a_gateway_reports_only_for_the_cluster_of_its_board() {
         let key = |seed| Keypair::from_seed(&[seed; 32]);
-        let (root, board, thief, gateway) = (key(1), key(2), key(3), key(4).public());
+        let (root, board, impostor, gateway) = (key(1), key(2), key(3), key(4).public());
         let (mesh_name, bootstrap, role) = (Text::capped("barn"), List::new(), Role::Member);
         let request = TicketRequest { mesh_name, role, issued: 0, expires: 0, bootstrap };
         let ticket = Ticket::issue(&root, request, [9; 32].into()).unwrap();
         let text = |signer: &Keypair, root: &Keypair| {
-            let papers = (root.public(), ticket.bind_node(&board.public()));
-            let proof = prove(signer, papers, gateway).unwrap();
-            serde_json::to_string(&Bulletin { proof, at: 0, summary: Summary::default() }).unwrap()
+            let board_info = (root.public(), ticket.bind_node(&board.public()));
+            let proof = prove(signer, board_info, gateway).unwrap();
+            serde_json::to_string(&ClusterReport { proof, at: 0, summary: Summary::default() })
+                .unwrap()
         };
         let report = Report::of(gateway, &text(&board, &root)).unwrap();
         assert_eq!((report.mesh, &*report.name), (MeshId::of_root(&root.public()), "barn"));
-        assert!(Report::of(thief.public(), &text(&board, &root)).is_none(), "a copied proof");
-        assert!(Report::of(gateway, &text(&thief, &root)).is_none(), "a copied credential");
-        assert!(Report::of(gateway, &text(&board, &thief)).is_none(), "another root");
+        assert!(Report::of(impostor.public(), &text(&board, &root)).is_none(), "a copied proof");
+        assert!(Report::of(gateway, &text(&impostor, &root)).is_none(), "a copied credential");
+        assert!(Report::of(gateway, &text(&board, &impostor)).is_none(), "another root");
     }
 }

@@ -11,7 +11,7 @@ use hedgerow_sys::clock::unix_now;
 use hedgerow_updates::federation::{BULLETIN_BYTES_MAX, Cargo, ClusterRollout};
 use tokio::time::sleep;
 
-use super::clusters::{self, Bulletin, ClusterProblem, Report, Summary};
+use super::clusters::{self, ClusterProblem, ClusterReport, Report, Summary};
 use super::releases::Importer;
 use super::{Shared, whole_id};
 use crate::agent::Status;
@@ -29,7 +29,7 @@ struct Survey {
     shared: Arc<Shared>,
     me: NodeId,
     /// The last cluster report of this gateway.
-    own: Option<Bulletin>,
+    own: Option<ClusterReport>,
     /// For each gateway: its last cluster report, and what that says. Signatures are checked once.
     reports: BTreeMap<NodeId, (Arc<str>, Option<Report>)>,
     importer: Importer,
@@ -53,12 +53,13 @@ impl Survey {
         let updates = shared.board.updates().ask(Request::Status).await;
         let carries = self.importer.carries(&shared).await;
         shared.carries.store(carries, std::sync::atomic::Ordering::Relaxed);
-        let cargo = shared.node.updates().exchange(GatewayCall { bulletin: None, carries }).await?;
+        let cargo =
+            shared.node.updates().exchange(GatewayCall { cluster_report: None, carries }).await?;
         self.read(&cargo);
         let rollouts_of = |mesh: &str| {
             let reports = self.reports.values().filter_map(|(_, report)| report.as_ref());
             let of_mesh = reports.filter(|it| whole_id(it.mesh) == mesh);
-            of_mesh.flat_map(|it| &it.bulletin.summary.releases).collect()
+            of_mesh.flat_map(|it| &it.cluster_report.summary.releases).collect()
         };
         let (updates, why_behind) = match updates {
             Ok(own) => self.importer.follow(&shared, &cargo, (status.mesh, own), rollouts_of).await,
@@ -71,21 +72,22 @@ impl Survey {
             all.any(|it| !it.canaries.is_empty() && it.release.target() == rollout.target)
         };
         summary.releases.sort_by_key(|it| !is_awaited(it));
-        let bulletin = Some(self.bulletin(summary).await?);
-        self.read(&shared.node.updates().exchange(GatewayCall { bulletin, carries }).await?);
+        let cluster_report = Some(self.cluster_report(summary).await?);
+        self.read(&shared.node.updates().exchange(GatewayCall { cluster_report, carries }).await?);
         self.list().await?;
         Some(carries && cargo.releases.iter().any(|it| it.file.is_none()))
     }
 
-    async fn bulletin(&mut self, summary: Summary) -> Option<String> {
+    async fn cluster_report(&mut self, summary: Summary) -> Option<String> {
         let mut own = match self.own.take() {
             Some(own) if own.summary == summary => own,
-            Some(own) => Bulletin { at: unix_now(), summary, ..own },
+            Some(own) => ClusterReport { at: unix_now(), summary, ..own },
             None => {
-                let papers = self.shared.board.papers().await?;
+                let board_info = self.shared.board.board_info().await?;
                 let key = Home::at(&self.shared.home).key(KeyFile::Identity).ok()?;
-                let proof = clusters::prove(&key, (papers.root, papers.credential), self.me)?;
-                Bulletin { proof, at: unix_now(), summary }
+                let proof =
+                    clusters::prove(&key, (board_info.root, board_info.credential), self.me)?;
+                ClusterReport { proof, at: unix_now(), summary }
             }
         };
         self.own = Some(own.clone());

@@ -18,13 +18,13 @@ pub(super) async fn unless_refused<T>(
     tokio::select! {
         biased;
         done = work => done,
-        error = refused(client, Whom::Newcomer) => Err(error),
+        error = refused(client, RefusalScope::Newcomer) => Err(error),
     }
 }
 
 /// The boards for which a refusal counts.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Whom {
+pub(super) enum RefusalScope {
     /// Only a board that no member has let in yet. A member can work on with the boards that accept it.
     Newcomer,
     /// Also a member.
@@ -32,18 +32,18 @@ pub(super) enum Whom {
 }
 
 /// Waits until a board has refused this one for a reason that does not end by itself. An earlier refusal counts, too.
-pub(super) async fn refused(client: &Client, whom: Whom) -> MeshError {
+pub(super) async fn refused(client: &Client, scope: RefusalScope) -> MeshError {
     let (past, mut events) = client.events_so_far();
-    let mut found = past.iter().rev().find_map(|past| lasting(&past.event, whom));
+    let mut found = past.iter().rev().find_map(|past| lasting(&past.event, scope));
     loop {
         if let Some((node, reason)) = found
-            && (whom == Whom::Anybody || is_newcomer(client).await)
+            && (scope == RefusalScope::Anybody || is_newcomer(client).await)
         {
             let (node, advice) = (node.short(), reason.advice_in(Terms::METHODS));
             return MeshError::NotAdmitted(format!("{node} did not let this board in: {advice}"));
         }
         found = match events.next().await {
-            Some(Observed::Event(stamped)) => lasting(&stamped.event, whom),
+            Some(Observed::Event(stamped)) => lasting(&stamped.event, scope),
             Some(Observed::Lagged(_)) => None,
             // The caller learns why the node has stopped.
             None => pending().await,
@@ -57,12 +57,12 @@ pub(super) async fn is_newcomer(client: &Client) -> bool {
     matches!(status, Ok(Reply::Status(status)) if status.view == ViewState::Joining)
 }
 
-fn lasting(event: &Event, whom: Whom) -> Option<(NodeId, Refusal)> {
+fn lasting(event: &Event, scope: RefusalScope) -> Option<(NodeId, Refusal)> {
     let Event::RefusedBy { node, reason, .. } = event else { return None };
     match reason {
         Refusal::UnknownAdmitter | Refusal::Garbled => None,
         // A board of another mesh on the same LAN says nothing about the ticket.
-        Refusal::ForeignMesh if whom == Whom::Newcomer => None,
+        Refusal::ForeignMesh if scope == RefusalScope::Newcomer => None,
         _ => Some((*node, *reason)),
     }
 }

@@ -279,7 +279,7 @@ impl Builder {
 
     #[cfg(feature = "net")]
     fn services(&self) -> Options {
-        let overrun = if self.may_overrun { Overrun::GoOn } else { Overrun::Abort };
+        let overrun = if self.may_overrun { Overrun::Continue } else { Overrun::Abort };
         Options {
             hosts: Hosts::new(overrun),
             installed: None,

@@ -8,15 +8,15 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
 use super::admission::unless_refused;
-use super::places::instances;
+use super::resolve::instances;
 use super::streams::Streams;
 use super::{Mesh, MeshError, RefusalCode};
 use crate::agent::{AskError, Client};
 
 /// The pause between two attempts.
-const TRY_AGAIN: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The default time that a caller waits while another board takes over.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connects to one service; made by [`Mesh::client`]. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub struct Caller {
     streams: Streams,
     service: Name,
     port: Option<String>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Mesh {
@@ -45,7 +45,7 @@ impl Mesh {
     pub fn client(&self, service: &str) -> Caller {
         let service = Name::capped(service);
         let (client, streams) = (self.client.clone(), self.streams.clone());
-        Caller { client, streams, service, port: None, patience: PATIENCE }
+        Caller { client, streams, service, port: None, timeout: TIMEOUT }
     }
 }
 
@@ -57,9 +57,14 @@ impl Caller {
     }
 
     /// Sets how long a connection attempt waits while the service cannot be reached. The default is 10 s.
-    pub fn patience(mut self, longest: Duration) -> Self {
-        self.patience = longest;
+    pub fn timeout(mut self, longest: Duration) -> Self {
+        self.timeout = longest;
         self
+    }
+
+    #[doc(hidden)]
+    pub fn patience(self, longest: Duration) -> Self {
+        self.timeout(longest)
     }
 
     /// Opens a connection. While another board takes over, this waits. When a connection breaks, call it again.
@@ -71,10 +76,10 @@ impl Caller {
     /// # Errors
     /// The service could not be reached in time, and the last reason. Or [`MeshError::NotAdmitted`].
     pub async fn connect(&self) -> Result<TcpStream, MeshError> {
-        unless_refused(&self.client, self.connect_patiently()).await
+        unless_refused(&self.client, self.connect_with_retries()).await
     }
 
-    async fn connect_patiently(&self) -> Result<TcpStream, MeshError> {
+    async fn connect_with_retries(&self) -> Result<TcpStream, MeshError> {
         let begun = Instant::now();
         loop {
             let failed = match self.try_connect().await {
@@ -82,10 +87,10 @@ impl Caller {
                 Err(MeshError::Gone) => return Err(MeshError::Gone),
                 Err(failed) => failed,
             };
-            if begun.elapsed() >= self.patience {
+            if begun.elapsed() >= self.timeout {
                 return Err(failed);
             }
-            sleep(TRY_AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 

@@ -20,8 +20,8 @@ use tokio::time::{Instant, timeout};
 
 use super::admission::{is_newcomer, unless_refused};
 use super::operate::{give, signed};
-use super::{InstanceView, LOOK_AGAIN, MeshError, OperatorKey, RefusalCode};
-use crate::agent::services::Wish;
+use super::{InstanceView, MeshError, OperatorKey, POLL_INTERVAL, RefusalCode};
+use crate::agent::services::DesiredSettings;
 use crate::agent::{AskError, Client};
 use crate::board::operator::random_nonce;
 
@@ -126,21 +126,21 @@ impl Declared {
         note: Note,
     ) -> Self {
         let operator = operator.filter(|key| !key.has_expired());
-        let wish = Wish { spec, may_declare: operator.is_some() };
-        client.wish(wish.clone());
+        let desired = DesiredSettings { spec, may_declare: operator.is_some() };
+        client.set_desired(desired.clone());
         let (sender, progress) = watch::channel(Progress::Waits);
-        let declared = Self { client: client.clone(), progress, may_declare: wish.may_declare };
+        let declared = Self { client: client.clone(), progress, may_declare: desired.may_declare };
         tokio::spawn(async move {
             let done = match &operator {
-                Some(operator) => declare(&client, operator, &wish, &note).await,
-                None => await_operator(&client, &wish, &note, &sender).await,
+                Some(operator) => declare(&client, operator, &desired, &note).await,
+                None => await_operator(&client, &desired, &note, &sender).await,
             };
             match done {
                 Ok(()) => drop(sender.send_replace(Progress::Done)),
                 // The board has stopped, and so the sender is dropped.
                 Err(MeshError::Gone) => {}
                 Err(error) => {
-                    tracing::warn!(service = %wish.spec.name, "a service was not declared: {error}");
+                    tracing::warn!(service = %desired.spec.name, "a service was not declared: {error}");
                     sender.send_replace(Progress::refused(error));
                 }
             }
@@ -174,7 +174,7 @@ impl Declared {
         }
         let admitted = async {
             while is_newcomer(&self.client).await {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok(())
         };
@@ -185,7 +185,7 @@ impl Declared {
 /// Waits until the mesh has these settings. Meanwhile tells `progress` and the log why it does not.
 async fn await_operator(
     client: &Client,
-    wish: &Wish,
+    desired: &DesiredSettings,
     note: &Note,
     progress: &watch::Sender<Progress>,
 ) -> Result<(), MeshError> {
@@ -194,10 +194,10 @@ async fn await_operator(
     {
         moves.changed().await.map_err(|_| MeshError::Gone)?;
     }
-    let (begun, mut warned, mut pause) = (Instant::now(), None, LOOK_AGAIN);
+    let (begun, mut warned, mut pause) = (Instant::now(), None, POLL_INTERVAL);
     loop {
-        let known = view(client, &wish.spec.name).await?;
-        let (now, warning) = match known.map(|view| wish.is_met(&view)) {
+        let known = view(client, &desired.spec.name).await?;
+        let (now, warning) = match known.map(|view| desired.is_met(&view)) {
             Some(Some(true)) => {
                 note.settle();
                 return Ok(());
@@ -205,11 +205,11 @@ async fn await_operator(
             // The mesh has had these settings, so the current ones are those of a later release.
             Some(_) if note.is_settled() => return Ok(()),
             _ if begun.elapsed() < OPERATOR_FIRST => (Progress::Waits, None),
-            None => (Progress::Waits, Some(wish.undeclared())),
+            None => (Progress::Waits, Some(desired.undeclared())),
             Some(None) => (Progress::Done, None),
             Some(Some(false)) => {
-                let error = RefusalCode::OtherSettings.error(wish.unmet());
-                (Progress::refused(error), Some(wish.unmet()))
+                let error = RefusalCode::OtherSettings.error(desired.unmet());
+                (Progress::refused(error), Some(desired.unmet()))
             }
         };
         if let Some(text) = warning.filter(|text| warned.as_ref() != Some(text)) {
@@ -220,7 +220,7 @@ async fn await_operator(
         // The next question shows whether the node has stopped.
         let has_moved = timeout(pause, moves.changed()).await.is_ok();
         pause = match has_moved || begun.elapsed() < OPERATOR_FIRST {
-            true => LOOK_AGAIN,
+            true => POLL_INTERVAL,
             false => (pause * 2).min(ORDER_INTERVAL_MAX),
         };
     }
@@ -230,22 +230,22 @@ async fn await_operator(
 async fn declare(
     client: &Client,
     operator: &OperatorKey,
-    wish: &Wish,
+    desired: &DesiredSettings,
     note: &Note,
 ) -> Result<(), MeshError> {
-    let spec = &wish.spec;
+    let spec = &desired.spec;
     // Boards that declare a new service at the same time give the same order, so it is carried out once.
     let mut nonce = [0; 16];
     nonce.copy_from_slice(&blake3::hash(format!("{spec:?}").as_bytes()).as_bytes()[..16]);
     // A board that has just started does not know yet what runs, and might bring old settings back.
     while client.status().await?.master.is_none() {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let mut has_ordered = false;
     loop {
         let known = view(client, &spec.name).await?.filter(is_known);
         if let Some(view) = &known {
-            let is_met = wish.is_met(view);
+            let is_met = desired.is_met(view);
             let is_first = note.is_first();
             if is_first {
                 note.settle();
@@ -256,7 +256,7 @@ async fn declare(
                 || matches!(view.service_state(), ServiceState::Stopped | ServiceState::Stopping)
             {
                 if is_met == Some(false) && !has_ordered {
-                    tracing::warn!("{}", wish.unmet());
+                    tracing::warn!("{}", desired.unmet());
                 }
                 return Ok(());
             }
@@ -269,7 +269,9 @@ async fn declare(
         let order = || signed(Some(operator), nonce, Action::Run(Box::new(spec.clone())));
         loop {
             match timeout(SIGNED_FOR, give(client, order()?)).await {
-                Ok(Err(error)) if was_interrupted(&error) => tokio::time::sleep(LOOK_AGAIN).await,
+                Ok(Err(error)) if was_interrupted(&error) => {
+                    tokio::time::sleep(POLL_INTERVAL).await
+                }
                 Ok(given) => break given?,
                 Err(_) => {}
             }
@@ -279,7 +281,7 @@ async fn declare(
                 .await
                 .is_ok_and(|view| !view.is_some_and(|it| is_known(&it)))
             {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let _ = timeout(LISTED_MAX, listed).await;

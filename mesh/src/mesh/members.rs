@@ -12,18 +12,18 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::LOOK_AGAIN;
+use super::POLL_INTERVAL;
 use crate::agent::{Client, Observed};
 
 /// The greatest age of the list. Addresses change without an event.
-const OLDEST: Duration = Duration::from_secs(5);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The same, while this board waits for a first answer of another one.
-const OLDEST_WAITING: Duration = Duration::from_millis(200);
+const FIRST_REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// In a large mesh, a board has no connection to most members. After this time in contact with the mesh, the others would
 /// have detected a member that is off.
-const VOUCHED_AFTER: Duration = Duration::from_secs(15);
+const ASSUMED_UP_AFTER: Duration = Duration::from_secs(15);
 
 /// All members that a board knows, sorted by name. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -109,7 +109,7 @@ impl Contacts {
         );
         let is_whole = status.view == ViewState::Whole && !self.met.is_empty();
         self.whole_since = is_whole.then(|| self.whole_since.unwrap_or_else(Instant::now));
-        if self.whole_since.is_some_and(|since| since.elapsed() >= VOUCHED_AFTER) {
+        if self.whole_since.is_some_and(|since| since.elapsed() >= ASSUMED_UP_AFTER) {
             let up = views.iter().filter(|view| view.board_state() == BoardState::Up);
             self.reported.extend(up.map(|view| view.node));
         }
@@ -171,14 +171,14 @@ pub(super) fn keep(client: Client) -> (watch::Receiver<Members>, JoinHandle<()>)
     let (sender, members) = watch::channel(Members(Arc::new([])));
     let task = tokio::spawn(async move {
         let (past, mut events) = client.events_so_far();
-        let (mut contacts, mut pause) = (Contacts::default(), LOOK_AGAIN);
+        let (mut contacts, mut pause) = (Contacts::default(), POLL_INTERVAL);
         past.iter().for_each(|past| contacts.note(&past.event));
         while let Ok(Reply::Status(status)) = client.ask(Command::Status).await {
             let fresh = contacts.members(status);
             // A connection is not an event.
             let is_awaited = |member: &Member| !member.met && member.standing == Standing::Suspect;
             let waits = !members_met(&fresh) || fresh.iter().any(is_awaited);
-            pause = if waits { (pause * 2).min(OLDEST_WAITING) } else { OLDEST };
+            pause = if waits { (pause * 2).min(FIRST_REFRESH_INTERVAL) } else { REFRESH_INTERVAL };
             sender.send_if_modified(|known| {
                 let changed = *known != fresh;
                 *known = fresh;
@@ -189,7 +189,7 @@ pub(super) fn keep(client: Client) -> (watch::Receiver<Members>, JoinHandle<()>)
                     if let Observed::Event(stamped) = &observed {
                         contacts.note(&stamped.event);
                     }
-                    if is_news(&observed) {
+                    if affects_members(&observed) {
                         break;
                     }
                 }
@@ -200,7 +200,7 @@ pub(super) fn keep(client: Client) -> (watch::Receiver<Members>, JoinHandle<()>)
     (members, task)
 }
 
-fn is_news(observed: &Observed) -> bool {
+fn affects_members(observed: &Observed) -> bool {
     match observed {
         Observed::Lagged(_) => true,
         Observed::Event(stamped) => matches!(

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::admission::unless_refused;
 use super::{
-    Action, ExtendedStatus, LOOK_AGAIN, Mesh, MeshError, OperatorKey, RefusalCode, Status,
+    Action, ExtendedStatus, Mesh, MeshError, OperatorKey, POLL_INTERVAL, RefusalCode, Status,
 };
 use crate::agent::{AskError, Client};
 use crate::board::operator::random_nonce;
@@ -150,14 +150,14 @@ pub(super) async fn give(client: &Client, order: SignedOrder) -> Result<(), Mesh
         let command = Command::Order(Box::new(order.clone()));
         match client.answer(command).await {
             Ok(_) => return Ok(()),
-            Err(AskError::Refused(error)) if may_pass(&error.code) => {
-                tokio::time::sleep(LOOK_AGAIN * 10).await;
+            Err(AskError::Refused(error)) if is_transient(&error.code) => {
+                tokio::time::sleep(POLL_INTERVAL * 10).await;
             }
             Err(error) => return Err(error.into()),
         }
     }
 }
 
-fn may_pass(code: &str) -> bool {
+fn is_transient(code: &str) -> bool {
     matches!(code, "no-master" | "not-master" | "not-running" | "busy" | "conflict")
 }

@@ -23,7 +23,7 @@ use crate::hosted::COMMAND;
 use crate::runtime::hosts::STATE;
 
 /// How long [`ServiceBuilder::host`] waits for the decision of the mesh. The rest happens in the background.
-const DECIDED_SOON: Duration = Duration::from_secs(3);
+const DECISION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The settings to declare a service; made by [`Mesh::service`].
 #[derive(Debug)]
@@ -214,7 +214,8 @@ impl<'a> ServiceBuilder<'a> {
             return Ok(service);
         }
         // Whatever takes longer waits for other boards.
-        let soon = tokio::time::timeout(DECIDED_SOON, service.declared.wait_for_own_part()).await;
+        let soon =
+            tokio::time::timeout(DECISION_TIMEOUT, service.declared.wait_for_own_part()).await;
         soon.unwrap_or(Ok(())).map(|()| service)
     }
 

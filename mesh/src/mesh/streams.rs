@@ -21,12 +21,12 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::places::Moves;
+use super::resolve::Moves;
 use super::{NodeId, ServiceState};
 use crate::agent::Client;
 
 /// The polling interval for a board that does not answer. The loss of a link causes no event.
-const DOUBT_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The open streams of one board. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -67,11 +67,11 @@ impl Streams {
         let this = streams.clone();
         tokio::spawn(async move {
             loop {
-                let doubts = this.end_outdated(&client).await;
+                let has_silent_board = this.end_outdated(&client).await;
                 tokio::select! {
                     moved = moves.next() => if moved.is_none() { return },
                     () = this.0.added.notified() => {}
-                    () = sleep(DOUBT_INTERVAL), if doubts => {}
+                    () = sleep(POLL_INTERVAL), if has_silent_board => {}
                 }
             }
         });
@@ -101,11 +101,12 @@ impl Streams {
         else {
             return false;
         };
-        let mut doubts = false;
+        let mut has_silent_board = false;
         for stream in streams {
             let board = nodes.iter().find(|view| view.node == stream.board);
             let Some(why) = stream.end(&services, board) else {
-                doubts |= board.is_some_and(|board| board.board_state() != BoardState::Up);
+                has_silent_board |=
+                    board.is_some_and(|board| board.board_state() != BoardState::Up);
                 continue;
             };
             if stream.socket().is_some_and(|socket| reset(&socket)) {
@@ -116,7 +117,7 @@ impl Streams {
                 open.remove(&stream.number);
             }
         }
-        doubts
+        has_silent_board
     }
 
     fn open(&self) -> MutexGuard<'_, BTreeMap<RawFd, Stream>> {

@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::broadcast;
 
 use super::MeshError;
-use crate::agent::{Client, Published, TryTellError};
+use crate::agent::{Client, Published, TrySubmitError};
 
 /// A topic with messages of type `T`; see [`Mesh::topic`](super::Mesh::topic). Cheap to clone.
 pub struct Topic<T> {
@@ -112,9 +112,9 @@ impl<T: Serialize> Topic<T> {
     /// # Errors
     /// [`PublishError::Full`], or as above.
     pub fn try_publish(&self, message: &T) -> Result<(), PublishError> {
-        self.client.try_tell(self.command(message)?).map_err(|error| match error {
-            TryTellError::Full => PublishError::Full,
-            TryTellError::Gone => PublishError::Gone,
+        self.client.try_submit(self.command(message)?).map_err(|error| match error {
+            TrySubmitError::Full => PublishError::Full,
+            TrySubmitError::Gone => PublishError::Gone,
         })
     }
 

@@ -17,7 +17,7 @@ pub(crate) enum EverywhereAction {
 
 /// Why this board cannot carry out the order.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DecreeError {
+pub(crate) enum EverywhereOrderError {
     #[error("cannot read its order, which may come from a newer release: {0}")]
     Unreadable(#[from] serde_json::Error),
     #[error("cannot carry out its order: {0}")]
@@ -26,8 +26,8 @@ pub(crate) enum DecreeError {
 
 impl EverywhereAction {
     /// The action in an order. Its specification is checked.
-    pub(crate) fn of(decree: &Decree) -> Result<Self, DecreeError> {
-        let Some(json) = &decree.service else { return Ok(Self::Stop) };
+    pub(crate) fn of(order: &Decree) -> Result<Self, EverywhereOrderError> {
+        let Some(json) = &order.service else { return Ok(Self::Stop) };
         let spec = ServiceSpec::deserialize(json)?;
         spec.check()?;
         Ok(Self::Run(Box::new(spec)))
@@ -55,12 +55,12 @@ mod tests {
     const STOP: &str =
         r#"{"number":1798262534,"says":{"decree":["lamp",{"over":2,"service":null}]}}"#;
 
-    fn read(body: &str) -> Result<EverywhereAction, DecreeError> {
-        let Note { says: Statement::Decree(_, decree), .. } = serde_json::from_str(body).unwrap()
+    fn read(body: &str) -> Result<EverywhereAction, EverywhereOrderError> {
+        let Note { says: Statement::Decree(_, order), .. } = serde_json::from_str(body).unwrap()
         else {
             panic!("{body} is no decree");
         };
-        EverywhereAction::of(&decree)
+        EverywhereAction::of(&order)
     }
 
     fn written(number: u64, action: EverywhereAction, over: u64) -> String {
@@ -79,8 +79,8 @@ mod tests {
     #[test]
     fn an_order_that_this_board_cannot_carry_out_is_still_a_note() {
         let newer = read(&RUN.replace("Fence", "Hibernate"));
-        assert!(matches!(newer, Err(DecreeError::Unreadable(_))), "{newer:?}");
+        assert!(matches!(newer, Err(EverywhereOrderError::Unreadable(_))), "{newer:?}");
         let no_command = read(&RUN.replace(r#""/bin/sleep","100000""#, ""));
-        assert!(matches!(no_command, Err(DecreeError::Invalid(_))), "{no_command:?}");
+        assert!(matches!(no_command, Err(EverywhereOrderError::Invalid(_))), "{no_command:?}");
     }
 }

@@ -161,9 +161,9 @@ async fn engine() -> Result<&'static str, EngineError> {
         match command(engine).arg("version").output().await {
             Ok(output) if output.status.success() => return Ok(engine),
             Ok(output) => {
-                let told = String::from_utf8_lossy(&output.stderr);
-                let told = told.trim().lines().last().unwrap_or_default();
-                why.get_or_insert(EngineError::Fails { engine, stderr: told.to_owned() });
+                let stderr = String::from_utf8_lossy(&output.stderr);
+                let stderr = stderr.trim().lines().last().unwrap_or_default();
+                why.get_or_insert(EngineError::Fails { engine, stderr: stderr.to_owned() });
             }
             Err(_) => {}
         }

@@ -95,7 +95,7 @@ pub(super) async fn from_compose(
             imports::docker::warn(orders, &compose.name, &containers).await?;
         }
         if spec.later.job.is_some() {
-            imports::tell_of_results(orders, &compose);
+            imports::explain_results(orders, &compose);
         }
     }
     spec.later.containers = Text::capped(&containers.to_json()?);

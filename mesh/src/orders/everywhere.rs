@@ -10,7 +10,7 @@ use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_sys::files::write_durably;
 use hedgerow_updates::{Kind, Status};
 
-use super::follow::{IMAGES_WAIT, STEADY_LOOKS};
+use super::follow::{IMAGES_WAIT, STEADY_POLLS};
 use super::revisions::Draft;
 use super::{
     Error, Orders, Progress, Result, Run, ServiceFile, Source, Started, Written, containers,
@@ -74,10 +74,10 @@ pub(super) async fn run(orders: &Orders, spec: ServiceSpec, draft: Draft) -> Res
     if !orders.wait(&name, APPEAR_WAIT, |it| it.spec == Some(digest)).await?.1 {
         return Ok(Started::OnOtherBoards(name));
     }
-    let mut looks = 0;
+    let mut polls = 0;
     let settled = orders.wait(&name, IMAGES_WAIT, |it: &InstanceView| {
-        looks = if it.current { looks + 1 } else { 0 };
-        looks >= STEADY_LOOKS || it.failing || it.service_state() == ServiceState::Stopped
+        polls = if it.current { polls + 1 } else { 0 };
+        polls >= STEADY_POLLS || it.failing || it.service_state() == ServiceState::Stopped
     });
     match settled.await?.0 {
         Some(it) if it.current && !it.failing => Ok(Started::Running(Box::new(it))),

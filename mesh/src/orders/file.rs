@@ -233,24 +233,25 @@ impl ServiceFile {
 
 fn parse(text: &str) -> Result<ServiceFile, Mistake> {
     let mut file: File = toml::from_str(text).map_err(|error| hinted(Mistake::of(text, error)))?;
-    let at = |span: Range<usize>, told: String| Mistake::at(text, span.start, told);
+    let at = |span: Range<usize>, message: String| Mistake::at(text, span.start, message);
     let wrong = wrong_port(&file).or_else(|| wrong_env(&file)).or_else(|| replicate::wrong(&file));
-    if let Some((span, told)) = wrong.or_else(|| routing::wrong(&file, false)) {
-        return Err(at(span, told));
+    if let Some((span, message)) = wrong.or_else(|| routing::wrong(&file, false)) {
+        return Err(at(span, message));
     }
     let command = file.command.as_ref().map(Spanned::span).unwrap_or_default();
-    if let Some(told) = unknown_port(&file) {
-        return Err(at(command, told));
+    if let Some(message) = unknown_port(&file) {
+        return Err(at(command, message));
     }
     let (image, keys) = (file.image.clone(), Keys::of(&file));
-    if let Some((span, told)) = wrong_kind(&file).or_else(|| wrong_everywhere(&file, &keys)) {
-        return Err(at(span, told));
+    if let Some((span, message)) = wrong_kind(&file).or_else(|| wrong_everywhere(&file, &keys)) {
+        return Err(at(span, message));
     }
     let (volumes, keep) = (file.volumes.clone(), file.keep);
     let mut placement =
-        keys.placement(Default::default()).map_err(|(span, told)| at(span, told))?;
-    let scaling = scaling::of(&file, &mut placement).map_err(|(span, told)| at(span, told))?;
-    let job = job::of(&file).map_err(|(span, told)| at(span, told))?;
+        keys.placement(Default::default()).map_err(|(span, message)| at(span, message))?;
+    let scaling =
+        scaling::of(&file, &mut placement).map_err(|(span, message)| at(span, message))?;
+    let job = job::of(&file).map_err(|(span, message)| at(span, message))?;
     let spans = Spans::new(&file, keys);
     let is_everywhere = file.everywhere.as_ref().is_some_and(|it| *it.get_ref());
     let secrets = file.secrets.take().map(Spanned::into_inner).unwrap_or_default();
@@ -268,10 +269,10 @@ fn parse(text: &str) -> Result<ServiceFile, Mistake> {
 
 /// Adds what a reader of the error needs: how ports are written, and no keys that are only planned.
 fn hinted(mut mistake: Mistake) -> Mistake {
-    let told = &mut mistake.message;
-    *told = told.replace(", `bundle`", "");
-    if told.contains("invalid type") && told.contains("`port") {
-        told.push_str(". Write it as in port = [{ name = \"http\", port = 8080 }]");
+    let message = &mut mistake.message;
+    *message = message.replace(", `bundle`", "");
+    if message.contains("invalid type") && message.contains("`port") {
+        message.push_str(". Write it as in port = [{ name = \"http\", port = 8080 }]");
     }
     mistake
 }
@@ -417,8 +418,8 @@ fn wrong_kind(file: &File) -> Option<(Range<usize>, String)> {
             Some((0..0, "`volumes` and `keep` belong to containers: name an `image`".to_owned()))
         }
         (Some(_), Some(state)) => {
-            let told = "a container has no `state`: name what is copied in `volumes`";
-            Some((state.span(), told.to_owned()))
+            let message = "a container has no `state`: name what is copied in `volumes`";
+            Some((state.span(), message.to_owned()))
         }
         _ => access::wrong(file),
     }
@@ -454,14 +455,14 @@ fn wrong_port(file: &File) -> Option<(Range<usize>, String)> {
     let fits = |name: &str| name.starts_with(plain) && name.chars().all(|c| plain(c) || c == '_');
     file.port.iter().enumerate().find_map(|(number, entry)| {
         let name = &entry.get_ref().name;
-        let told = if !fits(name) {
+        let message = if !fits(name) {
             format!("`{name}` cannot be a port's name: use lower-case letters, digits and `_`")
         } else if file.port.iter().take(number).any(|other| other.get_ref().name == *name) {
             format!("two ports are called `{name}`")
         } else {
             return None;
         };
-        Some((entry.span(), told))
+        Some((entry.span(), message))
     })
 }
 

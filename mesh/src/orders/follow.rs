@@ -10,7 +10,7 @@ use hedgerow_core::service::placement::CLIENTS_TIME_MAX;
 use hedgerow_core::service::spec::ServiceSpec;
 use tokio::time::sleep;
 
-use super::{Error, LOOK_AGAIN, Orders, Progress, Result};
+use super::{Error, Orders, POLL_INTERVAL, Progress, Result};
 
 /// How long `run` waits until the service runs. After that it says what the mesh waits for.
 const RUN_WAIT: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ const CONTAINER_WAIT: Duration = Duration::from_secs(10);
 /// After this time `run` says why containers may take long.
 const SLOW_START: Duration = Duration::from_secs(10);
 /// How many checks in a row must find the service running.
-pub(super) const STEADY_LOOKS: u32 = 10;
+pub(super) const STEADY_POLLS: u32 = 10;
 
 /// The service as an accepted order wants it.
 pub(super) struct Goal {
@@ -37,7 +37,7 @@ pub(super) struct Goal {
     /// Whether an instance serves only when it has announced its ports. It does that after its first health check.
     needs_endpoints: bool,
     /// The timeout for each instance.
-    patience: Duration,
+    timeout: Duration,
     /// Whether several instances ran before the order, so that it may be a rolling update.
     may_roll: bool,
     /// The ordinals below `count` that the order does not mean.
@@ -52,7 +52,7 @@ impl Goal {
             count: spec.later.placement.instances(),
             version: Some(spec.digest()),
             needs_endpoints: health.is_given() && !spec.ports.is_empty(),
-            patience: match spec.later.containers.is_empty() {
+            timeout: match spec.later.containers.is_empty() {
                 true => RUN_WAIT + Duration::from_millis(health.grace_ms.into()).min(GRACE_WAIT),
                 false => IMAGES_WAIT,
             },
@@ -72,7 +72,7 @@ impl Goal {
             count,
             version: None,
             needs_endpoints,
-            patience: IMAGES_WAIT,
+            timeout: IMAGES_WAIT,
             may_roll: false,
             others: Vec::new(),
         }
@@ -134,20 +134,20 @@ impl Orders {
     /// An instance fails, or does not serve in time.
     pub(super) async fn follow(&self, goal: &Goal) -> Result<Vec<InstanceView>> {
         let begun = Instant::now();
-        let (mut reached, mut reached_at, mut looks, mut fails_since) = (0, begun, 0, None);
+        let (mut reached, mut reached_at, mut polls, mut fails_since) = (0, begun, 0, None);
         let (mut is_update, mut explains) =
-            (false, goal.version.is_some() && goal.patience == IMAGES_WAIT);
+            (false, goal.version.is_some() && goal.timeout == IMAGES_WAIT);
         loop {
             let mut all = self.board.instances().await?;
             all.retain(|it| it.service() == goal.service);
-            let patience = goal.patience + if all.len() > 1 { TURN_WAIT } else { Duration::ZERO };
+            let timeout = goal.timeout + if all.len() > 1 { TURN_WAIT } else { Duration::ZERO };
             // A given state may have to come from another board.
-            let patience = if self.given.is_empty() { patience } else { patience + IMAGES_WAIT };
+            let timeout = if self.given.is_empty() { timeout } else { timeout + IMAGES_WAIT };
             all.retain(|it| it.ordinal < goal.count);
             let next = goal.next(&all);
             // A service that ends at once does not count as running.
-            looks = if next == goal.count { looks + 1 } else { 0 };
-            if looks >= STEADY_LOOKS {
+            polls = if next == goal.count { polls + 1 } else { 0 };
+            if polls >= STEADY_POLLS {
                 return Ok(all);
             }
             if next > reached && next < goal.count {
@@ -183,11 +183,11 @@ impl Orders {
                 let fails = is_failing(it) && goal.is_ordered(it);
                 fails && fails_since.get_or_insert_with(Instant::now).elapsed() > most
             });
-            if has_failed || looks == 0 && reached_at.elapsed() > patience {
+            if has_failed || polls == 0 && reached_at.elapsed() > timeout {
                 let Some(stuck) = awaited else { return Ok(Vec::new()) };
                 return Err(self.not_running(goal, (&all, stuck), begun, is_update));
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

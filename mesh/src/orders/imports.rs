@@ -40,7 +40,7 @@ pub(super) async fn add(
 ) -> Result<()> {
     let given = given.iter().map(|text| parse(containers, text)).collect::<Result<Vec<_>>>()?;
     let beside = imports.iter().filter(|it| given.iter().all(|other| other.volume != it.volume));
-    let mut room = TEXTS_BYTES_MAX;
+    let mut budget = TEXTS_BYTES_MAX;
     for import in beside.chain(&given) {
         let Import { volume, path } = import;
         let step = orders.step(Progress::Began(&format!("packing {}", path.display())));
@@ -60,14 +60,14 @@ pub(super) async fn add(
         }
         drop(step);
         if !given.contains(import) {
-            containers.files.extend(texts(import, &mut room).unwrap_or_default());
+            containers.files.extend(texts(import, &mut budget).unwrap_or_default());
         }
     }
     Ok(())
 }
 
 /// Explains how to get the files that a job writes into a mounted folder. They never appear in that folder by themselves.
-pub(super) fn tell_of_results(orders: &Orders, compose: &Compose) {
+pub(super) fn explain_results(orders: &Orders, compose: &Compose) {
     let written = compose.paths.iter().filter(|it| it.kept == Kept::State && it.is_writable);
     let paths: Vec<String> = written.map(|it| edits::shown(&it.path)).collect();
     if !paths.is_empty() {
@@ -107,11 +107,11 @@ fn parse(containers: &Containers, text: &str) -> Result<Import> {
 
 /// All files of an import, if they are texts and fit into `budget`.
 #[warn(clippy::disallowed_methods)]
-fn texts(Import { volume, path }: &Import, room: &mut usize) -> Option<BTreeMap<String, String>> {
+fn texts(Import { volume, path }: &Import, budget: &mut usize) -> Option<BTreeMap<String, String>> {
     // The operator has chosen `path`. A program may change what is below it.
     let real = Way::of(path).ok()?.real;
     let (top, last) = (Folder::open_real(real.parent()?).ok()?, Path::new(real.file_name()?));
-    let (mut texts, mut left, mut waiting) = (BTreeMap::new(), *room, vec![last.to_owned()]);
+    let (mut texts, mut left, mut waiting) = (BTreeMap::new(), *budget, vec![last.to_owned()]);
     while let Some(file) = waiting.pop() {
         let found = top.status(&file).ok()?;
         if found.is_folder() {
@@ -130,7 +130,7 @@ fn texts(Import { volume, path }: &Import, room: &mut usize) -> Option<BTreeMap<
             texts.insert(name, text);
         }
     }
-    *room = left;
+    *budget = left;
     Some(texts)
 }
 

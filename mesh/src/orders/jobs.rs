@@ -14,7 +14,7 @@ use hedgerow_sys::clock::unix_now;
 use jiff::tz::TimeZone;
 use tokio::time::sleep;
 
-use super::{Error, LOOK_AGAIN, Millis, Orders, Progress, Result};
+use super::{Error, Millis, Orders, POLL_INTERVAL, Progress, Result};
 use crate::runtime::calendar::{Calendar, CalendarError, UTC};
 
 /// The schedule of a job that runs once.
@@ -218,7 +218,7 @@ impl Orders {
                 }
                 None => self.report(Progress::Instance(&it)),
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

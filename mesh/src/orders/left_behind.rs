@@ -23,7 +23,7 @@ use crate::board::home::ORIGINS;
 use crate::runtime::data::{Edited, Files, Ordered, ServiceData, VolumeData};
 
 /// How long a board may take to describe a service …
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// … and to inspect its files.
 const FILES_WAIT: Duration = Duration::from_secs(60);
 /// The note with the digest and the outline of the last order that this board gave for a service.
@@ -63,7 +63,7 @@ impl Orders {
         if spec.state.is_none() {
             return Ok(checked);
         }
-        self.tell_who_imports(spec);
+        self.explain_importer(spec);
         // The master refuses a name that an instance of another service has.
         let Some(view) = self.find(&spec.name).await?.filter(|it| it.ordinal == 0) else {
             checked.former = self.stop_former(spec, run).await?;
@@ -101,7 +101,7 @@ impl Orders {
         Ok(checked)
     }
 
-    fn tell_who_imports(&self, spec: &ServiceSpec) {
+    fn explain_importer(&self, spec: &ServiceSpec) {
         let all = spec.containers().filter(|_| spec.later.placement.is_sharded).unwrap_or_default();
         for volume in all.seeds.keys().filter(|volume| all.can_write(volume)) {
             self.report(Progress::Note(&format!(
@@ -147,8 +147,9 @@ impl Orders {
             {
                 if asked.insert(board.node) {
                     let service = view.instance.clone();
-                    answers
-                        .push_back(async move { (board, self.look(board, &service, &[]).await) });
+                    answers.push_back(
+                        async move { (board, self.inspect(board, &service, &[]).await) },
+                    );
                 }
             }
         }
@@ -315,11 +316,16 @@ impl Orders {
         if paths.is_empty() {
             return Some(Files::default());
         }
-        self.look(board, &present.view.instance, paths).await?.files
+        self.inspect(board, &present.view.instance, paths).await?.files
     }
 
-    async fn look(&self, board: &NodeView, name: &str, paths: &[&String]) -> Option<ServiceData> {
-        let wait = if paths.is_empty() { ANSWER_WAIT } else { FILES_WAIT };
+    async fn inspect(
+        &self,
+        board: &NodeView,
+        name: &str,
+        paths: &[&String],
+    ) -> Option<ServiceData> {
+        let wait = if paths.is_empty() { ANSWER_TIMEOUT } else { FILES_WAIT };
         let paths = List::capped(paths.iter().map(|path| Text::capped(path)));
         let task = DataTask::Look { service: Name::capped(name), paths };
         self.ask(board, task, wait).await.ok()
@@ -354,7 +360,7 @@ impl Checked {
                 .nodes
                 .iter()
                 .find(|it| it.name == view.active && it.board_state() == BoardState::Up)
-            && let Some(data) = orders.look(board, name, &[]).await
+            && let Some(data) = orders.inspect(board, name, &[]).await
         {
             let is_new = |age: u64| age <= began.elapsed().as_secs() + 1;
             for it in data.set_aside.iter().filter(|it| it.age.is_some_and(is_new)) {

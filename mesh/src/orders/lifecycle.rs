@@ -12,7 +12,7 @@ use hedgerow_core::wire::{WIRE_PLACES, WIRE_STARTS};
 use tokio::time::sleep;
 
 use super::follow::Goal;
-use super::{Error, LOOK_AGAIN, Orders, Progress, Result, everywhere, placing};
+use super::{Error, Orders, POLL_INTERVAL, Progress, Result, everywhere, placing};
 
 /// How long `rm` waits until the service is gone. After that it says what the mesh waits for.
 const REMOVE_WAIT: Duration = Duration::from_secs(15);
@@ -105,7 +105,7 @@ impl Orders {
             if begun.elapsed() > if is_stopping { GRACE_WAIT } else { STOP_WAIT } {
                 return Ok(Stopped::Pending);
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -192,7 +192,7 @@ impl Orders {
                     return Err(Error::Removing { name: it.instance, why: it.why });
                 }
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -10,8 +10,8 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_core::wire::WIRE_PLACES;
 use tokio::time::sleep;
 
-use super::follow::{IMAGES_WAIT, STEADY_LOOKS};
-use super::{Error, LOOK_AGAIN, Orders, Progress, Result};
+use super::follow::{IMAGES_WAIT, STEADY_POLLS};
+use super::{Error, Orders, POLL_INTERVAL, Progress, Result};
 
 /// How long `failover` waits until this board knows the new active.
 const MOVE_WAIT: Duration = Duration::from_secs(3);
@@ -38,7 +38,7 @@ impl Orders {
         let mut to = active().await?;
         // Another board has decided, so this board may know the result a moment later.
         while to == before && begun.elapsed() < MOVE_WAIT {
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
             to = active().await?;
         }
         Ok(if to == before { None } else { to })
@@ -58,19 +58,19 @@ impl Orders {
         self.order_at(pace, Action::MoveTo { service: name.clone(), to }).await?;
         let had_endpoints = before.as_ref().is_some_and(|it| !it.endpoints.is_empty());
         let instance = before.map_or(name.to_string(), |it| it.instance);
-        let (begun, mut looks) = (Instant::now(), 0);
+        let (begun, mut polls) = (Instant::now(), 0);
         let waited = self.wait(&instance, IMAGES_WAIT, |it| {
             self.report(Progress::Instance(it));
             let is_there = it.active == board;
             let serves = it.is_up() && !(had_endpoints && it.endpoints.is_empty());
-            looks = if is_there && serves { looks + 1 } else { 0 };
+            polls = if is_there && serves { polls + 1 } else { 0 };
             let is_lost = !is_there
                 || it.failing
                 || !(it.is_up() || it.service_state() == ServiceState::Starting);
-            looks >= STEADY_LOOKS || is_lost && begun.elapsed() > MOVE_WAIT
+            polls >= STEADY_POLLS || is_lost && begun.elapsed() > MOVE_WAIT
         });
         match waited.await?.0 {
-            Some(it) if looks > 0 => Ok(it),
+            Some(it) if polls > 0 => Ok(it),
             other => {
                 let message = format!(
                     "{name} was handed over to {board}, but does not run there; `{} why {instance}` says more",

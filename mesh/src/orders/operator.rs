@@ -21,7 +21,7 @@ use crate::notes::sign_note;
 /// How long an order waits for a new master. With preset `wan`, the election takes up to six seconds.
 const MASTER_WAIT: Duration = Duration::from_secs(8);
 /// The time between two attempts.
-const TRY_AGAIN: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 impl Orders {
     /// Reads the operator's key and credential. With the root key, a missing one is made.
@@ -82,7 +82,7 @@ impl Orders {
                             < MASTER_WAIT => {}
                 done => return done,
             }
-            sleep(TRY_AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 

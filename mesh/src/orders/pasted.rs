@@ -275,9 +275,9 @@ impl Pasted {
             )));
         }
         // A revision without a folder may be from a release that did not note the files that it left out.
-        let is_untold = |it: &Revision| it.is_everywhere && it.written.computer.folder.is_none();
+        let lacks_folder = |it: &Revision| it.is_everywhere && it.written.computer.folder.is_none();
         if self.is_compose
-            && self.base.as_ref().is_some_and(is_untold)
+            && self.base.as_ref().is_some_and(lacks_folder)
             && env.trim().is_empty()
             && self.file.contains('$')
         {

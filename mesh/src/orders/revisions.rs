@@ -1,8 +1,8 @@
 //! Revisions: what operators have ordered for a service. The boards of the service keep them.
 
 mod changes;
-mod hide;
 mod mounted;
+mod redact;
 mod settings;
 mod written;
 
@@ -25,15 +25,15 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub use self::changes::MountedChange;
-pub(super) use self::hide::HIDDEN;
-pub use self::hide::Hider;
+pub(super) use self::redact::HIDDEN;
+pub use self::redact::Hider;
 pub use self::written::{FileKind, Written, WrittenFile};
-use super::{Error, LOOK_AGAIN, Operator, Orders, Progress, Result};
+use super::{Error, Operator, Orders, POLL_INTERVAL, Progress, Result};
 use crate::board::revisions::{Held, REVISION_BYTES_MAX, Sealed, Wanted, from_text};
 use crate::remote::{CHUNK_BYTES_MAX, Frame, service_task};
 
 /// How long the first board may take to answer, or to store a revision.
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much longer the other boards may take. One of them may have died just now.
 const OTHERS_WAIT: Duration = Duration::from_secs(1);
 /// How long the board behind the API may take to learn of a new service.
@@ -127,7 +127,7 @@ impl Orders {
         let (status, instances) = (self.board.status().await?, self.board.instances().await?);
         let mut all: BTreeSet<String> = instances.iter().map(|it| it.service().into()).collect();
         let updates = super::everywhere::known_status(self).await;
-        let doubt = if status.master.is_none()
+        let warning = if status.master.is_none()
             || instances.iter().any(|it| it.service_state() == ServiceState::Unknown)
         {
             Some(format!("no master has told {} what runs", status.name))
@@ -136,9 +136,9 @@ impl Orders {
         } else {
             None
         };
-        let decrees = updates.unwrap_or_default().decrees;
-        all.extend(decrees.into_iter().filter(|(_, runs)| *runs).map(|(name, _)| name));
-        Ok((all.into_iter().collect(), doubt))
+        let orders = updates.unwrap_or_default().decrees;
+        all.extend(orders.into_iter().filter(|(_, runs)| *runs).map(|(name, _)| name));
+        Ok((all.into_iter().collect(), warning))
     }
 
     /// The services that a release runs everywhere, with no order in its place.
@@ -304,7 +304,7 @@ impl Orders {
                 return Err(self.no_service(&revision.service).await);
             }
             if views.is_empty() {
-                sleep(LOOK_AGAIN).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
         let json = sealed(revision, &self.operator().await?)?;
@@ -319,7 +319,7 @@ impl Orders {
             let _ = channel.send(Frame::InputEnd).await;
             channel.output().await.map_err(Error::Refused)
         };
-        let all = join_all(boards.iter().map(|board| timeout(ANSWER_WAIT, put(*board)))).await;
+        let all = join_all(boards.iter().map(|board| timeout(ANSWER_TIMEOUT, put(*board)))).await;
         let results = all.into_iter().map(|it| it.unwrap_or_else(|_| Err(silent())));
         results.reduce(Result::or).unwrap_or_else(|| Err(silent())).map(drop)
     }
@@ -360,7 +360,7 @@ impl Orders {
         };
         let mut open: FuturesUnordered<_> = boards.iter().map(|board| ask(*board)).collect();
         let (mut answers, mut failure) = (Vec::<(NodeId, Held)>::new(), silent());
-        let mut end = Instant::now() + ANSWER_WAIT;
+        let mut end = Instant::now() + ANSWER_TIMEOUT;
         while let Ok(Some(answer)) = timeout_at(end, open.next()).await {
             match answer {
                 // A board that knows nothing answers first.

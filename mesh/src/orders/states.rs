@@ -14,10 +14,10 @@ use sha2::{Digest as _, Sha256};
 
 pub use self::restore::{GivenState, OpenPart, Restored};
 use super::{Channel, Error, Orders, Result};
-pub use crate::remote::parts::Part;
+pub use crate::remote::blobs::Part;
 use crate::remote::pipe::{self, NO_PART, NO_STATE, Pipe};
 pub use crate::remote::states::StateReader;
-use crate::remote::{parts, service_task, states};
+use crate::remote::{blobs, service_task, states};
 
 /// The maximum number of boards that are asked for one state or blob.
 const BOARDS_MAX: usize = 32;
@@ -87,7 +87,7 @@ impl Orders {
     /// # Errors
     /// The order of the service names no image with this digest, or no board has all of it (code `no-such-part`).
     pub async fn image_parts(&self, service: &str, digest: &str) -> Result<Vec<Part>> {
-        let which = parts::Which { digest: digest.to_owned(), is_list: true };
+        let which = blobs::Which { digest: digest.to_owned(), is_list: true };
         let (mut all, mut failures) = (Vec::new(), Failures::default());
         for board in self.boards_with_parts(service).await? {
             let listed = match self.task_for(board.node, service, Verb::GetPart, &which).await? {
@@ -114,7 +114,7 @@ impl Orders {
         digest: &str,
         out: &mut (dyn Write + Send),
     ) -> Result<u64> {
-        let which = parts::Which { digest: digest.to_owned(), is_list: false };
+        let which = blobs::Which { digest: digest.to_owned(), is_list: false };
         let mut failures = Failures::default();
         for board in self.boards_with_parts(service).await? {
             let opened = match self.task_for(board.node, service, Verb::GetPart, &which).await? {
@@ -187,7 +187,7 @@ async fn copy_part(
 ) -> pipe::Result<u64> {
     let (mut left, mut sum) = (bytes, Sha256::new());
     while left > 0 {
-        let piece = parts::next_piece(Pipe::of_asker(channel), &mut left).await?;
+        let piece = blobs::next_piece(Pipe::of_asker(channel), &mut left).await?;
         sum.update(&piece);
         out.write_all(&piece).map_err(pipe::failed)?;
     }

@@ -41,8 +41,8 @@ impl Mistake {
         // The key comes behind the message, which may name it already.
         let key = whole.strip_prefix(error.message()).unwrap_or_default().trim();
         let names_it = key.strip_prefix("in ").is_some_and(|key| error.message().contains(key));
-        let told = if names_it { error.message() } else { whole.trim_end() };
-        Self::at(text, at, suggested(plainer(told.replace('\n', " "))))
+        let message = if names_it { error.message() } else { whole.trim_end() };
+        Self::at(text, at, suggested(plainer(message.replace('\n', " "))))
     }
 
     /// A mistake at the byte `at` of `text`.
@@ -77,15 +77,15 @@ fn read_limited(from: impl Read) -> io::Result<Vec<u8>> {
 }
 
 /// Replaces the jargon of the parser and of Rust's types with advice.
-fn plainer(told: String) -> String {
-    let told = match told.contains("invalid float") {
+fn plainer(message: String) -> String {
+    let message = match message.contains("invalid float") {
         true => "text needs quotes, as in \"text\"".to_owned(),
-        false => told,
+        false => message,
     };
-    if !told.contains("invalid type: string") {
-        return told;
+    if !message.contains("invalid type: string") {
+        return message;
     }
-    ["u64", "u32", "u16"].iter().fold(told, |told, number| {
-        told.replace(&format!("expected {number}"), "expected a number without quotes")
+    ["u64", "u32", "u16"].iter().fold(message, |message, number| {
+        message.replace(&format!("expected {number}"), "expected a number without quotes")
     })
 }

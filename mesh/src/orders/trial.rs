@@ -7,12 +7,12 @@ use hedgerow_core::service::order::{Action, Update};
 use hedgerow_core::service::spec::ServiceSpec;
 use tokio::time::sleep;
 
-use super::follow::{IMAGES_WAIT, STEADY_LOOKS};
+use super::follow::{IMAGES_WAIT, STEADY_POLLS};
 use super::{Error, Orders, Result};
 
 /// How long the order waits for a standby that is being filled.
 const READY_WAIT: Duration = Duration::from_secs(60);
-const TRY_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Orders a service, and awaits `accepted` when the master has accepted it. Returns then, unless the specification wants a trial.
 ///
@@ -31,17 +31,17 @@ pub(super) async fn order(
         if before.is_none() || error.code() != "not-ready" || begun.elapsed() > READY_WAIT {
             return Err(error);
         }
-        sleep(TRY_AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
     accepted.await;
     let Some(before) = before else { return Ok(()) };
-    let mut looks = 0;
+    let mut polls = 0;
     let ended = orders.wait(&name, IMAGES_WAIT, |it| {
         // This board may learn of the move a moment later.
         let is_over = it.update != Some(Update::OnTrial)
             && (it.service_state() == ServiceState::Running || it.failing);
-        looks = if is_over { looks + 1 } else { 0 };
-        looks >= STEADY_LOOKS
+        polls = if is_over { polls + 1 } else { 0 };
+        polls >= STEADY_POLLS
     });
     match ended.await?.0.filter(|it| it.epoch > before.epoch).and_then(|it| it.update) {
         None => Ok(()),

@@ -44,11 +44,11 @@ pub fn service_task(name: &str, verb: Verb, details: &impl Serialize) -> Result<
 impl Channel {
     /// Sends a request to a gateway, and waits until the gateway accepts it.
     #[cfg(feature = "control")]
-    pub(crate) async fn begin_errand(&self, errand: &str) -> Result<(), ReplyError> {
+    pub(crate) async fn send_gateway_request(&self, request: &str) -> Result<(), ReplyError> {
         let begun = async {
             let Frame::Challenge(_) = self.receive().await? else { return Err(Closed) };
             self.expect_window();
-            self.send(Frame::Errand(errand.try_into().map_err(|_| Closed)?)).await?;
+            self.send(Frame::Errand(request.try_into().map_err(|_| Closed)?)).await?;
             self.receive().await
         };
         match timeout(CHALLENGE_WAIT, begun).await {

@@ -150,7 +150,7 @@ impl Channel {
         let _turn = self.turn.lock().await;
         let mut flow = self.flow.subscribe();
         tokio::select! {
-            () = async { drop(flow.wait_for(Flow::has_room).await) } => {}
+            () = async { drop(flow.wait_for(Flow::can_send).await) } => {}
             () = self.closed() => return Err(Closed),
         }
         let place = self.outbox.reserve().await.map_err(|_| Closed)?;
@@ -183,7 +183,7 @@ impl Drop for Channel {
 }
 
 impl Flow {
-    fn has_room(&self) -> bool {
+    fn can_send(&self) -> bool {
         self.untaken.len() < self.window && self.pace.room() > 0
     }
 
@@ -296,7 +296,7 @@ mod tests {
 
     /// How many small frames `from` sends while nobody takes them.
     #[cfg(feature = "net")]
-    fn room(from: &Channel) -> usize {
+    fn frames_until_blocked(from: &Channel) -> usize {
         use futures::FutureExt as _;
         let send = || tokio::task::unconstrained(from.send(Frame::InputEnd)).now_or_never();
         std::iter::from_fn(send).take_while(Result::is_ok).count()
@@ -315,9 +315,9 @@ mod tests {
                 from.send(Frame::InputEnd).await.unwrap();
                 to.receive().await.unwrap();
             }
-            assert_eq!(room(&asker), window);
+            assert_eq!(frames_until_blocked(&asker), window);
             target.receive().await.unwrap();
-            assert_eq!(room(&target), window);
+            assert_eq!(frames_until_blocked(&target), window);
         }
     }
 

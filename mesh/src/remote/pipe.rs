@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::{CHUNK_BYTES_MAX, Channel, Closed, Frame};
 
 /// How long a board may send nothing.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a board may take no frame. Its disk may be busy.
 const STALL_MAX: Duration = Duration::from_secs(120);
 /// How long a board waits for a command, which may write to a pager or read other states first.
@@ -24,7 +24,7 @@ const IDLE_MAX: Duration = Duration::from_secs(3600);
 /// How long one step may take, such as a capture or a sync of 16 GB on an SD card.
 const WORK_MAX: Duration = Duration::from_secs(1800);
 /// The interval of keep-alive frames during long work.
-const WORKING_EVERY: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest message of JSON, bytes: an image has some thousand parts at most.
 const JSON_BYTES_MAX: usize = 1 << 20;
 
@@ -49,14 +49,14 @@ impl<'a> Pipe<'a> {
 
     /// Sends a message. The other side must continue taking its frames.
     pub(crate) async fn send(self, message: &[u8]) -> Result<()> {
-        let patience = if self.is_target { IDLE_MAX } else { STALL_MAX };
+        let time_limit = if self.is_target { IDLE_MAX } else { STALL_MAX };
         let length = u32::try_from(message.len()).map_err(failed)?.to_le_bytes();
         let (first, rest) = message.split_at(message.len().min(CHUNK_BYTES_MAX - length.len()));
         let first = [&length[..], first].concat();
         for piece in [&first[..]].into_iter().chain(rest.chunks(CHUNK_BYTES_MAX)) {
-            match timeout(patience, self.frame(piece)).await {
+            match timeout(time_limit, self.frame(piece)).await {
                 Ok(Ok(())) => {}
-                Ok(Err(Closed)) => return Err(self.last_words().await),
+                Ok(Err(Closed)) => return Err(self.close_reason().await),
                 Err(_) => return Err(silent()),
             }
         }
@@ -97,7 +97,7 @@ impl<'a> Pipe<'a> {
     pub(crate) async fn working<T>(self, work: impl Future<Output = T>) -> Result<T> {
         let signs = async {
             loop {
-                tokio::time::sleep(WORKING_EVERY).await;
+                tokio::time::sleep(KEEPALIVE_INTERVAL).await;
                 // If the other side is gone, the next message shows that.
                 let _ = self.frame(&[]).await;
             }
@@ -116,10 +116,10 @@ impl<'a> Pipe<'a> {
 
     /// The next frame with bytes.
     async fn piece(self) -> Result<Option<Blob<CHUNK_BYTES_MAX>>> {
-        let patience = if self.is_target { IDLE_MAX } else { SILENCE_MAX };
-        let until = Instant::now() + WORK_MAX + patience;
+        let time_limit = if self.is_target { IDLE_MAX } else { SILENCE_TIMEOUT };
+        let until = Instant::now() + WORK_MAX + time_limit;
         while Instant::now() < until {
-            match timeout(patience, self.channel.receive()).await.map_err(|_| silent())? {
+            match timeout(time_limit, self.channel.receive()).await.map_err(|_| silent())? {
                 Ok(Frame::Input(bytes) | Frame::Output(bytes)) if bytes.is_empty() => {}
                 Ok(Frame::Input(bytes) | Frame::Output(bytes)) => return Ok(Some(bytes)),
                 Ok(Frame::Exit(_) | Frame::InputEnd) => return Ok(None),
@@ -132,7 +132,7 @@ impl<'a> Pipe<'a> {
     }
 
     /// Why a channel has ended, if the received frames give a reason.
-    async fn last_words(self) -> ReplyError {
+    async fn close_reason(self) -> ReplyError {
         loop {
             if let Err(error) = self.piece().await {
                 return error;

@@ -13,7 +13,7 @@ const LAST_FRAMES_WAIT: Duration = Duration::from_secs(20);
 
 impl Channel {
     /// Tells the sender of a gateway request that it may send its bytes.
-    pub(crate) async fn accept_errand(&self) -> Result<(), Closed> {
+    pub(crate) async fn accept_gateway_request(&self) -> Result<(), Closed> {
         self.send(Frame::Output(Blob::default())).await
     }
 

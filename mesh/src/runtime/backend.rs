@@ -75,11 +75,11 @@ pub(super) trait Backend: Debug + Send + Sync {
 
 /// Detects that a part of a service has failed for too long, so that its trial or its drill has failed, too.
 #[derive(Default)]
-pub(super) struct Patience(Option<Instant>);
+pub(super) struct FailureTimer(Option<Instant>);
 
-impl Patience {
+impl FailureTimer {
     /// Call it repeatedly. Returns the failure once it has lasted too long.
-    pub(super) fn look(&mut self, backend: &dyn Backend, folder: &Path) -> Option<String> {
+    pub(super) fn poll(&mut self, backend: &dyn Backend, folder: &Path) -> Option<String> {
         let failing = backend.failing(folder);
         self.0 = failing.as_ref().map(|_| self.0.unwrap_or_else(Instant::now));
         failing.filter(|_| self.0.is_some_and(|since| since.elapsed() > FAILING_MAX))

@@ -16,8 +16,8 @@ use super::workers::Order;
 use super::{Workloads, listeners};
 
 /// Until all boards have heard that the instance stops, they may send it new clients.
-const NEWS_SPREADS: Duration = Duration::from_secs(1);
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Workloads {
     /// A function that tells whether the instance has clients. It blocks.
@@ -39,26 +39,26 @@ impl Workloads {
         let Some(worker) = self.workers.of(instance) else {
             return self.stop(instance, false);
         };
-        self.workers.goes_on(instance);
-        worker.tell(Order::Finish);
+        self.workers.mark_thawed(instance);
+        worker.send(Order::Finish);
         let (workers, of, began) = (self.workers(), instance.clone(), Instant::now());
         let has_clients = self.client_check(instance);
         let wait = move || {
-            sleep(NEWS_SPREADS);
+            sleep(PROPAGATION_DELAY);
             // The instance may end and start again meanwhile.
             let runs = || workers.of(&of).is_some_and(|it| Arc::ptr_eq(&it.shared, &worker.shared));
             while runs() && has_clients() {
-                if began.elapsed() + LOOK_AGAIN >= CLIENTS_TIME_MAX {
+                if began.elapsed() + POLL_INTERVAL >= CLIENTS_TIME_MAX {
                     tracing::info!(
                         "service {of} still has clients after {CLIENTS_TIME_MAX:?}, and is stopped"
                     );
                     break;
                 }
-                sleep(LOOK_AGAIN);
+                sleep(POLL_INTERVAL);
             }
             if runs() {
-                workers.goes_on(&of);
-                worker.tell(Order::Stop);
+                workers.mark_thawed(&of);
+                worker.send(Order::Stop);
             }
         };
         if thread::Builder::new().name("hedgerow-clients".to_owned()).spawn(wait).is_err() {

@@ -1,13 +1,13 @@
 //! The runtime of services that are containers. Its program under the shim is the supervisor ([`hedgerow_containers`]).
 
+mod blobs;
 mod condition;
 mod disks;
 mod fallback;
 pub(crate) mod firewall;
 pub(super) mod images;
-pub(super) mod left;
-mod parts;
 mod pause;
+pub(super) mod preserve;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -71,7 +71,7 @@ impl Backend for Oci {
         fallback.iter_mut().try_for_each(|it| it.choose_first(thread, run))?;
         let plan = || self.images.command(job, has_data);
         let what = self.shims.describe(job, run, plan()?)?;
-        if need_cable(&all.containers) {
+        if need_veth(&all.containers) {
             self.firewall.wait();
         }
         loop {
@@ -126,7 +126,7 @@ impl Backend for Oci {
         let files = handle.files().clone();
         let watch = || thread.watch(handle, watched, &self.shims.tasks);
         let watch = || condition::report_during(thread, &News::of(&what.folder), watch);
-        let exit = match need_cable(containers()) {
+        let exit = match need_veth(containers()) {
             true => self.firewall.during(&thread.instance.to_string(), watch),
             false => watch(),
         };
@@ -183,14 +183,14 @@ impl Oci {
         if all.memory {
             probe(&self.shims.disk)?;
         }
-        if need_cable(&all.containers) {
+        if need_veth(&all.containers) {
             self.firewall.want();
         }
         Ok(all)
     }
 }
 
-fn need_cable<'a>(containers: impl IntoIterator<Item = &'a Container>) -> bool {
+fn need_veth<'a>(containers: impl IntoIterator<Item = &'a Container>) -> bool {
     containers.into_iter().any(|container| !container.host_network)
 }
 

@@ -141,7 +141,7 @@ impl Ordered {
 impl ServiceData {
     /// Inspects a service with this order and epoch. `paths` are the volumes, and the texts in volumes, to inspect in
     /// detail. Blocks.
-    pub(crate) fn look(
+    pub(crate) fn inspect(
         service: &Path,
         known: Option<(ServiceSpec, Epoch)>,
         paths: &[String],
@@ -150,7 +150,7 @@ impl ServiceData {
         let set_aside = entries.iter().map(|entry| Leftover::of(entry, 0)).collect();
         let Some((spec, epoch)) = known else { return Self { set_aside, ..Self::default() } };
         let mark = Mark::read(service).ok().flatten().filter(|mark| mark.epoch == epoch);
-        let files = mark.and_then(|mark| Files::look(service, &mark, paths).ok());
+        let files = mark.and_then(|mark| Files::inspect(service, &mark, paths).ok());
         Self { order: Some(Ordered::of(&spec)), files, set_aside }
     }
 }
@@ -160,16 +160,17 @@ impl Files {
         not(feature = "containers"),
         expect(unused, reason = "only containers have volumes")
     )]
-    fn look(service: &Path, mark: &Mark, paths: &[String]) -> io::Result<Self> {
+    fn inspect(service: &Path, mark: &Mark, paths: &[String]) -> io::Result<Self> {
         let is_empty = folder::is_empty_in_use(service, mark).map_err(io::Error::other)?;
         let mut files = Self { is_empty, ..Self::default() };
         #[cfg(feature = "containers")]
         if mark.state == hedgerow_core::service::containers::VOLUMES {
-            let all = super::containers::left::Volumes::open(service).map_err(io::Error::other)?;
+            let all =
+                super::containers::preserve::Volumes::open(service).map_err(io::Error::other)?;
             files.names = all.names();
             for path in paths {
                 if files.names.contains(path) {
-                    files.volumes.insert(path.clone(), all.look(path));
+                    files.volumes.insert(path.clone(), all.inspect(path));
                 }
                 files.texts.extend(all.edited(path).map(|edited| (path.clone(), edited)));
             }

@@ -27,7 +27,7 @@ const SHIMS: &str = "drill";
 /// The first drill waits for this time: a new service has little state yet.
 const FIRST_AFTER: Duration = Duration::from_secs(60);
 /// A drill that has failed is repeated after this time.
-const AGAIN_AFTER: Duration = Duration::from_secs(3600);
+const RETRY_DELAY: Duration = Duration::from_secs(3600);
 /// If the node does not ask about an instance for this time, this board is not its standby.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
 
@@ -55,7 +55,7 @@ struct Entry {
     due: Instant,
     last: Option<Drill>,
     /// Whether a drill has failed, and the store has not checked its copy since.
-    in_doubt: bool,
+    needs_verification: bool,
 }
 
 impl Drills {
@@ -84,7 +84,7 @@ impl Drills {
             asked: now,
             due: now + every.min(FIRST_AFTER),
             last: None,
-            in_doubt: false,
+            needs_verification: false,
         };
         let entry = all.entry(job.instance.clone()).or_insert(first);
         entry.asked = now;
@@ -99,9 +99,12 @@ impl Drills {
     }
 
     /// True once after each failed drill: the copy may be corrupt.
-    pub(super) fn take_doubt(&self, instance: &Instance) -> bool {
+    pub(super) fn take_needs_verification(&self, instance: &Instance) -> bool {
         let mut schedule = locked(&self.schedule);
-        schedule.all.get_mut(instance).is_some_and(|entry| std::mem::take(&mut entry.in_doubt))
+        schedule
+            .all
+            .get_mut(instance)
+            .is_some_and(|entry| std::mem::take(&mut entry.needs_verification))
     }
 
     /// Ends the drill that is in progress. It is run again later.
@@ -116,7 +119,7 @@ impl Drills {
             _ if self.cancelled.load(Ordering::Acquire) => return,
             Ok(Outcome::NoCopy) => return,
             Ok(Outcome::Works(since)) => (since, String::new(), every),
-            Err(why) => (Instant::now(), why.to_string(), every.min(AGAIN_AFTER)),
+            Err(why) => (Instant::now(), why.to_string(), every.min(RETRY_DELAY)),
         };
         let took_ms = u32::try_from((ended - began).as_millis()).unwrap_or(u32::MAX);
         match fault.is_empty() {
@@ -128,7 +131,7 @@ impl Drills {
         let mut schedule = locked(&self.schedule);
         if let Some(entry) = schedule.all.get_mut(instance).filter(|entry| entry.order == order) {
             (entry.due, entry.last) = (Instant::now() + pause, Some(drill.clone()));
-            entry.in_doubt = !drill.fault.is_empty();
+            entry.needs_verification = !drill.fault.is_empty();
             self.workers.report(instance, Report::Drilled(drill));
         }
     }

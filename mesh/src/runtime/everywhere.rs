@@ -1,9 +1,9 @@
 //! Services that run on every board. They have no state, so they need no row in the table, no master and no standby.
 //!
-//! This is the handle; [`keeper`] starts and stops them. Their instances have ordinals of their own.
+//! This is the handle; [`reconciler`] starts and stops them. Their instances have ordinals of their own.
 
-mod figures;
-mod keeper;
+mod reconciler;
+mod resources;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_network::swarm::Swarm;
 use tokio::sync::{mpsc, watch};
 
-pub(crate) use self::figures::Figures;
+pub(crate) use self::resources::Resources;
 use super::backend::Backends;
 use super::shims::Ports;
 use super::workers::Order;
@@ -73,7 +73,7 @@ pub(crate) enum TrialError {
 
 /// The state of one service.
 #[derive(Clone, PartialEq, Debug)]
-struct Seen {
+struct ObservedState {
     /// The version that gets the clients, and its ports.
     serving: Option<(Digest16, Ports)>,
     /// The ordinal of that version.
@@ -88,17 +88,17 @@ struct Seen {
 }
 
 #[derive(Clone, Default)]
-struct Wish {
+struct DesiredState {
     services: BTreeMap<Name, Wanted>,
     /// None until the wanted services are known. Until then, those of an earlier agent run on.
     swarm: Option<Swarm>,
     /// None unless a service names them, and until they are measured.
-    figures: Option<Figures>,
+    resources: Option<Resources>,
 }
 
-impl Wish {
-    fn needs_figures(&self) -> bool {
-        self.services.values().any(|it| figures::names_any(&it.spec))
+impl DesiredState {
+    fn needs_resources(&self) -> bool {
+        self.services.values().any(|it| resources::names_any(&it.spec))
     }
 }
 
@@ -107,9 +107,9 @@ impl Wish {
 pub(crate) struct Everywhere {
     pub(crate) workers: Workers,
     node: NodeId,
-    wish: watch::Sender<Wish>,
-    seen: watch::Receiver<BTreeMap<Name, Seen>>,
-    keeper: tokio::task::AbortHandle,
+    desired: watch::Sender<DesiredState>,
+    seen: watch::Receiver<BTreeMap<Name, ObservedState>>,
+    reconciler: tokio::task::AbortHandle,
 }
 
 impl std::fmt::Debug for Everywhere {
@@ -122,34 +122,41 @@ impl Everywhere {
     pub(super) fn start(backends: Backends, services: PathBuf) -> Self {
         let (reports, reported) = mpsc::channel(REPORTS_MAX);
         let (workers, node) = (Workers::new(reports), backends.shims.node);
-        let (wish, (tell, seen)) = (watch::Sender::default(), watch::channel(BTreeMap::new()));
-        let keeper = keeper::Keeper::new(backends, workers.clone(), services);
-        let keeper = tokio::spawn(keeper.run(wish.subscribe(), reported, tell)).abort_handle();
-        Self { workers, node, wish, seen, keeper }
+        let (desired, (sender, seen)) = (watch::Sender::default(), watch::channel(BTreeMap::new()));
+        let reconciler = reconciler::Reconciler::new(backends, workers.clone(), services);
+        let reconciler =
+            tokio::spawn(reconciler.run(desired.subscribe(), reported, sender)).abort_handle();
+        Self { workers, node, desired, seen, reconciler }
     }
 
     /// These services shall run, and no others.
     pub(crate) fn want(&self, services: BTreeMap<Name, Wanted>, swarm: Swarm) {
-        self.wish.send_modify(|wish| {
-            (wish.services, wish.swarm) = (services, Some(swarm));
-            wish.figures = wish.figures.take().filter(|_| wish.needs_figures());
+        self.desired.send_modify(|desired| {
+            (desired.services, desired.swarm) = (services, Some(swarm));
+            desired.resources = desired.resources.take().filter(|_| desired.needs_resources());
         });
     }
 
     /// Waits until a wanted service names a resource value of the board.
-    pub(crate) async fn needs_figures(&self) {
+    pub(crate) async fn needs_resources(&self) {
         // This handle has the sender, so the channel is open.
-        let _ = self.wish.subscribe().wait_for(Wish::needs_figures).await;
+        let _ = self.desired.subscribe().wait_for(DesiredState::needs_resources).await;
     }
 
-    /// Call it repeatedly while [`Self::needs_figures`] returns.
-    pub(crate) fn set_figures(&self, figures: Figures) {
-        self.wish.send_modify(|wish| wish.figures = wish.needs_figures().then_some(figures));
+    /// Call it repeatedly while [`Self::needs_resources`] returns.
+    pub(crate) fn set_resources(&self, resources: Resources) {
+        self.desired.send_modify(|desired| {
+            desired.resources = desired.needs_resources().then_some(resources)
+        });
     }
 
     /// Whether this service gets the free memory of the board.
     pub(crate) fn fills_memory(&self, service: &Name) -> bool {
-        self.wish.borrow().services.get(service).is_some_and(|it| figures::names_memory(&it.spec))
+        self.desired
+            .borrow()
+            .services
+            .get(service)
+            .is_some_and(|it| resources::names_memory(&it.spec))
     }
 
     /// Whether a version serves.
@@ -158,7 +165,7 @@ impl Everywhere {
     /// It has ended, and how.
     pub(crate) fn works(&self, version: &Wanted) -> Result<bool, TrialError> {
         if self
-            .wish
+            .desired
             .borrow()
             .services
             .get(&version.spec.name)
@@ -167,12 +174,12 @@ impl Everywhere {
             return Err(TrialError::Unwanted);
         }
         match self.seen.borrow().get(&version.spec.name) {
-            Some(Seen { ended: Some((digest, why)), .. }) if *digest == version.digest => {
+            Some(ObservedState { ended: Some((digest, why)), .. }) if *digest == version.digest => {
                 Err(TrialError::Ended(why.clone()))
             }
             // A busy board must not halt a rollout.
-            Some(Seen { lack: Some(_), wanted, .. }) => Ok(*wanted == version.digest),
-            Some(Seen { serving: Some((digest, _)), .. }) => Ok(*digest == version.digest),
+            Some(ObservedState { lack: Some(_), wanted, .. }) => Ok(*wanted == version.digest),
+            Some(ObservedState { serving: Some((digest, _)), .. }) => Ok(*digest == version.digest),
             _ => Ok(false),
         }
     }
@@ -229,7 +236,7 @@ impl Everywhere {
     /// The instances on this board, for `ps`.
     pub(crate) fn instances(&self) -> impl Iterator<Item = InstanceView> {
         self.all().into_iter().map(|(Wanted { spec, digest, .. }, seen)| {
-            let Seen { serving, ended, containers, lack, .. } = seen;
+            let ObservedState { serving, ended, containers, lack, .. } = seen;
             let current =
                 serving.as_ref().is_some_and(|it| it.0 == digest) && !containers.is_starting;
             let failing = Some(containers.failing.to_string()).filter(|it| !it.is_empty());
@@ -266,8 +273,8 @@ impl Everywhere {
 
     /// The specification of a service that shall run here.
     pub(crate) fn spec(&self, name: &str) -> Option<ServiceSpec> {
-        let wish = self.wish.borrow();
-        wish.services.values().map(|it| &it.spec).find(|spec| *spec.name == *name).cloned()
+        let desired = self.desired.borrow();
+        desired.services.values().map(|it| &it.spec).find(|spec| *spec.name == *name).cloned()
     }
 
     /// The instance that gets the clients of a service, or else one that starts.
@@ -280,37 +287,37 @@ impl Everywhere {
 
     /// Asks an instance to end. The reconciler starts its service again.
     pub(crate) fn restart(&self, instance: &Instance) {
-        self.workers.tell(instance, Order::Stop);
+        self.workers.send(instance, Order::Stop);
     }
 
     /// The containers whose images are needed.
     pub(crate) fn containers(&self) -> Vec<String> {
-        let wish = self.wish.borrow();
-        let specs = wish.services.values().flat_map(|it| it.spare.iter().chain([&it.spec]));
+        let desired = self.desired.borrow();
+        let specs = desired.services.values().flat_map(|it| it.spare.iter().chain([&it.spec]));
         specs.map(|spec| spec.later.containers.to_string()).filter(|it| !it.is_empty()).collect()
     }
 
     /// The agent stops. The services run on, for the next agent.
     pub(crate) fn detach(&self) {
-        self.keeper.abort();
-        self.wish.send_modify(|wish| wish.swarm = None);
+        self.reconciler.abort();
+        self.desired.send_modify(|desired| desired.swarm = None);
     }
 
     /// The board has left its mesh.
     pub(crate) fn stop(&self) {
         self.detach();
-        for service in self.wish.borrow().services.keys() {
+        for service in self.desired.borrow().services.keys() {
             for ordinal in Ordinal::ALL {
-                self.workers.tell(&ordinal.instance(service), Order::Stop);
+                self.workers.send(&ordinal.instance(service), Order::Stop);
             }
         }
     }
 
-    fn all(&self) -> Vec<(Wanted, Seen)> {
+    fn all(&self) -> Vec<(Wanted, ObservedState)> {
         let seen = self.seen.borrow().clone();
         seen.into_iter()
             .filter_map(|(name, seen)| {
-                Some((self.wish.borrow().services.get(&name)?.clone(), seen))
+                Some((self.desired.borrow().services.get(&name)?.clone(), seen))
             })
             .collect()
     }

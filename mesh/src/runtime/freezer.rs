@@ -69,13 +69,13 @@ impl Freezer for OneFreezer {
             return pause.clone().freeze(self.stays.clone());
         }
         let (answer, stands) = sync::sync_channel(1);
-        if !worker.tell(Order::Freeze(answer)) {
+        if !worker.send(Order::Freeze(answer)) {
             return Err(FreezeError::Busy);
         }
         match stands.recv_timeout(START_WAIT) {
-            Ok(Ok(still)) => {
+            Ok(Ok(stayed_frozen)) => {
                 let stays = self.stays.clone();
-                Ok(Some(Box::new(StandsStill { worker, still, stays })))
+                Ok(Some(Box::new(FrozenProcess { worker, stayed_frozen, stays })))
             }
             Ok(Err(why)) => Err(why),
             // The instance ended before it could be asked.
@@ -88,15 +88,15 @@ impl Freezer for OneFreezer {
     }
 }
 
-struct StandsStill {
+struct FrozenProcess {
     worker: Worker,
-    still: Arc<AtomicBool>,
+    stayed_frozen: Arc<AtomicBool>,
     stays: Arc<AtomicBool>,
 }
 
-impl Frozen for StandsStill {
-    fn still(&self) -> bool {
-        self.still.load(Ordering::Acquire)
+impl Frozen for FrozenProcess {
+    fn stayed_frozen(&self) -> bool {
+        self.stayed_frozen.load(Ordering::Acquire)
     }
 
     fn stays(&self) -> bool {
@@ -104,6 +104,6 @@ impl Frozen for StandsStill {
     }
 
     fn thaw(&self) {
-        self.worker.tell(Order::Thaw);
+        self.worker.send(Order::Thaw);
     }
 }

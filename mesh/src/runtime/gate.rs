@@ -8,11 +8,11 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
-use super::backend::{Backend, Job, Patience, STEADY};
+use super::backend::{Backend, FailureTimer, Job, STEADY};
 use super::worker::Thread;
 use super::workers::{Order, Workers};
 
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The trial fails after this time and the longest time that a container has for its start.
 const TRIAL_MAX: Duration = Duration::from_secs(120);
 
@@ -34,16 +34,16 @@ impl Gate {
         let task = tasks.spawn(async move {
             let Ok(started) = started.await else { return };
             let (began, mut since) = (Instant::now(), Instant::now());
-            let mut patience = Patience::default();
+            let mut failure_timer = FailureTimer::default();
             while since.elapsed() < STEADY {
-                sleep(LOOK_AGAIN).await;
+                sleep(POLL_INTERVAL).await;
                 if !backend.works(&folder) {
                     since = Instant::now();
                 }
                 let late = (since - began > longest)
                     .then(|| format!("its containers did not all work within {longest:?}"));
-                if let Some(why) = patience.look(&*backend, &folder).or(late) {
-                    workers.tell(&instance, Order::Unhealthy(why));
+                if let Some(why) = failure_timer.poll(&*backend, &folder).or(late) {
+                    workers.send(&instance, Order::Unhealthy(why));
                     return;
                 }
             }

@@ -90,20 +90,20 @@ struct Task {
     target: Target,
     /// The port that is asked. None: the check is a command.
     port: Option<u16>,
-    stands_still: Arc<AtomicBool>,
+    is_frozen: Arc<AtomicBool>,
     verdicts: sync::SyncSender<Verdict>,
     /// Wakes the thread of the service.
     wake: Arc<OwnedFd>,
 }
 
 impl Checks {
-    /// Begins to check a service. `None`: it has no health check. `stands_still` is true
+    /// Begins to check a service. `None`: it has no health check. `is_frozen` is true
     /// while the service is frozen.
     pub(super) fn start(
         backend: &Handle,
         health: &Health,
         target: Target,
-        stands_still: Arc<AtomicBool>,
+        is_frozen: Arc<AtomicBool>,
         wake: Arc<OwnedFd>,
     ) -> Option<Self> {
         let port = match &health.check {
@@ -116,9 +116,8 @@ impl Checks {
             }),
         };
         // There are two verdicts at most.
-        let (told, verdicts) = sync::sync_channel(2);
-        let task =
-            Task { health: health.clone(), target, port, stands_still, verdicts: told, wake };
+        let (sender, verdicts) = sync::sync_channel(2);
+        let task = Task { health: health.clone(), target, port, is_frozen, verdicts: sender, wake };
         Some(Self { verdicts, task: backend.spawn(task.run()).abort_handle() })
     }
 
@@ -148,21 +147,21 @@ impl Task {
                     failures = 0;
                     if !worked {
                         worked = true;
-                        self.tell(Verdict::Works);
+                        self.report(Verdict::Works);
                     }
                 }
                 Err(_) if !counts => {}
                 Err(why) => {
                     failures += 1;
                     if failures >= self.health.fail_after {
-                        return self.tell(Verdict::Fails(why.to_string()));
+                        return self.report(Verdict::Fails(why.to_string()));
                     }
                 }
             }
         }
     }
 
-    fn tell(&self, verdict: Verdict) {
+    fn report(&self, verdict: Verdict) {
         // An error means that the service has ended.
         let _ = self.verdicts.try_send(verdict);
         let _ = rustix::io::write(&self.wake, &1_u64.to_ne_bytes());
@@ -179,7 +178,7 @@ impl Task {
                 answer = &mut answer => return answer,
                 () = sleep(step) => {}
             }
-            if !self.stands_still.load(Ordering::Acquire) {
+            if !self.is_frozen.load(Ordering::Acquire) {
                 left -= step;
             }
             if left.is_zero() {

@@ -60,7 +60,7 @@ pub(crate) enum Overrun {
     /// The program is aborted.
     Abort,
     /// The program continues, and the service may too: two copies may run.
-    GoOn,
+    Continue,
 }
 
 /// The services that this program can host. Cheap to clone.
@@ -141,11 +141,11 @@ impl Hosts {
         Ok(())
     }
 
-    /// The service of that name. Waits for a program that has just started, as long as `go_on` returns true.
+    /// The service of that name. Waits for a program that has just started, as long as `keep_waiting` returns true.
     pub(crate) fn find(
         &self,
         name: &str,
-        go_on: impl Fn() -> bool,
+        keep_waiting: impl Fn() -> bool,
     ) -> Result<Arc<Service>, HostError> {
         const STEP: Duration = Duration::from_millis(50);
         let mut services = locked(&self.0.services);
@@ -156,7 +156,7 @@ impl Hosts {
             if let Some(service) = services.get(name) {
                 return Ok(service.clone());
             }
-            if self.0.opened.elapsed() > REGISTER_WAIT || !go_on() {
+            if self.0.opened.elapsed() > REGISTER_WAIT || !keep_waiting() {
                 return Err(HostError::Unknown { name: name.to_owned() });
             }
             let waited = self.0.registered.wait_timeout(services, STEP);

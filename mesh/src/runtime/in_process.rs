@@ -2,7 +2,7 @@
 //! reports how it ended, as the shim does for a process.
 //!
 //! ```text
-//! ─────────── may act ──────────┼── told to end ──┼── dropped ──┼ until: aborted, if it runs still
+//! ─────────── may act ──────────┼── asked to end ─┼── dropped ──┼ until: aborted, if it runs still
 //!                         until − D         until − D/2
 //! ```
 
@@ -113,8 +113,8 @@ fn keep_addresses(thread: &Thread, job: &Job, live: &Arc<Live>) -> Option<Keeper
     let (lease, epoch) = (live.clone(), thread.epoch);
     let valid_until = move || if lease.has_ended() { 0 } else { lease.valid_until() };
     let (instance, reports) = (thread.instance.clone(), thread.reports.clone());
-    let tell = move |why: String| report_address(&reports, &instance, epoch, why);
-    let keeper = Keeper::start(addresses, valid_until, tell);
+    let report = move |why: String| report_address(&reports, &instance, epoch, why);
+    let keeper = Keeper::start(addresses, valid_until, report);
     keeper.inspect_err(|error| thread.report_address(&error.to_string())).ok()
 }
 
@@ -225,9 +225,9 @@ impl Watch<'_> {
             match order {
                 // Captures ask a hosted service directly.
                 Order::Freeze(answer) => drop(answer.try_send(Err(FreezeError::NoProcess))),
-                Order::Thaw | Order::Finish => self.live.go_on(),
+                Order::Thaw | Order::Finish => self.live.resume(),
                 Order::Stop => {
-                    self.live.go_on();
+                    self.live.resume();
                     ending.end(now + grace, Exit::Stopped);
                 }
                 Order::Kill => ending.end(now, Exit::Stopped),
@@ -253,7 +253,7 @@ impl Watch<'_> {
                 );
                 std::process::abort();
             }
-            Overrun::GoOn => {
+            Overrun::Continue => {
                 tracing::error!(%instance, late_ns, "bound broken: it runs beyond its lease");
                 Exit::Fenced
             }

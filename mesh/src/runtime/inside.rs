@@ -85,7 +85,7 @@ pub(crate) struct Root {
 
 /// A message from a helper to the agent.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Told {
+pub(crate) enum HelperMessage {
     /// The input or the terminal comes with this frame, if there is one.
     Started,
     /// The exit code; 128 + N after signal N.
@@ -243,7 +243,7 @@ impl Site {
         // The service can read the environment of the helper.
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         command.stdin(OwnedFd::from(far)).stdout(Stdio::piped()).stderr(Stdio::piped());
-        Ok((door(near)?, command.spawn()?))
+        Ok((message_socket(near)?, command.spawn()?))
     }
 
     /// None: the service does not run.
@@ -305,7 +305,9 @@ impl Site {
         let state = self.spec.as_ref().and_then(|it| it.state.as_deref());
         let is_link = |state: &&str| service.join(state).is_symlink();
         match state.filter(is_link).and_then(|state| Some((state, below(path, state)?))) {
-            Some((state, inside)) => Ok((links::way(service, state).map_err(failed)?.real, inside)),
+            Some((state, inside)) => {
+                Ok((links::resolve(service, state).map_err(failed)?.real, inside))
+            }
             None => Ok((service.canonicalize()?, path.to_owned())),
         }
     }
@@ -334,7 +336,7 @@ fn in_volume(
         return Err(RefusalKind::ReadOnly.because(format!("{} is read-only", mount.target)));
     }
     let (volume, part) = source.split_once('/').unwrap_or((source, ""));
-    let state = links::way(service, VOLUMES).map_err(failed)?.real;
+    let state = links::resolve(service, VOLUMES).map_err(failed)?.real;
     Ok((state.join(volume), format!("{part}{inside}")))
 }
 
@@ -359,7 +361,7 @@ fn owner_named(user: Option<&str>) -> Result<Option<Owner>, Refusal> {
     Owner::find(user, group).map_err(|why| RefusalKind::CannotStart.because(why))
 }
 
-fn door(socket: UnixStream) -> io::Result<Door> {
+fn message_socket(socket: UnixStream) -> io::Result<Door> {
     socket.set_nonblocking(true)?;
     Door::new(socket.try_into()?)
 }

@@ -56,7 +56,7 @@ impl Home {
 
     /// How this board holds the state of a service, for its operator.
     pub fn engine_of_state(&self, service: &str) -> Option<String> {
-        snapshots::told(&self.path().join(SERVICES).join(service))
+        snapshots::describe(&self.path().join(SERVICES).join(service))
     }
 
     /// Gives back what this board has outside of this folder, so that the folder can be removed: mounted state folders, the
@@ -77,6 +77,6 @@ impl Home {
     /// What happened if a service has lost most of its files, and what its operator can do. `runs_here`: this board
     /// runs it.
     pub fn emptied_state(&self, service: &str, runs_here: bool) -> Option<String> {
-        emptied::told(&self.store_of(service), service, runs_here)
+        emptied::describe(&self.store_of(service), service, runs_here)
     }
 }

@@ -34,7 +34,7 @@ impl Workloads {
     }
 
     /// Reports the due times of a job. The node repeats a question that is lost.
-    pub(crate) fn tell_due_times(&self, instance: Instance, question: Question) {
+    pub(crate) fn report_due_times(&self, instance: Instance, question: Question) {
         let workers = self.workers();
         // The time zone is a file on a disk that may hang.
         let _ = thread::Builder::new().name("hedgerow-due".to_owned()).spawn(move || {
@@ -44,7 +44,7 @@ impl Workloads {
     }
 
     /// Reports how the last run of a job has ended, in case that the agent before this one has not seen it.
-    pub(super) fn tell_last_run(&self, what: &instance::Instance, ended: &wire::Exit) {
+    pub(super) fn report_last_run(&self, what: &instance::Instance, ended: &wire::Exit) {
         let number =
             what.env.get(&format!("{JOB_VARIABLES}{NUMBER}")).and_then(|it| it.parse().ok());
         let Some(number) = number.filter(|_| is_service_name(&what.service)) else { return };

@@ -36,7 +36,7 @@ pub(super) fn find(shim: Pid, service: &Path, hidden: Option<&Path>) -> Option<S
         return None;
     }
     let state = Mark::read(service).ok()??.state;
-    links::way(service, &state).ok()?;
+    links::resolve(service, &state).ok()?;
     let state = service.join(state);
     // The first one is the init, which is not part of the service.
     let processes =
@@ -46,10 +46,11 @@ pub(super) fn find(shim: Pid, service: &Path, hidden: Option<&Path>) -> Option<S
     let is_new = |folder: &Path| {
         hidden.is_some_and(|hidden| folder.starts_with(hidden) && service.starts_with(folder))
     };
-    let mut way: Vec<&Path> = state.ancestors().skip(1).filter(|folder| !is_new(folder)).collect();
-    way.reverse();
+    let mut ancestors: Vec<&Path> =
+        state.ancestors().skip(1).filter(|folder| !is_new(folder)).collect();
+    ancestors.reverse();
     let barriers: Vec<(PathBuf, u32)> =
-        all.iter().map(|rights| rights.barrier(&way, &state)).collect::<Option<_>>()?;
+        all.iter().map(|rights| rights.barrier(&ancestors, &state)).collect::<Option<_>>()?;
     let ((barrier, right), rights) = barriers.into_iter().zip(&all).next()?;
     let user = owner::name_of(rights.uid);
     Some(match right {
@@ -89,8 +90,8 @@ impl Rights {
     }
 
     /// The first folder in the path to `state` that is closed to this process, and the right that it lacks there.
-    fn barrier(&self, way: &[&Path], state: &Path) -> Option<(PathBuf, u32)> {
-        let steps = way.iter().map(|folder| (*folder, ENTER));
+    fn barrier(&self, ancestors: &[&Path], state: &Path) -> Option<(PathBuf, u32)> {
+        let steps = ancestors.iter().map(|folder| (*folder, ENTER));
         let all = steps.chain([(state, ENTER), (state, WRITE)]);
         all.map(|(folder, right)| (folder.to_owned(), right)).find(|(folder, right)| {
             fs::metadata(folder).is_ok_and(|meta| !self.has(*right, folder, &meta))

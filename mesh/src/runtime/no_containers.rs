@@ -19,7 +19,7 @@ impl Images {
         None
     }
 
-    pub(super) fn tidy(&self, _: Vec<String>) {
+    pub(super) fn clean_up(&self, _: Vec<String>) {
         match *self {}
     }
 

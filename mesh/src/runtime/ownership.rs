@@ -34,7 +34,7 @@ const CAPABILITY_BYTES_MAX: usize = 64;
 /// It cannot be made, or not be given to the owner. For users.
 pub(super) fn make(folder: &Path, owner: Option<&Owner>) -> Result<(), StartError> {
     let failed = |source| StartError::Io { path: folder.to_owned(), source };
-    #[expect(clippy::disallowed_methods, reason = "no service can change the way to its folder")]
+    #[expect(clippy::disallowed_methods, reason = "no service can change the path to its folder")]
     std::fs::create_dir_all(folder).map_err(failed)?;
     give_one(&Folder::open(folder).map_err(failed)?, folder, owner)
 }
@@ -45,7 +45,9 @@ fn give_one(folder: &Folder, path: &Path, owner: Option<&Owner>) -> Result<(), S
         Status::of(folder).map_err(|source| StartError::Io { path: path.to_owned(), source })?;
     open(folder, &found);
     match owner.filter(|_| geteuid().is_root()) {
-        Some(owner) => told(path, owner, change(folder, Path::new(""), &found, ids(&found), owner)),
+        Some(owner) => {
+            chown_result(path, owner, change(folder, Path::new(""), &found, ids(&found), owner))
+        }
         None => Ok(()),
     }
 }
@@ -70,13 +72,13 @@ pub(super) fn hand_over(
 ) -> Result<(), StartError> {
     let path = service.join(state);
     let failed = |source| StartError::Io { path: path.clone(), source };
-    let way = match links::way(service, state) {
+    let resolved = match links::resolve(service, state) {
         // Only a state that nothing copies gets here with such a link.
         Err(FolderError::Link(why)) => {
             tracing::warn!("{why}");
             return Ok(());
         }
-        way => way?,
+        resolved => resolved?,
     };
     let own = Folder::open(service).map_err(failed)?;
     for above in Path::new(state).ancestors().skip(1).filter(|it| !it.as_os_str().is_empty()) {
@@ -85,13 +87,13 @@ pub(super) fn hand_over(
             give_one(&folder, &service.join(above), owner)?;
         }
     }
-    let folder = Folder::open_real(way.real).map_err(failed)?;
+    let folder = Folder::open_real(resolved.real).map_err(failed)?;
     let found = Status::of(&folder).map_err(failed)?;
     if folder.list().map_err(failed)?.next().is_none() {
         open(&folder, &found);
     }
     match owner.filter(|owner| geteuid().is_root() && ids(&found) != (owner.uid, owner.gid)) {
-        Some(owner) => told(&path, owner, give_all(&folder, &found, owner)),
+        Some(owner) => chown_result(&path, owner, give_all(&folder, &found, owner)),
         None => Ok(()),
     }
 }
@@ -149,7 +151,7 @@ fn change(
     Ok(())
 }
 
-fn told(folder: &Path, owner: &Owner, given: io::Result<()>) -> Result<(), StartError> {
+fn chown_result(folder: &Path, owner: &Owner, given: io::Result<()>) -> Result<(), StartError> {
     let user = owner.name();
     match given {
         // Root is refused where files have no owners, as on FAT, or where another computer decides, as with NFS.
@@ -217,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn the_files_of_the_former_owner_change_hands_and_no_others() {
+    fn the_files_of_the_former_owner_get_the_new_owner_and_no_others() {
         if skips() {
             return;
         }

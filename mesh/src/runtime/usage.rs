@@ -29,12 +29,12 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// A report may be early or late by this time, so that it shares its sample with telemetry.
 const LEEWAY: Duration = Duration::from_secs(1);
 /// A PSS is read again if the resident size differs by this fraction …
-const DIFFERS_BY_ONE_IN: u64 = 32;
+const TOLERANCE_DIVISOR: u64 = 32;
 /// … or after this time, since other programs begin and cease to share pages.
 const PSS_AGE_MAX: Duration = Duration::from_secs(300);
 /// The pages of a process cannot be read while it waits for one, as on a board that swaps. The other values matter most
 /// then.
-const PASS_WAIT: Duration = Duration::from_secs(5);
+const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The names that the processes of a shim give themselves.
 const SHIM_NAMES: [&str; 4] = ["hedgerow-shim", "hedgerow-init", "hedgerow-writer", "hedgerow-lan"];
 
@@ -56,10 +56,10 @@ pub(crate) struct Metering {
 
 /// Asks the meter for a sample.
 #[derive(Clone)]
-pub(crate) struct Gauge(sync::SyncSender<oneshot::Sender<Pass>>);
+pub(crate) struct Gauge(sync::SyncSender<oneshot::Sender<Measurement>>);
 
 /// One measurement of all instances.
-pub(crate) type Pass = BTreeMap<Instance, InstanceUsage>;
+pub(crate) type Measurement = BTreeMap<Instance, InstanceUsage>;
 
 /// What an instance with a shim uses.
 pub(crate) struct InstanceUsage {
@@ -92,10 +92,10 @@ struct Tree {
 
 impl Gauge {
     /// Measures now. None if the processes cannot be listed, or not in time.
-    pub(crate) async fn read(&self) -> Option<Pass> {
+    pub(crate) async fn read(&self) -> Option<Measurement> {
         let (answer, answered) = oneshot::channel();
         self.0.try_send(answer).ok()?;
-        tokio::time::timeout(PASS_WAIT, answered).await.ok()?.ok()
+        tokio::time::timeout(MEASUREMENT_TIMEOUT, answered).await.ok()?.ok()
     }
 }
 
@@ -111,7 +111,7 @@ impl Meter {
 
     /// Reports the memory of each instance repeatedly. `with_others`: that of other programs, too.
     pub(crate) fn start(mut self, with_others: bool) -> io::Result<Metering> {
-        let ((tell, others), (ask, asked)) = (mpsc::channel(1), sync::sync_channel(1));
+        let ((sender, others), (ask, asked)) = (mpsc::channel(1), sync::sync_channel(1));
         let gauge = Gauge(ask);
         thread::Builder::new().name("hedgerow-usage".to_owned()).spawn(move || {
             let mut reported = Instant::now();
@@ -125,33 +125,33 @@ impl Meter {
                 if is_due {
                     reported = Instant::now();
                 }
-                let Some(pass) = self.measure() else { continue };
+                let Some(measurement) = self.measure() else { continue };
                 if is_due {
-                    self.report(&pass, with_others.then_some(&tell));
+                    self.report(&measurement, with_others.then_some(&sender));
                 }
                 // The caller may have gone away.
-                let _ = answer.map(|answer| answer.send(pass));
+                let _ = answer.map(|answer| answer.send(measurement));
             }
         })?;
         Ok(Metering { others, gauge })
     }
 
     /// If a queue is full, the report is dropped. The next one replaces it.
-    fn report(&self, pass: &Pass, others: Option<&mpsc::Sender<u64>>) {
-        let _ = others.and_then(|others| others.try_send(others_beside(pass)?).ok());
-        for (instance, used) in placed(pass) {
+    fn report(&self, measurement: &Measurement, others: Option<&mpsc::Sender<u64>>) {
+        let _ = others.and_then(|others| others.try_send(others_beside(measurement)?).ok());
+        for (instance, used) in placed(measurement) {
             let (epoch, bytes) = (used.epoch, used.whole.memory_bytes);
             self.workers.report(instance, Report::Memory { epoch, bytes });
         }
     }
 
     /// None if the processes cannot be listed.
-    fn measure(&mut self) -> Option<Pass> {
+    fn measure(&mut self) -> Option<Measurement> {
         let all = [self.workers.shims(), self.everywhere.shims()].concat();
         let shims: Vec<Pid> = all.iter().map(|(.., shim)| *shim).collect();
         // Only an instance whose group lacks a value needs the walk through all processes.
         let below = LazyCell::new(|| tree::below_each(&shims).ok());
-        let (before, mut pass) = (std::mem::take(&mut self.trees), Pass::new());
+        let (before, mut measurement) = (std::mem::take(&mut self.trees), Measurement::new());
         for (place, (instance, epoch, shim)) in all.into_iter().enumerate() {
             let group = self.group(&instance);
             let processes =
@@ -176,9 +176,9 @@ impl Meter {
                 Some((name.clone(), measure(Some(name), run, Some(&group), &processes)?))
             });
             let containers = containers.collect();
-            pass.insert(instance, InstanceUsage { epoch, whole, containers });
+            measurement.insert(instance, InstanceUsage { epoch, whole, containers });
         }
-        Some(pass)
+        Some(measurement)
     }
 
     fn group(&self, instance: &Instance) -> Option<Cgroup> {
@@ -194,7 +194,7 @@ impl Tree {
     fn measure(processes: &[Pid], before: Option<Self>) -> Self {
         let resident_bytes: u64 = processes.iter().filter_map(|pid| resident(*pid)).sum();
         let still_holds = |it: &Self| {
-            it.resident_bytes.abs_diff(resident_bytes) <= it.resident_bytes / DIFFERS_BY_ONE_IN
+            it.resident_bytes.abs_diff(resident_bytes) <= it.resident_bytes / TOLERANCE_DIVISOR
                 && it.at.elapsed() < PSS_AGE_MAX
         };
         before.filter(still_holds).unwrap_or_else(|| {
@@ -215,17 +215,19 @@ impl Tree {
 }
 
 /// The instances of the table. For placement, a service that runs everywhere is one of the other programs.
-fn placed(pass: &Pass) -> impl Iterator<Item = (&Instance, &InstanceUsage)> {
-    pass.iter().filter(|(instance, _)| Ordinal::of(instance).is_none())
+fn placed(measurement: &Measurement) -> impl Iterator<Item = (&Instance, &InstanceUsage)> {
+    measurement.iter().filter(|(instance, _)| Ordinal::of(instance).is_none())
 }
 
 /// The memory of all programs but this one and the instances of the table, bytes.
-pub(crate) fn others_beside(pass: &Pass) -> Option<u64> {
+pub(crate) fn others_beside(measurement: &Measurement) -> Option<u64> {
     let board = fs::read_to_string("/proc/meminfo").ok()?;
     let used = bytes_in(&board, "MemTotal")?.saturating_sub(bytes_in(&board, "MemAvailable")?);
     // The pages of this program's file count as available.
     let own = bytes_in(&read(getpid(), "status")?, "RssAnon")?;
-    Some(used.saturating_sub(own + placed(pass).map(|(_, it)| it.whole.memory_bytes).sum::<u64>()))
+    Some(used.saturating_sub(
+        own + placed(measurement).map(|(_, it)| it.whole.memory_bytes).sum::<u64>(),
+    ))
 }
 
 /// The CPU time of a process, with that of the children for which it has waited.

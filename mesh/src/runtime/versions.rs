@@ -18,7 +18,7 @@ use super::workers::locked;
 use crate::copies::store_worker::StoreWorker;
 
 /// Within one epoch, the version changes only if the active restarts. So not each state needs a check.
-const CHECK_AGAIN: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The last check of each service that this program hosts.
 #[derive(Debug, Default)]
@@ -60,7 +60,8 @@ impl Workloads {
     pub(crate) fn on_fetched(&self, instance: &Instance, epoch: Epoch, swarm: &Swarm) {
         let mut all = locked(&self.versions.0);
         let Some(asked) = all.get_mut(instance) else { return };
-        if asked.fetched.is_some_and(|(known, at)| known == epoch && at.elapsed() < CHECK_AGAIN) {
+        if asked.fetched.is_some_and(|(known, at)| known == epoch && at.elapsed() < CHECK_INTERVAL)
+        {
             return;
         }
         asked.fetched = Some((epoch, Instant::now()));

@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::Reported;
 use super::health::{Checks, Target, Verdict};
 use super::shims::Ports;
-use super::workers::{Order, Shared, Stands};
+use super::workers::{FreezeResult, Order, Shared};
 use crate::copies::capture::FreezeError;
 
 /// How long a service may take to end by itself after `SIGTERM`.
@@ -51,11 +51,11 @@ struct Asked {
     /// The end of the lease that was last sent to the shim.
     until: u64,
     /// The request to freeze the service, and the caller that waits for the answer.
-    freeze: Option<(u64, sync::SyncSender<Stands>)>,
+    freeze: Option<(u64, sync::SyncSender<FreezeResult>)>,
     /// True as long as the service is frozen; shared with the caller that froze it.
-    still: Option<Arc<AtomicBool>>,
+    stayed_frozen: Option<Arc<AtomicBool>>,
     /// The same for the health checks.
-    stands_still: Arc<AtomicBool>,
+    is_frozen: Arc<AtomicBool>,
     /// The health checks, until the service is asked to end.
     checks: Option<Checks>,
     /// The error of the health check because of which the service is being killed.
@@ -132,10 +132,10 @@ impl Thread {
     ) -> Exit {
         let Watched { ports, target, stop_grace } = watched;
         let health = Beside::load(handle.files()).unwrap_or_default().health;
-        let stands_still = self.shared.stands_still.clone();
-        let checks = Checks::start(tasks, &health, target, stands_still.clone(), self.wake.clone());
+        let is_frozen = self.shared.is_frozen.clone();
+        let checks = Checks::start(tasks, &health, target, is_frozen.clone(), self.wake.clone());
         let stop_grace = stop_grace.max(STOP_GRACE);
-        let mut asked = Asked { checks, stands_still, stop_grace, ..Asked::default() };
+        let mut asked = Asked { checks, is_frozen, stop_grace, ..Asked::default() };
         let _first = self.shared.ports.set(ports.clone());
         self.shared.shim.store(handle.shim_pid(), Ordering::Relaxed);
         // The answer says what this service can reach. If there is none, the shim is gone.
@@ -174,7 +174,7 @@ impl Thread {
                 }
                 Ok(Some(Message::Reply { id, reply })) => {
                     if self.on_reply(&mut asked, id, &reply) {
-                        asked.goes_on();
+                        asked.mark_thawed();
                         let _ = handle.connection().send(Request::Thaw);
                     }
                     continue;
@@ -208,17 +208,17 @@ impl Thread {
                     Err(error) => drop(answer.try_send(Err(FreezeError::Shim(error)))),
                 },
                 Order::Thaw => {
-                    asked.goes_on();
+                    asked.mark_thawed();
                     connection.send(Request::Thaw)?;
                 }
                 Order::Finish => {
-                    asked.goes_on();
+                    asked.mark_thawed();
                     // A check would count as a client, and a failed one would kill the service.
                     asked.checks = None;
                     connection.send(Request::Thaw)?;
                 }
                 Order::Stop => {
-                    asked.goes_on();
+                    asked.mark_thawed();
                     // A service that is about to end need not answer.
                     asked.checks = None;
                     let grace_ms = u32::try_from(asked.stop_grace.as_millis()).unwrap_or(u32::MAX);
@@ -250,10 +250,10 @@ impl Thread {
                 self.report_address(&status.address_fault);
             }
             let exposed = (status.containment.exposure(), &self.shared.exposed);
-            for (why, told) in [exposed, (status.unlimited(), &self.shared.unlimited)] {
+            for (why, cell) in [exposed, (status.unlimited(), &self.shared.unlimited)] {
                 if let Some(why) = why {
                     tracing::warn!("service {}: {why}", self.instance);
-                    let _ = told.set(why);
+                    let _ = cell.set(why);
                 }
             }
         }
@@ -262,10 +262,10 @@ impl Thread {
         };
         let stands = match reply {
             Reply::Ok => {
-                let still = Arc::new(AtomicBool::new(true));
-                asked.still = Some(still.clone());
-                asked.stands_still.store(true, Ordering::Release);
-                Ok(still)
+                let stayed_frozen = Arc::new(AtomicBool::new(true));
+                asked.stayed_frozen = Some(stayed_frozen.clone());
+                asked.is_frozen.store(true, Ordering::Release);
+                Ok(stayed_frozen)
             }
             Reply::Refused(refusal) => Err(FreezeError::Refused(refusal.clone())),
             other => Err(FreezeError::Unexpected(Box::new(other.clone()))),
@@ -308,11 +308,11 @@ pub(super) fn report_address(
 
 impl Asked {
     /// Marks the service as no longer frozen, also for a caller that relies on the freeze.
-    fn goes_on(&mut self) {
-        if let Some(still) = self.still.take() {
-            still.store(false, Ordering::Release);
+    fn mark_thawed(&mut self) {
+        if let Some(stayed_frozen) = self.stayed_frozen.take() {
+            stayed_frozen.store(false, Ordering::Release);
         }
-        self.stands_still.store(false, Ordering::Release);
+        self.is_frozen.store(false, Ordering::Release);
     }
 }
 

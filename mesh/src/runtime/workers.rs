@@ -60,7 +60,7 @@ pub(super) struct Shared {
     /// Set if the runtime freezes the service itself.
     pub(super) pause: OnceLock<Arc<dyn Pause>>,
     /// True while the service is frozen, for its health checks.
-    pub(super) stands_still: Arc<AtomicBool>,
+    pub(super) is_frozen: Arc<AtomicBool>,
     /// Set if the service can reach the keys of this board: why, and what to do.
     pub(super) exposed: OnceLock<&'static str>,
     /// Set if a limit of the service is not enforced: which one, and why.
@@ -80,13 +80,13 @@ impl Shared {
 }
 
 /// A flag that is true as long as the service is frozen, or the reason why it is not.
-pub(super) type Stands = Result<Arc<AtomicBool>, FreezeError>;
+pub(super) type FreezeResult = Result<Arc<AtomicBool>, FreezeError>;
 
 /// An order to a thread.
 #[derive(Debug)]
 pub(super) enum Order {
     /// Freeze the service, and answer.
-    Freeze(sync::SyncSender<Stands>),
+    Freeze(sync::SyncSender<FreezeResult>),
     /// Let the service continue.
     Thaw,
     /// The service finishes its clients, and `Stop` follows. Let it continue, and end its health checks.
@@ -174,18 +174,18 @@ impl Workers {
     }
 
     /// Gives an order to an instance. Returns false if it does not run.
-    pub(super) fn tell(&self, instance: &Instance, order: Order) -> bool {
-        self.of(instance).is_some_and(|worker| worker.tell(order))
+    pub(super) fn send(&self, instance: &Instance, order: Order) -> bool {
+        self.of(instance).is_some_and(|worker| worker.send(order))
     }
 
     /// The services that can reach the keys of this board, each with the reason and what to do.
     pub(crate) fn exposed(&self) -> BTreeMap<String, &'static str> {
-        self.told(|one| &one.exposed)
+        self.reasons(|one| &one.exposed)
     }
 
     /// The services that have a limit which is not enforced, each with the reason.
     pub(crate) fn unlimited(&self) -> BTreeMap<String, &'static str> {
-        self.told(|one| &one.unlimited)
+        self.reasons(|one| &one.unlimited)
     }
 
     /// The services that cannot write their state, each with the reason. `home` is the data folder. Blocks.
@@ -201,10 +201,13 @@ impl Workers {
         all.into_iter().filter_map(find).collect()
     }
 
-    fn told(&self, of: fn(&Shared) -> &OnceLock<&'static str>) -> BTreeMap<String, &'static str> {
+    fn reasons(
+        &self,
+        of: fn(&Shared) -> &OnceLock<&'static str>,
+    ) -> BTreeMap<String, &'static str> {
         let all = self.all();
-        let told = all.iter().filter_map(|(name, one)| Some((name, *of(&one.shared).get()?)));
-        told.map(|(name, why)| (name.to_string(), why)).collect()
+        let reasons = all.iter().filter_map(|(name, one)| Some((name, *of(&one.shared).get()?)));
+        reasons.map(|(name, why)| (name.to_string(), why)).collect()
     }
 
     /// The handle with which a capture freezes an instance. `last`: the instance stays frozen until it is asked to
@@ -218,7 +221,7 @@ impl Workers {
     }
 
     /// Notes that this instance need not stay frozen.
-    pub(super) fn goes_on(&self, instance: &Instance) {
+    pub(super) fn mark_thawed(&self, instance: &Instance) {
         if let Some(stays) = locked(&self.last).remove(instance) {
             stays.store(false, Ordering::Release);
         }
@@ -280,7 +283,7 @@ impl Workers {
         if all.get(instance).is_some_and(|worker| worker.run_id == run_id) {
             all.remove(instance);
             drop(all);
-            self.goes_on(instance);
+            self.mark_thawed(instance);
         }
     }
 
@@ -294,10 +297,10 @@ pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Worker {
-    pub(super) fn tell(&self, order: Order) -> bool {
-        let told = self.orders.try_send(order).is_ok();
+    pub(super) fn send(&self, order: Order) -> bool {
+        let is_sent = self.orders.try_send(order).is_ok();
         self.wake();
-        told
+        is_sent
     }
 
     fn wake(&self) {

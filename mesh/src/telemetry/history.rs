@@ -31,7 +31,7 @@ const CELLS_MAX: usize = 64;
 /// The maximum number of subjects in memory.
 const SUBJECTS_MAX: usize = 1024;
 /// The wall clock has jumped if it differs by this many seconds from the elapsed time.
-const LEAP_MIN: u64 = 5;
+const CLOCK_JUMP_MIN: u64 = 5;
 /// A sample covers this many seconds at most. Before that, the agent was paused.
 const SAMPLE_MAX: u64 = 30;
 
@@ -85,7 +85,7 @@ impl History {
         // The first sample comes within a second, and a cell needs a whole one.
         let start = expected.min(now.saturating_sub(1));
         let (mut first, mut last) = memory.sampled.unwrap_or((start, start));
-        if last.abs_diff(expected) >= LEAP_MIN {
+        if last.abs_diff(expected) >= CLOCK_JUMP_MIN {
             // A board without a battery learns the time after its start. Its earlier samples are shifted by the jump.
             let shift = |time: u64| (time + expected).saturating_sub(last);
             let all = memory.fine.values_mut().chain(memory.unsaved.values_mut());

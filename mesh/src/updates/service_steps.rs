@@ -18,7 +18,7 @@ use super::tasks::{Job, StepError};
 use crate::orders::{self, Orders, Progress, Run, UpdateBy};
 
 /// How soon a cancelled step ends.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Job<'_> {
     /// Writes the specification of a service that runs everywhere to `to`, and imports its images.
@@ -95,7 +95,7 @@ impl Job<'_> {
     ) -> Result<(), StepError> {
         let began = Instant::now();
         while began.elapsed() <= self.deadline() && !self.cancelled.load(Ordering::Relaxed) {
-            match result.recv_timeout(LOOK_AGAIN) {
+            match result.recv_timeout(POLL_INTERVAL) {
                 Ok(Ok(())) => return Ok(()),
                 // The cause must be in the result: after the rollback, `ps` shows the old version.
                 Ok(Err(orders::Error::NotRunning { instance: Some(instance), .. })) => {

@@ -20,7 +20,7 @@ use crate::runtime::everywhere::Wanted;
 #[derive(Default)]
 pub(super) struct Services {
     releases: Vec<Installed>,
-    decrees: BTreeMap<String, Decree>,
+    orders: BTreeMap<String, Decree>,
     is_drained: Option<bool>,
 }
 
@@ -32,24 +32,24 @@ impl Services {
                 it.release.kind == Kind::Everywhere && !updater.is_displaced(&it.release)
             })
         };
-        let decrees = self.decrees.iter().map(|(name, decree)| (&**name, decree));
+        let orders = self.orders.iter().map(|(name, order)| (&**name, order));
         if self.is_drained == Some(snapshot.is_drained)
             && releases().eq(&self.releases)
-            && updater.decrees().eq(decrees)
+            && updater.decrees().eq(orders)
         {
             return;
         }
         self.is_drained = Some(snapshot.is_drained);
         self.releases = releases().cloned().collect();
-        self.decrees = updater.decrees().map(|(name, it)| (name.to_owned(), it.clone())).collect();
+        self.orders = updater.decrees().map(|(name, it)| (name.to_owned(), it.clone())).collect();
 
         let fits = |spec: &ServiceSpec| {
             (spec.classes.is_empty() || spec.classes.contains(&me.board.class))
                 && spec.labels.iter().all(|it| me.labels.contains(it))
                 && spec.later.placement.constraints.iter().all(|it| it.holds_for(me))
         };
-        let ordered = self.decrees.iter().filter_map(|(name, decree)| {
-            let action = EverywhereAction::of(decree).inspect_err(|why| {
+        let ordered = self.orders.iter().filter_map(|(name, order)| {
+            let action = EverywhereAction::of(order).inspect_err(|why| {
                 tracing::error!("service {}: {}", clean(name), clean(&why.to_string()))
             });
             let EverywhereAction::Run(spec) = action.ok()? else { return None };

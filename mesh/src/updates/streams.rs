@@ -38,13 +38,13 @@ impl Outbox {
         message: Vec<u8>,
     ) {
         self.0.retain(|_, (queue, _)| !queue.is_closed());
-        let (queue, room) = self.0.entry(to).or_insert_with(|| {
+        let (queue, permits) = self.0.entry(to).or_insert_with(|| {
             let (queue, queued) = mpsc::channel(QUEUE_MAX);
             runtime.spawn(send(swarm.clone(), to, queued));
             (queue, Arc::new(Semaphore::new(MESSAGE_BYTES_MAX)))
         });
-        if let Ok(room) = room.clone().try_acquire_many_owned(message.len() as u32) {
-            let _ = queue.try_send((message, room));
+        if let Ok(permits) = permits.clone().try_acquire_many_owned(message.len() as u32) {
+            let _ = queue.try_send((message, permits));
         }
     }
 }
@@ -54,7 +54,7 @@ async fn send(swarm: Swarm, to: NodeId, mut queued: mpsc::Receiver<Queued>) -> i
     drop(swarm);
     loop {
         match timeout(IDLE_MAX, queued.recv()).await {
-            Ok(Some((message, _room))) => {
+            Ok(Some((message, _permits))) => {
                 let frame = frame::encode(&message);
                 timeout(MESSAGE_MAX, stream.write_all(&frame)).await??;
                 timeout(MESSAGE_MAX, stream.flush()).await??;

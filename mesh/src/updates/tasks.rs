@@ -107,7 +107,7 @@ pub(super) fn spawn(
         }
         let result = job.run(step);
         // The stop of the board is not a fault of the release. The next start repeats the step.
-        if result.is_err() && board.look().is_none() {
+        if result.is_err() && board.request_snapshot().is_none() {
             return;
         }
         if !(step >= Step::Commit && result.is_ok() && job.restarts()) {
@@ -244,7 +244,9 @@ impl Job<'_> {
                 .handle
                 .everywhere
                 .works(&services::wanted(&self.board.home, &self.new)?)?,
-            Kind::Program => self.board.look().is_some_and(|snapshot| snapshot.me.is_some()),
+            Kind::Program => {
+                self.board.request_snapshot().is_some_and(|snapshot| snapshot.me.is_some())
+            }
             Kind::File | Kind::Folder | Kind::Service => true,
         };
         Ok(match works {

@@ -25,7 +25,7 @@ use crate::board::home::{Home, HomeLock, KeyFile};
 use crate::notes::{Keys, Trust};
 
 /// The shortest time between two snapshots of the mesh.
-const LOOK_MS: u64 = 250;
+const SNAPSHOT_INTERVAL_MS: u64 = 250;
 /// The disk space that releases leave to the journal and to states.
 const RESERVE_BYTES: u64 = 128 << 20;
 
@@ -36,7 +36,7 @@ pub(super) struct Board {
     pub(super) program: Option<Program>,
     pub(super) is_gateway: bool,
     pub(super) handle: Handle,
-    pub(super) look: mpsc::Sender<oneshot::Sender<MeshSnapshot>>,
+    pub(super) request_snapshot: mpsc::Sender<oneshot::Sender<MeshSnapshot>>,
     pub(super) runtime: tokio::runtime::Handle,
     /// It takes the orders that releases of services give.
     #[cfg(feature = "orders")]
@@ -45,16 +45,16 @@ pub(super) struct Board {
 
 impl Board {
     /// None: the node has stopped.
-    pub(super) fn look(&self) -> Option<MeshSnapshot> {
+    pub(super) fn request_snapshot(&self) -> Option<MeshSnapshot> {
         let (reply, snapshot) = oneshot::channel();
-        self.look.blocking_send(reply).ok()?;
+        self.request_snapshot.blocking_send(reply).ok()?;
         snapshot.blocking_recv().ok()
     }
 
     /// The first snapshot after the start of the node.
-    fn first_look(&self) -> Option<MeshSnapshot> {
+    fn first_snapshot(&self) -> Option<MeshSnapshot> {
         loop {
-            match self.look()? {
+            match self.request_snapshot()? {
                 MeshSnapshot { me: None, .. } => std::thread::sleep(Duration::from_millis(20)),
                 snapshot => return Some(snapshot),
             }
@@ -66,7 +66,7 @@ struct Worker {
     board: Arc<Board>,
     updater: Updater,
     snapshot: MeshSnapshot,
-    look_ms: u64,
+    next_snapshot_ms: u64,
     /// On a gateway: whether it fetches all releases, or none.
     carries: Option<bool>,
     trust: watch::Sender<Trust>,
@@ -91,7 +91,7 @@ pub(super) fn run(
         }
     }
     let _lock = lock.upgrade()?;
-    let error = match Worker::open(board.clone(), board.first_look()?) {
+    let error = match Worker::open(board.clone(), board.first_snapshot()?) {
         Ok(worker) => return worker.run(first, inbox),
         Err(error) => Arc::new(error),
     };
@@ -115,13 +115,23 @@ impl Worker {
         let carries = board.is_gateway.then_some(false);
         let updater = open(Id(board.identity.public().0), disk, Box::new(keys), now())?;
         let (outbox, services, tasks) = Default::default();
-        Ok(Self { board, updater, snapshot, look_ms: 0, carries, trust, outbox, services, tasks })
+        Ok(Self {
+            board,
+            updater,
+            snapshot,
+            next_snapshot_ms: 0,
+            carries,
+            trust,
+            outbox,
+            services,
+            tasks,
+        })
     }
 
     fn run(mut self, mut event: Option<Event>, inbox: &sync::Receiver<Event>) -> Option<()> {
         loop {
-            if now().ms >= self.look_ms {
-                self.look()?;
+            if now().ms >= self.next_snapshot_ms {
+                self.request_snapshot()?;
             }
             match event {
                 Some(Event::Message(from, message, _turn)) => {
@@ -135,7 +145,7 @@ impl Worker {
                 }
                 Some(Event::Gateway(call, reply)) => {
                     self.carries = Some(call.carries);
-                    call.bulletin.iter().for_each(|text| self.updater.post_bulletin(text));
+                    call.cluster_report.iter().for_each(|text| self.updater.post_bulletin(text));
                     drop(reply.send(self.updater.cargo()));
                 }
                 Some(Event::Stop) => return None,
@@ -152,8 +162,9 @@ impl Worker {
         }
     }
 
-    fn look(&mut self) -> Option<()> {
-        (self.snapshot, self.look_ms) = (self.board.look()?, now().ms + LOOK_MS);
+    fn request_snapshot(&mut self) -> Option<()> {
+        (self.snapshot, self.next_snapshot_ms) =
+            (self.board.request_snapshot()?, now().ms + SNAPSHOT_INTERVAL_MS);
         self.trust.send_replace(self.snapshot.trust.clone());
         let home = &self.board.home;
         let mut kinds = Vec::new();

@@ -96,10 +96,10 @@ impl Rate {
     /// The summaries that are due.
     pub(crate) fn summaries(&mut self, now: Instant) -> Vec<String> {
         let due = |lines: &&mut Lines| lines.hidden > 0 && now >= lines.summary_at;
-        let told = self.0.values_mut().filter(due).map(Lines::summary).collect();
+        let summaries = self.0.values_mut().filter(due).map(Lines::summary).collect();
         // After a long quiet period, the limit starts over.
         self.0.retain(|_, lines| lines.hidden > 0 || !lines.bucket.is_full(now));
-        told
+        summaries
     }
 }
 

@@ -10,35 +10,35 @@ use hedgerow_core::interface::views::{BoardState, ServiceState};
 use hedgerow_core::service::exit::ExitKind;
 use hedgerow_core::words::Explain as _;
 
-use super::{Examined, Facts, Harm, MeshProblem, Remark, Verdict, span};
+use super::{Examined, Facts, Impact, MeshProblem, Remark, Verdict, span};
 
 /// A start, a stop or a first copy that takes longer is stuck. The download of images and the longest grace period are shorter.
-const UNDER_WAY_MAX: Duration = Duration::from_secs(15 * 60);
+const TRANSITION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// A commit waits for some seconds whenever the agent of the standby restarts.
 const COMMIT_WAIT_SECONDS_MAX: u64 = 10;
 
 /// The recent past of an instance.
 #[derive(Clone, Default, Debug)]
 pub(in crate::agent) struct Record {
-    /// How long the instance has been [in transition](is_under_way).
-    pub(in crate::agent) under_way: Duration,
+    /// How long the instance has been [in transition](is_in_transition).
+    pub(in crate::agent) in_transition: Duration,
     /// Whether it has ended repeatedly until a moment ago. It may run between two failures.
     pub(in crate::agent) keeps_failing: bool,
 }
 
 /// The instances whose fault has its cause elsewhere.
 #[derive(Default, Debug)]
-pub(super) struct Harms {
-    pub(super) by_board: BTreeMap<NodeId, Harm>,
+pub(super) struct Impacts {
+    pub(super) by_board: BTreeMap<NodeId, Impact>,
     pub(super) without_master: Vec<String>,
 }
 
 /// What a reason means for an operator.
 #[derive(Debug)]
-enum Meaning<'a> {
-    Well,
+enum Assessment<'a> {
+    Healthy,
     /// The condition should end by itself.
-    UnderWay,
+    InTransition,
     /// The instance does not run because its board is down.
     Down,
     /// The instance has ended or fails. The text says how.
@@ -52,51 +52,57 @@ enum Meaning<'a> {
 }
 
 /// Whether the instance is between two steady states.
-pub(in crate::agent) fn is_under_way(it: &Examined) -> bool {
-    matches!(meaning_of(it), Meaning::UnderWay)
+pub(in crate::agent) fn is_in_transition(it: &Examined) -> bool {
+    matches!(assess(it), Assessment::InTransition)
 }
 
 impl Facts<'_> {
-    pub(super) fn services(&self) -> (Verdict, Harms) {
-        let (mut verdict, mut harms) = (Verdict::default(), Harms::default());
+    pub(super) fn services(&self) -> (Verdict, Impacts) {
+        let (mut verdict, mut impacts) = (Verdict::default(), Impacts::default());
         let has_master = self.status.master.is_some() && self.no_master().is_none();
         for it in self.instances {
-            self.instance(it, has_master, &mut verdict, &mut harms);
+            self.instance(it, has_master, &mut verdict, &mut impacts);
             for Remark { code, is_wrong, text } in &it.remarks {
                 verdict.add(*is_wrong, entry(code, &it.view, text));
             }
         }
-        (verdict, harms)
+        (verdict, impacts)
     }
 
-    fn instance(&self, it: &Examined, has_master: bool, verdict: &mut Verdict, harms: &mut Harms) {
-        let (view, meaning) = (&it.view, meaning_of(it));
+    fn instance(
+        &self,
+        it: &Examined,
+        has_master: bool,
+        verdict: &mut Verdict,
+        impacts: &mut Impacts,
+    ) {
+        let (view, assessment) = (&it.view, assess(it));
         let name = view.instance.clone();
         let is_starting = view.service_state() == ServiceState::Starting && !view.is_everywhere();
-        match meaning {
-            Meaning::NeedsMaster if !has_master => return harms.without_master.push(name),
-            Meaning::UnderWay if !has_master && is_starting => {
-                return harms.without_master.push(name);
+        match assessment {
+            Assessment::NeedsMaster if !has_master => return impacts.without_master.push(name),
+            Assessment::InTransition if !has_master && is_starting => {
+                return impacts.without_master.push(name);
             }
-            Meaning::Fails(how) if !has_master && ExitKind::decode(how) == ExitKind::Fenced => {
-                return harms.without_master.push(name);
+            Assessment::Fails(how) if !has_master && ExitKind::decode(how) == ExitKind::Fenced => {
+                return impacts.without_master.push(name);
             }
-            Meaning::Down => {
+            Assessment::Down => {
                 if let Some(board) = self.dead(Some(&view.active)) {
-                    return harms.by_board.entry(board).or_default().down.push(name);
+                    return impacts.by_board.entry(board).or_default().down.push(name);
                 }
             }
-            Meaning::Unprotected => {
+            Assessment::Unprotected => {
                 // Without a master, no standby is replaced.
                 if let Some(board) = self.dead_standby(view) {
-                    return harms.by_board.entry(board).or_default().exposed.push(name);
+                    return impacts.by_board.entry(board).or_default().exposed.push(name);
                 } else if !has_master {
                     return;
                 }
             }
             _ => {}
         }
-        self.own_fault(it, meaning, verdict);
+        self.own_fault(it, assessment, verdict);
         // Containers and jobs may fail for months, and must not hide another fault.
         if let Reason::Service(
             ServiceReason::ContainersFail { also: Some(also), .. }
@@ -105,12 +111,12 @@ impl Facts<'_> {
         {
             let view = InstanceView { failing: false, ..view.clone() };
             let also = Examined { view, reason: (**also).clone().into(), remarks: Vec::new() };
-            self.instance(&also, has_master, verdict, harms);
+            self.instance(&also, has_master, verdict, impacts);
         }
     }
 
     /// Adds the entry for a fault that no board and no master explains.
-    fn own_fault(&self, it: &Examined, meaning: Meaning<'_>, verdict: &mut Verdict) {
+    fn own_fault(&self, it: &Examined, assessment: Assessment<'_>, verdict: &mut Verdict) {
         let view = &it.view;
         let record = self.records.get(&view.instance).cloned().unwrap_or_default();
         let sentence = match &it.reason {
@@ -123,24 +129,24 @@ impl Facts<'_> {
             entry("service-failing", view, how).with_next(about(next))
         };
         let wrong = |code, text: &str| entry(code, view, text).with_next(about("why"));
-        let (is_wrong, new) = match meaning {
-            Meaning::Fails(how) => (true, failing(how)),
+        let (is_wrong, new) = match assessment {
+            Assessment::Fails(how) => (true, failing(how)),
             _ if record.keeps_failing => (true, failing("it has ended repeatedly")),
-            Meaning::Well => return,
-            Meaning::UnderWay if record.under_way > UNDER_WAY_MAX => {
-                let time = span(record.under_way.as_secs());
+            Assessment::Healthy => return,
+            Assessment::InTransition if record.in_transition > TRANSITION_TIMEOUT => {
+                let time = span(record.in_transition.as_secs());
                 (true, wrong("service-stuck", &format!("{sentence}, for {time}")))
             }
-            Meaning::UnderWay => (false, entry("under-way", view, sentence)),
-            Meaning::Unprotected if self.boards_for_services() < 2 => return,
+            Assessment::InTransition => (false, entry("under-way", view, sentence)),
+            Assessment::Unprotected if self.boards_for_services() < 2 => return,
             // Another replica serves, or an operator has taken a board away for a while.
-            Meaning::Unprotected => {
+            Assessment::Unprotected => {
                 let is_wrong = self.status.survives != Some(true) && self.drained.is_empty();
                 (is_wrong, wrong("unprotected", &sentence))
             }
-            Meaning::Down | Meaning::NeedsMaster => (true, wrong("service-down", &sentence)),
-            Meaning::Problem(code) => (true, wrong(code, &sentence)),
-            Meaning::Notice(code) => (false, entry(code, view, sentence)),
+            Assessment::Down | Assessment::NeedsMaster => (true, wrong("service-down", &sentence)),
+            Assessment::Problem(code) => (true, wrong(code, &sentence)),
+            Assessment::Notice(code) => (false, entry(code, view, sentence)),
         };
         verdict.add(is_wrong, new);
     }
@@ -172,30 +178,33 @@ fn entry(code: &str, view: &InstanceView, text: impl ToString) -> MeshProblem {
     MeshProblem { instances, ..MeshProblem::new(code, view.service(), text) }
 }
 
-fn meaning_of(it: &Examined) -> Meaning<'_> {
-    let meaning = match &it.reason {
-        Reason::Service(reason) => meaning(reason),
-        _ if it.view.service_state() == ServiceState::Starting => Meaning::UnderWay,
-        _ => Meaning::Well,
+fn assess(it: &Examined) -> Assessment<'_> {
+    let assessment = match &it.reason {
+        Reason::Service(reason) => assessment(reason),
+        _ if it.view.service_state() == ServiceState::Starting => Assessment::InTransition,
+        _ => Assessment::Healthy,
     };
     // The view takes precedence: jobs and services that run everywhere can fail although the node has no reason for them.
-    match meaning {
-        Meaning::Well | Meaning::UnderWay | Meaning::Unprotected | Meaning::Notice(_)
+    match assessment {
+        Assessment::Healthy
+        | Assessment::InTransition
+        | Assessment::Unprotected
+        | Assessment::Notice(_)
             if it.view.failing && it.view.service_state() != ServiceState::Stopped =>
         {
-            Meaning::Fails(&it.view.why)
+            Assessment::Fails(&it.view.why)
         }
-        meaning => meaning,
+        assessment => assessment,
     }
 }
 
 /// The match has no wildcard, so that each new reason needs a decision.
-fn meaning(reason: &ServiceReason) -> Meaning<'_> {
+fn assessment(reason: &ServiceReason) -> Assessment<'_> {
     use ServiceReason as R;
     match reason {
-        R::Stopped { .. } => Meaning::Well,
+        R::Stopped { .. } => Assessment::Healthy,
         // The view is marked as failing, and has the sentence.
-        R::JobWentWrong { .. } => Meaning::Well,
+        R::JobWentWrong { .. } => Assessment::Healthy,
         R::Removing(_)
         | R::Stopping
         | R::Starting
@@ -205,29 +214,31 @@ fn meaning(reason: &ServiceReason) -> Meaning<'_> {
         | R::NoStandby
         | R::StandbyReplaced
         | R::StandbyFilling
-        | R::StandbyFetching => Meaning::UnderWay,
+        | R::StandbyFetching => Assessment::InTransition,
         R::DownUndecided(_) | R::DownTakenOver(_) | R::Down(_) | R::DownWithoutData(_) => {
-            Meaning::Down
+            Assessment::Down
         }
-        R::DownUnable { .. } => Meaning::Problem("service-down"),
-        R::Remembered | R::NeedsMaster => Meaning::NeedsMaster,
+        R::DownUnable { .. } => Assessment::Problem("service-down"),
+        R::Remembered | R::NeedsMaster => Assessment::NeedsMaster,
         R::StartsAgain { exit: how, .. }
         | R::ContainersFail { failing: how, .. }
-        | R::Unchecked { before: Some(how) } => Meaning::Fails(how),
-        R::StateLost(_) | R::StateMissing { .. } => Meaning::Problem("state-lost"),
-        R::NotCopied { .. } => Meaning::Problem("not-copied"),
+        | R::Unchecked { before: Some(how) } => Assessment::Fails(how),
+        R::StateLost(_) | R::StateMissing { .. } => Assessment::Problem("state-lost"),
+        R::NotCopied { .. } => Assessment::Problem("not-copied"),
         R::CommitWaits {
             seconds: 0..COMMIT_WAIT_SECONDS_MAX,
             blocked: CommitBlocker::NotConfirmed(_),
-        } => Meaning::Notice("under-way"),
-        R::CommitWaits { .. } => Meaning::Problem("commits-wait"),
-        R::Isolated => Meaning::Problem("service-isolated"),
-        R::OperatorRevoked => Meaning::Problem("operator-revoked"),
-        R::NoRoomForStandby(_) | R::StandbyAway | R::StandbyAwayNoRoom(_) => Meaning::Unprotected,
-        R::StandbyUnable { .. } => Meaning::Problem("standby-unable"),
-        R::AwaitsVersion => Meaning::Notice("under-way"),
-        R::StandbyStuck { .. } => Meaning::Notice("standby-drained"),
-        R::CopiedSeldom(_) => Meaning::Notice("copied-seldom"),
-        R::OlderStatesGone => Meaning::Notice("older-states-gone"),
+        } => Assessment::Notice("under-way"),
+        R::CommitWaits { .. } => Assessment::Problem("commits-wait"),
+        R::Isolated => Assessment::Problem("service-isolated"),
+        R::OperatorRevoked => Assessment::Problem("operator-revoked"),
+        R::NoRoomForStandby(_) | R::StandbyAway | R::StandbyAwayNoRoom(_) => {
+            Assessment::Unprotected
+        }
+        R::StandbyUnable { .. } => Assessment::Problem("standby-unable"),
+        R::AwaitsVersion => Assessment::Notice("under-way"),
+        R::StandbyStuck { .. } => Assessment::Notice("standby-drained"),
+        R::CopiedSeldom(_) => Assessment::Notice("copied-seldom"),
+        R::OlderStatesGone => Assessment::Notice("older-states-gone"),
     }
 }

@@ -8,7 +8,7 @@ use hedgerow_core::trust::record::Class;
 use super::*;
 
 /// Boards `b0`, `b1` and so on, all up. Each instance runs on `b0`, with `b1` as its standby.
-struct Scene {
+struct Fixture {
     status: StatusView<Reason>,
     instances: Vec<Examined>,
     drained: Vec<NodeId>,
@@ -19,7 +19,7 @@ fn id(number: u8) -> NodeId {
     Keypair::from_seed(&[number; 32]).public()
 }
 
-impl Scene {
+impl Fixture {
     fn of(boards: u8) -> Self {
         let board = |number| NodeView {
             node: id(number),
@@ -75,8 +75,9 @@ impl Scene {
         let (halted, terms) = (&BTreeMap::new(), Terms::COMMANDS);
         let facts =
             Facts { status, instances, drained, records, own: &[], passed: &[], halted, terms };
-        let told = |it: MeshProblem| [vec![it.code, it.subject], it.instances].concat().join(" ");
-        facts.judge().problems.into_iter().map(told).collect()
+        let describe =
+            |it: MeshProblem| [vec![it.code, it.subject], it.instances].concat().join(" ");
+        facts.judge().problems.into_iter().map(describe).collect()
     }
 }
 
@@ -86,72 +87,73 @@ fn ended(exit: &Exit) -> ServiceReason {
 
 #[test]
 fn what_an_operator_has_chosen_is_not_wrong() {
-    let mut one = Scene::of(1)
+    let mut one = Fixture::of(1)
         .with("web", "running", ServiceReason::NoRoomForStandby(String::new()))
         .with("db", "stopped", ServiceReason::Stopped { only_on: None });
     one.status.view_why = ViewReason::NobodyJoined.into();
     assert_eq!(one.problems(), [""; 0]);
 
-    let mut drained = Scene::of(3).without(1).with("web", "running", ServiceReason::StandbyAway);
+    let mut drained = Fixture::of(3).without(1).with("web", "running", ServiceReason::StandbyAway);
     drained.drained.push(id(1));
     assert_eq!(drained.problems(), [""; 0]);
 }
 
 #[test]
 fn a_drained_board_is_missed_if_a_service_still_ran_there() {
-    let mut scene = Scene::of(3).without(0).with("web", "down", ServiceReason::Down("b0".into()));
-    scene.drained.push(id(0));
-    assert_eq!(scene.problems(), ["board-down b0 web"]);
+    let mut fixture =
+        Fixture::of(3).without(0).with("web", "down", ServiceReason::Down("b0".into()));
+    fixture.drained.push(id(0));
+    assert_eq!(fixture.problems(), ["board-down b0 web"]);
 }
 
 #[test]
-fn the_harm_of_a_dead_board_is_one_entry_and_hides_no_other_fault() {
-    let scene = Scene::of(3)
+fn the_impact_of_a_dead_board_is_one_entry_and_hides_no_other_fault() {
+    let fixture = Fixture::of(3)
         .without(1)
         .with("a", "running", ServiceReason::StandbyAway)
         .with("b", "running", ServiceReason::StandbyAwayNoRoom(String::new()))
         .with("c", "starting", ended(&Exit::Code { code: 3 }));
-    assert_eq!(scene.problems(), ["board-down b1 a b", "service-failing c c"]);
+    assert_eq!(fixture.problems(), ["board-down b1 a b", "service-failing c c"]);
 }
 
 #[test]
-fn services_that_lost_their_leases_stand_in_the_entry_of_the_master() {
-    let mut scene = Scene::of(3).with("a", "starting", ended(&Exit::Fenced));
-    assert_eq!(scene.problems(), ["service-failing a a"]);
-    scene.master().why = MasterReason::TooFewVoters { down: Vec::new(), left: Vec::new() }.into();
-    assert_eq!(scene.problems(), ["no-master home a"]);
+fn services_that_lost_their_leases_appear_in_the_entry_of_the_master() {
+    let mut fixture = Fixture::of(3).with("a", "starting", ended(&Exit::Fenced));
+    assert_eq!(fixture.problems(), ["service-failing a a"]);
+    fixture.master().why = MasterReason::TooFewVoters { down: Vec::new(), left: Vec::new() }.into();
+    assert_eq!(fixture.problems(), ["no-master home a"]);
 }
 
 #[test]
 fn a_board_that_knows_no_master_does_not_say_that_all_is_well() {
-    let mut scene = Scene::of(3);
-    scene.status.master = None;
-    assert_eq!(scene.problems(), ["no-master home"]);
+    let mut fixture = Fixture::of(3);
+    fixture.status.master = None;
+    assert_eq!(fixture.problems(), ["no-master home"]);
 }
 
 #[test]
 fn a_start_is_wrong_only_if_it_lasts() {
-    let mut scene = Scene::of(3).with("a", "starting", ServiceReason::Starting);
-    assert_eq!(scene.problems(), [""; 0]);
-    let record = Record { under_way: Duration::from_secs(3600), keeps_failing: false };
-    scene.records.insert("a".to_owned(), record);
-    assert_eq!(scene.problems(), ["service-stuck a a"]);
+    let mut fixture = Fixture::of(3).with("a", "starting", ServiceReason::Starting);
+    assert_eq!(fixture.problems(), [""; 0]);
+    let record = Record { in_transition: Duration::from_secs(3600), keeps_failing: false };
+    fixture.records.insert("a".to_owned(), record);
+    assert_eq!(fixture.problems(), ["service-stuck a a"]);
 }
 
 #[test]
 fn a_failure_counts_without_a_reason_of_the_node_and_between_two_ends() {
-    let mut scene = Scene::of(3).with("job", "running", Reason::Nothing);
-    scene.instances[0].view.failing = true;
-    let mut scene = scene.with("web", "running", Reason::Nothing);
-    scene.records.insert("web".to_owned(), Record { keeps_failing: true, ..Record::default() });
-    assert_eq!(scene.problems(), ["service-failing job job", "service-failing web web"]);
+    let mut fixture = Fixture::of(3).with("job", "running", Reason::Nothing);
+    fixture.instances[0].view.failing = true;
+    let mut fixture = fixture.with("web", "running", Reason::Nothing);
+    fixture.records.insert("web".to_owned(), Record { keeps_failing: true, ..Record::default() });
+    assert_eq!(fixture.problems(), ["service-failing job job", "service-failing web web"]);
 }
 
 #[test]
 fn a_failing_container_does_not_hide_that_nothing_is_copied() {
     let also = Some(Box::new(ServiceReason::NotCopied { active: "b0".into(), why: "full".into() }));
     let (failing, logs) = Default::default();
-    let scene =
-        Scene::of(3).with("a", "running", ServiceReason::ContainersFail { failing, logs, also });
-    assert_eq!(scene.problems(), ["service-failing a a", "not-copied a a"]);
+    let fixture =
+        Fixture::of(3).with("a", "running", ServiceReason::ContainersFail { failing, logs, also });
+    assert_eq!(fixture.problems(), ["service-failing a a", "not-copied a a"]);
 }

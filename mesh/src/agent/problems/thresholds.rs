@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_allow_a_peak_and_a_large_disk_with_room() {
+    fn the_defaults_allow_a_peak_and_a_large_disk_with_free_space() {
         let (mut gauges, now) = (Gauges::default(), Instant::now());
         let busy = |disk: f64| {
             let of_disk = [("disk", 0.95 * disk * GIB), ("disk_total", disk * GIB)];

@@ -30,8 +30,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::session::{Failure, judge, operator_ends};
-use super::{Asked, By};
+use super::session::{Failure, authorize, operator_ends};
+use super::{IncomingRequest, Principal};
 use crate::agent::Client;
 use crate::remote::{Closed, Stream};
 
@@ -43,7 +43,7 @@ const PROOF_BYTES_MAX: usize = hedgerow_core::wire::hello::HELLO_BYTES_MAX;
 const PROOF_WAIT: Duration = Duration::from_secs(10);
 /// The time in which a client reads its refusal.
 const REFUSAL_WAIT: Duration = Duration::from_secs(2);
-const SIGN_INTERVAL: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The answer to the proof of a client.
 #[derive(Debug, Serialize, Deserialize)]
@@ -77,7 +77,7 @@ pub struct Contact {
 }
 
 /// One connection of a client.
-pub(super) struct Visit {
+pub(super) struct ClientConnection {
     /// The key of the connection.
     pub(super) peer: NodeId,
     pub(super) node: Client,
@@ -93,7 +93,7 @@ pub(crate) fn challenge(random: &[u8], peer: &NodeId) -> Challenge {
     blake3::derive_key("hedgerow/client-challenge/1", &[&peer.0, random].concat())
 }
 
-impl Visit {
+impl ClientConnection {
     pub(super) async fn serve(self, line: Line) {
         if let Err(Failure { message, .. }) = self.talk(line).await {
             tracing::debug!(peer = %self.peer.short(), why = message, "a client has ended");
@@ -109,7 +109,7 @@ impl Visit {
             Err(failure) => {
                 let (code, message) = (Text::capped(failure.code), Text::capped(&failure.message));
                 let refuse = async {
-                    tell(&mut line, &Verdict::Refused { code, message }).await.ok()?;
+                    send_verdict(&mut line, &Verdict::Refused { code, message }).await.ok()?;
                     // The client closes first, so that the refusal is not lost.
                     line.receive(0).await.ok()
                 };
@@ -118,10 +118,10 @@ impl Visit {
             }
         };
         let work = async {
-            tell(&mut line, &Verdict::Welcome(Box::new(welcome))).await?;
+            send_verdict(&mut line, &Verdict::Welcome(Box::new(welcome))).await?;
             let session = line.into_session();
             tokio::select! {
-                _ = give_signs_of_life(&session) => {}
+                _ = send_heartbeats(&session) => {}
                 _ = pass_on(&session, control) => {}
                 () = control.closed() => {}
             }
@@ -133,19 +133,19 @@ impl Visit {
         }
     }
 
-    async fn ask_for_proof(&self, line: &mut Line) -> Option<Asked> {
+    async fn ask_for_proof(&self, line: &mut Line) -> Option<IncomingRequest> {
         let random = *random_seed();
         line.send(&random).await.ok()?;
         let signed = codec::decode(&line.receive(PROOF_BYTES_MAX).await.ok()?).ok()?;
         let challenge = challenge(&random, &self.peer);
-        Some(Asked { from: self.peer, challenge, by: By::Operator(signed) })
+        Some(IncomingRequest { from: self.peer, challenge, by: Principal::Operator(signed) })
     }
 
     async fn admit(
         &self,
-        asked: &Asked,
+        asked: &IncomingRequest,
     ) -> Result<(Welcome, &mpsc::Sender<Box<dyn Stream>>), Failure> {
-        if judge(&self.node, asked).await? != Task::Control {
+        if authorize(&self.node, asked).await? != Task::Control {
             return Err(Failure::new("refused", RequestError::Replayed));
         }
         let control = self.control.as_ref().filter(|it| !it.is_closed());
@@ -189,16 +189,16 @@ impl Visit {
     }
 }
 
-async fn tell(line: &mut Line, verdict: &Verdict) -> Result<(), Closed> {
+async fn send_verdict(line: &mut Line, verdict: &Verdict) -> Result<(), Closed> {
     line.send(&codec::encode(verdict).map_err(|_| Closed)?).await.map_err(|_| Closed)
 }
 
 /// Sends heartbeats. A board that loses power closes no connection, and the transport timeouts are too long for a user.
-async fn give_signs_of_life(session: &Session) -> Option<()> {
+async fn send_heartbeats(session: &Session) -> Option<()> {
     let mut stream = session.open().await?;
     loop {
         stream.write_all(&[0]).await.ok()?;
-        sleep(SIGN_INTERVAL).await;
+        sleep(HEARTBEAT_INTERVAL).await;
     }
 }
 

@@ -16,10 +16,10 @@ use crate::agent::{AskError, Client, Detail};
 use crate::remote::{Asker, Channel, service_task};
 
 /// `ps` waits so long for a board that has died and is not suspected yet.
-const BOARD_WAIT: Duration = Duration::from_secs(1);
+const BOARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for an answer that the caller cannot do without. The control API gives a request 10 s.
-const PATIENT_WAIT: Duration = Duration::from_secs(8);
-const LOOK_AGAIN: Duration = Duration::from_millis(400);
+const SLOW_BOARD_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// The largest answer of one board.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
@@ -34,7 +34,7 @@ impl Client {
         let mut all = self.instances().await?;
         all.retain(|it| service.is_none_or(|name| it.service() == name));
         let boards = nodes.iter().filter(|board| board.board_state() == BoardState::Up);
-        let asked = boards.map(|board| timeout(BOARD_WAIT, self.details_of(board, &all)));
+        let asked = boards.map(|board| timeout(BOARD_TIMEOUT, self.details_of(board, &all)));
         Ok(join_all(asked).await.into_iter().flatten().flatten().flatten().collect())
     }
 
@@ -46,7 +46,7 @@ impl Client {
         all.retain(|it| service.is_none_or(|name| it.service() == name));
         let mut asked = FuturesUnordered::new();
         for board in &nodes {
-            asked.push(timeout(PATIENT_WAIT, self.details_unless_down(board, &all)));
+            asked.push(timeout(SLOW_BOARD_TIMEOUT, self.details_unless_down(board, &all)));
         }
         while let Some(answer) = asked.next().await {
             if let Some(details) = answer.ok().flatten().filter(|it| !it.is_empty()) {
@@ -69,7 +69,7 @@ impl Client {
     async fn details_unless_down(&self, board: &NodeView, all: &[InstanceView]) -> Option<Details> {
         let is_down = async {
             loop {
-                sleep(LOOK_AGAIN).await;
+                sleep(POLL_INTERVAL).await;
                 let nodes = self.boards_to_describe().await.unwrap_or_default();
                 if nodes.iter().all(|it| it.node != board.node) {
                     return;

@@ -19,14 +19,14 @@ use super::session::Failure;
 use super::tasks::{failed, inherited};
 use crate::agent::Client;
 use crate::remote::{CHUNK_BYTES_MAX, Channel, Frame};
-use crate::runtime::inside::{ExecDetails, Refusal, Told, Work};
+use crate::runtime::inside::{ExecDetails, HelperMessage, Refusal, Work};
 
 /// Programs in the background may hold the output open. After the end of the program, it is read for this time at most.
 const LINGER: Duration = Duration::from_secs(2);
 /// The most output after that time: no pipe holds more.
 const LEFT_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of a helper's error output.
-const COMPLAINT_BYTES_MAX: u64 = 512;
+const STDERR_BYTES_MAX: u64 = 512;
 
 /// Returns the exit code.
 pub(super) async fn run(
@@ -58,15 +58,15 @@ pub(super) async fn run(
         helper.receive().await
     };
     match answer.await {
-        Ok((Told::Started, end)) => {
+        Ok((HelperMessage::Started, end)) => {
             let has_terminal = matches!(&work, Work::Exec(it, _) if it.terminal.is_some());
             pass_on((&helper, child), end, has_terminal, channel).await
         }
-        Ok((Told::Failed(refusal), _)) => Err(refusal.into()),
+        Ok((HelperMessage::Failed(refusal), _)) => Err(refusal.into()),
         _ => {
             let mut why = String::new();
             if let Some(errors) = child.stderr.take() {
-                let _ = errors.take(COMPLAINT_BYTES_MAX).read_to_string(&mut why).await;
+                let _ = errors.take(STDERR_BYTES_MAX).read_to_string(&mut why).await;
             }
             Err(if why.is_empty() { ended_first() } else { failed(why.trim()) })
         }
@@ -88,9 +88,9 @@ async fn pass_on(
     let input = end.map(pipe::Sender::from_owned_fd_unchecked).transpose().map_err(failed)?;
     let ended_at = watch::Sender::new(None);
     let result = async {
-        let told = helper.receive().await;
+        let message = helper.receive().await;
         ended_at.send_replace(Some(Instant::now()));
-        Ok(told)
+        Ok(message)
     };
     let output = async {
         tokio::try_join!(
@@ -100,13 +100,13 @@ async fn pass_on(
             send_output(child.stderr.take(), Frame::Errors, &ended_at, channel),
         )
     };
-    let (told, ..) = tokio::select! {
+    let (message, ..) = tokio::select! {
         ended = output => ended?,
         failure = take_input(input, terminal, helper, channel) => return Err(failure),
     };
-    match told {
-        Ok((Told::Ended(code), _)) => Ok(code),
-        Ok((Told::Failed(refusal), _)) => Err(refusal.into()),
+    match message {
+        Ok((HelperMessage::Ended(code), _)) => Ok(code),
+        Ok((HelperMessage::Failed(refusal), _)) => Err(refusal.into()),
         _ => Err(ended_first()),
     }
 }

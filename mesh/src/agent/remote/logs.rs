@@ -31,7 +31,7 @@ use crate::runtime::everywhere::Ordinal;
 
 /// A board that follows a log sends a batch at least this often, so silence means that it is gone.
 pub const SIGN_OF_LIFE: Duration = Duration::from_secs(2);
-const LOOK_AGAIN: Duration = Duration::from_millis(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// A batch ends after this many bytes of the files.
 const BATCH_BYTES: u64 = 128 * 1024;
 
@@ -163,7 +163,7 @@ impl Reader {
             return Ok(None);
         }
         if self.is_at_end {
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
         let mut this = self.clone();
         let read = tokio::task::spawn_blocking(move || this.read().map(|batch| (batch, this)));
@@ -293,8 +293,8 @@ pub(super) async fn serve(task: &ServiceTask, home: &Path, to: &Channel) -> Resu
     let mut reader = Reader::new(home, &task.service, query);
     let mut sent: Option<Instant> = None;
     while let Some(batch) = reader.next().await.map_err(unreadable)? {
-        let is_news = !batch.lines.is_empty() || batch.has_gap || !reader.query.follows;
-        if is_news || sent.is_none_or(|at| at.elapsed() > SIGN_OF_LIFE) {
+        let has_content = !batch.lines.is_empty() || batch.has_gap || !reader.query.follows;
+        if has_content || sent.is_none_or(|at| at.elapsed() > SIGN_OF_LIFE) {
             let mut json = serde_json::to_vec(&batch).map_err(failed)?;
             json.push(b'\n');
             send_all(&json[..], Frame::Output, to).await?;

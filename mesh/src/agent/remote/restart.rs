@@ -13,11 +13,11 @@ use tokio::time::sleep;
 use super::service::details;
 use super::session::Failure;
 use super::tasks::{failed, send_all};
-use crate::agent::services::Here;
+use crate::agent::services::LocalInstance;
 use crate::agent::{AskError, Client};
 use crate::remote::{Channel, Frame};
 
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A service that ends at once does not count as running.
 const STEADY: Duration = Duration::from_millis(500);
 /// How long the service may keep failing. It may need a container that is not up yet.
@@ -25,7 +25,7 @@ const FAILING_MAX: Duration = Duration::from_secs(10);
 /// More than the longest grace period, the time for clients, and a slow start.
 const RESTART_MAX: Duration = Duration::from_secs(900);
 /// The asker gets a byte this often, so that it notices a dead board.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The details of the task.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -37,13 +37,13 @@ pub struct Restart {
 }
 
 /// Identifies the run before the restart.
-enum Before {
+enum PreviousRun {
     Instance { run_id: Option<u32>, needs_endpoints: bool },
     Container { name: String, restarts: u32, run_id: Option<u32> },
 }
 
 /// The progress of a restart.
-enum Seen {
+enum Progress {
     Waits,
     Runs,
     Fails(String),
@@ -56,32 +56,32 @@ pub(super) async fn serve(
 ) -> Result<u8, Failure> {
     let Restart { container } = details(task)?;
     let before = begin(&find(client, &task.service).await?, container).await?;
-    let (began, mut told) = (Instant::now(), Instant::now());
+    let (began, mut last_heartbeat) = (Instant::now(), Instant::now());
     let (mut runs_since, mut fails_since) = (None, None);
     while began.elapsed() < RESTART_MAX {
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
         let seen = before.compare(&find(client, &task.service).await?).await;
         let since = |at: &mut Option<Instant>| at.get_or_insert_with(Instant::now).elapsed();
         match seen {
-            Seen::Runs if since(&mut runs_since) >= STEADY => return Ok(0),
-            Seen::Runs => {}
-            Seen::Fails(why) if since(&mut fails_since) > FAILING_MAX => {
+            Progress::Runs if since(&mut runs_since) >= STEADY => return Ok(0),
+            Progress::Runs => {}
+            Progress::Fails(why) if since(&mut fails_since) > FAILING_MAX => {
                 return Err(Failure::new(
                     "not-running",
                     format!("it fails after its restart: {why}"),
                 ));
             }
-            Seen::Waits | Seen::Fails(_) => runs_since = None,
+            Progress::Waits | Progress::Fails(_) => runs_since = None,
         }
-        if told.elapsed() > SIGN_OF_LIFE {
-            told = Instant::now();
+        if last_heartbeat.elapsed() > HEARTBEAT_INTERVAL {
+            last_heartbeat = Instant::now();
             send_all(&b"."[..], Frame::Output, to).await?;
         }
     }
     Err(Failure::new("not-running", format!("it does not run {RESTART_MAX:?} after its restart")))
 }
 
-async fn find(client: &Client, name: &str) -> Result<Here, Failure> {
+async fn find(client: &Client, name: &str) -> Result<LocalInstance, Failure> {
     let found = client.here(|it| it.instance == name).await.map_err(failed)?.pop();
     match found {
         Some(it)
@@ -97,7 +97,7 @@ async fn find(client: &Client, name: &str) -> Result<Here, Failure> {
     }
 }
 
-async fn begin(here: &Here, container: Option<String>) -> Result<Before, Failure> {
+async fn begin(here: &LocalInstance, container: Option<String>) -> Result<PreviousRun, Failure> {
     let (instance, run_id) = (&here.view.instance, here.run_id());
     let names: Vec<&str> = here.containers.iter().map(|it| &*it.name).collect();
     match container {
@@ -109,7 +109,7 @@ async fn begin(here: &Here, container: Option<String>) -> Result<Before, Failure
             ))
         }
         Some(name) if names.len() > 1 => match here.ask(Wish::Restart(name.clone())).await {
-            Ok(Some(restarts)) => Ok(Before::Container { name, restarts, run_id }),
+            Ok(Some(restarts)) => Ok(PreviousRun::Container { name, restarts, run_id }),
             Ok(None) => Err(failed(format!(
                 "{instance} still starts, or an older release has started it: restart the whole service"
             ))),
@@ -118,29 +118,29 @@ async fn begin(here: &Here, container: Option<String>) -> Result<Before, Failure
         _ => {
             here.restart().await.map_err(|error: AskError| Failure::new("busy", error))?;
             let needs_endpoints = here.is_checked || !here.view.endpoints.is_empty();
-            Ok(Before::Instance { run_id, needs_endpoints })
+            Ok(PreviousRun::Instance { run_id, needs_endpoints })
         }
     }
 }
 
-impl Before {
-    async fn compare(&self, now: &Here) -> Seen {
+impl PreviousRun {
+    async fn compare(&self, now: &LocalInstance) -> Progress {
         let view = &now.view;
         match self {
             Self::Instance { run_id, .. } if run_id.is_some() && now.run_id() == *run_id => {
-                Seen::Waits
+                Progress::Waits
             }
-            Self::Instance { .. } if view.failing => Seen::Fails(view.why.clone()),
+            Self::Instance { .. } if view.failing => Progress::Fails(view.why.clone()),
             // It has endpoints when it has passed its health check.
             Self::Instance { needs_endpoints: true, .. } if view.endpoints.is_empty() => {
-                Seen::Waits
+                Progress::Waits
             }
             Self::Instance { .. }
                 if view.service_state() == ServiceState::Running && view.current =>
             {
-                Seen::Runs
+                Progress::Runs
             }
-            Self::Instance { .. } => Seen::Waits,
+            Self::Instance { .. } => Progress::Waits,
             Self::Container { name, restarts, run_id } => {
                 let all: Option<Vec<ContainerView>> = now.ask(Wish::List).await.unwrap_or_default();
                 let is_new =
@@ -149,11 +149,11 @@ impl Before {
                     Some(it)
                         if it.state == ContainerState::Running && it.healthy != Some(false) =>
                     {
-                        Seen::Runs
+                        Progress::Runs
                     }
-                    Some(it) if it.exit_code == Some(0) => Seen::Runs,
-                    Some(it) if it.failing => Seen::Fails(view.why.clone()),
-                    _ => Seen::Waits,
+                    Some(it) if it.exit_code == Some(0) => Progress::Runs,
+                    Some(it) if it.failing => Progress::Fails(view.why.clone()),
+                    _ => Progress::Waits,
                 }
             }
         }

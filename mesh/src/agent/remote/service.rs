@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use super::session::Failure;
 use super::tasks::{failed, send_all};
 use crate::agent::Client;
-use crate::agent::telemetry::Question;
+use crate::agent::telemetry::Request;
 use crate::remote::pipe::{NO_PART, NO_STATE, NO_VOLUME, Pipe};
 use crate::remote::{Channel, Frame};
 
@@ -21,10 +21,8 @@ pub(super) async fn run(task: ServiceTask, client: &Client, channel: &Channel) -
     match task.verb {
         Verb::Describe => answer(&client.details_here().await.map_err(failed)?, channel).await,
         Verb::GetTelemetry => match details(&task)? {
-            Question::Present => {
-                answer(&client.report_here().await.map_err(failed)?, channel).await
-            }
-            Question::Past(past) => {
+            Request::Present => answer(&client.report_here().await.map_err(failed)?, channel).await,
+            Request::Past(past) => {
                 answer(&client.past_here(past).await.map_err(failed)?, channel).await
             }
         },
@@ -43,9 +41,9 @@ pub(super) async fn run(task: ServiceTask, client: &Client, channel: &Channel) -
         Verb::PutState => super::states::put(&task, client, pipe).await,
         Verb::GetUpload => super::states::get_upload(&task, client, pipe).await,
         #[cfg(feature = "containers")]
-        Verb::GetPart => super::parts::get(&task, client, pipe).await,
+        Verb::GetPart => super::blobs::get(&task, client, pipe).await,
         #[cfg(feature = "containers")]
-        Verb::PutPart => super::parts::put(&task, client, pipe).await,
+        Verb::PutPart => super::blobs::put(&task, client, pipe).await,
 
         _ => unknown(),
     }

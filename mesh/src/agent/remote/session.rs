@@ -9,7 +9,7 @@ use hedgerow_sys::random_seed;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::{Asked, By, Call, tasks};
+use super::{Call, IncomingRequest, Principal, tasks};
 use crate::agent::Client;
 use crate::remote::{Channel, Closed, Frame};
 
@@ -34,13 +34,17 @@ impl From<Closed> for Failure {
 
 pub(super) async fn serve(client: Client, from: NodeId, channel: Channel) {
     let challenge = *random_seed();
-    let Ok(Ok(first)) = timeout(PATIENCE, first_frame(challenge, &channel)).await else { return };
-    let asked = |by| Asked { from, challenge, by };
+    let Ok(Ok(first)) = timeout(TIMEOUT, first_frame(challenge, &channel)).await else { return };
+    let asked = |by| IncomingRequest { from, challenge, by };
     let ended = match first {
-        Frame::Request(signed) => carry_out(&client, &asked(By::Operator(signed)), &channel).await,
-        Frame::OfMember(task) => carry_out(&client, &asked(By::Member(*task)), &channel).await,
+        Frame::Request(signed) => {
+            carry_out(&client, &asked(Principal::Operator(signed)), &channel).await
+        }
+        Frame::OfMember(task) => {
+            carry_out(&client, &asked(Principal::Member(*task)), &channel).await
+        }
         #[cfg(feature = "control")]
-        Frame::Errand(errand) => super::errands::run(&client, from, &errand, &channel).await,
+        Frame::Errand(request) => super::gateway::run(&client, from, &request, &channel).await,
         _ => return,
     };
     // If the last frame cannot be sent, the operator sees the end of the stream.
@@ -49,11 +53,11 @@ pub(super) async fn serve(client: Client, from: NodeId, channel: Channel) {
         Err(Failure { code, message }) => {
             let failed =
                 Frame::Failed { code: Text::capped(code), message: Text::capped(&message) };
-            let _ = timeout(PATIENCE, channel.send(failed)).await;
+            let _ = timeout(TIMEOUT, channel.send(failed)).await;
         }
     }
     // The operator closes first, so that no frame is lost.
-    let _ = timeout(PATIENCE, channel.closed()).await;
+    let _ = timeout(TIMEOUT, channel.closed()).await;
 }
 
 async fn first_frame(challenge: Challenge, channel: &Channel) -> Result<Frame, Closed> {
@@ -61,12 +65,17 @@ async fn first_frame(challenge: Challenge, channel: &Channel) -> Result<Frame, C
     channel.receive().await
 }
 
-async fn carry_out(client: &Client, asked: &Asked, channel: &Channel) -> Result<u8, Failure> {
-    let task = judge(client, asked).await?;
+async fn carry_out(
+    client: &Client,
+    asked: &IncomingRequest,
+    channel: &Channel,
+) -> Result<u8, Failure> {
+    let task = authorize(client, asked).await?;
     channel.offer_window(&task);
     let id = data_encoding::HEXLOWER.encode(&asked.challenge[..4]);
     // Boards ask each other often, and only for data that the table assigns to them.
-    let operator = if let By::Operator(signed) = &asked.by { Some(signed.operator) } else { None };
+    let operator =
+        if let Principal::Operator(signed) = &asked.by { Some(signed.operator) } else { None };
     if let Some(operator) = operator {
         // This is not an event, because services may read events, and a command line may hold a password.
         let task = without_secrets(task.clone());
@@ -98,19 +107,22 @@ fn without_secrets(mut task: Task) -> Task {
 }
 
 /// Returns when the operator is revoked, its ticket expires, or the member loses its right.
-pub(super) async fn operator_ends(client: &Client, asked: &Asked) -> Failure {
+pub(super) async fn operator_ends(client: &Client, asked: &IncomingRequest) -> Failure {
     loop {
-        sleep(JUDGE_INTERVAL).await;
-        if let Err(failure) = judge(client, asked).await {
+        sleep(REAUTHORIZE_INTERVAL).await;
+        if let Err(failure) = authorize(client, asked).await {
             return failure;
         }
     }
 }
 
-pub(super) async fn judge(client: &Client, asked: &Asked) -> Result<Task, Failure> {
-    client.call(|answer| Call::Judge(Box::new(asked.clone()), answer)).await.map_err(|_| Closed)?
+pub(super) async fn authorize(client: &Client, asked: &IncomingRequest) -> Result<Task, Failure> {
+    client
+        .call(|answer| Call::Authorize(Box::new(asked.clone()), answer))
+        .await
+        .map_err(|_| Closed)?
 }
 
 /// The timeout for the request, and for the last frames.
-const PATIENCE: Duration = Duration::from_secs(20);
-const JUDGE_INTERVAL: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(20);
+const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,7 +7,7 @@ use hedgerow_replication::ChunkId;
 
 use super::service::{Ended, details};
 use crate::agent::Client;
-use crate::copies::lent::volume_of;
+use crate::copies::pinned::volume_of;
 use crate::copies::store_worker::STATES;
 use crate::copies::uploads::{self, Uploads};
 use crate::remote::pipe::{NO_STATE, NO_VOLUME, Pipe, error, failed};
@@ -16,11 +16,11 @@ use crate::remote::states::{Head, Which, on_thread};
 
 pub(super) async fn get(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
     let Which { state, volume } = details(task)?;
-    let Some((lent, doubt)) = pipe.working(client.lend_state(&task.service, state)).await?? else {
+    let Some((pinned, doubt)) = pipe.working(client.pin_state(&task.service, state)).await?? else {
         pipe.send_json(&None::<Head>).await?;
         return Ok(0);
     };
-    let whole = lent.manifest.clone();
+    let whole = pinned.manifest.clone();
     let manifest = match volume {
         None => whole,
         Some(volume) => {
@@ -28,10 +28,10 @@ pub(super) async fn get(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> 
             blocking(move || volume_of(&whole, &volume)).await?.ok_or(lacks)?
         }
     };
-    pipe.send_json(&Head { at: lent.at, doubt }).await?;
-    let lent = &lent;
+    pipe.send_json(&Head { at: pinned.at, doubt }).await?;
+    let pinned = &pinned;
     let read = |ids: Vec<ChunkId>| async move {
-        lent.read(move |chunks| pack(chunks, &ids)).await.map_err(failed)
+        pinned.read(move |chunks| pack(chunks, &ids)).await.map_err(failed)
     };
     offer(pipe, &manifest, read).await?;
     Ok(0)

@@ -107,7 +107,7 @@ impl Client {
         };
         let copied: Vec<InstanceView> =
             all.iter().map(|it| &it.view).filter(is_copied).cloned().collect();
-        let looked = self.look(move |_, node| {
+        let queried = self.query(move |_, node| {
             let copy = |view: InstanceView| {
                 let instance = node.directory().instance_named(&Name::capped(&view.instance));
                 let every_ms = node.ordered(&instance)?.0.replicate.every_ms;
@@ -120,7 +120,7 @@ impl Client {
             };
             (node.id(), copied.into_iter().filter_map(copy).collect::<Vec<_>>())
         });
-        let (me, copies) = looked.await?;
+        let (me, copies) = queried.await?;
         let board = self.telemetry_of(me).await.map(|it| it.readings).unwrap_or_default();
         self.services.alerts.shared().gauges.measure(&board, &copies, Instant::now());
         Ok(())

@@ -25,13 +25,13 @@ pub(in crate::agent) struct Handle {
     #[cfg(feature = "containers")]
     pub(super) firewall: crate::runtime::firewall::Firewall,
     pub(super) updates: crate::updates::Handle,
-    pub(super) looks: tokio::sync::mpsc::Sender<super::data::Look>,
+    pub(super) queries: tokio::sync::mpsc::Sender<super::data::Query>,
     pub(in crate::agent) telemetry: Arc<crate::agent::telemetry::Shared>,
     pub(super) switches: tokio::sync::broadcast::Sender<hedgerow_core::interface::power::Switch>,
-    pub(super) wishes: super::Wishes,
-    pub(super) waiting: super::given::Waiting,
+    pub(super) hosted_settings: super::HostedSettings,
+    pub(super) waiting: super::uploads::Waiting,
     pub(super) alerts: super::alerts::Alerts,
-    pub(super) chronicle: super::chronicle::Chronicle,
+    pub(super) monitor: super::monitor::Monitor,
     pub(super) name_conflicts: hedgerow_network::names::Conflicts,
 }
 
@@ -62,7 +62,7 @@ impl Client {
     pub(crate) async fn is_reader_job(&self, job: &str, token: &str) -> bool {
         let Ok(service) = job.try_into() else { return false };
         let instance = hedgerow_core::service::order::Instance { service, ordinal: 0 };
-        let known = self.look(move |_, node| {
+        let known = self.query(move |_, node| {
             let (spec, _) =
                 node.ordered(&instance).filter(|_| node.job_reads_all(&instance.service))?;
             let env = node.decrypt(&instance, spec)?.env;

@@ -35,7 +35,7 @@ const MOUNT: &str = "mount:";
 const UNUSED_IMAGES: &str = ":images";
 
 /// A function that runs in the driver, with access to its data.
-pub(in crate::agent) type Look = Box<dyn FnOnce(&Services, &Node) + Send>;
+pub(in crate::agent) type Query = Box<dyn FnOnce(&Services, &Node) + Send>;
 
 impl Client {
     /// Carries out a task, and returns the answer as JSON.
@@ -44,7 +44,9 @@ impl Client {
             all.iter().map(ToString::to_string).collect()
         }
         Ok(match task {
-            DataTask::Look { service, paths } => json(&self.look_at(service, texts(&paths)).await?),
+            DataTask::Look { service, paths } => {
+                json(&self.inspect_service(service, texts(&paths)).await?)
+            }
             DataTask::List => json(&self.leftovers().await?),
             DataTask::Prune(ids) => json(&self.prune(texts(&ids)).await?),
         })
@@ -56,15 +58,19 @@ impl Client {
         &self,
         name: Name,
     ) -> Result<crate::runtime::inside::Site, Gone> {
-        self.look(move |services, node| {
+        self.query(move |services, node| {
             let instance = node.directory().instance_named(&name);
             services.workloads.site(&instance, node.ordered(&instance).map(|(it, _)| it.clone()))
         })
         .await
     }
 
-    async fn look_at(&self, service: Name, paths: Vec<String>) -> Result<ServiceData, Gone> {
-        let found = self.look(move |services, node| {
+    async fn inspect_service(
+        &self,
+        service: Name,
+        paths: Vec<String>,
+    ) -> Result<ServiceData, Gone> {
+        let found = self.query(move |services, node| {
             let instance = node.directory().instance_named(&service);
             let everywhere = || Some((services.workloads.everywhere.spec(&service)?, Epoch(0)));
             let ordered = node.ordered(&instance).map(|(it, at)| (it.clone(), at));
@@ -72,7 +78,7 @@ impl Client {
         });
         let (name, known) = found.await?;
         let folder = self.home.join(SERVICES).join(name);
-        on_thread(move || ServiceData::look(&folder, known, &paths)).await
+        on_thread(move || ServiceData::inspect(&folder, known, &paths)).await
     }
 
     async fn leftovers(&self) -> Result<Vec<Leftover>, Gone> {
@@ -119,7 +125,7 @@ impl Client {
                 || runs && it.fill.is_none() && (it.ready || it.standby.is_none())
         };
         let also_parts = self.instances().await.is_ok_and(|all| all.iter().all(is_settled));
-        let needed = self.look(|services, node| {
+        let needed = self.query(|services, node| {
             Some([needed_containers(node)?, services.workloads.everywhere.containers()].concat())
         });
         let (Some(needed), Some(_)) = (needed.await?, &self.services.images) else {
@@ -129,33 +135,33 @@ impl Client {
     }
 
     async fn sweep(&self) -> Result<Option<Sweep>, Gone> {
-        self.look(|services, node| services.sweeper.sweep(node)).await
+        self.query(|services, node| services.sweeper.sweep(node)).await
     }
 
-    pub(in crate::agent) async fn look<T: Send + 'static>(
+    pub(in crate::agent) async fn query<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Services, &Node) -> T + Send + 'static,
+        query: impl FnOnce(&Services, &Node) -> T + Send + 'static,
     ) -> Result<T, Gone> {
-        look_through(&self.services.looks, look).await
+        query_through(&self.services.queries, query).await
     }
 }
 
 /// The names of all boards of the mesh. None when the node has stopped.
-pub(super) async fn board_names(looks: mpsc::Sender<Look>) -> Vec<String> {
-    let names = look_through(&looks, |_, node| {
+pub(super) async fn board_names(queries: mpsc::Sender<Query>) -> Vec<String> {
+    let names = query_through(&queries, |_, node| {
         let members = node.members().iter().filter(|(id, _)| !node.members().has_left(id));
         members.map(|(_, member)| member.record.name.to_string()).collect()
     });
     names.await.unwrap_or_default()
 }
 
-pub(super) async fn look_through<T: Send + 'static>(
-    looks: &mpsc::Sender<Look>,
-    look: impl FnOnce(&Services, &Node) -> T + Send + 'static,
+pub(super) async fn query_through<T: Send + 'static>(
+    queries: &mpsc::Sender<Query>,
+    query: impl FnOnce(&Services, &Node) -> T + Send + 'static,
 ) -> Result<T, Gone> {
     let (answer, answered) = oneshot::channel();
-    let look: Look = Box::new(move |services, node| drop(answer.send(look(services, node))));
-    looks.send(look).await.map_err(|_| Gone)?;
+    let query: Query = Box::new(move |services, node| drop(answer.send(query(services, node))));
+    queries.send(query).await.map_err(|_| Gone)?;
     answered.await.map_err(|_| Gone)
 }
 

@@ -61,7 +61,7 @@ impl Client {
     /// The same, with what only this board sees.
     pub(in crate::agent) async fn examined(&self) -> Result<Vec<Examined>, AskError> {
         let mut all = self.coded_instances().await?;
-        let locked_out = self.locked_out_soon().await;
+        let locked_out = self.locked_out_with_timeout().await;
         for Examined { view, remarks, .. } in &mut all {
             *remarks = self.seen_here(view, &locked_out);
             let known = Some(&*view.why).filter(|why| !why.is_empty());
@@ -87,7 +87,7 @@ impl Client {
         status: &StatusView<Reason>,
         cut_off: Option<String>,
     ) -> Result<(Vec<InstanceView>, Verdict), AskError> {
-        let drained = self.look(|_, node| Some(node.directory().newest()?.table.drained.clone()));
+        let drained = self.query(|_, node| Some(node.directory().newest()?.table.drained.clone()));
         let drained = drained.await?.unwrap_or_default();
         let instances = self.examined().await?;
         let views: Vec<InstanceView> = instances.iter().map(|it| it.view.clone()).collect();
@@ -97,7 +97,7 @@ impl Client {
             .any(|it| it.board_state() == BoardState::Down && !drained.contains(&it.node));
         let mut own: Vec<Remark> = [
             faults::clock(unix_now()).map(|it| Remark::problem("clock", it.with_fix())),
-            faults::room(&self.home).map(|it| Remark::problem("disk", it.with_fix())),
+            faults::disk_space(&self.home).map(|it| Remark::problem("disk", it.with_fix())),
             faults::volatile(&self.home).map(|it| Remark::notice("volatile", it.with_fix())),
             (Home::at(&self.home).set_aside(None) > 0).then(|| {
                 let list = format!("`{} prune --dry-run`", self.terms.hedgerow);
@@ -111,14 +111,14 @@ impl Client {
         .into_iter()
         .flatten()
         .collect();
-        own.extend(self.look(|_, node| node.members().len()).await.ok().and_then(nearly_full));
+        own.extend(self.query(|_, node| node.members().len()).await.ok().and_then(nearly_full));
         own.extend(self.gateway_fault());
         if status.master.is_some() {
             own.extend(
                 self.undeclared(&views).into_iter().map(|it| Remark::problem("undeclared", it)),
             );
         }
-        let (records, halted) = self.services.chronicle.read();
+        let (records, halted) = self.services.monitor.read();
         let facts = Facts {
             status,
             instances: &instances,
@@ -140,7 +140,7 @@ impl Client {
         views: &[InstanceView],
     ) -> Result<BTreeMap<String, BTreeSet<String>>, AskError> {
         let names: Vec<String> = views.iter().map(|view| view.instance.clone()).collect();
-        let ordered = self.look(move |_, node| {
+        let ordered = self.query(move |_, node| {
             let with_containers = |name: String| {
                 let instance = node.directory().instance_named(&Name::capped(&name));
                 Some((name, node.ordered(&instance)?.0.later.containers.to_string()))
@@ -158,7 +158,7 @@ impl Client {
     ) -> Result<Vec<String>, AskError> {
         let mut findings = Vec::new();
         if let Reply::Instances(all) = self.answer(Command::Instances).await? {
-            let locked_out = self.locked_out_soon().await;
+            let locked_out = self.locked_out_with_timeout().await;
             let of_it = all.iter().filter(|it| it.instance == name);
             for it in of_it {
                 findings.extend(reach(it));
@@ -208,7 +208,7 @@ impl Client {
         all.extend(self.services.waiting.of(name).map(notice("waits-for-data")));
         all.extend(self.services.name_conflicts.of(name).into_iter().map(problem("name-conflict")));
         all.extend(view.update.as_ref().map(update));
-        all.extend(self.unmet_wish(view).map(notice("other-settings")));
+        all.extend(self.unmet_settings(view).map(notice("other-settings")));
         all.extend(home.fault_of_state(name).map(problem("state-folder")));
         all.extend(home.emptied_state(name, runs_here).map(problem("state-emptied")));
         all.extend(
@@ -227,7 +227,7 @@ impl Client {
     }
 
     /// The services here that cannot write their state, and why. A disk that hangs does not stop the other answers.
-    async fn locked_out_soon(&self) -> BTreeMap<String, String> {
+    async fn locked_out_with_timeout(&self) -> BTreeMap<String, String> {
         let this = self.clone();
         spawn_blocking(move || this.locked_out(&this.home)).await.unwrap_or_default()
     }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::data::on_thread;
 use crate::agent::Client;
 use crate::agent::error::Gone;
-use crate::board::revisions::{Held, REVISIONS_MAX, Sealed, Shelf, Wanted, to_text};
+use crate::board::revisions::{Held, REVISIONS_MAX, RevisionStore, Sealed, Wanted, to_text};
 use crate::remote::{Asker, Channel, service_task};
 use crate::runtime::Images;
 
@@ -27,7 +27,7 @@ use crate::runtime::Images;
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// The pause doubles while the current revision is missing, up to this time. Then boards compare their revisions so often.
 const LAST_PAUSE: Duration = Duration::from_secs(3600);
-const ANSWER_WAIT: Duration = Duration::from_secs(30);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of other boards that are asked for one service.
 const ASKED_MAX: usize = 3;
 /// A revision may come before the table that names its service.
@@ -35,19 +35,19 @@ const TABLE_WAIT: Duration = Duration::from_secs(600);
 
 /// Passes the assignments in the table to the background task.
 #[derive(Default)]
-pub(super) struct Duties {
+pub(super) struct Assignments {
     seen: Option<Version>,
-    services: watch::Sender<BTreeMap<Name, Option<Duty>>>,
+    services: watch::Sender<BTreeMap<Name, Option<Assignment>>>,
 }
 
 /// A service for which the table names this board.
 #[derive(Clone, PartialEq, Eq)]
-struct Duty {
+struct Assignment {
     order: [u8; 32],
     others: Vec<NodeId>,
 }
 
-impl Duties {
+impl Assignments {
     /// Starts the task. It ends with this value.
     pub(super) fn start(&self, client: Client) {
         tokio::spawn(follow(client, self.services.subscribe()));
@@ -64,14 +64,15 @@ impl Duties {
                 boards.flatten().partition(|board| *board == node.id());
             let mut seen = BTreeSet::new();
             others.retain(|board| seen.len() < ASKED_MAX && seen.insert(*board));
-            let duty = (!mine.is_empty()).then_some(Duty { order: rows[0].spec, others });
-            (rows[0].service.clone(), duty)
+            let assignment =
+                (!mine.is_empty()).then_some(Assignment { order: rows[0].spec, others });
+            (rows[0].service.clone(), assignment)
         });
         self.services.send_replace(services.collect());
     }
 }
 
-async fn follow(client: Client, mut services: watch::Receiver<BTreeMap<Name, Option<Duty>>>) {
+async fn follow(client: Client, mut services: watch::Receiver<BTreeMap<Name, Option<Assignment>>>) {
     let mut known = BTreeMap::new();
     // The time of the next check of each service, and the delay before it.
     let mut due: BTreeMap<Name, (Instant, Duration)> = BTreeMap::new();
@@ -83,8 +84,8 @@ async fn follow(client: Client, mut services: watch::Receiver<BTreeMap<Name, Opt
                 let Ok(()) = changed else { return };
                 let now = services.borrow_and_update().clone();
                 due.retain(|name, _| matches!(now.get(name), Some(Some(_))));
-                for (name, duty) in &now {
-                    if duty.is_some() && known.get(name) != Some(duty) {
+                for (name, assignment) in &now {
+                    if assignment.is_some() && known.get(name) != Some(assignment) {
                         due.insert(name.clone(), (Instant::now() + FIRST_PAUSE, FIRST_PAUSE));
                     }
                 }
@@ -93,8 +94,8 @@ async fn follow(client: Client, mut services: watch::Receiver<BTreeMap<Name, Opt
             }
             () = sleep_until(at) => {
                 let Some((name, (_, pause))) = next else { continue };
-                let Some(Some(duty)) = known.get(&name) else { continue };
-                let Ok(is_complete) = client.fetch_revisions(&name, &duty.others).await else { return };
+                let Some(Some(assignment)) = known.get(&name) else { continue };
+                let Ok(is_complete) = client.fetch_revisions(&name, &assignment.others).await else { return };
                 let pause = if is_complete { LAST_PAUSE } else { (2 * pause).min(LAST_PAUSE) };
                 due.insert(name, (Instant::now() + pause, pause));
             }
@@ -110,8 +111,8 @@ async fn forget<T>(client: &Client, before: &BTreeMap<Name, T>, now: &BTreeMap<N
         let is_gone = move |name: &str, age| {
             !now.contains(name) && (before.contains(name) || age > TABLE_WAIT)
         };
-        let shelf = Shelf::of(&client.home);
-        let _ = on_thread(move || shelf.forget(is_gone)).await;
+        let store = RevisionStore::of(&client.home);
+        let _ = on_thread(move || store.forget(is_gone)).await;
     }
 }
 
@@ -119,13 +120,13 @@ impl Client {
     /// What this board knows about the orders for a service.
     pub(crate) async fn held_revisions(&self, service: Name, wanted: Wanted) -> Result<Held, Gone> {
         let Wanted { have, mut parts } = wanted;
-        let (shelf, name) = (Shelf::of(&self.home), service.clone());
-        let revisions = on_thread(move || shelf.read(&name, &have)).await?;
+        let (store, name) = (RevisionStore::of(&self.home), service.clone());
+        let revisions = on_thread(move || store.read(&name, &have)).await?;
         if !parts.is_empty() {
             let held = move |images: &Images| Ok::<_, Gone>(images.having(parts));
             parts = self.with_images(held).await.unwrap_or_default();
         }
-        self.look(move |services, node| {
+        self.query(move |services, node| {
             let revoked = node.members().revocations().map(|(target, _)| *target).collect();
             let order = node.readable_order(&service).as_ref().map(to_text);
             let everywhere = services.workloads.everywhere.spec(&service);
@@ -142,12 +143,13 @@ impl Client {
         revisions: Vec<Sealed>,
     ) -> Result<io::Result<()>, Gone> {
         let present = self.present_digest(&service).await?;
-        let (shelf, root) = (Shelf::of(&self.home), self.look(|_, node| node.root()).await?);
+        let (store, root) =
+            (RevisionStore::of(&self.home), self.query(|_, node| node.root()).await?);
         on_thread(move || {
             revisions.iter().take(2 * REVISIONS_MAX).try_for_each(|sealed| {
                 let forged =
                     || io::Error::other("no operator of this mesh has signed the revision");
-                shelf.keep(sealed, &sealed.open(&root, &service).ok_or_else(forged)?, present)
+                store.keep(sealed, &sealed.open(&root, &service).ok_or_else(forged)?, present)
             })
         })
         .await
@@ -156,13 +158,13 @@ impl Client {
     /// Returns whether a board has answered, and the revision of the current order is here.
     async fn fetch_revisions(&self, service: &Name, others: &[NodeId]) -> Result<bool, Gone> {
         let names = || {
-            let (shelf, service) = (Shelf::of(&self.home), service.clone());
-            on_thread(move || shelf.names(&service))
+            let (store, service) = (RevisionStore::of(&self.home), service.clone());
+            on_thread(move || store.names(&service))
         };
         let mut is_answered = others.is_empty();
         for board in others {
             let wanted = Wanted { have: names().await?, ..Wanted::default() };
-            let asked = timeout(ANSWER_WAIT, self.ask_for_revisions(*board, service, &wanted));
+            let asked = timeout(ANSWER_TIMEOUT, self.ask_for_revisions(*board, service, &wanted));
             let Ok(Some(held)) = asked.await else { continue };
             match self.keep_revisions(service.clone(), held.revisions).await? {
                 Ok(()) => is_answered = true,
@@ -170,12 +172,12 @@ impl Client {
             }
         }
         let (present, names) = (self.present_digest(service).await?, names().await?);
-        Ok(is_answered && present.is_some_and(|digest| Shelf::has(&names, digest)))
+        Ok(is_answered && present.is_some_and(|digest| RevisionStore::has(&names, digest)))
     }
 
     async fn ask_for_revisions(&self, board: NodeId, of: &str, wanted: &Wanted) -> Option<Held> {
         // A dial to a dead board would make the other services wait.
-        self.look(move |_, node| node.members().is_up(&board)).await.ok()?.then_some(())?;
+        self.query(move |_, node| node.members().is_up(&board)).await.ok()?.then_some(())?;
         let channel = Channel::new(self.open_remote(board).await.ok()?);
         let task = service_task(of, Verb::GetRevisions, wanted).ok()?;
         channel.begin(board, Asker::Member, task).await.ok()?;
@@ -184,6 +186,6 @@ impl Client {
 
     async fn present_digest(&self, service: &Name) -> Result<Option<Digest16>, Gone> {
         let first = Instance { service: service.clone(), ordinal: 0 };
-        self.look(move |_, node| node.ordered(&first).map(|(spec, _)| spec.digest())).await
+        self.query(move |_, node| node.ordered(&first).map(|(spec, _)| spec.digest())).await
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! On all other boards, and in a mesh without the key `scale`, it only waits for a new table.
 
-mod figures;
+mod metrics;
 mod policies;
 #[cfg(feature = "containers")]
 mod retire;
@@ -23,7 +23,7 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_sys::clock::now_ns;
 use tokio::time::{MissedTickBehavior, interval};
 
-use self::figures::Histories;
+use self::metrics::Histories;
 pub(crate) use self::policies::Policies;
 use self::policies::Runner;
 use crate::agent::{AskError, Client};
@@ -42,7 +42,7 @@ async fn provision(client: Client, policies: Policies) -> Option<()> {
     loop {
         ticks.tick().await;
         moves.mark_unchanged();
-        match client.look(|_, node| boards_to_ask(node)).await.ok()? {
+        match client.query(|_, node| boards_to_ask(node)).await.ok()? {
             None => moves.changed().await.ok()?,
             Some(boards) if boards.is_empty() => {}
             Some(boards) => {
@@ -75,8 +75,8 @@ async fn views(
     boards: &BTreeSet<NodeId>,
 ) -> Result<BTreeMap<PolicyName, View>, AskError> {
     let telemetry = client.telemetry_among(|board| boards.contains(board)).await?;
-    let mut views = client.look(|_, node| node.scaling_views(Time(now_ns()))).await?;
-    views.values_mut().for_each(|view| figures::measure(view, &telemetry));
+    let mut views = client.query(|_, node| node.scaling_views(Time(now_ns()))).await?;
+    views.values_mut().for_each(|view| metrics::measure(view, &telemetry));
     let services = views.values().flat_map(|view| &view.services);
     client.note_demand(services.filter_map(|it| Some((it.name.clone(), it.demand_millicores()?))));
     Ok(views)
@@ -99,7 +99,7 @@ async fn ask_all(
 
 async fn ask(client: &Client, name: &PolicyName, runner: &mut Runner, view: View) {
     let services: Vec<Name> = view.services.iter().map(|it| Name::capped(&it.name)).collect();
-    let news: Vec<Provision> = match runner.ask(view).await {
+    let provision: Vec<Provision> = match runner.ask(view).await {
         Ok(proposals) => {
             proposals.into_iter().map(|it| Provision::Propose(name.clone(), it)).collect()
         }
@@ -108,8 +108,8 @@ async fn ask(client: &Client, name: &PolicyName, runner: &mut Runner, view: View
             .map(|it| Provision::PolicyFails(it, Why::capped(&why.to_string())))
             .collect(),
     };
-    for news in news {
-        if let Ok(Reply::Error(error)) = client.ask(Command::Provision(news)).await {
+    for provision in provision {
+        if let Ok(Reply::Error(error)) = client.ask(Command::Provision(provision)).await {
             tracing::debug!(policy = %name, "a proposal was not followed: {error}");
         }
     }

@@ -11,17 +11,17 @@ use crate::agent::Client;
 
 /// The settings of each hosted service. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(in crate::agent) struct Wishes(Arc<Mutex<BTreeMap<String, Wish>>>);
+pub(in crate::agent) struct HostedSettings(Arc<Mutex<BTreeMap<String, DesiredSettings>>>);
 
 /// The settings that this program has for a service.
 #[derive(Clone, Debug)]
-pub(crate) struct Wish {
+pub(crate) struct DesiredSettings {
     pub(crate) spec: ServiceSpec,
     /// Whether this board has a valid operator's key.
     pub(crate) may_declare: bool,
 }
 
-impl Wish {
+impl DesiredSettings {
     /// Whether the mesh has these settings. None: this board cannot tell.
     pub(crate) fn is_met(&self, view: &InstanceView) -> Option<bool> {
         if view.service_state() == ServiceState::Unknown {
@@ -73,24 +73,29 @@ const NO_KEY: &str = "This board has no valid operator's key: start this release
 
 impl Client {
     /// Lets `status` and `why` say when the mesh has other settings than these.
-    pub(crate) fn wish(&self, wish: Wish) {
-        self.wishes().insert(wish.spec.name.to_string(), wish);
+    pub(crate) fn set_desired(&self, desired: DesiredSettings) {
+        self.hosted_settings().insert(desired.spec.name.to_string(), desired);
     }
 
     /// Says so if the mesh has other settings for this service than this program.
-    pub(super) fn unmet_wish(&self, view: &InstanceView) -> Option<String> {
-        let wishes = self.wishes();
-        wishes.get(&view.instance).filter(|wish| wish.is_met(view) == Some(false)).map(Wish::unmet)
+    pub(super) fn unmet_settings(&self, view: &InstanceView) -> Option<String> {
+        let hosted_settings = self.hosted_settings();
+        hosted_settings
+            .get(&view.instance)
+            .filter(|desired| desired.is_met(view) == Some(false))
+            .map(DesiredSettings::unmet)
     }
 
     /// One sentence for each service that waits for another board to declare it. `views` are all services of the mesh.
     pub(in crate::agent) fn undeclared(&self, views: &[InstanceView]) -> Vec<String> {
         let known: BTreeSet<&str> = views.iter().map(|view| &*view.instance).collect();
-        let waits = |wish: &&Wish| !wish.may_declare && !known.contains(&*wish.spec.name);
-        self.wishes().values().filter(waits).map(Wish::undeclared).collect()
+        let waits = |desired: &&DesiredSettings| {
+            !desired.may_declare && !known.contains(&*desired.spec.name)
+        };
+        self.hosted_settings().values().filter(waits).map(DesiredSettings::undeclared).collect()
     }
 
-    fn wishes(&self) -> MutexGuard<'_, BTreeMap<String, Wish>> {
-        self.services.wishes.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn hosted_settings(&self) -> MutexGuard<'_, BTreeMap<String, DesiredSettings>> {
+        self.services.hosted_settings.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

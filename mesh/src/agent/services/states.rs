@@ -16,9 +16,9 @@ use tokio::time::sleep;
 
 use crate::agent::error::Gone;
 use crate::agent::{AskError, Client};
-use crate::copies::earlier::Earlier;
 use crate::copies::folder::adopt_after_reboot;
-use crate::copies::lent::Lent;
+use crate::copies::pinned::PinnedState;
+use crate::copies::previous::Earlier;
 use crate::remote::pipe::{NO_STATE, NO_VOLUME, error, failed};
 use crate::remote::states::{StateReader, Which, on_thread};
 use crate::remote::{Asker, Channel, service_task};
@@ -26,7 +26,7 @@ use crate::runtime::Reader;
 
 /// How often a capture is tried. It fails while the service is being started.
 const CAPTURES_MAX: u32 = 10;
-const CAPTURE_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 type Result<T> = std::result::Result<T, ReplyError>;
 
@@ -41,29 +41,29 @@ enum CaptureError {
 impl Client {
     /// A state in the store of this board, and why it may lack the newest writes. `wanted` is none for the current state.
     /// None: the instance has no state.
-    pub(in crate::agent) async fn lend_state(
+    pub(in crate::agent) async fn pin_state(
         &self,
         name: &Name,
         wanted: Option<CheckpointId>,
-    ) -> Result<Option<(Lent, Option<String>)>> {
+    ) -> Result<Option<(PinnedState, Option<String>)>> {
         let name = name.clone();
-        let found = self.look(move |_, node| {
+        let found = self.query(move |_, node| {
             let instance = node.directory().instance_named(&name);
             let has_state = node.ordered(&instance).is_none_or(|(spec, _)| spec.state.is_some());
             let row = row_of(node, &instance).filter(|row| row.active == node.id());
             (has_state, row.map(Row::is_first), instance)
         });
         let (has_state, is_first_here, instance) = found.await.map_err(failed)?;
-        let doubt = match (wanted, is_first_here) {
+        let warning = match (wanted, is_first_here) {
             _ if !has_state => return Ok(None),
             (Some(_), _) => None,
             (None, Some(_)) => self.capture(&instance).await.err().map(|it| it.to_string()),
             (None, None) => Some("the board that runs the service has not sent it".to_owned()),
         };
-        let (answer, lent) = oneshot::channel();
+        let (answer, pinned) = oneshot::channel();
         let of = instance.clone();
         // The job must come before the next removal of old states.
-        let asked = self.look(move |services, node| {
+        let asked = self.query(move |services, node| {
             let wanted = wanted.or(node.newest_state(&of));
             // The other states of an active may be those that an operator has just replaced.
             if wanted.is_none() && is_first_here.is_some() {
@@ -72,12 +72,13 @@ impl Client {
             let Some(queue) = services.copies.store(&of) else {
                 return drop(answer.send(Ok(None)));
             };
-            queue.clone().put(move |worker| drop(answer.send(worker.lend(wanted, queue))));
+            queue.clone().put(move |worker| drop(answer.send(worker.pin_state(wanted, queue))));
         });
         asked.await.map_err(failed)?;
-        let lent = lent.await.map_err(|_| failed("the disk does not keep up"))?.map_err(failed)?;
-        match (lent, doubt) {
-            (Some(lent), doubt) => Ok(Some((lent, doubt))),
+        let pinned =
+            pinned.await.map_err(|_| failed("the disk does not keep up"))?.map_err(failed)?;
+        match (pinned, warning) {
+            (Some(pinned), warning) => Ok(Some((pinned, warning))),
             (None, None) if wanted.is_none() && is_first_here == Some(true) => Ok(None),
             (None, Some(why)) if is_first_here.is_some() => Err(failed(why)),
             (None, _) => Err(error(NO_STATE, format!("it has no such state of {instance}"))),
@@ -87,7 +88,7 @@ impl Client {
     /// Brings all that an instance of this board has written into its store.
     async fn capture(&self, instance: &Instance) -> std::result::Result<(), CaptureError> {
         let of = instance.clone();
-        let adopt = self.look(move |services, node| {
+        let adopt = self.query(move |services, node| {
             let (spec, epoch) = node.ordered(&of)?;
             // For the others, the next start would not take the folder as it is.
             let keeps_memory = spec.containers().is_some_and(|all| all.memory);
@@ -103,14 +104,14 @@ impl Client {
                 Err(AskError::Refused(_)) if tries < CAPTURES_MAX => tries += 1,
                 Err(why) => return Err(CaptureError::Failed(why)),
             }
-            sleep(CAPTURE_AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     /// The state that the row of an instance names.
     pub(in crate::agent) async fn base_of(&self, name: &Name) -> Result<Option<CheckpointId>> {
         let name = name.clone();
-        let base = self.look(move |_, node| {
+        let base = self.query(move |_, node| {
             row_of(node, &node.directory().instance_named(&name)).map(|row| row.base)
         });
         base.await.map_err(failed)
@@ -123,7 +124,7 @@ impl Client {
         service: &Name,
     ) -> Result<Option<hedgerow_core::service::containers::Containers>> {
         let service = service.clone();
-        let spec = self.look(move |services, node| {
+        let spec = self.query(move |services, node| {
             let instance = node.directory().instance_named(&service);
             let ordered = node.ordered(&instance).and_then(|(it, _)| node.decrypt(&instance, it));
             ordered.or_else(|| services.workloads.everywhere.spec(&service))
@@ -145,7 +146,7 @@ impl Client {
     ) -> Result<Option<String>> {
         let which = Which { state: None, volume: volume.map(str::to_owned) };
         let name = Name::capped(instance);
-        let boards = self.look(move |_, node| {
+        let boards = self.query(move |_, node| {
             let row = row_of(node, &node.directory().instance_named(&name));
             let boards = row.into_iter().flat_map(|row| [Some(row.active), row.standby]).flatten();
             with_names(node, boards)

@@ -20,16 +20,16 @@ use crate::board::home::{Home, KeyFile};
 use crate::orders::Orders;
 
 /// The time between two checks of the members.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Client {
     /// Ends when the node has stopped.
-    pub(super) async fn forget_earlier_lives(self) {
+    pub(super) async fn forget_former_identities(self) {
         let home = self.home.to_path_buf();
         let key = Home::at(&home).key_path(KeyFile::Operator);
         let orders = Orders::new(home, Arc::new(self.clone()), |_| {});
         let mut refusal = String::new();
-        while let Ok(earlier) = self.look(|_, node| earlier_lives(node)).await {
+        while let Ok(earlier) = self.query(|_, node| former_identities(node)).await {
             for NodeRecord { node, incarnation, name, .. } in
                 earlier.into_iter().filter(|_| key.exists())
             {
@@ -44,13 +44,13 @@ impl Client {
                     Err(_) => {}
                 }
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// The members that are down and have a successor that is up. A board that stays off remains visible.
-fn earlier_lives(node: &Node) -> Vec<NodeRecord> {
+fn former_identities(node: &Node) -> Vec<NodeRecord> {
     let members = node.members();
     let down = members.iter().filter(|(_, it)| it.standing == Standing::Down);
     down.map(|(_, it)| &it.record)

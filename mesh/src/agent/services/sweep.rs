@@ -19,7 +19,7 @@ use hedgerow_sys::beneath::Folder;
 
 use crate::board::home::{COPIES, SERVICES, further_instance};
 use crate::copies::aside::Aside;
-use crate::copies::folder::left::{Superseded, adopt_earlier};
+use crate::copies::folder::preserve::{Superseded, adopt_earlier};
 use crate::copies::folder::{FolderError, Mark};
 use crate::copies::store_worker::{StoreWorker, StoreWorkers};
 use crate::runtime::Workers;
@@ -65,7 +65,7 @@ impl Sweeper {
     }
 
     /// Sweeps if a folder had to wait. Call it periodically.
-    pub(super) fn go_on(&self, node: &Node) {
+    pub(super) fn retry(&self, node: &Node) {
         if self.is_due.swap(false, Ordering::Relaxed) {
             self.start(node);
         }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use hedgerow_core::policy::scaling::History;
 use hedgerow_sys::clock::unix_now;
 
-use super::past::Past;
+use super::history::Past;
 use crate::agent::{AskError, Client};
 use crate::telemetry::Readings;
 use crate::telemetry::history::{SECONDS_MAX, Subject};

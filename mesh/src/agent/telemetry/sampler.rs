@@ -12,10 +12,10 @@ use hedgerow_sys::clock::{now_ns, unix_now};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::Known;
-use crate::agent::services::Here;
+use super::CachedReport;
+use crate::agent::services::LocalInstance;
 use crate::agent::{Client, Detail};
-use crate::runtime::usage::{Gauge, Pass, Usage};
+use crate::runtime::usage::{Gauge, Measurement, Usage};
 use crate::telemetry::history::Subject;
 use crate::telemetry::report::Report;
 use crate::telemetry::sensors::Sensors;
@@ -65,7 +65,7 @@ impl Sampler {
         (sensors, _) = sense(Sensors::new(root.into(), &self.client.home)).await?;
         sleep(FIRST_RATE).await;
         loop {
-            shared.own.send_if_modified(Known::begin_asking);
+            shared.own.send_if_modified(CachedReport::begin_asking);
             (sensors, board) = sense(sensors).await?;
             let report = self.sample(board).await;
             shared.own.send_modify(|own| own.take(Ok(report)));
@@ -91,7 +91,7 @@ impl Sampler {
             .await
             .unwrap_or_default();
         let (details, usage) =
-            tokio::join!(join_all(here.iter().map(Here::detail)), self.measure());
+            tokio::join!(join_all(here.iter().map(LocalInstance::detail)), self.measure());
         let instances = here.iter().zip(&details).map(|(here, detail)| {
             (here.view.instance.clone(), self.instance(here, detail, usage.as_ref()))
         });
@@ -132,7 +132,12 @@ impl Sampler {
         self.gauge.read().await.map(flat)
     }
 
-    fn instance(&self, here: &Here, detail: &Detail, usage: Option<&Usages>) -> InstanceTelemetry {
+    fn instance(
+        &self,
+        here: &LocalInstance,
+        detail: &Detail,
+        usage: Option<&Usages>,
+    ) -> InstanceTelemetry {
         let used = |container: Option<&String>, why_not| {
             let key = (here.instance.clone(), container.cloned());
             let now = usage.ok_or(NO_PROCESSES).and_then(|all| all.get(&key).ok_or(why_not));
@@ -147,8 +152,8 @@ impl Sampler {
                 ContainerState::Running => used(Some(&it.name), "the board has no cgroup for it"),
                 _ => used(Some(&it.name), NOT_RUNNING),
             };
-            let is_told = it.state != ContainerState::Unknown;
-            let restarts = is_told.then_some(it.restarts.into());
+            let is_reported = it.state != ContainerState::Unknown;
+            let restarts = is_reported.then_some(it.restarts.into());
             readings.put("restarts", restarts.ok_or(NO_SUPERVISOR));
             (it.name.clone(), readings)
         };
@@ -161,8 +166,9 @@ impl Sampler {
         // The starts of a job are not restarts, and nothing counts those of a process that runs everywhere.
         if view.job.is_none() && (view.starts.is_some() || !detail.containers.is_empty()) {
             let inner: u64 = detail.containers.iter().map(|it| u64::from(it.restarts)).sum();
-            let is_told = detail.containers.iter().all(|it| it.state != ContainerState::Unknown);
-            let sum = is_told.then_some((detail.restarts + inner) as f64);
+            let is_reported =
+                detail.containers.iter().all(|it| it.state != ContainerState::Unknown);
+            let sum = is_reported.then_some((detail.restarts + inner) as f64);
             readings.put("restarts", sum.ok_or(NO_SUPERVISOR));
         }
         // A standby that is ready without a copy has no state to keep.
@@ -183,9 +189,9 @@ async fn sense(mut sensors: Sensors) -> Option<(Sensors, Readings)> {
     spawn_blocking(read).await.ok()
 }
 
-fn flat(pass: Pass) -> Usages {
+fn flat(measurement: Measurement) -> Usages {
     let mut all = Usages::new();
-    for (instance, used) in pass {
+    for (instance, used) in measurement {
         let containers = used.containers.into_iter();
         all.extend(containers.map(|(name, usage)| ((instance.clone(), Some(name)), usage)));
         all.insert((instance, None), used.whole);

@@ -18,7 +18,7 @@ impl Client {
     pub(crate) fn telemetry_topic(&self, pattern: String) -> broadcast::Receiver<Published> {
         let (client, (listener, heard)) = (self.clone(), broadcast::channel(LAG_MAX));
         tokio::spawn(async move {
-            let Ok(me) = client.look(|_, node| node.id()).await else { return };
+            let Ok(me) = client.query(|_, node| node.id()).await else { return };
             let mut ticks = interval(INTERVAL);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             ticks.tick().await;

@@ -17,9 +17,9 @@ use axum::routing::{get, post};
 use hedgerow_core::base::id::{MeshId, NodeId};
 use tokio::time::timeout;
 
-use super::{NodeClient, Problem, REACHED_WAIT, answer};
+use super::{NodeClient, Problem, REMOTE_TIMEOUT, answer};
 use crate::api::remote::{is_gateway, is_of_reader, join};
-use crate::federation::{Errand, Federation, Shared};
+use crate::federation::{Federation, GatewayRequest, Shared};
 
 /// The path prefixes that a client of the federation may request. None of them lets a gateway fetch or run anything.
 const FOR_CLIENTS: [&str; 14] = [
@@ -102,7 +102,7 @@ async fn board(
     if board.for_services {
         return Err(refused("a service may not reach other clusters"));
     }
-    board.send(mesh, Errand::Board(node), request).await
+    board.send(mesh, GatewayRequest::Board(node), request).await
 }
 
 async fn backups(
@@ -115,7 +115,7 @@ async fn backups(
     } else if board.for_services && !is_of_reader(&board.node, request.headers()).await {
         return Err(refused("a service may not reach the backups"));
     }
-    board.send(mesh, Errand::Backups, request).await
+    board.send(mesh, GatewayRequest::Backups, request).await
 }
 
 impl Board {
@@ -130,12 +130,12 @@ impl Board {
     async fn send(
         &self,
         mesh: MeshId,
-        errand: Errand,
+        target: GatewayRequest,
         request: Request,
     ) -> Result<Response, Problem> {
         let gateway = self.gateway()?;
         let far = async {
-            let sent = timeout(REACHED_WAIT, gateway.send(mesh, errand)).await;
+            let sent = timeout(REMOTE_TIMEOUT, gateway.send(mesh, target)).await;
             let unreachable = |why: &str| Problem::new(StatusCode::BAD_GATEWAY, "unreachable", why);
             let sent = sent.map_err(|_| unreachable("no gateway answers"))?;
             sent.map_err(|error| unreachable(&error.to_string()))

@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use super::{Board, FOLLOWERS_MAX, clean, ndjson};
 use crate::agent::{EventLine, Events, Observed};
 use crate::api::problem::Problem;
-use crate::api::told_to_stop;
+use crate::api::stop_requested;
 
 #[derive(Deserialize)]
 pub(super) struct Follow {
@@ -64,7 +64,7 @@ pub(super) async fn events(
     let rest = stream::unfold(follower, |mut follower| async move {
         let line = tokio::select! {
             line = follower.live.next() => line?,
-            () = told_to_stop(&mut follower.stopped) => return None,
+            () = stop_requested(&mut follower.stopped) => return None,
         };
         Some((line, follower))
     });

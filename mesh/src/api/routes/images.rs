@@ -35,18 +35,18 @@ pub(super) async fn pull(State(board): State<Board>, body: Given) -> Result<Resp
     let Pull { image, logins } = serde_json::from_slice(&whole(body, CONTAINERS_BYTES_MAX)?)
         .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;
     // A slow reader gets only the newest line, and the download continues without a reader.
-    let (tell, told) = watch::channel(Pulled::default());
+    let (sender, receiver) = watch::channel(Pulled::default());
     tokio::spawn(async move {
-        let meanwhile = tell.clone();
+        let meanwhile = sender.clone();
         let progress =
             move |bytes, of| drop(meanwhile.send_replace(Pulled { bytes, of, error: None }));
         let pulled = board.node.pull_image(image, logins, progress).await;
-        tell.send_modify(|last| last.error = pulled.err());
+        sender.send_modify(|last| last.error = pulled.err());
     });
-    Ok(ndjson(Body::from_stream(stream::unfold(told, |mut told| async move {
-        told.changed().await.ok()?;
-        let line = format!("{}\n", clean(&*told.borrow_and_update()));
-        Some((Ok::<_, Infallible>(line), told))
+    Ok(ndjson(Body::from_stream(stream::unfold(receiver, |mut receiver| async move {
+        receiver.changed().await.ok()?;
+        let line = format!("{}\n", clean(&*receiver.borrow_and_update()));
+        Some((Ok::<_, Infallible>(line), receiver))
     }))))
 }
 

@@ -16,17 +16,17 @@ use hedgerow_sys::beneath::Folder;
 
 use super::priority::Raised;
 use super::{CaptureFailure, Freezer, Frozen, Tracked, page_bytes, settled, state_bytes};
-use crate::copies::emptied::Weight;
+use crate::copies::emptied::StateSize;
 use crate::copies::folder::links;
 use crate::copies::log::{LogFolder, scratch_segment};
 use crate::copies::store_worker::{STATES, StoreWorker, ckpt};
 
 /// Maximum number of scans while the service keeps writing. Each scan reads what has changed during the previous one.
-const OPEN_LOOKS_MAX: u32 = 4;
+const OPEN_SCANS_MAX: u32 = 4;
 /// Flushes of a frozen service, until one finds nothing new.
 const FLUSHES_MAX: u32 = 120;
 /// After a scan that was shorter, the next one is the last.
-const SHORT_LOOK: Duration = Duration::from_millis(10);
+const SHORT_SCAN: Duration = Duration::from_millis(10);
 
 /// As [`super::capture_as`], for a service with this file server.
 pub(super) fn capture(
@@ -41,11 +41,11 @@ pub(super) fn capture(
     let backing = server.backing().map_err(CaptureFailure::FileServer)?;
     let end = server.flush().map_err(CaptureFailure::FileServer)?.end;
     let (store, kept) = worker.parts()?;
-    let Tracked { folder, state, looked } = match kept.take().filter(|it| it.looked.is_some()) {
+    let Tracked { folder, state, scanned } = match kept.take().filter(|it| it.scanned.is_some()) {
         Some(tracked) => kept.insert(tracked),
         None => {
             let folder = TrackedFolder::beneath(&backing, &root, page_bytes())?;
-            kept.insert(Tracked { folder, state: None, looked: None })
+            kept.insert(Tracked { folder, state: None, scanned: None })
         }
     };
     let known = state.as_ref().filter(|state| unless.map(ckpt) == Some(state.ckpt));
@@ -53,43 +53,43 @@ pub(super) fn capture(
         return Ok(Capture { bytes: state_bytes(state), stood_ms: 0, unchanged: true });
     }
     let mut draft = store.begin(STATES)?;
-    let mut looks = Looks { server, log, backing, folder, looked, frozen: None };
-    let stood = looks.until_cut(ckpt(id), end, &mut draft, last.then_some(freezer));
-    let frozen = looks.end();
-    let stored = stood.and_then(|stood| {
-        settled(folder.report(), frozen.as_ref().is_none_or(|frozen| frozen.still()))?;
+    let mut scans = Scans { server, log, backing, folder, scanned, frozen: None };
+    let paused_for = scans.until_cut(ckpt(id), end, &mut draft, last.then_some(freezer));
+    let frozen = scans.end();
+    let stored = paused_for.and_then(|paused_for| {
+        settled(folder.report(), frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen()))?;
         let ancestor = state.as_ref().map(SealedManifest::hash);
         let sealed = folder.seal(ckpt(id), Layer::Instance, ancestor)?;
         let _durable = draft.commit(&sealed)?;
-        Ok((sealed, stood))
+        Ok((sealed, paused_for))
     });
     if let Some(frozen) = frozen.filter(|frozen| stored.is_err() || !frozen.stays()) {
         frozen.thaw();
     }
-    let (sealed, stood) = stored.inspect_err(|_| folder.doubt())?;
-    let (bytes, weight) = (state_bytes(&sealed), Weight::of(&sealed));
-    let (stood_us, all_us) = (stood.as_micros(), began.elapsed().as_micros());
+    let (sealed, paused_for) = stored.inspect_err(|_| folder.doubt())?;
+    let (bytes, size) = (state_bytes(&sealed), StateSize::of(&sealed));
+    let (stood_us, all_us) = (paused_for.as_micros(), began.elapsed().as_micros());
     tracing::debug!(epoch = id.epoch.0, id.seq, bytes, stood_us, all_us, "captured by the log");
     *state = Some(sealed);
-    worker.weigh(id, weight);
+    worker.check_for_loss(id, size);
     // This state has all that the board has received as a standby. What stays is removed after the next one.
     let _ = log::remove_before(&worker.log_folder().inbox(), ckpt(id));
-    let stood_ms = u32::try_from(stood.as_millis()).unwrap_or(u32::MAX);
+    let stood_ms = u32::try_from(paused_for.as_millis()).unwrap_or(u32::MAX);
     Ok(Capture { bytes, stood_ms, unchanged: false })
 }
 
 /// The scans of one capture.
-struct Looks<'a> {
+struct Scans<'a> {
     server: Control,
     log: LogFolder,
     backing: Folder,
     folder: &'a mut TrackedFolder,
     /// `folder` knows all changes before this position.
-    looked: &'a mut Option<Position>,
+    scanned: &'a mut Option<Position>,
     frozen: Option<Box<dyn Frozen>>,
 }
 
-impl Looks<'_> {
+impl Scans<'_> {
     /// Reads all changes, and begins the segment `id` behind them. Returns how long changes were held back. With a `freezer`
     /// the service is frozen before that, and stays so.
     fn until_cut(
@@ -101,18 +101,18 @@ impl Looks<'_> {
     ) -> Result<Duration, CaptureFailure> {
         let failed = CaptureFailure::FileServer;
         if end.is_none() {
-            *self.looked = None;
+            *self.scanned = None;
             self.server.hold().map_err(failed)?;
             end = self.server.cut(scratch_segment(id)).map_err(failed)?.end;
             self.server.release().map_err(failed)?;
         }
         let mut before = Duration::MAX;
-        for _ in 0..OPEN_LOOKS_MAX {
+        for _ in 0..OPEN_SCANS_MAX {
             let began = Instant::now();
-            self.look(end, false, draft)?;
+            self.scan(end, false, draft)?;
             let took = began.elapsed();
             // If the service writes faster than this reads, each further scan makes the last one longer.
-            if took < SHORT_LOOK || took >= std::mem::replace(&mut before, took) {
+            if took < SHORT_SCAN || took >= std::mem::replace(&mut before, took) {
                 break;
             }
             let Some(next) = self.server.flush().map_err(failed)?.end else { break };
@@ -124,8 +124,8 @@ impl Looks<'_> {
             self.flush_all()?;
         }
         let end = self.server.hold().map_err(failed)?.end;
-        self.look(end, true, draft)?;
-        *self.looked = self.server.cut(id).map_err(failed)?.end;
+        self.scan(end, true, draft)?;
+        *self.scanned = self.server.cut(id).map_err(failed)?.end;
         self.server.release().map_err(failed)?;
         Ok(since.elapsed())
     }
@@ -143,17 +143,17 @@ impl Looks<'_> {
     }
 
     /// Reads what has changed before `end`. Reads everything if the log does not list the changes.
-    fn look(
+    fn scan(
         &mut self,
         end: Option<Position>,
         is_held: bool,
         draft: &mut Draft<'_>,
     ) -> Result<(), CaptureFailure> {
-        let between = self.looked.take().zip(end);
+        let between = self.scanned.take().zip(end);
         let touched =
             between.and_then(|(from, to)| Touched::between(&self.log.segments(), from, to));
         self.folder.look_logged(&self.backing, touched.as_ref(), is_held, draft)?;
-        *self.looked = end;
+        *self.scanned = end;
         Ok(())
     }
 

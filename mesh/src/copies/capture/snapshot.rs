@@ -8,7 +8,7 @@ use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::btrfs::{SnapshotError, subvolume};
 use hedgerow_replication::{CaptureOptions, Layer, SealedManifest, Store};
 
-use super::super::emptied::Weight;
+use super::super::emptied::StateSize;
 use super::super::snapshots::StateSnapshots;
 use super::super::store_worker::{STATES, ckpt};
 use super::{CaptureFailure, Freezer, Raised, page_bytes, wall_ns};
@@ -20,28 +20,28 @@ pub(super) fn capture(
     (id, unless): (CheckpointId, Option<CheckpointId>),
     last: bool,
     freezer: &dyn Freezer,
-) -> Result<(Capture, Option<Weight>), CaptureFailure> {
+) -> Result<(Capture, Option<StateSize>), CaptureFailure> {
     let known = snapshots.newest.clone().filter(|known| unless.map(ckpt) == Some(known.ckpt));
     let live = snapshots.all.live();
     subvolume::sync(&live)?;
     let changed_in = Some(subvolume::changed_in(&live)?);
     if let Some(known) = known.as_ref().filter(|_| !last && changed_in == snapshots.changed_in) {
-        return Ok((told(known, Duration::ZERO, true), None));
+        return Ok((capture_of(known, Duration::ZERO, true), None));
     }
     let raised = Raised::begin();
     let frozen = freezer.freeze().map_err(CaptureFailure::NotFrozen)?;
     let since = Instant::now();
     let taken = snapshots.all.take(ckpt(id));
-    let still = frozen.as_ref().is_none_or(|frozen| frozen.still());
+    let stayed_frozen = frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen());
     let go_on = || frozen.iter().for_each(|frozen| frozen.thaw());
-    if !last || taken.is_err() || !still {
+    if !last || taken.is_err() || !stayed_frozen {
         go_on();
     }
     drop(raised);
-    let stood = if frozen.is_some() { since.elapsed() } else { Duration::ZERO };
+    let paused_for = if frozen.is_some() { since.elapsed() } else { Duration::ZERO };
     let stored = (|| {
         taken?;
-        if !still {
+        if !stayed_frozen {
             let what = "it was resumed while its state was copied".to_owned();
             return Err(CaptureFailure::Moved(what));
         }
@@ -57,10 +57,10 @@ pub(super) fn capture(
         let (state, _) = snapshots.all.read(&options, snapshots.newest.as_ref(), &mut draft)?;
         if let Some(known) = known.filter(|known| is_same(known, &state)) {
             snapshots.all.keep(&[known.ckpt])?;
-            return Ok((told(&known, stood, true), None));
+            return Ok((capture_of(&known, paused_for, true), None));
         }
         let _durable = draft.commit(&state)?;
-        let outcome = (told(&state, stood, false), Some(Weight::of(&state)));
+        let outcome = (capture_of(&state, paused_for, false), Some(StateSize::of(&state)));
         snapshots.keep(state)?;
         Ok(outcome)
     })();
@@ -85,8 +85,8 @@ pub(super) fn capture(
     stored
 }
 
-fn told(state: &SealedManifest, stood: Duration, unchanged: bool) -> Capture {
-    let stood_ms = u32::try_from(stood.as_millis()).unwrap_or(u32::MAX);
+fn capture_of(state: &SealedManifest, paused_for: Duration, unchanged: bool) -> Capture {
+    let stood_ms = u32::try_from(paused_for.as_millis()).unwrap_or(u32::MAX);
     Capture { bytes: super::state_bytes(state), stood_ms, unchanged }
 }
 

@@ -3,7 +3,7 @@
 use hedgerow_core::interface::io::Transferred;
 use hedgerow_replication::delta::{DeltaError, DeltaReceiver, FRAME_BYTES_MAX, Head};
 
-use super::super::messages::{Request, Response, SILENCE_MAX, WireError};
+use super::super::messages::{Request, Response, SILENCE_TIMEOUT, WireError};
 use super::super::store_worker::{Queue, STATES, StoreWorker, named};
 use super::{Channel, FetchError, Job, store_state};
 
@@ -49,7 +49,7 @@ fn open(worker: &mut StoreWorker, head: Head) -> Result<DeltaReceiver, FetchErro
 }
 
 async fn next_frame(channel: &mut Channel) -> Result<Vec<u8>, FetchError> {
-    match channel.answer(SILENCE_MAX).await? {
+    match channel.answer(SILENCE_TIMEOUT).await? {
         Response::Frame { bytes } if bytes as usize <= FRAME_BYTES_MAX => {
             let frame = channel.take(bytes as usize).await?;
             channel.credit().await?;

@@ -73,7 +73,7 @@ pub(crate) enum Fit {
 impl StateFolder {
     /// Looks for the folder `state` of the service in the folder `service`.
     pub(crate) fn find(service: &Path, state: &str) -> Result<Self, FolderError> {
-        let (path, real) = (service.join(state), links::way(service, state)?.real);
+        let (path, real) = (service.join(state), links::resolve(service, state)?.real);
         let place =
             Place::find(&path).map_err(|source| FolderError::Io { path: path.clone(), source })?;
         // Without a note, any folder fits. Earlier releases wrote none, and an operator may remove it.
@@ -91,7 +91,7 @@ impl StateFolder {
     /// Whether the service ran in this folder last.
     pub(crate) fn fit(&self) -> Fit {
         let Some(note) = &self.note else { return Fit::Same };
-        if note.is_now(self.device) || self.bears(note) {
+        if note.is_now(self.device) || self.has_mark(note) {
             return Fit::Same;
         }
         let empty = is_empty(self.path());
@@ -124,7 +124,7 @@ impl StateFolder {
     pub(crate) fn was_covered(&self) -> Option<String> {
         let note = self.note.as_ref()?;
         let moved = self.device.is_some_and(|device| device != note.device);
-        (moved && note.boot == super::boot() && !self.bears(note)).then(|| {
+        (moved && note.boot == super::boot() && !self.has_mark(note)).then(|| {
             format!(
                 "another disk was mounted at {} while it runs: stop the service, and copy its files there first",
                 self.path().display()
@@ -140,7 +140,7 @@ impl StateFolder {
         self.device = held.as_ref().ok().and_then(|held| Some(Status::of(held).ok()?.device));
         let (Ok(held), Some(device)) = (held, self.device) else { return Ok(()) };
         if let Some(note) = self.note.as_ref().filter(|note| note.is_now(self.device)) {
-            if note.marked && !self.bears(note) {
+            if note.marked && !self.has_mark(note) {
                 // The program has made the folder again. The next note makes this mark durable.
                 let _ = set_mark(&held, note);
             }
@@ -164,7 +164,7 @@ impl StateFolder {
     }
 
     /// Whether the folder has the mark of this note, or a newer one.
-    fn bears(&self, note: &Note) -> bool {
+    fn has_mark(&self, note: &Note) -> bool {
         let mut mark = [0; 64];
         let Ok(folder) = Folder::open_real(&self.real).and_then(|it| it.open_itself()) else {
             return false;

@@ -70,31 +70,31 @@ pub(crate) enum LinkError {
 }
 
 /// Resolves the path of the state folder of the service in the folder `service`, if all its links may be followed.
-pub(crate) fn way(service: &Path, state: &str) -> Result<Way, FolderError> {
-    let (own, way) = trace(service, state)?;
-    let Some(first) = way.links.first().filter(|_| way.real != live_in(&own)) else {
-        return Ok(way);
+pub(crate) fn resolve(service: &Path, state: &str) -> Result<Way, FolderError> {
+    let (own, resolved) = trace(service, state)?;
+    let Some(first) = resolved.links.first().filter(|_| resolved.real != live_in(&own)) else {
+        return Ok(resolved);
     };
     let start = Start::read(service)?;
-    if start.as_ref().is_some_and(|start| start.target == Some(text(&way.real))) {
-        return Ok(way);
+    if start.as_ref().is_some_and(|start| start.target == Some(text(&resolved.real))) {
+        return Ok(resolved);
     }
-    let (link, target) = (first.path.clone(), way.real.clone());
-    if !way.real.starts_with(&own) && is_reserved(service, &way.real) {
+    let (link, target) = (first.path.clone(), resolved.real.clone());
+    if !resolved.real.starts_with(&own) && is_reserved(service, &resolved.real) {
         return Err(LinkError::Reserved { link, target }.into());
     }
     let is_operators = match start {
         Some(start) => came_after_the_end(service, first, start.state == state),
-        None => way.links.iter().all(|link| grants_nothing(link, &way.real)),
+        None => resolved.links.iter().all(|link| grants_nothing(link, &resolved.real)),
     };
-    if is_operators { Ok(way) } else { Err(LinkError::Foreign { link, target }.into()) }
+    if is_operators { Ok(resolved) } else { Err(LinkError::Foreign { link, target }.into()) }
 }
 
 /// The service is about to start. From now on, no link may lead to another place than now.
 pub(crate) fn starts(service: &Path, state: Option<&str>) -> Result<(), FolderError> {
     let known = Start::read(service)?;
     let start = match state {
-        Some(state) => Start::at(state, &way(service, state)?),
+        Some(state) => Start::at(state, &resolve(service, state)?),
         None => known.clone().unwrap_or_default(),
     };
     let (path, end) = place(service, END);
@@ -141,8 +141,11 @@ pub(crate) fn ended(service: &Path) {
         return;
     }
     let end = End {
-        in_order: way(service, &state).is_ok_and(|way| Folder::open_real(way.real).is_ok()),
-        link: trace(service, &state).ok().and_then(|(_, way)| way.links.first().map(Seen::of)),
+        in_order: resolve(service, &state)
+            .is_ok_and(|resolved| Folder::open_real(resolved.real).is_ok()),
+        link: trace(service, &state)
+            .ok()
+            .and_then(|(_, resolved)| resolved.links.first().map(Seen::of)),
     };
     let (path, name) = place(service, END);
     // The node waits for this, so it is not synced. If it is lost, the next agent writes it.
@@ -176,8 +179,8 @@ fn adopt(service: &Path, runs: bool) -> Result<(), FolderError> {
         return Ok(());
     }
     let start = match Mark::read(service).ok().flatten() {
-        Some(Mark { state, .. }) => match way(service, &state) {
-            Ok(way) => Start::at(&state, &way),
+        Some(Mark { state, .. }) => match resolve(service, &state) {
+            Ok(resolved) => Start::at(&state, &resolved),
             Err(FolderError::Link(_)) => Start { state, target: None },
             Err(error) => return Err(error),
         },
@@ -192,8 +195,8 @@ fn adopt(service: &Path, runs: bool) -> Result<(), FolderError> {
 fn trace(service: &Path, state: &str) -> Result<(PathBuf, Way), FolderError> {
     let failed = |source| FolderError::Io { path: service.join(state), source };
     let own = Way::of(service).map_err(failed)?.real;
-    let way = Way::from(&own, Path::new(state)).map_err(failed)?;
-    Ok((own, way))
+    let resolved = Way::from(&own, Path::new(state)).map_err(failed)?;
+    Ok((own, resolved))
 }
 
 /// `was_seen`: the end mark is about the path that `link` is on.
@@ -214,15 +217,19 @@ fn grants_nothing(link: &Link, target: &Path) -> bool {
 /// Whether `target` is in a folder of Hedgerow, or has one in it.
 fn is_reserved(service: &Path, target: &Path) -> bool {
     let Some(home) = service.parent().and_then(Path::parent) else { return false };
-    let real = |path: &Path| Way::of(path).map_or_else(|_| path.to_owned(), |way| way.real);
+    let real =
+        |path: &Path| Way::of(path).map_or_else(|_| path.to_owned(), |resolved| resolved.real);
     let mut own = FOLDERS.iter().chain(&READ_ONLY).map(|name| real(&home.join(name)));
     real(home).starts_with(target)
         || own.any(|own| target.starts_with(&own) || own.starts_with(target))
 }
 
 impl Start {
-    fn at(state: &str, way: &Way) -> Self {
-        Self { state: state.to_owned(), target: way.links.first().map(|_| text(&way.real)) }
+    fn at(state: &str, resolved: &Way) -> Self {
+        Self {
+            state: state.to_owned(),
+            target: resolved.links.first().map(|_| text(&resolved.real)),
+        }
     }
 
     /// A damaged mark allows no link.

@@ -28,7 +28,7 @@ use crate::copies::store_worker::StoreWorkers;
 /// The shortest time between two reports to the node.
 const REPORT_EVERY: Duration = Duration::from_millis(100);
 /// A file server that does not take a connection is tried again after this time.
-const CONNECT_AGAIN: Duration = Duration::from_millis(200);
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 /// Older segments are removed beyond this size, also if a board lacks them. That board then continues from a newer state.
 const KEPT_BYTES_MAX: u64 = log::SEGMENT_BYTES_MAX;
 
@@ -230,7 +230,7 @@ impl Feed {
                     }
                     // The server may live on, and its fsyncs would wait for ever.
                     tokio::select! {
-                        () = sleep(CONNECT_AGAIN) => {}
+                        () = sleep(RECONNECT_DELAY) => {}
                         () = self.started.notified() => {}
                     }
                 }
@@ -240,7 +240,7 @@ impl Feed {
                 }
                 Err(error) => {
                     tracing::debug!(instance = %self.instance, %error, "its file server is busy");
-                    sleep(CONNECT_AGAIN).await;
+                    sleep(RECONNECT_DELAY).await;
                 }
             }
         }
@@ -261,7 +261,7 @@ impl Feed {
 
     /// Reports each change to the node, and removes the segments that nobody needs.
     async fn report(self: Arc<Self>, inputs: mpsc::Sender<Input>) {
-        let (mut told, mut cleaned) = (LogReport::default(), None);
+        let (mut reported, mut cleaned) = (LogReport::default(), None);
         loop {
             let (report, segments, has_unsent) = {
                 let Shared { ledger, targets, is_off, unsent, .. } = &*self.shared();
@@ -270,8 +270,8 @@ impl Feed {
                 (LogReport { off, ..ledger.report(Instant::now()) }, segments, unsent.is_some())
             };
             let ages = report.waits_ms > 0 || report.behind.iter().any(|(_, ms)| *ms > 0);
-            if report != told {
-                told = report.clone();
+            if report != reported {
+                reported = report.clone();
                 let input =
                     Input::Log { instance: self.instance.clone(), epoch: self.epoch, report };
                 // An error means that the driver is gone.

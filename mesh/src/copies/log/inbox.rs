@@ -29,7 +29,7 @@ const WAITING_BYTES: usize = 2 << 20;
 /// A sender that keeps to its window never gets beyond this.
 const WAITING_BYTES_MAX: usize = WAITING_BYTES + (4 << 20) + BATCH_BYTES_MAX;
 /// After this many bytes the sender gets credit, also without a sync.
-const CREDIT_EVERY: u64 = 16 << 10;
+const CREDIT_STEP_BYTES: u64 = 16 << 10;
 /// A longer segment is deleted as soon as the next state is here.
 const SPARE_BYTES_MAX: u64 = 64 << 20;
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -47,7 +47,7 @@ pub(crate) struct Inboxes {
 #[derive(Debug)]
 pub(crate) struct Session {
     epoch: u64,
-    mail: Mutex<Mail>,
+    mailbox: Mutex<Mailbox>,
     /// Wakes the thread.
     posted: Condvar,
     pub(super) receipt: watch::Sender<Receipt>,
@@ -55,7 +55,7 @@ pub(crate) struct Session {
 
 /// The work for the thread of a session.
 #[derive(Debug, Default)]
-struct Mail {
+struct Mailbox {
     /// The newest state of the active's epoch that the node knows to be here.
     held: Option<CkptId>,
     records: Vec<(Records, Vec<u8>)>,
@@ -92,9 +92,9 @@ impl Inboxes {
     ) -> io::Result<Arc<Session>> {
         self.close(instance);
         let held = newest.map(ckpt).filter(|id| id.epoch == epoch);
-        let mail = Mutex::new(Mail { held, ..Mail::default() });
+        let mailbox = Mutex::new(Mailbox { held, ..Mailbox::default() });
         let (posted, receipt) = Default::default();
-        let session = Arc::new(Session { epoch, mail, posted, receipt });
+        let session = Arc::new(Session { epoch, mailbox, posted, receipt });
         let turn = self.stores.of(instance).map_err(io::Error::other)?.inbox_turn;
         let folder = self.stores.log_folder(instance);
         let (own, of, warned) = (session.clone(), instance.clone(), self.warned.clone());
@@ -117,8 +117,8 @@ impl Inboxes {
     /// The node is about to learn that this state is here.
     pub(crate) fn on_stored(&self, instance: &Instance, id: CheckpointId) {
         if let Some(session) = self.sessions().get(instance).filter(|it| it.epoch == id.epoch.0) {
-            let mut mail = session.mail();
-            mail.held = mail.held.max(Some(ckpt(id)));
+            let mut mailbox = session.mailbox();
+            mailbox.held = mailbox.held.max(Some(ckpt(id)));
             session.posted.notify_one();
         }
     }
@@ -144,47 +144,47 @@ impl Drop for Inboxes {
 impl Session {
     /// Ask this after a receipt was read, and before it is sent.
     pub(super) fn is_closed(&self) -> bool {
-        self.mail().is_closed
+        self.mailbox().is_closed
     }
 
     pub(super) fn close(&self) {
-        self.mail().is_closed = true;
+        self.mailbox().is_closed = true;
         self.posted.notify_one();
         self.receipt.send_modify(|_| ());
     }
 
     /// This many bytes were read from the stream in all.
     pub(super) fn on_read(&self, bytes: u64) {
-        let mut mail = self.mail();
-        mail.read = bytes;
-        self.credit(&mut mail);
+        let mut mailbox = self.mailbox();
+        mailbox.read = bytes;
+        self.credit(&mut mailbox);
     }
 
     /// Gives records to the thread. False if the sender has ignored its window.
     pub(super) fn post(&self, records: Records, bytes: Vec<u8>) -> bool {
-        let mut mail = self.mail();
-        mail.waiting_bytes += bytes.len();
-        mail.records.push((records, bytes));
-        let fits = mail.waiting_bytes <= WAITING_BYTES_MAX;
-        drop(mail);
+        let mut mailbox = self.mailbox();
+        mailbox.waiting_bytes += bytes.len();
+        mailbox.records.push((records, bytes));
+        let fits = mailbox.waiting_bytes <= WAITING_BYTES_MAX;
+        drop(mailbox);
         self.posted.notify_one();
         fits
     }
 
     /// A small amount of credit waits for the next receipt.
-    fn credit(&self, mail: &mut Mail) {
-        if mail.waiting_bytes <= WAITING_BYTES {
-            let is_due = mail.read - mail.credited >= CREDIT_EVERY;
-            mail.credited = if is_due { mail.read } else { mail.credited };
+    fn credit(&self, mailbox: &mut Mailbox) {
+        if mailbox.waiting_bytes <= WAITING_BYTES {
+            let is_due = mailbox.read - mailbox.credited >= CREDIT_STEP_BYTES;
+            mailbox.credited = if is_due { mailbox.read } else { mailbox.credited };
             self.receipt.send_if_modified(|receipt| {
-                receipt.consumed = mail.read;
+                receipt.consumed = mailbox.read;
                 is_due
             });
         }
     }
 
-    fn mail(&self) -> MutexGuard<'_, Mail> {
-        self.mail.lock().unwrap_or_else(PoisonError::into_inner)
+    fn mailbox(&self) -> MutexGuard<'_, Mailbox> {
+        self.mailbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// All records that wait share one sync.
@@ -192,18 +192,19 @@ impl Session {
         let (mut inbox, mut known) = (None::<Inbox>, None);
         loop {
             let is_idle =
-                |it: &mut Mail| !it.is_closed && it.held == known && it.records.is_empty();
-            let mut mail = self
+                |it: &mut Mailbox| !it.is_closed && it.held == known && it.records.is_empty();
+            let mut mailbox = self
                 .posted
-                .wait_while(self.mail(), is_idle)
+                .wait_while(self.mailbox(), is_idle)
                 .unwrap_or_else(PoisonError::into_inner);
-            if mail.is_closed {
+            if mailbox.is_closed {
                 return Ok(());
             }
-            let (held, arrived) = (mail.held.ok_or(InboxError::TooEarly)?, take(&mut mail.records));
-            mail.waiting_bytes = 0;
-            self.credit(&mut mail);
-            drop(mail);
+            let (held, arrived) =
+                (mailbox.held.ok_or(InboxError::TooEarly)?, take(&mut mailbox.records));
+            mailbox.waiting_bytes = 0;
+            self.credit(&mut mailbox);
+            drop(mailbox);
             let inbox = match &mut inbox {
                 Some(inbox) => inbox,
                 None => inbox.insert(open_inbox(folder, held)?),

@@ -17,13 +17,13 @@ use tokio::time::{Instant, sleep, timeout};
 use super::feed::Feed;
 use super::messages::{Hello, Receipt};
 use super::reader::Reader;
-use crate::copies::messages::{Incoming, Outgoing, SILENCE_MAX, WireError, halves};
+use crate::copies::messages::{Incoming, Outgoing, SILENCE_TIMEOUT, WireError, halves};
 use crate::copies::serve::paced;
 
 /// The pause before the second attempt to open a stream. The target may not know its role yet. The pause doubles …
-const AGAIN_MIN: Duration = Duration::from_millis(10);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
 /// … up to this time.
-const AGAIN_MAX: Duration = Duration::from_millis(500);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// Keeps a stream open to one target, until this is dropped.
 #[derive(Debug)]
@@ -54,14 +54,18 @@ impl Push {
 }
 
 async fn push(feed: &Feed, to: NodeId, swarms: &watch::Receiver<Option<Swarm>>) {
-    let mut pause = AGAIN_MIN;
+    let mut pause = RETRY_DELAY_MIN;
     loop {
         let (began, swarm) = (Instant::now(), swarms.borrow().clone());
         if let Some(swarm) = swarm {
             let Err(error) = Stream { feed, to }.run(&swarm).await;
             tracing::debug!(instance = %feed.instance, to = %to.short(), %error, "a stream of the log ended");
         }
-        pause = if began.elapsed() > AGAIN_MAX { AGAIN_MIN } else { (pause * 2).min(AGAIN_MAX) };
+        pause = if began.elapsed() > RETRY_DELAY_MAX {
+            RETRY_DELAY_MIN
+        } else {
+            (pause * 2).min(RETRY_DELAY_MAX)
+        };
         sleep(pause).await;
     }
 }
@@ -100,13 +104,13 @@ impl Stream<'_> {
         incoming: &mut Incoming,
         flow: &Flow<'_>,
     ) -> Result<Infallible, WireError> {
-        let mut patience = SILENCE_MAX;
+        let mut time_limit = SILENCE_TIMEOUT;
         loop {
-            let receipt = incoming.receive(patience).await?;
+            let receipt = incoming.receive(time_limit).await?;
             let Receipt { synced, consumed } =
                 receipt.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
             // An idle service sends nothing, and gets nothing.
-            patience = Duration::MAX;
+            time_limit = Duration::MAX;
             self.feed.on_receipt(self.to, synced);
             flow.synced.send_if_modified(|known| std::mem::replace(known, synced) != synced);
             let mut pace = flow.pace.lock().unwrap_or_else(PoisonError::into_inner);
@@ -135,7 +139,9 @@ impl Stream<'_> {
                 }
                 if let Some((message, next)) = read {
                     let sending = paced(outgoing, &flow.pace, &flow.credit, &message);
-                    timeout(SILENCE_MAX * 4, sending).await.map_err(|_| WireError::Silent)??;
+                    timeout(SILENCE_TIMEOUT * 4, sending)
+                        .await
+                        .map_err(|_| WireError::Silent)??;
                     sent = Some(next);
                     continue;
                 }
@@ -146,7 +152,7 @@ impl Stream<'_> {
             tokio::select! {
                 _ = ends.changed() => {}
                 _ = receipts.changed() => {}
-                () = sleep(SILENCE_MAX), if synced < sent => return Err(WireError::Silent),
+                () = sleep(SILENCE_TIMEOUT), if synced < sent => return Err(WireError::Silent),
             }
         }
     }

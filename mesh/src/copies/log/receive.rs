@@ -11,7 +11,7 @@ use hedgerow_network::swarm::BulkStream;
 
 use super::inbox::Session;
 use super::messages::{BATCH_BYTES_MAX, Hello, Records};
-use crate::copies::messages::{Incoming, Outgoing, SILENCE_MAX, WireError, halves};
+use crate::copies::messages::{Incoming, Outgoing, SILENCE_TIMEOUT, WireError, halves};
 
 /// Serves the stream until it breaks, or until its session is closed. `open` gives a session if the peer may send this log.
 pub(crate) async fn receive<F: Future<Output = Option<Arc<Session>>>>(
@@ -19,7 +19,7 @@ pub(crate) async fn receive<F: Future<Output = Option<Arc<Session>>>>(
     open: impl FnOnce(Instance, Epoch) -> F,
 ) -> Result<(), WireError> {
     let (mut incoming, mut outgoing) = halves(stream);
-    let Some(Hello { instance, epoch }) = incoming.receive(SILENCE_MAX).await? else {
+    let Some(Hello { instance, epoch }) = incoming.receive(SILENCE_TIMEOUT).await? else {
         return Ok(());
     };
     let Some(session) = open(instance, epoch).await else {

@@ -1,7 +1,7 @@
 //! Sends a delta while it is made. Each frame is one job on the store's thread, so captures continue between frames.
 //!
 //! ```text
-//! make ──frames──▶ write ──what is on its way──▶ confirm
+//! make ──frames──▶ write ───frames in flight───▶ confirm
 //!   ▲ effort                                        │ speed of the link
 //!   └──────────────────── Efforts ◀─────────────────┘
 //! ```
@@ -17,7 +17,9 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{Notify, mpsc};
 
 use super::super::efforts::{Efforts, Feed};
-use super::super::messages::{Incoming, Outgoing, Request, Response, SILENCE_MAX, Want, WireError};
+use super::super::messages::{
+    Incoming, Outgoing, Request, Response, SILENCE_TIMEOUT, Want, WireError,
+};
 use super::super::store_worker::{STATES, StoreWorker};
 use super::{
     PackError, Refusal, Sending, credited, locked, paced, refuse, states_of, while_waiting,
@@ -45,7 +47,7 @@ impl Sending<'_> {
         let head = Blob::try_from(encoder.head().to_bytes()).expect("a head is within its limit");
         outgoing.send(&Response::Delta { head, all: encoder.is_done() }).await?;
         if !encoder.is_done() {
-            match incoming.receive(SILENCE_MAX).await? {
+            match incoming.receive(SILENCE_TIMEOUT).await? {
                 Some(Request::Done(0)) => {}
                 Some(Request::Done(done)) if done < encoder.head().chunks() => {
                     encoder.resume_at(done);

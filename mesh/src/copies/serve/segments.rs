@@ -8,7 +8,7 @@ use hedgerow_network::pace::{Pace, WINDOW_BYTES_MIN};
 use tokio::sync::Notify;
 
 use super::super::messages::{
-    Incoming, MISSING_BYTES_MAX, Outgoing, Request, Response, SILENCE_MAX, WireError,
+    Incoming, MISSING_BYTES_MAX, Outgoing, Request, Response, SILENCE_TIMEOUT, WireError,
 };
 use super::super::spool::Packed;
 use super::{Refusal, Sending, credited, paced, refuse, while_waiting};
@@ -39,7 +39,7 @@ impl Sending<'_> {
             self.flow(packed, incoming, outgoing, pace, Some(header), &indices).await?;
         } else {
             self.flow(packed, incoming, outgoing, pace, Some(header), &[]).await?;
-            let missing = match incoming.receive(SILENCE_MAX).await? {
+            let missing = match incoming.receive(SILENCE_TIMEOUT).await? {
                 Some(Request::Missing(missing)) => missing,
                 Some(_) => return Err(WireError::Garbled("no list of what is missing".to_owned())),
                 None => return Ok(()),

@@ -31,7 +31,7 @@ const LARGE_ENTRIES: usize = 10_000;
 /// How often a standby brings its snapshot up to date. A takeover writes what is missing.
 const FILL_EVERY: Duration = Duration::from_secs(10);
 /// How long a board does without snapshots after it could not make one.
-const AGAIN_AFTER: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// A snapshot with much that is new, such as the first one. A thread of its own writes it: on a slow disk that takes
 /// minutes, and the store must confirm states meanwhile.
@@ -68,11 +68,11 @@ pub(in crate::copies) fn is_large(state: &SealedManifest) -> bool {
 
 /// Whether the state folder `link` is one that this board has made. A user's disk or link stays what it is.
 pub(crate) fn is_own_folder(service: &Path, link: &Path) -> bool {
-    let on_the_way = link.parent().and_then(|above| above.strip_prefix(service).ok());
+    let parents = link.parent().and_then(|above| above.strip_prefix(service).ok());
     let [service, above] = [Some(service), link.parent()]
         .map(|path| path.and_then(|path| Some(Way::of(path).ok()?.real)));
-    let is_inside = match (service, above, on_the_way) {
-        (Some(service), Some(above), Some(way)) => above == service.join(way),
+    let is_inside = match (service, above, parents) {
+        (Some(service), Some(above), Some(relative)) => above == service.join(relative),
         // It is not there yet.
         _ => true,
     };
@@ -164,7 +164,7 @@ impl StoreWorker {
     }
 
     fn do_without(&mut self, error: &NoSnapshot) {
-        self.fill_next = Some(Instant::now() + AGAIN_AFTER);
+        self.fill_next = Some(Instant::now() + RETRY_DELAY);
         match error {
             NoSnapshot::Unsupported(why) => {
                 tracing::debug!(instance = %self.instance, %why, "no snapshots here");

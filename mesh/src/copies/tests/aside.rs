@@ -32,7 +32,7 @@ fn prune(home: &Home) {
 async fn the_store_of_a_removed_service_is_kept_only_if_no_folder_has_its_state() {
     for (has_folder, kept) in [(true, ["newer"]), (false, ["old"])] {
         let home = Home::new();
-        let (_shelves, queue) = moved_on(&home).await;
+        let (_stores, queue) = moved_on(&home).await;
         if !has_folder {
             fs::remove_dir_all(home.service()).unwrap();
         }
@@ -44,8 +44,8 @@ async fn the_store_of_a_removed_service_is_kept_only_if_no_folder_has_its_state(
 #[tokio::test]
 async fn a_board_that_has_missed_a_removal_keeps_the_files_when_the_new_service_comes() {
     let (home, other) = (Home::new(), Home::new());
-    let (_shelves, queue) = moved_on(&home).await;
-    assert_eq!(begin(&queue, &other.service(), 9, ANEW).await, Begun::Ready);
+    let (_stores, queue) = moved_on(&home).await;
+    assert_eq!(begin(&queue, &other.service(), 9, FRESH).await, Begun::Ready);
     fs::write(other.state().join("orders"), "of the new service").unwrap();
     captured(&queue, &other.service(), id(9, 1)).await.unwrap();
     for epoch in [10, 12] {
@@ -64,11 +64,11 @@ async fn data_on_the_disk_of_an_operator_is_set_aside_on_that_disk() {
     mount("none", mounted.state(), "tmpfs", MountFlags::empty(), None).unwrap();
     fs::create_dir(mounted.state().join(LOST_AND_FOUND)).unwrap();
     for (home, disk) in [(&linked, disk.0.clone()), (&mounted, mounted.state())] {
-        let (_shelves, queue) = moved_on(home).await;
+        let (_stores, queue) = moved_on(home).await;
         on(&queue, |worker| worker.go_back(Epoch(4), id(3, 1))).await.unwrap();
         assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
         removed(&queue).await;
-        assert_eq!(begin(&queue, &home.service(), 101, ANEW).await, Begun::Ready);
+        assert_eq!(begin(&queue, &home.service(), 101, FRESH).await, Begun::Ready);
         assert!(!home.state().join("orders").exists());
         assert_eq!([set_aside(home, "restored"), set_aside(home, "removed")], [["newer"], ["old"]]);
         assert!(entries(&home.0).iter().all(|entry| entry.path().starts_with(&disk)));
@@ -81,7 +81,7 @@ async fn data_on_the_disk_of_an_operator_is_set_aside_on_that_disk() {
 #[tokio::test]
 async fn a_removed_service_leaves_plain_files_and_no_image() {
     let Some(home) = with_mounts() else { return };
-    let (_shelves, queue) = standby(&home).await;
+    let (_stores, queue) = standby(&home).await;
     assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
     fs::write(home.state().join("orders"), "newer").unwrap();
     on(&queue, |worker| worker.go_back(Epoch(5), id(3, 1))).await.unwrap();
@@ -101,7 +101,7 @@ fn folders_of_earlier_releases_are_listed_once_and_no_link_is() {
     }
     symlink("state~mine", home.service().join("link~former")).unwrap();
     for _ in 0..2 {
-        folder::left::adopt_earlier(&home.service());
+        folder::preserve::adopt_earlier(&home.service());
         assert_eq!(set_aside(&home, "removed"), ["state~former"]);
         assert_eq!(set_aside(&home, "split"), ["state~split-7"]);
     }
@@ -130,10 +130,10 @@ fn a_mounted_disk_gets_no_new_folder_and_its_notes_outlast_an_unmount() {
 #[tokio::test]
 async fn data_that_is_linked_as_a_state_again_is_not_pruned() {
     let home = Home::new();
-    let (_shelves, _queue) = moved_on(&home).await;
+    let (_stores, _queue) = moved_on(&home).await;
     let former = home.service().join("state~former");
     fs::create_dir(&former).unwrap();
-    folder::left::adopt_earlier(&home.service());
+    folder::preserve::adopt_earlier(&home.service());
     fs::remove_dir_all(home.state()).unwrap();
     symlink(&former, home.state()).unwrap();
     assert!(entries(&home.0)[0].remove().is_err());

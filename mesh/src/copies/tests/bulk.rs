@@ -22,7 +22,7 @@ use super::*;
 
 const QUIC: &str = "/ip4/127.0.0.1/udp/0/quic-v1";
 pub(super) const TCP: &str = "/ip4/127.0.0.1/tcp/0";
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 /// The large file of these tests.
 const BYTES: usize = 3 << 20;
 
@@ -60,7 +60,7 @@ impl Board {
                 }
             }
         };
-        timeout(PATIENCE, search).await.expect("the event comes in time")
+        timeout(TIMEOUT, search).await.expect("the event comes in time")
     }
 
     pub(super) async fn stream(&mut self) -> BulkStream {
@@ -72,7 +72,7 @@ impl Board {
     }
 
     async fn outcome(&mut self) -> Input {
-        timeout(PATIENCE, self.outcomes.recv()).await.expect("an outcome in time").unwrap()
+        timeout(TIMEOUT, self.outcomes.recv()).await.expect("an outcome in time").unwrap()
     }
 
     /// The result of the last fetch.
@@ -89,7 +89,7 @@ impl Board {
     /// Changes eight bytes in the middle of the large file, and captures the state.
     async fn capture(&mut self, seq: u64) {
         if seq == 1 {
-            begin(&self.queue, &self.home.service(), 1, ANEW).await;
+            begin(&self.queue, &self.home.service(), 1, FRESH).await;
             fs::write(self.home.state().join("db"), random_bytes(1, BYTES)).unwrap();
         }
         let db = fs::File::options().write(true).open(self.home.state().join("db")).unwrap();
@@ -164,7 +164,7 @@ async fn a_first_state_arrives_in_full_and_the_next_one_as_a_delta_on_the_same_s
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_state_is_reported_when_a_service_should_start_from_it() {
     let (mut a, _b) = pair(QUIC).await;
-    rot(&a);
+    corrupt(&a);
     let service = a.home.service();
     let begun = on(&a.queue, move |worker| {
         folder::begin(worker, &service, "state", Epoch(2), Begin::From(id(1, 1)))
@@ -175,7 +175,7 @@ async fn a_damaged_state_is_reported_when_a_service_should_start_from_it() {
 }
 
 /// Flips a bit of the first state.
-pub(super) fn rot(board: &Board) {
+pub(super) fn corrupt(board: &Board) {
     let packs = board.home.0.join("copies/shop.0/states");
     let pack = fs::read_dir(packs).unwrap().next().unwrap().unwrap().path();
     let pack = fs::File::options().read(true).write(true).open(pack).unwrap();
@@ -187,7 +187,7 @@ pub(super) fn rot(board: &Board) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_state_is_reported_when_it_is_fetched_and_the_next_capture_does_not_use_it() {
     let (mut a, mut b) = pair(QUIC).await;
-    rot(&a);
+    corrupt(&a);
     let (refused, _) = fetch(&mut a, &mut b, 1).await;
     assert!(refused.unwrap_err().why.contains("rotten"));
     match a.outcome().await {
@@ -208,9 +208,9 @@ async fn segments_that_arrived_before_a_stream_broke_are_not_sent_again() {
     let (mut a, mut b) = pair(QUIC).await;
     b.copies.fetch(&b.swarm, shop(), id(1, 1), a.id, None);
     let (mut incoming, mut outgoing) = halves(a.stream().await);
-    incoming.receive::<Request>(PATIENCE).await.unwrap();
+    incoming.receive::<Request>(TIMEOUT).await.unwrap();
     outgoing.send(&Response::Refused(Text::capped(ONLY_SEGMENTS))).await.unwrap();
-    let Some(Request::Want(asked)) = incoming.receive(PATIENCE).await.unwrap() else { panic!() };
+    let Some(Request::Want(asked)) = incoming.receive(TIMEOUT).await.unwrap() else { panic!() };
     assert_eq!(*asked, want(1));
     let packed = on(&a.queue, move |worker| Packed::of(worker, &want(1)).unwrap()).await;
     let header = packed.header.bytes();
@@ -229,7 +229,7 @@ async fn segments_that_arrived_before_a_stream_broke_are_not_sent_again() {
     let end = header.len() as u64 + (0..part).map(|index| packed.len(index)).sum::<u64>();
     let hear = async {
         loop {
-            match incoming.receive(PATIENCE).await.unwrap() {
+            match incoming.receive(TIMEOUT).await.unwrap() {
                 Some(Request::Consumed(total)) if total >= end - (16 << 10) => break,
                 Some(Request::Consumed(_) | Request::Missing(_)) => {}
                 other => panic!("{other:?}"),
@@ -264,7 +264,7 @@ async fn a_board_that_may_not_fetch_is_refused_and_may_ask_again_on_the_same_str
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_newer_fetch_replaces_the_one_under_way() {
+async fn a_newer_fetch_replaces_the_one_in_progress() {
     let (mut a, mut b) = pair(QUIC).await;
     a.capture(2).await;
     b.copies.fetch(&b.swarm, shop(), id(1, 1), a.id, None);
@@ -281,7 +281,7 @@ async fn a_newer_fetch_replaces_the_one_under_way() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fetch_under_way_is_begun_anew_when_its_board_has_come_back() {
+async fn a_fetch_in_progress_is_restarted_when_its_board_has_come_back() {
     let (mut a, mut b) = pair(QUIC).await;
     b.copies.fetch(&b.swarm, shop(), id(1, 1), a.id, None);
     // This stream leads to an earlier process of the board, so no answer comes.
@@ -294,7 +294,7 @@ async fn a_fetch_under_way_is_begun_anew_when_its_board_has_come_back() {
 }
 
 /// Sends these messages to the board that has the state. Returns what it reports about them.
-async fn said(a: &mut Board, b: &Board, messages: Vec<Vec<u8>>) -> Input {
+async fn report_after(a: &mut Board, b: &Board, messages: Vec<Vec<u8>>) -> Input {
     let (opened, accepted) = tokio::join!(b.swarm.open_bulk(a.id), a.stream());
     a.copies.on_stream(b.id, accepted);
     let mut stream = opened.unwrap();
@@ -305,7 +305,7 @@ async fn said(a: &mut Board, b: &Board, messages: Vec<Vec<u8>>) -> Input {
     let outcome = a.outcome().await;
     // The stream is closed, whatever was in transit.
     let mut rest = Vec::new();
-    let _end_or_reset = timeout(PATIENCE, stream.read_to_end(&mut rest)).await.expect("an end");
+    let _end_or_reset = timeout(TIMEOUT, stream.read_to_end(&mut rest)).await.expect("an end");
     outcome
 }
 
@@ -333,7 +333,7 @@ async fn a_receiver_that_breaks_a_rule_is_reported_and_disconnected() {
         ("not a credit", vec![wanted.clone(), message(&Request::Consumed(0))]),
     ];
     for (expected, messages) in cases {
-        match said(&mut a, &b, messages).await {
+        match report_after(&mut a, &b, messages).await {
             Input::Garbled { what, .. } => assert!(what.contains(expected), "{what}"),
             other => panic!("{other:?}"),
         }
@@ -346,7 +346,7 @@ async fn a_receiver_that_breaks_a_rule_is_reported_and_disconnected() {
 async fn answered(a: &mut Board, b: &mut Board, responses: Vec<Response>, raw: &[u8]) -> String {
     b.copies.fetch(&b.swarm, shop(), id(1, 1), a.id, None);
     let (mut incoming, mut outgoing) = halves(a.stream().await);
-    assert!(matches!(incoming.receive(PATIENCE).await.unwrap(), Some(Request::Want(_))));
+    assert!(matches!(incoming.receive(TIMEOUT).await.unwrap(), Some(Request::Want(_))));
     for response in responses {
         outgoing.send(&response).await.unwrap();
     }
@@ -354,7 +354,7 @@ async fn answered(a: &mut Board, b: &mut Board, responses: Vec<Response>, raw: &
     let _ = outgoing.raw(raw).await;
     let error = b.fetched().await.unwrap_err();
     let end = loop {
-        match incoming.receive::<Request>(PATIENCE).await {
+        match incoming.receive::<Request>(TIMEOUT).await {
             Ok(Some(_)) => {}
             other => break other,
         }

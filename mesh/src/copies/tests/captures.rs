@@ -10,7 +10,7 @@ use crate::copies::capture::FreezeError;
 struct Service {
     did: Arc<Mutex<Vec<&'static str>>>,
     packs: PathBuf,
-    still: bool,
+    stayed_frozen: bool,
     stays: bool,
     writes_state: bool,
 }
@@ -18,7 +18,7 @@ struct Service {
 impl Service {
     fn new(home: &Home) -> Self {
         let packs = home.0.join("copies/shop.0/states");
-        Self { did: Arc::default(), packs, still: true, stays: true, writes_state: false }
+        Self { did: Arc::default(), packs, stayed_frozen: true, stays: true, writes_state: false }
     }
 
     fn did(&self) -> Vec<&'static str> {
@@ -52,8 +52,8 @@ impl Freezer for Service {
 }
 
 impl Frozen for Service {
-    fn still(&self) -> bool {
-        self.still
+    fn stayed_frozen(&self) -> bool {
+        self.stayed_frozen
     }
 
     fn stays(&self) -> bool {
@@ -71,8 +71,8 @@ async fn capture(
     service: &Service,
     last: bool,
 ) -> (Result<Capture, CaptureFailure>, Vec<CheckpointId>) {
-    let (_shelves, queue) = stores(home);
-    begin(&queue, &home.service(), 3, ANEW).await;
+    let (_stores, queue) = stores(home);
+    begin(&queue, &home.service(), 3, FRESH).await;
     fs::write(home.state().join("orders"), "twelve bytes").unwrap();
     let (folder, freezer) = (home.service(), service.clone());
     let result =
@@ -82,7 +82,7 @@ async fn capture(
 }
 
 #[tokio::test]
-async fn a_service_goes_on_before_the_disk_is_waited_for() {
+async fn a_service_continues_before_the_disk_is_waited_for() {
     let home = Home::new();
     let service = Service::new(&home);
     let (result, states) = capture(&home, &service, false).await;
@@ -91,7 +91,7 @@ async fn a_service_goes_on_before_the_disk_is_waited_for() {
 }
 
 #[tokio::test]
-async fn after_its_last_capture_a_service_stays_frozen_unless_it_was_let_go_on_meanwhile() {
+async fn after_its_last_capture_a_service_stays_frozen_unless_it_was_thawed_meanwhile() {
     let home = Home::new();
     let service = Service::new(&home);
     capture(&home, &service, true).await.0.unwrap();
@@ -106,7 +106,7 @@ async fn after_its_last_capture_a_service_stays_frozen_unless_it_was_let_go_on_m
 async fn a_service_that_was_not_frozen_all_the_time_is_not_captured() {
     for last in [false, true] {
         let home = Home::new();
-        let service = Service { still: false, ..Service::new(&home) };
+        let service = Service { stayed_frozen: false, ..Service::new(&home) };
         let (result, states) = capture(&home, &service, last).await;
         assert!(matches!(result, Err(CaptureFailure::Moved(_))), "{result:?}");
         assert!(states.is_empty());
@@ -115,10 +115,10 @@ async fn a_service_that_was_not_frozen_all_the_time_is_not_captured() {
 }
 
 #[tokio::test]
-async fn a_service_goes_on_after_a_capture_that_failed() {
+async fn a_service_continues_after_a_capture_that_failed() {
     let home = Home::new();
-    let (_shelves, queue) = stores(&home);
-    begin(&queue, &home.service(), 3, ANEW).await;
+    let (_stores, queue) = stores(&home);
+    begin(&queue, &home.service(), 3, FRESH).await;
     fs::remove_dir_all(home.state()).unwrap();
     for last in [false, true] {
         let service = Service::new(&home);
@@ -134,8 +134,8 @@ async fn a_service_goes_on_after_a_capture_that_failed() {
 #[tokio::test]
 async fn a_folder_of_another_epoch_is_not_captured_under_this_one() {
     let home = Home::new();
-    let (_shelves, queue) = stores(&home);
-    begin(&queue, &home.service(), 3, ANEW).await;
+    let (_stores, queue) = stores(&home);
+    begin(&queue, &home.service(), 3, FRESH).await;
     let captured = captured(&queue, &home.service(), id(4, 1)).await;
     assert!(matches!(captured, Err(CaptureFailure::OtherEpoch(Some(Epoch(3))))), "{captured:?}");
 }
@@ -143,8 +143,8 @@ async fn a_folder_of_another_epoch_is_not_captured_under_this_one() {
 #[tokio::test]
 async fn a_state_without_changes_is_not_stored_again() {
     let home = Home::new();
-    let (_shelves, queue) = stores(&home);
-    begin(&queue, &home.service(), 3, ANEW).await;
+    let (_stores, queue) = stores(&home);
+    begin(&queue, &home.service(), 3, FRESH).await;
     fs::write(home.state().join("orders"), "twelve bytes").unwrap();
     let capture = |seq: u64| {
         let (folder, unless) = (home.service(), Some(id(3, seq - 1)));
@@ -167,8 +167,8 @@ async fn an_idle_service_is_not_frozen_unless_the_freeze_writes_its_state() {
     // The times of files prove nothing on tmpfs.
     const TMPFS: u64 = 0x0102_1994;
     let home = Home::new();
-    let (_shelves, queue) = stores(&home);
-    begin(&queue, &home.service(), 3, ANEW).await;
+    let (_stores, queue) = stores(&home);
+    begin(&queue, &home.service(), 3, FRESH).await;
     if rustix::fs::statfs(home.state()).unwrap().f_type as u64 == TMPFS {
         return skip("temporary files are on tmpfs");
     }
@@ -193,15 +193,15 @@ async fn an_idle_service_is_not_frozen_unless_the_freeze_writes_its_state() {
 #[tokio::test]
 async fn the_last_full_state_is_kept_until_an_operator_lets_it_go() {
     let home = Home::new();
-    let (_shelves, queue) = stores(&home);
-    begin(&queue, &home.service(), 3, ANEW).await;
+    let (_stores, queue) = stores(&home);
+    begin(&queue, &home.service(), 3, FRESH).await;
     let photo = |number: u32| home.state().join(format!("{number}.jpg"));
     let write = |count| (0..count).for_each(|number| fs::write(photo(number), "photo").unwrap());
     write(50);
     captured(&queue, &home.service(), id(3, 1)).await.unwrap();
     let store = home.0.join("copies/shop.0");
-    let told = || super::super::emptied::told(&store, "shop", true);
-    assert_eq!(told(), None);
+    let describe = || super::super::emptied::describe(&store, "shop", true);
+    assert_eq!(describe(), None);
     // Most is gone. What the service writes from now on is not a replacement.
     for (seq, files) in [(2, 0), (3, 30), (4, 1), (5, 2), (6, 3)] {
         fs::remove_dir_all(home.state()).unwrap();
@@ -211,7 +211,7 @@ async fn the_last_full_state_is_kept_until_an_operator_lets_it_go() {
         on(&queue, move |worker| worker.keep(&[id(3, seq)])).await.unwrap();
     }
     assert_eq!(complete(&queue).await, [id(3, 1), id(3, 5), id(3, 6)]);
-    let why = told().unwrap();
+    let why = describe().unwrap();
     assert!(
         why.contains("had 50 files") && why.contains("hedgerow restore shop --at 3.1"),
         "{why}"
@@ -223,12 +223,12 @@ async fn the_last_full_state_is_kept_until_an_operator_lets_it_go() {
     // After a restart of the agent, the store tells how much there was. The message ends when the files are back.
     write(50);
     captured(&queue, &home.service(), id(3, 7)).await.unwrap();
-    on(&queue, |worker| worker.weight = None).await;
+    on(&queue, |worker| worker.size = None).await;
     fs::remove_dir_all(home.state()).unwrap();
     fs::create_dir(home.state()).unwrap();
     captured(&queue, &home.service(), id(3, 8)).await.unwrap();
-    assert!(told().is_some());
+    assert!(describe().is_some());
     write(50);
     captured(&queue, &home.service(), id(3, 9)).await.unwrap();
-    assert_eq!(told(), None);
+    assert_eq!(describe(), None);
 }

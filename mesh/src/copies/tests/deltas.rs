@@ -7,7 +7,7 @@ use hedgerow_replication::delta::Encoder;
 
 use super::super::messages::{ONLY_SEGMENTS, Request, Response, halves};
 use super::super::store_worker::{STATES, ckpt};
-use super::bulk::{Board, PATIENCE, TCP, fetch, message, pair, rot};
+use super::bulk::{Board, TCP, TIMEOUT, corrupt, fetch, message, pair};
 use super::*;
 
 #[derive(Clone, Copy)]
@@ -117,17 +117,17 @@ async fn a_frame_that_is_too_long_is_refused_before_it_is_read() {
     let head = head.await.try_into().unwrap();
     b.copies.fetch(&b.swarm, shop(), id(1, 1), a.id, None);
     let (mut incoming, mut outgoing) = halves(a.stream().await);
-    incoming.receive::<Request>(PATIENCE).await.unwrap();
+    incoming.receive::<Request>(TIMEOUT).await.unwrap();
     outgoing.send(&Response::Delta { head, all: true }).await.unwrap();
     outgoing.send(&Response::Frame { bytes: u32::MAX }).await.unwrap();
     assert!(b.fetched().await.unwrap_err().why.contains("too long"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rotten_chunk_on_the_standby_is_named_and_the_whole_state_is_fetched() {
+async fn a_corrupt_chunk_on_the_standby_is_named_and_the_whole_state_is_fetched() {
     let (mut a, mut b) = pair(TCP).await;
     fetch(&mut a, &mut b, 1).await.0.unwrap();
-    rot(&b);
+    corrupt(&b);
     capture_db(&a, 2, &random_bytes(1, 2_000_000)[5..]).await;
     let why = fetch(&mut a, &mut b, 2).await.0.unwrap_err().why;
     assert!(why.contains(".pack is rotten"), "{why}");

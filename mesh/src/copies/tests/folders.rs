@@ -5,7 +5,7 @@ use super::*;
 /// A store with a state of epoch 3 whose file says `old`, and a folder that has newer content.
 pub(super) async fn moved_on(home: &Home) -> (StoreWorkers, Queue) {
     let (store_workers, queue) = stores(home);
-    assert_eq!(begin(&queue, &home.service(), 3, ANEW).await, Begun::Ready);
+    assert_eq!(begin(&queue, &home.service(), 3, FRESH).await, Begun::Ready);
     fs::write(home.state().join("orders"), "old").unwrap();
     captured(&queue, &home.service(), id(3, 1)).await.unwrap();
     fs::write(home.state().join("orders"), "newer").unwrap();
@@ -17,20 +17,20 @@ fn orders(home: &Home) -> String {
 }
 
 #[tokio::test]
-async fn a_service_goes_on_only_in_the_epoch_in_which_it_began() {
+async fn a_service_continues_only_in_the_epoch_in_which_it_began() {
     let home = Home::new();
-    let (_shelves, queue) = moved_on(&home).await;
-    assert_eq!(begin(&queue, &home.service(), 3, GO_ON).await, Begun::Ready);
-    assert_eq!(begin(&queue, &home.service(), 4, GO_ON).await, Begun::Lost);
+    let (_stores, queue) = moved_on(&home).await;
+    assert_eq!(begin(&queue, &home.service(), 3, RESUME).await, Begun::Ready);
+    assert_eq!(begin(&queue, &home.service(), 4, RESUME).await, Begun::Lost);
     fs::remove_dir_all(home.state()).unwrap();
-    assert_eq!(begin(&queue, &home.service(), 3, GO_ON).await, Begun::Lost);
+    assert_eq!(begin(&queue, &home.service(), 3, RESUME).await, Begun::Lost);
     assert_eq!(begin(&queue, &home.service(), 3, Begin::From(id(3, 1))).await, Begun::Lost);
 }
 
 #[tokio::test]
 async fn a_new_epoch_begins_with_the_stored_state_and_the_same_epoch_does_not_go_back_to_it() {
     let home = Home::new();
-    let (_shelves, queue) = moved_on(&home).await;
+    let (_stores, queue) = moved_on(&home).await;
     fs::write(home.state().join("stray"), "of the former right").unwrap();
     assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
     assert_eq!(orders(&home), "old");
@@ -44,10 +44,10 @@ async fn a_new_epoch_begins_with_the_stored_state_and_the_same_epoch_does_not_go
 #[tokio::test]
 async fn the_first_start_never_wipes_anything() {
     let home = Home::new();
-    let (_shelves, queue) = stores(&home);
+    let (_stores, queue) = stores(&home);
     fs::create_dir_all(home.state()).unwrap();
     fs::write(home.state().join("orders"), "brought along").unwrap();
-    assert_eq!(begin(&queue, &home.service(), 1, ANEW).await, Begun::Ready);
+    assert_eq!(begin(&queue, &home.service(), 1, FRESH).await, Begun::Ready);
     assert_eq!(orders(&home), "brought along");
 }
 
@@ -70,34 +70,34 @@ async fn the_next_start_repairs_what_a_crash_left() {
     ];
     for (number, leave) in leftovers.iter().enumerate() {
         let home = Home::new();
-        let (_shelves, queue) = moved_on(&home).await;
+        let (_stores, queue) = moved_on(&home).await;
         leave(&home);
         let begun = begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await;
         assert_eq!((begun, orders(&home).as_str()), (Begun::Ready, "old"), "leftover {number}");
         assert!(!home.service().join(".restoring-state").exists(), "leftover {number}");
-        assert_eq!(begin(&queue, &home.service(), 4, GO_ON).await, Begun::Ready);
+        assert_eq!(begin(&queue, &home.service(), 4, RESUME).await, Begun::Ready);
     }
 }
 
 #[tokio::test]
 async fn a_missing_state_leaves_the_folder_and_its_mark_unchanged() {
     let home = Home::new();
-    let (_shelves, queue) = moved_on(&home).await;
+    let (_stores, queue) = moved_on(&home).await;
     let service = home.service();
     let begun = on(&queue, move |worker| {
         folder::begin(worker, &service, "state", Epoch(4), Begin::From(id(3, 9)))
     });
     assert!(begun.await.is_err());
     assert_eq!(orders(&home), "newer");
-    assert_eq!(begin(&queue, &home.service(), 3, GO_ON).await, Begun::Ready);
+    assert_eq!(begin(&queue, &home.service(), 3, RESUME).await, Begun::Ready);
 }
 
 #[tokio::test]
 async fn a_state_folder_that_was_renamed_in_the_service_file_is_set_aside() {
     let home = Home::new();
-    let (_shelves, queue) = moved_on(&home).await;
+    let (_stores, queue) = moved_on(&home).await;
     let service = home.service();
-    let begun = on(&queue, move |worker| folder::begin(worker, &service, "data", Epoch(3), GO_ON));
+    let begun = on(&queue, move |worker| folder::begin(worker, &service, "data", Epoch(3), RESUME));
     assert_eq!(begun.await.unwrap(), Begun::Ready);
     assert_eq!(set_aside(&home, "state-folder"), ["newer"]);
 }
@@ -125,9 +125,9 @@ async fn a_store_is_found_again_and_a_broken_one_is_replaced() {
 }
 
 #[tokio::test]
-async fn a_forgotten_instance_leaves_nothing_and_can_begin_anew() {
+async fn a_forgotten_instance_leaves_nothing_and_can_start_fresh() {
     let home = Home::new();
-    let (_shelves, queue) = moved_on(&home).await;
+    let (_stores, queue) = moved_on(&home).await;
     on(&queue, |worker| worker.keep(&[])).await.unwrap();
     assert!(!home.0.join("copies/shop.0").exists());
     captured(&queue, &home.service(), id(3, 2)).await.unwrap();
@@ -142,12 +142,12 @@ async fn a_forgotten_instance_leaves_nothing_and_can_begin_anew() {
 #[tokio::test]
 async fn the_folder_of_a_removed_service_is_set_aside_for_a_new_one_of_that_name() {
     let home = Home::new();
-    let (_shelves, queue) = moved_on(&home).await;
+    let (_stores, queue) = moved_on(&home).await;
     let handed_on = Begin::Empty { anew: false };
     assert_eq!(begin(&queue, &home.service(), 8, handed_on).await, Begun::Ready);
     assert_eq!(orders(&home), "newer", "the same service, which never ran: brought along");
     for epoch in [9, 10] {
-        assert_eq!(begin(&queue, &home.service(), epoch, ANEW).await, Begun::Ready);
+        assert_eq!(begin(&queue, &home.service(), epoch, FRESH).await, Begun::Ready);
         assert_eq!(fs::read_dir(home.state()).unwrap().count(), 0);
         fs::write(home.state().join("orders"), "of nine").unwrap();
     }
@@ -155,9 +155,9 @@ async fn the_folder_of_a_removed_service_is_set_aside_for_a_new_one_of_that_name
 }
 
 #[tokio::test]
-async fn after_a_power_cut_a_service_that_commits_goes_on_from_the_store() {
+async fn after_a_power_cut_a_service_that_commits_continues_from_the_store() {
     let home = Home::new();
-    let (_shelves, queue) = moved_on(&home).await;
+    let (_stores, queue) = moved_on(&home).await;
     let committed = Begin::GoOn { after_power_cut: Some(id(3, 1)) };
     assert_eq!(begin(&queue, &home.service(), 3, committed).await, Begun::Ready);
     assert_eq!(orders(&home), "newer", "power was never lost");
@@ -168,7 +168,7 @@ async fn after_a_power_cut_a_service_that_commits_goes_on_from_the_store() {
         fs::write(&mark, format!("{before} another-boot\n")).unwrap();
     };
     power_cut();
-    assert_eq!(begin(&queue, &home.service(), 3, GO_ON).await, Begun::Ready);
+    assert_eq!(begin(&queue, &home.service(), 3, RESUME).await, Begun::Ready);
     assert_eq!(orders(&home), "newer", "the service syncs its files itself");
     power_cut();
     let captured = captured(&queue, &home.service(), id(3, 2)).await;
@@ -183,9 +183,9 @@ async fn after_a_power_cut_a_service_that_commits_goes_on_from_the_store() {
 #[tokio::test]
 async fn a_state_that_was_written_in_isolation_is_kept_when_another_epoch_begins() {
     let home = Home::new();
-    let (_shelves, queue) = moved_on(&home).await;
-    folder::left::Superseded::Split.note(&home.service(), Epoch(3)).unwrap();
-    assert_eq!(begin(&queue, &home.service(), 3, GO_ON).await, Begun::Ready);
+    let (_stores, queue) = moved_on(&home).await;
+    folder::preserve::Superseded::Split.note(&home.service(), Epoch(3)).unwrap();
+    assert_eq!(begin(&queue, &home.service(), 3, RESUME).await, Begun::Ready);
     assert_eq!(orders(&home), "newer", "the same epoch goes on");
     assert_eq!(begin(&queue, &home.service(), 5, Begin::From(id(3, 1))).await, Begun::Ready);
     assert_eq!(orders(&home), "old");
@@ -243,7 +243,7 @@ pub(super) fn reboot(home: &Home) {
 async fn data_behind_a_link_stays_there_and_a_missing_disk_is_no_empty_state() {
     let home = Home::new();
     let Some(disk) = Disk::behind_a_link(&home) else { return };
-    let (_shelves, queue) = moved_on(&home).await;
+    let (_stores, queue) = moved_on(&home).await;
     assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
     assert_eq!(fs::read_to_string(disk.0.join("data/orders")).unwrap(), "old");
     assert!(home.state().is_symlink());
@@ -261,7 +261,7 @@ async fn data_behind_a_link_stays_there_and_a_missing_disk_is_no_empty_state() {
             fs::remove_file(home.state()).unwrap();
             std::os::unix::fs::symlink(&spot, home.state()).unwrap();
         }
-        let begun = begin(&queue, &home.service(), 4, GO_ON).await;
+        let begun = begin(&queue, &home.service(), 4, RESUME).await;
         assert!(missing(&begun), "{begun:?}");
         // After a power cut, the state in the store must not fill the card either.
         let committed = Begin::GoOn { after_power_cut: Some(id(4, 1)) };
@@ -280,7 +280,7 @@ async fn data_behind_a_link_stays_there_and_a_missing_disk_is_no_empty_state() {
     fs::remove_file(home.state()).unwrap();
     std::os::unix::fs::symlink(disk.0.join("data"), home.state()).unwrap();
     disk.mounted(true);
-    assert_eq!(begin(&queue, &home.service(), 4, GO_ON).await, Begun::Ready);
+    assert_eq!(begin(&queue, &home.service(), 4, RESUME).await, Begun::Ready);
     assert_eq!(orders(&home), "old");
     folder::can_hold(&home.service(), "state").unwrap();
     assert_eq!(folder::fault(&home.service()), None);
@@ -290,7 +290,7 @@ async fn data_behind_a_link_stays_there_and_a_missing_disk_is_no_empty_state() {
 async fn a_disk_that_is_pulled_out_is_not_captured_as_an_empty_state() {
     let home = Home::new();
     let Some(disk) = Disk::behind_a_link(&home) else { return };
-    let (_shelves, queue) = moved_on(&home).await;
+    let (_stores, queue) = moved_on(&home).await;
     // The mount point is left.
     let spot = home.0.join("mount-point");
     fs::create_dir(&spot).unwrap();
@@ -304,7 +304,7 @@ async fn a_disk_that_is_pulled_out_is_not_captured_as_an_empty_state() {
 #[tokio::test]
 async fn data_that_its_user_moves_to_another_disk_is_known_again() {
     let home = Home::new();
-    let (_shelves, queue) = moved_on(&home).await;
+    let (_stores, queue) = moved_on(&home).await;
     reboot(&home);
     let left = home.0.join("left");
     fs::rename(home.state(), &left).unwrap();
@@ -315,46 +315,46 @@ async fn data_that_its_user_moves_to_another_disk_is_known_again() {
         assert!(copy.status().unwrap().success());
     };
     copy(&["-a"]);
-    assert_eq!(begin(&queue, &home.service(), 3, GO_ON).await, Begun::Ready);
+    assert_eq!(begin(&queue, &home.service(), 3, RESUME).await, Begun::Ready);
     reboot(&home);
-    assert_eq!(begin(&queue, &home.service(), 3, GO_ON).await, Begun::Ready);
+    assert_eq!(begin(&queue, &home.service(), 3, RESUME).await, Begun::Ready);
     reboot(&home);
     // The disk is missing, and the folder that was copied is still there.
     fs::remove_file(home.state()).unwrap();
     fs::rename(&left, home.state()).unwrap();
-    let begun = begin(&queue, &home.service(), 3, GO_ON).await;
+    let begun = begin(&queue, &home.service(), 3, RESUME).await;
     assert!(matches!(begun, Begun::Missing(_)), "{begun:?}");
     // The operator wants to continue with it.
     fs::remove_file(home.service().join(".hedgerow-disk")).unwrap();
-    assert_eq!(begin(&queue, &home.service(), 3, GO_ON).await, Begun::Ready);
+    assert_eq!(begin(&queue, &home.service(), 3, RESUME).await, Begun::Ready);
 }
 
 #[tokio::test]
 async fn an_emptied_folder_is_no_state_after_a_reboot_but_a_restored_one_is() {
     let home = Home::new();
-    let (_shelves, queue) = moved_on(&home).await;
+    let (_stores, queue) = moved_on(&home).await;
     reboot(&home);
     fs::remove_dir_all(home.state()).unwrap();
     fs::create_dir(home.state()).unwrap();
-    let begun = begin(&queue, &home.service(), 3, GO_ON).await;
+    let begun = begin(&queue, &home.service(), 3, RESUME).await;
     assert!(matches!(&begun, Begun::Missing(why) if why.contains("is empty")), "{begun:?}");
     fs::write(home.state().join("orders"), "from a backup").unwrap();
-    assert_eq!(begin(&queue, &home.service(), 3, GO_ON).await, Begun::Ready);
+    assert_eq!(begin(&queue, &home.service(), 3, RESUME).await, Begun::Ready);
 }
 
 #[tokio::test]
 async fn a_service_that_writes_beside_its_empty_state_folder_is_noticed() {
     let home = Home::new();
-    let (_shelves, queue) = stores(&home);
+    let (_stores, queue) = stores(&home);
     fs::create_dir_all(home.service()).unwrap();
     fs::write(home.service().join("program"), "").unwrap();
-    assert_eq!(begin(&queue, &home.service(), 1, ANEW).await, Begun::Ready);
+    assert_eq!(begin(&queue, &home.service(), 1, FRESH).await, Begun::Ready);
     assert_eq!(folder::fault(&home.service()), None);
     std::thread::sleep(std::time::Duration::from_millis(20));
     fs::write(home.service().join("inventory.db"), "row").unwrap();
-    let told = folder::fault(&home.service()).unwrap();
-    assert!(told.contains("is empty") && told.contains("inventory.db"), "{told}");
-    assert!(!told.contains("program"), "{told}");
+    let message = folder::fault(&home.service()).unwrap();
+    assert!(message.contains("is empty") && message.contains("inventory.db"), "{message}");
+    assert!(!message.contains("program"), "{message}");
     fs::write(home.state().join("log"), "").unwrap();
     assert_eq!(folder::fault(&home.service()), None);
 }
@@ -362,8 +362,8 @@ async fn a_service_that_writes_beside_its_empty_state_folder_is_noticed() {
 #[tokio::test]
 async fn a_disk_that_is_mounted_while_the_service_runs_is_not_copied() {
     let home = Home::new();
-    let (_shelves, queue) = stores(&home);
-    begin(&queue, &home.service(), 3, ANEW).await;
+    let (_stores, queue) = stores(&home);
+    begin(&queue, &home.service(), 3, FRESH).await;
     fs::write(home.state().join("orders"), "twelve bytes").unwrap();
     captured(&queue, &home.service(), id(3, 1)).await.unwrap();
     let Some(disk) = Disk::behind_a_link(&Home::new()) else { return };

@@ -11,7 +11,7 @@ use super::*;
 /// A store with the states 3.1, 3.2 and so on, and their packs in this order.
 async fn with_states(home: &Home, count: u64) -> (StoreWorkers, Queue, Vec<PathBuf>) {
     let (store_workers, queue) = stores(home);
-    assert_eq!(begin(&queue, &home.service(), 3, ANEW).await, Begun::Ready);
+    assert_eq!(begin(&queue, &home.service(), 3, FRESH).await, Begun::Ready);
     for seq in 1..=count {
         fs::write(home.state().join("orders"), format!("order {seq}")).unwrap();
         captured(&queue, &home.service(), id(3, seq)).await.unwrap();
@@ -36,7 +36,7 @@ async fn a_node_that_starts_learns_when_its_states_came() {
 }
 
 #[tokio::test]
-async fn a_list_of_files_that_rots_does_not_keep_the_other_states_from_being_removed() {
+async fn a_list_of_files_that_is_corrupt_does_not_keep_the_other_states_from_being_removed() {
     let home = Home::new();
     let (_store_workers, queue, packs) = with_states(&home, 5).await;
     // The list follows the only chunk. Each record has 36 bytes before its content.

@@ -76,7 +76,7 @@ pub(super) async fn standby(home: &Home) -> (StoreWorkers, Queue) {
     let (store_workers, queue) = stores(home);
     let active = Home::new();
     fs::create_dir_all(active.state()).unwrap();
-    assert_eq!(begin(&queue, &active.service(), 3, ANEW).await, Begun::Ready);
+    assert_eq!(begin(&queue, &active.service(), 3, FRESH).await, Begun::Ready);
     fs::write(active.state().join("orders"), "old").unwrap();
     fs::write(active.state().join("large"), random_bytes(1, 3 << 20)).unwrap();
     captured(&queue, &active.service(), id(3, 1)).await.unwrap();
@@ -105,7 +105,7 @@ fn unmount(home: &Home) {
 #[tokio::test]
 async fn a_standby_starts_from_its_snapshot_and_copies_by_snapshots_from_then_on() {
     let Some(home) = with_mounts() else { return };
-    let (shelves, queue) = standby(&home).await;
+    let (workers, queue) = standby(&home).await;
     assert_eq!(snapshots(&home), ["3.1"]);
     assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
     assert!(home.state().is_symlink());
@@ -127,10 +127,10 @@ async fn a_standby_starts_from_its_snapshot_and_copies_by_snapshots_from_then_on
     assert_eq!(snapshots(&home), ["4.2", "live"]);
 
     // The board loses power. Its image is mounted again.
-    drop((large, queue, shelves));
+    drop((large, queue, workers));
     unmount(&home);
     folders::reboot(&home);
-    let (_shelves, queue) = stores(&home);
+    let (_stores, queue) = stores(&home);
     let committed = Begin::GoOn { after_power_cut: Some(id(4, 2)) };
     assert_eq!(begin(&queue, &home.service(), 4, committed).await, Begun::Ready);
     assert_eq!(orders(&home), "newer");
@@ -140,14 +140,14 @@ async fn a_standby_starts_from_its_snapshot_and_copies_by_snapshots_from_then_on
 #[tokio::test]
 async fn what_a_subvolume_holds_is_set_aside_like_a_folder() {
     let Some(home) = with_mounts() else { return };
-    let (_shelves, queue) = standby(&home).await;
+    let (_stores, queue) = standby(&home).await;
     assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
     fs::write(home.state().join("orders"), "alone").unwrap();
-    folder::left::Superseded::Split.note(&home.service(), Epoch(4)).unwrap();
+    folder::preserve::Superseded::Split.note(&home.service(), Epoch(4)).unwrap();
     assert_eq!(begin(&queue, &home.service(), 6, Begin::From(id(3, 1))).await, Begun::Ready);
     assert_eq!(orders(&home), "old");
     assert_eq!(set_aside(&home, "split"), ["alone"]);
-    assert_eq!(begin(&queue, &home.service(), 9, ANEW).await, Begun::Ready);
+    assert_eq!(begin(&queue, &home.service(), 9, FRESH).await, Begun::Ready);
     assert_eq!(fs::read_dir(home.state()).unwrap().count(), 0);
     assert_eq!(set_aside(&home, "removed"), ["old"]);
 }
@@ -155,7 +155,7 @@ async fn what_a_subvolume_holds_is_set_aside_like_a_folder() {
 #[tokio::test]
 async fn a_standby_that_is_not_needed_leaves_no_mount() {
     let Some(home) = with_mounts() else { return };
-    let (_shelves, queue) = standby(&home).await;
+    let (_stores, queue) = standby(&home).await;
     on(&queue, |worker| worker.keep(&[])).await.unwrap();
     assert_eq!(fs::read_dir(home.service()).unwrap().count(), 0);
 }
@@ -163,7 +163,7 @@ async fn a_standby_that_is_not_needed_leaves_no_mount() {
 #[tokio::test]
 async fn the_next_state_gets_an_ordinary_folder_if_the_service_file_asks_for_that() {
     let Some(home) = with_mounts() else { return };
-    let (_shelves, queue) = standby(&home).await;
+    let (_stores, queue) = standby(&home).await;
     assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
     filled(&queue, Engine::Folder).await;
     assert_eq!(begin(&queue, &home.service(), 5, Begin::From(id(3, 1))).await, Begun::Ready);
@@ -175,7 +175,7 @@ async fn the_next_state_gets_an_ordinary_folder_if_the_service_file_asks_for_tha
 #[tokio::test]
 async fn a_state_that_is_missing_costs_nothing_that_the_service_has_written() {
     let Some(home) = with_mounts() else { return };
-    let (_shelves, queue) = standby(&home).await;
+    let (_stores, queue) = standby(&home).await;
     assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
     fs::write(home.state().join("orders"), "newest").unwrap();
     let service = home.service();
@@ -189,13 +189,13 @@ async fn a_state_that_is_missing_costs_nothing_that_the_service_has_written() {
 #[tokio::test]
 async fn a_broken_image_stops_no_takeover() {
     let Some(home) = with_mounts() else { return };
-    let (shelves, queue) = standby(&home).await;
+    let (workers, queue) = standby(&home).await;
     assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
-    drop((queue, shelves));
+    drop((queue, workers));
     unmount(&home);
     fs::write(home.service().join(".hedgerow-image"), random_bytes(2, 1 << 20)).unwrap();
-    let (_shelves, queue) = stores(&home);
-    let begun = begin(&queue, &home.service(), 4, GO_ON).await;
+    let (_stores, queue) = stores(&home);
+    let begun = begin(&queue, &home.service(), 4, RESUME).await;
     assert!(matches!(&begun, Begun::Missing(why) if why.contains("mount")), "{begun:?}");
     assert_eq!(begin(&queue, &home.service(), 5, Begin::From(id(3, 1))).await, Begun::Ready);
     assert_eq!(orders(&home), "old");
@@ -208,7 +208,7 @@ async fn a_disk_of_the_user_gets_no_snapshots() {
     fs::create_dir_all(&elsewhere).unwrap();
     fs::create_dir_all(home.service()).unwrap();
     std::os::unix::fs::symlink(&elsewhere, home.state()).unwrap();
-    let (_shelves, queue) = standby(&home).await;
+    let (_stores, queue) = standby(&home).await;
     assert!(!home.service().join(".hedgerow-snapshots").exists());
     assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
     assert_eq!(fs::read_to_string(elsewhere.join("orders")).unwrap(), "old");
@@ -221,7 +221,7 @@ async fn a_disk_that_is_mounted_in_the_former_folder_is_not_emptied() {
     fs::create_dir_all(&disk).unwrap();
     mount("none", &disk, "tmpfs", MountFlags::empty(), None).unwrap();
     fs::write(disk.join("photo"), "mine").unwrap();
-    let (_shelves, queue) = standby(&home).await;
+    let (_stores, queue) = standby(&home).await;
     let service = home.service();
     let begun = on(&queue, move |worker| {
         folder::begin(worker, &service, "state", Epoch(4), Begin::From(id(3, 1)))
@@ -234,16 +234,16 @@ async fn a_disk_that_is_mounted_in_the_former_folder_is_not_emptied() {
 #[tokio::test]
 async fn a_service_file_can_ask_for_snapshots_from_the_beginning() {
     let Some(home) = with_mounts() else { return };
-    let (_shelves, queue) = stores(&home);
+    let (_stores, queue) = stores(&home);
     fs::create_dir_all(home.service()).unwrap();
     // The disk of the user is not mounted yet.
     std::os::unix::fs::symlink(home.0.0.join("usb"), home.state()).unwrap();
     on(&queue, |worker| worker.engine = Engine::Snapshots).await;
-    assert_eq!(begin(&queue, &home.service(), 1, ANEW).await, Begun::Ready);
+    assert_eq!(begin(&queue, &home.service(), 1, FRESH).await, Begun::Ready);
     assert!(home.0.0.join("usb").is_dir());
     fs::remove_file(home.state()).unwrap();
     fs::remove_file(home.service().join(".hedgerow-epoch")).unwrap();
-    assert_eq!(begin(&queue, &home.service(), 2, ANEW).await, Begun::Ready);
+    assert_eq!(begin(&queue, &home.service(), 2, FRESH).await, Begun::Ready);
     fs::write(home.state().join("orders"), "old").unwrap();
     captured(&queue, &home.service(), id(2, 1)).await.unwrap();
     assert_eq!(snapshots(&home), ["2.1", "live"]);
@@ -252,12 +252,12 @@ async fn a_service_file_can_ask_for_snapshots_from_the_beginning() {
 #[tokio::test]
 async fn after_a_restart_only_what_has_changed_is_written_to_the_snapshot() {
     let Some(home) = with_mounts() else { return };
-    let (shelves, queue) = standby(&home).await;
-    drop((shelves, queue));
-    let (_shelves, queue) = stores(&home);
+    let (workers, queue) = standby(&home).await;
+    drop((workers, queue));
+    let (_stores, queue) = stores(&home);
     let active = Home::new();
     fs::create_dir_all(active.state()).unwrap();
-    assert_eq!(begin(&queue, &active.service(), 3, ANEW).await, Begun::Ready);
+    assert_eq!(begin(&queue, &active.service(), 3, FRESH).await, Begun::Ready);
     for seq in 2..6 {
         fs::write(active.state().join("orders"), seq.to_string()).unwrap();
         captured(&queue, &active.service(), id(3, seq)).await.unwrap();
@@ -275,7 +275,7 @@ async fn on_btrfs_no_image_is_needed() {
     Image::open(&file, &disk, 0).unwrap();
     {
         let native = Home::below(&disk);
-        let (_shelves, queue) = standby(&native).await;
+        let (_stores, queue) = standby(&native).await;
         assert_eq!(begin(&queue, &native.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
         assert_eq!(orders(&native), "old");
         captured(&queue, &native.service(), id(4, 1)).await.unwrap();

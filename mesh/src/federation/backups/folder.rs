@@ -88,9 +88,9 @@ impl Folder {
     pub(super) async fn remove(&self, name: &str) -> io::Result<()> {
         let path = self.path(name)?;
         fs::remove_file(&path).await.map_err(named("remove", &path))?;
-        if let Some(shelf) = path.parent().filter(|_| name.starts_with("data/")) {
+        if let Some(parent) = path.parent().filter(|_| name.starts_with("data/")) {
             // It fails unless that was the last pack.
-            let _ = fs::remove_dir(shelf).await;
+            let _ = fs::remove_dir(parent).await;
         }
         Ok(())
     }

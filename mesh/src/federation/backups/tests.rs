@@ -18,7 +18,7 @@ fn folder(files: &[(&str, usize)]) -> TempDir {
 
 fn keeper(kept: &TempDir, bytes_max: u64) -> Box<dyn Stream> {
     let ((near, far), path) = (tokio::io::duplex(1024), kept.path().to_owned());
-    tokio::spawn(async move { keeper::serve(Box::new(far), &path, bytes_max).await });
+    tokio::spawn(async move { server::serve(Box::new(far), &path, bytes_max).await });
     Box::new(near)
 }
 

@@ -74,7 +74,7 @@ pub(super) fn of(file: &File) -> Access {
 pub(super) fn wrong(file: &File) -> Option<(Range<usize>, String)> {
     let special = file.port.iter().find(|it| it.get_ref().loopback || it.get_ref().proxy_protocol);
     let is_everywhere = file.everywhere.as_ref().is_some_and(|it| *it.get_ref());
-    let (span, told) = match (&file.networks, &file.uses, special) {
+    let (span, message) = match (&file.networks, &file.uses, special) {
         (Some(networks), ..) if is_everywhere => (
             networks.span(),
             "a service that runs everywhere cannot be in a network: publish its ports",
@@ -92,5 +92,5 @@ pub(super) fn wrong(file: &File) -> Option<(Range<usize>, String)> {
         ),
         _ => return None,
     };
-    Some((span, told.to_owned()))
+    Some((span, message.to_owned()))
 }

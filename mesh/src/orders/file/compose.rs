@@ -46,10 +46,10 @@ pub(in crate::orders) fn apply(
 fn parse(text: &str, spec: &mut ServiceSpec) -> Result<Given, Mistake> {
     let file: File = toml::from_str(text).map_err(|error| hinted(Mistake::of(text, error)))?;
     // No key begins at the end of the text, so this place stands for all of them.
-    let whole = |told: String| Mistake::at(text, text.len(), told);
-    let at = |(span, told): (Range<usize>, String)| match span.is_empty() {
-        true => whole(told),
-        false => Mistake::at(text, span.start, told),
+    let whole = |message: String| Mistake::at(text, text.len(), message);
+    let at = |(span, message): (Range<usize>, String)| match span.is_empty() {
+        true => whole(message),
+        false => Mistake::at(text, span.start, message),
     };
     let (keys, mut containers) = (Keys::of(&file), spec.containers().unwrap_or_default());
     let everywhere = file.everywhere.as_ref().filter(|it| *it.get_ref());
@@ -92,8 +92,8 @@ fn wrong_health(file: &File) -> Option<(Range<usize>, String)> {
     let (Check::Tcp(port) | Check::Http { port, .. }) = &health.get_ref().0.check else {
         return None;
     };
-    let told = "write the number of a port in the first container, as in `tcp: 80`";
-    matches!(port, LocalPort::Named(_)).then(|| (health.span(), told.to_owned()))
+    let message = "write the number of a port in the first container, as in `tcp: 80`";
+    matches!(port, LocalPort::Named(_)).then(|| (health.span(), message.to_owned()))
 }
 
 /// Why these containers cannot run on every board.
@@ -128,12 +128,12 @@ mod tests {
         let text =
             format!("services: {{web: {{image: nginx, {service}}}}}\nx-hedgerow:\n  {settings}");
         std::fs::write(&path, text).unwrap();
-        let told = |error: ComposeError| format!("{}: {}", error.at.line, error.problem);
+        let message = |error: ComposeError| format!("{}: {}", error.at.line, error.problem);
         let compose =
-            hedgerow_compose::read(&path, &|_| None, &Options::default()).map_err(told)?;
+            hedgerow_compose::read(&path, &|_| None, &Options::default()).map_err(message)?;
         let mut spec = specification("web", &compose.containers, &[]).unwrap();
         spec.later.placement = compose.placement;
-        apply(&compose.settings.unwrap(), &mut spec).map(|_| spec).map_err(told)
+        apply(&compose.settings.unwrap(), &mut spec).map(|_| spec).map_err(message)
     }
 
     #[test]

@@ -86,7 +86,7 @@ pub(super) fn log(file: &File) -> Option<Fsync> {
 /// Keys that do not fit the write log.
 pub(super) fn wrong(file: &File) -> Option<(Range<usize>, String)> {
     let (fsync, table) = log(file).zip(file.replicate.as_ref())?;
-    let told = if matches!(table.get_ref().engine, EngineWord::Folder | EngineWord::Snapshots) {
+    let message = if matches!(table.get_ref().engine, EngineWord::Folder | EngineWord::Snapshots) {
         "`fsync` needs the write log: remove `engine`, or set it to \"log\""
     } else if file.keep != Keep::default() {
         LOG_COVERS_VOLUMES
@@ -95,5 +95,5 @@ pub(super) fn wrong(file: &File) -> Option<(Range<usize>, String)> {
     } else {
         return None;
     };
-    Some((table.span(), told.to_owned()))
+    Some((table.span(), message.to_owned()))
 }

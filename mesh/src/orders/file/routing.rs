@@ -48,7 +48,7 @@ pub(super) fn of(file: &File) -> Routing {
 pub(super) fn wrong(file: &File, has_http: bool) -> Option<(Range<usize>, String)> {
     let of_port = file.port.iter().find_map(|entry| {
         let port = entry.get_ref();
-        let told = match port.protocol {
+        let message = match port.protocol {
             Protocol::Tcp if port.concurrency.is_some() => {
                 "`concurrency` counts requests: add protocol = \"http\" to this port"
             }
@@ -57,12 +57,12 @@ pub(super) fn wrong(file: &File, has_http: bool) -> Option<(Range<usize>, String
             }
             Protocol::Tcp | Protocol::Http => return None,
         };
-        Some((entry.span(), told.to_owned()))
+        Some((entry.span(), message.to_owned()))
     });
     let has_http = has_http || !of(file).http.is_empty();
     let table = file.route.as_ref().filter(|it| it.get_ref().concurrency.is_some() && !has_http);
-    let told = "`concurrency` counts requests, and no port speaks HTTP: give one protocol = \"http\", or `app_protocol: http` in a compose file";
-    of_port.or(table.map(|it| (it.span(), told.to_owned())))
+    let message = "`concurrency` counts requests, and no port speaks HTTP: give one protocol = \"http\", or `app_protocol: http` in a compose file";
+    of_port.or(table.map(|it| (it.span(), message.to_owned())))
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ fn parsed(text: &str) -> Result<ServiceSpec, Mistake> {
     parse(text).map(|file| file.spec)
 }
 
-fn complaint(text: &str) -> String {
+fn error_of(text: &str) -> String {
     parsed(text).unwrap_err().to_string()
 }
 
@@ -69,9 +69,9 @@ fn the_keys_of_placement_are_understood() {
 }
 
 #[test]
-fn a_mistake_in_the_placement_is_told_with_its_place() {
+fn a_mistake_in_the_placement_is_reported_with_its_place() {
     let nine = format!("place.constraints = [{}]", "'node.id != a',".repeat(9));
-    for (keys, told) in [
+    for (keys, expected) in [
         ("replicas = 0", "3:12: a service has 1 to 64 instances, not 0"),
         ("replicas = 70000", "3:12: a service has 1 to 64 instances, not 70000"),
         ("replicas = 2\nshards = 2", "4:10: `replicas` and `shards` exclude each other"),
@@ -86,14 +86,14 @@ fn a_mistake_in_the_placement_is_told_with_its_place() {
         (&nine, "3:142: a service has 8 constraints at most, not 9"),
         ("everywhere = true\nheavy = true", "3:14: a service that runs everywhere has no `heavy`"),
     ] {
-        let complaint = complaint(&with(keys));
-        assert!(complaint.starts_with(told), "{keys}: {complaint}");
+        let error_of = error_of(&with(keys));
+        assert!(error_of.starts_with(expected), "{keys}: {error_of}");
     }
 }
 
 #[test]
-fn each_mistake_is_told_with_its_place_and_what_to_write() {
-    for (text, told) in [
+fn each_mistake_is_reported_with_its_place_and_what_to_write() {
+    for (text, expected) in [
         (with("onisolation = \"fence\""), "3:1: unknown field `onisolation`"),
         (with("on_isolation = \"fense\""), "3:16: unknown variant `fense`"),
         (with("health = { every = \"5s\" }"), "3:10: a health check has one of `http`, `tcp` and"),
@@ -159,8 +159,8 @@ fn each_mistake_is_told_with_its_place_and_what_to_write() {
         ("name = \"a\"\n".to_owned(), "1:1: missing field `command`"),
         ("name = \"a\"\nname = \"b\"".to_owned(), "2:1: duplicate key"),
     ] {
-        let said = complaint(&text);
-        assert!(said.starts_with(told), "{text}\n{said}\n{told}");
+        let actual = error_of(&text);
+        assert!(actual.starts_with(expected), "{text}\n{actual}\n{expected}");
     }
 }
 
@@ -193,22 +193,22 @@ fn a_health_check_asks_a_port_of_the_services_own_board() {
 #[test]
 fn a_misspelt_word_is_met_with_the_one_that_was_meant() {
     let ends = |text: &str, end: &str| {
-        let said = complaint(text);
-        assert!(said.ends_with(end), "{said}");
+        let actual = error_of(text);
+        assert!(actual.ends_with(end), "{actual}");
     };
     ends(&with("retsart = {}"), "; did you mean `restart`?");
     ends(&with("on_isolation = \"fense\""), "; did you mean `fence`?");
     let port = "name = \"a\"\ncommand = [\"${PORT_HTPP}\"]\nport = [{ name = \"http\" }]\n";
     ends(port, "; did you mean ${PORT_HTTP}?");
-    assert!(!complaint(&with("zzzzzz = 1")).contains("did you mean"));
+    assert!(!error_of(&with("zzzzzz = 1")).contains("did you mean"));
 }
 
 #[test]
 fn errors_name_only_what_can_be_written() {
-    assert!(!complaint(&with("prot = 1")).contains("bundle"));
+    assert!(!error_of(&with("prot = 1")).contains("bundle"));
     for port in ["8080", "[8080]"] {
-        let said = complaint(&with(&format!("port = {port}")));
-        assert!(said.ends_with("port = [{ name = \"http\", port = 8080 }]"), "{said}");
+        let actual = error_of(&with(&format!("port = {port}")));
+        assert!(actual.ends_with("port = [{ name = \"http\", port = 8080 }]"), "{actual}");
     }
 }
 
@@ -230,7 +230,7 @@ keep = "memory"
     assert_eq!((&*container.image.name, container.user.as_deref()), ("redis:7", Some("redis")));
     assert_eq!((container.ports[0].number, spec.ports[0].port), (6379, 0));
     assert_eq!(spec.later.publish[0].port, 6379);
-    for (wrong, told) in [
+    for (wrong, expected) in [
         ("name = \"a\"\nimage = \"b\"\nstate = \"c\"", "3:9: a container has no `state`"),
         ("name = \"a\"\nimage = \"b\"\nvolumes = [\"data\"]", "2:9: `data` is not a valid volume"),
         (
@@ -239,8 +239,8 @@ keep = "memory"
         ),
         ("name = \"a\"\ncommand = [\"b\"]\nkeep = \"memory\"", "1:1: `volumes` and `keep` belong"),
     ] {
-        let said = complaint(wrong);
-        assert!(said.starts_with(told), "{said}");
+        let actual = error_of(wrong);
+        assert!(actual.starts_with(expected), "{actual}");
     }
 }
 

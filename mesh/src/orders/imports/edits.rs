@@ -76,7 +76,7 @@ pub(in crate::orders) async fn add(
     let mut paths = written.import_paths();
     for (volume, path) in run.imports.iter().filter_map(|text| text.split_once('=')) {
         paths.remove(volume);
-        edits.tell_of_import(volume, Path::new(path));
+        edits.warn_of_import(volume, Path::new(path));
     }
     let files_max = LISTED_MAX / paths.len().max(1);
     let mut folders = Vec::new();
@@ -97,7 +97,7 @@ pub(in crate::orders) async fn add(
     for (volume, path, tree, before, mut listing) in folders {
         if listing.is_kept {
             let texts = edits.texts(&tree, &before, &listing);
-            edits.tell((&volume, &path, &tree), &before, &listing, &texts);
+            edits.warn_of_changes((&volume, &path, &tree), &before, &listing, &texts);
             let earlier =
                 before.listing.into_iter().flat_map(|it| it.files.into_iter().chain(it.gone));
             let gone = earlier.filter(|(name, _)| !listing.files.contains_key(name));
@@ -164,7 +164,7 @@ impl Edits<'_> {
     }
 
     /// `run` warns elsewhere of an `--import` into a volume that has data.
-    fn tell_of_import(&self, volume: &str, path: &Path) {
+    fn warn_of_import(&self, volume: &str, path: &Path) {
         let path = path.display();
         let note = match self.before(volume).is_new {
             _ if !self.all.can_write(volume) => return,
@@ -176,7 +176,7 @@ impl Edits<'_> {
     }
 
     /// Warns of each change that `texts` do not bring into the volume.
-    fn tell(
+    fn warn_of_changes(
         &self,
         (volume, path, tree): (&str, &Path, &Tree),
         before: &Before,
@@ -184,7 +184,7 @@ impl Edits<'_> {
         texts: &Texts,
     ) {
         if before.is_new {
-            return self.tell_of_import(volume, path);
+            return self.warn_of_import(volume, path);
         }
         let (program, folder) = (&self.orders.program, shown(path));
         let any = format!("copy each file that you have edited with `{program} cp`");

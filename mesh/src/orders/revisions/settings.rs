@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::hide::HIDDEN;
+use super::redact::HIDDEN;
 use super::{Hider, Revision};
 
 /// The settings in which people write passwords.

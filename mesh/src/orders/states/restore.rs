@@ -25,7 +25,7 @@ use super::super::{Channel, Error, Orders, Progress, Result, Revision, Run, Star
 use super::{Boards, Failures, Part, of_board, refused};
 use crate::copies::store_worker::named;
 use crate::copies::uploads::as_given;
-use crate::remote::parts;
+use crate::remote::blobs;
 use crate::remote::pipe::{self, Pipe, failed};
 use crate::remote::states::chunks::{blocking, offer, pack};
 
@@ -82,7 +82,7 @@ impl Orders {
         let mut revision = revision.clone();
         let name = revision.spec.name.clone();
         if !with.states.is_empty() {
-            self.make_room_for(&mut revision, &with.states).await?;
+            self.add_instances_for(&mut revision, &with.states).await?;
         }
         let mut before = self.instances_of(&name).await?;
         before.retain(|it| it.service() == &*name);
@@ -133,7 +133,11 @@ impl Orders {
     }
 
     /// Checks that the mesh can take these states, and gives the service an instance for each of them.
-    async fn make_room_for(&self, revision: &mut Revision, states: &[GivenState]) -> Result<()> {
+    async fn add_instances_for(
+        &self,
+        revision: &mut Revision,
+        states: &[GivenState],
+    ) -> Result<()> {
         let name = revision.spec.name.to_string();
         if revision.is_everywhere || revision.spec.state.is_none() {
             return Err(Error::Usage(format!("{name} has no state folder, so it takes no state")));
@@ -276,9 +280,9 @@ async fn send_state(
 async fn send_part(channel: &Channel, part: &Part, open: &OpenPart) -> pipe::Result<()> {
     let pipe = Pipe::of_asker(channel);
     // A board that has the blob ends the task at once.
-    if pipe.receive(parts::PIECE_BYTES).await?.is_some() {
+    if pipe.receive(blobs::PIECE_BYTES).await?.is_some() {
         let (open, of) = (open.clone(), part.clone());
-        parts::send(pipe, blocking(move || open(&of)).await?.map_err(failed)?, part.bytes).await?;
+        blobs::send(pipe, blocking(move || open(&of)).await?.map_err(failed)?, part.bytes).await?;
         pipe.receive(0).await?;
     }
     Ok(())

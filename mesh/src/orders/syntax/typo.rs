@@ -8,12 +8,12 @@ const TYPOS_MAX: usize = 2;
 const SHORT_MIN: usize = 3;
 
 /// Adds a suggestion to an error about an unknown word.
-pub(super) fn suggested(told: String) -> String {
-    let mut quoted = told.split('`').skip(1).step_by(2);
-    let (Some(wrong), true) = (quoted.next(), told.contains("unknown ")) else { return told };
+pub(super) fn suggested(message: String) -> String {
+    let mut quoted = message.split('`').skip(1).step_by(2);
+    let (Some(wrong), true) = (quoted.next(), message.contains("unknown ")) else { return message };
     match nearest(wrong, quoted) {
-        Some(near) => format!("{told}; did you mean `{near}`?"),
-        None => told,
+        Some(near) => format!("{message}; did you mean `{near}`?"),
+        None => message,
     }
 }
 

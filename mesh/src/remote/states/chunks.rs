@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_sound_chunks_of_the_state_travel() {
+    async fn only_valid_chunks_of_the_state_travel() {
         fetched(b"ours", b"ours").await.unwrap();
         assert!(fetched(b"ours", b"0urs").await.unwrap_err().message.contains("damaged"));
         assert!(fetched(b"other", b"other").await.unwrap_err().message.contains("not part"));

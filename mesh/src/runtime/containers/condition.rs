@@ -11,30 +11,30 @@ use hedgerow_core::service::order::Condition;
 use crate::runtime::worker::Thread;
 
 /// `run` waits for the result of a start, so this interval is short.
-const LOOK_AGAIN_AT_START: Duration = Duration::from_millis(100);
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A node that has just started drops a report until it knows the row of the service.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
 
 /// Reports the current condition. Call it before a start, so that the service is never seen without one.
-pub(super) fn report(thread: &Thread, news: &News) {
-    thread.report(Report::Containers { epoch: thread.epoch, condition: news.condition() });
+pub(super) fn report(thread: &Thread, supervisor: &News) {
+    thread.report(Report::Containers { epoch: thread.epoch, condition: supervisor.condition() });
 }
 
 /// Reports each change of the condition while `watch` runs. No report follows the return.
-pub(super) fn report_during<T>(thread: &Thread, news: &News, watch: impl FnOnce() -> T) -> T {
+pub(super) fn report_during<T>(thread: &Thread, supervisor: &News, watch: impl FnOnce() -> T) -> T {
     let (instance, epoch, reports) = (&thread.instance, thread.epoch, &thread.reports);
     let (running, ended) = sync_channel::<()>(0);
     let follow = move || {
-        let mut told: Option<(Condition, Instant)> = None;
+        let mut reported: Option<(Condition, Instant)> = None;
         loop {
-            let condition = news.condition();
-            let pause = if condition.is_starting { LOOK_AGAIN_AT_START } else { LOOK_AGAIN };
-            let is_known = told.as_ref().is_some_and(|(told, at)| {
-                *told == condition && (condition.is_fine() || at.elapsed() < REPEAT_AFTER)
+            let condition = supervisor.condition();
+            let pause = if condition.is_starting { START_POLL_INTERVAL } else { POLL_INTERVAL };
+            let is_known = reported.as_ref().is_some_and(|(reported, at)| {
+                *reported == condition && (condition.is_fine() || at.elapsed() < REPEAT_AFTER)
             });
             if !is_known {
-                told = Some((condition.clone(), Instant::now()));
+                reported = Some((condition.clone(), Instant::now()));
                 // An error means that the driver is gone.
                 let _ = reports
                     .blocking_send((instance.clone(), Report::Containers { epoch, condition }));

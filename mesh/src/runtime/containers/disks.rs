@@ -36,7 +36,7 @@ pub(super) fn check(service: &Path, all: &[Container]) -> Result<(), OciError> {
     // The plan exists while the service runs.
     check_beside(service, all, &containers_of(&Plan::load(service).unwrap_or_default()))?;
     for (container, path) in to_make(all) {
-        let real = nearest(Path::new(path)).map(|(way, rest)| way.real.join(rest));
+        let real = nearest(Path::new(path)).map(|(resolved, rest)| resolved.real.join(rest));
         let real = real.unwrap_or_else(|_| path.into());
         let mut expected = read(service).into_values().chain(points_of_fstab());
         if let Some(point) = expected.find(|it| real.starts_with(it) && !is_mount_point(it)) {
@@ -62,17 +62,17 @@ pub(super) fn make(service: &Path, all: &[Container]) -> Result<(), OciError> {
 
 /// A container may have left a link in a folder that it can write to. That link must not lead out of the folder.
 fn make_one(path: &Path, all: &[Container]) -> io::Result<()> {
-    let (way, rest) = nearest(path)?;
+    let (resolved, rest) = nearest(path)?;
     for mount in all.iter().flat_map(|it| &it.mounts).filter(|mount| !mount.read_only) {
         if let Source::Board(folder) = &mount.source
             && let Ok(folder) = Way::of(Path::new(folder))
-            && way.links.iter().any(|link| link.path.starts_with(&folder.real))
-            && !way.real.starts_with(&folder.real)
+            && resolved.links.iter().any(|link| link.path.starts_with(&folder.real))
+            && !resolved.real.starts_with(&folder.real)
         {
             return Err(Refused::Outside.into());
         }
     }
-    Folder::open_real(&way.real)?.make_folders(rest, 0o755).map(drop)
+    Folder::open_real(&resolved.real)?.make_folders(rest, 0o755).map(drop)
 }
 
 /// The missing paths that may be made, each with the name of its container.
@@ -179,7 +179,8 @@ fn shared_sources(all: &[Container]) -> Vec<PathBuf> {
                 && propagation.get(&mount.target).is_some_and(|it| it.is_shared())
             {
                 let path = Path::new(path);
-                sources.push(Way::of(path).map_or_else(|_| path.to_owned(), |way| way.real));
+                sources
+                    .push(Way::of(path).map_or_else(|_| path.to_owned(), |resolved| resolved.real));
             }
         }
     }

@@ -20,7 +20,7 @@ use hedgerow_sys::beneath::Folder;
 
 use super::super::state::State;
 use super::super::worker::Thread;
-use crate::copies::folder::{Mark, again};
+use crate::copies::folder::{Mark, fallback};
 use crate::copies::store_worker::{Queue, ckpt};
 use crate::runtime::backend::{Job, Run};
 use crate::runtime::error::{OciError, StartError};
@@ -78,7 +78,7 @@ impl<'a> Fallback<'a> {
             && News::of(&self.job.folder).failure().is_none();
         let (seconds, nanos) = notes.status(NOTE).ok().filter(|_| was_cut_off)?.modified;
         let began = UNIX_EPOCH.checked_add(Duration::new(seconds.try_into().ok()?, nanos))?;
-        let id = queue.wait(move |worker| again::recent(worker, began)).ok()??;
+        let id = queue.wait(move |worker| fallback::recent(worker, began)).ok()??;
         (id.epoch == run.epoch).then_some((id, queue))
     }
 
@@ -101,8 +101,8 @@ impl<'a> Fallback<'a> {
             self.newest.clone().filter(|_| std::mem::take(&mut self.may_go_back))?;
         let folder = self.job.folder.clone();
         let went = queue.wait(move |worker| {
-            let before = again::shortly_before(worker, newest)?;
-            again::begin_from(worker, &folder, VOLUMES, before).ok().map(|()| before)
+            let before = fallback::shortly_before(worker, newest)?;
+            fallback::begin_from(worker, &folder, VOLUMES, before).ok().map(|()| before)
         });
         went.ok().flatten()
     }
@@ -110,7 +110,7 @@ impl<'a> Fallback<'a> {
     fn put_newest(&self) -> Result<(), StartError> {
         let Some((newest, queue)) = self.newest.clone() else { return Ok(()) };
         let folder = self.job.folder.clone();
-        let put = queue.wait(move |worker| again::begin_from(worker, &folder, VOLUMES, newest));
+        let put = queue.wait(move |worker| fallback::begin_from(worker, &folder, VOLUMES, newest));
         Ok(put??)
     }
 

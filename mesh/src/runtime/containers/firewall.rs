@@ -36,13 +36,13 @@ use crate::board::home::IMAGES;
 use crate::runtime::workers::locked;
 
 /// The name prefix of all veth interfaces between the board and containers.
-const CABLES: &str = "hedge-";
+const VETH_PREFIX: &str = "hedge-";
 /// The addresses on these veth interfaces.
 const ADDRESSES: &str = "198.19.0.0/16";
 /// A check starts no process unless something has changed.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A firewall program that hangs delays the first container by this time at most.
-const FIRST_LOOK_MAX: Duration = Duration::from_secs(5);
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The handle of the thread that keeps the rules. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -54,7 +54,7 @@ struct State {
     runs: bool,
     /// Whether the thread shall check at once.
     is_due: bool,
-    has_looked: bool,
+    has_checked: bool,
     fault: Option<Fault>,
     /// The instances that run with a veth interface. A drill may add a name for a second time.
     users: Vec<String>,
@@ -105,8 +105,8 @@ impl Firewall {
     /// Call it after [`Firewall::want`]. Only the first start on a board waits, and a standby has had its rules for long.
     pub(super) fn wait(&self) {
         let (state, changed) = &*self.0;
-        let must_wait = |state: &mut State| state.runs && !state.has_looked;
-        drop(changed.wait_timeout_while(locked(state), FIRST_LOOK_MAX, must_wait));
+        let must_wait = |state: &mut State| state.runs && !state.has_checked;
+        drop(changed.wait_timeout_while(locked(state), FIRST_CHECK_TIMEOUT, must_wait));
     }
 
     /// Counts an instance among those that need the rules, while `watch` runs.
@@ -124,7 +124,11 @@ impl Firewall {
     /// Why the containers of this instance reach no other computer, and what to do.
     pub(crate) fn fault_of(&self, instance: &str) -> Option<String> {
         let state = locked(&self.0.0);
-        state.fault.as_ref().filter(|_| state.users.iter().any(|user| user == instance)).map(told)
+        state
+            .fault
+            .as_ref()
+            .filter(|_| state.users.iter().any(|user| user == instance))
+            .map(describe)
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {
@@ -142,14 +146,14 @@ impl Firewall {
         drop(changed.wait_while(locked(state), is_idle));
         let mut repairer = Repairer::default();
         loop {
-            let woken = changed.wait_timeout_while(locked(state), LOOK_EVERY, is_idle);
+            let woken = changed.wait_timeout_while(locked(state), POLL_INTERVAL, is_idle);
             let (mut woken, _) = woken.unwrap_or_else(PoisonError::into_inner);
             if !woken.runs {
                 return;
             }
             woken.is_due = false;
             drop(woken);
-            if let Some(result) = repairer.look(|| locked(state).runs) {
+            if let Some(result) = repairer.check(|| locked(state).runs) {
                 self.note(result.err());
             }
         }
@@ -159,10 +163,10 @@ impl Firewall {
         let known = locked(&self.0.0).fault.clone();
         match &fault {
             _ if fault == known => {}
-            Some(fault) => tracing::warn!("{}", told(fault)),
+            Some(fault) => tracing::warn!("{}", describe(fault)),
             None => tracing::info!("the firewall lets the packets of containers through again"),
         }
-        self.change(|state| (state.fault, state.has_looked) = (fault, true));
+        self.change(|state| (state.fault, state.has_checked) = (fault, true));
     }
 }
 
@@ -181,7 +185,7 @@ fn had_containers(home: &Path) -> bool {
     home.join(IMAGES).exists()
 }
 
-fn told(Fault { text, fix, .. }: &Fault) -> String {
+fn describe(Fault { text, fix, .. }: &Fault) -> String {
     fix.as_ref().map_or_else(|| text.clone(), |fix| format!("{text}: `{fix}`"))
 }
 

@@ -1,6 +1,6 @@
 //! The images of this board: gets them, and tells the supervisor what to run ([`hedgerow_containers`]).
 
-mod lent;
+mod backup;
 pub(super) mod seeds;
 
 use std::fs::File;
@@ -26,9 +26,9 @@ use hedgerow_shim::view::RUNS_CONTAINERS;
 use rustix::process::geteuid;
 use tokio::sync::Semaphore;
 
-use super::left::Volumes;
-use super::parts::fetch::{Seeker, Wanted};
-use super::parts::{self, Found};
+use super::blobs::fetch::{BlobFetcher, Wanted};
+use super::blobs::{self, Found};
+use super::preserve::Volumes;
 use crate::board::home::IMAGES;
 use crate::board::registries;
 use crate::copies::messages::WireError;
@@ -36,7 +36,7 @@ use crate::runtime::backend::Job;
 use crate::runtime::error::OciError;
 
 /// An image that nothing needs stays for up to this time: it may be wanted again.
-const TIDY_EVERY: Duration = Duration::from_secs(3600);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
 /// Blobs that nothing here needs stay for other boards as long as all images together have at most this many bytes.
 const IMAGES_BYTES_MAX: u64 = 4 << 30;
 /// Programs that a board needs for containers, with the packages that have them.
@@ -49,20 +49,20 @@ pub(crate) struct Images {
     folder: PathBuf,
     /// Opened at the first use.
     store: Mutex<Option<Store>>,
-    seeker: Seeker,
+    fetcher: BlobFetcher,
     /// Limits the blobs that are sent to other boards at the same time.
     turns: Semaphore,
     /// When images were removed last.
-    tidied: Mutex<Instant>,
+    cleaned_at: Mutex<Instant>,
 }
 
 /// The boards of a swarm, for the store. With a third field: only that board.
-struct Others<'a>(&'a Seeker, &'a Swarm, Option<NodeId>);
+struct Others<'a>(&'a BlobFetcher, &'a Swarm, Option<NodeId>);
 
 impl Blobs for Others<'_> {
     fn copy(&self, digest: &str, size: u64, to: &mut File) -> io::Result<bool> {
-        let Self(seeker, swarm, only) = *self;
-        seeker.copy(swarm, Wanted { digest, size, only }, to)
+        let Self(fetcher, swarm, only) = *self;
+        fetcher.copy(swarm, Wanted { digest, size, only }, to)
     }
 }
 
@@ -79,9 +79,9 @@ impl Images {
             home: home.to_owned(),
             folder: home.join(IMAGES),
             store: Mutex::default(),
-            seeker: Seeker::default(),
-            turns: Semaphore::new(parts::SENT_MAX),
-            tidied: Mutex::new(Instant::now()),
+            fetcher: BlobFetcher::default(),
+            turns: Semaphore::new(blobs::SENT_MAX),
+            cleaned_at: Mutex::new(Instant::now()),
         }))
     }
 
@@ -91,14 +91,14 @@ impl Images {
     /// There is no image, or no space for it. The text is for users.
     pub(crate) fn import(&self, path: &Path) -> Result<String, ImageError> {
         let imported = self.store().and_then(|store| store.import(path));
-        self.put_off_tidying();
+        self.postpone_cleanup();
         imported.map(|image| image.digest)
     }
 
     /// Packs files of this board, so that all boards can get them from here. Blocks.
     pub(crate) fn pack(&self, path: &Path) -> Result<Seed, ImageError> {
         let packed = self.store().and_then(|store| store.pack_files(path));
-        self.put_off_tidying();
+        self.postpone_cleanup();
         packed.map(|it| Seed { digest: it.digest, bytes: it.bytes, packer: Some(self.me) })
     }
 
@@ -106,7 +106,7 @@ impl Images {
     #[cfg(feature = "control")]
     pub(crate) fn take_files(&self, part: File) -> Result<Seed, ImageError> {
         let packed = self.store().and_then(|store| store.take_files(part));
-        self.put_off_tidying();
+        self.postpone_cleanup();
         packed.map(|it| Seed { digest: it.digest, bytes: it.bytes, packer: Some(self.me) })
     }
 
@@ -127,7 +127,7 @@ impl Images {
             store.with_logins(logins).load(
                 &image.name,
                 &image.digest,
-                &Others(&self.seeker, swarm, None),
+                &Others(&self.fetcher, swarm, None),
                 &progress,
             )
         };
@@ -141,7 +141,7 @@ impl Images {
         stream: BulkStream,
     ) -> Result<(), WireError> {
         let images = self.clone();
-        parts::serve(&self.turns, stream, move |digest| images.find(digest, &peer)).await
+        blobs::serve(&self.turns, stream, move |digest| images.find(digest, &peer)).await
     }
 
     /// The digests among these whose blobs are here. Blocks.
@@ -166,13 +166,13 @@ impl Images {
         if let Some(file) = store.blob(digest) {
             return Found::All(file);
         }
-        let promise = |downloaded| self.seeker.promise(digest, downloaded, self.me < *peer);
+        let promise = |downloaded| self.fetcher.promise(digest, downloaded, self.me < *peer);
         store.arriving(digest).map_or(Found::Nothing, promise)
     }
 
     /// Postpones the clean-up. This board is the only source of a new blob, so other boards need time to fetch it.
-    fn put_off_tidying(&self) {
-        *self.tidied.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    fn postpone_cleanup(&self) {
+        *self.cleaned_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
     fn store(&self) -> Result<Store, ImageError> {
@@ -213,7 +213,7 @@ impl Images {
         let new = volumes.as_ref().map(|it| it.set_aside(&containers, &plan)).transpose();
         let new = new.map_err(OciError::SetAside)?.unwrap_or_default();
         seeds::fill(&containers, &folder.join(VOLUMES), &store, |packer| {
-            Others(&self.seeker, swarm, packer)
+            Others(&self.fetcher, swarm, packer)
         })?;
         if let Some(Err(source)) = volumes.map(|it| it.note_filled(&containers, &new)) {
             return Err(OciError::Write { path: folder.join(VOLUMES), source });
@@ -230,14 +230,14 @@ impl Images {
     }
 
     /// Removes images that none of these containers needs, if that was not done lately.
-    pub(crate) fn tidy(self: &Arc<Self>, containers: Vec<String>) {
-        let mut tidied = self.tidied.lock().unwrap_or_else(PoisonError::into_inner);
-        if tidied.elapsed() < TIDY_EVERY || !self.folder.exists() {
+    pub(crate) fn clean_up(self: &Arc<Self>, containers: Vec<String>) {
+        let mut cleaned_at = self.cleaned_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if cleaned_at.elapsed() < CLEANUP_INTERVAL || !self.folder.exists() {
             return;
         }
-        *tidied = Instant::now();
+        *cleaned_at = Instant::now();
         let this = self.clone();
-        let tidy = move || {
+        let clean_up = move || {
             let Some(digests) = digests_of(&containers) else { return };
             let digests: Vec<&str> = digests.iter().map(String::as_str).collect();
             let removed =
@@ -255,7 +255,7 @@ impl Images {
             }
         };
         // If no thread can be started, the next call tries again.
-        let _ = std::thread::Builder::new().name("hedgerow-images".to_owned()).spawn(tidy);
+        let _ = std::thread::Builder::new().name("hedgerow-images".to_owned()).spawn(clean_up);
     }
 
     /// The bytes of the unpacked images that none of these containers needs, and with `also_parts` of their downloads. They are
@@ -298,7 +298,7 @@ impl Images {
         for (name, seed) in containers.seeds.iter().filter(|(name, _)| is_due(name)) {
             let packed = Packed { digest: seed.digest.clone(), bytes: seed.bytes };
             let fetched =
-                self.store()?.fetch_files(&packed, &Others(&self.seeker, swarm, seed.packer));
+                self.store()?.fetch_files(&packed, &Others(&self.fetcher, swarm, seed.packer));
             fetched
                 .map_err(|source| OciError::Seed { name: name.clone(), source: source.into() })?;
         }
@@ -325,7 +325,7 @@ impl Images {
             let progress = |progress: Progress| tracing::debug!(image = image.name, ?progress);
             store
                 .with_logins(&containers.logins)
-                .fetch(&image.name, &image.digest, &Others(&self.seeker, swarm, None), &progress)
+                .fetch(&image.name, &image.digest, &Others(&self.fetcher, swarm, None), &progress)
                 .map_err(OciError::Image)
         };
         containers.containers.iter().map(one).collect()

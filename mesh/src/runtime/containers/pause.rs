@@ -9,23 +9,23 @@ use hedgerow_containers::memory::still::Still;
 use super::super::freezer::Pause;
 use super::super::worker::Thread;
 use super::super::workers::locked;
-use crate::copies::capture::{FreezeError, Frozen};
+use crate::copies::capture::{self, FreezeError, Frozen as _};
 
 #[derive(Debug)]
 pub(super) struct WithMemory {
     /// The folder of the service.
     folder: PathBuf,
     /// Set as long as the containers are paused. After the last capture of a planned move, that is until they are killed.
-    still: Mutex<Option<Still>>,
+    paused: Mutex<Option<Still>>,
     /// Tells the health checks to wait.
-    stands_still: Arc<AtomicBool>,
+    is_frozen: Arc<AtomicBool>,
 }
 
 impl WithMemory {
     /// Makes each capture of the thread's service include its memory.
     pub(super) fn set(thread: &Thread, folder: &Path) {
-        let (folder, stands_still) = (folder.to_owned(), thread.shared.stands_still.clone());
-        let new = Self { folder, still: Mutex::default(), stands_still };
+        let (folder, is_frozen) = (folder.to_owned(), thread.shared.is_frozen.clone());
+        let new = Self { folder, paused: Mutex::default(), is_frozen };
         let _first = thread.shared.pause.set(Arc::new(new));
     }
 }
@@ -34,18 +34,18 @@ impl Pause for WithMemory {
     fn freeze(
         self: Arc<Self>,
         stays: Arc<AtomicBool>,
-    ) -> Result<Option<Box<dyn Frozen>>, FreezeError> {
-        if !locked(&self.still).as_ref().is_some_and(Still::lasts) {
-            self.stands_still.store(true, Ordering::Release);
-            let still = Still::new(&self.folder).inspect_err(|_| self.release())?;
-            *locked(&self.still) = Some(still);
+    ) -> Result<Option<Box<dyn capture::Frozen>>, FreezeError> {
+        if !locked(&self.paused).as_ref().is_some_and(Still::lasts) {
+            self.is_frozen.store(true, Ordering::Release);
+            let paused = Still::new(&self.folder).inspect_err(|_| self.release())?;
+            *locked(&self.paused) = Some(paused);
         }
         Ok(Some(Box::new(Held { pause: self, stays })))
     }
 
     fn release(&self) {
-        locked(&self.still).take();
-        self.stands_still.store(false, Ordering::Release);
+        locked(&self.paused).take();
+        self.is_frozen.store(false, Ordering::Release);
     }
 }
 
@@ -54,9 +54,9 @@ struct Held {
     stays: Arc<AtomicBool>,
 }
 
-impl Frozen for Held {
-    fn still(&self) -> bool {
-        locked(&self.pause.still).as_ref().is_some_and(Still::lasts)
+impl capture::Frozen for Held {
+    fn stayed_frozen(&self) -> bool {
+        locked(&self.pause.paused).as_ref().is_some_and(Still::lasts)
     }
 
     fn stays(&self) -> bool {

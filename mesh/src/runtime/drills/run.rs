@@ -19,16 +19,16 @@ use tokio::time::timeout;
 use super::super::state::State;
 use super::super::workers::{Order, Workers};
 use super::super::{REPORTS_MAX, Reported};
-use super::sandbox::Room;
+use super::sandbox::Sandbox;
 use crate::board::facts::memory_bytes;
-use crate::runtime::backend::{Backend, Backends, Job, Patience, Run, STEADY};
+use crate::runtime::backend::{Backend, Backends, FailureTimer, Job, Run, STEADY};
 use crate::runtime::error::StartError;
 
 /// The copy outlives a dead agent by this time at most.
 const LEASE: Duration = Duration::from_secs(10);
 const KILL_BOUND: Duration = Duration::from_secs(1);
 const DRILL_MAX: Duration = Duration::from_secs(600);
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A drill ends if less than this part of the memory is free. Otherwise the kernel might kill a real service.
 const MEMORY_RESERVE_PART: u64 = 10;
 
@@ -65,7 +65,7 @@ pub(super) fn drill(
     job: &Job,
     cancelled: &AtomicBool,
 ) -> Result<Outcome, DrillError> {
-    let Some(_room) = Room::enter(home, job).map_err(DrillError::Sandbox)? else {
+    let Some(_sandbox) = Sandbox::enter(home, job).map_err(DrillError::Sandbox)? else {
         return Ok(Outcome::NoCopy);
     };
     if cancelled.load(Ordering::Acquire) {
@@ -110,24 +110,24 @@ impl Drill<'_> {
     async fn watch(&mut self, cancelled: &AtomicBool) -> Result<Instant, DrillError> {
         let instance = &self.job.instance;
         let (mut started, mut since) = (false, None);
-        let mut patience = Patience::default();
+        let mut failure_timer = FailureTimer::default();
         let reserve = memory_bytes("MemTotal") / MEMORY_RESERVE_PART;
         while !cancelled.load(Ordering::Acquire) {
             if memory_bytes("MemAvailable") < reserve {
                 return Err(DrillError::NoMemory);
             }
             self.workers.extend(instance, Time(after(LEASE)));
-            match timeout(LOOK_AGAIN, self.reported.recv()).await.ok().flatten() {
+            match timeout(POLL_INTERVAL, self.reported.recv()).await.ok().flatten() {
                 Some((_, Report::Started { .. })) => started = true,
                 Some((_, Report::Ended { exit, .. })) => return Err(DrillError::Ended(exit)),
                 // The copy has no client that could rely on the answer.
                 Some((_, Report::Commit { ticket })) => {
                     self.workers
-                        .tell(instance, Order::Commit { ticket, outcome: CommitOutcome::Ok(0) });
+                        .send(instance, Order::Commit { ticket, outcome: CommitOutcome::Ok(0) });
                 }
                 _ => {}
             }
-            if let Some(why) = patience.look(self.backend, &self.job.folder) {
+            if let Some(why) = failure_timer.poll(self.backend, &self.job.folder) {
                 return Err(DrillError::Ended(Exit::Error { why }));
             }
             let works = started && self.backend.works(&self.job.folder);
@@ -141,7 +141,7 @@ impl Drill<'_> {
 
     /// Returns when the copy is dead.
     async fn kill(&mut self) {
-        if self.workers.tell(&self.job.instance, Order::Kill) {
+        if self.workers.send(&self.job.instance, Order::Kill) {
             while !matches!(self.reported.recv().await, None | Some((_, Report::Ended { .. }))) {}
         }
     }

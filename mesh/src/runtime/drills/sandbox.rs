@@ -27,18 +27,18 @@ const SCRATCH: &str = "drill-state";
 const RESERVE_BYTES: u64 = 256 << 20;
 
 /// Everything that the service has written is removed when this is dropped.
-pub(super) struct Room(PathBuf);
+pub(super) struct Sandbox(PathBuf);
 
-impl Room {
+impl Sandbox {
     /// Moves this thread permanently into a sandbox with the newest copy of the service. None: there is no copy yet.
     pub(super) fn enter(home: &Path, job: &Job) -> Result<Option<Self>, Box<dyn Error>> {
         unshare(UnshareFlags::NEWNET | UnshareFlags::NEWNS)
             .map_err(|error| format!("a drill needs an agent that runs as root ({error})"))?;
         mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
         netlink::loopback_up()?;
-        let room = Self(scratch(home));
-        remove(&room.0);
-        let [upper, work] = ["upper", "work"].map(|name| room.0.join(name));
+        let sandbox = Self(scratch(home));
+        remove(&sandbox.0);
+        let [upper, work] = ["upper", "work"].map(|name| sandbox.0.join(name));
         [&upper, &work, &job.folder].into_iter().try_for_each(|it| ownership::make(it, None))?;
         if let Some(state) = &job.spec.state {
             let (store, top) = (Home::at(home).store(&job.instance), Folder::open(&upper)?);
@@ -55,11 +55,11 @@ impl Room {
             // The writable layer of a container cannot be on an overlay.
             false => mount_bind(&upper, &job.folder)?,
         }
-        Ok(Some(room))
+        Ok(Some(sandbox))
     }
 }
 
-impl Drop for Room {
+impl Drop for Sandbox {
     fn drop(&mut self) {
         remove(&self.0);
     }

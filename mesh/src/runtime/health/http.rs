@@ -117,8 +117,8 @@ impl<R: AsyncRead + Unpin> AsyncRead for Recorder<R> {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.reader).poll_read(cx, buffer))?;
-        let room = HEAD_BYTES_MAX - self.head.len();
-        self.head.extend(buffer.filled()[before..].iter().take(room));
+        let remaining = HEAD_BYTES_MAX - self.head.len();
+        self.head.extend(buffer.filled()[before..].iter().take(remaining));
         if self.head.contains(&b'\n')
             && let Some(on_line) = self.on_line.take()
         {

@@ -11,7 +11,7 @@ use rustix::event::{EventfdFlags, eventfd};
 use super::*;
 
 /// More time than any check here needs on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn health(check: Check) -> Health {
     Health { check, every_ms: 100, timeout_ms: 200, fail_after: 2, grace_ms: 0 }
@@ -23,13 +23,13 @@ fn http(port: u16) -> Check {
 
 /// The next verdict about a service.
 fn verdict(checks: &Checks) -> Verdict {
-    checks.verdicts.recv_timeout(PATIENCE).expect("a verdict")
+    checks.verdicts.recv_timeout(TIMEOUT).expect("a verdict")
 }
 
-fn start(health: &Health, stands_still: &Arc<AtomicBool>) -> Checks {
+fn start(health: &Health, is_frozen: &Arc<AtomicBool>) -> Checks {
     let wake = Arc::new(eventfd(0, EventfdFlags::NONBLOCK).unwrap());
     let ports = List::capped([(Name::capped("web"), 1)]);
-    Checks::start(&Handle::current(), health, Target::on_board(ports), stands_still.clone(), wake)
+    Checks::start(&Handle::current(), health, Target::on_board(ports), is_frozen.clone(), wake)
         .expect("a check")
 }
 
@@ -64,22 +64,24 @@ async fn a_service_works_until_it_has_failed_several_times_in_a_row() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_way_to_fail_is_told() {
-    let told = |port| async move {
+async fn each_kind_of_failure_is_reported() {
+    let failure_of = |port| async move {
         match verdict(&start(&health(http(port)), &Arc::default())) {
             Verdict::Fails(why) => why,
             Verdict::Works => panic!("it works"),
         }
     };
-    assert!(told(answers(&["", ""])).await.ends_with(": the connection ended without an answer"));
-    let other = told(answers(&["SSH-2.0-x\r\n", "SSH-2.0-x\r\n"])).await;
+    assert!(
+        failure_of(answers(&["", ""])).await.ends_with(": the connection ended without an answer")
+    );
+    let other = failure_of(answers(&["SSH-2.0-x\r\n", "SSH-2.0-x\r\n"])).await;
     assert!(other.ends_with(": the answer is not HTTP: SSH-2.0-x"), "{other}");
     // It listens, and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = silent.local_addr().unwrap().port();
-    assert_eq!(told(port).await, format!("port {port} did not answer within 200ms"));
+    assert_eq!(failure_of(port).await, format!("port {port} did not answer within 200ms"));
     drop(silent);
-    let closed = told(port).await;
+    let closed = failure_of(port).await;
     assert!(closed.starts_with(&format!("port {port} does not accept connections")), "{closed}");
 }
 
@@ -92,24 +94,24 @@ async fn a_port_that_accepts_connections_is_enough_for_tcp() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_time_of_a_service_that_stands_still_does_not_run() {
+async fn the_time_of_a_service_that_is_frozen_does_not_run() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
-    let still = Arc::new(AtomicBool::new(true));
-    let checks = start(&Health { fail_after: 1, ..health(http(port)) }, &still);
+    let frozen = Arc::new(AtomicBool::new(true));
+    let checks = start(&Health { fail_after: 1, ..health(http(port)) }, &frozen);
     let (_client, _) = listener.accept().unwrap();
     // Without the rule, the verdict would come after 0.2 s.
     let early = checks.verdicts.recv_timeout(Duration::from_secs(1));
     assert!(early.is_err(), "{early:?}");
-    still.store(false, Ordering::Release);
+    frozen.store(false, Ordering::Release);
     assert!(matches!(verdict(&checks), Verdict::Fails(_)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failures_do_not_count_while_a_service_starts() {
     let port = answers(&["x\n", "x\n", "x\n", "x\n", "HTTP/1.0 200 OK\r\n\r\n"]);
-    let patient = Health { grace_ms: u32::MAX, ..health(http(port)) };
-    let checks = start(&patient, &Arc::default());
+    let tolerant = Health { grace_ms: u32::MAX, ..health(http(port)) };
+    let checks = start(&tolerant, &Arc::default());
     assert_eq!(verdict(&checks), Verdict::Works);
     // After the first good answer, failures count.
     assert!(matches!(verdict(&checks), Verdict::Fails(_)));
@@ -139,7 +141,7 @@ async fn a_status_line_is_enough_even_if_the_connection_stays_open() {
     let mut client = listener.accept().unwrap().0;
     client.read_exact(&mut [0; 3]).unwrap();
     client.write_all(b"HTTP/1.1 200 OK\n").unwrap();
-    tokio::time::timeout(PATIENCE, asked).await.unwrap().unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, asked).await.unwrap().unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -150,7 +152,7 @@ async fn the_request_has_these_bytes() {
     let expected = "GET /a%20b?q={%22x%22}%3C[|^\\]%3E%60 HTTP/1.1\r\nHost: 127.0.0.1:80\r\n\
                     User-Agent: hedgerow\r\nAccept: */*\r\nConnection: close\r\n\r\n";
     let (mut client, mut request) = (listener.accept().unwrap().0, vec![0; expected.len()]);
-    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    client.set_read_timeout(Some(TIMEOUT)).unwrap();
     client.read_exact(&mut request).unwrap();
     assert_eq!(String::from_utf8_lossy(&request), expected);
     drop(client);

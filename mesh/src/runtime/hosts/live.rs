@@ -68,7 +68,7 @@ pub(crate) struct Live {
 #[derive(Default)]
 struct Slot {
     future: Option<BoxFuture<'static, Result<(), Fault>>>,
-    still: bool,
+    paused: bool,
     waker: Option<Waker>,
 }
 
@@ -154,7 +154,7 @@ impl Live {
         // Only the destructors still run. A panic there was printed.
         let _ = catch_unwind(AssertUnwindSafe(|| drop(future)));
         self.finish(End::Dropped);
-        self.go_on();
+        self.resume();
     }
 
     /// Whether the service has said that it can be reached.
@@ -189,14 +189,14 @@ impl Live {
     }
 
     /// Keeps the service frozen from now on.
-    fn stand_still(&self) {
-        locked(&self.slot).still = true;
+    fn pause(&self) {
+        locked(&self.slot).paused = true;
     }
 
     /// Lets the service continue, if it was frozen.
-    pub(crate) fn go_on(&self) {
+    pub(crate) fn resume(&self) {
         let mut slot = locked(&self.slot);
-        slot.still = false;
+        slot.paused = false;
         if let Some(waker) = slot.waker.take() {
             waker.wake();
         }
@@ -231,13 +231,13 @@ impl Live {
         }
         let last = stays.load(Ordering::Acquire);
         if last {
-            self.stand_still();
+            self.pause();
         }
         if let Err(why) = self.checkpoint() {
-            self.go_on();
+            self.resume();
             return Err(why);
         }
-        Ok(Some(Box::new(Still { live: self.clone(), last, stays })))
+        Ok(Some(Box::new(FrozenService { live: self.clone(), last, stays })))
     }
 
     /// A commit was answered.
@@ -296,8 +296,8 @@ impl Right for Live {
     }
 
     fn ready(&self) {
-        let is_news = self.start.says_ready && !self.is_ready.swap(true, Ordering::AcqRel);
-        if is_news {
+        let became_ready = self.start.says_ready && !self.is_ready.swap(true, Ordering::AcqRel);
+        if became_ready {
             self.wake();
         }
     }
@@ -327,7 +327,7 @@ impl Future for Driven {
         let live = &self.0;
         let mut slot = locked(&live.slot);
         slot.waker = Some(cx.waker().clone());
-        if slot.still {
+        if slot.paused {
             return Poll::Pending;
         }
         let Some(future) = slot.future.as_mut() else { return Poll::Ready(()) };
@@ -351,17 +351,17 @@ impl Drop for Driven {
     }
 }
 
-struct Still {
+struct FrozenService {
     live: Arc<Live>,
     last: bool,
     stays: Arc<AtomicBool>,
 }
 
-impl Frozen for Still {
-    fn still(&self) -> bool {
+impl Frozen for FrozenService {
+    fn stayed_frozen(&self) -> bool {
         // Only captures make a hosted service write its files. So it may continue during a capture, unless this is the last
         // one.
-        !self.last || locked(&self.live.slot).still
+        !self.last || locked(&self.live.slot).paused
     }
 
     fn stays(&self) -> bool {
@@ -369,6 +369,6 @@ impl Frozen for Still {
     }
 
     fn thaw(&self) {
-        self.live.go_on();
+        self.live.resume();
     }
 }

@@ -17,7 +17,10 @@ use rustix::process::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{CopyDetails, ExecDetails, Host, Refusal, RefusalKind, Root, Told, Work, door, failed};
+use super::{
+    CopyDetails, ExecDetails, HelperMessage, Host, Refusal, RefusalKind, Root, Work, failed,
+    message_socket,
+};
 
 /// The bytes of a copy that are read or written at once.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -35,13 +38,13 @@ pub(crate) fn main() -> ExitCode {
 }
 
 async fn serve() -> io::Result<()> {
-    let agent = door(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?))?;
+    let agent = message_socket(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?))?;
     let ended = match agent.receive().await?.0 {
         Work::Exec(details, host) => exec(&agent, &details, host).await,
         Work::Get(details, root) => get(&agent, &details, root).await.map(|()| 0),
         Work::Put(details, root) => put(&agent, &details, root).await.map(|()| 0),
     };
-    agent.send(&ended.map_or_else(Told::Failed, Told::Ended), None).await
+    agent.send(&ended.map_or_else(HelperMessage::Failed, HelperMessage::Ended), None).await
 }
 
 /// Returns the exit code.
@@ -49,10 +52,10 @@ async fn exec(agent: &Door, details: &ExecDetails, host: Host) -> Result<u8, Ref
     let mut children = signal(SignalKind::child())?;
     let (program, input) = start(details, host).await?;
     if details.detach {
-        return Ok(agent.send(&Told::Started, None).await.map(|()| 0)?);
+        return Ok(agent.send(&HelperMessage::Started, None).await.map(|()| 0)?);
     }
-    let told = agent.send(&Told::Started, input.as_ref().map(AsFd::as_fd)).await;
-    told.inspect_err(|_| kill(program))?;
+    let sent = agent.send(&HelperMessage::Started, input.as_ref().map(AsFd::as_fd)).await;
+    sent.inspect_err(|_| kill(program))?;
     drop(input);
     let signals = async {
         loop {
@@ -157,7 +160,7 @@ fn spawn(
 
 async fn get(agent: &Door, details: &CopyDetails, root: Root) -> Result<(), Refusal> {
     let (root, path) = open(root, details).await?;
-    agent.send(&Told::Started, None).await?;
+    agent.send(&HelperMessage::Started, None).await?;
     let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     let output = BufWriter::with_capacity(BUFFER_BYTES, output);
     let name = details.name.as_deref().unwrap_or(".");
@@ -167,7 +170,7 @@ async fn get(agent: &Door, details: &CopyDetails, root: Root) -> Result<(), Refu
 async fn put(agent: &Door, details: &CopyDetails, root: Root) -> Result<(), Refusal> {
     let (root, path) = open(root, details).await?;
     let (input, theirs) = io::pipe()?;
-    agent.send(&Told::Started, Some(theirs.as_fd())).await?;
+    agent.send(&HelperMessage::Started, Some(theirs.as_fd())).await?;
     drop(theirs);
     let shape = details.name.as_deref().map_or(Shape::Archive, Shape::One);
     let input = BufReader::with_capacity(BUFFER_BYTES, input);

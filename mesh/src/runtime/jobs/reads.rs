@@ -21,10 +21,10 @@ use crate::runtime::ownership;
 use crate::runtime::worker::Thread;
 
 /// How long a run waits for a fresh copy: longer than a takeover of the service that it reads.
-const PATIENCE: Duration = Duration::from_secs(30);
-const TRY_AGAIN: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often a wait checks whether the run was stopped.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why a copy may lack the newest writes, or why there is none.
 type Copied = Result<Option<String>, ReplyError>;
@@ -77,7 +77,7 @@ pub(super) fn fetch(
         let copied = reader.clone().copy(read.clone(), job.folder.join(&place));
         let task = tasks.spawn(async move { answer.try_send(copied.await) });
         let copied = loop {
-            match answered.recv_timeout(LOOK_AGAIN) {
+            match answered.recv_timeout(POLL_INTERVAL) {
                 Ok(copied) => break copied,
                 Err(RecvTimeoutError::Timeout) if !thread.was_stopped() => {}
                 Err(_) => {
@@ -106,10 +106,10 @@ impl Reader {
             let copied = self.0(read.clone(), into.clone()).await;
             // A failure leaves the copy before it in place.
             best = copied.clone().ok().or(best);
-            if copied == Ok(None) || begun.elapsed() > PATIENCE {
+            if copied == Ok(None) || begun.elapsed() > TIMEOUT {
                 return best.map_or(copied, Ok);
             }
-            tokio::time::sleep(TRY_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -90,7 +90,7 @@ fn damage_costs_only_the_records_that_it_hits() {
 }
 
 #[test]
-fn a_leap_of_the_clock_takes_the_newest_values_along_and_doubles_none() {
+fn a_jump_of_the_clock_takes_the_newest_values_along_and_doubles_none() {
     let home = hedgerow_testkit::temp_dir();
     let history = History::new(home.path());
     run(&history, 60..120, 1.0);
@@ -140,10 +140,10 @@ fn what_the_disk_refuses_is_written_later() {
 
 #[test]
 fn the_points_of_a_broken_board_are_dropped() {
-    let told = r#"{"a b": {"0": [0, 60, 60, 1]}, "bucket_1": {"60": [0, 60, 60, 1]},
+    let received = r#"{"a b": {"0": [0, 60, 60, 1]}, "bucket_1": {"60": [0, 60, 60, 1]},
         "memory": {"0": [9, 1, 1, 1], "1": [0, 60, 0, 1], "2": [0, 60, 60, 1e300], "3": [0, 60, 60, 120]}}"#;
     let (window, mut points) = (Window::before(NOON, 3600), Points::default());
-    points.add(window, serde_json::from_str(told).unwrap());
+    points.add(window, serde_json::from_str(received).unwrap());
     let all = points.series(window);
     assert_eq!((all.len(), &all["memory"][..4]), (1, &[None, None, None, Some(2.0)][..]));
 }

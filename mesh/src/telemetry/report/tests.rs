@@ -42,24 +42,24 @@ fn a_service_has_the_sum_of_its_instances_and_their_oldest_copy() {
 
 #[test]
 fn the_report_of_a_broken_board_is_cut_down() {
-    let mut told = report(json!({
+    let mut received = report(json!({
         "board": {"values": {"cpu": 0.5, "memory": 1e308, "\u{1b}[2J": 1}, "missing": {"power": "x".repeat(999)}},
         "instances": {"a\nb": {"service": "web"}, "web": {"service": "<b>"}},
         "clients": {"web": {"values": {"memory": 5, "requests": 1, "errors": -1, "bucket_99": 1}}},
         "traffic": [{"service": "web", "connections": u64::MAX}, {"service": "web", "latency": vec![0; 99]}],
     }));
-    told.bound();
+    received.bound();
     let sound =
         json!({"board": {"values": {"cpu": 0.5}}, "clients": {"web": {"values": {"requests": 1}}}});
-    assert_eq!(told, report(sound));
+    assert_eq!(received, report(sound));
 
-    told.board.values.extend((0..999).map(|it| (format!("m{it}"), 1.0)));
-    told.bound();
-    assert_eq!(told.board.values.len(), METRICS_MAX);
+    received.board.values.extend((0..999).map(|it| (format!("m{it}"), 1.0)));
+    received.bound();
+    assert_eq!(received.board.values.len(), METRICS_MAX);
 }
 
 #[test]
-fn a_board_speaks_only_for_its_own_instances() {
+fn a_board_reports_only_its_own_instances() {
     let [own, other] = [1, 2].map(|seed| Keypair::from_seed(&[seed; 32]).public());
     let row = |ordinal, active| Row {
         generation: Default::default(),
@@ -81,8 +81,8 @@ fn a_board_speaks_only_for_its_own_instances() {
         spec: [0; 32],
     };
     let (web, dns) = (json!({"service": "web"}), json!({"service": "dns"}));
-    let mut told =
+    let mut received =
         report(json!({"instances": {"web": web, "web.1": web, "web.2": dns, "dns": dns}}));
-    told.check_instances(own, &[row(0, other), row(1, own)]);
-    assert_eq!(Vec::from_iter(told.instances.keys()), ["dns", "web.1"]);
+    received.check_instances(own, &[row(0, other), row(1, own)]);
+    assert_eq!(Vec::from_iter(received.instances.keys()), ["dns", "web.1"]);
 }

@@ -30,7 +30,7 @@ impl Board {
 }
 
 #[test]
-fn a_raspberry_pi_tells_all_metrics() {
+fn a_raspberry_pi_reports_all_metrics() {
     let cards = |bytes: u64| {
         ["lo", "eth0", "docker0"]
             .map(|it| format!(" {it}: {bytes} 0 0 0 0 0 0 0 {} 0\n", bytes * 2))

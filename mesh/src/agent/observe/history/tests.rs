@@ -37,7 +37,7 @@ fn neither_routine_nor_repeated_events_displace_a_notable_one() {
 }
 
 #[test]
-fn what_strangers_repeat_does_not_wake_the_writer() {
+fn what_non_members_repeat_does_not_wake_the_writer() {
     let (history, (wake, woken)) = (History::default(), std::sync::mpsc::sync_channel(1000));
     history.lines().writer = Some(wake);
     for seed in 0..200 {
@@ -49,7 +49,7 @@ fn what_strangers_repeat_does_not_wake_the_writer() {
 }
 
 #[test]
-fn a_file_that_ends_anywhere_gives_its_whole_lines_and_goes_on() {
+fn a_file_that_ends_anywhere_gives_its_whole_lines_and_continues() {
     let (home, history) = (hedgerow_testkit::temp_dir(), History::default());
     let mut writer = Writer::open(home.path(), &history);
     history.add(about("one"));

@@ -60,7 +60,7 @@ fn a_reader_with_marks_gets_each_line_once() {
 }
 
 #[test]
-fn a_gap_is_told_if_the_log_was_empty_at_the_start() {
+fn a_gap_is_reported_if_the_log_was_empty_at_the_start() {
     for (files, has_gap) in [(2, false), (5, true)] {
         let (folder, query) = (Folder::new(), &mut Query::default());
         assert_eq!(folder.read(query), (Vec::new(), false));

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 /// One round waits this long for a policy. A later answer counts in a later round.
-const ANSWER_WAIT: Duration = Duration::from_millis(500);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// After this time the policy counts as hanging, and its answer as too old.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// A policy that has panicked is made again after this time.
@@ -35,17 +35,17 @@ pub(super) enum PolicyError {
     NoThread,
 }
 
-type Make = Arc<dyn Fn() -> Box<dyn Policy> + Send + Sync>;
-type Question = (View, oneshot::Sender<Vec<Proposal>>);
+type Factory = Arc<dyn Fn() -> Box<dyn Policy> + Send + Sync>;
+type Request = (View, oneshot::Sender<Vec<Proposal>>);
 
 /// The policies of the embedding program, by name.
 #[derive(Clone, Default)]
-pub(crate) struct Policies(BTreeMap<String, Make>);
+pub(crate) struct Policies(BTreeMap<String, Factory>);
 
 /// Asks one policy. Its thread ends when this is dropped, unless it hangs.
 pub(super) struct Runner {
-    make: Option<Make>,
-    thread: Option<mpsc::SyncSender<Question>>,
+    make: Option<Factory>,
+    thread: Option<mpsc::SyncSender<Request>>,
     /// The pending request, and when it was sent. There is at most one.
     open: Option<(Instant, oneshot::Receiver<Vec<Proposal>>)>,
     panicked_at: Option<Instant>,
@@ -82,7 +82,7 @@ impl Runner {
     pub(super) fn new(name: &str, policies: &Policies) -> Self {
         let own = built_in(name).map(|_| {
             let name = name.to_owned();
-            Arc::new(move || built_in(&name).expect("it was found before")) as Make
+            Arc::new(move || built_in(&name).expect("it was found before")) as Factory
         });
         let make = own.or_else(|| policies.0.get(name).cloned());
         Self { make, thread: None, open: None, panicked_at: None, wants_history: Arc::default() }
@@ -106,7 +106,7 @@ impl Runner {
             Some(open) => open,
             None => (Instant::now(), self.send(view)?),
         };
-        let answered = timeout(ANSWER_WAIT, &mut answer).await;
+        let answered = timeout(ANSWER_TIMEOUT, &mut answer).await;
         let is_late = asked.elapsed() > ANSWER_MAX;
         let proposals = match answered {
             Ok(Ok(proposals)) => proposals,
@@ -129,23 +129,23 @@ impl Runner {
                 spawn(self.make.clone().ok_or(PolicyError::Unknown)?, self.wants_history.clone())?
             }
         };
-        let (tell, answer) = oneshot::channel();
+        let (sender, answer) = oneshot::channel();
         // If the thread has ended, the missing answer says so.
-        let _ = thread.try_send((view, tell));
+        let _ = thread.try_send((view, sender));
         self.thread = Some(thread);
         Ok(answer)
     }
 }
 
 fn spawn(
-    make: Make,
+    make: Factory,
     wants_history: Arc<AtomicBool>,
-) -> Result<mpsc::SyncSender<Question>, PolicyError> {
-    let (sender, questions) = mpsc::sync_channel::<Question>(1);
+) -> Result<mpsc::SyncSender<Request>, PolicyError> {
+    let (sender, requests) = mpsc::sync_channel::<Request>(1);
     let work = move || {
         let mut policy = make();
         wants_history.store(policy.wants_history(), Ordering::Relaxed);
-        for (view, answer) in questions {
+        for (view, answer) in requests {
             let proposals = policy.decide(Time(now_ns()), &view).into_iter();
             let _ = answer.send(proposals.take(PROPOSALS_MAX).map(Proposal::bounded).collect());
         }

@@ -15,13 +15,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::agent::Client;
 use crate::agent::error::Gone;
-use crate::runtime::inside::{Refusal, Site, Told};
+use crate::runtime::inside::{HelperMessage, Refusal, Site};
 
 /// Until all boards have the table, they may send the shard new clients.
-const NEWS_SPREADS: Duration = Duration::from_secs(3);
+const PROPAGATION_DELAY: Duration = Duration::from_secs(3);
 /// The command may have been a client of its own shard. Its connections take a moment to close.
-const COMMAND_LEAVES: Duration = Duration::from_secs(2);
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum bytes from the end of the command's stderr that are reported.
 const ERRORS_BYTES_MAX: usize = 120;
 /// Programs in the background may hold the output open.
@@ -56,7 +56,7 @@ pub(super) async fn serve(client: Client) -> Option<()> {
     let mut running = BTreeMap::<Retiring, AbortHandle>::new();
     loop {
         moves.mark_unchanged();
-        let wanted = client.look(|_, node| node.retiring()).await.ok()?;
+        let wanted = client.query(|_, node| node.retiring()).await.ok()?;
         for (_, task) in running.iter().filter(|(it, _)| !wanted.contains(it)) {
             task.abort();
         }
@@ -80,9 +80,9 @@ async fn retire(client: Client, retiring: Retiring) {
 
 async fn hand_over(client: &Client, retiring: &Retiring) -> Result<(), RetireError> {
     let began = Instant::now();
-    sleep(NEWS_SPREADS).await;
+    sleep(PROPAGATION_DELAY).await;
     let instance = retiring.instance.clone();
-    let check = client.look(move |services, _| services.workloads.client_check(&instance));
+    let check = client.query(move |services, _| services.workloads.client_check(&instance));
     let has_clients = check.await?;
     // What a client writes after the command would be lost.
     if !clients_leave(has_clients.clone(), began + CLIENTS_TIME_MAX).await? {
@@ -91,7 +91,7 @@ async fn hand_over(client: &Client, retiring: &Retiring) -> Result<(), RetireErr
     let site = client.site(Name::capped(&retiring.instance.to_string())).await?;
     let late = |_| RetireError::Timeout(retiring.within);
     timeout(retiring.within, run(site, retiring.clone())).await.map_err(late)??;
-    let is_alone = clients_leave(has_clients, Instant::now() + COMMAND_LEAVES).await?;
+    let is_alone = clients_leave(has_clients, Instant::now() + DISCONNECT_TIMEOUT).await?;
     is_alone.then_some(()).ok_or(RetireError::NewClient)
 }
 
@@ -103,7 +103,7 @@ async fn clients_leave(
         if Instant::now() >= until {
             return Ok(false);
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(true)
 }
@@ -121,15 +121,15 @@ async fn run(site: Site, retiring: Retiring) -> Result<(), RetireError> {
     let ended = async {
         helper.send(&work, None).await?;
         match helper.receive().await?.0 {
-            Told::Started => helper.receive().await.map(|(told, _)| told),
-            told => Ok(told),
+            HelperMessage::Started => helper.receive().await.map(|(message, _)| message),
+            message => Ok(message),
         }
     };
     let code = match ended.await {
-        Ok(Told::Ended(0)) => return Ok(()),
-        Ok(Told::Ended(code)) => Some(code),
-        Ok(Told::Failed(refusal)) => return Err(RetireError::Failed(refusal)),
-        Ok(Told::Started) | Err(_) => None,
+        Ok(HelperMessage::Ended(0)) => return Ok(()),
+        Ok(HelperMessage::Ended(code)) => Some(code),
+        Ok(HelperMessage::Failed(refusal)) => return Err(RetireError::Failed(refusal)),
+        Ok(HelperMessage::Started) | Err(_) => None,
     };
     let [errors, _] = output;
     let errors = timeout(LINGER, errors).await.ok().and_then(Result::ok).unwrap_or_default();

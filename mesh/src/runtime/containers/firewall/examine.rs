@@ -13,7 +13,7 @@ use crate::board::faults::{Fault, as_root};
 /// Containers reach no other computer, or that cannot be found out.
 pub fn examine_forwarding() -> Result<&'static str, Fault> {
     let rules = Ruleset::read()?;
-    if !rules.has(table::OURS) && !rules.has(table::OLD) && !forwarding::has_cables() {
+    if !rules.has(table::OURS) && !rules.has(table::OLD) && !forwarding::has_veths() {
         let is_opened = |chain: &Chain| {
             chain.table() == others::FIREWALLD
                 || (chain.table() == others::IPTABLES && chain.name == others::FORWARD)

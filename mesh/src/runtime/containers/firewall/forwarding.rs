@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::ruleset::Ruleset;
-use super::{CABLES, FirewallError, table};
+use super::{FirewallError, VETH_PREFIX, table};
 
 const SWITCH: &str = "/proc/sys/net/ipv4/ip_forward";
 /// Has a folder for each interface, with a switch of its own.
@@ -43,7 +43,8 @@ impl Forwarding {
         let value = |path: &Path| fs::read_to_string(path).unwrap_or_default().trim().to_owned();
         let mut this = Self { value: value(SWITCH.as_ref()), interfaces: Vec::new() };
         if !this.is_for_others() {
-            let is_other = |it: &String| !it.starts_with(CABLES) && it != "default" && it != "all";
+            let is_other =
+                |it: &String| !it.starts_with(VETH_PREFIX) && it != "default" && it != "all";
             let all = interfaces().filter(is_other);
             this.interfaces = all.filter(|name| value(&switch_of(name)) == THEIRS).collect();
             this.interfaces.sort();
@@ -108,8 +109,8 @@ impl Forwarding {
 }
 
 /// Whether containers of any agent run in this network.
-pub(super) fn has_cables() -> bool {
-    interfaces().any(|name| name.starts_with(CABLES))
+pub(super) fn has_veths() -> bool {
+    interfaces().any(|name| name.starts_with(VETH_PREFIX))
 }
 
 fn interfaces() -> impl Iterator<Item = String> {
@@ -129,7 +130,7 @@ fn has_rules_of_a_router(rules: &Ruleset) -> bool {
         || foreign.any(|chain| {
             let mut own = rules.rules_of(chain.table()).filter(|rule| rule.chain == chain.name);
             (chain.kind.as_deref() == Some("nat") || chain.filters_forwarding())
-                && own.any(|rule| !rule.mentions(CABLES) && !rule.mentions("198.19.0.0"))
+                && own.any(|rule| !rule.mentions(VETH_PREFIX) && !rule.mentions("198.19.0.0"))
         })
 }
 
@@ -156,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_that_turn_forwarding_on_are_told_from_comments() {
+    fn settings_that_turn_forwarding_on_are_distinguished_from_comments() {
         for line in ["net.ipv4.ip_forward = 1", "-net/ipv4/conf/all/forwarding=1", "IPForward=yes"]
         {
             assert!(turns_on(line), "{line}");

@@ -11,10 +11,10 @@ use hedgerow_core::words::plain::clean;
 use serde_json::Value;
 
 use super::ruleset::{Chain, Rule, Ruleset};
-use super::{CABLES, table};
+use super::{VETH_PREFIX, table};
 use crate::board::faults::{Fault, as_root};
 
-const CABLE: &str = "hedge-r2";
+const VETH: &str = "hedge-r2";
 const CONTAINER: &str = "198.19.0.2";
 /// An address for documentation (RFC 5737).
 const OUTSIDE: &str = "203.0.113.1";
@@ -25,7 +25,7 @@ const STEPS_MAX: usize = 10_000;
 
 /// Fails with the first chain that drops, among those that `counts` accepts.
 pub(super) fn check(rules: &Ruleset, counts: impl Fn(&Chain) -> bool) -> Result<(), Fault> {
-    let card = default_card().unwrap_or_default();
+    let card = default_interface().unwrap_or_default();
     let is_foreign = |chain: &&Chain| chain.filters_forwarding() && chain.table() != table::OURS;
     let mut foreign = rules.chains.iter().filter(is_foreign).filter(|chain| counts(chain));
     let Some(chain) = foreign.find(|chain| drops(rules, chain, &card)) else { return Ok(()) };
@@ -39,14 +39,14 @@ pub(super) fn check(rules: &Ruleset, counts: impl Fn(&Chain) -> bool) -> Result<
              this board forwards for them. Add two rules to it, also in the file that it comes from"
         ),
         fix: Some(as_root(&format!(
-            "nft '{insert} iifname \"{CABLES}*\" accept; \
-             {insert} oifname \"{CABLES}*\" ct state established,related accept'"
+            "nft '{insert} iifname \"{VETH_PREFIX}*\" accept; \
+             {insert} oifname \"{VETH_PREFIX}*\" ct state established,related accept'"
         ))),
     })
 }
 
 /// The interface of the default route.
-fn default_card() -> Option<String> {
+fn default_interface() -> Option<String> {
     let routes = fs::read_to_string("/proc/thread-self/net/route").ok()?;
     let mut routes = routes.lines().filter_map(|line| line.split_once('\t'));
     routes.find(|(_, rest)| rest.starts_with("00000000")).map(|(card, _)| card.to_owned())
@@ -112,7 +112,7 @@ impl<'a> Walk<'a> {
                     Some(fits) if fits != is_equal => return None,
                     fits => is_sure &= fits.is_some(),
                 }
-                is_for_containers |= is_equal && matches!(own, Some(CABLE | CONTAINER));
+                is_for_containers |= is_equal && matches!(own, Some(VETH | CONTAINER));
             } else if let Some(map) = part.get("vmap") {
                 let own = self.value_of(&map["key"])?;
                 let mut pairs = map["data"]["set"].as_array()?.iter();
@@ -133,8 +133,8 @@ impl<'a> Walk<'a> {
         let address = Some(&left["payload"]).filter(|it| it["protocol"] == "ip");
         let key = left["meta"]["key"].as_str().or(left["ct"]["key"].as_str());
         match key.or_else(|| address?["field"].as_str())? {
-            "iif" | "iifname" => pick(CABLE, self.card),
-            "oif" | "oifname" => pick(self.card, CABLE),
+            "iif" | "iifname" => pick(VETH, self.card),
+            "oif" | "oifname" => pick(self.card, VETH),
             "saddr" => pick(CONTAINER, OUTSIDE),
             "daddr" => pick(OUTSIDE, CONTAINER),
             "state" => pick("new", "established"),

@@ -4,7 +4,7 @@ use std::fs;
 
 use super::program::run;
 use super::ruleset::{Ruleset, Table};
-use super::{CABLES, FirewallError};
+use super::{FirewallError, VETH_PREFIX};
 
 /// Docker and ufw drop forwarded packets in this table, if iptables uses nftables.
 pub(super) const IPTABLES: Table<'static> = ("ip", "filter");
@@ -25,7 +25,7 @@ pub(super) fn open(rules: Option<&Ruleset>) -> Result<bool, FirewallError> {
     let runs = || run("firewall-cmd", &["--state"]).is_ok();
     let needs_zone = rules.map_or_else(runs, |rules| rules.has(FIREWALLD)) && !has_zone(rules);
     if needs_zone {
-        run("firewall-cmd", &[ZONE, &format!("--add-interface={CABLES}+")])?;
+        run("firewall-cmd", &[ZONE, &format!("--add-interface={VETH_PREFIX}+")])?;
     }
     Ok(changed? || needs_zone)
 }
@@ -33,7 +33,7 @@ pub(super) fn open(rules: Option<&Ruleset>) -> Result<bool, FirewallError> {
 pub(super) fn close(rules: Option<&Ruleset>) -> Result<(), FirewallError> {
     let changed = set_iptables(rules, &[]);
     if has_zone(rules) {
-        run("firewall-cmd", &[ZONE, &format!("--remove-interface={CABLES}+")])?;
+        run("firewall-cmd", &[ZONE, &format!("--remove-interface={VETH_PREFIX}+")])?;
     }
     changed.map(drop)
 }
@@ -47,9 +47,9 @@ pub(super) fn has_legacy_table(name: &str) -> bool {
 /// An administrator may have chosen another zone for the veth interfaces.
 fn has_zone(rules: Option<&Ruleset>) -> bool {
     let Some(rules) = rules else {
-        return run("firewall-cmd", &[&format!("--get-zone-of-interface={CABLES}+")]).is_ok();
+        return run("firewall-cmd", &[&format!("--get-zone-of-interface={VETH_PREFIX}+")]).is_ok();
     };
-    rules.rules_of(FIREWALLD).any(|rule| rule.mentions(&format!("\"{CABLES}*\"")))
+    rules.rules_of(FIREWALLD).any(|rule| rule.mentions(&format!("\"{VETH_PREFIX}*\"")))
 }
 
 /// Leaves exactly these of Hedgerow's rules in each iptables that is in use.

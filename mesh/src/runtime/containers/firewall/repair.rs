@@ -6,24 +6,24 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{FlockOperation, flock};
 
-use super::forwarding::{Forwarding, has_cables};
+use super::forwarding::{Forwarding, has_veths};
 use super::ruleset::{Chain, Generation, Rule, Ruleset};
 use super::{FirewallError, obstacles, others, table};
 use crate::board::faults::Fault;
 
 /// The polling interval for settings without a generation number, and the longest delay after an error.
-const AGAIN_AFTER: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Each user can take the lock, so nothing waits for it longer than this.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The kernel removes a veth interface a moment after its containers have ended.
-const CABLES_WAIT_MAX: Duration = Duration::from_secs(2);
+const VETH_REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What the last check has seen.
 #[derive(Default)]
 pub(super) struct Repairer {
     generation: Generation,
-    seen: Option<Signs>,
+    seen: Option<Indicators>,
     /// When to check although nothing has changed.
     due: Option<Instant>,
     errors_in_a_row: u32,
@@ -33,7 +33,7 @@ pub(super) struct Repairer {
 
 /// The indicators that can be read without starting a process.
 #[derive(PartialEq)]
-struct Signs {
+struct Indicators {
     generation: Option<u32>,
     forwarding: Forwarding,
     has_legacy: bool,
@@ -43,32 +43,37 @@ type Listed = (Vec<Chain>, Vec<Rule>);
 
 impl Repairer {
     /// Repairs what has changed, and returns whether containers can connect outwards. None: nothing has changed, or
-    /// `goes_on` has returned false.
-    pub(super) fn look(&mut self, goes_on: impl Fn() -> bool) -> Option<Result<(), Fault>> {
+    /// `is_running` has returned false.
+    pub(super) fn check(&mut self, is_running: impl Fn() -> bool) -> Option<Result<(), Fault>> {
         // A change during the repair, also one of our own, causes another check.
-        let signs = self.signs();
-        if self.seen.as_ref() == Some(&signs) && self.due.is_none_or(|due| Instant::now() < due) {
+        let indicators = self.indicators();
+        if self.seen.as_ref() == Some(&indicators)
+            && self.due.is_none_or(|due| Instant::now() < due)
+        {
             return None;
         }
         let _turn = take_turn();
-        if !goes_on() {
+        if !is_running() {
             return None;
         }
         let repaired = self.repair();
         let (pause, seen) = if repaired.is_ok() {
             self.errors_in_a_row = 0;
-            ((signs.has_legacy || signs.generation.is_none()).then_some(AGAIN_AFTER), signs)
+            (
+                (indicators.has_legacy || indicators.generation.is_none()).then_some(RETRY_DELAY),
+                indicators,
+            )
         } else {
             self.errors_in_a_row = self.errors_in_a_row.saturating_add(1);
             let pause = Duration::from_secs(2_u64.saturating_pow(self.errors_in_a_row - 1));
-            (Some(pause.min(AGAIN_AFTER)), self.signs())
+            (Some(pause.min(RETRY_DELAY)), self.indicators())
         };
         (self.due, self.seen) = (pause.map(|pause| Instant::now() + pause), Some(seen));
         Some(repaired.map_err(Fault::from).and_then(|rules| obstacles::check(&rules, |_| true)))
     }
 
-    fn signs(&mut self) -> Signs {
-        Signs {
+    fn indicators(&mut self) -> Indicators {
+        Indicators {
             generation: self.generation.read(),
             forwarding: Forwarding::read(),
             has_legacy: others::has_legacy_table("filter"),
@@ -108,7 +113,7 @@ pub(super) fn has_traces() -> bool {
 
 /// Removes everything, unless the containers of another agent need it.
 pub(super) fn remove() -> Result<(), FirewallError> {
-    if !has_traces() || !within(CABLES_WAIT_MAX, || !has_cables()) {
+    if !has_traces() || !within(VETH_REMOVAL_TIMEOUT, || !has_veths()) {
         return Ok(());
     }
     let _turn = take_turn();

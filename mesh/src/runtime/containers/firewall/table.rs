@@ -2,7 +2,7 @@
 
 use super::forwarding::Forwarding;
 use super::ruleset::{Ruleset, Table};
-use super::{ADDRESSES, CABLES, FirewallError, program};
+use super::{ADDRESSES, FirewallError, VETH_PREFIX, program};
 
 pub(super) const OURS: Table<'static> = ("inet", "hedgerow");
 /// Each supervisor of release 0.3.0 writes this table when it starts. Ours does the same for its containers.
@@ -14,7 +14,7 @@ const ROUTERS: &str = "hedge-r";
 /// The chain that keeps the board from routing between its network cards.
 const GUARD: &str = "between_cards";
 /// The kinds of interfaces of container engines, virtual machines and VPNs.
-const NO_CARDS: [&str; 3] = ["bridge", "tun", "wireguard"];
+const VIRTUAL_KINDS: [&str; 3] = ["bridge", "tun", "wireguard"];
 
 /// The text of the table.
 pub(super) fn text(forwarding: &Forwarding) -> String {
@@ -28,22 +28,22 @@ pub(super) fn text(forwarding: &Forwarding) -> String {
         r#"table inet hedgerow {{
             chain postrouting {{
                 type nat hook postrouting priority 100
-                ip saddr {ADDRESSES} ip saddr != {GATEWAY} oifname != "{CABLES}*" masquerade
+                ip saddr {ADDRESSES} ip saddr != {GATEWAY} oifname != "{VETH_PREFIX}*" masquerade
             }}
             chain to_containers {{
                 ct direction reply accept
                 ct state related accept
-                iifname "{CABLES}*" iifname != "{ROUTERS}*" oifname != "{ROUTERS}*" accept
+                iifname "{VETH_PREFIX}*" iifname != "{ROUTERS}*" oifname != "{ROUTERS}*" accept
                 drop
             }}
             {guard}
             chain forward {{
                 type filter hook forward priority 0
-                iifname "{CABLES}*" tcp flags syn tcp option maxseg size set rt mtu
-                oifname "{CABLES}*" tcp flags syn tcp option maxseg size set rt mtu
-                oifname "{CABLES}*" goto to_containers
-                iifname "{CABLES}*" ip saddr {ADDRESSES} accept
-                iifname "{CABLES}*" drop
+                iifname "{VETH_PREFIX}*" tcp flags syn tcp option maxseg size set rt mtu
+                oifname "{VETH_PREFIX}*" tcp flags syn tcp option maxseg size set rt mtu
+                oifname "{VETH_PREFIX}*" goto to_containers
+                iifname "{VETH_PREFIX}*" ip saddr {ADDRESSES} accept
+                iifname "{VETH_PREFIX}*" drop
                 {to_guard}
             }}
         }}"#
@@ -53,7 +53,7 @@ pub(super) fn text(forwarding: &Forwarding) -> String {
 /// `forwarders` are interfaces for which somebody else has turned forwarding on.
 fn guard(forwarders: &[String]) -> String {
     let kinds =
-        NO_CARDS.map(|it| format!("meta iifkind {it:?} accept\nmeta oifkind {it:?} accept\n"));
+        VIRTUAL_KINDS.map(|it| format!("meta iifkind {it:?} accept\nmeta oifkind {it:?} accept\n"));
     let is_plain =
         |it: &&String| it.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.@".contains(&it));
     let names = forwarders.iter().filter(is_plain).map(|it| format!("iifname {it:?} accept\n"));

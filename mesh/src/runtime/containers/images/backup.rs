@@ -10,7 +10,7 @@ use super::{Images, Others};
 
 /// Why a blob is not stored.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PartError {
+pub(crate) enum BlobError {
     #[error("the part {0} is damaged, or the disk does not take it")]
     Damaged(String),
     #[error(transparent)]
@@ -19,14 +19,14 @@ pub(crate) enum PartError {
 
 impl Images {
     /// The blobs of one of the images of these containers. None: it is not theirs, or not all of it is here.
-    pub(crate) fn parts_of(&self, containers: &Containers, image: &str) -> Option<Vec<Packed>> {
+    pub(crate) fn blobs_of(&self, containers: &Containers, image: &str) -> Option<Vec<Packed>> {
         containers.containers.iter().find(|it| it.image.digest == image)?;
         self.store().ok()?.parts_of(image)
     }
 
     /// Opens a blob that these containers name (rule `only-named-parts`). The archive of an import may have to come from
     /// the board that has packed it.
-    pub(crate) fn open_part(
+    pub(crate) fn open_blob(
         &self,
         containers: &Containers,
         digest: &str,
@@ -36,7 +36,7 @@ impl Images {
         if let Some(seed) = containers.seeds.values().find(|seed| seed.digest == digest) {
             let packed = Packed { digest: seed.digest.clone(), bytes: seed.bytes };
             // Without it, the blob is missing below.
-            let _ = store.fetch_files(&packed, &Others(&self.seeker, swarm, seed.packer));
+            let _ = store.fetch_files(&packed, &Others(&self.fetcher, swarm, seed.packer));
         } else {
             let images = containers.containers.iter().map(|it| &it.image.digest);
             images.filter_map(|it| store.parts_of(it)).flatten().find(|it| it.digest == digest)?;
@@ -44,23 +44,23 @@ impl Images {
         store.blob(digest)
     }
 
-    pub(crate) fn has_part(&self, digest: &str) -> bool {
-        self.put_off_tidying();
+    pub(crate) fn has_blob(&self, digest: &str) -> bool {
+        self.postpone_cleanup();
         self.store().is_ok_and(|store| store.blob(digest).is_some())
     }
 
     /// Stores a blob, if it has this digest, so that all boards can get it from here.
-    pub(crate) fn take_part(
+    pub(crate) fn store_blob(
         &self,
         digest: String,
         bytes: u64,
         from: &dyn Blobs,
-    ) -> Result<(), PartError> {
+    ) -> Result<(), BlobError> {
         let packed = Packed { digest, bytes };
         let stored = self.store()?.fetch_files(&packed, from);
-        self.put_off_tidying();
+        self.postpone_cleanup();
         match stored {
-            Err(ImageError::FilesGone) => Err(PartError::Damaged(packed.digest)),
+            Err(ImageError::FilesGone) => Err(BlobError::Damaged(packed.digest)),
             stored => Ok(stored?),
         }
     }

@@ -30,7 +30,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::spawn_blocking;
 
-use crate::copies::messages::{Incoming, Outgoing, SILENCE_MAX, WireError, halves};
+use crate::copies::messages::{Incoming, Outgoing, SILENCE_TIMEOUT, WireError, halves};
 use crate::copies::serve::{credited, paced};
 
 /// Blobs that are sent to other boards at the same time. The next board must ask again later.
@@ -45,14 +45,14 @@ type Digest = Text<71>;
 
 /// A message from the board that wants a blob.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-enum Question {
+enum BlobRequest {
     /// Asks for the blob with this digest.
     Has(Digest),
     /// Wants the bytes of the blob that is there.
     Send,
 }
 
-/// The answer to [`Question::Has`].
+/// The answer to [`BlobRequest::Has`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Answer {
     /// The blob is not here.
@@ -81,9 +81,11 @@ pub(super) async fn serve(
     find: impl FnOnce(&str) -> Found + Send + 'static,
 ) -> Result<(), WireError> {
     let (mut incoming, mut outgoing) = halves(stream);
-    let digest: Digest = match incoming.receive(SILENCE_MAX).await? {
-        Some(Question::Has(digest)) => digest,
-        Some(Question::Send) => return Err(WireError::Garbled("it asked for no part".to_owned())),
+    let digest: Digest = match incoming.receive(SILENCE_TIMEOUT).await? {
+        Some(BlobRequest::Has(digest)) => digest,
+        Some(BlobRequest::Send) => {
+            return Err(WireError::Garbled("it asked for no part".to_owned()));
+        }
         None => return Ok(()),
     };
     let found = spawn_blocking(move || find(&digest)).await.map_err(io::Error::from)?;
@@ -95,8 +97,8 @@ pub(super) async fn serve(
     };
     outgoing.send(&answer).await?;
     if let (Answer::Here(bytes), Some((file, _turn))) = (answer, file) {
-        match incoming.receive(SILENCE_MAX).await {
-            Ok(Some(Question::Send)) => send(&mut incoming, &mut outgoing, file, bytes).await?,
+        match incoming.receive(SILENCE_TIMEOUT).await {
+            Ok(Some(BlobRequest::Send)) => send(&mut incoming, &mut outgoing, file, bytes).await?,
             Ok(Some(_)) => return Err(WireError::Garbled("a second question".to_owned())),
             // Another board sends it.
             Ok(None) | Err(WireError::Io(_)) => return Ok(()),

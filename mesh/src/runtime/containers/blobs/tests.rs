@@ -12,11 +12,11 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::fetch::{Seeker, Wanted};
+use super::fetch::{BlobFetcher, Wanted};
 use super::*;
 use crate::copies::messages::{Incoming, Outgoing, Request, WireError, halves};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// More than the largest window of a transfer.
 const BYTES: usize = 5 << 20;
 
@@ -27,9 +27,9 @@ struct Board {
 }
 
 /// A file that is removed after the test.
-struct Part(tempfile::TempPath);
+struct Blob(tempfile::TempPath);
 
-impl Part {
+impl Blob {
     fn new(content: &[u8]) -> Self {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         fs::write(&path, content).unwrap();
@@ -58,7 +58,7 @@ impl Board {
         let connected = async {
             while !matches!(self.events.recv().await.unwrap(), SwarmEvent::Connected { .. }) {}
         };
-        timeout(PATIENCE, connected).await.unwrap();
+        timeout(TIMEOUT, connected).await.unwrap();
     }
 
     async fn stream(&mut self) -> BulkStream {
@@ -69,7 +69,7 @@ impl Board {
                 }
             }
         };
-        timeout(PATIENCE, stream).await.unwrap()
+        timeout(TIMEOUT, stream).await.unwrap()
     }
 
     /// Answers all requests with what `find` finds.
@@ -111,13 +111,13 @@ async fn wanted(swarm: &Swarm, content: &[u8]) -> Option<Vec<u8>> {
 async fn wanted_of(only: Option<NodeId>, swarm: &Swarm, content: &[u8]) -> Option<Vec<u8>> {
     let (swarm, digest, size) = (swarm.clone(), digest(content), content.len() as u64);
     let copy = spawn_blocking(move || {
-        let to = Part::new(b"");
-        let given = Seeker::default()
+        let to = Blob::new(b"");
+        let given = BlobFetcher::default()
             .copy(&swarm, Wanted { digest: &digest, size, only }, &mut to.open())
             .unwrap();
         given.then(|| fs::read(&to.0).unwrap())
     });
-    timeout(PATIENCE, copy).await.expect("in time").unwrap()
+    timeout(TIMEOUT, copy).await.expect("in time").unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -125,15 +125,15 @@ async fn a_board_that_sends_something_else_or_dies_is_replaced_by_the_next_one()
     let (swarm, _events, mut others) = mesh(3).await;
     others.iter().for_each(|other| assert!(other.swarm.admit(swarm_id())));
     let content = hedgerow_testkit::random_bytes(0, BYTES);
-    let part = Arc::new(Part::new(&content));
+    let blob = Arc::new(Blob::new(&content));
     let failed = Arc::new(AtomicU32::new(0));
     // The right board has the blob only after both others have failed.
-    let (right, failures) = (part.clone(), failed.clone());
+    let (right, failures) = (blob.clone(), failed.clone());
     others.pop().unwrap().serve(move || match failures.load(Ordering::SeqCst) {
         2.. => Found::All(right.open()),
         _ => Found::Some(0),
     });
-    let (wrong, failures) = (Arc::new(Part::new(b"something else")), failed.clone());
+    let (wrong, failures) = (Arc::new(Blob::new(b"something else")), failed.clone());
     others.pop().unwrap().serve(move || {
         failures.fetch_add(1, Ordering::SeqCst);
         Found::All(wrong.open())
@@ -143,9 +143,9 @@ async fn a_board_that_sends_something_else_or_dies_is_replaced_by_the_next_one()
         // The first request may have come to nothing, because the other board was faster.
         loop {
             let (mut incoming, mut outgoing) = halves(dies.stream().await);
-            let _: Option<Question> = incoming.receive(PATIENCE).await.unwrap();
+            let _: Option<BlobRequest> = incoming.receive(TIMEOUT).await.unwrap();
             if outgoing.send(&Answer::Here(BYTES as u64)).await.is_ok()
-                && let Ok(Some(Question::Send)) = incoming.receive(PATIENCE).await
+                && let Ok(Some(BlobRequest::Send)) = incoming.receive(TIMEOUT).await
             {
                 outgoing.raw(&[7; 1000]).await.unwrap();
                 failed.fetch_add(1, Ordering::SeqCst);
@@ -162,7 +162,7 @@ fn swarm_id() -> NodeId {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_board_that_refuses_the_protocol_counts_as_one_without_the_part() {
+async fn a_board_that_refuses_the_protocol_counts_as_one_without_the_blob() {
     // The other board has not admitted this one, so it offers no more than an older release does.
     let (swarm, _events, mut others) = mesh(1).await;
     assert_eq!(wanted(&swarm, b"part").await, None);
@@ -176,22 +176,22 @@ async fn a_board_that_refuses_the_protocol_counts_as_one_without_the_part() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_part_that_is_larger_than_the_image_says_is_not_received() {
+async fn a_blob_that_is_larger_than_the_image_says_is_not_received() {
     let (swarm, _events, mut others) = mesh(1).await;
     let mut other = others.pop().unwrap();
     other.swarm.admit(swarm_id());
     let answer = tokio::spawn(async move {
         let (mut incoming, mut outgoing) = halves(other.stream().await);
-        let _: Option<Question> = incoming.receive(PATIENCE).await.unwrap();
+        let _: Option<BlobRequest> = incoming.receive(TIMEOUT).await.unwrap();
         outgoing.send(&Answer::Here(5)).await.unwrap();
-        incoming.receive::<Question>(PATIENCE).await
+        incoming.receive::<BlobRequest>(TIMEOUT).await
     });
     assert_eq!(wanted(&swarm, b"part").await, None);
     assert!(!matches!(answer.await.unwrap(), Ok(Some(_))), "it was asked for its bytes");
 }
 
 /// What a board does with these messages of another one.
-async fn told(
+async fn response_to(
     talk: impl AsyncFnOnce(&mut Incoming, &mut Outgoing),
     turns: usize,
 ) -> Result<(), WireError> {
@@ -200,80 +200,80 @@ async fn told(
     other.swarm.admit(swarm_id());
     let id = other.id;
     let (opened, stream) = tokio::join!(swarm.open_parts(id), other.stream());
-    let part = Part::new(b"part");
+    let blob = Blob::new(b"part");
     let served = tokio::spawn(async move {
-        serve(&Semaphore::new(turns), stream, move |_| Found::All(part.open())).await
+        serve(&Semaphore::new(turns), stream, move |_| Found::All(blob.open())).await
     });
     let (mut incoming, mut outgoing) = halves(opened.unwrap());
     talk(&mut incoming, &mut outgoing).await;
     drop((incoming, outgoing));
-    timeout(PATIENCE, served).await.expect("it ends").unwrap()
+    timeout(TIMEOUT, served).await.expect("it ends").unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_that_break_a_rule_end_the_stream() {
-    let has = || Question::Has(Text::capped(&digest(b"part")));
+    let has = || BlobRequest::Has(Text::capped(&digest(b"part")));
     let garbled = |result| assert!(matches!(result, Err(WireError::Garbled(_))), "{result:?}");
-    garbled(told(async |_, to| to.send(&Question::Send).await.unwrap(), 1).await);
+    garbled(response_to(async |_, to| to.send(&BlobRequest::Send).await.unwrap(), 1).await);
     let long = Text::<100>::capped(&"7".repeat(100));
-    garbled(told(async move |_, to| to.send(&(0_u32, long)).await.unwrap(), 1).await);
+    garbled(response_to(async move |_, to| to.send(&(0_u32, long)).await.unwrap(), 1).await);
     let too_much = async move |from: &mut Incoming, to: &mut Outgoing| {
         to.send(&has()).await.unwrap();
-        assert_eq!(from.receive(PATIENCE).await.unwrap(), Some(Answer::Here(4)));
-        to.send(&Question::Send).await.unwrap();
+        assert_eq!(from.receive(TIMEOUT).await.unwrap(), Some(Answer::Here(4)));
+        to.send(&BlobRequest::Send).await.unwrap();
         to.send(&Request::Consumed(5)).await.unwrap();
         // Waits for the end.
         while from.some(&mut [0; 8]).await.is_ok() {}
     };
-    garbled(told(too_much, 1).await);
+    garbled(response_to(too_much, 1).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_board_that_sends_enough_parts_already_says_later() {
+async fn a_board_that_sends_enough_blobs_already_says_later() {
     let later = async |from: &mut Incoming, to: &mut Outgoing| {
-        to.send(&Question::Has(Text::capped(&digest(b"part")))).await.unwrap();
-        assert_eq!(from.receive(PATIENCE).await.unwrap(), Some(Answer::Later(u64::MAX)));
+        to.send(&BlobRequest::Has(Text::capped(&digest(b"part")))).await.unwrap();
+        assert_eq!(from.receive(TIMEOUT).await.unwrap(), Some(Answer::Later(u64::MAX)));
     };
-    told(later, 0).await.unwrap();
+    response_to(later, 0).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_board_that_only_promises_delays_one_part_and_no_further_ones() {
+async fn a_board_that_only_promises_delays_one_blob_and_no_further_ones() {
     let (swarm, _events, mut others) = mesh(1).await;
     let other = others.pop().unwrap();
     other.swarm.admit(swarm_id());
-    let questions = Arc::new(AtomicU32::new(0));
-    let counted = questions.clone();
+    let requests = Arc::new(AtomicU32::new(0));
+    let counted = requests.clone();
     other.serve(move || {
         counted.fetch_add(1, Ordering::SeqCst);
         Found::Some(5 << 20)
     });
     let search = spawn_blocking(move || {
-        let (seeker, to) = (Seeker::default(), Part::new(b""));
-        [b"one", b"two"].map(|part| {
-            let wanted = Wanted { digest: &digest(part), size: 5 << 20, only: None };
-            assert!(!seeker.copy(&swarm, wanted, &mut to.open()).unwrap());
-            questions.swap(0, Ordering::SeqCst)
+        let (fetcher, to) = (BlobFetcher::default(), Blob::new(b""));
+        [b"one", b"two"].map(|blob| {
+            let wanted = Wanted { digest: &digest(blob), size: 5 << 20, only: None };
+            assert!(!fetcher.copy(&swarm, wanted, &mut to.open()).unwrap());
+            requests.swap(0, Ordering::SeqCst)
         })
     });
-    let [first, second] = timeout(PATIENCE, search).await.expect("in time").unwrap();
+    let [first, second] = timeout(TIMEOUT, search).await.expect("in time").unwrap();
     assert!(first > 1 && second == 1, "{first} questions, then {second}");
 }
 
 /// Lets a board get a blob after this many requests. Returns the counter of the requests.
-fn has_after(board: Board, questions: u32) -> Arc<AtomicU32> {
+fn has_after(board: Board, requests: u32) -> Arc<AtomicU32> {
     board.swarm.admit(swarm_id());
-    let (part, asked) = (Arc::new(Part::new(b"part")), Arc::new(AtomicU32::new(0)));
+    let (blob, asked) = (Arc::new(Blob::new(b"part")), Arc::new(AtomicU32::new(0)));
     let counted = asked.clone();
-    board.serve(move || match counted.fetch_add(1, Ordering::SeqCst) < questions {
+    board.serve(move || match counted.fetch_add(1, Ordering::SeqCst) < requests {
         true => Found::Some(1),
-        false => Found::All(part.open()),
+        false => Found::All(blob.open()),
     });
     asked
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_metered_board_is_not_asked_while_another_board_is_getting_the_part() {
+async fn a_metered_board_is_not_asked_while_another_board_is_getting_the_blob() {
     let (swarm, _events, mut others) = mesh(2).await;
     let contacts = [(others[0].id, Contact { is_metered: true, ..Contact::default() })].into();
     swarm.set_plan(&Plan { contacts, ..Plan::default() });
@@ -292,40 +292,40 @@ async fn only_the_packer_hears_the_digest_of_imported_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_board_shows_progress_while_it_waits_for_a_part_and_while_it_receives() {
+async fn a_board_shows_progress_while_it_waits_for_a_blob_and_while_it_receives() {
     let (swarm, _events, mut others) = mesh(1).await;
     let mut source = others.pop().unwrap();
     source.swarm.admit(swarm_id());
-    let (seeker, digest) = (Arc::new(Seeker::default()), digest(b"part"));
-    let (own, name) = (seeker.clone(), digest.clone());
+    let (fetcher, digest) = (Arc::new(BlobFetcher::default()), digest(b"part"));
+    let (own, name) = (fetcher.clone(), digest.clone());
     let copy = spawn_blocking(move || {
         let wanted = Wanted { digest: &name, size: BYTES as u64, only: None };
-        own.copy(&swarm, wanted, &mut Part::new(b"").open()).unwrap()
+        own.copy(&swarm, wanted, &mut Blob::new(b"").open()).unwrap()
     });
-    let promise = |leads| match seeker.promise(&digest, 0, leads) {
+    let promise = |leads| match fetcher.promise(&digest, 0, leads) {
         Found::Some(bytes) => Some(bytes),
         _ => None,
     };
-    let mut question = async || {
+    let mut request = async || {
         let (mut incoming, outgoing) = halves(source.stream().await);
-        let _: Option<Question> = incoming.receive(PATIENCE).await.unwrap();
+        let _: Option<BlobRequest> = incoming.receive(TIMEOUT).await.unwrap();
         (incoming, outgoing)
     };
 
-    let mut first = question().await;
+    let mut first = request().await;
     first.1.send(&Answer::Later(700)).await.unwrap();
-    let (mut incoming, mut outgoing) = question().await;
+    let (mut incoming, mut outgoing) = request().await;
     assert_eq!([true, false].map(promise), [Some(700), None], "only one of two boards waits");
 
     outgoing.send(&Answer::Here(BYTES as u64)).await.unwrap();
-    assert_eq!(incoming.receive(PATIENCE).await.unwrap(), Some(Question::Send));
+    assert_eq!(incoming.receive(TIMEOUT).await.unwrap(), Some(BlobRequest::Send));
     outgoing.raw(&[7; READ_BYTES]).await.unwrap();
     let grown = async {
         while promise(false) != Some(700 + READ_BYTES as u64) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, grown).await.expect("each board may wait for one that receives");
+    timeout(TIMEOUT, grown).await.expect("each board may wait for one that receives");
     drop((incoming, outgoing));
     assert!(!copy.await.unwrap());
 }

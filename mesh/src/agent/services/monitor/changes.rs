@@ -26,7 +26,7 @@ pub(super) struct Changes {
     /// The state of each rollout, by package, channel, architecture and version.
     rollouts: Option<BTreeMap<String, String>>,
     /// Whether each service that was ordered everywhere runs.
-    decrees: BTreeMap<String, bool>,
+    orders: BTreeMap<String, bool>,
 }
 
 /// The table, with the names of boards.
@@ -72,7 +72,11 @@ impl Changes {
     }
 
     /// Reports orders, takeovers and moves. Returns the instances that have a new version.
-    pub(super) fn of_table(&mut self, now: Placed, told: &mut Vec<EventLine>) -> BTreeSet<String> {
+    pub(super) fn of_table(
+        &mut self,
+        now: Placed,
+        events: &mut Vec<EventLine>,
+    ) -> BTreeSet<String> {
         let mut replaced = BTreeSet::new();
         // The first table that a board sees produces no events, except in a new mesh: its first order can precede this
         // poll.
@@ -84,21 +88,21 @@ impl Changes {
                 (&now.drained, &before.drained, "drained"),
                 (&before.drained, &now.drained, "undrained"),
             ] {
-                let tell = |it| EventLine::now(kind, format!("{it} is {kind}"), &[("name", it)]);
-                told.extend(boards.difference(others).map(String::as_str).map(tell));
+                let emit = |it| EventLine::now(kind, format!("{it} is {kind}"), &[("name", it)]);
+                events.extend(boards.difference(others).map(String::as_str).map(emit));
             }
             let is_new =
                 |(name, it): &(&String, &Decision)| before.decisions.get(*name) != Some(it);
-            told.extend(now.decisions.iter().filter(is_new).map(|(name, it)| decided(name, it)));
+            events.extend(now.decisions.iter().filter(is_new).map(|(name, it)| decided(name, it)));
             for (name, new) in &now.rows {
                 let old = before.rows.get(name);
-                told.extend(row_changes(name, old, new));
+                events.extend(row_changes(name, old, new));
                 if old.is_some_and(|(old, _)| old.spec != new.0.spec) {
                     replaced.insert(name.clone());
                 }
             }
             let gone = before.rows.keys().filter(|name| !now.rows.contains_key(*name));
-            told.extend(gone.map(|name| {
+            events.extend(gone.map(|name| {
                 EventLine::now("removed", format!("{name} was removed"), &[("instance", name)])
             }));
         }
@@ -111,12 +115,12 @@ impl Changes {
         &mut self,
         it: &Examined,
         is_failing: bool,
-        told: &mut Vec<EventLine>,
+        events: &mut Vec<EventLine>,
     ) {
         let (view, name) = (&it.view, &it.view.instance);
         let known = self.conditions.entry(name.clone()).or_default();
-        let mut tell = |kind, board: &str, text| {
-            told.push(EventLine::now(kind, text, &[("instance", name), ("board", board)]));
+        let mut emit = |kind, board: &str, text| {
+            events.push(EventLine::now(kind, text, &[("instance", name), ("board", board)]));
         };
         match (std::mem::replace(&mut known.is_failing, is_failing), is_failing) {
             (false, true) => {
@@ -128,12 +132,12 @@ impl Changes {
                     _ => &view.why,
                 };
                 let place = if view.is_everywhere() { "this board" } else { &view.active };
-                tell("failing", &view.active, format!("{name} fails on {place}: {how}"));
+                emit("failing", &view.active, format!("{name} fails on {place}: {how}"));
             }
             (true, false)
                 if matches!(view.service_state(), ServiceState::Running | ServiceState::Idle) =>
             {
-                tell("recovered", &view.active, format!("{name} works again"));
+                emit("recovered", &view.active, format!("{name} works again"));
             }
             _ => {}
         }
@@ -142,13 +146,13 @@ impl Changes {
         {
             let standby = view.standby.as_deref().unwrap_or_default();
             let text = format!("the copy of {name} on {standby} failed its drill: {}", drill.fault);
-            tell("drill-failed", standby, text);
+            emit("drill-failed", standby, text);
         }
         let is_reverted = matches!(view.update, Some(Update::Reverted(_)));
         if !std::mem::replace(&mut known.is_reverted, is_reverted)
             && let Some(Update::Reverted(why)) = &view.update
         {
-            tell("reverted", &view.active, format!("the update of {name} was rolled back: {why}"));
+            emit("reverted", &view.active, format!("the update of {name} was rolled back: {why}"));
         }
     }
 
@@ -161,7 +165,7 @@ impl Changes {
     pub(super) fn of_updates(
         &mut self,
         status: &hedgerow_updates::Status,
-        told: &mut Vec<EventLine>,
+        events: &mut Vec<EventLine>,
     ) {
         let mut rollouts = BTreeMap::new();
         for it in &status.releases {
@@ -171,18 +175,22 @@ impl Changes {
             if self.rollouts.as_ref().is_some_and(|before| before.get(&key) != Some(state)) {
                 let why = if it.why.is_empty() { String::new() } else { format!(": {}", it.why) };
                 let text = format!("the rollout of {name} {version} is {state}{why}");
-                told.push(EventLine::now("rollout", text, &[("package", name), ("state", state)]));
+                events.push(EventLine::now(
+                    "rollout",
+                    text,
+                    &[("package", name), ("state", state)],
+                ));
             }
             rollouts.insert(key, state.clone());
         }
         for (name, runs) in &status.decrees {
-            if self.rollouts.is_some() && self.decrees.get(name) != Some(runs) {
+            if self.rollouts.is_some() && self.orders.get(name) != Some(runs) {
                 let kind = if *runs { "ordered" } else { "stopped" };
                 let text = format!("{name} was {kind} on every board");
-                told.push(EventLine::now(kind, text, &[("instance", name)]));
+                events.push(EventLine::now(kind, text, &[("instance", name)]));
             }
         }
-        (self.rollouts, self.decrees) = (Some(rollouts), status.decrees.clone());
+        (self.rollouts, self.orders) = (Some(rollouts), status.decrees.clone());
     }
 }
 
@@ -193,13 +201,15 @@ fn row_changes(name: &str, old: Option<&(Row, String)>, new: &(Row, String)) -> 
     let Some((old, from)) = old else {
         return vec![here("ordered", format!("{name} was ordered, and placed on {board}"))];
     };
-    let mut told = Vec::new();
+    let mut events = Vec::new();
     if row.spec != old.spec {
-        told.push(here("changed", format!("{name} was ordered in another version")));
+        events.push(here("changed", format!("{name} was ordered in another version")));
     }
     match (old.retiring, row.retiring) {
-        (false, true) if !row.removing => told.push(here("stopped", format!("{name} was stopped"))),
-        (true, false) => told.push(here("resumed", format!("{name} was started again"))),
+        (false, true) if !row.removing => {
+            events.push(here("stopped", format!("{name} was stopped")))
+        }
+        (true, false) => events.push(here("resumed", format!("{name} was started again"))),
         _ => {}
     }
     let goes_back = row.previous == Epoch::default() && !row.is_first();
@@ -209,13 +219,13 @@ fn row_changes(name: &str, old: Option<&(Row, String)>, new: &(Row, String)) -> 
             false => ("taken-over", format!("{board} took over {name} from {from}")),
         };
         let fields = [("instance", name), ("board", board), ("from", from)];
-        told.push(EventLine::now(kind, text, &fields));
+        events.push(EventLine::now(kind, text, &fields));
     }
     if row.epoch != old.epoch && goes_back {
         let state = format!("{}.{}", row.base.epoch.0, row.base.seq);
-        told.push(here("restored", format!("{name} went back to its state {state}")));
+        events.push(here("restored", format!("{name} went back to its state {state}")));
     }
-    told
+    events
 }
 
 fn decided(service: &str, decision: &Decision) -> EventLine {

@@ -1,4 +1,4 @@
-//! The target of the [tasks that move a blob](crate::remote::parts) of an image, or the archive of an import.
+//! The target of the [tasks that move a blob](crate::remote::blobs) of an image, or the archive of an import.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::service::{Ended, details};
 use crate::agent::Client;
-use crate::remote::parts::{Part, Which, next_piece, send};
+use crate::remote::blobs::{Part, Which, next_piece, send};
 use crate::remote::pipe::{NO_PART, Pipe, error, failed};
 use crate::remote::states::chunks::blocking;
 use crate::remote::states::on_thread;
@@ -28,12 +28,12 @@ pub(super) async fn get(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> 
     let containers = client.containers_of(&task.service).await?;
     let containers = containers.ok_or_else(|| lacks.clone())?;
     if is_list {
-        let parts = blocking(move || images.parts_of(&containers, &digest)).await?.ok_or(lacks)?;
+        let parts = blocking(move || images.blobs_of(&containers, &digest)).await?.ok_or(lacks)?;
         let parts: Vec<Part> = parts.into_iter().map(|it| Part::new(it.digest, it.bytes)).collect();
         pipe.send_json(&parts).await?;
         return Ok(0);
     }
-    let opened = on_thread(move || images.open_part(&containers, &digest, &swarm));
+    let opened = on_thread(move || images.open_blob(&containers, &digest, &swarm));
     let file = pipe.working(opened).await??.ok_or(lacks)?;
     let bytes = file.metadata().map_err(failed)?.len();
     pipe.send_json(&bytes).await?;
@@ -45,11 +45,11 @@ pub(super) async fn put(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> 
     let Part { digest, bytes } = details(task)?;
     let images = client.images().map_err(failed)?;
     let (store, of) = (images.clone(), digest.clone());
-    if blocking(move || store.has_part(&of)).await? {
+    if blocking(move || store.has_blob(&of)).await? {
         return Ok(0);
     }
     let (to, pieces) = mpsc::channel(WAITING_MAX);
-    let stored = on_thread(move || images.take_part(digest, bytes, &Pieces(Mutex::new(pieces))));
+    let stored = on_thread(move || images.store_blob(digest, bytes, &Pieces(Mutex::new(pieces))));
     pipe.send_json(&true).await?;
     let mut left = bytes;
     while left > 0 {

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use super::states::{row_of, with_names};
 use crate::agent::Client;
 use crate::agent::error::Gone;
-use crate::copies::lent::Pin;
+use crate::copies::pinned::Pin;
 use crate::copies::store_worker::Queue;
 use crate::copies::uploads::{Upload, Uploads, check_name};
 use crate::remote::pipe::{NO_STATE, failed};
@@ -25,9 +25,9 @@ use crate::remote::states::chunks::distinct;
 use crate::remote::states::{StateReader, Which, on_thread};
 
 /// The time until the boards are asked again. It doubles after each round: at first, they may not know the row yet.
-const ASK_AGAIN_MIN: Duration = Duration::from_millis(100);
-const ASK_AGAIN_MAX: Duration = Duration::from_secs(10);
-const TIDY_EVERY: Duration = Duration::from_secs(10);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why instances of this board wait for their states. The text is for users.
 #[derive(Clone, Debug, Default)]
@@ -45,8 +45,8 @@ impl Given {
     pub(super) fn start(&mut self, client: Client) {
         self.client = Some(client.clone());
         self.tasks.spawn(async move {
-            while tidy(&client).await.is_ok() {
-                sleep(TIDY_EVERY).await;
+            while clean_up(&client).await.is_ok() {
+                sleep(CLEANUP_INTERVAL).await;
             }
         });
     }
@@ -85,10 +85,10 @@ impl Waiting {
 
 /// Retries as long as the node waits for the state.
 async fn bring(client: &Client, instance: &Instance, id: CheckpointId) -> Result<(), Gone> {
-    let (mut pause, mut stored) = (ASK_AGAIN_MIN, None::<(Queue, Pin)>);
+    let (mut pause, mut stored) = (RETRY_DELAY_MIN, None::<(Queue, Pin)>);
     loop {
         let of = instance.clone();
-        let awaits = client.look(move |_, node| node.awaited_states().any(|it| it == (&of, id)));
+        let awaits = client.query(move |_, node| node.awaited_states().any(|it| it == (&of, id)));
         if !awaits.await? {
             break;
         }
@@ -101,7 +101,7 @@ async fn bring(client: &Client, instance: &Instance, id: CheckpointId) -> Result
             }
         }
         sleep(pause).await;
-        pause = (pause * 2).min(ASK_AGAIN_MAX);
+        pause = (pause * 2).min(RETRY_DELAY_MAX);
     }
     if let Some((queue, pin)) = stored {
         // Removals that the node has ordered before it knew the state come first.
@@ -117,7 +117,7 @@ async fn fetch(
     id: CheckpointId,
 ) -> Result<(Queue, Pin), ReplyError> {
     let of = instance.clone();
-    let found = client.look(move |services, node| {
+    let found = client.query(move |services, node| {
         let others = node.members().iter().map(|(id, _)| *id).filter(|id| *id != node.id());
         let boards = with_names(node, [node.id()].into_iter().chain(others));
         (boards, services.copies.store_for(&of), services.copies.inputs())
@@ -163,14 +163,14 @@ async fn take(
 }
 
 /// Removes the uploads with which a service runs, and the old ones for which none waits.
-async fn tidy(client: &Client) -> Result<(), Gone> {
+async fn clean_up(client: &Client) -> Result<(), Gone> {
     let uploads = Uploads::at(&client.home);
     let listed = uploads.clone();
     let mut all = tokio::task::spawn_blocking(move || listed.list()).await.unwrap_or_default();
     if all.is_empty() {
         return Ok(());
     }
-    let spent = client.look(move |_, node| {
+    let spent = client.query(move |_, node| {
         all.retain(|upload| is_spent(node, upload));
         all
     });

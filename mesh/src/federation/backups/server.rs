@@ -40,7 +40,7 @@ pub struct Kept {
 }
 
 #[derive(Debug)]
-pub(in crate::federation) struct Keeper {
+pub(in crate::federation) struct BackupServer {
     folder: PathBuf,
     /// One session at a time for each folder, so that two sessions cannot pass the limit together.
     turns: Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<()>>>>,
@@ -85,7 +85,7 @@ pub fn set_kept(folder: &Path, all: &[Kept]) -> io::Result<()> {
     write_durably(&folder.join(FILE), &serde_json::to_vec_pretty(all)?)
 }
 
-impl Keeper {
+impl BackupServer {
     pub(in crate::federation) fn new(folder: &Path) -> Self {
         Self { folder: folder.to_owned(), turns: Mutex::default() }
     }

@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::promise::Promise;
-use super::{Answer, BUSY, Digest, Found, Question, READ_BYTES};
+use super::{Answer, BUSY, BlobRequest, Digest, Found, READ_BYTES};
 use crate::copies::fetch::Channel;
 use crate::copies::messages::{WireError, halves};
 
@@ -31,18 +31,18 @@ const ASKED_MAX: usize = 16;
 /// Searches and transfers at the same time. The other boards accept a few more streams.
 const TURNS: usize = 2;
 /// The pause before a board is asked again that is about to have the blob.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A board that has not delivered a promised blob is not waited for during this time, for any blob.
-const DOUBTED_FOR: Duration = Duration::from_secs(600);
+const UNRELIABLE_FOR: Duration = Duration::from_secs(600);
 
 /// Looks for blobs on other boards.
 #[derive(Debug)]
-pub(crate) struct Seeker {
+pub(crate) struct BlobFetcher {
     turns: Semaphore,
     /// The blobs that are looked for now.
     sought: Mutex<BTreeMap<String, Stage>>,
     /// The boards that have broken a promise, and when.
-    doubted: Mutex<BTreeMap<NodeId, Instant>>,
+    unreliable: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 /// How far the search for a blob has come. Boards that wait for this board need to see progress.
@@ -66,7 +66,7 @@ pub(crate) struct Wanted<'a> {
 
 /// Why a board did not give a blob.
 #[derive(Debug, thiserror::Error)]
-enum NoPart {
+enum FetchError {
     #[error(transparent)]
     Open(#[from] BulkError),
     #[error(transparent)]
@@ -79,13 +79,17 @@ enum NoPart {
     Disk(#[from] io::Error),
 }
 
-impl Default for Seeker {
+impl Default for BlobFetcher {
     fn default() -> Self {
-        Self { turns: Semaphore::new(TURNS), sought: Mutex::default(), doubted: Mutex::default() }
+        Self {
+            turns: Semaphore::new(TURNS),
+            sought: Mutex::default(),
+            unreliable: Mutex::default(),
+        }
     }
 }
 
-impl Seeker {
+impl BlobFetcher {
     /// The answer for a peer while this board is getting a blob, of which a registry has sent `downloaded` bytes.
     ///
     /// Two boards that ask each other would wait for each other. So a board that waits makes a promise only if it `leads`.
@@ -119,19 +123,19 @@ impl Seeker {
     }
 
     /// The boards that have broken a promise lately.
-    fn doubted(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
-        let mut doubted = self.doubted.lock().unwrap_or_else(PoisonError::into_inner);
-        doubted.retain(|_, since| since.elapsed() < DOUBTED_FOR);
-        doubted
+    fn unreliable(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
+        let mut unreliable = self.unreliable.lock().unwrap_or_else(PoisonError::into_inner);
+        unreliable.retain(|_, since| since.elapsed() < UNRELIABLE_FOR);
+        unreliable
     }
 
     /// Whether to wait for a board that has promised a blob.
     fn waits_for(&self, peer: NodeId, promise: &Promise) -> bool {
-        let (now, mut doubted) = (Instant::now(), self.doubted());
+        let (now, mut unreliable) = (Instant::now(), self.unreliable());
         if now >= promise.deadline() {
-            doubted.entry(peer).or_insert(now);
+            unreliable.entry(peer).or_insert(now);
         }
-        !doubted.contains_key(&peer)
+        !unreliable.contains_key(&peer)
     }
 
     async fn search(&self, swarm: &Swarm, wanted: Wanted<'_>, to: &mut File) -> bool {
@@ -143,7 +147,7 @@ impl Seeker {
             return false;
         }
         let (useless, promises) = Default::default();
-        let mut search = Search { seeker: self, swarm, wanted, useless, promises };
+        let mut search = Search { fetcher: self, swarm, wanted, useless, promises };
         let note = |stage| self.sought().insert(digest.to_owned(), stage);
         let mut waited = 0;
         note(Stage::Waits(waited));
@@ -158,7 +162,7 @@ impl Seeker {
                         waited = bytes.min(wanted.size);
                     }
                     drop(turn);
-                    sleep(ASK_AGAIN).await;
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
             };
@@ -169,7 +173,7 @@ impl Seeker {
             };
             tracing::warn!(peer = %peer.short(), digest, %error, "a board does not give a part of an image");
             search.useless.insert(peer);
-            self.doubted().insert(peer, Instant::now());
+            self.unreliable().insert(peer, Instant::now());
             search.promises.clear();
             note(Stage::Waits(waited));
         }
@@ -178,7 +182,7 @@ impl Seeker {
 
 /// The search for one blob.
 struct Search<'a> {
-    seeker: &'a Seeker,
+    fetcher: &'a BlobFetcher,
     swarm: &'a Swarm,
     wanted: Wanted<'a>,
     /// These boards are not asked again.
@@ -198,12 +202,12 @@ enum Offer {
 impl Search<'_> {
     /// The members with a connection, in the order in which they are asked. The boards of one group are asked at once.
     fn groups(&self) -> Vec<Vec<NodeId>> {
-        let doubted = self.seeker.doubted();
+        let unreliable = self.fetcher.unreliable();
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for (peer, cost) in self.swarm.sources() {
             if !self.useless.contains(&peer) && self.wanted.only.is_none_or(|only| only == peer) {
                 // An unreliable board is the last choice, but it may be the only one with the blob.
-                groups.entry((doubted.contains_key(&peer), cost)).or_default().push(peer);
+                groups.entry((unreliable.contains_key(&peer), cost)).or_default().push(peer);
             }
         }
         groups.into_values().collect()
@@ -222,8 +226,8 @@ impl Search<'_> {
 
     async fn ask_group(&mut self, peers: Vec<NodeId>) -> Offer {
         let (swarm, size) = (self.swarm, self.wanted.size);
-        let question = &Question::Has(Digest::capped(self.wanted.digest));
-        let ask = |peer| async move { (peer, ask(swarm, peer, question).await) };
+        let request = &BlobRequest::Has(Digest::capped(self.wanted.digest));
+        let ask = |peer| async move { (peer, ask(swarm, peer, request).await) };
         let mut answers = stream::iter(peers).map(ask).buffer_unordered(ASKED_MAX);
         let mut coming = None;
         while let Some((peer, answer)) = answers.next().await {
@@ -238,7 +242,7 @@ impl Search<'_> {
                         BUSY => promise.queued(now),
                         _ => promise.reached(bytes.min(size.saturating_mul(2)), now),
                     }
-                    if self.seeker.waits_for(peer, promise) {
+                    if self.fetcher.waits_for(peer, promise) {
                         coming = coming.max(Some(bytes));
                     }
                 }
@@ -257,11 +261,11 @@ impl Search<'_> {
 async fn ask(
     swarm: &Swarm,
     peer: NodeId,
-    question: &Question,
-) -> Result<(Channel, Answer), NoPart> {
+    request: &BlobRequest,
+) -> Result<(Channel, Answer), FetchError> {
     let answer = async {
         let mut channel = Channel::new(halves(swarm.open_parts(peer).await?));
-        channel.outgoing.send(question).await?;
+        channel.outgoing.send(request).await?;
         let answer = channel.incoming.receive(ANSWER_MAX).await?;
         let end = || WireError::Io(io::ErrorKind::UnexpectedEof.into());
         Ok((channel, answer.ok_or_else(end)?))
@@ -275,10 +279,10 @@ async fn receive(
     bytes: u64,
     to: &mut File,
     progress: impl Fn(u64),
-) -> Result<(), NoPart> {
+) -> Result<(), FetchError> {
     to.set_len(0)?;
     to.rewind()?;
-    channel.outgoing.send(&Question::Send).await?;
+    channel.outgoing.send(&BlobRequest::Send).await?;
     let (mut promise, mut hash, mut received) = (Promise::new(Instant::now()), Sha256::new(), 0);
     while received < bytes {
         progress(received);
@@ -294,6 +298,6 @@ async fn receive(
     let _ = channel.credit().await;
     match format!("sha256:{}", HEXLOWER.encode(&hash.finalize())) == digest {
         true => Ok(()),
-        false => Err(NoPart::Damaged),
+        false => Err(FetchError::Damaged),
     }
 }

@@ -15,7 +15,7 @@ use hedgerow_updates::RolloutState;
 use tokio::time::{sleep, timeout};
 
 use self::changes::{Changes, Placed};
-use crate::agent::problems::{Examined, Record, is_under_way};
+use crate::agent::problems::{Examined, Record, is_in_transition};
 use crate::agent::{AskError, Client};
 use crate::board::home::HomeLock;
 use crate::updates::Request;
@@ -23,29 +23,29 @@ use crate::updates::Request;
 /// The least time between two checks. A takeover changes the table many times in a row.
 const PAUSE: Duration = Duration::from_millis(250);
 /// The longest time between two checks. Rollouts and services that run everywhere change without a new table.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The updater may be busy with a large release.
 const UPDATER_WAIT: Duration = Duration::from_secs(1);
 /// After this time, a failure counts as persistent.
 const FAILING_MIN: Duration = Duration::from_secs(2);
 /// A service counts as recovered when it has not failed for this long.
-const CALM: Duration = Duration::from_secs(30);
+const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 /// What the task remembers. Cheap to clone.
 #[derive(Clone, Default, Debug)]
-pub(in crate::agent) struct Chronicle(Arc<Mutex<Past>>);
+pub(in crate::agent) struct Monitor(Arc<Mutex<Past>>);
 
 #[derive(Default, Debug)]
 struct Past {
-    instances: BTreeMap<String, Course>,
+    instances: BTreeMap<String, InstanceHistory>,
     /// The packages whose rollout has halted, and why.
     halted: BTreeMap<String, String>,
 }
 
 /// The recent past of one instance.
 #[derive(Default, Debug)]
-struct Course {
-    under_way_since: Option<Instant>,
+struct InstanceHistory {
+    in_transition_since: Option<Instant>,
     /// The first and the last failure, with no recovery between them.
     failed: Option<(Instant, Instant)>,
     /// Whether the instance as a whole had ended at that last time.
@@ -58,7 +58,7 @@ struct Course {
     has_ended_again: bool,
 }
 
-impl Chronicle {
+impl Monitor {
     /// The record of each instance, and the rollouts that have halted.
     pub(in crate::agent) fn read(&self) -> (BTreeMap<String, Record>, BTreeMap<String, String>) {
         let (past, now) = (self.past(), Instant::now());
@@ -71,9 +71,10 @@ impl Chronicle {
     }
 }
 
-impl Course {
+impl InstanceHistory {
     fn note(&mut self, it: &Examined, now: Instant) {
-        self.under_way_since = is_under_way(it).then(|| self.under_way_since.unwrap_or(now));
+        self.in_transition_since =
+            is_in_transition(it).then(|| self.in_transition_since.unwrap_or(now));
         let state = it.view.service_state();
         let is_ended = it.view.failing && state == ServiceState::Starting;
         if self.failed.is_none() {
@@ -92,14 +93,15 @@ impl Course {
             self.failed = Some((self.failed.map_or(now, |(first, _)| first), now));
             self.had_ended = is_ended;
         } else {
-            self.failed = self.failed.filter(|(_, last)| self.had_ended && now - *last < CALM);
+            self.failed =
+                self.failed.filter(|(_, last)| self.had_ended && now - *last < RECOVERY_TIME);
         }
     }
 
     fn record(&self, now: Instant) -> Record {
-        let goes_on = |(first, last)| last - first >= FAILING_MIN && now - last < CALM;
+        let goes_on = |(first, last)| last - first >= FAILING_MIN && now - last < RECOVERY_TIME;
         Record {
-            under_way: self.under_way_since.map_or(Duration::ZERO, |since| now - since),
+            in_transition: self.in_transition_since.map_or(Duration::ZERO, |since| now - since),
             keeps_failing: self.had_ended
                 && self.has_ended_again
                 && self.failed.is_some_and(goes_on),
@@ -115,51 +117,52 @@ impl Client {
         is_first_start: bool,
     ) -> std::io::Result<()> {
         self.watcher.history().keep_in(&self.home, Arc::downgrade(lock))?;
-        tokio::spawn(self.clone().keep_chronicle(Changes::new(is_first_start)));
+        tokio::spawn(self.clone().run_monitor(Changes::new(is_first_start)));
         Ok(())
     }
 
-    async fn keep_chronicle(self, mut changes: Changes) {
+    async fn run_monitor(self, mut changes: Changes) {
         let mut moves = self.moves();
-        while self.look_for_changes(&mut changes).await.is_ok() {
+        while self.poll_changes(&mut changes).await.is_ok() {
             sleep(PAUSE).await;
-            if let Ok(Err(_)) = timeout(LOOK_INTERVAL, moves.changed()).await {
+            if let Ok(Err(_)) = timeout(POLL_INTERVAL, moves.changed()).await {
                 return;
             }
         }
     }
 
-    async fn look_for_changes(&self, changes: &mut Changes) -> Result<(), AskError> {
-        let placed = self.look(|_, node| Placed::of(node)).await?;
+    async fn poll_changes(&self, changes: &mut Changes) -> Result<(), AskError> {
+        let placed = self.query(|_, node| Placed::of(node)).await?;
         let instances = self.coded_instances().await?;
-        let (mut told, now) = (Vec::new(), Instant::now());
-        let replaced = placed.map(|placed| changes.of_table(placed, &mut told)).unwrap_or_default();
+        let (mut events, now) = (Vec::new(), Instant::now());
+        let replaced =
+            placed.map(|placed| changes.of_table(placed, &mut events)).unwrap_or_default();
         {
-            let mut past = self.services.chronicle.past();
+            let mut past = self.services.monitor.past();
             let mut before = std::mem::take(&mut past.instances);
             // The failures of the former version say nothing about the new one.
             before.retain(|name, _| !replaced.contains(name));
             for it in &instances {
                 let mut course = before.remove(&it.view.instance).unwrap_or_default();
                 course.note(it, now);
-                changes.of_instance(it, course.failed.is_some(), &mut told);
+                changes.of_instance(it, course.failed.is_some(), &mut events);
                 past.instances.insert(it.view.instance.clone(), course);
             }
             changes.retain(|name| past.instances.contains_key(name));
         }
-        told.drain(..).for_each(|line| self.watcher.history().add(line));
+        events.drain(..).for_each(|line| self.watcher.history().add(line));
         if let Ok(Ok(status)) = timeout(UPDATER_WAIT, self.updates().ask(Request::Status)).await {
             let halted = status.releases.iter().filter(|it| {
                 matches!(it.rollout_state(), RolloutState::Halted | RolloutState::Stuck)
             });
-            self.services.chronicle.past().halted = halted
+            self.services.monitor.past().halted = halted
                 .map(|it| {
                     (it.release.name.clone(), format!("its rollout is {}: {}", it.state, it.why))
                 })
                 .collect();
-            changes.of_updates(&status, &mut told);
+            changes.of_updates(&status, &mut events);
         }
-        told.into_iter().for_each(|line| self.watcher.history().add(line));
+        events.into_iter().for_each(|line| self.watcher.history().add(line));
         self.measure_thresholds(&instances).await
     }
 }
@@ -172,8 +175,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_that_runs_between_two_failures_keeps_failing_until_it_is_calm() {
-        let (begun, mut course) = (Instant::now(), Course::default());
+    fn a_service_that_runs_between_two_failures_keeps_failing_until_it_has_recovered() {
+        let (begun, mut course) = (Instant::now(), InstanceHistory::default());
         let mut at = |second, state, failing| {
             let view = InstanceView { state, failing, ..InstanceView::default() };
             let now = begun + Duration::from_secs(second);

@@ -21,7 +21,7 @@ pub(super) struct Pins(Vec<(CheckpointId, Weak<()>)>);
 
 /// A pinned state that can be read.
 #[derive(Debug)]
-pub(crate) struct Lent {
+pub(crate) struct PinnedState {
     pub(crate) manifest: SealedManifest,
     /// When it came here, unix seconds.
     pub(crate) at: Option<u64>,
@@ -44,16 +44,16 @@ impl Pins {
 
 impl StoreWorker {
     /// Pins a state, or the one with the highest name. None: it is not here. `queue` leads to this store.
-    pub(crate) fn lend(
+    pub(crate) fn pin_state(
         &mut self,
         wanted: Option<CheckpointId>,
         queue: Queue,
-    ) -> Result<Option<Lent>, StoreWorkerError> {
+    ) -> Result<Option<PinnedState>, StoreWorkerError> {
         let is_wanted = |id: &CheckpointId| wanted.is_none_or(|wanted| wanted == *id);
         let Some(id) = self.complete()?.into_iter().rfind(is_wanted) else { return Ok(None) };
         let at = self.dates().into_iter().find(|(of, _)| *of == id).map(|(_, at)| at);
         let manifest = self.read(id, |store| store.manifest(STATES, ckpt(id)))?;
-        Ok(Some(Lent { manifest, at, queue, _pin: self.pins.add(id) }))
+        Ok(Some(PinnedState { manifest, at, queue, _pin: self.pins.add(id) }))
     }
 
     /// Reads a part of a state. If that is damaged, the store forgets the state (rule `rot-is-told`).
@@ -64,13 +64,13 @@ impl StoreWorker {
     ) -> Result<T, StoreWorkerError> {
         let read = read(self.store()?);
         if read.as_ref().is_err_and(StoreError::is_loss) {
-            self.condemn(id)?;
+            self.discard_damaged(id)?;
         }
         Ok(read?)
     }
 }
 
-impl Lent {
+impl PinnedState {
     /// Reads chunks, as one job of the store.
     pub(crate) async fn read<T: Send + 'static>(
         &self,

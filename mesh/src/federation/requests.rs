@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::{GatewayView, Shared, backups};
-use crate::agent::remote::errands::Server;
+use crate::agent::remote::gateway::Server;
 use crate::remote::pipe::failed;
 use crate::remote::{CHUNK_BYTES_MAX, Channel, Stream};
 
@@ -31,7 +31,7 @@ const CONNECT_PAUSE: Duration = Duration::from_millis(50);
 /// What a member asks of a gateway.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Errand {
+pub(crate) enum GatewayRequest {
     /// A stream to the TCP port of this board. That board treats the sender as a non-member (rule `federations-only-carry`).
     Board(NodeId),
     /// A stream to the backups that the gateway keeps for the cluster of the member.
@@ -80,7 +80,7 @@ impl Shared {
     pub(crate) async fn send(
         &self,
         mesh: MeshId,
-        errand: Errand,
+        request: GatewayRequest,
     ) -> Result<Box<dyn Stream>, SendError> {
         let clusters = self.clusters();
         let cluster = clusters.iter().find(|it| it.mesh == mesh);
@@ -90,9 +90,9 @@ impl Shared {
         gateways.reverse();
         let (mut running, mut misses) = (FuturesUnordered::new(), Vec::new());
         loop {
-            running.extend(gateways.pop().map(|it| self.ask(it, errand)));
+            running.extend(gateways.pop().map(|it| self.ask(it, request)));
             // Two gateways may keep backups, and the same one shall get them each time.
-            let races = errand != Errand::Backups && !gateways.is_empty();
+            let races = request != GatewayRequest::Backups && !gateways.is_empty();
             tokio::select! {
                 asked = running.next() => match asked {
                     Some(Ok(channel)) => return Ok(as_stream(channel)),
@@ -105,18 +105,25 @@ impl Shared {
         }
     }
 
-    async fn ask(&self, gateway: &GatewayView, errand: Errand) -> Result<Channel, GatewayError> {
+    async fn ask(
+        &self,
+        gateway: &GatewayView,
+        request: GatewayRequest,
+    ) -> Result<Channel, GatewayError> {
         let asked = async {
             let channel = Channel::new(self.node.open_stream(gateway.node).await.map_err(failed)?);
-            channel.begin_errand(&serde_json::json!(errand).to_string()).await.map(|()| channel)
+            channel
+                .send_gateway_request(&serde_json::json!(request).to_string())
+                .await
+                .map(|()| channel)
         };
         asked.await.map_err(|error| GatewayError { gateway: gateway.name.clone(), error })
     }
 
-    async fn serve(&self, from: NodeId, errand: &str) -> Result<Box<dyn Stream>, ServeError> {
-        match serde_json::from_str(errand).map_err(|_| ServeError::UnknownRequest)? {
-            Errand::Board(board) => Ok(Box::new(self.connect(board).await?)),
-            Errand::Backups => {
+    async fn serve(&self, from: NodeId, request: &str) -> Result<Box<dyn Stream>, ServeError> {
+        match serde_json::from_str(request).map_err(|_| ServeError::UnknownRequest)? {
+            GatewayRequest::Board(board) => Ok(Box::new(self.connect(board).await?)),
+            GatewayRequest::Backups => {
                 let clusters = self.clusters();
                 let own = clusters.iter().find(|it| it.gateways.iter().any(|it| it.node == from));
                 Ok(self.keeper.open(own.ok_or(ServeError::UnknownCluster)?).await?)
@@ -136,7 +143,7 @@ impl Shared {
             nodes.into_iter().find(|it| it.node == board && it.board_state() != BoardState::Left);
         let member = member.ok_or(ServeError::UnknownBoard)?;
         let addresses = match member.me {
-            true => self.board.papers().await.map(|it| it.listening).unwrap_or_default(),
+            true => self.board.board_info().await.map(|it| it.listening).unwrap_or_default(),
             false => member.addresses,
         };
         let mut tries: FuturesUnordered<_> =
@@ -157,9 +164,9 @@ impl Shared {
 /// The second node holds the server, so the server must not keep the gateway alive.
 pub(super) fn server(shared: &Arc<Shared>) -> Server {
     let shared = Arc::downgrade(shared);
-    Arc::new(move |from, errand| {
+    Arc::new(move |from, request| {
         let shared = shared.upgrade();
-        let served = async move { shared.ok_or(ServeError::Stopping)?.serve(from, &errand).await };
+        let served = async move { shared.ok_or(ServeError::Stopping)?.serve(from, &request).await };
         served.map_err(failed).boxed()
     })
 }

@@ -1,7 +1,7 @@
 //! Starts the wanted services and stops all others.
 //!
 //! A new version starts beside the old one, and gets the clients when it is healthy. If it has a fixed port, the old one
-//! must stop first. An instance whose [resource values](super::figures) are outdated stops, and the next one gets the
+//! must stop first. An instance whose [resource values](super::resources) are outdated stops, and the next one gets the
 //! current ones.
 
 use std::collections::BTreeMap;
@@ -23,8 +23,8 @@ use tokio::sync::{mpsc, watch};
 
 use super::super::state::State;
 use super::super::{Reported, Workers};
-use super::figures::{Figures, Given, Named};
-use super::{Order, Ordinal, Ports, Seen, Wanted, Wish};
+use super::resources::{Given, Named, Resources};
+use super::{DesiredState, ObservedState, Order, Ordinal, Ports, Wanted};
 use crate::runtime::backend::{Backends, Job, Run};
 use crate::runtime::error::StartError;
 
@@ -33,19 +33,19 @@ const LEASE: Duration = Duration::from_secs(120);
 const KILL_BOUND: Duration = Duration::from_secs(1);
 /// The time in which an old version finishes its requests.
 const DRAIN: Duration = Duration::from_secs(1);
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause before a service is started again doubles up to this time.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of bytes of the log that become a part of a reason.
 const TAIL_BYTES: usize = 120;
 
-pub(super) struct Keeper {
+pub(super) struct Reconciler {
     backends: Backends,
     workers: Workers,
     services: PathBuf,
     running: BTreeMap<Instance, Running>,
     ended: BTreeMap<Name, Ended>,
-    figures: Option<Figures>,
+    resources: Option<Resources>,
 }
 
 #[derive(Default)]
@@ -68,17 +68,17 @@ struct Ended {
     pause: Duration,
 }
 
-impl Keeper {
+impl Reconciler {
     pub(super) fn new(backends: Backends, workers: Workers, services: PathBuf) -> Self {
         let (running, ended) = Default::default();
-        Self { backends, workers, services, running, ended, figures: None }
+        Self { backends, workers, services, running, ended, resources: None }
     }
 
     pub(super) async fn run(
         mut self,
-        mut wish: watch::Receiver<Wish>,
+        mut desired: watch::Receiver<DesiredState>,
         mut reported: mpsc::Receiver<Reported>,
-        seen: watch::Sender<BTreeMap<Name, Seen>>,
+        seen: watch::Sender<BTreeMap<Name, ObservedState>>,
     ) {
         loop {
             // The memory of a process that ends counts as that of other programs. So its successor gets the resource values
@@ -87,16 +87,17 @@ impl Keeper {
             tokio::select! {
                 biased;
                 Some((instance, report)) = reported.recv() => self.on_report(instance, report),
-                Ok(()) = wish.changed() => {}
-                () = tokio::time::sleep(LOOK_AGAIN), if self.running.len() + self.ended.len() > 0 => {}
+                Ok(()) = desired.changed() => {}
+                () = tokio::time::sleep(POLL_INTERVAL), if self.running.len() + self.ended.len() > 0 => {}
                 else => return,
             }
             self.running.keys().for_each(|instance| self.workers.extend(instance, until()));
-            let Wish { services, swarm: Some(swarm), figures } = wish.borrow().clone() else {
+            let DesiredState { services, swarm: Some(swarm), resources } = desired.borrow().clone()
+            else {
                 continue;
             };
             if is_settled {
-                self.figures = figures;
+                self.resources = resources;
             }
             if reported.is_empty() {
                 self.ended.retain(|name, ended| {
@@ -146,7 +147,7 @@ impl Keeper {
                 }
                 let recent =
                     self.ended.get(&instance.service).filter(|it| it.at.elapsed() < 2 * PAUSE_MAX);
-                let pause = recent.map_or(LOOK_AGAIN / 2, |it| (it.pause * 2).min(PAUSE_MAX));
+                let pause = recent.map_or(POLL_INTERVAL / 2, |it| (it.pause * 2).min(PAUSE_MAX));
                 // `logs` shows the instance that wrote last, and that may be the old version.
                 let log = self.backends.shims.disk.join(instance.to_string()).join(Files::LOG);
                 let why = match last_line(&log) {
@@ -159,7 +160,7 @@ impl Keeper {
             }
             Report::Commit { ticket } => {
                 let outcome = hedgerow_core::interface::io::CommitOutcome::Unprotected;
-                self.workers.tell(&instance, Order::Commit { ticket, outcome });
+                self.workers.send(&instance, Order::Commit { ticket, outcome });
             }
             _ => {}
         }
@@ -191,20 +192,20 @@ impl Keeper {
                     .then(|| running.stop_at.unwrap_or(now + DRAIN))
             };
             running.is_stopping = running.stop_at.is_some_and(|at| at <= now)
-                && self.workers.tell(instance, Order::Stop);
+                && self.workers.send(instance, Order::Stop);
         }
     }
 
     fn stop_outdated(&mut self, services: &BTreeMap<Name, Wanted>) {
         for (instance, running) in self.running.iter_mut().filter(|(_, it)| !it.is_stopping) {
             let Some(wanted) = services.get(&instance.service) else { continue };
-            let Some(present) = Named::by(&wanted.spec, self.figures.as_ref()) else { continue };
+            let Some(present) = Named::by(&wanted.spec, self.resources.as_ref()) else { continue };
             let must_end = match running.digest == Some(wanted.digest) {
                 true => running.given.is_outdated(&present, Instant::now()),
                 // An old version would wait without success for the new one.
                 false => present.lack().is_some(),
             };
-            if must_end && self.workers.tell(instance, Order::Stop) {
+            if must_end && self.workers.send(instance, Order::Stop) {
                 tracing::info!("service {}: the board now has {present}", instance.service);
                 running.is_stopping = true;
             }
@@ -212,11 +213,11 @@ impl Keeper {
     }
 
     fn start(&mut self, wanted: &Wanted, swarm: &Swarm) {
-        let named = Named::by(&wanted.spec, self.figures.as_ref());
+        let named = Named::by(&wanted.spec, self.resources.as_ref());
         let Some(named) = named.filter(|it| it.lack().is_none()) else { return };
         let Wanted { spec, digest, folder, .. } = wanted.clone();
-        let is_in_the_way = |it: &Running| it.digest == Some(digest) || has_fixed_port(wanted);
-        if self.of(&spec.name).any(is_in_the_way)
+        let conflicts = |it: &Running| it.digest == Some(digest) || has_fixed_port(wanted);
+        if self.of(&spec.name).any(conflicts)
             || self.ended.get(&spec.name).is_some_and(|it| it.at.elapsed() < it.pause)
         {
             return;
@@ -251,7 +252,7 @@ impl Keeper {
         });
     }
 
-    fn seen(&self, wanted: &Wanted) -> Seen {
+    fn seen(&self, wanted: &Wanted) -> ObservedState {
         let own = self
             .running
             .iter()
@@ -262,8 +263,8 @@ impl Keeper {
         let (serving, ordinal) =
             serving.max_by_key(|((digest, _), _)| *digest == wanted.digest).unzip();
         let running = self.of(&wanted.spec.name).find(|it| it.digest == Some(wanted.digest));
-        let named = Named::by(&wanted.spec, self.figures.as_ref());
-        Seen {
+        let named = Named::by(&wanted.spec, self.resources.as_ref());
+        ObservedState {
             lack: named.filter(|_| running.is_none()).and_then(|it| it.lack()),
             containers: running.map(|it| it.containers.clone()).unwrap_or_default(),
             serving,

@@ -31,7 +31,7 @@ use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, h
 /// an operator let it begin on another board. A folder of an earlier epoch is not an older version of such a state.
 const SINCE: &str = "user.hedgerow.since";
 /// A state is unpacked only if the disk has this much extra free space, bytes.
-const ROOM_BYTES: u64 = 128 << 20;
+const RESERVE_BYTES: u64 = 128 << 20;
 
 /// Why the writes of an epoch are in no later state.
 #[derive(Clone, Copy, Debug)]
@@ -211,7 +211,7 @@ impl StoreWorker {
         if state.entries.is_empty() || aside.entries().iter().any(|it| it.note.why == why) {
             return Ok(());
         }
-        if has_less(&place, state_bytes(&state) + ROOM_BYTES) {
+        if has_less(&place, state_bytes(&state) + RESERVE_BYTES) {
             return Err(failed(&place)(ErrorKind::StorageFull.into()));
         }
         let write = |to: &Path| restore_to(self, id, to).map_err(io::Error::other);
@@ -293,7 +293,7 @@ pub(super) fn set_aside(
     } else if folder == link {
         take(&aside, folder, why)
     } else {
-        take_and_make_anew(&aside, folder, why)
+        take_and_recreate(&aside, folder, why)
     };
     done.map(|()| true).map_err(|source| FolderError::SetAside { path: folder.to_owned(), source })
 }
@@ -305,7 +305,7 @@ fn take(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
 }
 
 /// The new folder gets the mark of the old one. Without it, its disk would count as another one.
-fn take_and_make_anew(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
+fn take_and_recreate(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
     let (above, name) = (above(folder)?, folder.file_name().unwrap_or_default());
     let (old, status) = (above.folder(name)?.open_itself()?, above.status(name)?);
     let mut mark = [0; 256];

@@ -14,14 +14,14 @@ use hedgerow_shim::instance::BOARD_VARIABLES;
 /// paper.
 const DIFFERS_FOR: Duration = Duration::from_secs(60);
 /// Measured memory is never constant. It must differ by this fraction.
-const DIFFERS_BY_ONE_IN: u64 = 8;
+const TOLERANCE_DIVISOR: u64 = 8;
 const ADDRESS: &str = BOARD_VARIABLES[0];
 const SLOTS: &str = BOARD_VARIABLES[1];
 const MEMORY: &str = BOARD_VARIABLES[2];
 
 /// The resources that this board offers to such a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Figures {
+pub(crate) struct Resources {
     /// The first host that the board announces.
     pub(crate) address: String,
     /// The slots that no heavy instance takes.
@@ -57,16 +57,16 @@ fn names(spec: &ServiceSpec, variable: &str) -> bool {
 
 impl Named {
     /// None: the service names a resource value, and the board has not measured yet.
-    pub(super) fn by(spec: &ServiceSpec, figures: Option<&Figures>) -> Option<Self> {
+    pub(super) fn by(spec: &ServiceSpec, resources: Option<&Resources>) -> Option<Self> {
         if !names_any(spec) {
             return Some(Self::default());
         }
-        let mut named = Self::all(figures?);
+        let mut named = Self::all(resources?);
         named.0.retain(|variable, _| names(spec, variable));
         Some(named)
     }
 
-    fn all(Figures { address, slots, memory_mib }: &Figures) -> Self {
+    fn all(Resources { address, slots, memory_mib }: &Resources) -> Self {
         let all = [
             (ADDRESS, address.clone()),
             (SLOTS, slots.to_string()),
@@ -90,7 +90,7 @@ impl Named {
 
     fn differs_from(&self, present: &Self) -> bool {
         let memory = self.number(MEMORY).zip(present.number(MEMORY));
-        memory.is_some_and(|(given, present)| given.abs_diff(present) > given / DIFFERS_BY_ONE_IN)
+        memory.is_some_and(|(given, present)| given.abs_diff(present) > given / TOLERANCE_DIVISOR)
             || [ADDRESS, SLOTS].iter().any(|it| self.0.get(*it) != present.0.get(*it))
     }
 }
@@ -120,17 +120,17 @@ mod tests {
     use super::*;
 
     fn named(slots: u64, memory_mib: u64) -> Named {
-        Named::all(&Figures { address: "10.0.0.1".to_owned(), slots, memory_mib })
+        Named::all(&Resources { address: "10.0.0.1".to_owned(), slots, memory_mib })
     }
 
     /// What an instance that began with two slots and 800 MiB answers at each of these seconds.
-    fn outdated<const N: usize>(looks: [(u64, Named); N]) -> [bool; N] {
+    fn outdated<const N: usize>(samples: [(u64, Named); N]) -> [bool; N] {
         let (mut given, start) = (Given::new(named(2, 800)), Instant::now());
-        looks.map(|(at, present)| given.is_outdated(&present, start + Duration::from_secs(at)))
+        samples.map(|(at, present)| given.is_outdated(&present, start + Duration::from_secs(at)))
     }
 
     #[test]
-    fn figures_must_differ_for_a_whole_minute() {
+    fn resources_must_differ_for_a_whole_minute() {
         let lasting = [(5, named(1, 800)), (64, named(0, 800)), (65, named(1, 800))];
         assert_eq!(outdated(lasting), [false, false, true]);
         let passing = [(5, named(1, 800)), (30, named(2, 800)), (65, named(1, 800))];
@@ -146,7 +146,8 @@ mod tests {
 
     #[test]
     fn another_address_restarts_too() {
-        let moved = Named::all(&Figures { address: "10.0.0.2".into(), slots: 2, memory_mib: 800 });
+        let moved =
+            Named::all(&Resources { address: "10.0.0.2".into(), slots: 2, memory_mib: 800 });
         assert_eq!(outdated([(0, moved.clone()), (60, moved)]), [false, true]);
     }
 }

@@ -10,15 +10,15 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::trust::ticket::host_in;
 
 use crate::agent::Client;
-use crate::runtime::everywhere::{Everywhere, Figures, Ordinal};
-use crate::runtime::usage::{Gauge, Pass, others_beside};
+use crate::runtime::everywhere::{Everywhere, Ordinal, Resources};
+use crate::runtime::usage::{Gauge, Measurement, others_beside};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The memory that stays with the system, as in placement.
 const SYSTEM_BYTES: u64 = 256 << 20;
 
 /// The capacity of this board by its record, and the reservations in the table.
-struct Booked {
+struct Reservations {
     address: String,
     free_slots: u64,
     memory_bytes: u64,
@@ -32,12 +32,14 @@ impl Client {
         let everywhere = &self.services.updates.everywhere;
         let supply = async {
             loop {
-                everywhere.needs_figures().await;
-                if let Ok(Some(booked)) = self.look(|_, node| Booked::of(node)).await
-                    && let Some(pass) = gauge.read().await
+                everywhere.needs_resources().await;
+                if let Ok(Some(reservations)) = self.query(|_, node| Reservations::of(node)).await
+                    && let Some(measurement) = gauge.read().await
                 {
-                    let others = with_others.then(|| others(&pass, everywhere)).flatten();
-                    everywhere.set_figures(booked.figures(&pass, others.unwrap_or_default()));
+                    let others = with_others.then(|| others(&measurement, everywhere)).flatten();
+                    everywhere.set_resources(
+                        reservations.resources(&measurement, others.unwrap_or_default()),
+                    );
                 }
                 tokio::time::sleep(INTERVAL).await;
             }
@@ -50,18 +52,21 @@ impl Client {
 }
 
 /// The memory of other programs in bytes, without the services that get the free memory.
-fn others(pass: &Pass, everywhere: &Everywhere) -> Option<u64> {
-    let filling = pass.iter().filter(|(instance, _)| {
+fn others(measurement: &Measurement, everywhere: &Everywhere) -> Option<u64> {
+    let filling = measurement.iter().filter(|(instance, _)| {
         Ordinal::of(instance).is_some() && everywhere.fills_memory(&instance.service)
     });
-    Some(others_beside(pass)?.saturating_sub(filling.map(|(_, it)| it.whole.memory_bytes).sum()))
+    Some(
+        others_beside(measurement)?
+            .saturating_sub(filling.map(|(_, it)| it.whole.memory_bytes).sum()),
+    )
 }
 
-impl Booked {
+impl Reservations {
     /// None while the board starts.
     fn of(node: &Node) -> Option<Self> {
         let me = &node.members().get(&node.id())?.record;
-        let mut booked = Self {
+        let mut reservations = Self {
             address: host_in(me.addresses.first()?)?,
             free_slots: me.board.class.index().into(),
             memory_bytes: me.board.memory_bytes,
@@ -72,21 +77,21 @@ impl Booked {
             let is_active = row.active == me.node;
             if is_active || row.standby == Some(me.node) {
                 let instance = row.instance();
-                let wish = node.ordered(&instance).map(|(spec, _)| &spec.later.placement);
-                let takes_slot = is_active && wish.is_some_and(|it| it.is_heavy);
-                booked.free_slots = booked.free_slots.saturating_sub(takes_slot.into());
-                booked.reserves.push((instance, wish.map_or(0, |it| it.reserve_bytes)));
+                let placement = node.ordered(&instance).map(|(spec, _)| &spec.later.placement);
+                let takes_slot = is_active && placement.is_some_and(|it| it.is_heavy);
+                reservations.free_slots = reservations.free_slots.saturating_sub(takes_slot.into());
+                reservations.reserves.push((instance, placement.map_or(0, |it| it.reserve_bytes)));
             }
         }
-        Some(booked)
+        Some(reservations)
     }
 
-    fn figures(self, pass: &Pass, others_bytes: u64) -> Figures {
+    fn resources(self, measurement: &Measurement, others_bytes: u64) -> Resources {
         let counts = |(instance, reserve): &(Instance, u64)| {
-            pass.get(instance).map_or(0, |it| it.whole.memory_bytes).max(*reserve)
+            measurement.get(instance).map_or(0, |it| it.whole.memory_bytes).max(*reserve)
         };
         let taken = self.reserves.iter().map(counts).chain([SYSTEM_BYTES, others_bytes]);
         let memory_mib = taken.fold(self.memory_bytes, u64::saturating_sub) >> 20;
-        Figures { address: self.address, slots: self.free_slots, memory_mib }
+        Resources { address: self.address, slots: self.free_slots, memory_mib }
     }
 }

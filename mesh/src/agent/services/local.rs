@@ -37,7 +37,7 @@ pub struct Detail {
 }
 
 /// An instance whose active is this board.
-pub(in crate::agent) struct Here {
+pub(in crate::agent) struct LocalInstance {
     pub(in crate::agent) view: InstanceView,
     pub(in crate::agent) containers: Vec<Container>,
     /// Whether the instance announces its ports only after its first health check.
@@ -53,7 +53,7 @@ impl Client {
         &self,
     ) -> Result<BTreeMap<String, Detail>, AskError> {
         let all = self.here(|_| true).await?;
-        let details = join_all(all.iter().map(Here::detail)).await;
+        let details = join_all(all.iter().map(LocalInstance::detail)).await;
         Ok(all.into_iter().map(|it| it.view.instance).zip(details).collect())
     }
 
@@ -61,7 +61,7 @@ impl Client {
     pub(in crate::agent) async fn here(
         &self,
         is_wanted: impl Fn(&InstanceView) -> bool,
-    ) -> Result<Vec<Here>, AskError> {
+    ) -> Result<Vec<LocalInstance>, AskError> {
         let mut all = Vec::new();
         for view in self.instances().await?.into_iter().filter(is_wanted) {
             let everywhere = &self.services.updates.everywhere;
@@ -73,7 +73,7 @@ impl Client {
                 let instance =
                     Instance { service: Name::capped(view.service()), ordinal: view.ordinal };
                 let of = instance.clone();
-                let ordered = self.look(move |_, node| Some(parts_of(node.ordered(&of)?.0)));
+                let ordered = self.query(move |_, node| Some(parts_of(node.ordered(&of)?.0)));
                 (instance, &self.services.workers, ordered.await?)
             } else {
                 continue;
@@ -81,7 +81,7 @@ impl Client {
             let is_checked = ordered.as_ref().is_some_and(|(_, is_checked)| *is_checked);
             let containers = ordered.and_then(|(json, _)| Containers::parse(&json).ok());
             let containers = containers.unwrap_or_default().containers;
-            all.push(Here {
+            all.push(LocalInstance {
                 view,
                 containers,
                 is_checked,
@@ -94,12 +94,12 @@ impl Client {
     }
 }
 
-/// The containers as JSON, and [`Here::is_checked`].
+/// The containers as JSON, and [`LocalInstance::is_checked`].
 fn parts_of(spec: &ServiceSpec) -> (String, bool) {
     (spec.later.containers.to_string(), spec.later.health.is_given() && !spec.ports.is_empty())
 }
 
-impl Here {
+impl LocalInstance {
     /// A number that differs for each run.
     pub(in crate::agent) fn run_id(&self) -> Option<u32> {
         self.workers.run_id(&self.instance)
@@ -117,16 +117,16 @@ impl Here {
     /// The answer of its supervisor. None: it has none.
     pub(in crate::agent) async fn ask<T: DeserializeOwned>(
         &self,
-        wish: Wish,
+        request: Wish,
     ) -> io::Result<Option<T>> {
         let name = self.instance.to_string();
         let folder = self.client.home.join(SERVICES).join(&name).join(CONTAINERS);
-        door::ask(&folder, &name, wish).await
+        door::ask(&folder, &name, request).await
     }
 
     pub(in crate::agent) async fn detail(&self) -> Detail {
         let runs = self.run_id().is_some();
-        let told = match runs && !self.containers.is_empty() {
+        let reported = match runs && !self.containers.is_empty() {
             true => timeout(LIST_WAIT, self.ask(Wish::List)).await.ok().and_then(|it| it.ok()?),
             false => None,
         };
@@ -142,7 +142,7 @@ impl Here {
                 .uptime(&self.instance)
                 .and_then(|it| it.as_millis().try_into().ok()),
             restarts: self.view.starts.unwrap_or_default().saturating_sub(1),
-            containers: told.unwrap_or_else(|| self.containers.iter().map(ordered).collect()),
+            containers: reported.unwrap_or_else(|| self.containers.iter().map(ordered).collect()),
         }
     }
 }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::images::seeds::{NOTES, WRITABLE};
 use crate::copies::aside::{Entry, LOST_AND_FOUND, Why, walk};
-use crate::copies::folder::left::OpenState;
+use crate::copies::folder::preserve::OpenState;
 use crate::copies::folder::{FolderError, Mark};
 use crate::runtime::data::{Edited, VolumeData};
 
@@ -63,7 +63,7 @@ impl Volumes {
     }
 
     /// What a volume holds.
-    pub(in crate::runtime) fn look(&self, name: &str) -> VolumeData {
+    pub(in crate::runtime) fn inspect(&self, name: &str) -> VolumeData {
         let seed = self.note(name).filter(|noted| noted != WRITABLE);
         let filled = self.note(&filled_note(name));
         let filled = filled.and_then(|text| serde_json::from_str::<Filled>(&text).ok());
@@ -101,7 +101,7 @@ impl Volumes {
             let noted = self.note(name);
             let wanted = if all.can_write(name) { WRITABLE } else { &seed.digest };
             let is_replaced = noted.as_ref().is_some_and(|it| it != WRITABLE && it != wanted);
-            if is_replaced && self.look(name).has_data {
+            if is_replaced && self.inspect(name).has_data {
                 let about = format!("the read-only volume `{name}`, which new files have replaced");
                 self.drop_volume(name, Why::new("volume", about))?;
             }
@@ -174,7 +174,7 @@ impl Volumes {
 
     /// Its notes are removed first, so that a later volume of this name is filled.
     fn drop_volume(&self, name: &str, why: Why) -> io::Result<()> {
-        let (folder, found) = (&self.state.folder, self.look(name));
+        let (folder, found) = (&self.state.folder, self.inspect(name));
         // Only texts in a read-only volume surely come from files beside the compose file, and not from `--import`.
         let is_spare = found.seed.is_some() && self.has_only_texts(name);
         let is_kept =

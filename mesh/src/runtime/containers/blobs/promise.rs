@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_part_that_grows_is_waited_for() {
+    fn only_a_blob_that_grows_is_waited_for() {
         assert_eq!(broken_at(|second| second * SLOWEST), None);
         assert_eq!(broken_at(|_| u64::MAX), Some(20));
         assert_eq!(broken_at(|second| second), Some(20));

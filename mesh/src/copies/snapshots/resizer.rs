@@ -8,18 +8,18 @@ use std::time::Duration;
 use hedgerow_replication::btrfs::Image;
 
 /// Must be so short that other programs cannot fill the space that an image leaves free on its disk.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// An attempt that fails can have moved much data.
-const AFTER_FAILURE: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The thread has ended when this is dropped, so the image can be unmounted.
 #[derive(Debug)]
-pub(super) struct Follower {
+pub(super) struct Resizer {
     stop: SyncSender<()>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Follower {
+impl Resizer {
     /// The image has its size when this returns. None: there is no thread, and the image keeps its size.
     pub(super) fn start(image: Image) -> Option<Self> {
         let (stop, stopped) = sync_channel(1);
@@ -27,7 +27,7 @@ impl Follower {
         let follow = move || {
             let mut works = follow(&image, true);
             drop(running);
-            let pause = |works| if works { LOOK_AGAIN } else { AFTER_FAILURE };
+            let pause = |works| if works { POLL_INTERVAL } else { RETRY_DELAY };
             while stopped.recv_timeout(pause(works)) == Err(RecvTimeoutError::Timeout) {
                 works = follow(&image, works);
             }
@@ -40,7 +40,7 @@ impl Follower {
     }
 }
 
-impl Drop for Follower {
+impl Drop for Resizer {
     fn drop(&mut self) {
         let _ = self.stop.try_send(());
         // The panic hook has already printed the panic.

@@ -48,15 +48,15 @@ pub(super) fn measure(view: &mut View, telemetry: &Telemetry) {
         known.filter(|it| it.stale.is_none() && it.age_ms.is_some_and(|age| age <= AGE_MS_MAX))
     };
     for board in &mut view.boards {
-        let Some(told) = fresh(board) else { continue };
-        measure_board(board, &told.readings);
-        view.services.iter_mut().for_each(|service| measure_instances(service, board, told));
+        let Some(reported) = fresh(board) else { continue };
+        measure_board(board, &reported.readings);
+        view.services.iter_mut().for_each(|service| measure_instances(service, board, reported));
     }
     for service in &mut view.services {
         let Some(all) = telemetry.services.get(&service.name) else { continue };
-        let figure = |metric, factor| scaled(all, metric, factor)?.try_into().ok();
-        service.requests = figure("requests", 1.0);
-        service.latency_p95_us = figure("latency_p95", 1e6);
+        let value = |metric, factor| scaled(all, metric, factor)?.try_into().ok();
+        service.requests = value("requests", 1.0);
+        service.latency_p95_us = value("latency_p95", 1e6);
     }
 }
 
@@ -69,7 +69,7 @@ fn measure_board(board: &mut BoardLoad, readings: &Readings) {
         .and_then(|total| Some(Fill { used: scaled(readings, "cpu", total as f64)?, total }));
 }
 
-fn measure_instances(service: &mut ServiceLoad, board: &BoardLoad, told: &BoardTelemetry) {
+fn measure_instances(service: &mut ServiceLoad, board: &BoardLoad, reported: &BoardTelemetry) {
     for ordinal in 0..service.instances.len() {
         if service.instances[ordinal].board != board.node {
             continue;
@@ -78,8 +78,9 @@ fn measure_instances(service: &mut ServiceLoad, board: &BoardLoad, told: &BoardT
             0 => service.name.clone(),
             _ => format!("{}.{ordinal}", service.name),
         };
-        let figure = |metric, factor| scaled(&told.instances.get(&name)?.readings, metric, factor);
-        service.measure(ordinal, board, (figure("cpu", 1e3), figure("memory", 1.0)));
+        let value =
+            |metric, factor| scaled(&reported.instances.get(&name)?.readings, metric, factor);
+        service.measure(ordinal, board, (value("cpu", 1e3), value("memory", 1.0)));
     }
 }
 

@@ -22,7 +22,7 @@ pub(crate) type Server = Arc<
 
 /// The identity and addresses of a board, which only its driver knows.
 #[derive(Debug)]
-pub(crate) struct Papers {
+pub(crate) struct BoardInfo {
     pub(crate) root: PublicKey,
     pub(crate) credential: Credential,
     /// The addresses on which it listens, which may differ from those that it announces.
@@ -32,7 +32,7 @@ pub(crate) struct Papers {
 pub(in crate::agent) enum Call {
     Serve(Server),
     Server(oneshot::Sender<Option<Server>>),
-    Papers(oneshot::Sender<Option<Papers>>),
+    BoardInfo(oneshot::Sender<Option<BoardInfo>>),
 }
 
 impl Call {
@@ -41,13 +41,13 @@ impl Call {
         match self {
             Self::Serve(new) => *server = Some(new),
             Self::Server(answer) => drop(answer.send(server.clone())),
-            Self::Papers(answer) => {
-                let papers = node.members().get(&node.id()).map(|me| Papers {
+            Self::BoardInfo(answer) => {
+                let board_info = node.members().get(&node.id()).map(|me| BoardInfo {
                     root: node.root(),
                     credential: me.credential.clone(),
                     listening: swarm.listen_addresses(),
                 });
-                drop(answer.send(papers));
+                drop(answer.send(board_info));
             }
         }
     }
@@ -60,30 +60,30 @@ impl Client {
     }
 
     /// Passes the requests of federation members to `server` from now on.
-    pub(crate) async fn serve_errands(&self, server: Server) {
+    pub(crate) async fn serve_gateway_requests(&self, server: Server) {
         // A node that has stopped gets no requests.
-        let _ = self.remote.send(super::Call::Errands(Call::Serve(server))).await;
+        let _ = self.remote.send(super::Call::Gateway(Call::Serve(server))).await;
     }
 
     /// None: the node starts, or has stopped.
-    pub(crate) async fn papers(&self) -> Option<Papers> {
-        self.call(|answer| super::Call::Errands(Call::Papers(answer))).await.ok()?
+    pub(crate) async fn board_info(&self) -> Option<BoardInfo> {
+        self.call(|answer| super::Call::Gateway(Call::BoardInfo(answer))).await.ok()?
     }
 }
 
 pub(super) async fn run(
     client: &Client,
     from: NodeId,
-    errand: &str,
+    request: &str,
     channel: &Channel,
 ) -> Result<u8, Failure> {
-    let server = client.call(|answer| super::Call::Errands(Call::Server(answer))).await;
+    let server = client.call(|answer| super::Call::Gateway(Call::Server(answer))).await;
     let server =
         server.map_err(|_| Closed)?.ok_or(Failure::new("refused", "it is not a gateway"))?;
     let stream =
-        server(from, errand.to_owned()).await.map_err(|why| Failure::new("failed", why))?;
+        server(from, request.to_owned()).await.map_err(|why| Failure::new("failed", why))?;
     channel.offer_window(&Task::Control);
-    channel.accept_errand().await?;
+    channel.accept_gateway_request().await?;
     channel.splice(stream).await;
     Ok(0)
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{ANSWER_WAIT, BOARD_WAIT, QueryError, Question};
+use super::{ANSWER_TIMEOUT, BOARD_TIMEOUT, QueryError, Request};
 use crate::agent::{AskError, Client};
 use crate::telemetry::TelemetryHistory;
 use crate::telemetry::history::{Points, Subject, Window};
@@ -100,7 +100,7 @@ impl Client {
         if board.me {
             self.past_here(past).await
         } else if board.board_state() == BoardState::Up {
-            self.ask_board(board.node, &Question::Past(past), BOARD_WAIT).await
+            self.ask_board(board.node, &Request::Past(past), BOARD_TIMEOUT).await
         } else {
             Err(QueryError::NoAnswer)
         }
@@ -119,7 +119,7 @@ impl Client {
             })
             .await
         };
-        timeout(ANSWER_WAIT, read).await.ok().flatten().ok_or(QueryError::NoAnswer)
+        timeout(ANSWER_TIMEOUT, read).await.ok().flatten().ok_or(QueryError::NoAnswer)
     }
 
     /// Writes the history to the disk. On a slow disk, the write continues in the background.
