@@ -3,14 +3,14 @@
 use std::ops::Range;
 
 use hedgerow_core::base::bounded::List;
-use hedgerow_core::service::placement::Placement;
+use hedgerow_core::service::placement::{Placement, PlacementError};
 use hedgerow_core::service::scaling::{PolicyName, Scaling};
 use hedgerow_core::service::spec::{COMMAND_WORDS_MAX, Word};
 use serde::{Deserialize, Deserializer, de};
 
 use super::File;
 use crate::orders::amount::Millis;
-use crate::orders::placing::{PlacingError, count};
+use crate::orders::placing::count;
 
 /// The least and the most `cores`.
 const CORES: std::ops::RangeInclusive<f64> = 0.01..=256.0;
@@ -34,7 +34,7 @@ pub(super) struct ScaleTable {
 #[derive(Debug, thiserror::Error)]
 enum ScaleError {
     #[error(transparent)]
-    Count(#[from] PlacingError),
+    Count(#[from] PlacementError),
     #[error("the service begins with {0} instances: raise `max`")]
     MaxTooLow(u64),
     #[error("name a program in `retire`, as in retire = [\"./hand-over\"]")]
