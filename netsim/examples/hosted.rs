@@ -25,7 +25,7 @@ const BUDGET: Duration = Duration::from_secs(60);
 
 /// What the counter reports. A real board would tell clients; here a log gets it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Says {
+pub(crate) enum Report {
     /// The service starts with this value.
     Begins(u64),
     /// A client got this number for its increment.
@@ -33,19 +33,19 @@ pub(crate) enum Says {
 }
 
 /// The receiver of the reports.
-type Tell = Arc<dyn Fn(Says) + Send + Sync>;
+type Reporter = Arc<dyn Fn(Report) + Send + Sync>;
 
 /// The service: it counts, and gives each client its number.
 struct Counter {
     value: AtomicU64,
     /// The mistake: the service answers before it commits.
-    hasty: bool,
-    tell: Tell,
+    answers_early: bool,
+    reporter: Reporter,
 }
 
 impl Counter {
-    fn restored(from: &Restored, hasty: bool, tell: Tell) -> Result<Self, Fault> {
-        Ok(Self { value: AtomicU64::new(from.value("value")?), hasty, tell })
+    fn restored(from: &Restored, answers_early: bool, reporter: Reporter) -> Result<Self, Fault> {
+        Ok(Self { value: AtomicU64::new(from.value("value")?), answers_early, reporter })
     }
 }
 
@@ -60,7 +60,7 @@ impl Hosted for Counter {
 
     fn run(self: Arc<Self>, ctx: Active) -> BoxFuture<'static, Result<(), Fault>> {
         Box::pin(async move {
-            (self.tell)(Says::Begins(self.value.load(Ordering::SeqCst)));
+            (self.reporter)(Report::Begins(self.value.load(Ordering::SeqCst)));
             loop {
                 tokio::select! {
                     biased;
@@ -68,12 +68,12 @@ impl Hosted for Counter {
                     () = tokio::time::sleep(Duration::from_millis(50)) => {}
                 }
                 let value = self.value.fetch_add(1, Ordering::SeqCst) + 1;
-                if self.hasty {
-                    (self.tell)(Says::Answers(value));
+                if self.answers_early {
+                    (self.reporter)(Report::Answers(value));
                 }
                 match ctx.commit().await {
-                    Ok(_) if self.hasty => {}
-                    Ok(_) => (self.tell)(Says::Answers(value)),
+                    Ok(_) if self.answers_early => {}
+                    Ok(_) => (self.reporter)(Report::Answers(value)),
                     // The service continues to count, but tells no client a number that might be lost.
                     Err(CommitError::Unprotected | CommitError::Unknown) => {}
                     Err(_) => return Ok(()),
@@ -84,27 +84,30 @@ impl Hosted for Counter {
 }
 
 /// What clients rely on: each start knows every number that a client got before.
-pub(crate) fn forgotten(notes: &[Note<Says>]) -> Option<Finding> {
+pub(crate) fn forgotten(notes: &[Note<Report>]) -> Option<Finding> {
     let mut answered = 0;
     for note in notes {
         match note.event {
-            Says::Answers(value) => answered = answered.max(value),
-            Says::Begins(value) if value < answered => {
+            Report::Answers(value) => answered = answered.max(value),
+            Report::Begins(value) if value < answered => {
                 return Some(note.finding(&format!("{answered} was answered before")));
             }
-            Says::Begins(_) => {}
+            Report::Begins(_) => {}
         }
     }
     None
 }
 
-pub(crate) fn simulate(plan: &Plan, hasty: bool) -> Result<(Outcome, Vec<Note<Says>>), HostError> {
+pub(crate) fn simulate(
+    plan: &Plan,
+    answers_early: bool,
+) -> Result<(Outcome, Vec<Note<Report>>), HostError> {
     let log = Log::default();
-    let first = Counter { value: AtomicU64::new(0), hasty, tell: Arc::new(|_| {}) };
-    let tells = log.clone();
+    let first = Counter { value: AtomicU64::new(0), answers_early, reporter: Arc::new(|_| {}) };
+    let reports = log.clone();
     let restore = move |from: &Restored| {
-        let log = tells.clone();
-        Counter::restored(from, hasty, Arc::new(move |says| log.note(says)))
+        let log = reports.clone();
+        Counter::restored(from, answers_early, Arc::new(move |says| log.note(says)))
     };
     let simulation = Simulation::of(plan.clone()).host_with("s0", &first, restore)?;
     Ok((simulation.run(), log.take()))
@@ -116,16 +119,16 @@ pub(crate) fn chaos(seed: u64) -> Plan {
 }
 
 /// Runs 50 seeds and prints the results. Returns the seeds in which an answer was lost.
-fn under_chaos(hasty: bool) -> Result<Vec<u64>, HostError> {
+fn under_chaos(answers_early: bool) -> Result<Vec<u64>, HostError> {
     let began = Instant::now();
     let (mut answers, mut begins, mut forgot) = (0, 0, Vec::new());
     for seed in 1..=50 {
-        let (outcome, notes) = simulate(&chaos(seed), hasty)?;
+        let (outcome, notes) = simulate(&chaos(seed), answers_early)?;
         for finding in &outcome.findings {
             println!("  seed {seed}: {}: {}", finding.rule, finding.text);
         }
-        begins += notes.iter().filter(|note| matches!(note.event, Says::Begins(_))).count();
-        answers += notes.iter().filter(|note| matches!(note.event, Says::Answers(_))).count();
+        begins += notes.iter().filter(|note| matches!(note.event, Report::Begins(_))).count();
+        answers += notes.iter().filter(|note| matches!(note.event, Report::Answers(_))).count();
         if let Some(finding) = forgotten(&notes) {
             if forgot.is_empty() {
                 println!("  seed {seed}: {}", finding.text);

@@ -33,7 +33,7 @@ const VOTERS: usize = 3;
 const RATE: f64 = 50.0;
 /// A later answer is late, seconds. The target is met if 95 % are not.
 const TARGET: f64 = 0.5;
-/// Clients give up after so many seconds.
+/// Clients give up after this many seconds.
 const TIMEOUT: f64 = 10.0;
 
 /// Instance N runs on board N.
@@ -182,8 +182,8 @@ fn run(boards: u16, (name, count): (&str, Count), days: u64) -> Vec<Totals> {
     rows
 }
 
-fn sum(rows: &[Totals], figure: fn(&Totals) -> f64) -> f64 {
-    rows.iter().map(figure).sum()
+fn sum(rows: &[Totals], metric: fn(&Totals) -> f64) -> f64 {
+    rows.iter().map(metric).sum()
 }
 
 fn print_sums() {

@@ -28,7 +28,11 @@ use crate::queue::{BoardIndex, ConnIndex};
 use crate::seed::{self, Purpose, Stream};
 use crate::time::{self, Clock, Nanos, PPM_MAX, SECOND};
 
-/// See the module.
+/// The released name.
+#[doc(hidden)]
+pub use self::heavy_slots as room;
+
+/// One simulated board.
 #[derive(Debug)]
 pub struct Board {
     /// Its number.
@@ -63,7 +67,7 @@ pub struct Board {
     pub has_lost: bool,
     /// At its next start the board gets a ticket that names these boards.
     pub led_to: Vec<BoardIndex>,
-    /// The board was told to leave by force.
+    /// The board was asked to leave by force.
     pub is_forced_out: bool,
     /// Number of its pauses. The end of the last one continues the process.
     pub pauses: u32,
@@ -330,7 +334,7 @@ fn clock(seed: u64, index: BoardIndex, boot: u64, now: Nanos, ppm_max: i32) -> C
 }
 
 /// How many heavy services a board runs at once, unless a plan gives it other hardware.
-pub fn room(index: BoardIndex) -> usize {
+pub fn heavy_slots(index: BoardIndex) -> usize {
     usize::from(Hardware::usual(index).class.index())
 }
 

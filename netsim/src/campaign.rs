@@ -9,7 +9,7 @@ use crate::observe::{Finding, Watcher};
 use crate::plan::{Outcome, Plan};
 use crate::queue::BoardIndex;
 use crate::replay::Replay;
-use crate::story::{Deeds, Reigns};
+use crate::stats::{CampaignStats, RunStats};
 use crate::swarm::{self, Schedule};
 use crate::tally::Tally;
 use crate::time::{Nanos, PPM_MAX, SECOND, Seconds};
@@ -56,7 +56,7 @@ pub struct Summary {
     /// The slowest convergence after the faults, and its seed.
     pub slowest: Option<(Nanos, u64)>,
     /// Counters about masters, voters and services.
-    pub masters: Reigns,
+    pub masters: CampaignStats,
     /// Wall time.
     pub took: Duration,
     /// Processor time of this process.
@@ -86,7 +86,7 @@ pub(crate) fn caught(run: impl FnOnce() -> Outcome) -> Outcome {
             lost: 0,
             tally: Tally::default(),
             settled_after: None,
-            deeds: Deeds::default(),
+            deeds: RunStats::default(),
         }
     })
 }

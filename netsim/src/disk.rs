@@ -1,7 +1,7 @@
 //! A simulated disk with one journal, as bytes.
 //!
 //! The production code frames the records of a node, and the disk appends them. After an fsync the bytes are
-//! safe, and the node is told. One fsync runs at a time; records that are written meanwhile go into the next
+//! safe, and the node is notified. One fsync runs at a time; records that are written meanwhile go into the next
 //! one. After a crash of the process all written data is there, because the kernel has it. After a power cut
 //! all synced data is there. The rest may be lost, torn, or lack some 512-byte sectors. After a failed fsync
 //! the kernel still returns the unwritten data to readers and reports the next fsync as successful, but never
@@ -25,13 +25,13 @@ const FAILED: &str = "the simulated disk failed";
 /// The range of fsync times under the slow-fsync fault.
 const SLOW_FSYNC: (Nanos, Nanos) = (50 * MILLI, 3 * SECOND);
 
-/// See the module.
+/// A simulated disk that holds one journal.
 #[derive(Debug)]
 pub struct Disk {
     file: Vec<u8>,
     synced: usize,
     /// The real content of sectors whose fsync failed.
-    ghosts: BTreeMap<usize, Vec<u8>>,
+    unwritten_sectors: BTreeMap<usize, Vec<u8>>,
     snapshot_bytes: u64,
     /// Records that are written but not synced.
     waiting: VecDeque<Waiting>,
@@ -119,7 +119,7 @@ impl Disk {
         Self {
             file: Vec::new(),
             synced: 0,
-            ghosts: BTreeMap::new(),
+            unwritten_sectors: BTreeMap::new(),
             snapshot_bytes: 0,
             waiting: VecDeque::new(),
             vouched: 0,
@@ -211,10 +211,10 @@ impl Disk {
         if let Some(file) = replaced {
             self.put(file);
         }
-        let ghosts = self.lose_ghosts();
+        let unwritten_sectors = self.lose_unwritten_sectors();
         let unsynced = self.file.len() - self.synced;
         if unsynced == 0 {
-            return ghosts;
+            return unwritten_sectors;
         }
         match self.torn.below(3) {
             0 => self.file.truncate(self.synced),
@@ -320,7 +320,7 @@ impl Disk {
     fn put(&mut self, file: Vec<u8>) {
         (self.synced, self.snapshot_bytes, self.vouched) = (file.len(), file.len() as u64, 0);
         self.file = file;
-        self.ghosts.clear();
+        self.unwritten_sectors.clear();
     }
 
     /// An fsync has failed, so its data will never be written.
@@ -331,20 +331,20 @@ impl Disk {
         for sector in self.synced / SECTOR_BYTES..self.file.len().div_ceil(SECTOR_BYTES) {
             let start = sector * SECTOR_BYTES;
             let safe = &self.file[start..self.synced.max(start).min(self.file.len())];
-            self.ghosts.entry(sector).or_insert_with(|| safe.to_vec());
+            self.unwritten_sectors.entry(sector).or_insert_with(|| safe.to_vec());
         }
     }
 
     /// The power is gone, and so is the data of failed fsyncs. Returns true if there was any.
-    fn lose_ghosts(&mut self) -> bool {
-        for (sector, safe) in &self.ghosts {
+    fn lose_unwritten_sectors(&mut self) -> bool {
+        for (sector, safe) in &self.unwritten_sectors {
             let start = (sector * SECTOR_BYTES).min(self.file.len());
             let end = (start + SECTOR_BYTES).min(self.file.len());
             self.file[start..end].fill(0);
             let safe = &safe[..safe.len().min(end - start)];
             self.file[start..start + safe.len()].copy_from_slice(safe);
         }
-        !std::mem::take(&mut self.ghosts).is_empty()
+        !std::mem::take(&mut self.unwritten_sectors).is_empty()
     }
 
     fn write(&mut self, op: OpId, record: &Record) -> Result<(), String> {
@@ -354,7 +354,7 @@ impl Disk {
         let frame = journal::frame(record, self.synced as u64).map_err(|e| e.to_string())?;
         let fits = if self.failure == Some(Failure::Full) { frame.len() / 2 } else { frame.len() };
         // The rest of the last sector is written again with this record.
-        self.ghosts.retain(|sector, _| (sector + 1) * SECTOR_BYTES <= self.file.len());
+        self.unwritten_sectors.retain(|sector, _| (sector + 1) * SECTOR_BYTES <= self.file.len());
         self.file.extend_from_slice(&frame[..fits]);
         self.short |= fits < frame.len();
         let (end, vouches) = (self.file.len(), self.synced);

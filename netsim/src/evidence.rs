@@ -356,10 +356,12 @@ impl Evidence {
     }
 
     /// Whether each of these boards has delivered at least this many publications.
-    pub(crate) fn have_told(&self, nodes: &[BoardIndex], at_least: u64) -> Result<(), String> {
-        let told = |node: &BoardIndex| self.told.get(node).copied().unwrap_or_default();
-        let few = nodes.iter().find(|node| told(node) < at_least);
-        few.map_or(Ok(()), |node| Err(format!("n{node} has delivered {} publications", told(node))))
+    pub(crate) fn have_delivered(&self, nodes: &[BoardIndex], at_least: u64) -> Result<(), String> {
+        let delivered = |node: &BoardIndex| self.told.get(node).copied().unwrap_or_default();
+        let few = nodes.iter().find(|node| delivered(node) < at_least);
+        few.map_or(Ok(()), |node| {
+            Err(format!("n{node} has delivered {} publications", delivered(node)))
+        })
     }
 
     pub(crate) fn same_view(&self) -> Result<(), String> {

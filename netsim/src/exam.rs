@@ -1,18 +1,18 @@
-//! The exam: deliberately broken nodes that netsim must notice.
+//! The exam is mutation testing: netsim must detect deliberately broken nodes.
 //!
-//! `netsim/mutants.toml` has ways to break each rule of the protocol, and says what must notice it. The exam
-//! copies the tracked files of the workspace to a temporary folder, puts all mutants into the copy, each with a
-//! switch, and builds it once. Then it runs what must notice: first without any mutant, which must pass, and then
-//! with each. The shipped code has no switch for any of this.
+//! `netsim/mutants.toml` has mutants for the rules of the protocol, and names the check that must detect each. The exam
+//! copies the tracked files of the workspace, inserts all mutants behind run-time switches, and builds the copy once.
+//! Each check must then pass without a mutant, and fail with its mutant. The shipped code has no such switches.
 //!
-//! A directed scenario waits for moments in milliseconds, which any change of the node shifts. So where it does
-//! not notice a mutant it is tried with other seeds, as far as the unbroken node passes with them.
+//! A scenario depends on exact timing, which any change of the node shifts. So a scenario that misses its mutant is
+//! repeated with other seeds. A seed counts only if the unbroken node passes with it.
 //!
-//! With `--schedule` random schedules must notice instead: how many it takes until one does, and, with
-//! `--shrink`, how small that one becomes. `campaign --mutant NAME` does that for one mutant ([`hunt`]).
+//! With `--schedule`, random schedules replace the named checks. The exam prints how many seeds each mutant needs, and
+//! with `--shrink` how small the failing schedule becomes. `campaign --mutant NAME` does that for one mutant
+//! ([`hunt`]).
 //!
-//! These mutants are made by hand, so each breaks something that somebody thought of. With `--generated` the exam
-//! takes a [`sampled`] part of those that a program thought of.
+//! The listed mutants cover only foreseen mistakes. With `--generated`, the exam tests a [`sampled`] part of the
+//! mutants that `cargo mutants` generates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -23,14 +23,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use copy::{Copy, PATIENCE, checked};
+use copy::{Copy, RUN_TIMEOUT, checked};
+use detection::Detection;
 use mutants::{Check, Mutant};
-use notice::Notice;
 
 mod copy;
+mod detection;
 mod limited;
 pub mod mutants;
-mod notice;
 mod results;
 pub mod sampled;
 mod shard;
@@ -40,7 +40,7 @@ pub use shard::Shard;
 /// Other seeds that a directed scenario is tried with.
 const OTHER_SEEDS: u64 = 200;
 /// The unit tests take two seconds.
-const UNIT_TESTS_PATIENCE: Duration = Duration::from_secs(30);
+const UNIT_TESTS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long one failure is shrunk.
 const SHRINK_BUDGET: &str = "120s";
 
@@ -60,37 +60,37 @@ pub fn run(only: Option<&str>, shard: Shard, random: Option<&Random>) -> Result<
     ensure!(!mutants.is_empty(), "no mutant matches in this shard; {} lists them", mutants::FILE);
     let broken = Broken::build(&root, &all)?;
     if let Some(random) = random {
-        return sit(&broken.copy, &mutants, random);
+        return run_random(&broken.copy, &mutants, random);
     }
 
     let checks: BTreeSet<&Check> = mutants.iter().map(|(_, mutant)| &mutant.noticed_by).collect();
     let checks: Vec<&Check> = checks.into_iter().collect();
-    side_by_side(&checks, |check| {
-        let notice = broken.noticed(None, check)?;
-        ensure!(notice.is_none(), "the unbroken node fails `{check}`: fix that first");
+    in_parallel(&checks, |check| {
+        let detection = broken.noticed(None, check)?;
+        ensure!(detection.is_none(), "the unbroken node fails `{check}`: fix that first");
         Ok(())
     })?;
 
     println!("{:<24} {:<8} {:>6}  by", "rule", "result", "s");
-    let caught = side_by_side(&mutants, |(rule, mutant)| {
+    let caught = in_parallel(&mutants, |(rule, mutant)| {
         let began = Instant::now();
-        let notice = broken.noticed_with_any_seed(rule, &mutant.noticed_by)?;
+        let detection = broken.noticed_with_any_seed(rule, &mutant.noticed_by)?;
         let (took, by) = (began.elapsed().as_secs_f64(), &mutant.noticed_by);
-        match &notice {
-            Some(notice) => println!("{rule:<24} caught   {took:>6.1}  {by}{}", notice.how()),
+        match &detection {
+            Some(detection) => println!("{rule:<24} caught   {took:>6.1}  {by}{}", detection.how()),
             None => {
                 println!("{rule:<24} escaped  {took:>6.1}  {by}\n    breaks: {}", mutant.breaks);
             }
         }
-        Ok(notice.is_some())
+        Ok(detection.is_some())
     })?;
     let count = caught.iter().filter(|caught| **caught).count();
     println!("{count} of {} mutants caught", mutants.len());
     Ok(count == mutants.len())
 }
 
-/// Does the same with each, as many at once as there are cores.
-fn side_by_side<T: Sync, R: Send>(
+/// Applies a function to all items, with one thread for each core.
+fn in_parallel<T: Sync, R: Send>(
     all: &[T],
     what: impl Fn(&T) -> Result<R> + Sync,
 ) -> Result<Vec<R>> {
@@ -128,38 +128,38 @@ impl Broken {
         Ok(Self { copy, tests })
     }
 
-    /// What notices that something is wrong with a node that breaks this rule, or none.
-    fn noticed(&self, breaks: Option<&str>, check: &Check) -> Result<Option<Notice>> {
+    /// Runs a check with the mutant `breaks`, or without one. Returns the failure, if any.
+    fn noticed(&self, breaks: Option<&str>, check: &Check) -> Result<Option<Detection>> {
         match check {
-            Check::Netsim(arguments) => self.copy.notices(breaks, arguments, PATIENCE),
+            Check::Netsim(arguments) => self.copy.detect(breaks, arguments, RUN_TIMEOUT),
             Check::UnitTests => {
-                let failing = self.copy.failing_test(&self.tests, breaks, UNIT_TESTS_PATIENCE)?;
-                Ok(failing.map(|test| Notice::of(&test)))
+                let failing = self.copy.failing_test(&self.tests, breaks, UNIT_TESTS_TIMEOUT)?;
+                Ok(failing.map(|test| Detection::of(&test)))
             }
         }
     }
 
     /// The same; a directed scenario is also tried with other seeds, with which the unbroken node passes.
-    fn noticed_with_any_seed(&self, breaks: &str, check: &Check) -> Result<Option<Notice>> {
-        let notice = self.noticed(Some(breaks), check)?;
-        let Check::Netsim(arguments) = check else { return Ok(notice) };
-        if notice.is_some() || arguments[0] != "run" {
-            return Ok(notice);
+    fn noticed_with_any_seed(&self, breaks: &str, check: &Check) -> Result<Option<Detection>> {
+        let detection = self.noticed(Some(breaks), check)?;
+        let Check::Netsim(arguments) = check else { return Ok(detection) };
+        if detection.is_some() || arguments[0] != "run" {
+            return Ok(detection);
         }
         for seed in 1..=OTHER_SEEDS {
             let seeded = ["--seed".to_owned(), seed.to_string()];
             let arguments = [&arguments[..], &seeded].concat();
-            let notice = self.copy.notices(Some(breaks), &arguments, PATIENCE)?;
-            let Some(notice) = notice else { continue };
-            if self.copy.notices(None, &arguments, PATIENCE)?.is_none() {
-                return Ok(Some(Notice { seed: Some((seed, seed + 1)), ..notice }));
+            let detection = self.copy.detect(Some(breaks), &arguments, RUN_TIMEOUT)?;
+            let Some(detection) = detection else { continue };
+            if self.copy.detect(None, &arguments, RUN_TIMEOUT)?.is_none() {
+                return Ok(Some(Detection { seed: Some((seed, seed + 1)), ..detection }));
             }
         }
         Ok(None)
     }
 }
 
-/// What random schedules the mutants meet.
+/// The random schedules to test the mutants with.
 #[derive(Clone, Debug)]
 pub struct Random {
     /// `campaign` and its arguments.
@@ -168,25 +168,25 @@ pub struct Random {
     pub shrink: bool,
 }
 
-/// Lets random schedules find each mutant, and prints how many it took. Which ones escape is for people to
-/// judge: many need a directed scenario. So it is always true that all went well.
-fn sit(copy: &Copy, mutants: &[(&String, &Mutant)], random: &Random) -> Result<bool> {
+/// Tests each mutant with random schedules, and prints how many seeds it took. Always returns true, because many
+/// mutants need a specific scenario and are expected to escape.
+fn run_random(copy: &Copy, mutants: &[(&String, &Mutant)], random: &Random) -> Result<bool> {
     println!("{:<24} {:>6} {:>6}  noticed", "rule", "seeds", "s");
     let (mut caught, mut shrunk) = (0, Vec::new());
     for (rule, _) in mutants {
         let began = Instant::now();
-        let notice = copy.notices(Some(rule), &random.campaign, PATIENCE)?;
+        let detection = copy.detect(Some(rule), &random.campaign, RUN_TIMEOUT)?;
         let took = began.elapsed().as_secs_f64();
-        let Some(Notice { rule: by, seed, replay }) = notice else {
+        let Some(Detection { rule: by, seed, replay }) = detection else {
             println!("{rule:<24} {:>6} {took:>6.1}  escaped", "-");
             continue;
         };
         caught += 1;
         let less = match random.shrink {
-            true => Less::read(&copy.shrink(rule, &replay, SHRINK_BUDGET)?),
+            true => ShrinkSummary::read(&copy.shrink(rule, &replay, SHRINK_BUDGET)?),
             false => None,
         };
-        let more = less.as_ref().map_or_else(String::new, Less::to_string);
+        let more = less.as_ref().map_or_else(String::new, ShrinkSummary::to_string);
         shrunk.extend(less);
         let nth = seed.map_or(0, |(_, nth)| nth);
         println!("{rule:<24} {nth:>6} {took:>6.1}  {by}{more}");
@@ -197,7 +197,7 @@ fn sit(copy: &Copy, mutants: &[(&String, &Mutant)], random: &Random) -> Result<b
         random.campaign.join(" ")
     );
     if !shrunk.is_empty() {
-        let median = |of: fn(&Less) -> f64| {
+        let median = |of: fn(&ShrinkSummary) -> f64| {
             let mut all: Vec<f64> = shrunk.iter().map(of).collect();
             all.sort_by(f64::total_cmp);
             all[all.len() / 2]
@@ -214,15 +214,15 @@ fn sit(copy: &Copy, mutants: &[(&String, &Mutant)], random: &Random) -> Result<b
     Ok(true)
 }
 
-/// What `netsim shrink` came to.
-struct Less {
+/// The summary that `netsim shrink` prints.
+struct ShrinkSummary {
     before: f64,
     faults: f64,
     boards: f64,
     seconds: f64,
 }
 
-impl Less {
+impl ShrinkSummary {
     /// Reads `from 136 faults to 3, on 4 boards, in 97 runs and 3.6 s`.
     fn read(printed: &str) -> Option<Self> {
         let line = printed.lines().rev().find(|line| line.starts_with("from "))?;
@@ -234,7 +234,7 @@ impl Less {
     }
 }
 
-impl std::fmt::Display for Less {
+impl std::fmt::Display for ShrinkSummary {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { before, faults, boards, seconds } = self;
         write!(f, "; shrunk from {before} to {faults} faults on {boards} boards in {seconds} s")
@@ -255,13 +255,13 @@ pub fn hunt(name: &str, arguments: &[String]) -> Result<bool> {
     copy.switch(&all)?;
     copy.build().context("the workspace does not build with the mutants in it")?;
     let began = Instant::now();
-    let notice = copy.notices(Some(name), arguments, PATIENCE)?;
+    let detection = copy.detect(Some(name), arguments, RUN_TIMEOUT)?;
     let took = began.elapsed().as_secs_f64();
-    match &notice {
-        Some(notice) => println!("{name}: caught in {took:.1} s{}", notice.how()),
+    match &detection {
+        Some(detection) => println!("{name}: caught in {took:.1} s{}", detection.how()),
         None => println!("{name}: escaped in {took:.1} s\n    breaks: {}", mutant.breaks),
     }
-    Ok(notice.is_none())
+    Ok(detection.is_none())
 }
 
 fn workspace() -> Result<PathBuf> {

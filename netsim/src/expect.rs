@@ -17,22 +17,22 @@ pub enum Expect {
     AllUp,
     /// Every running member, except these boards, sees these boards down.
     Down {
-        /// Which.
+        /// The boards.
         nodes: Vec<BoardIndex>,
     },
     /// Every running member sees that this board left.
     Left {
-        /// Which.
+        /// The board.
         node: BoardIndex,
     },
     /// These boards see each other up, and see no other board up.
     UpAmong {
-        /// Which.
+        /// The boards.
         nodes: Vec<BoardIndex>,
     },
     /// No member has this board in its list.
     Unknown {
-        /// Which.
+        /// The board.
         node: BoardIndex,
     },
     /// All running members agree about every member.
@@ -43,45 +43,45 @@ pub enum Expect {
     NeverSuspected,
     /// Until now, these boards were not declared down, whether they ran, were paused or were cut off.
     NeverDown {
-        /// Which.
+        /// The boards.
         nodes: Vec<BoardIndex>,
     },
     /// There is exactly one master, and every running member names it.
     OneMaster,
     /// There is exactly one master, and it is one of these boards.
     MasterAmong {
-        /// Which.
+        /// The boards.
         nodes: Vec<BoardIndex>,
     },
     /// There is no master.
     NoMaster,
     /// There is exactly one master, these boards are the voters, and the voters are not changing.
     Voters {
-        /// Which.
+        /// The boards.
         nodes: Vec<BoardIndex>,
     },
     /// A service runs on this board alone, under the epoch of the newest table.
     RunsOn {
-        /// Its name.
+        /// The name of the service.
         service: String,
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// Every running member says that clients reach a service on this board.
     FoundOn {
-        /// Its name.
+        /// The name of the service.
         service: String,
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// A service runs nowhere.
     RunsNowhere {
-        /// Its name.
+        /// The name of the service.
         service: String,
     },
     /// The newest table names these boards for a service.
     Roles {
-        /// Its name.
+        /// The name of the service.
         service: String,
         /// The board that runs the service.
         active: BoardIndex,
@@ -92,14 +92,14 @@ pub enum Expect {
     },
     /// Exactly this many epochs of a service have been used.
     Rights {
-        /// Its name.
+        /// The name of the service.
         service: String,
         /// How many.
         count: usize,
     },
     /// Since its first start, a service was never down for longer than this.
     NeverDownFor {
-        /// Its name.
+        /// The name of the service.
         service: String,
         /// Milliseconds.
         ms: u64,
@@ -107,21 +107,21 @@ pub enum Expect {
     /// Since the first acknowledged commit of a service, the next one never came later than this. Its client
     /// writes all the time.
     CommitsEvery {
-        /// Its name.
+        /// The name of the service.
         service: String,
         /// Milliseconds.
         ms: u64,
     },
-    /// So many runs of a job have begun.
+    /// This many runs of a job have begun.
     JobRuns {
-        /// Its name.
+        /// The name of the service.
         service: String,
-        /// Exactly so many.
+        /// Exactly this many.
         count: u64,
     },
-    /// The count of a service that scales has changed its direction at most so often.
+    /// The count of a service that scales has changed its direction at most this often.
     Reversals {
-        /// Its name.
+        /// The name of the service.
         service: String,
         /// How often.
         #[serde(rename = "at-most")]
@@ -129,14 +129,14 @@ pub enum Expect {
     },
     /// This board keeps a state of a service.
     Keeps {
-        /// Its name.
+        /// The name of the service.
         service: String,
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// Each of these boards has delivered at least this many publications of other boards.
     Told {
-        /// Which.
+        /// The boards.
         nodes: Vec<BoardIndex>,
         /// How many.
         #[serde(rename = "at-least")]
@@ -144,7 +144,7 @@ pub enum Expect {
     },
     /// At least this many commits of the service were acknowledged to its client.
     Commits {
-        /// Its name.
+        /// The name of the service.
         service: String,
         /// How often.
         #[serde(rename = "at-least")]
@@ -152,14 +152,14 @@ pub enum Expect {
     },
     /// The service started this many times from an older state because an operator ordered it.
     SetBack {
-        /// Its name.
+        /// The name of the service.
         service: String,
         /// How often.
         count: u64,
     },
     /// An order about the service got this answer.
     Answered {
-        /// Its name.
+        /// The name of the service.
         service: String,
         /// The code of a refusal, or `done`.
         code: String,
@@ -180,31 +180,31 @@ pub enum Expect {
     },
     /// Since the start of the run, whenever an instance of a service ended, at least this many others ran.
     NeverFewer {
-        /// Its name.
+        /// The name of the service.
         service: String,
         /// How many.
         count: usize,
     },
     /// Instances of a service were asked to stop, and each of them had stopped getting new clients before.
     ClientsFinished {
-        /// Its name.
+        /// The name of the service.
         service: String,
     },
     /// Since the start of the run, no instance has ended on a board that had power.
     NoRestarts,
     /// Since the start of the run, no board has run more heavy instances than its 1, 2 or 4. If all boards run, none would after one death.
     HeavyWithinSlots,
-    /// Every running member says whether the mesh survives the next death, and deaths on paper give the same answer.
+    /// Every running member says whether the mesh survives the next death, and an independent calculation agrees.
     Survives {
         /// The answer.
         is: bool,
     },
     /// According to the newest table, exactly these boards are drained or leaving.
     Drained {
-        /// Which.
+        /// The boards.
         nodes: Vec<BoardIndex>,
     },
-    /// Exactly so many boards sleep, and every running member shows them as asleep.
+    /// Exactly this many boards sleep, and every running member shows them as asleep.
     Asleep {
         /// How many.
         count: usize,
@@ -212,16 +212,16 @@ pub enum Expect {
         #[serde(default)]
         nodes: Vec<BoardIndex>,
     },
-    /// The board was cycled exactly so often.
+    /// The board was cycled exactly this often.
     Cycled {
-        /// Which.
+        /// The board.
         node: BoardIndex,
         /// How often.
         count: u32,
     },
     /// This board says that it hears too few of the boards that it observes.
     Isolated {
-        /// Which.
+        /// The board.
         node: BoardIndex,
     },
 }
@@ -272,7 +272,7 @@ impl Expect {
                 let kept = &evidence.service(service)?.kept_by;
                 if kept.contains(node) { Ok(()) } else { Err(format!("only {kept:?} keep it")) }
             }
-            Self::Told { nodes, at_least } => evidence.have_told(nodes, *at_least),
+            Self::Told { nodes, at_least } => evidence.have_delivered(nodes, *at_least),
             Self::Commits { service, at_least } => {
                 let commits = evidence.service(service)?.record.commits;
                 let are = if commits >= *at_least { Ok(()) } else { Err(()) };

@@ -24,25 +24,25 @@ pub enum Fault {
     /// The process ends at once. The host stays up and resets the connections, and written data survives. The
     /// process starts again when the fault ends.
     Crash {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The whole board loses power. Data that was not synced is lost, torn or full of holes. The board is
     /// switched on again when the fault ends.
     PowerCut {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The board loses power and its disk, with its identity. When the fault ends, a new board with the same
     /// name joins with a new ticket. (A lost journal alone has the same effect on a node, because the driver
     /// refuses a key without its journal.)
     Wipe {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The process gives its roles to other boards, ends, and starts again some time later.
     Shutdown {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
         /// Time from the end of the process to its next start, milliseconds.
         ms: u64,
@@ -52,17 +52,17 @@ pub enum Fault {
     },
     /// Starts a board that is down.
     Restart {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The process gets no input and no timers. At the end it gets everything at once.
     Pause {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// Every fsync takes 50 ms to 3 s.
     SlowFsync {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// Nothing passes between two boards that share no group. Boards that are not named form one more group.
@@ -99,19 +99,19 @@ pub enum Fault {
     },
     /// Packets to and from the board wait in a queue. At the end all of them arrive at once.
     Clog {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The board's uplink is slow, so packets that it sends queue up.
     Bandwidth {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
         /// Kilobits per second.
         kbit: u64,
     },
     /// The board's link comes and goes.
     Flap {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
         /// Length of each phase, with the link and without it, milliseconds.
         ms: u64,
@@ -119,18 +119,18 @@ pub enum Fault {
     /// Every connection of the board breaks, and both ends notice. One flipped bit has this effect on an
     /// authenticated stream.
     Reset {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// A middlebox forgets the board's connections: their packets vanish in both directions, and neither end
-    /// is told. New connections work.
+    /// is notified. New connections work.
     HalfOpen {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The board is behind a NAT. [`crate::net::nat`] says which boards can dial it.
     Nat {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
         /// How the NAT chooses the external port.
         #[serde(default, skip_serializing_if = "is_default")]
@@ -145,31 +145,31 @@ pub enum Fault {
     },
     /// The board gets another address. Its connections are dead, and nobody can dial the old address.
     Roam {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The process ends some time after each start, and starts again half a second later.
     CrashLoop {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
         /// Time from a start to the end of the process, milliseconds.
         ms: u64,
     },
-    /// The process gets the processor only now and then, and then handles all waiting input.
+    /// The process gets the processor only occasionally, and then handles all waiting input.
     Stutter {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
         /// Time between two such moments, milliseconds.
         ms: u64,
     },
     /// The whole board sleeps, with its services and their shims. Its lease clock counts on.
     Suspend {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The time of day is set. This does not change the lease clock.
     ClockJump {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
         /// Seconds to add; negative to set the time back.
         seconds: i64,
@@ -177,18 +177,18 @@ pub enum Fault {
     /// The board loses power, and one synced bit of the journal flips. The board refuses to start with that
     /// journal, and its operator puts in a new disk, as after a wipe.
     BitRot {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The same, but another write has overwritten a sector of the journal.
     MisdirectedWrite {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// An image of the journal is taken. When the fault ends, the board loses power and comes back with the
     /// image. So it has forgotten what it promised since then.
     RestoredSnapshot {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// A copy of the board's card, without states of services, starts on a board that was never on. Both
@@ -202,12 +202,12 @@ pub enum Fault {
     },
     /// Fsyncs of the journal fail. The process stops itself, and starts again a second later.
     FsyncError {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The journal cannot grow, and half of a record is written. The process stops itself, as above.
     FullDisk {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The process sends nonsense to another board.
@@ -283,7 +283,7 @@ pub enum Fault {
         /// The receiver.
         to: BoardIndex,
     },
-    /// The process repeats its last messages to another board again and again.
+    /// The process repeats its last messages to another board repeatedly.
     Flood {
         /// The sender.
         node: BoardIndex,
@@ -295,19 +295,19 @@ pub enum Fault {
     },
     /// Several boards lose power in one instant.
     Blackout {
-        /// Which boards.
+        /// The boards.
         nodes: Vec<BoardIndex>,
     },
     /// The board's clock runs too fast or too slow.
     ClockRate {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
         /// Parts per million, −10,000 to 10,000.
         ppm: i32,
     },
     /// The operator tells the board to leave the mesh.
     Leave {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
         /// Leave at once: ask nobody, and hand nothing over.
         #[serde(default, skip_serializing_if = "core::ops::Not::not")]
@@ -315,54 +315,54 @@ pub enum Fault {
     },
     /// A board is switched on for the first time.
     Join {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// Several boards are switched on for the first time in one instant.
     JoinStorm {
-        /// Which boards.
+        /// The boards.
         nodes: Vec<BoardIndex>,
     },
     /// Every service on the board ends by itself, with an exit code.
     ServiceCrash {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The board is short of memory. Every three seconds the kernel kills the largest user of memory: the
     /// services, or the agent if no service runs.
     LowMemory {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// No service can be started on the board.
     CannotStart {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The programs of the services are missing on the board. It can start none of them, and it knows that.
     LacksProgram {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// Services on the board do not end when they are asked to. The shim kills them when their time is over.
     SlowStop {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The board's disk has no space for states of services, its own or others'.
     FullStore {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// Bits flip in every file of the board's stores of states. They stay flipped when the fault ends.
     StoreRot {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// Every fsync of the board's stores of states fails. If a store has stopped, the operator starts the
     /// agent again when the fault ends, as the error message asks.
     StoreSyncError {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
         /// Only fsyncs of folders fail. These make file names durable.
         #[serde(default, skip_serializing_if = "core::ops::Not::not")]
@@ -371,36 +371,36 @@ pub enum Fault {
     /// The board loses power, the folders of services and the store of their states. The journal and the
     /// identity survive.
     StateLost {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The operator orders that a service runs again.
     Run {
-        /// Its name.
+        /// The name of the service.
         service: String,
     },
     /// The operator moves a service to its standby.
     Move {
-        /// Its name.
+        /// The name of the service.
         service: String,
     },
     /// The operator moves an instance to a board.
     MoveTo {
-        /// Its name.
+        /// The name of the service.
         service: String,
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The operator gives a service this number of instances.
     Scale {
-        /// Its name.
+        /// The name of the service.
         service: String,
         /// How many.
         count: u16,
     },
     /// The operator orders the next version of a service.
     Update {
-        /// Its name.
+        /// The name of the service.
         service: String,
         /// This version ends by itself soon after each start.
         #[serde(default, skip_serializing_if = "core::ops::Not::not")]
@@ -413,17 +413,17 @@ pub enum Fault {
     Rebalance,
     /// The operator stops a service.
     Stop {
-        /// Its name.
+        /// The name of the service.
         service: String,
     },
     /// The operator removes a service: it stops, and the mesh forgets it.
     Remove {
-        /// Its name.
+        /// The name of the service.
         service: String,
     },
     /// The operator lets a service continue from an earlier state that its board keeps.
     Restore {
-        /// Its name.
+        /// The name of the service.
         service: String,
         /// How many states to go back from the newest one.
         back: usize,
@@ -431,14 +431,14 @@ pub enum Fault {
     /// The operator lets this board run a service with the state that it has. Boards with newer states are
     /// said to be gone for ever.
     Recover {
-        /// Its name.
+        /// The name of the service.
         service: String,
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The operator lets this board decide alone, by force. Most of the voters are said to be gone for ever.
     RecoverMesh {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
         /// The boards that are said to be gone.
         dead: Vec<BoardIndex>,
@@ -446,32 +446,32 @@ pub enum Fault {
     /// The operator revokes the identity of the board. Its agent stops when it hears of the revocation. When
     /// the fault ends, a new board with the same name joins with a new ticket.
     Revoke {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The operator's key is revoked. When the fault ends, the operator has a new one.
     RevokeOperator,
     /// An application on the board publishes something to all members.
     Publish {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The operator drains the board: it shall run no service and be no voter. When the fault ends, the
     /// operator lifts the drain.
     Drain {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
     },
     /// The operator lets the board sleep, wakes it, or has it cycled.
     Power {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
         /// What to do.
         verb: hedgerow_core::state::power::PowerVerb,
     },
     /// The board's hooks for power fail.
     HooksFail {
-        /// Which board.
+        /// The board.
         node: BoardIndex,
         /// They hang until they are killed.
         #[serde(default, skip_serializing_if = "core::ops::Not::not")]

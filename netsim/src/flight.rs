@@ -59,7 +59,9 @@ pub fn replay(path: &Path, mut to: Option<&mut dyn Write>, all: bool) -> Result<
     for (number, call) in recording.calls.into_iter().enumerate() {
         let now = Time(call.now);
         flight.lasted = call.now.saturating_sub(begun.0);
-        if let (Some(to), Some(line)) = (to.as_deref_mut(), told(call.input.as_ref(), all)) {
+        if let (Some(to), Some(line)) =
+            (to.as_deref_mut(), describe_input(call.input.as_ref(), all))
+        {
             print(to, flight.lasted, "<-", &line);
         }
         match call.input {
@@ -72,7 +74,7 @@ pub fn replay(path: &Path, mut to: Option<&mut dyn Write>, all: bool) -> Result<
             flight.differs = Some(number);
         }
         for effect in effects.drain() {
-            if let (Some(to), Some(line)) = (to.as_deref_mut(), asked(&effect, all)) {
+            if let (Some(to), Some(line)) = (to.as_deref_mut(), describe_effect(&effect, all)) {
                 print(to, flight.lasted, "->", &line);
             }
         }
@@ -88,7 +90,7 @@ fn print(to: &mut dyn Write, at: u64, arrow: &str, line: &str) {
     let _ = writeln!(to, "{:>12.3}  {arrow} {line}", at as f64 / 1e9);
 }
 
-fn told(input: Option<&Input>, all: bool) -> Option<String> {
+fn describe_input(input: Option<&Input>, all: bool) -> Option<String> {
     Some(match input {
         None if all => "timer".to_owned(),
         Some(Input::Received { from, message }) => {
@@ -105,7 +107,7 @@ fn told(input: Option<&Input>, all: bool) -> Option<String> {
     })
 }
 
-fn asked(effect: &Effect, all: bool) -> Option<String> {
+fn describe_effect(effect: &Effect, all: bool) -> Option<String> {
     Some(match effect {
         Effect::Send { to, message } => {
             let routine = matches!(message.name(), "Probe" | "ProbeAck");

@@ -1,4 +1,4 @@
-//! What a simulated board is made of: the figures that placement goes by.
+//! The hardware of a simulated board, as far as placement uses it.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::queue::BoardIndex;
 
-/// The figures of one board.
+/// The hardware of one board.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hardware {
     /// All its memory, MiB.
@@ -28,7 +28,7 @@ pub struct Hardware {
 pub struct Power {
     /// What its hook `suspend` does. None: it has none.
     pub sleeps: Option<Sleeps>,
-    /// It may sleep when it has been idle for so many seconds. None: only on an order.
+    /// It may sleep when it has been idle for this many seconds. None: only on an order.
     pub sleep_after: Option<u32>,
     /// How many seconds it takes to wake. None: 3.
     pub wakes_in: Option<u32>,
@@ -53,7 +53,7 @@ impl Hardware {
         Self::measured(memory_mib, cores)
     }
 
-    /// A board whose class follows from these figures.
+    /// A board whose class follows from its memory and cores.
     pub fn measured(memory_mib: u64, cores: u16) -> Self {
         let class = Class::of(memory_mib << 20, cores);
         Self { memory_mib, cores, class, labels: BTreeMap::new(), power: Power::default() }

@@ -16,7 +16,7 @@ use hedgerow_core::state::table::CheckpointId;
 
 use crate::seed::{Purpose, Stream};
 use crate::service::{Point, Release, WRITE_INTERVAL};
-use crate::shelf::{Shelves, States};
+use crate::store::{States, Stores};
 use crate::time::Nanos;
 use crate::write_log::{Inbox, Sender, Server};
 
@@ -31,7 +31,7 @@ pub struct Capturing {
     pub unless: Option<CheckpointId>,
 }
 
-/// See the module.
+/// The parts of a board that outlive its agent.
 #[derive(Debug)]
 pub struct Host {
     /// The shims, at most one for each instance.
@@ -39,7 +39,7 @@ pub struct Host {
     /// The folders of services.
     pub folders: BTreeMap<Instance, Folder>,
     /// The stores of states.
-    pub store: Shelves,
+    pub store: Stores,
     /// When states came to the stores, by the clock of this host.
     pub dates: BTreeMap<(Instance, CheckpointId), u64>,
     /// For each instance, the nodes that may fetch its states.
@@ -98,7 +98,7 @@ pub struct Shim {
     pub is_heavy: bool,
     /// The memory that is measured for it, MiB.
     pub uses_mib: u64,
-    /// Whether the agent has been told that figure.
+    /// Whether the agent has received that measurement.
     pub is_measured: bool,
     /// After this time nothing may run.
     pub until: Time,
@@ -122,7 +122,7 @@ pub struct Shim {
     pub begin: Begin,
     /// The service is being killed, and ends at this time on the host's clock.
     pub dead_at: Option<Time>,
-    /// The service was told to stop.
+    /// The service was asked to stop.
     pub stopping: bool,
     /// The service, once it runs.
     pub run: Option<Run>,
@@ -172,7 +172,7 @@ impl Host {
         Self {
             shims: BTreeMap::new(),
             folders: BTreeMap::new(),
-            store: Shelves::new(states, seed, board),
+            store: Stores::new(states, seed, board),
             dates: BTreeMap::new(),
             serves: BTreeMap::new(),
             captures: BTreeMap::new(),
@@ -221,9 +221,15 @@ impl Host {
     }
 
     /// The name belongs to a new service from now on.
-    pub fn is_anew(&mut self, instance: &Instance) {
+    pub fn reset_instance(&mut self, instance: &Instance) {
         let newest = self.store.ids(instance).map(|id| id.epoch).max();
         self.former.extend(newest.map(|epoch| (instance.clone(), epoch)));
+    }
+
+    /// The released name of [`Self::reset_instance`].
+    #[doc(hidden)]
+    pub fn is_anew(&mut self, instance: &Instance) {
+        self.reset_instance(instance);
     }
 
     /// The shim with this number, if it still exists.
@@ -234,9 +240,15 @@ impl Host {
 
 impl Shim {
     /// The time of the next check of this shim, on the host's clock.
-    pub fn look_at(&self) -> Time {
+    pub fn next_check(&self) -> Time {
         let kill_at = self.until.0.saturating_sub(self.kill_bound.as_nanos() as u64);
         self.dead_at.unwrap_or(Time(kill_at))
+    }
+
+    /// The released name of [`Self::next_check`].
+    #[doc(hidden)]
+    pub fn look_at(&self) -> Time {
+        self.next_check()
     }
 
     /// How the service ended, if it was killed.

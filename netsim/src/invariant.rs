@@ -11,6 +11,7 @@ mod answers_wait;
 mod bounded_effects;
 mod chosen_is_kept;
 mod commits_kept;
+mod delivered_once;
 mod due_once;
 mod durable_states;
 mod epochs_rise;
@@ -27,19 +28,18 @@ mod no_lasting_false_down;
 mod no_wrong_byte;
 mod one_container;
 mod one_identity;
+mod one_leader;
 mod one_order;
 mod one_view;
 mod one_vote;
 mod own_vote;
 mod promises_kept;
-mod reigns_apart;
 mod restart_silence;
 mod revoked_out;
 mod scaled_safely;
 mod sleep_costs_nothing;
 mod states_kept;
 mod strangers;
-mod told_once;
 
 use crate::observe::{Findings, Observation};
 use crate::plan::Plan;
@@ -83,11 +83,11 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(lost_disk::LostDisk::new(boards)),
         Box::new(one_order::OneOrder::new(boards)),
         Box::new(one_vote::OneVote::new(boards)),
-        Box::new(reigns_apart::ReignsApart::default()),
+        Box::new(one_leader::OneLeader::default()),
         Box::new(restart_silence::RestartSilence::new(boards)),
         Box::new(strangers::Strangers::new(boards)),
         Box::new(revoked_out::RevokedOut::new(boards)),
-        Box::new(told_once::ToldOnce::new(boards)),
+        Box::new(delivered_once::DeliveredOnce::new(boards)),
         Box::new(one_container::OneContainer::default()),
         Box::new(epochs_rise::EpochsRise::default()),
         Box::new(own_vote::OwnVote::new(boards)),

@@ -1,4 +1,4 @@
-//! Capacity on paper: what boards would have to run if others died.
+//! Calculates what boards would have to run if others died.
 //!
 //! This checks the placement, so it shares no code and no constant with it. It tries every set of deaths, where the
 //! placement adds up the largest ones.

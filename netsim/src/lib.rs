@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Read [`plan`], then [`world`], then [`faults`]. [`service`] and [`host`] hold what runs on boards,
-//! [`shelf`] the stores of their states, and [`program`] runs real code in place of the simulated services.
+//! [`store`] the stores of their states, and [`program`] runs real code in place of the simulated services.
 //! [`shrink`] makes a failing run small, and [`flight`] replays what a real board recorded.
 
 pub mod board;
@@ -20,6 +20,7 @@ pub mod campaign;
 pub mod cue;
 pub mod disk;
 pub mod distribution;
+pub mod event_names;
 pub mod evidence;
 pub mod exam;
 pub mod expect;
@@ -43,17 +44,17 @@ pub mod report;
 pub mod scenario;
 pub mod seed;
 pub mod service;
-pub mod shelf;
 pub mod shrink;
-pub mod story;
+pub mod stats;
+pub mod store;
 pub mod swarm;
 pub mod tally;
 pub mod time;
 pub mod timeline;
-pub mod told;
 pub mod trace;
 pub mod world;
 mod write_log;
 
+/// The released names.
 #[doc(hidden)]
-pub use self::distribution as law;
+pub use self::{distribution as law, event_names as told, stats as story, store as shelf};

@@ -22,11 +22,11 @@ pub struct ScalePlan {
     pub max: u16,
     /// How long the use must be low. 0: the default.
     pub shrink_after: u32,
-    /// From each of these times on, the clients want so much CPU. 100 is all of one instance.
+    /// From each of these times on, the clients want this much CPU. 100 is all of one instance.
     pub cpu: Vec<(u64, u64)>,
-    /// Each measurement of the CPU is off by up to so many percent of an instance.
+    /// Each measurement of the CPU is off by up to this many percent of an instance.
     pub noise: u64,
-    /// From each of these times on, the service has so much data. 100 is one disk.
+    /// From each of these times on, the service has this much data. 100 is one disk.
     pub data: Vec<(u64, u64)>,
     /// How long its `retire` command takes. 0: it has none.
     pub retire: u64,

@@ -21,15 +21,15 @@ use hedgerow_netsim::shrink::{self, Shrunk};
 use hedgerow_netsim::swarm::Schedule;
 use hedgerow_netsim::time::{SECOND, Seconds};
 use hedgerow_netsim::timeline::Timeline;
-use hedgerow_netsim::{flight, golden, story};
+use hedgerow_netsim::{flight, golden, stats};
 
 /// Like `println`, but a closed pipe (`netsim … | head`) causes no panic, and a full disk ends the program
 /// with exit code 2.
 macro_rules! say {
-    ($($text:tt)*) => { tell(format_args!($($text)*)) };
+    ($($text:tt)*) => { print_line(format_args!($($text)*)) };
 }
 
-fn tell(text: std::fmt::Arguments<'_>) {
+fn print_line(text: std::fmt::Arguments<'_>) {
     let written = writeln!(std::io::stdout(), "{text}");
     if let Err(error) = written.map_err(|error| (error.kind(), error))
         && error.0 != std::io::ErrorKind::BrokenPipe
@@ -193,7 +193,7 @@ fn execute(command: Command) -> Result<bool> {
             single(&Replay::scenario(find_scenario(&scenario)?, seed), &show)
         }
         Command::Replay { line, show } if flight::is_recording(Path::new(&line)) => {
-            fly(Path::new(&line), &show)
+            replay_recording(Path::new(&line), &show)
         }
         Command::Replay { line, show } => single(&named(&line)?, &show),
         Command::Campaign { seeds, nodes, schedule, mutant: Some(mutant), .. } => {
@@ -247,7 +247,7 @@ fn examine(arguments: Exam) -> Result<bool> {
 }
 
 /// Replays a recording. True if the core behaved as recorded.
-fn fly(file: &Path, show: &Show) -> Result<bool> {
+fn replay_recording(file: &Path, show: &Show) -> Result<bool> {
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let to = show.timeline.then_some(&mut out as &mut dyn Write);
     let flight = flight::replay(file, to, show.all)?;
@@ -375,7 +375,7 @@ fn print_outcome(name: &str, outcome: &Outcome, cpu: Duration) {
     if let Some(after) = outcome.settled_after {
         say!("  all boards agreed {} s after the faults", Seconds(after));
     }
-    if let Some(text) = story::outside(&outcome.deeds.outside) {
+    if let Some(text) = stats::outside(&outcome.deeds.outside) {
         say!("  {text}");
     }
     if outcome.deeds.bereft {

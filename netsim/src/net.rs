@@ -9,20 +9,20 @@
 //! This module moves bytes and knows which boards can reach each other. `driver` decides what a process does
 //! with them.
 
+mod conditions;
 pub mod datagram;
 mod memory;
 pub mod nat;
 mod relay;
-mod weather;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use hedgerow_core::base::id::NodeId;
 
+use self::conditions::LinkConditions;
 use self::datagram::Datagrams;
 use self::memory::Memory;
 use self::nat::Nats;
-use self::weather::Weather;
 use crate::distribution::LinkLaw;
 use crate::queue::{BoardIndex, ConnIndex, Due, Queue};
 use crate::seed::{Purpose, Stream};
@@ -61,7 +61,7 @@ pub struct Net {
     made: BTreeMap<(BoardIndex, BoardIndex), u64>,
     datagrams: Datagrams,
     /// Delays of packets.
-    pub(crate) weather: Weather,
+    pub(crate) conditions: LinkConditions,
     /// The NATs in front of boards.
     pub(crate) nats: Nats,
     /// Sent frames, for processes that repeat them. Kept only if a fault needs them.
@@ -73,7 +73,7 @@ pub struct Net {
 pub struct Conn {
     /// Both ends.
     pub ends: [End; 2],
-    ways: [Way; 2],
+    directions: [Direction; 2],
     /// The relay that passes all packets on, if there is one.
     via: Option<BoardIndex>,
     idle: Stream,
@@ -98,7 +98,7 @@ pub struct End {
 }
 
 #[derive(Debug)]
-struct Way {
+struct Direction {
     queue: VecDeque<Segment>,
     /// The first segment cannot pass. Nothing is scheduled until the path is free again.
     held: bool,
@@ -155,7 +155,7 @@ impl Net {
             live: BTreeSet::new(),
             made: BTreeMap::new(),
             datagrams: Datagrams::default(),
-            weather: Weather::fair(boards),
+            conditions: LinkConditions::fair(boards),
             nats: Nats::default(),
             memory: None,
         }
@@ -199,7 +199,7 @@ impl Net {
 
     /// The time that one packet takes, from 64 random bits.
     pub fn one_way(&self, a: BoardIndex, b: BoardIndex, bits: u64) -> Nanos {
-        self.base(a, b) + self.law.jitter(bits) + self.weather.detour(a, b, bits >> 20)
+        self.base(a, b) + self.law.jitter(bits) + self.conditions.detour(a, b, bits >> 20)
     }
 
     /// How often a packet is lost before it passes, from a stream of draws.
@@ -223,9 +223,9 @@ impl Net {
         let made = self.made.entry((dialler.0, other.0)).or_default();
         *made += 1;
         let which = *made;
-        let way = |from: BoardIndex, to: BoardIndex| {
+        let direction = |from: BoardIndex, to: BoardIndex| {
             let who = u64::from(from) << 32 | u64::from(to) << 16 | u64::from(dialler.0);
-            Way {
+            Direction {
                 queue: VecDeque::new(),
                 held: false,
                 queued: false,
@@ -249,7 +249,7 @@ impl Net {
             parked: Vec::new(),
         };
         let conn = Conn {
-            ways: [way(dialler.0, other.0), way(other.0, dialler.0)],
+            directions: [direction(dialler.0, other.0), direction(other.0, dialler.0)],
             ends: [end(dialler), end(other)],
             via,
             idle: Stream::new(self.seed, Purpose::Idle, pair, which),
@@ -277,7 +277,7 @@ impl Net {
         let between = (self.end(conn, end).board, self.end(conn, 1 - end).board);
         self.goes_out(now, between.0, self.hop(conn, end), queue);
         let hops = self.conns[conn as usize].hops(end);
-        let ways = &mut self.conns[conn as usize].ways;
+        let directions = &mut self.conns[conn as usize].directions;
         let bytes = match &load {
             Load::Frame(frame) => frame.len(),
             Load::Fin => 0,
@@ -285,50 +285,56 @@ impl Net {
         if let (Some(memory), Load::Frame(frame)) = (&mut self.memory, &load) {
             memory.note(between, frame);
         }
-        let way = &mut ways[usize::from(end)];
-        way.sent += 1;
-        let mut takes = way.base;
+        let direction = &mut directions[usize::from(end)];
+        direction.sent += 1;
+        let mut takes = direction.base;
         let mut arrives = 100;
         for (nth, hop) in (0..).zip(hops) {
-            let bits = way.delay.at(way.sent + (nth << 40));
-            takes += law.jitter(bits) + self.weather.extra(now, hop, bytes, bits >> 20);
+            let bits = direction.delay.at(direction.sent + (nth << 40));
+            takes += law.jitter(bits) + self.conditions.extra(now, hop, bytes, bits >> 20);
             arrives = arrives * (100 - loss_percent.min(100)) / 100;
         }
         if loss_percent > 0 {
-            let rto = RTO_MIN.max(4 * (way.base + law.jitter_mean()));
-            let worst = way.worst_losses(100 - arrives, bytes, &mut self.lost);
+            let rto = RTO_MIN.max(4 * (direction.base + law.jitter_mean()));
+            let worst = direction.worst_losses(100 - arrives, bytes, &mut self.lost);
             takes += (0..worst).map(|nth| (rto << nth).min(RTO_MAX)).sum::<Nanos>();
         }
-        let at = way.clear_at.max(now + takes);
-        way.clear_at = at;
-        if way.queue.is_empty() {
+        let at = direction.clear_at.max(now + takes);
+        direction.clear_at = at;
+        if direction.queue.is_empty() {
             queue.push(at, Due::Arrive(conn, end));
         }
-        way.queue.push_back(Segment { at, sent: now, load });
+        direction.queue.push_back(Segment { at, sent: now, load });
     }
 
-    /// Number of messages that are on their way from one end.
+    /// Number of messages that are in transit from one end.
     pub(crate) fn waiting(&self, conn: ConnIndex, end: u8) -> usize {
-        self.conns[conn as usize].ways[usize::from(end)].queue.len()
+        self.conns[conn as usize].directions[usize::from(end)].queue.len()
     }
 
     /// The first segment of a direction is due.
-    pub fn arrive(&mut self, now: Nanos, conn: ConnIndex, way: u8, queue: &mut Queue) -> Arrival {
-        let waits = &self.conns[conn as usize].ways[usize::from(way)];
+    pub fn arrive(
+        &mut self,
+        now: Nanos,
+        conn: ConnIndex,
+        direction: u8,
+        queue: &mut Queue,
+    ) -> Arrival {
+        let waits = &self.conns[conn as usize].directions[usize::from(direction)];
         if waits.queue.is_empty() || waits.held {
             return Arrival::Nothing;
         }
-        let blocked = self.is_blocked(conn, way) || self.keeps_out(now, conn, way);
+        let blocked = self.is_blocked(conn, direction) || self.keeps_out(now, conn, direction);
         let clogged = self.is_clogged(conn);
-        let way_state = &mut self.conns[conn as usize].ways[usize::from(way)];
+        let direction_state = &mut self.conns[conn as usize].directions[usize::from(direction)];
         if blocked {
-            way_state.held = true;
-            way_state.queued |= clogged;
+            direction_state.held = true;
+            direction_state.queued |= clogged;
             return Arrival::Held;
         }
-        let Some(segment) = way_state.queue.pop_front() else { return Arrival::Nothing };
-        if let Some(next) = way_state.queue.front() {
-            queue.push(next.at, Due::Arrive(conn, way));
+        let Some(segment) = direction_state.queue.pop_front() else { return Arrival::Nothing };
+        if let Some(next) = direction_state.queue.front() {
+            queue.push(next.at, Due::Arrive(conn, direction));
         }
         Arrival::Load(segment.load)
     }
@@ -340,19 +346,22 @@ impl Net {
         closing.open = false;
         closing.parked = Vec::new();
         if connection.ends.iter().all(|end| !end.open) {
-            connection.ways.iter_mut().for_each(|way| way.queue = VecDeque::new());
+            connection
+                .directions
+                .iter_mut()
+                .for_each(|direction| direction.queue = VecDeque::new());
             self.live.remove(&conn);
             return;
         }
-        self.look(now, conn, queue);
+        self.update_idle_timers(now, conn, queue);
     }
 
     /// Drops data that this end has sent and the other end has not received, because the host is gone.
     pub fn forget_held(&mut self, conn: ConnIndex, end: u8) {
-        let way = &mut self.conns[conn as usize].ways[usize::from(end)];
-        if way.held {
-            way.queue.clear();
-            way.held = false;
+        let direction = &mut self.conns[conn as usize].directions[usize::from(end)];
+        if direction.held {
+            direction.queue.clear();
+            direction.held = false;
         }
     }
 
@@ -374,17 +383,18 @@ impl Net {
     pub fn changed(&mut self, now: Nanos, queue: &mut Queue) {
         let live: Vec<ConnIndex> = self.live.iter().copied().collect();
         for conn in live {
-            for way in 0..2 {
-                self.let_go(now, conn, way, queue);
+            for direction in 0..2 {
+                self.let_go(now, conn, direction, queue);
             }
-            self.look(now, conn, queue);
+            self.update_idle_timers(now, conn, queue);
         }
     }
 
     /// Releases the data of one direction, if nothing else holds it back.
-    fn let_go(&mut self, now: Nanos, conn: ConnIndex, way: u8, queue: &mut Queue) {
-        if !self.is_blocked(conn, way) {
-            self.conns[conn as usize].ways[usize::from(way)].release(now, conn, way, queue);
+    fn let_go(&mut self, now: Nanos, conn: ConnIndex, direction: u8, queue: &mut Queue) {
+        if !self.is_blocked(conn, direction) {
+            self.conns[conn as usize].directions[usize::from(direction)]
+                .release(now, conn, direction, queue);
         }
     }
 
@@ -394,7 +404,7 @@ impl Net {
         end.open && end.quiet && end.quiet_count == count
     }
 
-    fn look(&mut self, now: Nanos, conn: ConnIndex, queue: &mut Queue) {
+    fn update_idle_timers(&mut self, now: Nanos, conn: ConnIndex, queue: &mut Queue) {
         let dead = self.is_blocked(conn, 0) || self.is_blocked(conn, 1);
         let Conn { ends, idle, via, .. } = &mut self.conns[conn as usize];
         let stopped = ends.iter().any(|end| !end.open || self.paused[usize::from(end.board)])
@@ -413,12 +423,12 @@ impl Net {
         }
     }
 
-    fn is_blocked(&self, conn: ConnIndex, way: u8) -> bool {
+    fn is_blocked(&self, conn: ConnIndex, direction: u8) -> bool {
         let conn = &self.conns[conn as usize];
         conn.lost
-            || conn.hops(way).any(|(from, to)| {
+            || conn.hops(direction).any(|(from, to)| {
                 self.is_cut(from, to)
-                    || self.weather.is_clogged(from, to)
+                    || self.conditions.is_clogged(from, to)
                     || !self.powered[usize::from(to)]
             })
             || conn.via.is_some_and(|via| self.paused[usize::from(via)])
@@ -426,13 +436,13 @@ impl Net {
 
     fn is_clogged(&self, conn: ConnIndex) -> bool {
         let mut hops = self.conns[conn as usize].hops(0);
-        hops.any(|(a, b)| self.weather.is_clogged(a, b))
+        hops.any(|(a, b)| self.conditions.is_clogged(a, b))
     }
 
-    /// A middlebox forgets a connection. Nothing passes over it any more, and neither end is told.
+    /// A middlebox forgets a connection. Nothing crosses it any more, and neither end is notified.
     pub fn lose(&mut self, now: Nanos, conn: ConnIndex, queue: &mut Queue) {
         self.conns[conn as usize].lost = true;
-        self.look(now, conn, queue);
+        self.update_idle_timers(now, conn, queue);
     }
 
     /// Whether a middlebox has forgotten a connection.
@@ -445,7 +455,7 @@ impl Net {
     }
 }
 
-impl Way {
+impl Direction {
     /// The highest number of losses among the segments of the next message.
     fn worst_losses(&self, percent: u64, bytes: usize, lost: &mut u64) -> u64 {
         let segments = 1 + (bytes / SEGMENT_BYTES) as u64;
@@ -507,8 +517,8 @@ mod tests {
     fn arrivals(net: &mut Net, queue: &mut Queue, end: Nanos) -> Vec<(Nanos, u8)> {
         let mut seen = Vec::new();
         while let Some((at, due)) = queue.pop(end) {
-            let Due::Arrive(conn, way) = due else { continue };
-            if let Arrival::Load(Load::Frame(frame)) = net.arrive(at, conn, way, queue) {
+            let Due::Arrive(conn, direction) = due else { continue };
+            if let Arrival::Load(Load::Frame(frame)) = net.arrive(at, conn, direction, queue) {
                 seen.push((at, frame[0]));
             }
         }

@@ -15,7 +15,7 @@ use crate::invariant::{self, Invariant};
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
 use crate::service::ServiceEvent;
-use crate::story::{Deeds, Story};
+use crate::stats::{RunStats, StatsCollector};
 use crate::time::Nanos;
 use crate::trace::Trace;
 
@@ -227,7 +227,7 @@ pub struct Watch {
     invariants: Vec<(u16, Box<dyn Invariant>)>,
     wanted: u16,
     findings: Findings,
-    story: Story,
+    stats: StatsCollector,
 }
 
 impl Watch {
@@ -244,7 +244,7 @@ impl Watch {
             invariants,
             wanted,
             findings: Findings::default(),
-            story: Story::new(usize::from(plan.boards)),
+            stats: StatsCollector::new(usize::from(plan.boards)),
         }
     }
 
@@ -261,7 +261,7 @@ impl Watch {
             watcher.see(&seen);
         }
         let kind = what.kind();
-        self.story.on(&seen);
+        self.stats.on(&seen);
         if self.wanted & kind == 0 {
             return;
         }
@@ -303,13 +303,13 @@ impl Watch {
     }
 
     /// Ends the run: returns the trace hash, all findings and the counters.
-    pub fn finish(mut self, at: Nanos) -> ([u8; 32], Vec<Finding>, Deeds) {
+    pub fn finish(mut self, at: Nanos) -> ([u8; 32], Vec<Finding>, RunStats) {
         // After a finding the run stops early, so what must be true at its end is not checked.
         let whole = !self.failed();
         for (_, invariant) in self.invariants.iter_mut().filter(|_| whole) {
             invariant.finish(at, &mut self.findings);
         }
-        let mut deeds = self.story.deeds();
+        let mut deeds = self.stats.deeds();
         deeds.outside = std::mem::take(&mut self.findings.outside);
         (self.trace.finish(), self.findings.into_vec(), deeds)
     }

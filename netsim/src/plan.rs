@@ -17,8 +17,8 @@ use crate::net::datagram::Carrier;
 use crate::observe::Finding;
 use crate::queue::BoardIndex;
 use crate::service::{self, Service};
-use crate::shelf::States;
-use crate::story::Deeds;
+use crate::stats::RunStats;
+use crate::store::States;
 use crate::tally::Tally;
 use crate::time::{Nanos, PPM_MAX, SECOND};
 
@@ -101,7 +101,7 @@ pub struct Outcome {
     /// Time from `heal_at` until all boards agreed.
     pub settled_after: Option<Nanos>,
     /// Counters about masters, voters and services.
-    pub deeds: Deeds,
+    pub deeds: RunStats,
 }
 
 impl Plan {
@@ -134,7 +134,7 @@ impl Plan {
         }
     }
 
-    /// The figures of a board.
+    /// The hardware of a board.
     pub fn hardware_of(&self, board: BoardIndex) -> Hardware {
         self.hardware.get(&board).cloned().unwrap_or_else(|| Hardware::usual(board))
     }
@@ -178,8 +178,8 @@ impl Plan {
         let down = self.timing.down_after[0].as_nanos() as Nanos
             + self.timing.ack_timeout_max.as_nanos() as Nanos;
         let wipes = self.schedule.iter().filter(|timed| timed.fault.loses_the_identity());
-        let ghosts = wipes.count() as Nanos * WANDERS_PER_GHOST * wander;
-        2 * wander + IDLE_TIMEOUT + 2 * DIAL_TIMEOUT + 2 * down + 10 * SECOND + ghosts
+        let unwritten_sectors = wipes.count() as Nanos * DIALS_PER_LOST_MEMBER * wander;
+        2 * wander + IDLE_TIMEOUT + 2 * DIAL_TIMEOUT + 2 * down + 10 * SECOND + unwritten_sectors
     }
 
     /// P: the shortest true time for which a voter keeps a promise, ns.
@@ -216,8 +216,8 @@ impl Plan {
     /// run first. A silent standby is replaced after 2 (T + t), and the new one is filled. Both happen twice
     /// if the first replacement is away.
     pub fn protected_bound(&self) -> Nanos {
-        let patience = 2 * (self.preset.lease + self.preset.grace).as_nanos() as Nanos;
-        self.serving_bound() + 2 * (patience + FILL)
+        let timeout = 2 * (self.preset.lease + self.preset.grace).as_nanos() as Nanos;
+        self.serving_bound() + 2 * (timeout + FILL)
     }
 }
 
@@ -233,6 +233,6 @@ const CANDIDACY_PAUSE_MAX: Nanos = 11 * SECOND;
 /// Number of elections that may fail.
 const CANDIDACIES: Nanos = 3;
 /// Number of random dials after which a given member was missed with a probability of 1 in 1,000 only.
-const WANDERS_PER_GHOST: Nanos = 7;
+const DIALS_PER_LOST_MEMBER: Nanos = 7;
 /// A dial without an answer fails after this time.
 pub const DIAL_TIMEOUT: Nanos = 10 * SECOND;

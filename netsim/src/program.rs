@@ -45,7 +45,7 @@ pub struct Right {
     pub epoch: u64,
     /// The end of the lease, on the board's clock. The lease may be extended.
     pub until: Time,
-    /// The program is told to end this long before the lease ends.
+    /// The program is asked to end this long before the lease ends.
     pub kill_bound: Duration,
 }
 

@@ -15,7 +15,7 @@ pub type ConnIndex = u32;
 pub enum Due {
     /// A node's timer may be due.
     Timer(BoardIndex),
-    /// The first segment on one way of a connection arrives.
+    /// The first segment in one direction of a connection arrives.
     Arrive(ConnIndex, u8),
     /// The datagram with this number arrives.
     Datagram(u32),
@@ -25,11 +25,11 @@ pub enum Due {
     Dial(u32),
     /// An end has heard nothing for too long, if its count has not changed.
     Idle(ConnIndex, u8, u32),
-    /// An end of a connection is told that the connection is gone.
+    /// An end of a connection learns that the connection is gone.
     Close(ConnIndex, u8),
     /// The time limit for the admission of a connection is over.
     Late(ConnIndex, u8),
-    /// The process with this number is told the time of day.
+    /// The process with this number learns the time of day.
     Wall(BoardIndex, u32),
     /// A board is switched on for the first time.
     Start(BoardIndex),

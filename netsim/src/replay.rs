@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Without `nodes`, the seed draws the number of boards. `drop` removes faults of the schedule by number.
-//! This changes no other random draw, so a schedule can be reduced by hand. A `plan` line, as `shrink` writes
+//! This changes no other random draw, so a schedule can be reduced manually. A `plan` line, as `shrink` writes
 //! it, holds the complete plan.
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ use crate::{scenario, swarm};
 /// The keys of all kinds of lines.
 const KEYS: [&str; 5] = ["nodes", "schedule", "file", "seed", "drop"];
 
-/// See the module.
+/// A parsed replay line.
 #[derive(Clone, Debug)]
 pub struct Replay {
     source: Source,

@@ -106,7 +106,7 @@ fn texts(
         plan.seed,
         plan.boards,
         plan.services.len(),
-        data::spoken(outcome.ended),
+        data::describe(outcome.ended),
         outcome.messages
     );
     let (state, verdict, text, means) = match outcome.findings.first() {
@@ -118,7 +118,7 @@ fn texts(
         ),
         Some(finding) => {
             let whose = finding.board.map_or_else(String::new, |board| format!(" on n{board}"));
-            let at = data::spoken(finding.at);
+            let at = data::describe(finding.at);
             (
                 "broken",
                 format!("The rule {} broke at {at}{whose}:", finding.rule),

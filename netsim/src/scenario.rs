@@ -19,8 +19,8 @@
 //! An error names the file, the line, the column, the mistake and the name that was probably meant.
 
 mod entries;
-mod sense;
 pub(crate) mod span;
+mod validate;
 mod write;
 
 use std::collections::BTreeSet;
@@ -41,7 +41,7 @@ use crate::expect::Expect;
 use crate::faults::{Fault, LOSS_PERCENT_MAX, Timed};
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
-use crate::shelf::States;
+use crate::store::States;
 use crate::time::{MILLI, Nanos, PPM_MAX, SECOND};
 
 /// The most boards of one world.
@@ -296,7 +296,7 @@ fn fault(text: &str, table: Spanned<Table>, boards: BoardIndex) -> Result<Timed,
     let fault: Fault = entry(text, &span, table, "do", "fault")?;
     check_boards(&span, &fault.boards(), boards)?;
     let timed = Timed { at, cue, lasts, fault };
-    match sense::of_fault(&timed) {
+    match validate::of_fault(&timed) {
         Ok(()) => Ok(timed),
         Err(what) => Err(Wrong { at: span, what }),
     }
@@ -335,7 +335,7 @@ fn expect(text: &str, table: Spanned<Table>, boards: BoardIndex) -> Result<(Nano
     })?;
     let expect: Expect = entry(text, &span, table, "that", "expectation")?;
     check_boards(&span, &expect.boards(), boards)?;
-    sense::of_expect(&expect).map_err(|what| Wrong { at: span, what })?;
+    validate::of_expect(&expect).map_err(|what| Wrong { at: span, what })?;
     Ok((by, expect))
 }
 
@@ -597,8 +597,8 @@ mod tests {
                 "did you mean `Switching`?",
             ),
         ] {
-            let told = wrong(more);
-            assert!(told.contains(said), "{said:?} is not in {told:?}");
+            let message = wrong(more);
+            assert!(message.contains(said), "{said:?} is not in {message:?}");
         }
     }
 
@@ -645,8 +645,8 @@ mod tests {
             ),
             ("[[service]]\nname = \"kv\"\nat = \"1s\"\nevery = \"0s\"\n", "`every` must be"),
         ] {
-            let told = wrong(more);
-            assert!(told.contains(said), "{said:?} is not in {told:?}");
+            let message = wrong(more);
+            assert!(message.contains(said), "{said:?} is not in {message:?}");
         }
     }
 

@@ -78,7 +78,7 @@ impl Shrinker<'_> {
             self.drop_faults();
             self.drop_boards();
             self.drop_services();
-            self.calm_down();
+            self.remove_noise();
             self.simplify();
             if self.is_over() {
                 return false;
@@ -190,7 +190,7 @@ impl Shrinker<'_> {
     }
 
     /// Removes loss and clock errors, because a run without them is easier to understand.
-    fn calm_down(&mut self) {
+    fn remove_noise(&mut self) {
         let mut plan = self.plan.clone();
         plan.loss_percent = 0;
         if self.plan.loss_percent > 0 {

@@ -8,7 +8,7 @@
 //! their own, so the other faults of a seed are the same with and without services.
 //!
 //! Delays, queues, flapping links, sleeping boards, damaged disks and processes that send nonsense also have
-//! a stream of their own (`rough`). Half of the seeds have some of them.
+//! a stream of their own (`extra_faults`). Half of the seeds have some of them.
 //!
 //! About one of seven seeds has most boards behind NATs, and relays (`relays`).
 //!
@@ -32,12 +32,12 @@
 
 mod copies;
 mod cued;
+mod extra_faults;
 mod fsyncs;
 mod jobs;
 mod placing;
 mod power;
 mod relays;
-mod rough;
 mod scaling;
 mod services;
 mod shutdowns;
@@ -173,7 +173,7 @@ pub(crate) fn plan_with(seed: u64, boards: BoardIndex, family: Schedule, places:
     plan.heal_at = Some(heal_at);
     plan.schedule = schedule(&plan, &mut options, heal_at, family);
     services::add(&mut plan, heal_at, family);
-    rough::add(&mut plan, heal_at, family);
+    extra_faults::add(&mut plan, heal_at, family);
     services::add_rare(&mut plan, heal_at);
     if family == Schedule::Chaos {
         services::add_drains(&mut plan, heal_at);

@@ -4,43 +4,43 @@
 //! first the timers that are due, then one input, then the effects of that input in order. Everything that
 //! will happen is in one queue, and the order of the queue is the order of the run.
 //!
-//! - `driver`: one process and its node; `gate`: its connections, and which messages may pass over them;
+//! - `driver`: one process and its node; `gate`: its connections, and which messages they may carry;
 //! - `dial`: how connections are opened;
-//! - `acquaint`: journals of a mesh that has run before;
+//! - `prefill`: journals of a mesh that has run before;
 //! - `process`: how processes start, stop and pause;
-//! - `trouble`: how faults begin and end; `weather`: faults of the network; `ailing`: faults of one board and
+//! - `injection`: how faults begin and end; `network_faults`: faults of the network; `board_faults`: faults of one board and
 //!   its disk; `rogue`: processes that send nonsense;
-//! - `reign`: which boards believe that they are master, and whether the mesh has a master again;
+//! - `leadership`: which boards believe that they are master, and whether the mesh has a master again;
 //! - `shim`: services on hosts; `copy`: their states; `operator`: orders; `task`: what these parts do later;
 //! - `write_log`: fsyncs of services, and the log that they wait for;
-//! - `capacity`: the memory of services, and deaths on paper;
+//! - `capacity`: the memory of services, and the calculated effect of deaths;
 //! - `scaling`: load, policies and `retire` commands;
 //! - `power`: boards that sleep, wake and are cycled;
 //! - `program`: real code in place of simulated services;
 //! - `judge`: asks the boards what they see; `rules`: the rules that the world itself checks, in words.
 
-mod acquaint;
-mod ailing;
+mod board_faults;
 mod capacity;
 mod copy;
 mod dial;
 mod driver;
 mod gate;
+mod injection;
 mod jobs;
 mod judge;
+mod leadership;
+mod network_faults;
 mod operator;
 mod power;
+mod prefill;
 mod process;
 mod program;
-mod reign;
 mod rogue;
 mod rules;
 mod scaling;
 mod serving;
 mod shim;
 mod task;
-mod trouble;
-mod weather;
 mod write_log;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,7 +67,7 @@ pub use crate::world::program::run_programs;
 pub use crate::world::rules::RULES;
 use crate::world::task::Task;
 
-/// See the module.
+/// The whole state of a run.
 pub struct World {
     plan: Plan,
     now: Nanos,
@@ -100,7 +100,7 @@ pub struct World {
     records: BTreeMap<String, ServiceRecord>,
     /// Number of services that no board can start.
     orphans: u64,
-    deciders: reign::Deciders,
+    deciders: leadership::Deciders,
     scalers: scaling::Scalers,
     switches: power::Switches,
     /// Time after the faults until all services ran, and until all had standbys.
@@ -120,7 +120,7 @@ pub struct World {
     /// True if the schedule has faults that delay messages.
     is_rough: bool,
     /// Number of publications that each board has delivered to its application.
-    told: BTreeMap<BoardIndex, u64>,
+    delivered: BTreeMap<BoardIndex, u64>,
     /// Forced recoveries of the mesh that were carried out.
     recovered: BTreeSet<u32>,
     /// Boards that were suspected or declared down while their process existed.
@@ -191,7 +191,7 @@ impl World {
             images: BTreeMap::new(),
             flapped: BTreeSet::new(),
             is_rough: plan.schedule.iter().any(|timed| timed.fault.sort() == Sort::Weather),
-            told: BTreeMap::new(),
+            delivered: BTreeMap::new(),
             recovered: BTreeSet::new(),
             blamed: Vec::new(),
             settling_since: None,
@@ -224,7 +224,7 @@ impl World {
             self.queue.push(at, Due::Start(index));
         }
         if self.plan.acquainted {
-            self.acquaint();
+            self.prefill();
         }
         for service in self.plan.services.clone() {
             self.want(service.at, &service.name, operator::What::Run, service.board, None);
@@ -318,13 +318,13 @@ impl World {
     fn happen(&mut self, due: Due) {
         match due {
             Due::Timer(board) => self.timer(board),
-            Due::Arrive(conn, way) => self.arrive(conn, way),
+            Due::Arrive(conn, direction) => self.arrive(conn, direction),
             Due::Datagram(number) => self.datagram(number),
             Due::Disk(board, turn) => self.disk_done(board, turn),
             Due::Dial(dial) => self.dial_step(dial),
             Due::Idle(conn, end, count) => {
                 if self.net.is_idle(conn, end, count) {
-                    self.feel_silence(conn);
+                    self.note_silence_effect(conn);
                     self.detach(conn, end, "nothing was heard for too long");
                 }
             }
@@ -336,7 +336,7 @@ impl World {
             Due::Exit(board, process) => self.exit(board, process),
             Due::Resume(board, pause) => self.resume(board, pause),
             Due::Fault(number) => self.begin(number),
-            Due::Mend(number) => self.mend(number),
+            Due::Mend(number) => self.end_fault(number),
             Due::Expect(number) => self.expect(number),
             Due::Task(number) => self.perform(number),
             Due::Heal => self.heal(),
@@ -344,31 +344,31 @@ impl World {
         }
     }
 
-    fn arrive(&mut self, conn: ConnIndex, way: u8) {
-        let load = match self.net.arrive(self.now, conn, way, &mut self.queue) {
+    fn arrive(&mut self, conn: ConnIndex, direction: u8) {
+        let load = match self.net.arrive(self.now, conn, direction, &mut self.queue) {
             Arrival::Nothing => return,
-            Arrival::Held => return self.feel_cut(conn, way),
+            Arrival::Held => return self.note_cut_effect(conn, direction),
             Arrival::Load(load) => load,
         };
-        let end = 1 - way;
+        let end = 1 - direction;
         let receiver = self.net.end(conn, end);
         if !receiver.open {
             // The host does not know this connection, so it answers that the connection is closed.
-            return self.tell_closed(conn, way);
+            return self.notify_closed(conn, direction);
         }
         match load {
             Load::Frame(frame) => {
                 self.wake(receiver.board, crate::board::Wake::Frame(conn, end, frame))
             }
             Load::Fin => {
-                self.tell_closed(conn, way);
+                self.notify_closed(conn, direction);
                 self.detach(conn, end, "closed by the other side");
             }
         }
     }
 
     /// Tells the end `to` that the other end is closed, if packets pass.
-    fn tell_closed(&mut self, conn: ConnIndex, to: u8) {
+    fn notify_closed(&mut self, conn: ConnIndex, to: u8) {
         let hops = self.net.hops(conn, 1 - to);
         let passes = !self.net.is_lost(conn) && !hops.iter().any(|(a, b)| self.net.is_cut(*a, *b));
         if self.net.end(conn, to).open && passes {

@@ -23,22 +23,22 @@ pub(crate) struct Server {
 /// What an agent knows of the log of an instance that it runs.
 #[derive(Debug, Default)]
 pub(crate) struct Sender {
-    /// The epoch of the last word of the node.
+    /// The epoch for which the node has set `need`.
     pub(crate) epoch: Epoch,
-    /// That word.
+    /// The boards that fsyncs wait for.
     pub(crate) need: FsyncNeed,
     /// The targets.
     pub(crate) streams: BTreeMap<NodeId, Stream>,
     /// The last report to the node.
-    pub(crate) told: LogReport,
+    pub(crate) last_report: LogReport,
 }
 
-/// The log on its way to one target.
+/// The log in transit to one target.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stream {
     /// The last receipt, while the target follows the log.
     pub(crate) receipt: Option<Point>,
-    /// Whether a piece or its receipt is on the way.
+    /// Whether a piece or its receipt is in transit.
     pub(crate) is_busy: bool,
 }
 

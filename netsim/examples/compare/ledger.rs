@@ -22,7 +22,7 @@ pub(crate) struct Counts {
     pub(crate) most_links: usize,
 }
 
-/// See the module.
+/// The views of all boards, their true states, and the traffic counters.
 pub(crate) struct Ledger {
     boards: usize,
     /// For each observer and subject: true if the observer sees the subject up.

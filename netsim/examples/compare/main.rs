@@ -105,7 +105,7 @@ fn main() -> Result<()> {
     if options.loss.iter().any(|loss| *loss > LOSS_PERCENT_MAX) {
         bail!("--loss: up to {LOSS_PERCENT_MAX} per cent");
     }
-    say(HEAD)?;
+    print_text(HEAD)?;
     let mut lines = Vec::new();
     for boards in &options.nodes {
         let mut of_this_size: Vec<Line> = Vec::new();
@@ -118,17 +118,17 @@ fn main() -> Result<()> {
         // Sorts equal losses next to each other.
         of_this_size.sort_by_key(|line| line.loss);
         for line in &of_this_size {
-            say(&line.text())?;
+            print_text(&line.text())?;
         }
         lines.extend(of_this_size);
     }
-    say(NOTES)?;
+    print_text(NOTES)?;
     for line in lines.iter().filter(|line| matches!(line.contestant, Contestant::Ours(_))) {
-        say(&line.kinds())?;
+        print_text(&line.kinds())?;
     }
-    say("")?;
+    print_text("")?;
     for line in reach::judge(&lines) {
-        say(&line)?;
+        print_text(&line)?;
     }
     Ok(())
 }
@@ -233,7 +233,7 @@ fn horizon(text: &str) -> Result<Nanos> {
 }
 
 /// A closed pipe ends the program normally.
-fn say(text: &str) -> Result<()> {
+fn print_text(text: &str) -> Result<()> {
     Ok(writeln!(std::io::stdout(), "{text}")?)
 }
 

@@ -26,7 +26,7 @@ pub(crate) struct Mesh {
 }
 
 /// Writes the events of the nodes into the ledger.
-struct Scribe {
+struct Recorder {
     ledger: Rc<RefCell<Ledger>>,
     boards: BTreeMap<NodeId, BoardIndex>,
 }
@@ -44,7 +44,7 @@ impl Mesh {
         // The clocks of the other system have no errors either.
         plan.ppm_max = 0;
         let ledger = Rc::new(RefCell::new(Ledger::new(boards)));
-        let scribe = Scribe { ledger: Rc::clone(&ledger), boards: BTreeMap::new() };
+        let scribe = Recorder { ledger: Rc::clone(&ledger), boards: BTreeMap::new() };
         Self { world: World::measured(plan, Box::new(scribe)), ledger }
     }
 }
@@ -74,7 +74,7 @@ impl System for Mesh {
     }
 }
 
-impl Watcher for Scribe {
+impl Watcher for Recorder {
     fn see(&mut self, seen: &Observation<'_>) {
         let Observation { at, board, what } = *seen;
         let mut ledger = self.ledger.borrow_mut();

@@ -6,44 +6,44 @@ use hedgerow_netsim::time::{Nanos, SECOND};
 use crate::{Contestant, Line};
 
 /// A target: its description, the lines that it applies to, and the check.
-struct Bar {
+struct Target {
     words: &'static str,
     applies: fn(&Line) -> bool,
     holds: fn(&Line) -> bool,
 }
 
-const BARS: [Bar; 7] = [
-    Bar {
+const TARGETS: [Target; 7] = [
+    Target {
         words: "one crash known to all: median within 2.5 s at up to 5 % loss",
         applies: |line| line.loss <= 5,
         holds: |line| within(line.result.known_by(50), 25),
     },
-    Bar {
+    Target {
         words: "one crash known to all: p99 within 4.5 s at up to 5 % loss",
         applies: |line| line.loss <= 5,
         holds: |line| within(line.result.known_by(99), 45),
     },
-    Bar {
+    Target {
         words: "one crash known to all: p99 within 10 s at 20 % loss",
         applies: |line| line.loss == 20,
         holds: |line| within(line.result.known_by(99), 100),
     },
-    Bar {
+    Target {
         words: "no running board is declared down",
         applies: |_| true,
         holds: |line| line.result.false_losses == 0,
     },
-    Bar {
+    Target {
         words: "at most 200 payload bytes per board and second idle, at up to 5 % loss",
         applies: |line| line.loss <= 5,
         holds: |line| line.result.bytes_per_second() <= 200.0,
     },
-    Bar {
+    Target {
         words: "at most 400 payload bytes per board and second idle, at 20 % loss",
         applies: |line| line.loss == 20,
         holds: |line| line.result.bytes_per_second() <= 400.0,
     },
-    Bar {
+    Target {
         words: "at most 16 connected peers on a board that is no voter, idle",
         applies: |_| true,
         holds: |line| line.result.most_links <= 16,
@@ -56,7 +56,7 @@ pub(crate) fn judge(lines: &[Line]) -> Vec<String> {
     for (carrier, name) in [(Carrier::Streams, "streams"), (Carrier::Datagrams, "datagrams")] {
         let ours: Vec<&Line> =
             lines.iter().filter(|line| line.contestant == Contestant::Ours(carrier)).collect();
-        for bar in BARS {
+        for bar in TARGETS {
             let measured: Vec<&&Line> = ours.iter().filter(|line| (bar.applies)(line)).collect();
             let missed: Vec<String> = measured
                 .iter()

@@ -22,7 +22,7 @@ const SETTLE: Nanos = 20 * SECOND;
 /// A crash comes at a random moment of this time.
 const MOMENT: Nanos = 3 * SECOND;
 /// The interval between checks whether all boards have noticed. The measured time itself is exact.
-const LOOK: Nanos = SECOND / 4;
+const POLL_INTERVAL: Nanos = SECOND / 4;
 
 /// A protocol under test.
 pub(crate) trait System {
@@ -32,7 +32,7 @@ pub(crate) trait System {
     fn run_until(&mut self, end: Nanos);
     /// Sets the percentage of lost packets.
     fn set_loss(&mut self, percent: u8);
-    /// A board loses power, so no peer is told.
+    /// A board loses power, so no peer is notified.
     fn crash(&mut self, board: BoardIndex);
     /// The ledger.
     fn ledger(&self) -> RefMut<'_, Ledger>;
@@ -131,7 +131,7 @@ impl Trial {
             system.crash(victim);
             let mut at = crashed;
             while system.ledger().holdouts() > 0 && at < crashed + self.horizon {
-                at += LOOK;
+                at += POLL_INTERVAL;
                 system.run_until(at);
             }
             let known = system.ledger().known_to_all();

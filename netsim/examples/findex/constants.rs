@@ -1,7 +1,7 @@
-//! Every figure of the model, with its source. None is fitted to the paper's results.
+//! Every value of the model, with its source. None is fitted to the paper's results.
 //!
 //! "The paper" is Qureshi, "Optimizing Hadoop Scheduling in Single-Board-Computer-Based Heterogeneous Clusters", Computation 12(5),
-//! 2024. A figure that says "assumed" has no source.
+//! 2024. A value that says "assumed" has no source.
 
 /// A kind of board.
 ///
@@ -62,7 +62,7 @@ pub(crate) const GIGABYTES: [u32; 4] = [1, 2, 4, 8];
 pub(crate) const REDUCERS: [u32; 4] = [1, 2, 4, 8];
 pub(crate) const CHUNKS_MB: [u32; 2] = [64, 128];
 
-/// What a program costs. All is assumed, in round figures: the paper says only that Terasort is bound by input and output, and
+/// What a program costs. All is assumed, in round values: the paper says only that Terasort is bound by input and output, and
 /// WordCount by the processor. Seconds are those of one core of a Pi 3B.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) struct Program {

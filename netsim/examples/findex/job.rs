@@ -43,7 +43,7 @@ impl Job {
 }
 
 impl Task {
-    /// Its time on a board that runs so many tasks.
+    /// Its time on a board that runs this many tasks.
     fn seconds(&self, board: &Kind, tasks: u32) -> f64 {
         let tasks = f64::from(tasks);
         self.cpu_seconds * PI_3B.one_core / board.one_core.min(board.all_cores / tasks)

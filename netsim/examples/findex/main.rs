@@ -1,7 +1,7 @@
 //! The jobs of the Findex paper on its thirteen boards: Hedgerow's placement beside a model of plain YARN. It prints CSV.
 //!
 //! `cargo run --release -p hedgerow-netsim --example findex`; `-- --quick` takes one seed. `examples/papers/run 004-boards`
-//! sets the result beside the paper's figures.
+//! sets the result beside the paper's values.
 //!
 //! The real nodes decide where Hedgerow's tasks start. The baselines and the time of a task are modelled, see [`constants`].
 
@@ -19,7 +19,7 @@ use crate::cluster::{BASELINES, Classes, Mix, Slots, hedgerow};
 use crate::constants::{CHUNKS_MB, CPU_FACTORS, GIGABYTES, REDUCERS, TERASORT, WORDCOUNT};
 use crate::job::Job;
 
-/// A seed decides between boards that a scheduler finds equal. Each time is the mean of so many seeds.
+/// A seed decides between boards that a scheduler finds equal. Each time is the mean of this many seeds.
 const SEEDS: u64 = 8;
 
 fn main() -> Result<()> {

@@ -22,7 +22,8 @@ pub(crate) enum Fault {
     /// A voter votes while it is bound by a promise.
     VotesWhileBound,
     /// What a master grants may outlive its own lease.
-    GrantsOutliveTheReign,
+    #[value(name = "grants-outlive-the-reign")]
+    GrantsOutliveLeadership,
     /// A takeover keeps the epoch of the former active.
     EpochReused,
     /// A master agrees to a takeover although its own promise to the active binds.
@@ -78,7 +79,7 @@ impl Fault {
             Self::NoGrantorSilence => "restarts",
             Self::NoOwnVote
             | Self::SilenceIsEnough
-            | Self::GrantsOutliveTheReign
+            | Self::GrantsOutliveLeadership
             | Self::EpochReused
             | Self::TakesWhenBound
             | Self::ForgetsWhatItIssued

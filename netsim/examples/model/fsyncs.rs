@@ -2,16 +2,16 @@
 //!
 //! It builds on what the first model shows: one table is chosen at a time, and the active has stopped before a takeover. So the
 //! master is a list of rows, and a takeover ends the run. There are one active and two targets. Writes are numbered, and a target
-//! has all up to some number. A claim stays on its way for ever. Whatever depends on time in the core may happen at any moment.
+//! has all up to some number. A claim stays in transit for ever. Whatever depends on time in the core may happen at any moment.
 //!
 //! Rows that the active's disk has passed are dropped, so changes of the row and restarts have no limit. One write stands for all:
 //! no rule treats two writes differently.
 //!
 //! | rule | core |
 //! |---|---|
-//! | `needs`, `join`, `promise` | `failover/fsyncs.rs` |
+//! | `needs`, `join`, `promise` | `failover/active/fsyncs.rs` |
 //! | `claim` | `failover/claims.rs` |
-//! | `decide`, `Event::Take` | `failover/claim_decisions.rs` |
+//! | `decide`, `Event::Take` | `failover/master/claim_decisions.rs` |
 //!
 //! **Not covered**: `"strict"`, trials, a lost folder, and the replay itself.
 
@@ -88,7 +88,7 @@ pub(crate) enum Event {
     Copy(u8),
     Receipt(u8),
     Join,
-    /// The board that joins holds fsyncs up.
+    /// The board that joins stalls fsyncs.
     Stall,
     Promise,
     Sync,

@@ -33,7 +33,7 @@
 //!
 //! **The network** delivers a sent message at any later moment, once, several times or never. So the model
 //! keeps no messages, only what can still arrive: the newest table of each term, the votes, the announced
-//! epochs, a `Take` that stays on its way for ever, and the best answer that has not arrived. A late request
+//! epochs, a `Take` that stays in transit for ever, and the best answer that has not arrived. A late request
 //! is worth less to its sender, and of two answers only the better one matters, so the others are not kept.
 //!
 //! **Crashes** restart a board at once with its durable data. A board that stays away is the same as a board
@@ -61,15 +61,15 @@
 //! |---|---|
 //! | `stand`, `win` | `authority/candidate.rs` |
 //! | `vote`, `persist`, `beat`, `copy`, `crash_master` | `authority/voter.rs`, `authority.rs` |
-//! | `take_answer`, `commit`, `resign` | `authority/reign.rs` |
+//! | `take_answer`, `commit`, `resign` | `authority/leadership.rs` |
 //! | `propose`, `decides` | `authority/changes.rs` |
 //! | `renew_pair`, `renew_master` | `failover/grantor.rs` |
-//! | `take_grant` | `failover/renewal.rs` |
+//! | `take_grant` | `failover/active/renewal.rs` |
 //! | `start`, `learn`, `crash_worker` | `failover/active.rs` |
 //! | `ask` | `failover/standby.rs` |
 //! | `take`, `again` | `failover/claims.rs` |
 //! | `support`, `keeps_back` | `authority/support.rs` |
-//! | `count_support` | `failover/renewal.rs` |
+//! | `count_support` | `failover/active/renewal.rs` |
 //!
 //! **The model allows more than the core**, so a property that holds here also holds there. It has no
 //! pre-vote, no rank, no silence of T + t, no round-trip proof and no heartbeat interval. A master without a
@@ -83,15 +83,15 @@
 //! master and worker at once (except for that death), and more than one service; a crash of the master together
 //! with a takeover from an active that has grants (its silence and its step-down are covered); more than one
 //! crash in a run, more than two terms with workers or three without; presets that differ; disks that return
-//! wrong data. The model is kept equal to the core by hand. It does not notice a change there. The mutants of
+//! wrong data. The model is kept equal to the core manually. It does not notice a change there. The mutants of
 //! the simulator exist for that.
 
+mod explain;
 mod faults;
 mod fsyncs;
-mod laws;
+mod properties;
 mod rules;
 mod state;
-mod tell;
 
 use std::collections::BTreeSet;
 use std::hash::Hash;
@@ -103,7 +103,7 @@ use stateright::{Checker, Expectation, HasDiscoveries, Model, Path};
 
 use faults::Fault;
 use fsyncs::Fsyncs;
-use laws::Mesh;
+use properties::Mesh;
 use rules::{Bounds, Leases, Rules};
 
 /// The name of the one run of the second model.
@@ -183,11 +183,11 @@ fn main() -> ExitCode {
     }
 }
 
-/// Explores a model. `tell` puts a path into words.
+/// Explores a model. `explain` puts a path into words.
 fn explore<M>(
     model: M,
     fault: Option<Fault>,
-    tell: impl Fn(Path<M::State, M::Action>) -> Vec<String>,
+    explain: impl Fn(Path<M::State, M::Action>) -> Vec<String>,
 ) -> Outcome
 where
     M: Model + Send + Sync + 'static,
@@ -201,7 +201,7 @@ where
     let builder = model.checker().threads(threads).finish_when(HasDiscoveries::AnyFailures);
     let checker = builder.spawn_bfs().join();
     let mut found = checker.discoveries();
-    let violated = always.into_iter().find_map(|name| Some((name, tell(found.remove(name)?))));
+    let violated = always.into_iter().find_map(|name| Some((name, explain(found.remove(name)?))));
     Outcome {
         unique: checker.unique_state_count(),
         depth: checker.max_depth(),
@@ -213,7 +213,7 @@ where
 
 fn explore_mesh(bounds: Bounds, fault: Option<Fault>) -> Outcome {
     let mesh = Mesh { rules: Rules { bounds, fault } };
-    explore(mesh, fault, |path| tell::steps(&mesh, &path.into_states()))
+    explore(mesh, fault, |path| explain::steps(&mesh, &path.into_states()))
 }
 
 fn explore_fsyncs(fault: Option<Fault>) -> Outcome {

@@ -61,7 +61,7 @@ pub(crate) enum Action {
     CrashMaster(usize),
     /// The same, and it comes back with an older release.
     RestartOlder(usize),
-    /// The board of this master is the standby too, and dies for good.
+    /// The board of this master is the standby too, and dies permanently.
     Die(usize),
     /// The active's request arrives at its standby, and the grant leaves.
     RenewPair(usize),
@@ -156,7 +156,7 @@ impl Rules {
             Action::Win(candidate) => win(&mut next, candidate)?,
             Action::Beat(master, voter) => self.beat(&mut next, master, voter)?,
             Action::Answer(master) => {
-                next.masters[master].reign_mut()?.take_answer();
+                next.masters[master].leadership_mut()?.take_answer();
             }
             Action::Copy(term, voter) => self.copy(&mut next, term, voter)?,
             Action::Commit(master) => self.commit(&mut next, master)?,
@@ -181,9 +181,10 @@ impl Rules {
         if state.death.is_some() && !fits_death(state, &next) {
             return None;
         }
-        for reign in next.masters.iter_mut().filter_map(Master::reign_mut) {
+        for leadership in next.masters.iter_mut().filter_map(Master::leadership_mut) {
             // An answer that does not extend the lease has no effect.
-            reign.answer = if reign.answer > reign.lease { reign.answer } else { 0 };
+            leadership.answer =
+                if leadership.answer > leadership.lease { leadership.answer } else { 0 };
         }
         for worker in &mut next.workers {
             worker.grant = if worker.grant > worker.lease { worker.grant } else { 0 };
@@ -204,12 +205,12 @@ impl Rules {
             if master.support.lease == 0 {
                 master.support = Support::default();
             }
-            if let Some(reign) = master.reign_mut() {
-                pass(&mut reign.lease);
-                pass(&mut reign.owed);
-                // Answers on their way get older too.
+            if let Some(leadership) = master.leadership_mut() {
+                pass(&mut leadership.lease);
+                pass(&mut leadership.owed);
+                // Answers in transit get older too.
                 if ages {
-                    pass(&mut reign.answer);
+                    pass(&mut leadership.answer);
                 }
             }
         }

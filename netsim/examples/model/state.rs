@@ -13,7 +13,7 @@ pub(crate) const TERMS_MAX: usize = 4;
 /// More epochs than any bound allows.
 pub(crate) const EPOCHS_MAX: usize = 4;
 
-/// All boards and all messages under way.
+/// All boards and all messages in progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct State {
     pub(crate) masters: [Master; MASTERS],
@@ -79,16 +79,16 @@ pub(crate) struct Voted {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) enum Role {
     Follower,
-    /// The voters whose durable votes have arrived or are on their way, one bit each.
+    /// The voters whose durable votes have arrived or are in transit, one bit each.
     Standing(u8),
-    Leader(Reign),
+    Leader(Leadership),
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub(crate) struct Reign {
+pub(crate) struct Leadership {
     /// The rest of its lease.
     pub(crate) lease: u8,
-    /// The rest that its lease would have if the best answer on its way arrived now.
+    /// The rest that its lease would have if the best answer in transit arrived now.
     pub(crate) answer: u8,
     /// The newest table is chosen, and the master knows.
     pub(crate) settled: bool,
@@ -120,13 +120,13 @@ pub(crate) struct Worker {
     pub(crate) runs: u8,
     /// The rest of its lease, which is the shim's deadline while a container runs.
     pub(crate) lease: u8,
-    /// The rest that its lease would have if the best grant on its way arrived now.
+    /// The rest that its lease would have if the best grant in transit arrived now.
     pub(crate) grant: u8,
     /// As a standby: the rest of its promise to the other worker.
     pub(crate) promise: u8,
     /// After a restart: the time for which it neither grants nor takes over.
     pub(crate) silent: u8,
-    /// The epoch that its `Take` would end. The `Take` stays on its way for ever.
+    /// The epoch that its `Take` would end. The `Take` stays in transit for ever.
     pub(crate) asked: u8,
 }
 
@@ -188,8 +188,10 @@ impl State {
         self.epoch_shared |= *owner != worker;
     }
 
-    pub(crate) fn reigns(&self) -> impl Iterator<Item = (&Master, &Reign)> {
-        self.masters.iter().filter_map(|master| master.reign().map(|reign| (master, reign)))
+    pub(crate) fn leads(&self) -> impl Iterator<Item = (&Master, &Leadership)> {
+        self.masters
+            .iter()
+            .filter_map(|master| master.leadership().map(|leadership| (master, leadership)))
     }
 
     /// The same state with sorted masters. Their order makes no difference, because the rank only decides
@@ -219,8 +221,8 @@ fn reordered(masters: &[Master; MASTERS], places: &[u8; MASTERS]) -> [Master; MA
             role: match master.role {
                 Role::Follower => Role::Follower,
                 Role::Standing(votes) => Role::Standing(bits(votes)),
-                Role::Leader(reign) => {
-                    Role::Leader(Reign { durable: bits(reign.durable), ..reign })
+                Role::Leader(leadership) => {
+                    Role::Leader(Leadership { durable: bits(leadership.durable), ..leadership })
                 }
             },
             now: voted(master.now),
@@ -258,16 +260,16 @@ impl Master {
         of << 16 | Table::packed(Some(self.table))
     }
 
-    pub(crate) fn reign(&self) -> Option<&Reign> {
+    pub(crate) fn leadership(&self) -> Option<&Leadership> {
         match &self.role {
-            Role::Leader(reign) => Some(reign),
+            Role::Leader(leadership) => Some(leadership),
             Role::Follower | Role::Standing(_) => None,
         }
     }
 
-    pub(crate) fn reign_mut(&mut self) -> Option<&mut Reign> {
+    pub(crate) fn leadership_mut(&mut self) -> Option<&mut Leadership> {
         match &mut self.role {
-            Role::Leader(reign) => Some(reign),
+            Role::Leader(leadership) => Some(leadership),
             Role::Follower | Role::Standing(_) => None,
         }
     }

@@ -56,7 +56,7 @@ pub(crate) enum Goal {
     /// The service starts on any board.
     Serves,
     /// Another board is master, and the service does not pause.
-    Reigns,
+    NewMaster,
     /// Another board is a ready standby, and the service does not pause.
     Protected,
     /// The service does not pause. The measured time is its pause.
@@ -79,7 +79,7 @@ impl Goal {
         match self {
             Self::TakenOver => ledger.begins(since, Some(roles.active)).map(after),
             Self::Serves => ledger.begins(since, None).map(after),
-            Self::Reigns => ledger.reigns(since, roles.master).map(after),
+            Self::NewMaster => ledger.elected(since, roles.master).map(after),
             Self::Protected => ledger.protected(since, roles.standby).map(after),
             Self::Untouched => Some(pause()),
             Self::Moved => ledger.begins(since, Some(roles.active)).map(|_| pause()),
@@ -121,7 +121,7 @@ impl Scene {
 
 pub(crate) const ACTIVE_CRASHES: Case = case("active crashes", active_crashes);
 
-/// See the module.
+/// All fault cases that are measured.
 pub(crate) const CASES: [Case; 14] = [
     ACTIVE_CRASHES,
     case("standby crashes: another is ready", standby_crashes),
@@ -153,7 +153,7 @@ fn standby_crashes(scene: &mut Scene) -> Act {
 }
 
 fn master_crashes(scene: &mut Scene) -> Act {
-    scene.lasting([Fault::PowerCut { node: scene.roles.master }], Goal::Reigns)
+    scene.lasting([Fault::PowerCut { node: scene.roles.master }], Goal::NewMaster)
 }
 
 fn both_crash(scene: &mut Scene) -> Act {

@@ -11,7 +11,7 @@ use hedgerow_netsim::time::{MILLI, Nanos, SECOND};
 
 use crate::cases::ACTIVE_CRASHES;
 use crate::trial::{self, Trial};
-use crate::{SEEDS_PER_RUN, say, seconds};
+use crate::{SEEDS_PER_RUN, print_text, seconds};
 
 /// One cell of the grid.
 #[derive(Clone, Copy, Debug)]
@@ -22,20 +22,20 @@ struct Setting {
     preset: Preset,
 }
 
-/// Prints so many runs of each cell.
+/// Prints this many runs of each cell.
 ///
 /// # Errors
 /// A rule was broken, or a takeover did not happen.
 pub(crate) fn print(first_seed: u64, runs: usize) -> Result<()> {
-    say(HEAD)?;
-    let patient = |s| Preset { grace: Duration::from_secs(s), ..Preset::LAN };
+    print_text(HEAD)?;
+    let with_grace = |s| Preset { grace: Duration::from_secs(s), ..Preset::LAN };
     for fsync in [None, Some(Fsync::Standby)] {
         for every in EVERY_MS.map(|ms| ms * MILLI) {
-            for preset in [Preset::LAN, patient(1), patient(3), Preset::SD, Preset::WAN] {
+            for preset in [Preset::LAN, with_grace(1), with_grace(3), Preset::SD, Preset::WAN] {
                 let setting = Setting { fsync, every, preset };
                 let seeds = (first_seed..).take(runs * SEEDS_PER_RUN);
                 for line in seeds.filter_map(|seed| setting.line(seed).transpose()).take(runs) {
-                    say(&line.with_context(|| format!("{setting:?}"))?)?;
+                    print_text(&line.with_context(|| format!("{setting:?}"))?)?;
                 }
             }
         }

@@ -52,7 +52,7 @@ struct Row {
     active_votes: bool,
 }
 
-/// See the module.
+/// The recorded history of one run.
 #[derive(Default, Debug)]
 pub(crate) struct Ledger {
     boards: BTreeMap<NodeId, BoardIndex>,
@@ -60,7 +60,7 @@ pub(crate) struct Ledger {
     /// The boards that believe that they are master, and until when.
     believers: BTreeMap<BoardIndex, Nanos>,
     /// For each new master: the time, the board and its term.
-    reigns: Vec<(Nanos, BoardIndex, u64)>,
+    elected: Vec<(Nanos, BoardIndex, u64)>,
     /// Tables that a board wrote, by term and number.
     written: BTreeMap<(u64, u64), Row>,
     /// Chosen tables, newest last.
@@ -76,9 +76,9 @@ pub(crate) struct Ledger {
 }
 
 /// Writes the observations of a run into a ledger.
-pub(crate) struct Scribe(pub(crate) Rc<RefCell<Ledger>>);
+pub(crate) struct Recorder(pub(crate) Rc<RefCell<Ledger>>);
 
-impl Watcher for Scribe {
+impl Watcher for Recorder {
     fn see(&mut self, seen: &Observation<'_>) {
         let Observation { at, board, what } = *seen;
         let mut ledger = self.0.borrow_mut();
@@ -112,8 +112,8 @@ impl Ledger {
             return;
         };
         self.believers.insert(board, until);
-        if self.reigns.last().is_none_or(|(.., newest)| term > *newest) {
-            self.reigns.push((at, board, term));
+        if self.elected.last().is_none_or(|(.., newest)| term > *newest) {
+            self.elected.push((at, board, term));
         }
     }
 
@@ -214,9 +214,9 @@ impl Ledger {
     }
 
     /// The time at which another board first became master after this time.
-    pub(crate) fn reigns(&self, after: Nanos, not: BoardIndex) -> Option<Nanos> {
+    pub(crate) fn elected(&self, after: Nanos, not: BoardIndex) -> Option<Nanos> {
         let is_it = |(at, board, _): &&(Nanos, BoardIndex, u64)| *at >= after && *board != not;
-        self.reigns.iter().find(is_it).map(|(at, ..)| *at)
+        self.elected.iter().find(is_it).map(|(at, ..)| *at)
     }
 
     /// The time at which a chosen table first named another ready standby after this time.
@@ -251,5 +251,5 @@ impl Ledger {
     }
 }
 
-/// The number of voters, if so many boards are up.
+/// The number of voters, if this many boards are up.
 const VOTERS: usize = 3;

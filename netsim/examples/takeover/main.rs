@@ -100,24 +100,24 @@ fn measure(options: &Options) -> Result<bool> {
     }
     // The sort is stable, so presets and losses keep their order.
     cells.sort_by_key(|cell| cell.number);
-    say(HEAD)?;
+    print_text(HEAD)?;
     for cell in &cells {
-        say(&cell.text())?;
+        print_text(&cell.text())?;
     }
-    say(NOTES)?;
-    say(&format!("{:.0} s of CPU", campaign::cpu_time().as_secs_f64()))?;
+    print_text(NOTES)?;
+    print_text(&format!("{:.0} s of CPU", campaign::cpu_time().as_secs_f64()))?;
     if options.slowest {
         for cell in &cells {
-            say(&cell.slowest())?;
+            print_text(&cell.slowest())?;
         }
     }
     let failed: Vec<&Run> =
         cells.iter().flat_map(|cell| &cell.runs).filter(|run| !run.findings.is_empty()).collect();
     for Run { plan, findings, .. } in &failed {
         for Finding { rule, text, .. } in findings {
-            say(&format!("FAILED {rule}: {text}"))?;
+            print_text(&format!("FAILED {rule}: {text}"))?;
         }
-        say(&replay(plan))?;
+        print_text(&replay(plan))?;
     }
     Ok(failed.is_empty())
 }
@@ -207,7 +207,7 @@ fn preset(name: &str) -> Result<LinkLaw> {
 }
 
 /// A closed pipe ends the program normally.
-fn say(text: &str) -> Result<()> {
+fn print_text(text: &str) -> Result<()> {
     Ok(writeln!(std::io::stdout(), "{text}")?)
 }
 

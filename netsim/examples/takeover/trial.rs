@@ -18,7 +18,7 @@ use hedgerow_netsim::service::Service;
 use hedgerow_netsim::time::{Nanos, SECOND};
 
 use crate::cases::{Case, SERVICE, Scene};
-use crate::ledger::{Ledger, Lost, Roles, Scribe};
+use crate::ledger::{Ledger, Lost, Recorder, Roles};
 
 /// The time at which the operator orders the service.
 const ORDERED: Nanos = 10 * SECOND;
@@ -27,7 +27,7 @@ const SETTLED: Nanos = 25 * SECOND;
 /// The size of the service's state, bytes.
 const BYTES: u64 = 100 << 10;
 const EVERY: Nanos = SECOND;
-/// Bytes are counted for so long before the fault.
+/// Bytes are counted for this long before the fault.
 const COUNTED: Nanos = 10 * SECOND;
 
 /// A mesh, and the moment of the fault.
@@ -165,6 +165,6 @@ fn silence(plan: &Plan) -> Nanos {
 
 fn run(plan: &Plan) -> (Ledger, Outcome) {
     let ledger = Rc::new(RefCell::new(Ledger::default()));
-    let outcome = campaign::run(plan, Some(Box::new(Scribe(Rc::clone(&ledger)))));
+    let outcome = campaign::run(plan, Some(Box::new(Recorder(Rc::clone(&ledger)))));
     (ledger.take(), outcome)
 }

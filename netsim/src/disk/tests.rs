@@ -88,12 +88,12 @@ fn after_a_failed_fsync(open: impl Fn(&mut Disk)) -> Disk {
     open(&mut disk);
     let begun = disk.append(OpId(60), upto(60)).unwrap().unwrap();
     assert_eq!(disk.done(begun.turn).unwrap().0, [(OpId(60), Ok(()))]);
-    assert!(disk.cut_power() || disk.ghosts.is_empty());
+    assert!(disk.cut_power() || disk.unwritten_sectors.is_empty());
     disk
 }
 
 #[test]
-fn a_record_after_a_failed_fsync_survives_if_the_journal_was_written_anew() {
+fn a_record_after_a_failed_fsync_survives_if_the_journal_was_written_again() {
     let mut disk = after_a_failed_fsync(|disk| drop(disk.recover(ME).unwrap()));
     assert_eq!(disk.recover(ME).unwrap().0.incarnation, Incarnation(60));
     // Without that, the journal has a hole, because the next fsync reports success.

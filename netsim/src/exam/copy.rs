@@ -9,13 +9,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use rustix::fs::{FlockOperation, flock};
 
+use super::detection::Detection;
 use super::limited::{self, Ended};
 use super::mutants::{self, Mutant, SWITCH};
-use super::notice::Notice;
 
-/// No run of netsim takes so long by far, unless the node runs in a circle.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30 * 60);
-/// The exit code of a program of Rust that panicked.
+/// Only a run with an endless loop reaches this timeout.
+pub(super) const RUN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// The exit code of a Rust program that panicked.
 const PANICKED: i32 = 101;
 
 /// A copy of the workspace that may be broken.
@@ -82,12 +82,12 @@ impl Copy {
         Ok(())
     }
 
-    /// Where it is: for files that are to vanish with it.
+    /// The folder of the copy. Files in it are deleted with the copy.
     pub(super) fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// Breaks the copy with a patch, or takes that back.
+    /// Applies a patch to the copy, or reverts it.
     pub(super) fn apply(&self, patch: &Path, reverse: bool) -> Result<()> {
         let mut git = Command::new("git");
         git.args(["apply", "--unidiff-zero"]).args(reverse.then_some("--reverse")).arg(patch);
@@ -110,7 +110,7 @@ impl Copy {
         cargo.args(["-p", "hedgerow-core", "--lib"]);
         let output = cargo.output().context("cannot run cargo")?;
         if !output.status.success() {
-            let why = words(&output);
+            let why = stderr_text(&output);
             ensure!(why.contains("could not compile"), "cannot build the unit tests: {why}");
             return Ok(None);
         }
@@ -127,7 +127,7 @@ impl Copy {
         cargo
             .current_dir(&self.folder)
             .env("CARGO_TARGET_DIR", &self.target)
-            // Built far more often than run.
+            // Build time matters more here than run time.
             .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1")
             .env("CARGO_INCREMENTAL", "1")
             .env("RUSTFLAGS", "-Awarnings");
@@ -151,26 +151,26 @@ impl Copy {
         Ok(String::from_utf8_lossy(&command.output()?.stdout).into_owned())
     }
 
-    /// Keeps what is built now as the node that has no faults.
+    /// Saves the present build as the reference without mutants.
     pub(super) fn keep_unbroken(&self) -> Result<()> {
         let (from, to) = (self.netsim(), self.folder.join("unbroken"));
         fs::copy(&from, &to).map(drop).with_context(|| format!("cannot copy {}", from.display()))
     }
 
-    /// How a run of the built netsim fails, if it does or takes longer than `patience`. `breaks` is the rule that
+    /// How a run of the built netsim fails, if it does or takes longer than `timeout`. `breaks` is the rule that
     /// the node is to break.
-    pub(super) fn notices(
+    pub(super) fn detect(
         &self,
         breaks: Option<&str>,
         arguments: &[String],
-        patience: Duration,
-    ) -> Result<Option<Notice>> {
-        self.notices_by(&self.netsim(), breaks, arguments, patience)
+        timeout: Duration,
+    ) -> Result<Option<Detection>> {
+        self.detect_with(&self.netsim(), breaks, arguments, timeout)
     }
 
-    /// How the node that has no faults fails.
-    pub(super) fn unbroken_notices(&self, arguments: &[String]) -> Result<Option<Notice>> {
-        self.notices_by(&self.folder.join("unbroken"), None, arguments, PATIENCE)
+    /// The failure of the reference build with these arguments, if any.
+    pub(super) fn unbroken_failure(&self, arguments: &[String]) -> Result<Option<Detection>> {
+        self.detect_with(&self.folder.join("unbroken"), None, arguments, RUN_TIMEOUT)
     }
 
     /// Which unit test of the core fails, if one does.
@@ -178,9 +178,9 @@ impl Copy {
         &self,
         tests: &Path,
         breaks: Option<&str>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<String>> {
-        Ok(match limited::run(tests, &[], breaks, &self.folder, patience)? {
+        Ok(match limited::run(tests, &[], breaks, &self.folder, timeout)? {
             Ended::Exited { code: Some(0), .. } => None,
             Ended::Exited { printed, .. } => {
                 let failed = printed.lines().find_map(|line| {
@@ -209,24 +209,24 @@ impl Copy {
         self.target.join("release/netsim")
     }
 
-    fn notices_by(
+    fn detect_with(
         &self,
         netsim: &Path,
         breaks: Option<&str>,
         arguments: &[String],
-        patience: Duration,
-    ) -> Result<Option<Notice>> {
-        let (code, printed, complained) =
-            match limited::run(netsim, arguments, breaks, &self.folder, patience)? {
-                Ended::Stopped => return Ok(Some(Notice::of("timeout"))),
-                Ended::Exited { code, printed, complained } => (code, printed, complained),
+        timeout: Duration,
+    ) -> Result<Option<Detection>> {
+        let (code, printed, stderr) =
+            match limited::run(netsim, arguments, breaks, &self.folder, timeout)? {
+                Ended::Stopped => return Ok(Some(Detection::of("timeout"))),
+                Ended::Exited { code, printed, stderr } => (code, printed, stderr),
             };
         match code {
             Some(0) => Ok(None),
-            Some(1) => Ok(Some(Notice::read(arguments, &printed))),
-            Some(PANICKED) => Ok(Some(Notice::of("panic"))),
-            None => Ok(Some(Notice::of("killed-by-a-signal"))),
-            Some(_) => bail!("`netsim {}` could not run: {complained}", arguments.join(" ")),
+            Some(1) => Ok(Some(Detection::read(arguments, &printed))),
+            Some(PANICKED) => Ok(Some(Detection::of("panic"))),
+            None => Ok(Some(Detection::of("killed-by-a-signal"))),
+            Some(_) => bail!("`netsim {}` could not run: {stderr}", arguments.join(" ")),
         }
     }
 }
@@ -234,11 +234,11 @@ impl Copy {
 pub(super) fn checked(command: &mut Command) -> Result<Output> {
     let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
     if !output.status.success() {
-        bail!("{command:?} failed: {}", words(&output));
+        bail!("{command:?} failed: {}", stderr_text(&output));
     }
     Ok(output)
 }
 
-fn words(output: &Output) -> String {
+fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).trim().to_owned()
 }

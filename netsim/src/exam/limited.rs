@@ -1,4 +1,4 @@
-//! Runs programs that may never end or want all the memory there is: broken nodes do both.
+//! Runs a program with limits on time and memory, since a mutant may exhaust both.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -11,21 +11,21 @@ use anyhow::{Context, Result};
 
 use super::mutants::SWITCH;
 
-/// What one may have: KiB of address space. A run of netsim needs some hundredth of it.
+/// The limit of the address space, in KiB. A run of netsim needs a few percent of it.
 const MEMORY_KIB: u32 = 4 << 20;
-/// How often it is looked whether one has ended.
-const LOOK: Duration = Duration::from_millis(10);
+/// The interval between checks whether the program has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How a program ended.
 pub(super) enum Ended {
-    /// By itself.
+    /// The program ended before its timeout.
     Exited {
         /// None: a signal ended it, such as when it was out of memory or stack.
         code: Option<i32>,
         printed: String,
-        complained: String,
+        stderr: String,
     },
-    /// It was ended, since its time was over.
+    /// The program was killed at its timeout.
     Stopped,
 }
 
@@ -38,13 +38,13 @@ pub(super) fn run(
     arguments: &[String],
     breaks: Option<&str>,
     folder: &Path,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Ended> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
     let [out, err] = ["printed", "complained"].map(|name| folder.join(format!("{name}-{number}")));
     let mut child = Command::new("sh")
-        // `exec`, so that it is the child itself that is ended.
+        // With `exec`, a kill reaches the program and not only its shell.
         .args(["-c", r#"ulimit -v "$0"; exec "$@""#, &MEMORY_KIB.to_string()])
         .arg(program)
         .args(arguments)
@@ -60,20 +60,20 @@ pub(super) fn run(
         if let Some(status) = child.try_wait()? {
             break Some(status);
         }
-        if began.elapsed() >= patience {
+        if began.elapsed() >= timeout {
             child.kill()?;
             child.wait()?;
             break None;
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     };
     let take = |file| {
         let text = String::from_utf8_lossy(&fs::read(&file)?).into_owned();
         fs::remove_file(file).map(|()| text)
     };
-    let (printed, complained) = (take(out)?, take(err)?);
+    let (printed, stderr) = (take(out)?, take(err)?);
     Ok(match status {
-        Some(status) => Ended::Exited { code: status.code(), printed, complained },
+        Some(status) => Ended::Exited { code: status.code(), printed, stderr },
         None => Ended::Stopped,
     })
 }
@@ -82,24 +82,17 @@ pub(super) fn run(
 mod tests {
     use super::*;
 
-    fn shell(script: &str, patience: Duration) -> Ended {
-        let folder = std::env::temp_dir().join(format!(
-            "netsim-limited-{}-{}",
-            std::process::id(),
-            blake3::hash(script.as_bytes()).to_hex()
-        ));
-        fs::create_dir_all(&folder).unwrap();
+    fn shell(script: &str, timeout: Duration) -> Ended {
+        let folder = hedgerow_testkit::temp_dir();
         let arguments = ["-c", script].map(str::to_owned);
-        let ended = run(Path::new("sh"), &arguments, None, &folder, patience).unwrap();
-        fs::remove_dir_all(folder).unwrap();
-        ended
+        run(Path::new("sh"), &arguments, None, folder.path(), timeout).unwrap()
     }
 
     #[test]
-    fn what_ends_by_itself_is_told_with_all_that_it_printed() {
+    fn what_ends_by_itself_is_reported_with_all_that_it_printed() {
         let ended = shell("echo out; echo err >&2; exit 3", Duration::from_secs(60));
-        let Ended::Exited { code, printed, complained } = ended else { panic!("stopped") };
-        assert_eq!((code, &*printed, &*complained), (Some(3), "out\n", "err\n"));
+        let Ended::Exited { code, printed, stderr } = ended else { panic!("stopped") };
+        assert_eq!((code, &*printed, &*stderr), (Some(3), "out\n", "err\n"));
     }
 
     #[test]

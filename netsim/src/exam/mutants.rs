@@ -20,7 +20,7 @@ pub(super) const SWITCH: &str = "NETSIM_BREAKS";
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Deserialize)]
 #[serde(try_from = "String")]
 pub enum Check {
-    /// The unit tests of the core: for what no schedule is known to show, since something else comes to the rescue.
+    /// The unit tests of the core: for mutants that another mechanism masks in every known schedule.
     UnitTests,
     /// A run of netsim with these arguments.
     Netsim(Vec<String>),
@@ -30,8 +30,8 @@ impl TryFrom<String> for Check {
     type Error = anyhow::Error;
 
     fn try_from(text: String) -> Result<Self> {
-        let words: Vec<&str> = text.split(' ').collect();
-        let arguments = match words[..] {
+        let stderr_text: Vec<&str> = text.split(' ').collect();
+        let arguments = match stderr_text[..] {
             ["unit-tests"] => return Ok(Self::UnitTests),
             ["scenario", name] => vec!["run", name],
             ["campaign", seeds] => vec!["campaign", "--seeds", seeds],
@@ -150,7 +150,7 @@ fn switch(rule: &str, put: &str, found: &str) -> String {
     if found.ends_with(';') { either } else { format!("({either})") }
 }
 
-/// In which source an edit changes what.
+/// The index of the source that an edit changes, and the byte range in it.
 fn find(sources: &[Source<'_>], edit: &Edit) -> Result<(usize, Range<usize>)> {
     let dense = |text: &str| text.split_whitespace().collect::<String>();
     let anchor = dense(edit.after.as_ref().unwrap_or(&edit.find));

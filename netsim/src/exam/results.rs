@@ -1,6 +1,6 @@
-//! What became of generated mutants, kept line by line, so that a stopped exam goes on where it was.
+//! The results of generated mutants. They are saved line by line, so that an interrupted exam can resume.
 //!
-//! Each line is JSON and says to which list it belongs, so the files of several shards may simply be put together.
+//! Each line is JSON and names its list of mutants, so the files of several shards can be concatenated.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// How each line begins.
 const START: &str = r#"{"list":""#;
 
-/// What became of a mutant.
+/// The result for one mutant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Outcome {
@@ -48,7 +48,7 @@ pub(super) struct Line {
     pub(super) seconds: f64,
 }
 
-/// All that is known, and the file to which more goes.
+/// The results so far, and the file to which new ones are appended.
 #[derive(Debug)]
 pub(super) struct Results {
     known: BTreeMap<String, Line>,
@@ -108,8 +108,6 @@ impl Results {
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
-
     use super::*;
 
     fn line(mutant: &str, outcome: Outcome) -> Line {
@@ -117,17 +115,10 @@ mod tests {
         Line { list, mutant: mutant.to_owned(), outcome, by, seconds: 1.5 }
     }
 
-    /// A file of this test's own, which is not there yet.
-    fn fresh(test: &str) -> PathBuf {
-        let path =
-            std::env::temp_dir().join(format!("netsim-results-{}-{test}", std::process::id()));
-        let _there_or_not = fs::remove_file(&path);
-        path
-    }
-
     #[test]
     fn a_stopped_exam_knows_what_it_had_written_and_drops_half_a_line() {
-        let path = fresh("stopped");
+        let folder = hedgerow_testkit::temp_dir();
+        let path = folder.path().join("stopped");
         let mut results = Results::open(Some(&path), "a").unwrap();
         results.add(line("one", Outcome::Caught)).unwrap();
         results.add(line("two", Outcome::NotViable)).unwrap();
@@ -140,12 +131,12 @@ mod tests {
         results.add(line("two", Outcome::Survived)).unwrap();
         let results = Results::open(Some(&path), "a").unwrap();
         assert_eq!(results.of("two"), Some(&line("two", Outcome::Survived)));
-        fs::remove_file(path).unwrap();
     }
 
     #[test]
     fn files_of_shards_can_be_put_together() {
-        let (one, two) = (fresh("one"), fresh("two"));
+        let folder = hedgerow_testkit::temp_dir();
+        let (one, two) = (folder.path().join("one"), folder.path().join("two"));
         for (path, mutant) in [(&one, "one"), (&two, "two")] {
             let mut results = Results::open(Some(path), "a").unwrap();
             results.add(line(mutant, Outcome::Caught)).unwrap();
@@ -154,28 +145,26 @@ mod tests {
         fs::write(&one, both).unwrap();
         let results = Results::open(Some(&one), "a").unwrap();
         assert!(results.of("one").is_some() && results.of("two").is_some());
-        fs::remove_file(one).unwrap();
-        fs::remove_file(two).unwrap();
     }
 
     #[test]
     fn a_file_of_something_else_is_left_alone() {
-        let path = fresh("else");
+        let folder = hedgerow_testkit::temp_dir();
+        let path = folder.path().join("else");
         for text in ["{}", "precious", "precious\n"] {
             fs::write(&path, text).unwrap();
             Results::open(Some(&path), "a").unwrap_err();
             assert_eq!(fs::read_to_string(&path).unwrap(), text);
         }
-        fs::remove_file(path).unwrap();
     }
 
     #[test]
     fn results_of_another_list_are_refused() {
-        let path = fresh("another");
+        let folder = hedgerow_testkit::temp_dir();
+        let path = folder.path().join("another");
         let mut results = Results::open(Some(&path), "a").unwrap();
         results.add(line("one", Outcome::Caught)).unwrap();
         let refused = Results::open(Some(&path), "b").unwrap_err();
         assert!(refused.to_string().contains("line 1, is about another list"));
-        fs::remove_file(path).unwrap();
     }
 }

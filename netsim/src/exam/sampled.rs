@@ -1,17 +1,16 @@
-//! The exam of generated mutants: a seeded sample of what `cargo mutants` can think of.
+//! The exam of generated mutants: a seeded sample of the list that `cargo mutants` writes.
 //!
 //! ```text
 //! cargo mutants -p hedgerow-core --list --json > target/mutants.json     which files: .cargo/mutants.toml
 //! netsim exam --generated target/mutants.json --sample 60 --results target/results.jsonl
 //! ```
 //!
-//! `cargo mutants` only writes the list. Each mutant of the sample meets, what is quickest first, the unit tests of
-//! the core, every scenario, and random schedules, swarm and chaos by turns. The first that notices ends it, and so
-//! does a run that does not end. What a campaign notices counts only if the unbroken node passes the same run.
-//! The core is built with its assertions, as the tests are. Golden hashes are not asked: they tell that a run is
-//! another one, not that it is wrong.
+//! Each mutant runs against these checks, the fastest first: the unit tests of the core, every scenario, and
+//! alternating swarm and chaos schedules. The first failure or timeout catches the mutant. A failure of a campaign
+//! counts only if the unbroken node passes the same run. The core is built with assertions, as in the tests. Golden
+//! hashes are not compared: they show that a run differs, not that it is wrong.
 //!
-//! A survivor is either no change that anybody could see, or a hole in the tests; which one is for people to judge.
+//! A surviving mutant either has no visible effect or shows a gap in the tests. The exam cannot decide which.
 
 use std::fmt;
 use std::fs;
@@ -28,23 +27,23 @@ use super::workspace;
 use crate::seed::{Purpose, Stream};
 use crate::swarm::Schedule;
 
-/// How many of a hundred viable mutants must be caught.
+/// The percentage of viable mutants that must be caught.
 const CAUGHT_MIN_PERCENT: usize = 90;
-/// How long random schedules look for a mutant.
+/// The time for random schedules with each mutant.
 const BUDGET: Duration = Duration::from_secs(20);
-/// Which ones, from 0 to this: more than the budget allows.
+/// The end of the seed range. The time budget runs out first.
 const SEEDS_END: u64 = 999;
-/// What runs for so much longer than it should runs in a circle. The slowest scenario takes a second.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// A run that is overdue by this time counts as an endless loop. The slowest scenario takes a second.
+const RUN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Which mutants of which list.
+/// The selection of mutants to test.
 #[derive(Clone, Debug)]
 pub struct Sample {
     /// What `cargo mutants --list --json` wrote.
     pub list: PathBuf,
-    /// How many.
+    /// The number of mutants.
     pub size: usize,
-    /// Which ones: the same seed draws the same ones from the same list.
+    /// The same seed draws the same mutants from the same list.
     pub seed: u64,
     /// The part of them that is tried.
     pub shard: Shard,
@@ -71,13 +70,13 @@ impl Generated {
     }
 }
 
-/// One of a sample, and its place in it.
+/// A mutant and its position in the sample.
 struct Drawn {
     nth: usize,
     mutant: Generated,
 }
 
-/// Draws a sample. A larger one of the same seed begins with it.
+/// Draws a sample. It is a prefix of every larger sample with the same seed.
 fn draw(list: Vec<Generated>, seed: u64, size: usize) -> Vec<Drawn> {
     let key = |place| Stream::new(seed, Purpose::Sample, place as u64, 0).bits();
     let mut list: Vec<_> =
@@ -87,7 +86,7 @@ fn draw(list: Vec<Generated>, seed: u64, size: usize) -> Vec<Drawn> {
     drawn.map(|(nth, (_, mutant))| Drawn { nth, mutant }).collect()
 }
 
-/// Tries a sample, and prints what became of each. True if enough of the viable ones were caught.
+/// Tests a sample, and prints each result. Returns true if enough viable mutants were caught.
 ///
 /// # Errors
 /// There is no git or cargo, the list is none or is not of the present code, the results are of
@@ -131,7 +130,7 @@ pub fn run(sample: &Sample, only: Option<&str>) -> Result<bool> {
     Ok(count.enough())
 }
 
-/// What became of them all.
+/// The number of mutants with each outcome.
 struct Count {
     caught: usize,
     survived: usize,
@@ -163,7 +162,7 @@ impl fmt::Display for Count {
     }
 }
 
-/// All that may notice a mutant.
+/// The checks that may catch a mutant.
 struct Examiner {
     copy: Copy,
     scenarios: Vec<String>,
@@ -178,7 +177,7 @@ impl Examiner {
         let scenarios = copy.scenarios()?;
         let examiner = Self { copy, scenarios };
         for schedule in [Schedule::Swarm, Schedule::Chaos] {
-            match examiner.meet(schedule)? {
+            match examiner.run_checks(schedule)? {
                 (Outcome::Survived, _) => {}
                 (Outcome::NotViable, _) => bail!("the unbroken unit tests do not build"),
                 (Outcome::Caught, by) => bail!("the unbroken node fails{by}: fix that first"),
@@ -193,26 +192,26 @@ impl Examiner {
         fs::write(&patch, mutant.patch()?)?;
         let schedule = if nth.is_multiple_of(2) { Schedule::Swarm } else { Schedule::Chaos };
         self.copy.apply(&patch, false).with_context(|| format!("mutant {}", mutant.name))?;
-        let (outcome, by) = self.meet(schedule)?;
+        let (outcome, by) = self.run_checks(schedule)?;
         self.copy.apply(&patch, true)?;
         let (list, mutant) = (list.to_owned(), mutant.name.clone());
         Ok(Line { list, mutant, outcome, by, seconds: began.elapsed().as_secs_f64() })
     }
 
-    /// Lets what is in the copy meet everything, until something notices, and says what that was.
-    fn meet(&self, schedule: Schedule) -> Result<(Outcome, String)> {
+    /// Runs the checks on the copy until one fails, and returns which one.
+    fn run_checks(&self, schedule: Schedule) -> Result<(Outcome, String)> {
         let caught = |by| Ok((Outcome::Caught, by));
         let Some(tests) = self.copy.build_tests()? else {
             return Ok((Outcome::NotViable, String::new()));
         };
-        if let Some(test) = self.copy.failing_test(&tests, None, PATIENCE)? {
+        if let Some(test) = self.copy.failing_test(&tests, None, RUN_TIMEOUT)? {
             return caught(format!(" by the unit test {test}"));
         }
         self.copy.build()?;
         for name in &self.scenarios {
             let run = ["run", name].map(str::to_owned);
-            if let Some(notice) = self.copy.notices(None, &run, PATIENCE)? {
-                return caught(format!(" by the scenario {name}{}", notice.how()));
+            if let Some(detection) = self.copy.detect(None, &run, RUN_TIMEOUT)? {
+                return caught(format!(" by the scenario {name}{}", detection.how()));
             }
         }
         match self.campaign(schedule)? {
@@ -221,8 +220,7 @@ impl Examiner {
         }
     }
 
-    /// How random schedules notice. A run that the unbroken node fails, too, tells nothing about a mutant: the
-    /// campaign goes on behind it.
+    /// Runs random schedules, and returns the first failure. Skips seeds with which the unbroken node fails too.
     fn campaign(&self, schedule: Schedule) -> Result<Option<String>> {
         let began = Instant::now();
         let mut first = 0;
@@ -230,15 +228,18 @@ impl Examiner {
         while let Some(left) = left() {
             let (seeds, budget) = (format!("{first}..{SEEDS_END}"), format!("{}s", left.as_secs()));
             let kind = schedule.name();
-            let words = ["campaign", "--seeds", &seeds, "--schedule", kind, "--budget", &budget];
-            let notice = self.copy.notices(None, &words.map(str::to_owned), left + PATIENCE)?;
-            let Some(notice) = notice else { return Ok(None) };
-            let replay = ["replay".to_owned(), notice.replay.clone()];
-            let is_own = notice.replay.is_empty() || self.copy.unbroken_notices(&replay)?.is_none();
-            match notice.seed.filter(|_| !is_own) {
-                None => return Ok(Some(notice.how())),
+            let stderr_text =
+                ["campaign", "--seeds", &seeds, "--schedule", kind, "--budget", &budget];
+            let detection =
+                self.copy.detect(None, &stderr_text.map(str::to_owned), left + RUN_TIMEOUT)?;
+            let Some(detection) = detection else { return Ok(None) };
+            let replay = ["replay".to_owned(), detection.replay.clone()];
+            let is_own =
+                detection.replay.is_empty() || self.copy.unbroken_failure(&replay)?.is_none();
+            match detection.seed.filter(|_| !is_own) {
+                None => return Ok(Some(detection.how())),
                 Some((seed, _)) => {
-                    println!("the unbroken node fails `netsim replay '{}'`, too", notice.replay);
+                    println!("the unbroken node fails `netsim replay '{}'`, too", detection.replay);
                     first = seed + 1;
                 }
             }

@@ -1,4 +1,4 @@
-//! Parts of an exam, for several that run at once.
+//! Splits an exam into shards that can run in parallel.
 
 use std::str::FromStr;
 

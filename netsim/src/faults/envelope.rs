@@ -3,13 +3,13 @@
 //! or where two boards cannot be told apart.
 //!
 //! An envelope is open from the moment when the fault begins, or when the order is carried out, to the end of
-//! the run. Later decisions may rest on promises from that time.
+//! the run. Later decisions may depend on promises from that time.
 
 use super::Fault;
 
 /// Two boards with one key and one journal do not know each other's promises, and give the same name to two
 /// states.
-const TWO_ARE_ONE: &[&str] = &[
+const BROKEN_BY_CLONE: &[&str] = &[
     "a-store-never-gives-a-wrong-byte",
     "acknowledged-commits-are-kept",
     "answered-fsyncs-are-kept",
@@ -28,7 +28,7 @@ const TWO_ARE_ONE: &[&str] = &[
 ];
 
 /// Boards that were said to be gone for ever still exist, and continue to decide.
-const GONE_ARE_THERE: &[&str] = &[
+const BROKEN_BY_FALSE_RECOVERY: &[&str] = &[
     "acknowledged-commits-are-kept",
     "acknowledged-states-are-durable",
     "answered-fsyncs-are-kept",
@@ -46,8 +46,8 @@ impl Fault {
     /// gone still runs, or comes back later and cannot hear of the recovery.
     pub fn may_break(&self) -> &'static [&'static str] {
         match self {
-            Self::ClonedIdentity { .. } => TWO_ARE_ONE,
-            Self::RecoverMesh { .. } => GONE_ARE_THERE,
+            Self::ClonedIdentity { .. } => BROKEN_BY_CLONE,
+            Self::RecoverMesh { .. } => BROKEN_BY_FALSE_RECOVERY,
             _ => &[],
         }
     }

@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_one_way_cut_leaves_the_other_way_open() {
+    fn a_one_way_cut_leaves_the_other_direction_open() {
         let cut = Fault::OneWayCut { from: vec![0], to: vec![1] };
         assert!(cut.cuts(0, 1) && !cut.cuts(1, 0) && !cut.cuts(0, 2));
     }

@@ -150,14 +150,14 @@ impl Running {
     }
 
     /// The service is not polled from now on.
-    pub(super) fn stand_still(&self) {
-        locked(&self.slot).still = true;
+    pub(super) fn freeze(&self) {
+        locked(&self.slot).frozen = true;
     }
 
     /// The service is polled again.
     pub(super) fn go_on(&self) {
         let mut slot = locked(&self.slot);
-        slot.still = false;
+        slot.frozen = false;
         if let Some(waker) = slot.waker.take() {
             waker.wake();
         }
@@ -214,7 +214,7 @@ impl Running {
 #[derive(Default)]
 struct Slot {
     future: Option<BoxFuture<'static, Result<(), Fault>>>,
-    still: bool,
+    frozen: bool,
     waker: Option<Waker>,
     polls: u64,
 }
@@ -231,7 +231,7 @@ impl Future for Driven {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let mut slot = locked(&self.slot);
         slot.waker = Some(cx.waker().clone());
-        if slot.still {
+        if slot.frozen {
             return Poll::Pending;
         }
         slot.polls += 1;

@@ -27,7 +27,7 @@ use crate::time::{Clock, MILLI, Nanos};
 /// Commits of hosted services have numbers from here on, far above those of simulated services.
 const TICKETS: u64 = 1 << 32;
 
-/// See the module.
+/// All hosted services of a simulation.
 pub(super) struct Services {
     simulation: Simulation,
     running: BTreeMap<(BoardIndex, Instance), Running>,
@@ -166,7 +166,7 @@ impl Programs for Services {
     ) -> Result<(), String> {
         if let Some(running) = self.of(spot.board, instance) {
             if stays {
-                running.stand_still();
+                running.freeze();
             }
             match running.checkpoint(spot) {
                 Ok(state) => self.states.write(spot.board, instance, Arc::new(state)),

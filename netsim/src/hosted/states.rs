@@ -10,7 +10,7 @@ use hedgerow_core::state::table::CheckpointId;
 use crate::queue::BoardIndex;
 use crate::service::ServiceEvent;
 
-/// See the module.
+/// The bytes of all folders and checkpoints.
 #[derive(Default)]
 pub(super) struct States {
     /// The content of each service's folder on each board.
@@ -19,7 +19,7 @@ pub(super) struct States {
     begun: BTreeMap<(BoardIndex, Instance), (CheckpointId, Arc<Restored>)>,
     /// Durable states, with the boards that keep them.
     kept: BTreeMap<(Instance, CheckpointId), (Arc<Restored>, BTreeSet<BoardIndex>)>,
-    /// States that no board keeps any more, but that may still be on their way to one.
+    /// States that no board keeps any more, but that may still be in transit to one.
     fading: VecDeque<(Instance, CheckpointId)>,
 }
 

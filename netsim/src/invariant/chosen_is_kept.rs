@@ -2,7 +2,7 @@
 //!
 //! While the voters change, this is a majority of the old voters and of the new ones. A table that an
 //! identity once had on disk counts even if the disk was lost since, because the voter's answer may have been
-//! on its way.
+//! in transit.
 
 use std::collections::BTreeMap;
 

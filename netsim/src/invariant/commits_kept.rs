@@ -26,7 +26,7 @@ enum Forgiven {
 
 /// The epochs that an operator's order to go back applies to. A takeover may start from the same state before
 /// the order is carried out.
-struct Pardon {
+struct AcceptedLoss {
     /// The epoch under which the service ran when the order was given. The order applies to later epochs.
     above: u64,
     /// The last epoch that the order applies to, once the operator has the answer.
@@ -45,7 +45,7 @@ pub(super) struct CommitsKept {
     /// For each run: the newest acknowledged write.
     acknowledged: BTreeMap<Instance, BTreeMap<u32, u64>>,
     /// Orders of operators that accept a loss.
-    forgiven: BTreeMap<(Instance, Forgiven), Pardon>,
+    forgiven: BTreeMap<(Instance, Forgiven), AcceptedLoss>,
     /// For each run: the newest acknowledged write whose last copy a board deleted, and that board.
     deleted: BTreeMap<(Instance, u32), (u64, BoardIndex)>,
     /// The epoch of the last start.
@@ -92,7 +92,7 @@ impl CommitsKept {
 
     /// Whether an operator has accepted the loss in this start. The order applies to the next epoch. Under
     /// the present epoch a container may crash and start from the same state before the order is carried out.
-    fn pardons(&self, instance: &Instance, what: Forgiven, epoch: u64) -> bool {
+    fn accepts_loss(&self, instance: &Instance, what: Forgiven, epoch: u64) -> bool {
         let Some(pardon) = self.forgiven.get(&(instance.clone(), what)) else { return false };
         let begun = self.begun.get(instance).copied().unwrap_or_default();
         // If no board could start under an epoch, the order also applies to the next one.
@@ -156,7 +156,7 @@ impl CommitsKept {
             ServiceEvent::Forgiven { instance, from } => {
                 let forgiven = from.map_or(Forgiven::On(board), Forgiven::From);
                 let under = self.begun.get(instance).copied().unwrap_or_default();
-                let pardon = Pardon { above: under, upto: None };
+                let pardon = AcceptedLoss { above: under, upto: None };
                 self.forgiven.insert((instance.clone(), forgiven), pardon);
             }
             ServiceEvent::Answered { instance, upto } => {
@@ -198,9 +198,10 @@ impl Invariant for CommitsKept {
                 if let ServiceEvent::Begins { instance, epoch, from, stateful: true, .. } = event {
                     let lost = self.lost(instance, *from);
                     // If the service could not start where it was restored, it continues on another board.
-                    let forgiven = from
-                        .is_some_and(|from| self.pardons(instance, Forgiven::From(from), *epoch))
-                        | self.pardons(instance, Forgiven::On(seen.board), *epoch);
+                    let forgiven =
+                        from.is_some_and(|from| {
+                            self.accepts_loss(instance, Forgiven::From(from), *epoch)
+                        }) | self.accepts_loss(instance, Forgiven::On(seen.board), *epoch);
                     if let Some((point, holder)) = lost.filter(|_| !forgiven) {
                         let from = from.map_or("nothing".to_owned(), |from| from.to_string());
                         let text = format!(
@@ -259,7 +260,7 @@ mod tests {
         let lost = ServiceEvent::StateLost;
         let dropped = ServiceEvent::Dropped { instance: instance.clone(), id };
         let spoilt = ServiceEvent::Spoilt { instance: instance.clone(), id };
-        let anew = ServiceEvent::Anew { instance };
+        let recreated = ServiceEvent::Anew { instance };
         let again = kept.clone();
         let all = |last: &[&ServiceEvent]| {
             let first = [&begins(7, 1), &kept, &acknowledged].map(Clone::clone);
@@ -272,6 +273,10 @@ mod tests {
         // The folder is lost first, then the copy in the store.
         assert_eq!(all(&[&lost, &again, &spoilt]), 0, "the disk damaged the copy");
         assert_eq!(all(&[&lost, &again, &dropped]), 1, "the board deleted the copy");
-        assert_eq!(all(&[&lost, &again, &dropped, &anew]), 0, "a new service has the same name");
+        assert_eq!(
+            all(&[&lost, &again, &dropped, &recreated]),
+            0,
+            "a new service has the same name"
+        );
     }
 }

@@ -36,7 +36,7 @@ impl Incarnations {
         }
     }
 
-    fn told(&mut self, seen: &Observation<'_>, fact: &Fact, findings: &mut Findings) {
+    fn on_fact(&mut self, seen: &Observation<'_>, fact: &Fact, findings: &mut Findings) {
         match fact {
             Fact::Alive(record) => self.record(seen, record, findings),
             Fact::Joined(joined) => self.record(seen, &joined.record, findings),
@@ -91,12 +91,12 @@ impl Invariant for Incarnations {
             What::Sent(Effect::Send { message, .. }, _) => match message {
                 Message::Hello(hello) => self.record(seen, &hello.record, findings),
                 Message::Facts(facts) => {
-                    facts.facts.iter().for_each(|fact| self.told(seen, fact, findings));
+                    facts.facts.iter().for_each(|fact| self.on_fact(seen, fact, findings));
                 }
                 Message::News(news) => {
                     for item in &news.facts {
                         if let Item::Known(fact) = item {
-                            self.told(seen, fact, findings);
+                            self.on_fact(seen, fact, findings);
                         }
                     }
                 }

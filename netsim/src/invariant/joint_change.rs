@@ -48,10 +48,10 @@ impl Invariant for JointChange {
         let stays =
             new.voters == old.voters && (new.incoming == old.incoming || old.incoming.is_none());
         let ends = new.incoming.is_none() && Some(&new.voters) == old.incoming.as_ref();
-        let anew = new.version.generation > old.version.generation
+        let is_recovery = new.version.generation > old.version.generation
             && new.incoming.is_none()
             && new.voters.iter().eq(by.iter());
-        if !old.voters.is_empty() && !stays && !ends && !anew {
+        if !old.voters.is_empty() && !stays && !ends && !is_recovery {
             let text = format!("makes table {version:?}, which replaces the voters in one step");
             let board = Some(seen.board);
             findings.push(Finding { at: seen.at, rule: self.name(), board, text });

@@ -1,7 +1,7 @@
 //! Datagrams: the second service on the same links.
 //!
 //! Distances, jitter and loss are the same as for streams. But a lost datagram stays lost, datagrams do not
-//! wait for earlier ones, and nobody is told about a loss. A message that needs several packets is lost with
+//! wait for earlier ones, and nobody is notified about a loss. A message that needs several packets is lost with
 //! any of them, as a fragmented UDP datagram is. The random draws have streams of their own for each pair of
 //! boards, so datagrams do not change anything else in a run.
 //!
@@ -18,7 +18,7 @@ use crate::queue::{BoardIndex, ConnIndex, Due, Queue};
 use crate::seed::{Purpose, Stream};
 use crate::time::Nanos;
 
-/// A longer datagram is sent in several packets. This size fits an Ethernet frame with room for a tunnel.
+/// A longer datagram is sent in several packets. This size fits an Ethernet frame with the headers of a tunnel.
 const PACKET_BYTES: usize = 1400;
 
 /// The service that carries the messages of nodes.
@@ -35,8 +35,8 @@ pub enum Carrier {
 /// The state of all datagrams and lines.
 #[derive(Debug, Default)]
 pub(super) struct Datagrams {
-    ways: BTreeMap<(BoardIndex, BoardIndex), Way>,
-    /// Datagrams on their way. Their numbers are used again.
+    directions: BTreeMap<(BoardIndex, BoardIndex), Direction>,
+    /// Datagrams in transit. Their numbers are used again.
     flying: Vec<Option<Flying>>,
     free: Vec<u32>,
     /// Mean duration of a bad phase of a line. `None`: losses are independent.
@@ -54,7 +54,7 @@ struct Line {
 
 /// The path from one board to another.
 #[derive(Debug)]
-struct Way {
+struct Direction {
     sent: u64,
     delay: Stream,
     loss: Stream,
@@ -78,20 +78,20 @@ impl Net {
         bytes: usize,
     ) -> Option<Nanos> {
         let seed = self.seed;
-        let way = self.datagrams.ways.entry((from, to)).or_insert_with(|| {
+        let direction = self.datagrams.directions.entry((from, to)).or_insert_with(|| {
             let who = u64::from(from) << 32 | u64::from(to) << 16;
             // Connections of a pair are counted from 1.
             let stream = |purpose| Stream::new(seed, purpose, who, 0);
-            Way { sent: 0, delay: stream(Purpose::Delay), loss: stream(Purpose::Loss) }
+            Direction { sent: 0, delay: stream(Purpose::Delay), loss: stream(Purpose::Loss) }
         });
-        way.sent += 1;
-        let (nth, delay) = (way.sent, way.delay.at(way.sent));
+        direction.sent += 1;
+        let (nth, delay) = (direction.sent, direction.delay.at(direction.sent));
         let packets = 1 + (bytes.saturating_sub(1) / PACKET_BYTES) as u64;
         let percent = self.loss_percent;
         let lost = match self.datagrams.bad_mean {
             _ if percent == 0 => 0,
             None => {
-                let is_lost = |packet: &u64| way.loss.at(nth << 16 | packet) % 100 < percent;
+                let is_lost = |packet: &u64| direction.loss.at(nth << 16 | packet) % 100 < percent;
                 (0..packets).filter(is_lost).count() as u64
             }
             Some(mean) => {

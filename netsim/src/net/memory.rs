@@ -27,8 +27,8 @@ pub(super) struct Memory {
 
 impl Memory {
     /// Remembers a frame from one board to another.
-    pub(super) fn note(&mut self, way: (BoardIndex, BoardIndex), frame: &[u8]) {
-        let frames = self.recent.entry(way).or_default();
+    pub(super) fn note(&mut self, direction: (BoardIndex, BoardIndex), frame: &[u8]) {
+        let frames = self.recent.entry(direction).or_default();
         frames.push_back(frame.to_vec());
         if frames.len() > RECENT_FRAMES {
             frames.pop_front();
@@ -37,10 +37,10 @@ impl Memory {
             return;
         };
         if kind == HELLO {
-            self.hellos.insert(way, frame.to_vec());
+            self.hellos.insert(direction, frame.to_vec());
         }
         if AUTHORITY_KINDS.iter().any(|kinds| kinds.contains(&kind)) {
-            let old = self.old.entry(way).or_default().entry(kind).or_default();
+            let old = self.old.entry(direction).or_default().entry(kind).or_default();
             if old.len() < OLD_FRAMES {
                 old.push_back(frame.to_vec());
             }
@@ -48,18 +48,18 @@ impl Memory {
     }
 
     /// The last frames of a direction, oldest first.
-    pub(super) fn recent(&self, way: (BoardIndex, BoardIndex)) -> Vec<Vec<u8>> {
-        self.recent.get(&way).into_iter().flatten().cloned().collect()
+    pub(super) fn recent(&self, direction: (BoardIndex, BoardIndex)) -> Vec<Vec<u8>> {
+        self.recent.get(&direction).into_iter().flatten().cloned().collect()
     }
 
     /// The last `Hello` of a direction.
-    pub(super) fn hello(&self, way: (BoardIndex, BoardIndex)) -> Option<&[u8]> {
-        self.hellos.get(&way).map(Vec::as_slice)
+    pub(super) fn hello(&self, direction: (BoardIndex, BoardIndex)) -> Option<&[u8]> {
+        self.hellos.get(&direction).map(Vec::as_slice)
     }
 
     /// The first frames of a direction about terms and epochs.
-    pub(super) fn old(&self, way: (BoardIndex, BoardIndex)) -> Vec<Vec<u8>> {
-        self.old.get(&way).into_iter().flat_map(BTreeMap::values).flatten().cloned().collect()
+    pub(super) fn old(&self, direction: (BoardIndex, BoardIndex)) -> Vec<Vec<u8>> {
+        self.old.get(&direction).into_iter().flat_map(BTreeMap::values).flatten().cloned().collect()
     }
 }
 

@@ -204,8 +204,8 @@ impl Net {
     }
 
     /// Whether the receiver's NAT holds back the packets of a connection. If so, the NAT counts as felt.
-    pub(super) fn keeps_out(&mut self, now: Nanos, conn: ConnIndex, way: u8) -> bool {
-        let (from, to) = (self.hop(conn, 1 - way), self.end(conn, 1 - way).board);
+    pub(super) fn keeps_out(&mut self, now: Nanos, conn: ConnIndex, direction: u8) -> bool {
+        let (from, to) = (self.hop(conn, 1 - direction), self.end(conn, 1 - direction).board);
         let keeps_out = !self.nats.lets_in(now, from, to);
         if keeps_out && let Some(nat) = self.nats.0.get_mut(&to) {
             nat.felt = true;
@@ -258,8 +258,8 @@ mod tests {
     fn arrivals(net: &mut Net, queue: &mut Queue, end: Nanos) -> Vec<u8> {
         let mut seen = Vec::new();
         while let Some((at, due)) = queue.pop(end) {
-            let Due::Arrive(conn, way) = due else { continue };
-            if let Arrival::Load(Load::Frame(frame)) = net.arrive(at, conn, way, queue) {
+            let Due::Arrive(conn, direction) = due else { continue };
+            if let Arrival::Load(Load::Frame(frame)) = net.arrive(at, conn, direction, queue) {
                 seen.extend(frame);
             }
         }

@@ -17,8 +17,12 @@ pub(crate) const DETOUR: Nanos = MILLI;
 
 impl Conn {
     /// The hops of one direction: one, or two over a relay.
-    pub(super) fn hops(&self, way: u8) -> impl Iterator<Item = (BoardIndex, BoardIndex)> + use<> {
-        let (from, to) = (self.ends[usize::from(way)].board, self.ends[usize::from(1 - way)].board);
+    pub(super) fn hops(
+        &self,
+        direction: u8,
+    ) -> impl Iterator<Item = (BoardIndex, BoardIndex)> + use<> {
+        let (from, to) =
+            (self.ends[usize::from(direction)].board, self.ends[usize::from(1 - direction)].board);
         let first = (from, self.via.unwrap_or(to));
         std::iter::once(first).chain(self.via.map(|via| (via, to)))
     }
@@ -32,8 +36,8 @@ impl Net {
     }
 
     /// The hops of one direction.
-    pub(crate) fn hops(&self, conn: ConnIndex, way: u8) -> Vec<(BoardIndex, BoardIndex)> {
-        self.conns[conn as usize].hops(way).collect()
+    pub(crate) fn hops(&self, conn: ConnIndex, direction: u8) -> Vec<(BoardIndex, BoardIndex)> {
+        self.conns[conn as usize].hops(direction).collect()
     }
 
     /// The mean time that a packet takes over these hops, ns.
@@ -56,7 +60,7 @@ impl Net {
             let boards = [ends[0].board, ends[1].board];
             (boards == [a, b] || boards == [b, a])
                 && ends.iter().all(|end| end.open)
-                && (0..2).all(|way| !self.is_blocked(**conn, way))
+                && (0..2).all(|direction| !self.is_blocked(**conn, direction))
         };
         let newest = self.live.iter().rev().find(joins)?;
         Some(self.conns[*newest as usize].via)
@@ -66,7 +70,7 @@ impl Net {
     /// connection. Without any NAT, a new connection opens at once.
     pub(crate) fn is_barred(&self, a: BoardIndex, b: BoardIndex) -> bool {
         if !self.nats.are_there() {
-            return self.is_cut(a, b) || self.is_cut(b, a) || self.weather.is_clogged(a, b);
+            return self.is_cut(a, b) || self.is_cut(b, a) || self.conditions.is_clogged(a, b);
         }
         self.joined(a, b).is_none()
     }
@@ -104,8 +108,8 @@ mod tests {
     fn arrives(net: &mut Net, conn: ConnIndex, queue: &mut Queue, now: Nanos) -> Option<Nanos> {
         net.send(now, conn, 0, Load::Frame(vec![1]), queue);
         while let Some((at, due)) = queue.pop(now + 5_000 * MILLI) {
-            let Due::Arrive(conn, way) = due else { continue };
-            if let Arrival::Load(_) = net.arrive(at, conn, way, queue) {
+            let Due::Arrive(conn, direction) = due else { continue };
+            if let Arrival::Load(_) = net.arrive(at, conn, direction, queue) {
                 return Some(at);
             }
         }
@@ -119,7 +123,7 @@ mod tests {
         assert_eq!(net.length(net.conns[conn as usize].hops(0)), least);
         let takes = arrives(&mut net, conn, &mut queue, 0).unwrap();
         assert!((least..least + 20 * MILLI).contains(&takes), "{takes} of {least}");
-        net.weather.delay(RELAY, 1, 500 * MILLI);
+        net.conditions.delay(RELAY, 1, 500 * MILLI);
         let later = arrives(&mut net, conn, &mut queue, 1000 * MILLI).unwrap();
         assert!(later > 1500 * MILLI, "{later}");
     }

@@ -22,26 +22,26 @@ pub(super) fn data(
     budget: usize,
 ) -> String {
     let mut left_out = Vec::new();
-    let mut room = budget * BANDS_PERCENT / 100;
-    let (bands, dropped) = newest(recording.bands.iter().rev().map(band), &mut room);
+    let mut bytes_left = budget * BANDS_PERCENT / 100;
+    let (bands, dropped) = newest(recording.bands.iter().rev().map(band), &mut bytes_left);
     if dropped > 0 {
         left_out.push(format!("the earliest {dropped} bands"));
     }
 
-    room += budget * (MARKS_PERCENT - BANDS_PERCENT) / 100;
+    bytes_left += budget * (MARKS_PERCENT - BANDS_PERCENT) / 100;
     let weighty = |least: bool| {
         let marks = recording.marks.iter().rev();
         marks.filter(move |(_, mark)| (mark.weight > 1) == least).map(mark)
     };
-    let (mut marks, dropped) = newest(weighty(true), &mut room);
-    let (routine, dropped_too) = newest(weighty(false), &mut room);
+    let (mut marks, dropped) = newest(weighty(true), &mut bytes_left);
+    let (routine, dropped_too) = newest(weighty(false), &mut bytes_left);
     marks.extend(routine);
     if dropped + dropped_too > 0 {
         left_out.push(format!("the earliest {} marks", dropped + dropped_too));
     }
 
-    room += budget * (100 - MARKS_PERCENT) / 100;
-    let (messages, dropped) = newest(recording.messages.iter().rev().map(message), &mut room);
+    bytes_left += budget * (100 - MARKS_PERCENT) / 100;
+    let (messages, dropped) = newest(recording.messages.iter().rev().map(message), &mut bytes_left);
     if dropped > 0 {
         left_out.push(format!("{dropped} messages"));
     }
@@ -70,15 +70,15 @@ pub(super) fn data(
 }
 
 /// As many items as fit, beginning with the first, and the number of items that do not fit.
-fn newest(items: impl Iterator<Item = Value>, room: &mut usize) -> (Vec<String>, usize) {
+fn newest(items: impl Iterator<Item = Value>, bytes_left: &mut usize) -> (Vec<String>, usize) {
     let (mut taken, mut dropped) = (Vec::new(), 0);
     for item in items {
         let text = item.to_string();
         // An escaped character is six bytes long.
         let escaped = text.matches(['<', '>', '&']).count() * 5;
         let bytes = text.len() + escaped + 1;
-        if dropped == 0 && bytes <= *room {
-            *room -= bytes;
+        if dropped == 0 && bytes <= *bytes_left {
+            *bytes_left -= bytes;
             taken.push(text);
         } else {
             dropped += 1;
@@ -118,6 +118,6 @@ fn ends(text: &str) -> Vec<u64> {
 }
 
 /// A time as text.
-pub(super) fn spoken(time: Nanos) -> String {
+pub(super) fn describe(time: Nanos) -> String {
     format!("{} s", Seconds(time))
 }

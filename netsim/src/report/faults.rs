@@ -8,7 +8,7 @@ fn list(boards: &[BoardIndex]) -> String {
 }
 
 /// A fault in a few words.
-pub(super) fn spoken(fault: &Fault) -> String {
+pub(super) fn describe(fault: &Fault) -> String {
     match fault {
         Fault::Partition { groups } => {
             let groups: Vec<String> = groups.iter().map(|group| list(group)).collect();
@@ -82,7 +82,7 @@ pub(super) fn bands(
             vec![(Some(*node), String::new(), format!("clock {ppm:+} ppm"))]
         }
         other => match other.boards().as_slice() {
-            [] => vec![(None, String::new(), spoken(other))],
+            [] => vec![(None, String::new(), describe(other))],
             boards => boards
                 .iter()
                 .map(|board| (Some(*board), String::new(), other.name().to_owned()))

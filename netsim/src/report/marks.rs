@@ -3,7 +3,7 @@
 use hedgerow_core::interface::io::{Effect, Event};
 use hedgerow_core::interface::journal::Record;
 
-use super::faults::spoken;
+use super::faults::describe;
 use crate::faults::Fault;
 use crate::observe::{Observation, What};
 use crate::queue::BoardIndex;
@@ -43,7 +43,7 @@ pub(super) fn mark(words: &Words, seen: &Observation<'_>) -> Option<Mark> {
         What::Paused(true) => said("pause", 2, "paused", "its process is paused"),
         What::Paused(false) => said("pause", 2, "continues", "its process continues"),
         What::Fault(fault, true) => fault_begins(fault),
-        What::Fault(fault, false) => said("fault", 2, "ends", &format!("{} ends", spoken(fault))),
+        What::Fault(fault, false) => said("fault", 2, "ends", &format!("{} ends", describe(fault))),
         What::Healed => said("fault", 3, "healed", "all faults have ended"),
         What::Service(event) => service(event)?,
         What::Effect(Effect::Event(event)) => self::event(words, event)?,
@@ -58,7 +58,7 @@ pub(super) fn mark(words: &Words, seen: &Observation<'_>) -> Option<Mark> {
 }
 
 /// A board has started to believe that it is master.
-pub(super) fn reigns(board: BoardIndex, term: u64) -> Mark {
+pub(super) fn on_elected(board: BoardIndex, term: u64) -> Mark {
     let (kind, weight, label, text) =
         said("master", 3, &format!("master {term}"), &format!("becomes master in term {term}"));
     Mark { board: Some(board), kind, weight, label, text }
@@ -69,7 +69,7 @@ fn said(kind: &'static str, weight: u8, label: &str, text: &str) -> Said {
 }
 
 fn fault_begins(fault: &Fault) -> Said {
-    let text = spoken(fault);
+    let text = describe(fault);
     let begins = if fault.is_moment() { text.clone() } else { format!("{text} begins") };
     said("fault", 3, fault.name(), &begins)
 }

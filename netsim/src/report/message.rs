@@ -1,7 +1,7 @@
 //! The messages of a run's last seconds, each with a short text and its arrival.
 //!
 //! A message is recognised by its frame and its direction. Messages on one connection arrive in order. So if
-//! a message has arrived, all earlier ones that have not arrived are lost. Messages that were on their way
+//! a message has arrived, all earlier ones that have not arrived are lost. Messages that were in transit
 //! when the connection ended are lost too.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -32,7 +32,7 @@ pub(super) struct Sent {
 }
 
 /// The sender and the receiver.
-type Way = (BoardIndex, BoardIndex);
+type Direction = (BoardIndex, BoardIndex);
 
 /// The last messages of a run.
 #[derive(Default, Debug)]
@@ -41,7 +41,7 @@ pub(super) struct Messages {
     /// The number of dropped messages, which is also the number of the first one that is kept.
     dropped: usize,
     /// The messages that may still arrive, in the order in which they were sent, with their marks.
-    under_way: BTreeMap<Way, VecDeque<(usize, [u8; 8])>>,
+    in_progress: BTreeMap<Direction, VecDeque<(usize, [u8; 8])>>,
 }
 
 impl Messages {
@@ -57,7 +57,7 @@ impl Messages {
     pub(super) fn sent(
         &mut self,
         at: Nanos,
-        way: Way,
+        direction: Direction,
         words: &Words,
         message: &Message,
         frame: &[u8],
@@ -67,19 +67,19 @@ impl Messages {
             self.drop_first();
         }
         let number = self.dropped + self.kept.len();
-        self.under_way.entry(way).or_default().push_back((number, mark(frame)));
-        let (from, to) = way;
+        self.in_progress.entry(direction).or_default().push_back((number, mark(frame)));
+        let (from, to) = direction;
         let is_probe = matches!(message, Message::Probe(_) | Message::ProbeAck(_));
         let text = text(words, message);
         self.kept.push_back(Sent { from, to, sent: at, arrived: None, text, is_probe });
     }
 
-    pub(super) fn received(&mut self, at: Nanos, way: Way, frame: &[u8]) {
-        let Some(under_way) = self.under_way.get_mut(&way) else { return };
+    pub(super) fn received(&mut self, at: Nanos, direction: Direction, frame: &[u8]) {
+        let Some(in_progress) = self.in_progress.get_mut(&direction) else { return };
         let wanted = mark(frame);
-        let Some(place) = under_way.iter().position(|(_, mark)| *mark == wanted) else { return };
-        let (number, _) = under_way[place];
-        under_way.drain(..=place);
+        let Some(place) = in_progress.iter().position(|(_, mark)| *mark == wanted) else { return };
+        let (number, _) = in_progress[place];
+        in_progress.drain(..=place);
         let kept = number.checked_sub(self.dropped);
         if let Some(sent) = kept.and_then(|place| self.kept.get_mut(place)) {
             sent.arrived = Some(at);
@@ -88,19 +88,19 @@ impl Messages {
 
     /// `to` has no connection to `from` any more, so the messages between them are lost.
     pub(super) fn cut(&mut self, from: BoardIndex, to: BoardIndex) {
-        self.under_way.remove(&(from, to));
+        self.in_progress.remove(&(from, to));
     }
 
     /// The board has a new process. Messages to the last one never arrive.
     pub(super) fn begins(&mut self, board: BoardIndex) {
-        self.under_way.retain(|(_, to), _| *to != board);
+        self.in_progress.retain(|(_, to), _| *to != board);
     }
 
     fn drop_first(&mut self) {
         let Some(first) = self.kept.pop_front() else { return };
         self.dropped += 1;
-        if let Some(under_way) = self.under_way.get_mut(&(first.from, first.to)) {
-            under_way.retain(|(number, _)| *number >= self.dropped);
+        if let Some(in_progress) = self.in_progress.get_mut(&(first.from, first.to)) {
+            in_progress.retain(|(number, _)| *number >= self.dropped);
         }
     }
 }

@@ -226,7 +226,7 @@ impl Recording {
         let known = self.opened(Some(board), "master", "").is_some_and(|band| band.text == text);
         if !known {
             self.begin(at, Some(board), "master", String::new(), text);
-            self.mark(at, marks::reigns(board, term));
+            self.mark(at, marks::on_elected(board, term));
         }
         if let Some(band) = self.opened(Some(board), "master", "") {
             band.claimed = band.claimed.max(until);

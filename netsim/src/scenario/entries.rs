@@ -8,7 +8,7 @@ use hedgerow_core::trust::record::{Class, LABELS_MAX};
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::{Wrong, check_boards, duration, limited, sense};
+use super::{Wrong, check_boards, duration, limited, validate};
 use crate::hardware::Hardware;
 use crate::load::ScalePlan;
 use crate::plan::Plan;
@@ -21,7 +21,7 @@ use crate::time::SECOND;
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct ServiceEntry {
     name: String,
-    /// So many equal services, each with its number behind the name.
+    /// This many equal services, each with its number behind the name.
     many: Option<Spanned<usize>>,
     at: Spanned<String>,
     /// The board on which it is ordered.
@@ -107,7 +107,7 @@ enum FsyncName {
     Local,
 }
 
-/// The figures of some boards.
+/// The hardware of some boards.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct BoardEntry {
@@ -129,7 +129,7 @@ enum ClassName {
     Hi,
 }
 
-/// Puts the figures of an entry into the plan. A later entry overrides an earlier one.
+/// Puts the hardware of an entry into the plan. A later entry overrides an earlier one.
 pub(super) fn add_boards(entry: Spanned<BoardEntry>, plan: &mut Plan) -> Result<(), Wrong> {
     let span = entry.span();
     let BoardEntry { nodes, memory, class, labels, power } = entry.into_inner();
@@ -208,7 +208,7 @@ pub(super) fn add_services(entry: Spanned<ServiceEntry>, plan: &mut Plan) -> Res
             placing: placing.clone(),
             job: entry.job.as_ref().map(JobEntry::plan).transpose()?,
         };
-        sense::of_service(&service, plan, entry.kilobytes).map_err(wrong)?;
+        validate::of_service(&service, plan, entry.kilobytes).map_err(wrong)?;
         plan.services.push(service);
     }
     Ok(())

@@ -13,7 +13,7 @@ use crate::hardware::Hardware;
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
 use crate::service::{Placing, Service};
-use crate::shelf::States;
+use crate::store::States;
 use crate::time::{MILLI, Nanos, PPM_MAX, SECOND};
 
 /// The text of a scenario file that makes this plan.

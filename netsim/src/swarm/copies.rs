@@ -7,7 +7,7 @@ use crate::faults::{Fault, Timed};
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
 use crate::seed::{Purpose, Stream};
-use crate::shelf::States;
+use crate::store::States;
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// The longest fault. Most faults end before the standby is replaced, so the same delta is resumed.

@@ -64,8 +64,8 @@ pub(super) fn add(plan: &mut Plan, until: Nanos, family: Schedule) {
 pub(super) fn add_duels(plan: &mut Plan, until: Nanos, family: Schedule) {
     let mut draw = Stream::new(plan.seed, Purpose::Faults, 5, 0);
     let chaos = family == Schedule::Chaos;
-    let room = until > START + DUEL_LASTS && plan.boards > 2 && !plan.services.is_empty();
-    if !room || (!chaos && !draw.percent(25)) {
+    let fits = until > START + DUEL_LASTS && plan.boards > 2 && !plan.services.is_empty();
+    if !fits || (!chaos && !draw.percent(25)) {
         return;
     }
     for number in 0..draw.between(1, if chaos { 3 } else { 1 }) {
@@ -95,13 +95,14 @@ fn duel(plan: &Plan, until: Nanos, draw: &mut Stream) -> Vec<Timed> {
     };
     let timed = |cue, lasts, fault| Timed { at, cue, lasts: Some(lasts), fault };
     let mut faults = vec![timed(None, cut_off, apart(&[former]))];
-    for heir in (0..plan.boards).filter(|board| *board != former) {
-        let begins = format!("n{heir} begins {}?", service.name).parse().expect("a service begins");
+    for successor in (0..plan.boards).filter(|board| *board != former) {
+        let begins =
+            format!("n{successor} begins {}?", service.name).parse().expect("a service begins");
         let cue = Some(Cue { plus, ..begins });
-        faults.push(timed(cue.clone(), off, Fault::PowerCut { node: heir }));
-        faults.push(timed(cue, alone, apart(&[former, heir])));
+        faults.push(timed(cue.clone(), off, Fault::PowerCut { node: successor }));
+        faults.push(timed(cue, alone, apart(&[former, successor])));
         if is_slow {
-            faults.push(timed(None, cut_off, Fault::SlowFsync { node: heir }));
+            faults.push(timed(None, cut_off, Fault::SlowFsync { node: successor }));
         }
     }
     faults

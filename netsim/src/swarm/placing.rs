@@ -35,7 +35,7 @@ pub(super) fn add(plan: &mut Plan, until: Nanos) {
     }
 }
 
-/// The figures are large enough to fill the boards, which have 768, 3,840 and 7,936 MiB for services.
+/// The values are large enough to fill the boards, which have 768, 3,840 and 7,936 MiB for services.
 fn place(service: &mut Service, draw: &mut Stream) {
     let placing = &mut service.placing;
     if draw.percent(70) {

@@ -8,7 +8,7 @@ use crate::plan::Plan;
 use crate::queue::BoardIndex;
 use crate::seed::{Purpose, Stream};
 use crate::service::{Placing, Service};
-use crate::shelf::States;
+use crate::store::States;
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// Faults and orders about services, in addition to the faults of their boards.
@@ -129,7 +129,7 @@ pub(super) fn add_rare(plan: &mut Plan, until: Nanos) {
                 // After a service is removed, another one with the same name is ordered.
                 let fault = Fault::Run { service: service.clone() };
                 plan.schedule.push(Timed { at: at + lasts, cue: None, lasts: None, fault });
-                // Only a removed service may end in peace.
+                // Only a removed service may shut down gracefully.
                 for node in (0..plan.boards).filter(|_| draw.percent(30)) {
                     let fault = Fault::SlowStop { node };
                     plan.schedule.push(Timed { at, cue: None, lasts: Some(lasts), fault });
@@ -201,5 +201,5 @@ fn service_fault(kind: ServiceKind, at: Nanos, plan: &Plan, draw: &mut Stream) -
     Timed { at, cue: None, lasts, fault }
 }
 
-/// One of so many seeds uses the production store, which nearly doubles the cost of a run.
+/// One of this many seeds uses the production store, which nearly doubles the cost of a run.
 const BYTES_EVERY: u64 = 8;

@@ -23,8 +23,8 @@ pub(super) fn add(plan: &mut Plan, until: Nanos, family: Schedule) {
     for number in 0..draw.between(1, if chaos { 4 } else { 2 }) {
         let mut own = Stream::new(plan.seed, Purpose::Faults, 21, number);
         let faults = round(plan.boards, own.between(START, last), &mut own);
-        let room = FAULTS_MAX.saturating_sub(plan.schedule.len());
-        plan.schedule.extend(faults.into_iter().filter(|timed| timed.at <= last).take(room));
+        let faults_left = FAULTS_MAX.saturating_sub(plan.schedule.len());
+        plan.schedule.extend(faults.into_iter().filter(|timed| timed.at <= last).take(faults_left));
     }
 }
 
@@ -44,7 +44,7 @@ fn round(boards: BoardIndex, mut at: Nanos, draw: &mut Stream) -> Vec<Timed> {
     faults
 }
 
-/// A fault of a board, right after it has sent or got the vote for an heir.
+/// A fault of a board, right after it has sent or got the vote for a successor.
 fn trouble(boards: BoardIndex, node: BoardIndex, at: Nanos, draw: &mut Stream) -> Timed {
     let act = draw.pick(&["sends", "gets"]);
     let cue: Cue = format!("n{node} {act} Handover?").parse().expect("there is such a message");

@@ -11,7 +11,7 @@ use crate::ledger::{Demand, Ledger};
 use crate::queue::BoardIndex;
 
 impl World {
-    /// Tells the agent what its instances use, if the plan gives a figure.
+    /// Tells the agent what its instances use, if the plan gives a value.
     pub(super) fn measure_memory(&mut self, board: BoardIndex) {
         let mut used = Vec::new();
         for (instance, shim) in &mut self.board(board).host.shims {
@@ -79,7 +79,7 @@ impl World {
         self.check_standbys(&ledger)
     }
 
-    /// Kills each board on paper, and says why a service would not run again.
+    /// Calculates the effect of each board's death, and says why a service would not run again.
     pub(super) fn judge_survival(&self) -> Result<(), String> {
         let ledger = self.ledger();
         let runs = |node: &NodeId| self.running(node).is_some();

@@ -1,6 +1,6 @@
 //! Copies of states: how states are captured, fetched, served and deleted.
 //!
-//! The bytes are in the boards' stores ([`crate::shelf`]). This module decides when each step happens, and
+//! The bytes are in the boards' stores ([`crate::store`]). This module decides when each step happens, and
 //! what the node and the observers hear. The steps are those of the real driver. A capture is read, then
 //! written and synced. To fetch a state, a board says what it already has, and the other side packs the rest.
 //! The board receives it, then verifies and syncs it. A capture also syncs the folder, so a service that
@@ -32,10 +32,10 @@ use crate::host::{Capturing, Folder};
 use crate::observe::What;
 use crate::queue::BoardIndex;
 use crate::service::{Found, Point, ServiceEvent};
-use crate::shelf::{Packed, Syncs};
+use crate::store::{Packed, Syncs};
 use crate::time::{MILLI, Nanos, SECOND};
 
-/// A state on its way between two boards.
+/// A state in transit between two boards.
 #[derive(Debug)]
 pub(super) struct Fetch {
     board: BoardIndex,
@@ -215,7 +215,7 @@ impl World {
         let after: Vec<CheckpointId> = store.ids(instance).collect();
         if let Err(error) = kept {
             // The store keeps the old states for now.
-            self.feel_store(board, &error);
+            self.note_store_effect(board, &error);
         }
         for id in before.into_iter().filter(|id| !after.contains(id)) {
             let instance = instance.clone();
@@ -249,7 +249,7 @@ impl World {
             from,
             peer,
             peer_process: 0,
-            gives_up: now + PATIENCE,
+            gives_up: now + FETCH_TIMEOUT,
             left: 0,
             stage,
         };
@@ -274,11 +274,11 @@ impl World {
         let cut = self.net.is_barred(board, peer);
         let paused = self.net.paused[usize::from(peer)] || self.net.paused[usize::from(board)];
         if cut || paused || !self.net.powered[usize::from(peer)] {
-            self.feel_cut_between(board, peer);
+            self.note_cut_effect_between(board, peer);
             if now >= fetch.gives_up {
                 return self.fetch_refused(fetch, "nothing came for too long");
             }
-            return self.later(now + LOOK_AGAIN, Task::Fetch(Box::new(fetch)));
+            return self.later(now + POLL_INTERVAL, Task::Fetch(Box::new(fetch)));
         }
         let other = &self.boards[usize::from(peer)];
         if other.node.is_none() || other.id != fetch.from {
@@ -328,16 +328,16 @@ impl World {
             LinkLaw::Lan => 20_000_000,
         };
         let takes = fetch.left * SECOND / per_second;
-        let takes = takes.max(self.net.weather.bulk(fetch.peer, fetch.left)).max(1);
+        let takes = takes.max(self.net.conditions.bulk(fetch.peer, fetch.left)).max(1);
         let piece = takes.min(PIECE);
         let sent = u128::from(fetch.left) * u128::from(piece) / u128::from(takes);
         let left = fetch.left - sent as u64;
         self.later(self.now + crossing + piece, Task::Fetch(Box::new(Fetch { left, ..fetch })));
     }
 
-    /// The other board could not pack the state. If the state cannot be read, the node of that board is told.
+    /// The other board could not pack the state. If the state cannot be read, the node of that board is notified.
     fn not_packed(&mut self, fetch: Fetch, error: &TransferError) {
-        self.feel_store(fetch.peer, error);
+        self.note_store_effect(fetch.peer, error);
         if matches!(error, TransferError::Store(error) if error.is_loss()) {
             self.forget_unreadable(fetch.peer, &fetch.instance, fetch.id);
         }
@@ -419,7 +419,7 @@ impl World {
             Found::State(point) => Ok(point),
             Found::OtherBytes => Err("its bytes are no state".to_owned()),
             Found::Nothing(why) => {
-                self.feel(|fault| *fault == Fault::StoreRot { node: board });
+                self.note_effect(|fault| *fault == Fault::StoreRot { node: board });
                 Err(why)
             }
         }
@@ -431,12 +431,12 @@ impl World {
         let before = store.held();
         let (held, aside) = store.open();
         if store.is_damaged() {
-            self.feel(|fault| *fault == Fault::StoreRot { node: board });
+            self.note_effect(|fault| *fault == Fault::StoreRot { node: board });
         }
         if aside {
             // The program cannot read what was in the store.
             self.board(board).has_lost = true;
-            self.feel(|fault| fails_syncs(fault, board));
+            self.note_effect(|fault| fails_syncs(fault, board));
         }
         self.see(board, What::Service(&ServiceEvent::Opened(held.clone())));
         for (instance, id) in less(&before, &held) {
@@ -513,12 +513,12 @@ impl World {
         if matches!(error, TransferError::Store(StoreError::DiskFull { .. })) {
             self.wake(board, Wake::Input(Box::new(Input::DiskNearlyFull)));
         }
-        self.feel_store(board, error);
+        self.note_store_effect(board, error);
     }
 
     /// A store of a board has failed. Marks the fault that caused it as felt.
-    fn feel_store(&mut self, board: BoardIndex, error: &TransferError) {
-        self.feel(|fault| match error {
+    fn note_store_effect(&mut self, board: BoardIndex, error: &TransferError) {
+        self.note_effect(|fault| match error {
             TransferError::Store(StoreError::DiskFull { .. }) => {
                 *fault == Fault::FullStore { node: board }
             }
@@ -548,7 +548,7 @@ impl World {
         let state = self.board(board);
         let (takes, slowed) = state.disk.latency_of(&mut state.host.fsyncs);
         if slowed {
-            self.feel_slow_disk(board);
+            self.note_slow_disk_effect(board);
         }
         takes
     }
@@ -577,10 +577,10 @@ fn is_own_disk(error: &TransferError) -> bool {
 }
 
 /// A fetch without progress ends after this time.
-const PATIENCE: Nanos = 20 * SECOND;
+const FETCH_TIMEOUT: Nanos = 20 * SECOND;
 /// How often a waiting fetch checks whether it can continue.
-const LOOK_AGAIN: Nanos = 250 * MILLI;
+const POLL_INTERVAL: Nanos = 250 * MILLI;
 /// A lost packet is repeated after this time, then after twice and four times as long.
 const RETRANSMISSION: Nanos = 200 * MILLI;
-/// The part of a state that is on its way at once, as sending time.
+/// The part of a state that is in transit at once, as sending time.
 const PIECE: Nanos = SECOND;

@@ -43,9 +43,9 @@ enum Phase {
     /// The next attempt is due.
     Attempt,
     /// No host has this address.
-    Vain,
+    NoHost,
     /// All packets of the handshake have passed.
-    Shaken,
+    HandshakeDone,
     /// The dial has failed for this reason.
     Failed(&'static str),
     /// The dial has failed, because another node has this address.
@@ -77,11 +77,11 @@ impl World {
         let phase = match target {
             Some(_) => Phase::Attempt,
             // The board that had this address has moved, so no host answers.
-            None if places.iter().any(known) => Phase::Vain,
+            None if places.iter().any(known) => Phase::NoHost,
             None => Phase::Failed("no address that leads anywhere"),
         };
-        if phase == Phase::Vain {
-            self.feel(|fault| matches!(fault, Fault::Roam { .. }));
+        if phase == Phase::NoHost {
+            self.note_effect(|fault| matches!(fault, Fault::Roam { .. }));
         }
         let deadline = now + DIAL_TIMEOUT;
         self.dials.push(Dial {
@@ -112,26 +112,26 @@ impl World {
                     self.discovered(dial.from, target);
                 }
             }
-            (Phase::Vain, _) if self.now < dial.deadline => {
+            (Phase::NoHost, _) if self.now < dial.deadline => {
                 let takes = dial.deadline - self.now;
-                self.dial_ends(number, dial, takes, Phase::Vain);
+                self.dial_ends(number, dial, takes, Phase::NoHost);
             }
-            (Phase::Vain, _) => self.dial_failed(dial, "nobody answered"),
+            (Phase::NoHost, _) => self.dial_failed(dial, "nobody answered"),
             (_, None) => self.dial_failed(dial, "no address"),
             (_, Some(_)) if self.now >= dial.deadline => self.dial_failed(dial, "nobody answered"),
             (Phase::Attempt, Some(target)) => self.dial_attempt(number, dial, target),
-            (Phase::Shaken, Some(target)) => self.dial_shaken(number, dial, target),
+            (Phase::HandshakeDone, Some(target)) => self.handshake_done(number, dial, target),
         }
     }
 
     fn dial_attempt(&mut self, number: u32, dial: Dial, target: BoardIndex) {
         self.net.goes_out(self.now, dial.from, target, &mut self.queue);
         if !self.net.nats.lets_dial(self.now, dial.from, target) {
-            self.feel(|fault| matches!(fault, Fault::Nat { node, .. } if *node == target));
+            self.note_effect(|fault| matches!(fault, Fault::Nat { node, .. } if *node == target));
         }
         let dial = Dial { via: self.relay(dial.from, target), ..dial };
         if dial.via.is_none() && !self.passes(dial.from, target) {
-            self.feel_cut_between(dial.from, target);
+            self.note_cut_effect_between(dial.from, target);
             return self.dial_later(number, dial, RETRY << dial.attempt.min(3));
         }
         let round_trip = self.net.round_trip(dial.from, target);
@@ -142,7 +142,7 @@ impl World {
             return self.dial_ends(number, dial, round_trip, Phase::Other);
         }
         if self.net.paused[usize::from(target)] || self.net.paused[usize::from(dial.from)] {
-            self.feel_pause(target);
+            self.note_pause_effect(target);
             return self.dial_later(number, dial, STOPPED_RETRY);
         }
         let who = u64::from(dial.from) << 16 | u64::from(target);
@@ -156,10 +156,10 @@ impl World {
             }
         }
         let takes = takes.min(dial.deadline - self.now);
-        self.dial_ends(number, dial, takes, Phase::Shaken);
+        self.dial_ends(number, dial, takes, Phase::HandshakeDone);
     }
 
-    fn dial_shaken(&mut self, number: u32, dial: Dial, target: BoardIndex) {
+    fn handshake_done(&mut self, number: u32, dial: Dial, target: BoardIndex) {
         let other = &self.boards[usize::from(target)];
         let is_there = other.node.is_some() && other.id == dial.peer;
         let stopped =
@@ -233,7 +233,7 @@ impl World {
     fn passes(&self, a: BoardIndex, b: BoardIndex) -> bool {
         self.net.powered[usize::from(b)]
             && self.net.nats.lets_dial(self.now, a, b)
-            && !self.net.weather.is_clogged(a, b)
+            && !self.net.conditions.is_clogged(a, b)
             && !self.net.is_cut(a, b)
             && !self.net.is_cut(b, a)
     }

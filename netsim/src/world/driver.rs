@@ -21,7 +21,7 @@ use crate::observe::What;
 use crate::queue::{BoardIndex, Due};
 use crate::time::{MILLI, Nanos, SECOND};
 
-/// The interval at which the node is told the time of day.
+/// The interval at which the node learns the time of day.
 const WALL_INTERVAL: Nanos = 10 * SECOND;
 /// A process that has left the mesh ends after this time.
 const EXIT_AFTER: Nanos = 500 * MILLI;
@@ -36,7 +36,7 @@ impl World {
         }
         state.inbox.push_back(wake);
         if state.stutters.is_some() {
-            self.grind_later(board);
+            self.schedule_time_slice(board);
         } else if !paused {
             self.work(board);
         }
@@ -83,7 +83,7 @@ impl World {
         }
         state.armed = None;
         if state.stutters.is_some() {
-            self.grind_later(board);
+            self.schedule_time_slice(board);
         } else if !paused {
             self.fire(board);
             self.work(board);
@@ -251,10 +251,10 @@ impl World {
                     Fault::ClonedIdentity { node, onto } => doubles == [*node, *onto],
                     _ => false,
                 };
-                self.feel(both);
+                self.note_effect(both);
             }
             Event::Topic { body, .. } => {
-                *self.told.entry(board).or_default() += 1;
+                *self.delivered.entry(board).or_default() += 1;
                 let number: Option<[u8; 4]> = (&**body).try_into().ok();
                 self.felt.extend(number.map(u32::from_le_bytes));
             }
@@ -268,7 +268,7 @@ impl World {
             Event::Halted { why } => {
                 let state = &self.boards[usize::from(board)];
                 if state.node.as_ref().is_some_and(|node| node.is_revoked())
-                    && self.is_unwelcome(&state.id)
+                    && self.is_known_revoked(&state.id)
                 {
                     // The process is started again each time it stops.
                     let why = "its identity was revoked";
@@ -301,7 +301,7 @@ impl World {
                 for (op, result) in answers {
                     match result {
                         Ok(()) => self.see(board, What::Durable(op)),
-                        Err(_) => self.feel_failed_disk(board),
+                        Err(_) => self.note_failed_disk_effect(board),
                     }
                     self.wake(board, Wake::Persisted(op, result));
                 }
@@ -316,7 +316,7 @@ impl World {
             Ok(None) => {}
             Ok(Some(begun)) => {
                 if begun.slowed {
-                    self.feel_slow_disk(board);
+                    self.note_slow_disk_effect(board);
                 }
                 self.queue.push(self.now + begun.takes, Due::Disk(board, begun.turn));
             }

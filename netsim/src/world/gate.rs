@@ -1,4 +1,4 @@
-//! The connections of one process to its peers, and which messages may pass over them.
+//! The connections of one process to its peers, and which messages they may carry.
 //!
 //! The rules are those of the real gate. Several connections to one peer count as one: `Connected` comes with
 //! the first, `Disconnected` with the last. Messages use the newest connection after admission, and the
@@ -41,7 +41,7 @@ impl World {
             return;
         }
         let Some((conn, end)) = peer.conns.first().copied() else { return };
-        self.feel_weather(board, self.net.end(conn, 1 - end).board);
+        self.note_delay_effect(board, self.net.end(conn, 1 - end).board);
         let begins = frame.first_chunk::<2>().is_some_and(|kind| is_greeting(*kind));
         if self.plan.carrier == Carrier::Datagrams && !begins {
             return self.net.post(self.now, conn, end, frame, &mut self.queue);

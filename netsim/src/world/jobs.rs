@@ -1,4 +1,4 @@
-//! Jobs: their calendar, the end of their runs, and whether they go on after the faults.
+//! Jobs: their calendar, the end of their runs, and whether they continue after the faults.
 
 use hedgerow_core::interface::io::{Exit, Report};
 use hedgerow_core::service::job::Question;
@@ -14,7 +14,7 @@ use crate::queue::BoardIndex;
 use crate::service::{DONE, JobPlan, ServiceEvent};
 use crate::time::{MILLI, SECOND};
 
-/// A due time may wait so many seconds: for the run before it, and for the copy of its state.
+/// A due time may wait this many seconds: for the run before it, and for the copy of its state.
 const LATE_SECONDS_MAX: u64 = 45;
 
 impl World {
@@ -30,7 +30,7 @@ impl World {
     }
 
     /// A simulated schedule is a number of seconds. Each multiple of it is a due time.
-    pub(super) fn tell_due_times(
+    pub(super) fn answer_due_times(
         &mut self,
         (board, process): (BoardIndex, u32),
         instance: &Instance,

@@ -13,18 +13,19 @@ use crate::time::{Nanos, SECOND, Seconds};
 use crate::{board, scenario};
 
 /// The interval between two checks whether the mesh has converged.
-const LOOK_INTERVAL: Nanos = 2 * SECOND;
+const CHECK_INTERVAL: Nanos = 2 * SECOND;
 /// This long after the faults, an operator looks for boards that cannot find the others.
-const OPERATOR_LOOKS: Nanos = 20 * SECOND;
-/// Boards with different views compare them every two or three seconds. So many comparisons …
+const OPERATOR_CHECK_AFTER: Nanos = 20 * SECOND;
+/// Boards with different views compare them every two or three seconds. This many comparisons within
+/// [`COMPARED_WITHIN`] mean that the views still differ.
 const COMPARED_OFTEN: usize = 3;
-/// … within this time mean that the views still differ.
+/// The window in which comparisons are counted.
 const COMPARED_WITHIN: Nanos = 9 * SECOND;
 /// The mesh must stay converged for this many checks.
-const LOOKS_IN_A_ROW: u64 = 5;
+const CHECKS_IN_A_ROW: u64 = 5;
 
 /// Something that must be true some time after the faults.
-struct Duty {
+struct Requirement {
     rule: &'static str,
     /// The time limit, ns.
     within: Nanos,
@@ -55,7 +56,7 @@ impl World {
     pub(super) fn begin_settling(&mut self) {
         self.compared.clear();
         if self.plan.settle_within.is_some() {
-            self.queue.push(self.now + LOOK_INTERVAL, Due::Settle);
+            self.queue.push(self.now + CHECK_INTERVAL, Due::Settle);
         }
     }
 
@@ -79,21 +80,23 @@ impl World {
             return self.find("who-decides-can-elect", None, text);
         }
         let evidence = self.evidence();
-        if self.now - healed >= OPERATOR_LOOKS && self.settling_since.is_none() {
-            let helped = self.rejoin_stranded(&evidence) || self.lead_together(&evidence);
+        if self.now - healed >= OPERATOR_CHECK_AFTER && self.settling_since.is_none() {
+            let helped = self.rejoin_stranded(&evidence) || self.reconnect_islands(&evidence);
             self.settling_since = Some(if helped { self.now } else { healed });
         }
         let healed = self.settling_since.unwrap_or(healed);
         let after = self.now - healed;
-        let duties = self.duties(&evidence, within);
-        self.note_duties(&duties, after);
-        if let Some(duty) = duties.iter().find(|duty| duty.verdict.is_err()) {
+        let requirements = self.requirements(&evidence, within);
+        self.note_requirements(&requirements, after);
+        if let Some(requirement) =
+            requirements.iter().find(|requirement| requirement.verdict.is_err())
+        {
             self.settled_after = None;
-            self.unsettled = duty.verdict.clone().err();
+            self.unsettled = requirement.verdict.clone().err();
         } else {
             self.unsettled = None;
             let since = *self.settled_after.get_or_insert(after);
-            if after - since >= LOOKS_IN_A_ROW * LOOK_INTERVAL {
+            if after - since >= CHECKS_IN_A_ROW * CHECK_INTERVAL {
                 let last = self.plan.expects.iter().map(|(by, _)| *by).max().unwrap_or_default();
                 self.over = last < self.now;
                 if !self.over {
@@ -103,7 +106,7 @@ impl World {
                 return;
             }
         }
-        for Duty { rule, within, verdict } in duties {
+        for Requirement { rule, within, verdict } in requirements {
             if let Err(text) = verdict
                 && after >= within
             {
@@ -111,19 +114,19 @@ impl World {
                 return self.find(rule, None, text);
             }
         }
-        self.queue.push(self.now + LOOK_INTERVAL, Due::Settle);
+        self.queue.push(self.now + CHECK_INTERVAL, Due::Settle);
     }
 
     /// What must be true after the faults, each with its own time limit.
-    fn duties(&mut self, evidence: &Evidence, within: Nanos) -> [Duty; 8] {
+    fn requirements(&mut self, evidence: &Evidence, within: Nanos) -> [Requirement; 8] {
         self.bereft = !self.can_elect();
         let exempt = self.bereft;
         let or_exempt = |verdict: Result<(), String>| if exempt { Ok(()) } else { verdict };
-        let duty = |rule, within, verdict| Duty { rule, within, verdict };
+        let requirement = |rule, within, verdict| Requirement { rule, within, verdict };
         let view = Expect::AllUp.judge(evidence).and_then(|()| Expect::SameView.judge(evidence));
         let compare = self.judge_comparisons();
         let view = view.and(compare);
-        let reigns = or_exempt(evidence.master().map(drop));
+        let has_master = or_exempt(evidence.master().map(drop));
         let named = or_exempt(Expect::OneMaster.judge(evidence));
         let voters = or_exempt(self.judge_voters(evidence));
         let serves = or_exempt(self.judge_serving(evidence));
@@ -132,18 +135,18 @@ impl World {
         let (serving_within, protected_within) =
             (self.plan.serving_bound(), self.plan.protected_bound());
         [
-            duty("converges-after-faults", within, view),
-            duty("a-master-reigns-again", master_within, reigns),
-            duty("all-name-the-master", within.max(master_within), named),
-            duty("three-living-voters-again", within.max(voters_within), voters),
-            duty("services-run-again", within.max(serving_within), serves),
-            duty("services-have-standbys-again", within.max(protected_within), protected),
-            duty(
+            requirement("converges-after-faults", within, view),
+            requirement("a-master-reigns-again", master_within, has_master),
+            requirement("all-name-the-master", within.max(master_within), named),
+            requirement("three-living-voters-again", within.max(voters_within), voters),
+            requirement("services-run-again", within.max(serving_within), serves),
+            requirement("services-have-standbys-again", within.max(protected_within), protected),
+            requirement(
                 "updates-finish",
                 within.max(protected_within),
                 or_exempt(self.judge_updates(evidence)),
             ),
-            duty(
+            requirement(
                 "survival-is-true",
                 within.max(protected_within),
                 or_exempt(evidence.survival_is_true()),
@@ -170,10 +173,10 @@ impl World {
     }
 
     /// Records when master, voters, services and standbys were back.
-    fn note_duties(&mut self, duties: &[Duty; 8], after: Nanos) {
-        let [_, _, named, voters, serving, protected, ..] = duties;
-        let keep = |duty: &Duty, since: Option<Nanos>| {
-            (duty.verdict.is_ok() && !self.bereft).then(|| since.unwrap_or(after))
+    fn note_requirements(&mut self, requirements: &[Requirement; 8], after: Nanos) {
+        let [_, _, named, voters, serving, protected, ..] = requirements;
+        let keep = |requirement: &Requirement, since: Option<Nanos>| {
+            (requirement.verdict.is_ok() && !self.bereft).then(|| since.unwrap_or(after))
         };
         let (master, voters) = (keep(named, self.master_after), keep(voters, self.voters_after));
         (self.master_after, self.voters_after) = (master, voters);
@@ -202,7 +205,7 @@ impl World {
     /// Two parts of the mesh cannot meet if each knows only old addresses of the other. An operator sees
     /// this, and restarts one board with a ticket that names boards of the other part. Returns true if there
     /// were such parts.
-    fn lead_together(&mut self, evidence: &Evidence) -> bool {
+    fn reconnect_islands(&mut self, evidence: &Evidence) -> bool {
         let present: BTreeMap<String, BoardIndex> = self
             .boards
             .iter()
@@ -246,7 +249,7 @@ impl World {
             cycles: self.switches.cycles.clone(),
             views: running.map(|board| (board.index, board.status.clone())).collect(),
             strangers: self.plan.strangers.clone(),
-            told: self.told.clone(),
+            told: self.delivered.clone(),
             revoked: self.revoked(),
             ids: self.boards.iter().map(|board| board.id).collect(),
             blamed: self.blamed.clone(),

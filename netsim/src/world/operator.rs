@@ -35,7 +35,7 @@ pub(super) struct Wanted {
     board: BoardIndex,
     pub(super) tries: u32,
     /// How often the operator has checked whether the order can be given.
-    looks: u32,
+    polls: u32,
     /// The command without an answer, and when it was given.
     asked: Option<(OpId, Nanos)>,
     pub(super) outcome: Option<bool>,
@@ -55,7 +55,7 @@ pub(super) enum What {
     Update(bool, Option<u32>),
     /// Ask for the moves that would spread the services better.
     Rebalance,
-    /// Restart the service from an earlier state, so many before the newest one.
+    /// Restart the service from an earlier state, this many before the newest one.
     Restore(usize),
     /// Let this board run the service with the state that it has.
     Recover(BoardIndex),
@@ -145,8 +145,8 @@ impl World {
         self.recovered.insert(fault);
     }
 
-    /// Whether a board was told that this identity is revoked.
-    pub(super) fn is_unwelcome(&self, node: &NodeId) -> bool {
+    /// Whether a board has learnt that this identity is revoked.
+    pub(super) fn is_known_revoked(&self, node: &NodeId) -> bool {
         self.wanted.iter().any(|wanted| wanted.what == What::Revoke(*node) && wanted.tries > 0)
     }
 
@@ -175,7 +175,7 @@ impl World {
             what,
             board,
             tries: 0,
-            looks: 0,
+            polls: 0,
             asked: None,
             outcome: None,
             fault,
@@ -195,7 +195,7 @@ impl World {
             return;
         }
         // An order waits until all earlier orders about the same subject have a result.
-        let waits = wanted.asked.is_some_and(|(_, at)| now < at + PATIENCE);
+        let waits = wanted.asked.is_some_and(|(_, at)| now < at + ORDER_TIMEOUT);
         let count = usize::from(self.plan.boards);
         let first = usize::from(wanted.board);
         // Only the board that shall decide alone can get this order.
@@ -208,8 +208,8 @@ impl World {
         let board = board.filter(|_| is_next && !waits).map(|board| board as BoardIndex);
         if board.is_some() && matches!(wanted.what, What::Restore(_)) {
             let wanted = &mut self.wanted[number];
-            wanted.looks += 1;
-            if wanted.looks > LOOKS_MAX {
+            wanted.polls += 1;
+            if wanted.polls > POLLS_MAX {
                 // There is no earlier state to go back to.
                 wanted.outcome = Some(false);
                 return;
@@ -226,7 +226,7 @@ impl World {
             wanted.asked = Some((op, now));
             self.wake(board, Wake::Command(op, command));
         }
-        self.later(now + LOOK_AGAIN, Task::Order(number));
+        self.later(now + POLL_INTERVAL, Task::Order(number));
     }
 
     /// The command for a board. `None`: it cannot be given yet.
@@ -325,7 +325,7 @@ impl World {
         let removed: Vec<_> = self.plan.instances_of(service).filter(is_removed).collect();
         for instance in removed {
             if self.wanted[number].tries == 0 {
-                self.boards.iter_mut().for_each(|board| board.host.is_anew(&instance));
+                self.boards.iter_mut().for_each(|board| board.host.reset_instance(&instance));
             }
             self.see(0, Seen::Service(&ServiceEvent::Anew { instance }));
         }
@@ -471,15 +471,15 @@ fn board_called(node: BoardIndex) -> String {
 /// The subject of `rebalance`, and the queue of its moves.
 const PLACEMENT: &str = "the placement";
 /// An order without an answer is repeated after this time.
-const PATIENCE: Nanos = 12 * SECOND;
+const ORDER_TIMEOUT: Nanos = 12 * SECOND;
 /// The interval between two tries.
-const LOOK_AGAIN: Nanos = SECOND;
+const POLL_INTERVAL: Nanos = SECOND;
 /// An order that may be impossible is tried this often.
 const TRIES_MAX: u32 = 4;
-/// After so many tries, the operator does not wait for capacity any more.
+/// After this many tries, the operator does not wait for capacity any more.
 const CROWDED_TRIES: u32 = 30;
 /// How often the operator looks for a state to go back to.
-const LOOKS_MAX: u32 = 60;
+const POLLS_MAX: u32 = 60;
 /// How long an order stays valid, seconds.
 const ORDER_SECONDS: u64 = 60;
 /// Orders have numbers from here on, far above those of other commands.

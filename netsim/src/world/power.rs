@@ -18,7 +18,7 @@ use crate::time::{MILLI, Nanos, SECOND};
 const HOOK_TAKES: Nanos = 300 * MILLI;
 /// A hook that hangs is killed after this time.
 const HOOK_TIMEOUT: Nanos = 30 * SECOND;
-/// A board that can switch others cycles one that has been down for so many seconds.
+/// A board that can switch others cycles one that has been down for this many seconds.
 const CYCLE_AFTER_S: u32 = 30;
 /// The use of the processors that a board reports, percent.
 const USED_PERCENT: u8 = 3;
@@ -28,7 +28,7 @@ const USED_PERCENT: u8 = 3;
 pub(super) struct Switches {
     /// The boards that their own hook has suspended or switched off.
     slept: BTreeSet<BoardIndex>,
-    /// The boards for which a wake is on its way.
+    /// The boards that are being woken.
     waking: BTreeSet<BoardIndex>,
     /// How often each board was cycled.
     pub(super) cycles: BTreeMap<BoardIndex, u32>,
@@ -43,7 +43,7 @@ impl World {
     }
 
     /// Tells a process that has just started about its hooks.
-    pub(super) fn tell_abilities(&mut self, board: BoardIndex) {
+    pub(super) fn report_abilities(&mut self, board: BoardIndex) {
         self.switches.slept.remove(&board);
         let power = self.boards[usize::from(board)].hardware.power;
         if power == Default::default() || self.is_healed() {
@@ -144,7 +144,7 @@ impl World {
                 format!("cycles n{board}, which sleeps"),
             );
         }
-        self.feel_pause(board);
+        self.note_pause_effect(board);
         // A switch does not fix a broken power supply.
         if self.boards[usize::from(board)].wanted && self.cut_power(board) {
             self.switch_on(board);

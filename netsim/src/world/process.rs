@@ -42,8 +42,8 @@ impl World {
 
     /// The process cannot write its journal and ends. It is started again later.
     fn cannot_start_yet(&mut self, board: BoardIndex, process: u32) {
-        self.feel_failed_disk(board);
-        self.queue.push(self.now + STARTED_AGAIN_AFTER, Due::Boot(board, process));
+        self.note_failed_disk_effect(board);
+        self.queue.push(self.now + RESTART_DELAY, Due::Boot(board, process));
     }
 
     /// The process refuses to start. The operator reads the reason, puts in another disk, and lets the board
@@ -102,7 +102,7 @@ impl World {
         self.date_stores(board, &held);
         self.find_shims(board);
         self.wake(board, Wake::Addresses);
-        self.tell_abilities(board);
+        self.report_abilities(board);
         self.wall(board, process);
         self.plan_crash(board, process);
     }
@@ -157,23 +157,23 @@ impl World {
     }
 
     /// The connections that this process relayed end too. If the host is up, it tells both sides.
-    fn relay_ends(&mut self, board: BoardIndex, tells: bool) {
+    fn relay_ends(&mut self, board: BoardIndex, notifies: bool) {
         if !self.plan.relays.contains(&board) {
             return;
         }
         for conn in self.net.relayed_by(board) {
             self.net.lose(self.now, conn, &mut self.queue);
             for end in 0..2 {
-                let told = self.net.end(conn, end).board;
-                if tells && !self.net.is_cut(board, told) {
-                    let takes = self.net.round_trip(board, told) / 2;
+                let peer = self.net.end(conn, end).board;
+                if notifies && !self.net.is_cut(board, peer) {
+                    let takes = self.net.round_trip(board, peer) / 2;
                     self.queue.push(self.now + takes, Due::Close(conn, end));
                 }
             }
         }
     }
 
-    /// Cuts the host's power, so no peer is told.
+    /// Cuts the host's power, so no peer is notified.
     pub(super) fn cut_power(&mut self, board: BoardIndex) -> bool {
         if !self.net.powered[usize::from(board)] {
             return false;
@@ -295,6 +295,6 @@ impl World {
 }
 
 /// A process that cannot write is started again after this time.
-const STARTED_AGAIN_AFTER: Nanos = crate::time::SECOND;
+const RESTART_DELAY: Nanos = crate::time::SECOND;
 /// How often an operator checks whether a ticket can be made.
 const TICKET_RETRY: Nanos = crate::time::SECOND;

@@ -1,7 +1,7 @@
 //! Programs in place of simulated services: what the world tells them, and how it handles their actions.
 //!
 //! Writes are counted as for a simulated service, so all invariants check programs too. Three things differ.
-//! A program decides when it commits. It ends when it is told to, or half the kill bound before its lease
+//! A program decides when it commits. It ends when it is asked to, or half the kill bound before its lease
 //! ends. And it ends with the agent, because it is part of the agent's process.
 
 use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
@@ -70,9 +70,9 @@ impl World {
                 }
             }
             Deed::Ends(result) => {
-                let told_to = shim.stopping || shim.dead_at.is_some();
+                let was_asked = shim.stopping || shim.dead_at.is_some();
                 let (how, exit) = match result {
-                    _ if told_to => ("it ended as it was told to", shim.killed_as()),
+                    _ if was_asked => ("it ended as it was told to", shim.killed_as()),
                     Ok(()) => ("it ended", Exit::Code { code: 0 }),
                     Err(why) => ("it failed", Exit::Error { why }),
                 };

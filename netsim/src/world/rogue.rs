@@ -47,7 +47,7 @@ const FAR_INCARNATION: u64 = 1 << 31;
 
 impl World {
     /// Sends what the fault says. Returns true if it was sent.
-    pub(super) fn speak(&mut self, number: u32, fault: &Fault) -> bool {
+    pub(super) fn send_bad_messages(&mut self, number: u32, fault: &Fault) -> bool {
         match fault {
             Fault::Garbage { node, to } => {
                 let mut draw = Stream::new(self.plan.seed, Purpose::Garbage, u64::from(number), 0);
@@ -212,8 +212,9 @@ impl World {
         let announcement = Announcement { master: *id, table: table.clone() };
         let mut signed = SignedTable { open: false, ..announcement.clone().into() };
         signed.by = List::capped([(*id, signed.what().sign(keypair))]);
-        let told = [Fact::Table(Box::new(signed)), Fact::Chosen(Box::new(announcement))];
-        let told = told.map(|fact| News::from(Facts { facts: List::capped([fact]) }).into());
+        let false_facts = [Fact::Table(Box::new(signed)), Fact::Chosen(Box::new(announcement))];
+        let false_facts =
+            false_facts.map(|fact| News::from(Facts { facts: List::capped([fact]) }).into());
         let heartbeat = App {
             generation: table.version.generation,
             term: table.version.term,
@@ -222,7 +223,7 @@ impl World {
             committed: table.version,
             table: Some(Box::new(table)),
         };
-        let messages = told.into_iter().chain([Message::from(heartbeat)]);
+        let messages = false_facts.into_iter().chain([Message::from(heartbeat)]);
         messages.filter_map(|message| wire::encode(&message).ok()).collect()
     }
 

@@ -100,7 +100,7 @@ impl World {
     /// A shard that begins empty after its namesake has retired is another one.
     pub(super) fn note_new_shard(&mut self, instance: &Instance, begin: Begin) {
         if matches!(begin, Begin::Empty { .. }) && self.scalers.handed_over.remove(instance) {
-            self.boards.iter_mut().for_each(|board| board.host.is_anew(instance));
+            self.boards.iter_mut().for_each(|board| board.host.reset_instance(instance));
             self.see(0, What::Service(&ServiceEvent::Anew { instance: instance.clone() }));
         }
     }

@@ -216,7 +216,7 @@ impl World {
             }
             let standby = row.standby.and_then(|standby| self.running(&standby));
             let Some(standby) = standby else {
-                if !self.has_room(evidence, row) {
+                if !self.has_capacity(evidence, row) {
                     continue;
                 }
                 return Err(format!("{name} has no living standby"));
@@ -234,15 +234,15 @@ impl World {
         let named = [Some(row.active), row.standby].into_iter().flatten();
         let mut named = named.filter_map(|node| self.running(&node));
         named.any(|board| !board.host.empty)
-            || self.with_room(evidence, row).any(|board| !board.host.empty)
+            || self.with_capacity(evidence, row).any(|board| !board.host.empty)
     }
 
-    fn has_room(&self, evidence: &Evidence, row: &Row) -> bool {
-        self.with_room(evidence, row).next().is_some()
+    fn has_capacity(&self, evidence: &Evidence, row: &Row) -> bool {
+        self.with_capacity(evidence, row).next().is_some()
     }
 
     /// Boards that are up and surely have the capacity to stand by for this row. No constraint is tried.
-    fn with_room<'a>(
+    fn with_capacity<'a>(
         &'a self,
         evidence: &'a Evidence,
         row: &'a Row,

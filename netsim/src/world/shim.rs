@@ -75,10 +75,10 @@ impl World {
         if matches!(start.begin, Begin::From(_)) {
             takes += state.host.draws.between(5 * MILLI, 200 * MILLI);
         }
-        let look_at = state.clock.when(shim.look_at()).max(now);
+        let next_check = state.clock.when(shim.next_check()).max(now);
         state.host.shims.insert(instance.clone(), shim);
         self.later(now + takes, Task::Begin(board, instance.clone(), serial));
-        self.later(look_at, Task::Deadline(board, instance, serial));
+        self.later(next_check, Task::Deadline(board, instance, serial));
     }
 
     /// The agent asks whether the service could be started on this board.
@@ -99,7 +99,7 @@ impl World {
         }
         let result = match self.board(board).host.empty {
             true => {
-                self.feel(|fault| *fault == Fault::LacksProgram { node: board });
+                self.note_effect(|fault| *fault == Fault::LacksProgram { node: board });
                 Err("the simulated board lacks the program".to_owned())
             }
             false => Ok(()),
@@ -115,7 +115,7 @@ impl World {
         let Some(shim) = state.host.shims.get(instance).filter(|shim| shim.serial == serial) else {
             return;
         };
-        if shim.stopping || shim.dead_at.is_some() || local >= shim.look_at() {
+        if shim.stopping || shim.dead_at.is_some() || local >= shim.next_check() {
             // The service ends before its first instruction. Its stop or its deadline reports that.
             return;
         }
@@ -132,7 +132,7 @@ impl World {
                 host.began.insert(instance.clone(), epoch.0);
                 self.report(board, instance, Report::Replayed { epoch });
             }
-            self.feel_that_nothing_starts(board);
+            self.note_start_fault_effect(board);
             let why = "the simulated board cannot start anything".to_owned();
             return self.shim_ends(board, instance, "cannot start", Some(Exit::Failed { why }));
         }
@@ -192,7 +192,7 @@ impl World {
     }
 
     /// The source and the content of the state that a service starts from. `None`: there is no such state,
-    /// and the agent was told.
+    /// and the agent was notified.
     fn begins_with(
         &mut self,
         board: BoardIndex,
@@ -241,9 +241,9 @@ impl World {
         }
     }
 
-    fn feel_that_nothing_starts(&mut self, board: BoardIndex) {
+    fn note_start_fault_effect(&mut self, board: BoardIndex) {
         let faults = [Fault::CannotStart { node: board }, Fault::LacksProgram { node: board }];
-        self.feel(|fault| faults.contains(fault));
+        self.note_effect(|fault| faults.contains(fault));
     }
 
     /// Tells a new agent which services run.
@@ -282,7 +282,7 @@ impl World {
         let local = state.clock.local(now);
         let mut isolated = Vec::new();
         for (instance, shim) in &mut state.host.shims {
-            if shim.keeps && !shim.isolated && local >= shim.look_at() {
+            if shim.keeps && !shim.isolated && local >= shim.next_check() {
                 shim.isolated = true;
                 let run = shim.run.as_ref().map(|run| run.number);
                 isolated.extend(run.map(|run| (instance.clone(), run)));
@@ -299,7 +299,7 @@ impl World {
         let state = self.board(board);
         let local = state.clock.local(now);
         let Some(shim) = state.host.shims.get_mut(instance) else { return };
-        if local >= shim.look_at() || !std::mem::replace(&mut shim.isolated, false) {
+        if local >= shim.next_check() || !std::mem::replace(&mut shim.isolated, false) {
             return;
         }
         let epoch = shim.epoch.0;
@@ -323,7 +323,7 @@ impl World {
         }
         if host.stubborn && !kill {
             takes += STOP_GRACE;
-            self.feel(|fault| *fault == Fault::SlowStop { node: board });
+            self.note_effect(|fault| *fault == Fault::SlowStop { node: board });
         }
         if self.program_is_fenced(board, &instance) {
             takes = if kill { 0 } else { STOP_GRACE };
@@ -365,8 +365,8 @@ impl World {
         let host = &mut state.host;
         let draw = host.draws.bits();
         let Some(shim) = host.shim(instance, serial) else { return };
-        if local < shim.look_at() {
-            let at = clock.when(shim.look_at());
+        if local < shim.next_check() {
+            let at = clock.when(shim.next_check());
             return self.later(at, Task::Deadline(board, instance.clone(), serial));
         }
         // A service that has not started never will.
@@ -395,7 +395,7 @@ impl World {
     }
 
     /// The rate of the clock has changed, so deadlines have other true times.
-    pub(super) fn look_after_shims(&mut self, board: BoardIndex) {
+    pub(super) fn reschedule_shims(&mut self, board: BoardIndex) {
         let now = self.now;
         let shims = &self.boards[usize::from(board)].host.shims;
         let all: Vec<_> = shims.iter().map(|(i, shim)| (i.clone(), shim.serial)).collect();

@@ -24,7 +24,7 @@ pub(super) enum Task {
     Begin(BoardIndex, Instance, u64),
     /// The deadline of a shim may have come.
     Deadline(BoardIndex, Instance, u64),
-    /// A service that was told to stop has stopped.
+    /// A service that was asked to stop has stopped.
     Stopped(BoardIndex, Instance, u64),
     /// A version that fails ends by itself.
     Exit(BoardIndex, Instance, u64),
@@ -34,7 +34,7 @@ pub(super) enum Task {
     Commit(BoardIndex, Instance, u64),
     /// A service with the write log calls fsync.
     Fsync(BoardIndex, Instance, u64),
-    /// An agent looks after the write log of a service.
+    /// An agent sends new parts of a service's write log, and reports its status.
     Log(BoardIndex, Instance, u64),
     /// A piece of a write log takes its next step.
     Piece(Box<Piece>),
@@ -51,12 +51,12 @@ pub(super) enum Task {
     /// The process with this number ends for this reason, and is started again after this time.
     Fail(BoardIndex, u32, &'static str, Nanos),
     /// A process that rarely gets the processor gets it now.
-    Grind(BoardIndex, u32),
+    TimeSlice(BoardIndex, u32),
     /// The link of a flapping board changes: true if it is cut from now on.
     Flap(u32, bool),
     /// A board behind the NAT of this fault sends keep-alives.
     KeepAlive(u32),
-    /// The kernel of the board of this fault looks for memory.
+    /// The kernel kills a process on the board of this fault, to free memory.
     Starve(u32),
     /// A flood that has sent this many messages.
     Flood(u32, u64),
@@ -88,7 +88,7 @@ impl Task {
             | Self::Order(_)
             | Self::Scale
             | Self::Fail(..)
-            | Self::Grind(..)
+            | Self::TimeSlice(..)
             | Self::Flap(..)
             | Self::KeepAlive(_)
             | Self::Starve(_)
@@ -117,7 +117,7 @@ impl World {
                 self.service_checked(board, process, &instance, order);
             }
             Some(Task::Calendar(board, process, instance, question)) => {
-                self.tell_due_times((board, process), &instance, *question);
+                self.answer_due_times((board, process), &instance, *question);
             }
             Some(Task::Begin(board, instance, serial)) => {
                 self.service_begins(board, &instance, serial);
@@ -142,13 +142,13 @@ impl World {
                 self.captured(board, process, instance, id, point);
             }
             Some(Task::Fsync(board, of, serial)) => self.service_syncs(board, &of, serial),
-            Some(Task::Log(board, of, serial)) => self.tend_log(board, &of, serial),
+            Some(Task::Log(board, of, serial)) => self.advance_log(board, &of, serial),
             Some(Task::Piece(piece)) => self.piece_step(*piece),
             Some(Task::Fetch(fetch)) => self.fetch_step(*fetch),
             Some(Task::Scale) => self.scale(),
             Some(Task::Order(order)) => self.try_order(order),
             Some(Task::Fail(board, process, why, after)) => self.fail(board, process, why, after),
-            Some(Task::Grind(board, process)) => self.grind(board, process),
+            Some(Task::TimeSlice(board, process)) => self.run_time_slice(board, process),
             Some(Task::Flap(fault, cut)) => self.flap(fault, cut),
             Some(Task::KeepAlive(fault)) => self.keep_alive(fault),
             Some(Task::Starve(fault)) => self.starve(fault),

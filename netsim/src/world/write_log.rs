@@ -1,7 +1,7 @@
 //! The write log: how fsyncs wait for receipts, how the log reaches the targets, and how it is replayed.
 //!
-//! One piece at a time is on its way to a target, with all that the service has written. It crosses the network, waits for the
-//! disk there, and its receipt crosses the network again. Now and then the log breaks, as it does on a full disk.
+//! One piece at a time is in transit to a target, with all that the service has written. It crosses the network, waits for the
+//! disk there, and its receipt crosses the network again. Occasionally the log breaks, as it does on a full disk.
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Epoch, NodeId};
@@ -37,7 +37,7 @@ pub(super) struct Piece {
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Arrives,
-    /// The disk has synced it. The inbox had so many seals when it came.
+    /// The disk has synced it. The inbox had this many seals when it came.
     Synced(u32),
     /// The answer is back: a receipt, or a refusal.
     Answered(bool),
@@ -79,8 +79,8 @@ impl World {
         self.answer_fsyncs(board, instance);
     }
 
-    /// The agent sends what is new, and tells its node how the log does.
-    pub(super) fn tend_log(&mut self, board: BoardIndex, instance: &Instance, serial: u64) {
+    /// The agent sends what is new, and reports the status of the log to its node.
+    pub(super) fn advance_log(&mut self, board: BoardIndex, instance: &Instance, serial: u64) {
         let host = &mut self.board(board).host;
         let breaks = host.draws.below(BREAKS_EVERY) == 0;
         if host.shim(instance, serial).is_none() {
@@ -270,7 +270,7 @@ impl World {
             Some((*node, ms(end.writes.saturating_sub(stream.receipt?.writes) * WRITE_INTERVAL)))
         });
         let report = LogReport { wants_state, waits_ms, behind: List::capped(behind), off: false };
-        if std::mem::replace(&mut sender.told, report.clone()) != report || waits_ms > 0 {
+        if std::mem::replace(&mut sender.last_report, report.clone()) != report || waits_ms > 0 {
             let input = Input::Log { instance: instance.clone(), epoch, report };
             self.wake(board, Wake::Input(Box::new(input)));
         }
@@ -279,9 +279,9 @@ impl World {
 
 /// The time between two reports to the node.
 const REPORT_INTERVAL: Nanos = 250 * MILLI;
-/// The log breaks in one of so many of these intervals.
+/// The log breaks in one of this many of these intervals.
 const BREAKS_EVERY: u64 = 400;
-/// The log reaches back behind so many states.
+/// The log reaches back behind this many states.
 const CUTS_MAX: usize = 16;
 /// The time between two fsyncs of a service.
 const FSYNC_GAP_MIN: Nanos = 30 * MILLI;

@@ -3,30 +3,30 @@
 use hedgerow_replication::vfs::{Loss, Vfs as _};
 use hedgerow_updates::{Rollout, Wave};
 
-use crate::{Dice, Hostile, World, content};
+use crate::{Hostile, Rng, World, content};
 
 /// Runs the schedule of one seed.
 ///
 /// # Panics
 /// A board breaks a safety rule, or does not get the last release.
 pub fn run(seed: u64) -> World {
-    let mut dice = Dice::new("campaign", seed);
-    let mut world = World::new(seed, 3 + dice.below(10));
-    world.network.mbit = [2, 20, 100][dice.below(3)];
-    world.network.loss_percent = [0, 0, 5][dice.below(3)];
+    let mut rng = Rng::new("campaign", seed);
+    let mut world = World::new(seed, 3 + rng.below(10));
+    world.network.mbit = [2, 20, 100][rng.below(3)];
+    world.network.loss_percent = [0, 0, 5][rng.below(3)];
     for version in 1..LAST {
         let rollout = Rollout {
-            waves: vec![Wave { label: String::new(), percent: 30 }; dice.below(2)],
-            soak_ms: dice.below(2_000) as u32,
-            abort_percent: [0, 50, 100][dice.below(3)],
-            at_once: dice.below(4) as u16,
+            waves: vec![Wave { label: String::new(), percent: 30 }; rng.below(2)],
+            soak_ms: rng.below(2_000) as u32,
+            abort_percent: [0, 50, 100][rng.below(3)],
+            at_once: rng.below(4) as u16,
             window: None,
         };
-        world.publisher.add(version, content(version, dice.below(300_000)), rollout);
+        world.publisher.add(version, content(version, rng.below(300_000)), rollout);
         world.push();
-        for _ in 0..dice.below(12) {
-            fault(&mut world, &mut dice, version);
-            world.run(dice.below(3_000) as u64);
+        for _ in 0..rng.below(12) {
+            fault(&mut world, &mut rng, version);
+            world.run(rng.below(3_000) as u64);
         }
     }
     world.partition(&[]);
@@ -42,29 +42,29 @@ pub fn run(seed: u64) -> World {
     world
 }
 
-fn fault(world: &mut World, dice: &mut Dice, version: u64) {
-    let at = 1 + dice.below(world.boards.len() - 1);
+fn fault(world: &mut World, rng: &mut Rng, version: u64) {
+    let at = 1 + rng.below(world.boards.len() - 1);
     let board = &mut world.boards[at];
-    board.loss = Loss::ALL[dice.below(4)];
+    board.loss = Loss::ALL[rng.below(4)];
     let (disk, on) = (board.disk.clone(), board.updater.is_some());
-    match dice.below(10) {
+    match rng.below(10) {
         0 => world.power(at, !on),
-        1 | 2 if on => disk.crash_before_step(disk.steps() + dice.below(60) as u64),
+        1 | 2 if on => disk.crash_before_step(disk.steps() + rng.below(60) as u64),
         3 => {
-            world.partition(&Vec::from_iter((0..world.boards.len()).filter(|_| dice.below(3) == 0)))
+            world.partition(&Vec::from_iter((0..world.boards.len()).filter(|_| rng.below(3) == 0)))
         }
         4 => drop(board.slots.unhealthy.insert(version)),
         // Two liars cannot surround an honest board.
         5 if at <= 2 => {
             let lies = Hostile::all(world.publisher.repository.files());
-            board.hostile = Some(lies[dice.below(lies.len())].clone());
+            board.hostile = Some(lies[rng.below(lies.len())].clone());
         }
-        6 if on => disk.set_capacity_bytes(disk.used_bytes() + dice.below(100_000) as u64),
+        6 if on => disk.set_capacity_bytes(disk.used_bytes() + rng.below(100_000) as u64),
         7 => {
             let contents = disk.list("content").unwrap_or_default().into_iter();
             let mut paths = Vec::from(["metadata", "floors.a", "notes"].map(String::from));
             paths.extend(contents.map(|file| format!("content/{}", file.name)));
-            disk.flip_bit(&paths[dice.below(paths.len())], dice.below(200) as u64, 0);
+            disk.flip_bit(&paths[rng.below(paths.len())], rng.below(200) as u64, 0);
         }
         8 if version > 1 => {
             world.publisher.change(version, |release| release.safe = Some(version - 1));

@@ -17,7 +17,7 @@ const GATEWAYS: usize = 2;
 /// The time between two rounds of a gateway, and the steps in which the worlds advance.
 const ROUND_MS: u64 = 2_000;
 const STEP_MS: u64 = 100;
-/// What a real bulletin has beside its rollouts: mostly the proof of its cluster.
+/// The size of a real cluster report without its rollouts: mostly the proof of its cluster.
 const PROOF_BYTES: usize = 1_200;
 
 /// Clusters of three boards. Member 0 of the federation is the hub, where the publisher works.
@@ -121,7 +121,7 @@ impl Federation {
     }
 }
 
-fn read(bulletin: &Arc<str>) -> Vec<ClusterRollout> {
-    let read: (_, Option<String>, String) = serde_json::from_str(bulletin).expect("it is honest");
+fn read(report: &Arc<str>) -> Vec<ClusterRollout> {
+    let read: (_, Option<String>, String) = serde_json::from_str(report).expect("it is honest");
     read.0
 }

@@ -3,7 +3,7 @@
 use hedgerow_updates::message::{self, Head};
 use hedgerow_updates::{Files, encode_files};
 
-use crate::Dice;
+use crate::Rng;
 
 /// One kind of lie.
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ pub enum Hostile {
     Hoards,
     /// Claims all chunks, and answers each request with "ask another board".
     Deflects,
-    /// Sends each chunk so many milliseconds late.
+    /// Sends each chunk this many milliseconds late.
     Drips(u64),
 }
 
@@ -30,11 +30,11 @@ impl Hostile {
     }
 
     /// The message that leaves in place of `honest`, and its extra delay in milliseconds.
-    pub(crate) fn change(&self, honest: Vec<u8>, dice: &mut Dice) -> Option<(Vec<u8>, u64)> {
+    pub(crate) fn change(&self, honest: Vec<u8>, rng: &mut Rng) -> Option<(Vec<u8>, u64)> {
         let (head, body) = message::decode(&honest)?;
         let mut flip = |bytes: &[u8]| {
             let mut flipped = bytes.to_vec();
-            flipped[dice.below(bytes.len())] ^= 1 << dice.below(8);
+            flipped[rng.below(bytes.len())] ^= 1 << rng.below(8);
             flipped
         };
         let changed = match (self, head) {

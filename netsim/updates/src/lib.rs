@@ -28,9 +28,9 @@ pub use world::World;
 pub const START_UNIX: u64 = 1_800_000_000;
 
 /// Seeded random numbers.
-struct Dice(blake3::OutputReader);
+struct Rng(blake3::OutputReader);
 
-impl Dice {
+impl Rng {
     fn new(purpose: &str, seed: u64) -> Self {
         Self(blake3::Hasher::new_derive_key(purpose).update(&seed.to_le_bytes()).finalize_xof())
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::Dice;
+use crate::Rng;
 
 /// The line of each board. Its messages queue in each direction, first in, first out.
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -47,10 +47,10 @@ pub(crate) fn neighbours(
     rings.iter().flat_map(beside).flatten().collect()
 }
 
-pub(crate) fn rings(boards: usize, dice: &mut Dice) -> Vec<Vec<usize>> {
+pub(crate) fn rings(boards: usize, rng: &mut Rng) -> Vec<Vec<usize>> {
     let mut rings = vec![Vec::new(); RINGS];
     for ring in &mut rings {
-        (0..boards).for_each(|board| ring.insert(dice.below(board + 1), board));
+        (0..boards).for_each(|board| ring.insert(rng.below(board + 1), board));
     }
     rings
 }

@@ -6,7 +6,7 @@ use hedgerow_tuf::author::{Key, Repository};
 use hedgerow_tuf::{Files, Target};
 use hedgerow_updates::{Index, Release, Rollout};
 
-use crate::Dice;
+use crate::Rng;
 
 /// A repository with its key and its contents.
 #[derive(Clone, Debug)]
@@ -64,6 +64,6 @@ impl Publisher {
 /// Random bytes, so that no chunk repeats.
 pub fn content(seed: u64, bytes: usize) -> Vec<u8> {
     let mut content = vec![0; bytes];
-    Dice::new("content", seed).0.fill(&mut content);
+    Rng::new("content", seed).0.fill(&mut content);
     content
 }

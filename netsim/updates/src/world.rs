@@ -11,7 +11,7 @@ use hedgerow_updates::{
 };
 
 use crate::shared_disk::{Pool, SharedDisk};
-use crate::{Board, Dice, Network, Publisher, START_UNIX, Seal, network};
+use crate::{Board, Network, Publisher, Rng, START_UNIX, Seal, network};
 
 /// A mesh. The publisher works at board 0, and board `N` has the label `board=N`.
 pub struct World {
@@ -29,7 +29,7 @@ pub struct World {
     serial: u64,
     indexes: BTreeMap<Id, usize>,
     rings: Vec<Vec<usize>>,
-    dice: Dice,
+    rng: Rng,
     /// Whether its boards install nothing, and carry every release.
     is_federation: bool,
 }
@@ -62,10 +62,10 @@ impl World {
     }
 
     fn of(seed: u64, boards: Vec<Board>) -> Self {
-        let mut dice = Dice::new("world", seed);
+        let mut rng = Rng::new("world", seed);
         let mut world = Self {
             indexes: boards.iter().map(|board| board.id).zip(0..).collect(),
-            rings: network::rings(boards.len(), &mut dice),
+            rings: network::rings(boards.len(), &mut rng),
             boards,
             publisher: Publisher::new(1),
             network: Network::LAN,
@@ -73,7 +73,7 @@ impl World {
             now_us: 0,
             queue: BTreeMap::new(),
             serial: 0,
-            dice,
+            rng,
             is_federation: false,
         };
         (0..world.boards.len()).for_each(|at| world.boot(at));
@@ -256,7 +256,7 @@ impl World {
     fn send(&mut self, from: usize, to: usize, message: Vec<u8>) {
         let board = &mut self.boards[from];
         let sent = match &board.hostile {
-            Some(hostile) => hostile.change(message, &mut self.dice),
+            Some(hostile) => hostile.change(message, &mut self.rng),
             None => Some((message, 0)),
         };
         let Some((message, late_ms)) = sent else { return };
@@ -265,7 +265,7 @@ impl World {
             self.now_us.max(board.up_free_us) + (self.network.delay_ms + late_ms) * 1000;
         self.network.pass(&mut board.up_free_us, self.now_us, message.len());
         if board.side == self.boards[to].side
-            && self.dice.below(100) >= self.network.loss_percent.into()
+            && self.rng.below(100) >= self.network.loss_percent.into()
         {
             self.schedule(arrives_us, to, Event::Arrives(from, message));
         }

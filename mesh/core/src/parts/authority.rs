@@ -2,7 +2,7 @@
 //!
 //! The papers choose the master by a bully election, which has a winner in every partition. Here the bully
 //! order only says which board asks for votes first. A master needs the votes of a majority of the voters,
-//! and a lease that this majority renews again and again. The shape is Raft's (Ongaro, Ousterhout, USENIX
+//! and a lease that this majority renews repeatedly. The shape is Raft's (Ongaro, Ousterhout, USENIX
 //! ATC'14; PreVote and CheckQuorum from Ongaro's thesis, sections 9.6 and 6.2) with a log of one entry: the
 //! newest table replaces the one before, and one version at a time is being chosen.
 //!
@@ -10,7 +10,7 @@
 //!   votes for nobody while that promise runs. After a restart it stays silent for as long as a forgotten
 //!   promise may run.
 //! - `candidate`: asks for votes when the promise has run out, the strongest board first.
-//! - `reign`: the master's heartbeats, its lease, and how a table becomes chosen.
+//! - `leadership`: the master's heartbeats, its lease, and how a table becomes chosen.
 //! - [`changes`]: changes that other parts ask for. All that wait go into the next version of the table.
 //! - `departure`: whether a board may leave. The boards that stay must be able to decide without it.
 //! - `withdrawal`: whether a board can stop for a while without costing the master its lease.
@@ -27,9 +27,9 @@ mod candidate;
 pub mod changes;
 mod departure;
 mod govern;
+mod leadership;
 pub mod rank;
 mod recovery;
-mod reign;
 mod succession;
 mod support;
 mod voter;
@@ -41,7 +41,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand_chacha::rand_core::Rng;
 
 use self::changes::Moving;
-use self::reign::Reign;
+use self::leadership::Leadership;
 use self::succession::Succession;
 use super::call_context::CallContext;
 #[doc(hidden)]
@@ -106,7 +106,7 @@ pub struct Authority {
     /// The table of the old generation that the recovered table continues.
     continues_from: Version,
     /// The answer to a heartbeat, which waits until the term and the length of the lease are durable.
-    owed: Option<Owed>,
+    pending_ack: Option<PendingAck>,
     /// When to ask for votes, if no master is heard earlier.
     next_attempt: Time,
     /// The slowest recent fsync; the value decays.
@@ -124,7 +124,7 @@ pub struct Authority {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Owed {
+struct PendingAck {
     to: NodeId,
     sent: u64,
     lease_ms: u32,
@@ -139,7 +139,7 @@ enum Role {
     /// Asks for votes, and counts them. Its own vote counts once it is durable.
     Candidate(BTreeSet<NodeId>),
     /// Is master.
-    Leader(Box<Reign>),
+    Leader(Box<Leadership>),
 }
 
 impl Authority {
@@ -170,7 +170,7 @@ impl Authority {
             silent_until: promise.until(),
             gathers_tables: false,
             continues_from: Version::default(),
-            owed: None,
+            pending_ack: None,
             next_attempt: now.max(promise.until()),
             slow_disk: Duration::ZERO,
             persisting_since: None,
@@ -208,11 +208,17 @@ impl Authority {
     }
 
     /// If this node is master and may decide: its term, and the end of its lease.
-    pub fn reign(&self, now: Time) -> Option<(Term, Time)> {
-        let Role::Leader(reign) = &self.role else { return None };
+    pub fn leadership(&self, now: Time) -> Option<(Term, Time)> {
+        let Role::Leader(leadership) = &self.role else { return None };
         let serving = self.committed.term == self.term;
-        let until = reign.lease_end(&self.table, now, self.preset.lease)?;
+        let until = leadership.lease_end(&self.table, now, self.preset.lease)?;
         (serving && now < until).then_some((self.term, until))
+    }
+
+    /// The released name of [`Self::leadership`].
+    #[doc(hidden)]
+    pub fn reign(&self, now: Time) -> Option<(Term, Time)> {
+        self.leadership(now)
     }
 
     /// A record of this part is durable.
@@ -235,7 +241,7 @@ impl Authority {
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut CallContext<'_>) {
         match &self.role {
-            Role::Leader(_) => self.reign_on(ctx),
+            Role::Leader(_) => self.lead(ctx),
             Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {
                 self.want_specs(ctx);
                 if ctx.now >= self.next_attempt && self.may_ask_for_votes(ctx) {
@@ -249,7 +255,7 @@ impl Authority {
 
     pub(crate) fn poll_timeout(&self) -> Option<Timeout> {
         Some(match &self.role {
-            Role::Leader(reign) => Timeout { at: reign.next_at(), reason: "heartbeat" },
+            Role::Leader(leadership) => Timeout { at: leadership.next_at(), reason: "heartbeat" },
             Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {
                 Timeout { at: self.next_attempt, reason: "election" }
             }
@@ -262,14 +268,14 @@ impl Authority {
         self.term = term;
         self.vote = None;
         self.master = None;
-        self.owed = None;
+        self.pending_ack = None;
     }
 
     /// Stops being master or candidate. Leases that this node granted as master still bind it (rule
     /// `issued-lease-binds`).
     fn step_down(&mut self, ctx: &mut CallContext<'_>, why: &str) {
-        if let Role::Leader(reign) = &self.role {
-            self.promise.hold_until(reign.issued());
+        if let Role::Leader(leadership) = &self.role {
+            self.promise.hold_until(leadership.issued());
             self.master = None;
             self.abandon_changes();
             ctx.event(Event::SteppedDown { term: self.term.0, why: why.to_owned() });

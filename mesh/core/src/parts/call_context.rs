@@ -110,8 +110,8 @@ impl CallContext<'_> {
 
     /// Takes the voters of a chosen table. They are durable before any later table is, so that this board can
     /// prove them to others (rule `signed-tables`).
-    pub(crate) fn follow(&mut self, told: &SignedTable) {
-        if self.directory.follow(told) {
+    pub(crate) fn follow(&mut self, signed_table: &SignedTable) {
+        if self.directory.follow(signed_table) {
             self.remember_voters();
         }
     }
@@ -143,7 +143,7 @@ impl CallContext<'_> {
     /// A state has just become complete in this board's store.
     pub(crate) fn holds(&mut self, instance: &Instance, id: CheckpointId) {
         self.holdings.put(instance, id);
-        // Rounded up: a state of this second may have writes that an earlier moment of it has not.
+        // Rounded up: the state may hold writes from any moment of this second.
         self.holdings.date(instance, id, self.time.shown(self.now) + 1);
     }
 

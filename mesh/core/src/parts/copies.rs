@@ -1,6 +1,6 @@
 //! Copies: which board holds which state of an instance, and what to fetch.
 //!
-//! The active captures its state again and again. It offers each capture to its standby, and to a board that
+//! The active captures its state repeatedly. It offers each capture to its standby, and to a board that
 //! is being filled. That board fetches the state, makes it durable, and only then answers `Stored`. A
 //! takeover starts from a state that was stored; a state that was not stored does not exist for the mesh. The
 //! bulk plane moves and verifies the bytes, which never pass through the node.
@@ -9,7 +9,7 @@
 //! - `logged`: when a service with the write log is captured.
 //! - `target`: the receiver's side: what to fetch, and whether an arrived state still counts.
 //!
-//! One state at a time is on its way to a board (rule `one-copy-in-flight`), so a slow disk makes copies
+//! One state at a time is in transit to a board (rule `one-copy-in-flight`), so a slow disk makes copies
 //! rarer and no queue grows. The standby's copy comes from Das & Sidhanta, section III; what a commit means
 //! is rule `commit-on-standby`.
 //!
@@ -41,7 +41,7 @@ use crate::state::table::CheckpointId;
 pub const FETCHES_MAX: usize = 64;
 
 /// States of one instance that are being made on one board at a time: one capture and one fetch.
-const ON_THEIR_WAY_MAX: usize = 2;
+const IN_PROGRESS_MAX: usize = 2;
 
 /// The copies that this node makes and fetches.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ pub struct Copies {
     /// Captures that still run although this board is no longer the active.
     left_over: BTreeMap<Instance, Capturing>,
     /// Instances whose older states had to free some space on this board's disk, and when.
-    gave_room: BTreeMap<Instance, Time>,
+    evicted_at: BTreeMap<Instance, Time>,
     /// States that this board is fetching.
     fetching: BTreeMap<Instance, Fetching>,
     /// Offers that may have overtaken their row: the state, the sender, and when each came.
@@ -89,13 +89,13 @@ impl Copies {
     }
 
     /// When older states of an instance last had to free some space on this board's disk.
-    pub(crate) fn gave_room(&self, instance: &Instance) -> Option<Time> {
-        self.gave_room.get(instance).copied()
+    pub(crate) fn evicted_at(&self, instance: &Instance) -> Option<Time> {
+        self.evicted_at.get(instance).copied()
     }
 
     /// States of an instance that are being captured or fetched. The store may have finished one already, and
     /// this node has not heard of it yet.
-    fn on_their_way(&self, instance: &Instance) -> impl Iterator<Item = CheckpointId> {
+    fn in_progress(&self, instance: &Instance) -> impl Iterator<Item = CheckpointId> {
         let captured = self.sources.get(instance).and_then(Source::capturing);
         let captured = captured.or(self.left_over.get(instance)).map(|capturing| capturing.id);
         captured.into_iter().chain(self.fetching.get(instance).map(|fetching| fetching.id))
@@ -111,7 +111,7 @@ impl Copies {
             .own(instance)
             .filter(|id| wanted.contains(id))
             .rev()
-            .take(STATES_KEPT_MAX - ON_THEIR_WAY_MAX)
+            .take(STATES_KEPT_MAX - IN_PROGRESS_MAX)
             .collect();
         if ctx.holdings.own(instance).count() > states.len() {
             ctx.holdings.keep(instance, &states);
@@ -120,7 +120,7 @@ impl Copies {
             let newest = ctx.directory.newest();
             let known = newest.is_some_and(|newest| newest.table.row(instance).is_some());
             let stays = known || !states.is_empty();
-            let coming = stays.then(|| self.on_their_way(instance)).into_iter().flatten();
+            let coming = stays.then(|| self.in_progress(instance)).into_iter().flatten();
             let states = crate::base::bounded::List::capped(states.into_iter().chain(coming));
             ctx.out.push(Effect::Keep { instance: instance.clone(), states });
         }

@@ -10,76 +10,49 @@
 //! Silence alone never starts anything. The shim kills a service when its lease ends, without help. So a
 //! board that was cut off has stopped the service before another board may start it.
 //!
-//! - [`active`]: an instance on this board: start, start again, stop.
-//! - [`renewal`]: the active asks for leases.
+//! Each role has a folder:
+//!
+//! - [`active`]: runs an instance on this board, renews its lease, and hands it over.
+//! - [`standby`]: measures the silence of the active, and takes over.
+//! - `master`: turns claims and [`orders`] into changes of the table.
+//!
+//! The other modules serve several roles:
+//!
 //! - [`grantor`]: the standby and the master grant leases.
-//! - [`standby`]: counts the silence of the active, and takes over.
-//! - `serving`: the active tells where the service can be reached.
-//! - [`handover`]: the active gives its epoch up: for a planned move, or because the service does not start.
-//! - [`claims`]: what an active or a standby tells the master about its row.
-//! - `fsyncs`: which boards the fsyncs of a service with the write log need.
-//! - `claim_decisions`, `standby_choice`: what the master decides about rows.
-//! - `rolling`: a new version reaches the instances of a service one by one.
-//! - `repair`: moves to a chosen board, and the repair of broken rules of placement.
-//! - `provision`: the master checks and carries out what a policy for scaling proposes.
-//! - `power`: which board sleeps, is woken or is cycled.
-//! - `peak`: the measured memory of an instance.
-//! - `ability`: whether this board could start the instances that it stands by for.
-//! - `trial`: a new specification is tried on the standby, and taken back if it fails.
-//! - `without_data`: a service without data starts elsewhere when both of its boards are dead.
-//! - `jobs`: a job claims each due time in the table before it runs.
-//! - `keys`: the keys for the secrets of instances.
-//! - [`orders`]: from an operator's signed order to a changed row, on the master.
+//! - [`claims`]: what an active or a standby reports to the master about its row.
+//! - `keys`, `neighbours`: fetch the keys for secrets, and the orders of services on the same network.
 //! - `preparation`: a board gets ready for a new version while the old one runs.
-//! - `passed`: the board that carries out an order for the master.
+//! - `forwarded`, `executed`, `recoveries`: a board executes an order for the master.
 //!
 //! A lease that a master grants never outlives the master's own lease (*nested*), so a new master inherits no
 //! promises. See `docs/design/failover.md`; Das & Sidhanta, section III, for active, standby and super-peer; Gray
 //! and Cheriton, SOSP 1989, for leases.
 
-mod ability;
 pub mod active;
-mod assignment;
-mod carried_out;
-mod claim_decisions;
 pub mod claims;
-mod forget;
-mod fsyncs;
+mod executed;
+mod forwarded;
 pub mod grantor;
-pub mod handover;
-mod jobs;
 mod keys;
+mod master;
 mod neighbours;
-mod order_decisions;
-pub mod orders;
-mod passed;
-mod peak;
-mod power;
 mod preparation;
-mod provision;
 mod recoveries;
-pub mod renewal;
-mod repair;
-mod restart;
-mod rolling;
-mod run_decisions;
-mod search;
-mod serving;
 pub mod standby;
-mod standby_choice;
-mod trial;
-mod without_data;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::ability::Ability;
-use self::active::{Assignment, Found};
-use self::carried_out::CarriedOut;
+use self::active::{Assignment, Found, jobs};
+pub use self::active::{handover, renewal};
+use self::executed::ExecutedOrders;
 use self::grantor::Granted;
-use self::orders::OrderQueue;
-pub(crate) use self::rolling::serves_by;
+pub use self::master::orders;
+use self::master::orders::OrderQueue;
+pub(crate) use self::master::rolling::serves_by;
+use self::master::{power, provision, repair, rolling, without_data};
 use self::standby::StandbyWatch;
+use self::standby::ability::Ability;
 use super::call_context::CallContext;
 #[doc(hidden)]
 pub use super::ops::DurablePromise as Kept;
@@ -109,7 +82,7 @@ pub struct Failover {
     assignments: BTreeMap<Instance, Assignment>,
     /// After a restart: instances that the shims of this board run, while no known row says so.
     found: BTreeMap<Instance, FoundRunning>,
-    /// Instances that do not belong to this board any more, and were told to stop, but have not ended yet. Each
+    /// Instances that do not belong to this board any more, and were asked to stop, but have not ended yet. Each
     /// has the epoch under which it runs.
     ending: BTreeMap<Instance, Epoch>,
     /// The instances that this board stands by for.
@@ -122,11 +95,11 @@ pub struct Failover {
     started_at: Time,
     /// After a restart: until when forgotten promises of the earlier process may bind this board.
     silent_until: Time,
-    /// As master: when to look for rows without a standby.
+    /// As master: when to scan for rows without a standby.
     appoint_at: Time,
     neighbours: neighbours::Search,
-    /// As master: boards that were of no use as a standby.
-    passed_over: BTreeMap<Instance, BTreeMap<NodeId, PassedOver>>,
+    /// As master: boards that were unusable as a standby.
+    skipped_boards: BTreeMap<Instance, BTreeMap<NodeId, SkippedBoard>>,
     /// As master: what the boards that are being filled have said.
     fills: BTreeMap<Instance, FillingBoard>,
     /// The new versions that this board gets ready for.
@@ -137,12 +110,12 @@ pub struct Failover {
     watched: without_data::Watched,
     proving: rolling::Proving,
     repairs: repair::Repairs,
-    courses: provision::Courses,
+    scale_histories: provision::ScaleHistories,
     power_clocks: power::PowerClocks,
     jobs: jobs::Jobs,
     keys: keys::Keys,
     order_queue: OrderQueue,
-    carried_out: CarriedOut,
+    executed: ExecutedOrders,
     notices: Vec<Notice>,
 }
 
@@ -154,19 +127,19 @@ struct FoundRunning {
     exit: Option<Exit>,
 }
 
-/// A board that was of no use as a standby.
+/// A board that was unusable as a standby.
 #[derive(Clone, Copy, Debug)]
-struct PassedOver {
+struct SkippedBoard {
     /// Until then, other boards are tried first.
     until: Time,
     /// The length of that time.
     lasts: Duration,
-    why: PassOverReason,
+    why: SkipReason,
 }
 
-/// Why a board was of no use as a standby. A later variant is the stronger reason.
+/// Why a board was unusable as a standby. A later variant is the stronger reason.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum PassOverReason {
+enum SkipReason {
     /// The board was up, but it was not filled, its disk stored nothing, or no board heard it.
     Silent,
     /// The board does not have the program.
@@ -175,7 +148,7 @@ enum PassOverReason {
     Failed,
 }
 
-impl PassedOver {
+impl SkippedBoard {
     fn began(&self) -> Time {
         self.until - self.lasts
     }
@@ -278,7 +251,7 @@ impl Failover {
             silent_until: if grants_ms > 0 { now + forgotten } else { now },
             appoint_at: now,
             neighbours: neighbours::Search::default(),
-            passed_over: BTreeMap::new(),
+            skipped_boards: BTreeMap::new(),
             fills: BTreeMap::new(),
             preparations: BTreeMap::new(),
             recoveries: Default::default(),
@@ -286,12 +259,12 @@ impl Failover {
             watched: without_data::Watched::default(),
             proving: BTreeMap::new(),
             repairs: repair::Repairs::default(),
-            courses: BTreeMap::new(),
+            scale_histories: BTreeMap::new(),
             power_clocks: power::PowerClocks::default(),
             jobs: jobs::Jobs::default(),
             keys: keys::Keys::default(),
             order_queue: OrderQueue::default(),
-            carried_out: CarriedOut::default(),
+            executed: ExecutedOrders::default(),
             notices: Vec::new(),
         }
     }
@@ -342,7 +315,7 @@ impl Failover {
         let (table, now) = (&newest.table, ctx.now);
         let exists = |instance: &Instance| table.row(instance).is_some();
         self.granted.retain(|instance, g| g.promise.binds(now) || exists(instance));
-        self.passed_over.retain(|instance, _| exists(instance));
+        self.skipped_boards.retain(|instance, _| exists(instance));
         let fills = |instance: &Instance| table.row(instance).and_then(|row| row.fill);
         self.fills.retain(|instance, fill| fills(instance) == Some(fill.node));
         self.preparations.retain(|instance, _| exists(instance));
@@ -373,20 +346,20 @@ impl Failover {
             at.filter(|at| *at != Time::NEVER).map(|at| Timeout { at, reason })
         };
         let renew = at(self.assignments.values().map(Assignment::due).min(), "renew");
-        let watch = at(self.standby_watches.values().map(|watch| watch.look_at).min(), "watch");
-        let ability = at(self.abilities.values().map(|a| a.look_at).min(), "ability");
+        let watch = at(self.standby_watches.values().map(|watch| watch.poll_at).min(), "watch");
+        let ability = at(self.abilities.values().map(|a| a.poll_at).min(), "ability");
         let watch = Timeout::earlier(watch, ability);
         let orders = at(self.order_queue.due(), "orders");
         let appoint = at(Some(self.appoint_at), "appoint");
         Timeout::earlier(Timeout::earlier(renew, watch), Timeout::earlier(orders, appoint))
     }
 
-    /// The newest row that is known here. A restarted board may remember a newer row than other boards have
-    /// told it since.
+    /// The newest row that is known here. After a restart, the journal may hold a newer row than any table received
+    /// since.
     fn row(&self, ctx: &CallContext<'_>, instance: &Instance) -> Option<Row> {
-        let told = ctx.directory.newest().and_then(|newest| newest.table.row(instance));
+        let reported = ctx.directory.newest().and_then(|newest| newest.table.row(instance));
         let remembered = self.assignments.get(instance).map(|assignment| &assignment.row);
-        told.into_iter().chain(remembered).max_by_key(|row| row.age()).cloned()
+        reported.into_iter().chain(remembered).max_by_key(|row| row.age()).cloned()
     }
 }
 

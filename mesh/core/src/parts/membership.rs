@@ -10,8 +10,8 @@
 //!   signing its record with a higher incarnation.
 //! - [`outbox`]: facts are pushed once over every link, several in one message.
 //! - `news`: the effect of each fact. Every new fact is passed on once.
-//! - `digest`: boards compare hashes to find what a push missed, with neighbours and now and then with a
-//!   random member. A member that is down is dialled now and then, so that two halves of a split mesh find
+//! - `digest`: boards compare hashes to find what a push missed, with neighbours and occasionally with a
+//!   random member. A member that is down is dialled occasionally, so that two halves of a split mesh find
 //!   each other.
 //! - `forgotten`: an operator says that a member is gone permanently.
 //! - [`duplicate_key`]: finds two boards that use one key, and refuses both.
@@ -66,16 +66,16 @@ const RINGS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long this node still observes a member that is no longer its successor on a ring. The same holds for a
 /// member that it observes because that member's observers are suspected.
 const FORMER_WATCH: Duration = Duration::from_secs(10);
-/// The shortest time between two sendings of one table to one peer: its own message may be on the way.
-const TELL_AGAIN: Duration = Duration::from_secs(1);
+/// The minimum time before the same table is sent to a peer again: the peer's own message may be in flight.
+const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 /// If one member in this many is suspected by two others, some members have only suspected observers, and
 /// more boards observe them. Below this share, only one in 4,000 of the dead boards has that problem, and a
 /// false alarm would open links for nothing.
 const MANY_SUSPECTED: usize = 8;
 /// An isolated node that still hears somebody declares nobody down for this long.
-const ISOLATION_PATIENCE: Duration = Duration::from_secs(30);
+const ISOLATION_GRACE: Duration = Duration::from_secs(30);
 /// A node may hear too few, and begin to suspect others, this long before it counts as isolated.
-const ISOLATION_SHOWS: Duration = Duration::from_secs(2);
+const ISOLATION_DETECTION_TIME: Duration = Duration::from_secs(2);
 /// With fewer observed members than this, a node cannot tell whether it is isolated.
 const ISOLATION_MIN: usize = 3;
 
@@ -96,12 +96,12 @@ pub struct Membership {
     leaves: BTreeMap<NodeId, Signed<Leave>>,
     compare: digest::Compare,
     /// For each peer that spoke of an older table: the version that this node sent to it, and when.
-    told: BTreeMap<NodeId, (Version, Time)>,
+    tables_sent: BTreeMap<NodeId, (Version, Time)>,
     /// Since when this node hears too few of those it observes.
     isolated: Option<Time>,
     /// The last result of `slowness_now`.
     slowness: u32,
-    wander_at: Time,
+    random_compare_at: Time,
     duplicate_keys: DuplicateKeys,
     notices: Vec<Notice>,
 }
@@ -148,10 +148,10 @@ impl Membership {
             outbox: Outbox::default(),
             leaves: BTreeMap::new(),
             compare: digest::Compare::default(),
-            told: BTreeMap::new(),
+            tables_sent: BTreeMap::new(),
             isolated: None,
             slowness: 1000,
-            wander_at: now + timing.wander_interval / 4,
+            random_compare_at: now + timing.wander_interval / 4,
             duplicate_keys: DuplicateKeys::default(),
             notices: Vec::new(),
         }
@@ -231,7 +231,7 @@ impl Membership {
     pub(crate) fn on_link_lost(&mut self, ctx: &mut CallContext<'_>, peer: NodeId) {
         self.outbox.drop_link(&peer);
         self.compare.drop_link(&peer);
-        self.told.remove(&peer);
+        self.tables_sent.remove(&peer);
         self.duplicate_keys.ends(&peer);
         let asks = self.watches.get_mut(&peer).is_some_and(|w| w.watch.on_link_lost(ctx.now));
         if asks && ctx.members.is_up(&peer) {
@@ -357,8 +357,8 @@ impl Membership {
     pub(crate) fn handle_timeout(&mut self, ctx: &mut CallContext<'_>) {
         self.judge(ctx);
         news::resolve_doubt(ctx);
-        if ctx.now >= self.wander_at {
-            self.wander(ctx);
+        if ctx.now >= self.random_compare_at {
+            self.compare_at_random(ctx);
         }
         if self.rings_stale && ctx.now >= self.rings_at {
             self.renew_rings(ctx);
@@ -385,7 +385,7 @@ impl Membership {
             self.outbox.due().map(|at| Timeout { at, reason: "news" }),
             self.rings_stale.then_some(Timeout { at: self.rings_at, reason: "rings" }),
             self.cover_at.map(|at| Timeout { at, reason: "cover" }),
-            Some(Timeout { at: self.wander_at, reason: "wander" }),
+            Some(Timeout { at: self.random_compare_at, reason: "wander" }),
         ]
         .into_iter()
         .fold(None, Timeout::earlier)
@@ -459,7 +459,7 @@ impl Membership {
     }
 
     /// Tells the watches of silent members that no other observer is left who could vouch for them.
-    fn note_forsaken(&mut self, ctx: &CallContext<'_>) {
+    fn note_no_vouchers(&mut self, ctx: &CallContext<'_>) {
         let missed = self.watches.iter().filter(|(_, watched)| watched.watch.is_silent());
         let forsaken = |node: &&NodeId| self.vouchers(ctx, node).next().is_none();
         let forsaken: Vec<NodeId> =
@@ -518,7 +518,7 @@ impl Membership {
             let next = route[1];
             asked |= ctx.send(next, Ask { seq, subject, fresh_ms, route, at: 1 });
         }
-        self.note_forsaken(ctx);
+        self.note_no_vouchers(ctx);
         let nobody_left = !asked || self.suspects_many(ctx);
         if nobody_left && let Some(watched) = self.watches.get_mut(&subject) {
             watched.watch.on_forsaken(ctx.now);
@@ -531,7 +531,7 @@ impl Membership {
             .watches
             .values()
             .filter(|watched| !watched.watch.is_silent() && watched.watch.heard.is_some())
-            .map(|watched| watched.watch.patience(&self.timing))
+            .map(|watched| watched.watch.answer_timeout(&self.timing))
             .collect();
         timeouts.sort_unstable();
         let median =
@@ -568,7 +568,7 @@ impl Membership {
     /// Whether this node declares nobody down now: it became isolated a short time ago, or hears nobody at
     /// all. If it still hears somebody after that time, it is not cut off, and the others are gone.
     fn withholds(&self, ctx: &CallContext<'_>) -> bool {
-        let fresh = |since: Time| ctx.now.since(since) < ISOLATION_PATIENCE;
+        let fresh = |since: Time| ctx.now.since(since) < ISOLATION_GRACE;
         let alone = ctx.links.usable().next().is_none();
         self.isolated.is_some_and(|since| fresh(since) || alone)
     }
@@ -578,7 +578,7 @@ impl Membership {
         let isolated = of >= ISOLATION_MIN && silent * 4 >= of * 3;
         if isolated != self.isolated.is_some() {
             if let Some(since) = self.isolated {
-                self.begin_anew(ctx, since);
+                self.reset(ctx, since);
             }
             self.isolated = isolated.then_some(ctx.now);
             self.suspicions.restart(ctx.now);
@@ -587,14 +587,14 @@ impl Membership {
         }
     }
 
-    /// This node hears others again. It drops the suspicions of the isolated time, its own and those it was
-    /// told: nobody could refute them. Older suspicions stay, because those members may be dead. Otherwise
-    /// one board that comes and goes would make all others forget the dead again and again.
-    fn begin_anew(&mut self, ctx: &CallContext<'_>, since: Time) {
-        self.suspicions.forget(since - ISOLATION_SHOWS);
+    /// This node hears others again. It drops all suspicions from the time of its isolation, since nobody could refute
+    /// them. Older suspicions stay, because those members may be dead. Otherwise one flapping board would make all
+    /// others forget the dead repeatedly.
+    fn reset(&mut self, ctx: &CallContext<'_>, since: Time) {
+        self.suspicions.forget(since - ISOLATION_DETECTION_TIME);
         for (node, watched) in &mut self.watches {
             if watched.watch.is_silent() && self.suspicions.get(node).is_none() {
-                watched.watch.begin_anew(ctx.now);
+                watched.watch.reset(ctx.now);
             }
         }
     }

@@ -1,17 +1,17 @@
-//! The election and the work of a master: `authority/{candidate,voter,reign,changes}.rs`.
+//! The election and the work of a master: `authority/{candidate,voter,leadership,changes}.rs`.
 
 use super::Rules;
 use crate::faults::Fault;
-use crate::state::{MASTERS, Master, Reign, Role, State, Table, Voted};
+use crate::state::{Leadership, MASTERS, Master, Role, State, Table, Voted};
 
 impl Rules {
-    /// `may_stand`, `count_pre_votes`. The pre-vote is left out, because it changes nothing at the receiver.
+    /// `may_ask_for_votes`, `count_pre_votes`. The pre-vote is left out, because it changes nothing at the receiver.
     /// So a board asks for votes whenever it may. From refusals a candidate has learned the terms of the
     /// others.
     pub(super) fn stand(&self, next: &mut State, candidate: usize, term: u8) -> Option<()> {
         let newest = next.masters.iter().map(|m| m.now.term).max()?;
         let one = &mut next.masters[candidate];
-        let may = one.promise == 0 && one.reign().is_none();
+        let may = one.promise == 0 && one.leadership().is_none();
         if !may || term <= one.now.term || term > newest + 1 {
             return None;
         }
@@ -65,7 +65,7 @@ impl Rules {
     /// `on_app`, and at the master the time that counts from when the heartbeat was *sent*. It is sent now,
     /// because an earlier heartbeat would only be worth less.
     pub(super) fn beat(&self, next: &mut State, master: usize, voter: usize) -> Option<()> {
-        let term = next.masters[master].reign().map(|_| next.masters[master].now.term)?;
+        let term = next.masters[master].leadership().map(|_| next.masters[master].now.term)?;
         let lease = self.bounds.lease;
         let one = &mut next.masters[voter];
         if one.now.term > term {
@@ -75,12 +75,12 @@ impl Rules {
         one.promise = one.promise.max(self.promised(lease));
         // While a voter is silent, its answer counts for no lease.
         let counts = one.silent == 0;
-        let reign = next.masters[master].reign_mut()?;
+        let leadership = next.masters[master].leadership_mut()?;
         if counts {
-            reign.answer = lease;
+            leadership.answer = lease;
         }
         if !self.bounds.delays {
-            reign.take_answer();
+            leadership.take_answer();
         }
         Some(())
     }
@@ -88,9 +88,9 @@ impl Rules {
     /// `take_offered`, `on_table_stored`. The table may come late, in any term that the board still follows.
     pub(super) fn copy(&self, next: &mut State, term: usize, voter: usize) -> Option<()> {
         let table = next.sent[term]?;
-        // A master has looked at its promise before it proposed the table.
-        let follows =
-            next.masters[voter].reign().is_none() || next.masters[voter].now.term != table.term;
+        // A master has checked its promise before it proposed the table.
+        let follows = next.masters[voter].leadership().is_none()
+            || next.masters[voter].now.term != table.term;
         if follows
             && self.keeps_back(next, voter, table)
             && !self.lacks(Fault::WritesWhileSupporting)
@@ -107,29 +107,31 @@ impl Rules {
         one.table = table;
         let of_term = |master: &&mut Master| master.now.term == table.term;
         let masters = next.masters.iter_mut().filter(of_term);
-        masters.filter_map(Master::reign_mut).for_each(|reign| reign.durable |= 1 << voter);
+        masters
+            .filter_map(Master::leadership_mut)
+            .for_each(|leadership| leadership.durable |= 1 << voter);
         Some(())
     }
 
     /// `count_acks`.
     pub(super) fn commit(&self, next: &mut State, master: usize) -> Option<()> {
         let table = next.sent[usize::from(next.masters[master].now.term)]?;
-        let reign = next.masters[master].reign_mut()?;
-        let chosen = is_majority(reign.durable) || self.lacks(Fault::ServesBeforeChosen);
-        if reign.settled || !chosen {
+        let leadership = next.masters[master].leadership_mut()?;
+        let chosen = is_majority(leadership.durable) || self.lacks(Fault::ServesBeforeChosen);
+        if leadership.settled || !chosen {
             return None;
         }
-        reign.settled = true;
+        leadership.settled = true;
         next.claim_epoch(table.epoch, table.active);
         Some(())
     }
 
-    /// `reign_on`, `enter_term`: the master has no lease, or a voter answered with a higher term.
+    /// `lead`, `enter_term`: the master has no lease, or a voter answered with a higher term.
     pub(super) fn resign(&self, next: &mut State, master: usize) -> Option<()> {
-        let reign = next.masters[master].reign()?;
+        let leadership = next.masters[master].leadership()?;
         let term = next.masters[master].now.term;
         let outdated = next.masters.iter().any(|other| other.now.term > term);
-        if reign.lease > 0 && !outdated {
+        if leadership.lease > 0 && !outdated {
             return None;
         }
         self.step_down(&mut next.masters[master]);
@@ -152,7 +154,7 @@ impl Rules {
 
     /// `is_bound`: by its own lease as master, by a promise to another master, or by a forgotten one.
     fn is_bound(&self, one: &Master) -> bool {
-        one.promise > 0 || one.reign().is_some_and(|reign| reign.lease > 0)
+        one.promise > 0 || one.leadership().is_some_and(|leadership| leadership.lease > 0)
     }
 
     fn follow(&self, one: &mut Master, term: u8) {
@@ -173,7 +175,7 @@ impl Rules {
 
     /// `step_down`: leases that it issued as master still bind it (rule `issued-lease-binds`).
     fn step_down(&self, one: &mut Master) {
-        let issued = one.reign().map_or(0, |reign| reign.lease);
+        let issued = one.leadership().map_or(0, |leadership| leadership.lease);
         if !self.lacks(Fault::ForgetsWhatItIssued) {
             one.promise = one.promise.max(issued);
         }
@@ -181,7 +183,7 @@ impl Rules {
     }
 }
 
-impl Reign {
+impl Leadership {
     /// `on_app_ok`.
     pub(super) fn take_answer(&mut self) {
         self.lease = self.lease.max(core::mem::take(&mut self.answer));
@@ -205,7 +207,7 @@ pub(super) fn win(next: &mut State, candidate: usize) -> Option<()> {
     if !is_majority(votes) || votes & 1 << candidate == 0 || one.promise > 0 {
         return None;
     }
-    one.role = Role::Leader(Reign::default());
+    one.role = Role::Leader(Leadership::default());
     // The new master must have its table chosen under its own term before it decides anything.
     let table = Table { term: one.now.term, number: 0, ..one.table };
     next.sent[usize::from(table.term)] = Some(table);

@@ -13,12 +13,12 @@ impl Rules {
     /// promise end, so the model leaves it out.
     pub(super) fn support(&self, next: &mut State, active: usize, voter: usize) -> Option<()> {
         let (one, epoch) = (&next.masters[voter], next.workers[active].row);
-        let reigns = self.decides(next, voter).is_some();
-        if next.entitled(active) != Some(active) || reigns || one.board != Board::Current {
+        let leads = self.decides(next, voter).is_some();
+        if next.entitled(active) != Some(active) || leads || one.board != Board::Current {
             return None;
         }
         // A master has begun to write the table that it has proposed.
-        let table = one.reign().and(next.sent[usize::from(one.now.term)]).unwrap_or(one.table);
+        let table = one.leadership().and(next.sent[usize::from(one.now.term)]).unwrap_or(one.table);
         let may = match self.fault {
             Some(Fault::SupportsAfterMove) => true,
             // The table with this epoch is only in its memory.
@@ -73,7 +73,7 @@ impl Rules {
         self.crash_master(next, voter)
     }
 
-    /// The reigning master and the standby are one board, and it dies while the service runs on its grants.
+    /// The present master and the standby are one board, and it dies while the service runs on its grants.
     pub(super) fn die(&self, next: &mut State, master: usize) -> Option<()> {
         self.decides(next, master)?;
         let [active, standby] = next.workers;

@@ -1,4 +1,4 @@
-//! Leases and takeover of the service: `failover/{active,renewal,grantor,standby,claims}.rs`.
+//! Leases and takeover of the service: `failover/{active,active/renewal,grantor,standby,claims}.rs`.
 
 use super::Rules;
 use crate::faults::Fault;
@@ -28,13 +28,14 @@ impl Rules {
         if table.epoch != row || usize::from(table.active) != active {
             return None;
         }
-        let nests = !self.lacks(Fault::GrantsOutliveTheReign);
-        let reign = next.masters[at].reign_mut()?;
-        if reign.owed > 0 && usize::from(reign.owed_to) != active {
+        let nests = !self.lacks(Fault::GrantsOutliveLeadership);
+        let leadership = next.masters[at].leadership_mut()?;
+        if leadership.owed > 0 && usize::from(leadership.owed_to) != active {
             return None;
         }
-        let lease = if nests { reign.lease.min(self.bounds.lease) } else { self.bounds.lease };
-        (reign.owed, reign.owed_to) = (reign.owed.max(self.promised(lease)), active as u8);
+        let lease = if nests { leadership.lease.min(self.bounds.lease) } else { self.bounds.lease };
+        (leadership.owed, leadership.owed_to) =
+            (leadership.owed.max(self.promised(lease)), active as u8);
         self.send_grant(&mut next.workers[active], lease)
     }
 
@@ -62,7 +63,8 @@ impl Rules {
     /// `judge_take`: the standby has voted for itself, this is the master's vote.
     pub(super) fn take(&self, next: &mut State, worker: usize, master: usize) -> Option<()> {
         let table = self.decides(next, master)?;
-        let bound = next.masters[master].reign()?.owed > 0 && !self.lacks(Fault::TakesWhenBound);
+        let bound =
+            next.masters[master].leadership()?.owed > 0 && !self.lacks(Fault::TakesWhenBound);
         let asks = table.epoch == next.workers[worker].asked;
         if bound || !asks || usize::from(table.active) == worker {
             return None;
@@ -121,23 +123,23 @@ impl Rules {
         Some(())
     }
 
-    /// The chosen table of a master that may decide now (`Authority::reign`), if no change of the epoch is on
+    /// The chosen table of a master that may decide now (`Authority::leadership`), if no change of the epoch is on
     /// its way.
     pub(super) fn decides(&self, state: &State, master: usize) -> Option<Table> {
         let one = &state.masters[master];
-        one.reign().filter(|reign| reign.lease > 0 && reign.settled)?;
+        one.leadership().filter(|leadership| leadership.lease > 0 && leadership.settled)?;
         state.sent[usize::from(one.now.term)]
     }
 
-    /// `propose`: a new version of the table is on its way.
+    /// `propose`: a new version of the table is in transit.
     fn propose(&self, next: &mut State, master: usize, table: Table) -> Option<()> {
         let bound =
             self.keeps_back(next, master, table) && !self.lacks(Fault::ProposesWhileSupporting);
         if bound || table.epoch > self.bounds.epochs {
             return None;
         }
-        let reign = next.masters[master].reign_mut()?;
-        (reign.settled, reign.durable) = (false, 0);
+        let leadership = next.masters[master].leadership_mut()?;
+        (leadership.settled, leadership.durable) = (false, 0);
         next.sent[usize::from(table.term)] = Some(Table { number: table.number + 1, ..table });
         Some(())
     }
@@ -150,7 +152,7 @@ impl Worker {
     }
 }
 
-/// `keep_vigil`, `free_to_take`. The silence of T + t is left out: it only makes a standby more patient.
+/// `watch_actives`, `may_take_at`. The silence of T + t is left out: it only makes a standby wait longer.
 pub(super) fn ask(next: &mut State, worker: usize) -> Option<()> {
     let entitled = next.entitled(worker) == Some(worker);
     let one = &mut next.workers[worker];
@@ -161,7 +163,7 @@ pub(super) fn ask(next: &mut State, worker: usize) -> Option<()> {
     Some(())
 }
 
-/// `follow_active_rows`, `follow_standby_rows`. A container without an epoch is told to stop, and may run
+/// `follow_active_rows`, `follow_standby_rows`. A container without an epoch is asked to stop, and may run
 /// until its lease ends. On the same board the next container waits for that.
 pub(super) fn learn(next: &mut State, worker: usize, epoch: u8) -> Option<()> {
     let active = usize::from(next.rights[usize::from(epoch)]?) == worker;

@@ -1,16 +1,16 @@
 //! A state travels as a delta, frame by frame, as between two real boards of the present release.
 //!
 //! The sender makes the first frame and sends the head. A delta of one frame goes with its head. Otherwise the
-//! receiver first says how many chunks it has from an earlier attempt, and the sender goes on there. Each frame
+//! receiver first says how many chunks it has from an earlier attempt, and the sender continues there. Each frame
 //! is made and stored at its own time, so captures, removals and faults happen between two frames.
 
 use hedgerow_replication::ManifestHash;
 use hedgerow_replication::delta::DeltaError;
 
-use super::{Failure, Fetch, PATIENCE, Stage};
+use super::{FETCH_TIMEOUT, Failure, Fetch, Stage};
 use crate::faults::Fault;
 use crate::queue::BoardIndex;
-use crate::shelf::{Bytes, Frame, Sending, States};
+use crate::store::{Bytes, Frame, Sending, States};
 use crate::time::Nanos;
 use crate::world::World;
 use crate::world::task::Task;
@@ -55,7 +55,7 @@ impl World {
     /// The head or a frame has arrived.
     pub(super) fn flow(&mut self, mut fetch: Fetch, mut flow: Box<Flow>) {
         let (board, peer) = (fetch.board, fetch.peer);
-        fetch.gives_up = self.now + PATIENCE;
+        fetch.gives_up = self.now + FETCH_TIMEOUT;
         if let Some(head) = flow.head.take() {
             let all = flow.sending.is_done();
             let done = match self.store_of(board, &fetch).open_delta(&head, all) {
@@ -125,7 +125,7 @@ impl World {
         match error {
             DeltaError::Store(error) => self.fetch_ends(fetch, Err(Failure::Own(error.into()))),
             DeltaError::Damaged { .. } => {
-                self.feel(|fault| *fault == Fault::StoreRot { node: fetch.board });
+                self.note_effect(|fault| *fault == Fault::StoreRot { node: fetch.board });
                 self.fetch_refused(fetch, &error.to_string());
             }
             DeltaError::AncestorMissing { .. } | DeltaError::Unfinished { .. } => {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::reign::Reign;
+use super::leadership::Leadership;
 use super::{Authority, Role};
 use crate::base::id::{NodeId, Term};
 use crate::parts::call_context::CallContext;
@@ -77,12 +77,12 @@ impl Authority {
             return;
         }
         self.term.0 += 1;
-        self.stand(ctx, BTreeSet::new());
+        self.become_candidate(ctx, BTreeSet::new());
         self.send_to_electorate(ctx, Vote { term: self.term, last: self.durable });
     }
 
     /// Becomes a candidate in the present term, with these votes of other boards.
-    pub(super) fn stand(&mut self, ctx: &mut CallContext<'_>, votes: BTreeSet<NodeId>) {
+    pub(super) fn become_candidate(&mut self, ctx: &mut CallContext<'_>, votes: BTreeSet<NodeId>) {
         self.vote = Some(ctx.me.id());
         self.role = Role::Candidate(votes);
         self.schedule_retry(ctx);
@@ -94,8 +94,8 @@ impl Authority {
 
     fn count_votes(&mut self, ctx: &mut CallContext<'_>) {
         let Role::Candidate(votes) = &self.role else { return };
-        // The votes may have been on their way for long, so this node checks its own promise again.
-        let is_held = self.promise.binds(ctx.now) && !self.is_heir();
+        // The votes may have been in transit for long, so this node checks its own promise again.
+        let is_held = self.promise.binds(ctx.now) && !self.is_successor();
         if !self.table.is_majority(|node| votes.contains(node)) || is_held {
             return;
         }
@@ -103,13 +103,13 @@ impl Authority {
         if !votes.contains(&me) {
             return;
         }
-        self.role = Role::Leader(Box::new(Reign::new(me, ctx.now, self.preset.lease)));
+        self.role = Role::Leader(Box::new(Leadership::new(me, ctx.now, self.preset.lease)));
         self.master = Some(me);
         // The table that this node found must be chosen again in its own term before it decides anything.
         self.table.version.term = self.term;
         self.table.version.number += 1;
         self.persist_table(ctx);
-        self.reign_on(ctx);
+        self.lead(ctx);
     }
 
     /// Keeps links to the other voters, so that they can elect a master together.

@@ -25,7 +25,7 @@ pub const CHANGES_MAX: usize = 1024;
 pub(super) type Moving = (Instance, bool);
 
 impl ChangeOf {
-    /// Which rows it changes, and whether the right to run each instance changes.
+    /// The rows that the change affects, and for each row whether its epoch changes.
     fn moves(&self, table: &Table) -> Vec<Moving> {
         let holder = |row: &Row| (row.active, row.epoch, row.retiring);
         let moving = |(instance, _, row): (&Instance, _, Option<&Row>)| {
@@ -39,12 +39,13 @@ impl Authority {
     /// Asks for a change. [`Authority::take_verdicts`] returns the result.
     pub(crate) fn submit(&mut self, ctx: &mut CallContext<'_>, change: Change) {
         let full = self.waiting.len() >= CHANGES_MAX;
-        if full || self.reign(ctx.now).is_none() {
+        if full || self.leadership(ctx.now).is_none() {
             self.verdicts.push((change.id, Verdict::Unknown));
             return;
         }
         if self.breaks_promise(ctx, &change) {
-            // While it waited, other decisions would count on the capacity that it frees (rule `capacity-for-takeovers`).
+            // If the change waited, other decisions would rely on the capacity that it frees (rule
+            // `capacity-for-takeovers`).
             self.verdicts.push((change.id, Verdict::Conflict));
             return;
         }
@@ -82,7 +83,7 @@ impl Authority {
     /// Puts all waiting changes into one new version, if no other version is being chosen.
     pub(super) fn propose_waiting(&mut self, ctx: &mut CallContext<'_>) {
         let settled = self.committed == self.table.version && self.table.incoming.is_none();
-        if self.waiting.is_empty() || !settled || self.reign(ctx.now).is_none() {
+        if self.waiting.is_empty() || !settled || self.leadership(ctx.now).is_none() {
             return;
         }
         let mut table = self.table.clone();

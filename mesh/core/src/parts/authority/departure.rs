@@ -15,7 +15,7 @@ use crate::wire::authority::{Depart, Departure, Intent, Word};
 use crate::wire::gossip::Standing;
 
 /// The id of changes whose result nobody waits for.
-const NOBODY: u64 = 0;
+const NO_REQUEST: u64 = 0;
 
 impl Authority {
     /// A board wants to leave.
@@ -32,14 +32,14 @@ impl Authority {
         node: NodeId,
         intent: Intent,
     ) -> Option<Word> {
-        self.reign(ctx.now)?;
+        self.leadership(ctx.now)?;
         let listed = self.table.is_leaving(&node);
         // A change that is not chosen yet may still change the voters. And a master that was elected a moment
         // ago does not know yet which boards answer.
         let settled = self.committed == self.table.version
             && self.table.incoming.is_none()
             && self.waiting.is_empty();
-        let Role::Leader(reign) = &self.role else { return None };
+        let Role::Leader(leadership) = &self.role else { return None };
         if intent == Intent::Stays {
             // The board may say this many times. One change is enough.
             if listed && settled {
@@ -47,7 +47,7 @@ impl Authority {
             }
             return None;
         }
-        if !settled || ctx.now.since(reign.since()) < self.preset.heartbeat * 2 {
+        if !settled || ctx.now.since(leadership.since()) < self.preset.heartbeat * 2 {
             return Some(Word::Wait);
         }
         let votes = self.table.voters.contains(&node);
@@ -76,10 +76,10 @@ impl Authority {
 
     fn has_majority_without(&self, ctx: &CallContext<'_>, node: &NodeId, durable: Version) -> bool {
         let me = ctx.me.id();
-        let Role::Leader(reign) = &self.role else { return false };
+        let Role::Leader(leadership) = &self.role else { return false };
         let recent = ctx.now - self.preset.heartbeat * 2;
         let there = |other: &NodeId| {
-            let peer = reign.peer(other);
+            let peer = leadership.peer(other);
             *other == me || (peer.durable >= durable && peer.heard > Some(recent))
         };
         let stays =
@@ -115,7 +115,7 @@ impl Authority {
 
     fn note_departure(&mut self, ctx: &mut CallContext<'_>, node: NodeId, leaving: bool) {
         let what = ChangeOf::Leave { node, leaving };
-        self.submit(ctx, Change { id: NOBODY, what, order: None });
+        self.submit(ctx, Change { id: NO_REQUEST, what, order: None });
     }
 }
 

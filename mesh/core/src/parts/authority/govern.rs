@@ -25,7 +25,7 @@ impl Authority {
     /// Checks whether the voters should change, and starts the change as soon as it can succeed.
     pub(super) fn govern(&mut self, ctx: &mut CallContext<'_>) {
         let settled = self.committed == self.table.version && self.table.incoming.is_none();
-        if !settled || self.reign(ctx.now).is_none() {
+        if !settled || self.leadership(ctx.now).is_none() {
             return;
         }
         self.note_drained_or_leaving(ctx);
@@ -43,16 +43,16 @@ impl Authority {
         let wanted = self.wanted_voters(ctx);
         let fresh: Vec<NodeId> = self.new_voters(ctx).collect();
         let me = ctx.me.id();
-        let Role::Leader(reign) = &mut self.role else { return };
+        let Role::Leader(leadership) = &mut self.role else { return };
         let learners = fresh.iter().filter(|node| **node != me).copied().collect();
-        reign.teach(learners, ctx.now, self.preset.voter_grace);
+        leadership.set_learners(learners, ctx.now, self.preset.voter_grace);
         // New voters must have the table and answer now, or the change would stop the mesh. This node may be
         // one of them, if a joint table that ended its vote made it master.
         let ready = |node: &NodeId| {
             if *node == me {
                 return self.durable >= self.table.version;
             }
-            let peer = reign.peer(node);
+            let peer = leadership.peer(node);
             let recent = ctx.now - self.preset.heartbeat * 2;
             peer.durable >= self.table.version && peer.heard > Some(recent)
         };
@@ -90,9 +90,9 @@ impl Authority {
 
     fn note_drained_or_leaving(&mut self, ctx: &CallContext<'_>) {
         let is_draining_or_leaving = self.table.is_draining_or_leaving(&ctx.me.id());
-        let Role::Leader(reign) = &mut self.role else { return };
-        reign.drained_or_leaving_since =
-            is_draining_or_leaving.then(|| reign.drained_or_leaving_since.unwrap_or(ctx.now));
+        let Role::Leader(leadership) = &mut self.role else { return };
+        leadership.drained_or_leaving_since =
+            is_draining_or_leaving.then(|| leadership.drained_or_leaving_since.unwrap_or(ctx.now));
     }
 
     /// Whether this master should step down, because it is drained or leaving and the other voters can decide
@@ -103,8 +103,8 @@ impl Authority {
     /// for ever, since there may be no better place for one of them.
     fn should_step_down(&self, ctx: &CallContext<'_>) -> bool {
         let me = ctx.me.id();
-        let Role::Leader(reign) = &self.role else { return false };
-        let Some(since) = reign.drained_or_leaving_since else { return false };
+        let Role::Leader(leadership) = &self.role else { return false };
+        let Some(since) = leadership.drained_or_leaving_since else { return false };
         let named = |row: &Row| row.active == me || row.standby == Some(me) || row.fill.is_some();
         let rests = self.table.rows.iter().any(|row| !row.retiring && named(row));
         let waited = ctx.now.since(since) >= SERVICES_MOVE_MAX;
@@ -116,8 +116,8 @@ impl Authority {
         let me = ctx.me.id();
         let long_ago = ctx.now - self.preset.voter_grace;
         let is_slow = |node: &NodeId| {
-            matches!(&self.role, Role::Leader(reign)
-                if reign.learns_slowly(node, self.table.version, long_ago))
+            matches!(&self.role, Role::Leader(leadership)
+                if leadership.learns_slowly(node, self.table.version, long_ago))
         };
         // A voter that cannot sign opens the mesh to false tables (rule `signed-tables`).
         let mut eligible: Vec<(bool, bool, bool, Rank, NodeId)> = ctx
@@ -167,9 +167,9 @@ impl Authority {
 
     /// Whether a voter has left, or has not answered for so long that another board should take its place.
     fn is_gone(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
-        let Role::Leader(reign) = &self.role else { return false };
+        let Role::Leader(leadership) = &self.role else { return false };
         let left = ctx.members.get(node).is_none_or(|m| m.standing == Standing::Left);
-        let silent_since: Time = reign.peer(node).heard.unwrap_or(reign.since());
+        let silent_since: Time = leadership.peer(node).heard.unwrap_or(leadership.since());
         left || ctx.now.since(silent_since) >= self.preset.voter_grace
     }
 }

@@ -22,7 +22,7 @@ use crate::state::table::{Table, Version};
 
 /// How long other boards have to send their newest table: enough for a dial, a hello and an exchange on a
 /// slow link.
-const GATHER: Duration = Duration::from_secs(5);
+const GATHER_TIME: Duration = Duration::from_secs(5);
 
 impl Authority {
     /// Makes this board the only voter of the next generation.
@@ -41,11 +41,13 @@ impl Authority {
         if !ctx.me.record().board.durable {
             return Err(NotRecovered::Volatile);
         }
-        if self.is_bound(ctx) || self.reign(ctx.now).is_some() {
+        if self.is_bound(ctx) || self.leadership(ctx.now).is_some() {
             return Err(NotRecovered::MasterKnown);
         }
-        let told = ctx.directory.newest().map(|newest| newest.table.clone()).unwrap_or_default();
-        let newest = if told.version > self.table.version { told } else { self.table.clone() };
+        let announced =
+            ctx.directory.newest().map(|newest| newest.table.clone()).unwrap_or_default();
+        let newest =
+            if announced.version > self.table.version { announced } else { self.table.clone() };
         if newest.voters.is_empty() {
             return Err(NotRecovered::NoTable);
         }
@@ -70,7 +72,7 @@ impl Authority {
         self.adopt(ctx, newest.recovered(version, ctx.me.id()));
         (self.gathers_tables, self.continues_from) = (true, from);
         // Leases that a lost master may have granted must run out first.
-        let wait = promised(self.preset.lease.min(LEASE_MAX)).max(GATHER);
+        let wait = promised(self.preset.lease.min(LEASE_MAX)).max(GATHER_TIME);
         self.promise.hold_until(ctx.now + wait);
         self.schedule(ctx, self.promise.until());
         Ok(())
@@ -78,17 +80,17 @@ impl Authority {
 
     /// A table was announced. A table of a later generation replaces this board's own one.
     pub(crate) fn on_announced(&mut self, ctx: &mut CallContext<'_>) {
-        // It may have told this board who the next voters are.
+        // The table may have shown this board who the next voters are.
         self.take_offered(ctx);
         let Some(newest) = ctx.directory.newest() else { return };
-        let (known, told) = (self.table.version.generation, newest.table.version.generation);
-        if self.gathers_tables && told < known && matches!(self.role, Role::Follower) {
+        let (known, announced) = (self.table.version.generation, newest.table.version.generation);
+        if self.gathers_tables && announced < known && matches!(self.role, Role::Follower) {
             return self.gather(ctx);
         }
-        if !self.table.voters.is_empty() && told > known {
+        if !self.table.voters.is_empty() && announced > known {
             let table = newest.table.clone();
-            if told.number() == known.number() {
-                ctx.event(Event::RecoveredTwice { generation: told.number() });
+            if announced.number() == known.number() {
+                ctx.event(Event::RecoveredTwice { generation: announced.number() });
             }
             self.adopt(ctx, table);
         }
@@ -115,7 +117,7 @@ impl Authority {
             self.step_down(ctx, "the mesh was recovered by force");
         }
         self.master = None;
-        self.owed = None;
+        self.pending_ack = None;
         self.gathers_tables = false;
         self.committed = Version::default();
         self.durable = Version::default();

@@ -1,14 +1,14 @@
-//! Succession: a master hands its role to another voter, the heir (rule `heir-inherits-promises`).
+//! Succession: a master hands its role to another voter, the successor (rule `heir-inherits-promises`).
 //!
 //! ```text
-//! master  steps down, writes its vote for the next term ──Handover──▶
-//! heir                          writes its own vote: two of three ──App──▶ reigns
+//! master     steps down, writes its vote for the next term ──Handover──▶
+//! successor                           writes its own vote: two of three ──App──▶ leads
 //! ```
 //!
 //! An election must wait until the lease of the last master is over, because the new master knows nothing of the
-//! leases that were granted under it. The heir need not wait: the vote of the master says how long these may
-//! run, and the heir takes no service away from its active during that time. The voters stay bound towards all
-//! other candidates. So if the heir fails, the next election is as late as after a crash.
+//! leases that were granted under it. The successor need not wait: the vote of the master says how long these may
+//! run, and the successor takes no service away from its active during that time. The voters stay bound towards all
+//! other candidates. So if the successor fails, the next election is as late as after a crash.
 //!
 //! Raft has a transfer of leadership too (Ongaro's thesis, section 3.10).
 
@@ -25,12 +25,12 @@ use crate::state::table::Version;
 use crate::wire::WIRE_HANDS_OVER;
 use crate::wire::authority::{Handover, Word};
 
-/// What this board gave to an heir, or got as one.
+/// What this board gave to a successor, or got as one.
 #[derive(Default, Debug)]
 pub(super) struct Succession {
-    /// The term for which this board has voted for an heir, and its last table as master.
+    /// The term for which this board has voted for a successor, and its last table as master.
     given: Option<(Term, Version)>,
-    /// The term for which this board is the heir.
+    /// The term for which this board is the successor.
     taken: Option<Term>,
     /// Until then, leases that earlier masters granted may run.
     inherited_until: Time,
@@ -39,7 +39,7 @@ pub(super) struct Succession {
 impl Authority {
     /// This board is about to stop. If it is master, it hands its role over as soon as it can. Returns whether
     /// there is a reason to call again.
-    pub(crate) fn give_way(&mut self, ctx: &mut CallContext<'_>) -> bool {
+    pub(crate) fn transfer_leadership(&mut self, ctx: &mut CallContext<'_>) -> bool {
         let Role::Leader(_) = &self.role else {
             return self.has_handed_over() && ctx.directory.version().term < self.term;
         };
@@ -51,23 +51,23 @@ impl Authority {
         has_hope
     }
 
-    /// Steps down in favour of an heir. Returns false, and does nothing, if no voter could reign at once.
+    /// Steps down in favour of a successor. Returns false, and does nothing, if no voter could lead at once.
     pub(super) fn hand_over(&mut self, ctx: &mut CallContext<'_>) -> bool {
-        let Some(heir) = self.heir(ctx) else { return false };
+        let Some(successor) = self.successor(ctx) else { return false };
         self.note_issued(ctx);
-        self.step_down(ctx, &format!("it hands its role over to {}", ctx.name_of(&heir)));
+        self.step_down(ctx, &format!("it hands its role over to {}", ctx.name_of(&successor)));
         self.term.0 += 1;
-        self.vote = Some(heir);
+        self.vote = Some(successor);
         self.succession.given = Some((self.term, self.table.version));
         self.persist_term(ctx, 0);
         true
     }
 
-    /// The voter that can reign at once. As in an election, the best path counts first. Then comes a board that
-    /// is no standby, since a standby on the master's board would have to move.
-    fn heir(&self, ctx: &CallContext<'_>) -> Option<NodeId> {
-        let Role::Leader(reign) = &self.role else { return None };
-        self.reign(ctx.now)?;
+    /// The voter that can lead at once. As in an election, the best network path counts first. Next, a board that is
+    /// not a standby is preferred, since a standby on the master's board would have to move.
+    fn successor(&self, ctx: &CallContext<'_>) -> Option<NodeId> {
+        let Role::Leader(leadership) = &self.role else { return None };
+        self.leadership(ctx.now)?;
         if self.committed != self.table.version || self.table.incoming.is_some() {
             return None;
         }
@@ -75,7 +75,7 @@ impl Authority {
         let is_ready = |node: &&NodeId| {
             self.could_inherit(ctx, node)
                 && self.supports(ctx, node)
-                && reign.peer(node).durable >= self.table.version
+                && leadership.peer(node).durable >= self.table.version
                 && self.table.is_majority(|voter| *voter == me || voter == *node)
         };
         let order = |node: &NodeId| {
@@ -95,18 +95,18 @@ impl Authority {
             && !self.withdraws(ctx, node)
     }
 
-    /// Whether this board has voted for an heir in the present term.
+    /// Whether this board has voted for a successor in the present term.
     pub fn has_handed_over(&self) -> bool {
         self.succession.given.is_some_and(|(term, _)| term == self.term)
     }
 
-    /// The vote for the heir is durable, and may leave.
-    pub(super) fn tell_heir(&self, ctx: &mut CallContext<'_>, heir: NodeId) {
+    /// Sends the vote for the successor, now that it is durable.
+    pub(super) fn send_handover(&self, ctx: &mut CallContext<'_>, successor: NodeId) {
         let Some((term, last)) = self.succession.given else { return };
         // The promise covers this board's leases as master, and those that it inherited itself.
         let binds_ms = self.promise.until().since(ctx.now).as_nanos().div_ceil(1_000_000);
         let binds_ms = u32::try_from(binds_ms).unwrap_or(u32::MAX);
-        ctx.send(heir, Handover { term, last, binds_ms });
+        ctx.send(successor, Handover { term, last, binds_ms });
     }
 
     /// The master has stepped down, and votes for this board.
@@ -123,12 +123,12 @@ impl Authority {
         self.promise.hold_until(until);
         self.enter_term(ctx, vote.term);
         self.succession.taken = Some(vote.term);
-        self.stand(ctx, BTreeSet::from([from]));
+        self.become_candidate(ctx, BTreeSet::from([from]));
     }
 
-    /// Whether this board is the heir in the present term. Its promise to the last master does not keep it from
+    /// Whether this board is the successor in the present term. Its promise to the last master does not keep it from
     /// winning then.
-    pub(super) fn is_heir(&self) -> bool {
+    pub(super) fn is_successor(&self) -> bool {
         self.succession.taken == Some(self.term)
     }
 

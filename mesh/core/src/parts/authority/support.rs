@@ -79,7 +79,7 @@ impl Authority {
     /// Whether a master can grant leases, as far as this voter knows. Support would only delay that master's takeovers.
     fn has_master(&self, now: Time) -> bool {
         match self.role {
-            Role::Leader(_) => self.reign(now).is_some(),
+            Role::Leader(_) => self.leadership(now).is_some(),
             Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {
                 now < self.master_due
                     && self.committed.term == self.term
@@ -105,7 +105,7 @@ impl Authority {
     }
 
     /// Whether a promise, remembered or forgotten, forbids writing this table now.
-    pub(super) fn must_keep_back(&self, ctx: &CallContext<'_>, next: &Table) -> bool {
+    pub(super) fn must_defer(&self, ctx: &CallContext<'_>, next: &Table) -> bool {
         let (table, now) = (&self.table, ctx.now);
         let may_bind = now < self.silent_until || self.supports_any(now);
         // The next voters know nothing of the promises.

@@ -61,7 +61,7 @@ impl Bench {
         bench.act(ms, |a, ctx| a.on_pre_vote_ok(ctx, one, PreVoteOk { term, granted: true }));
         bench.act(ms, |a, ctx| a.on_vote_ok(ctx, one, VoteOk { term, granted: true }));
         bench.answered_by(ms, &[one, bench.two]);
-        assert_eq!(bench.authority.reign(at(ms)), Some((term, at(ms) + Preset::LAN.lease)));
+        assert_eq!(bench.authority.leadership(at(ms)), Some((term, at(ms) + Preset::LAN.lease)));
         bench
     }
 
@@ -164,7 +164,7 @@ fn a_candidate_with_a_slow_disk_waits_until_votes_can_be_durable() {
         authority.schedule_retry(&mut Surroundings::new().ctx(START));
         authority.next_attempt
     };
-    // Rank and chance add a little.
+    // The rank delay and the jitter add a little time.
     for (fsync_ms, wait) in [(0, 1_500), (400, 1_600), (1_000, 4_000), (60_000, 10_000)] {
         let extra = tries_again(fsync_ms).since(at(wait));
         assert!(

@@ -4,7 +4,7 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use super::{Authority, Owed, Role};
+use super::{Authority, PendingAck, Role};
 use crate::base::id::{NodeId, Term};
 use crate::base::promises::LEASE_MAX;
 use crate::interface::journal::VoterState;
@@ -125,9 +125,9 @@ impl Authority {
         if self.stored.term < self.term || self.stored.lease_ms < app.lease_ms {
             // The first heartbeat of a term, or a longer lease than ever before. A restart must not forget
             // either, so the answer waits for the disk.
-            let under_way = self.owed.is_some();
-            self.owed = Some(Owed { to: from, sent, lease_ms: app.lease_ms });
-            if !under_way {
+            let in_progress = self.pending_ack.is_some();
+            self.pending_ack = Some(PendingAck { to: from, sent, lease_ms: app.lease_ms });
+            if !in_progress {
                 self.persist_term(ctx, app.lease_ms);
             }
             return;
@@ -136,23 +136,23 @@ impl Authority {
         self.confirm(ctx, from, sent);
     }
 
-    /// A term, perhaps with a vote, is durable. The answer that waited for it may leave.
+    /// A term, perhaps with a vote, is durable. Sends the answer that waited for it.
     pub(super) fn on_term_stored(&mut self, ctx: &mut CallContext<'_>, stored: VoterState) {
         if stored.term != self.term {
             return;
         }
-        if let Some(owed) = self.owed {
-            if stored.lease_ms < owed.lease_ms {
-                return self.persist_term(ctx, owed.lease_ms);
+        if let Some(pending_ack) = self.pending_ack {
+            if stored.lease_ms < pending_ack.lease_ms {
+                return self.persist_term(ctx, pending_ack.lease_ms);
             }
-            self.owed = None;
-            return self.confirm(ctx, owed.to, owed.sent);
+            self.pending_ack = None;
+            return self.confirm(ctx, pending_ack.to, pending_ack.sent);
         }
         let Some(candidate) = stored.vote.filter(|vote| Some(*vote) == self.vote) else { return };
         if candidate == ctx.me.id() {
             self.on_own_vote(ctx);
         } else if self.has_handed_over() {
-            self.tell_heir(ctx, candidate);
+            self.send_handover(ctx, candidate);
         } else if !self.is_bound(ctx) {
             ctx.send(candidate, VoteOk { term: self.term, granted: true });
         }
@@ -201,7 +201,7 @@ impl Authority {
             self.offered = Some((term, table));
             return self.want_specs(ctx);
         }
-        if self.must_keep_back(ctx, &table) {
+        if self.must_defer(ctx, &table) {
             // The next heartbeat tries again (rule `voters-extend-lease`).
             self.offered = Some((term, table));
             return;
@@ -273,7 +273,7 @@ impl Authority {
 
     /// Whether this node is master and prepares that board to become a voter.
     pub(crate) fn is_learner(&self, node: &NodeId) -> bool {
-        matches!(&self.role, Role::Leader(reign) if reign.learners.contains(node))
+        matches!(&self.role, Role::Leader(leadership) if leadership.learners.contains(node))
     }
 
     /// Whether an answer counts: it comes from a voter or a learner, and its term is plausible.
@@ -290,10 +290,10 @@ impl Authority {
     /// Whether this node may not vote now: it is master itself, it promised a lease to a master, or it may
     /// have forgotten such a promise.
     pub(super) fn is_bound(&self, ctx: &CallContext<'_>) -> bool {
-        let reigning = match &self.role {
-            Role::Leader(reign) => ctx.now < reign.issued(),
+        let leading = match &self.role {
+            Role::Leader(leadership) => ctx.now < leadership.issued(),
             Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => false,
         };
-        reigning || self.promise.binds(ctx.now)
+        leading || self.promise.binds(ctx.now)
     }
 }

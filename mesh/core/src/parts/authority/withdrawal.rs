@@ -16,9 +16,9 @@ use crate::wire::authority::{Withdraw, Withdrawal, Word};
 
 /// A board that has said that it stops counts as stopped for this long, unless it restarts earlier.
 const WITHDRAWN_FOR: Duration = Duration::from_secs(30);
-/// While a board withdraws, the master sends so many heartbeats in the time of one. The board waits for the
-/// voters' answers, and for fresh leases of actives that replace it as their standby.
-const HASTE: u32 = 8;
+/// While a board withdraws, the heartbeat rate rises by this factor. The board waits for the voters' answers, and for
+/// fresh leases of actives that replace it as their standby.
+const HEARTBEAT_SPEEDUP: u32 = 8;
 
 impl Authority {
     /// A board is about to stop. It may be this one.
@@ -31,13 +31,13 @@ impl Authority {
         // Every voter notes it, since it may be master in a moment.
         self.withdrawn.retain(|_, (_, until)| ctx.now < *until);
         self.withdrawn.insert(from, (withdraw.life, ctx.now + WITHDRAWN_FOR));
-        let Role::Leader(reign) = &mut self.role else { return };
-        reign.hasten(self.preset.heartbeat / HASTE);
+        let Role::Leader(leadership) = &mut self.role else { return };
+        leadership.advance_heartbeat(self.preset.heartbeat / HEARTBEAT_SPEEDUP);
         let word = self.judge_withdrawal(ctx, &from);
         ctx.send(from, Withdrawal { sent: withdraw.sent, word });
     }
 
-    /// Whether this master, or its heir, keeps a lease without that board.
+    /// Whether this master, or its successor, keeps a lease without that board.
     pub(super) fn judge_withdrawal(&self, ctx: &CallContext<'_>, node: &NodeId) -> Word {
         let me = ctx.me.id();
         let has_majority = |counts: &dyn Fn(&NodeId) -> bool| {
@@ -55,8 +55,8 @@ impl Authority {
 
     /// Whether the present process of that voter has confirmed this master's lease lately.
     pub(super) fn supports(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
-        let Role::Leader(reign) = &self.role else { return false };
-        let (peer, recent) = (reign.peer(node), ctx.now - self.preset.heartbeat * 2);
+        let Role::Leader(leadership) = &self.role else { return false };
+        let (peer, recent) = (leadership.peer(node), ctx.now - self.preset.heartbeat * 2);
         peer.acked > Some(recent) && peer.life == ctx.life_of(node) && ctx.links.is_usable(node)
     }
 
@@ -65,7 +65,7 @@ impl Authority {
         self.withdrawn(ctx.members, ctx.now).any(|withdrawn| withdrawn == *node)
     }
 
-    /// All such boards. They get no new role.
+    /// All boards that have announced their stop. They get no new role.
     pub(crate) fn withdrawn<'a>(
         &'a self,
         members: &'a Members,

@@ -6,13 +6,13 @@ use crate::base::machine::Time;
 use crate::state::hosting::HostedLog;
 
 /// The shortest time between two timed captures while all targets follow the log.
-const FOLLOWED_EVERY: Duration = Duration::from_secs(60);
-/// The driver needs a moment to say that the log is content with a new state.
-const WANTED_AGAIN: Duration = Duration::from_millis(500);
-/// That time doubles for a log that breaks again and again, until it has doubled so often.
-const DOUBLED_MAX: u32 = 6;
-/// A log that holds for so long after its pause has a clean record.
-const HOLDS_AFTER: Duration = Duration::from_secs(5);
+const FOLLOWED_INTERVAL: Duration = Duration::from_secs(60);
+/// The delay before the log gets another capture. The driver needs a moment to report that the last one was enough.
+const REPAIR_BACKOFF: Duration = Duration::from_millis(500);
+/// The maximum backoff exponent for a log that breaks repeatedly.
+const BACKOFF_EXPONENT_MAX: u32 = 6;
+/// The backoff is reset if the log stays intact for this long after a delay.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(5);
 
 /// What the captures of an instance have done for its log.
 #[derive(Debug, Default)]
@@ -23,9 +23,9 @@ pub(super) struct Logged {
     fresh_until: Time,
     /// How many captures in a row were made for a log that no target could follow.
     repairs: u32,
-    /// Whether the present capture is one of them.
+    /// Whether the present capture is such a repair.
     is_repairing: bool,
-    /// The end of the pause after the last one.
+    /// The earliest time of the next repair.
     repair_at: Time,
 }
 
@@ -47,14 +47,14 @@ impl Logged {
         (log.is_some_and(may_wait) && self.repairs > 1).then_some(self.repair_at)
     }
 
-    /// A capture begins. Returns whether it is made for the log, which goes on only behind a state with a new name.
+    /// A capture begins. Returns whether it is made for the log, which can continue only after a state with a new id.
     pub(super) fn on_capture(&mut self, log: Option<&HostedLog>, now: Time) -> bool {
         let is_due = self.paused_until(log).is_none_or(|until| until <= now);
         let wanted = log.filter(|log| log.wants_state && is_due);
         self.is_repairing = wanted.is_some_and(|log| !log.is_followed);
         if self.is_repairing {
-            let before = if now < self.repair_at + HOLDS_AFTER { self.repairs } else { 0 };
-            self.repairs = before.min(DOUBLED_MAX) + 1;
+            let before = if now < self.repair_at + BACKOFF_RESET_AFTER { self.repairs } else { 0 };
+            self.repairs = before.min(BACKOFF_EXPONENT_MAX) + 1;
         }
         wanted.is_some()
     }
@@ -77,12 +77,12 @@ impl Logged {
         (since, now): (Time, Time),
     ) -> Option<Time> {
         self.proved = proof.or(self.proved);
-        self.fresh_until = since + FOLLOWED_EVERY;
+        self.fresh_until = since + FOLLOWED_INTERVAL;
         if core::mem::take(&mut self.is_repairing) {
-            self.repair_at = now + WANTED_AGAIN * (1 << (self.repairs - 1));
+            self.repair_at = now + REPAIR_BACKOFF * (1 << (self.repairs - 1));
         }
         let is_wanted = self.is_asking(log);
-        self.open_proof(log).map(|_| now).or(is_wanted.then_some(now + WANTED_AGAIN))
+        self.open_proof(log).map(|_| now).or(is_wanted.then_some(now + REPAIR_BACKOFF))
     }
 
     /// The newest state cannot be read, or its capture has failed. The log may continue only behind that state.

@@ -25,33 +25,34 @@ pub const COMMITS_MAX: usize = 64;
 /// Commands that wait for a capture of one instance at the same time.
 const READERS_MAX: usize = 16;
 /// An offer without an answer is repeated after this time.
-pub(super) const OFFER_AGAIN: Duration = Duration::from_millis(500);
+pub(super) const OFFER_RETRY: Duration = Duration::from_millis(500);
 /// A board whose disk takes no state gets the next offer after this time.
-const UNABLE_AGAIN: Duration = Duration::from_secs(5);
+const UNABLE_RETRY: Duration = Duration::from_secs(5);
 /// An offer keeps the link to its target open for this long.
-const LINK_ERRAND: Duration = Duration::from_secs(30);
-/// A capture that failed is repeated after this time, and after twice as long each further time …
-const CAPTURE_AGAIN: Duration = Duration::from_secs(1);
-/// … until it has doubled so often.
-const DOUBLED_MAX: u32 = 4;
+const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
+/// The first delay before a failed capture is retried. It doubles with each failure.
+const CAPTURE_RETRY: Duration = Duration::from_secs(1);
+/// The maximum backoff exponent for failed captures.
+const BACKOFF_EXPONENT_MAX: u32 = 4;
 /// While nothing changes, a board is asked again whether it holds the newest state: it may have lost its copies
 /// since it confirmed them.
-const ASK_AGAIN: Duration = Duration::from_secs(30);
-/// All members are told why captures fail after so many failures in a row …
-const TROUBLE_AFTER: u32 = 3;
-/// … and again after so many more: the reason may have changed.
-const TROUBLE_AGAIN: u32 = 60;
-/// How long the next capture waits until the successor of a ready standby holds the last one …
-const SUCCESSOR_PATIENCE: Duration = Duration::from_secs(5);
-/// … and how long it then takes until a capture may wait again.
-const SUCCESSOR_AGAIN: Duration = Duration::from_secs(40);
-/// A service is paused for at most one part in so many of the time, unless it asks for commits.
-const STANDS_PART: u32 = 20;
+const QUERY_INTERVAL: Duration = Duration::from_secs(30);
+/// After this many failed captures in a row, the reason is announced to all members.
+const REPORT_AFTER_FAILURES: u32 = 3;
+/// The announcement is repeated after this many further failures, since the reason may have changed.
+const REPORT_EVERY_FAILURES: u32 = 60;
+/// How long the next capture waits until the successor of a ready standby holds the last state.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
+/// The minimum time between two such waits.
+const SUCCESSOR_COOLDOWN: Duration = Duration::from_secs(40);
+/// Captures pause a service for at most 1/N of the time, unless it asks for commits.
+const INTERVAL_PER_PAUSE: u32 = 20;
 /// The shortest time between two captures, whatever a service file says.
-const EVERY_MIN: Duration = Duration::from_millis(10);
+const INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// The time between two captures of a job that rests. They find nothing new, but show whether its copies are still there.
-const RESTING_EVERY: Duration = Duration::from_secs(60);
+/// The capture interval of a job between its runs. These captures find nothing new, but show whether the copies still
+/// exist.
+const IDLE_JOB_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An instance whose active is this board.
 #[derive(Debug)]
@@ -78,18 +79,17 @@ pub struct Source {
     readers: Vec<(OpId, Option<u64>)>,
     /// True if the next capture is the last one before a handover. The service then stays frozen.
     closing: bool,
-    /// True after that capture. Another one would let the service go on.
+    /// True after that capture. Another one would let the service continue.
     closed: bool,
     /// True if an operator asked for the next capture. That state is pinned.
-    by_hand: bool,
+    is_manual: bool,
     /// When the states were captured that targets may still confirm.
     captured_at: BTreeMap<CheckpointId, Time>,
     /// When the newest state was captured that another board has confirmed.
     confirmed_at: Option<Time>,
     /// How many captures have failed in a row since the service started.
     failed: u32,
-    /// The time between two captures if that is longer than the service file says: the service would stand
-    /// still for too long.
+    /// The capture interval, if it was raised above that of the service file to limit the pauses of the service.
     stretched: Option<Duration>,
     logged: Logged,
 }
@@ -99,7 +99,7 @@ pub(super) struct Capturing {
     pub(super) id: CheckpointId,
     since: Time,
     last: bool,
-    by_hand: bool,
+    is_manual: bool,
     /// The state that is still the newest one if nothing has changed.
     unless: Option<CheckpointId>,
     /// The [proof](HostedLog::proof) that it is made for.
@@ -132,7 +132,7 @@ impl Source {
             readers: Vec::new(),
             closing: false,
             closed: false,
-            by_hand: false,
+            is_manual: false,
             captured_at: BTreeMap::new(),
             confirmed_at: None,
             failed: 0,
@@ -156,7 +156,7 @@ impl Source {
         self.commits.iter().map(|commit| commit.since).min()
     }
 
-    /// Whether the last state of a service that has ended is still on its way to another board.
+    /// Whether the last state of a service that has ended is still in transit to another board.
     pub(crate) fn is_sending_last(&self) -> bool {
         self.closing || self.closed && !self.offered.is_empty()
     }
@@ -166,7 +166,7 @@ impl Source {
     }
 
     pub(super) fn due(&self) -> Option<Time> {
-        let offers = self.offered.values().map(|(_, at)| *at + OFFER_AGAIN);
+        let offers = self.offered.values().map(|(_, at)| *at + OFFER_RETRY);
         let commits = self.commits.iter().filter_map(|commit| commit.until);
         let next_at = self.capture_at().max(self.waits.unwrap_or_default());
         let capture = (self.wants_capture() && self.capturing.is_none()).then_some(next_at);
@@ -180,12 +180,12 @@ impl Source {
     /// Whether somebody waits for the next capture.
     fn is_awaited(&self) -> bool {
         let commits = self.commits.iter().any(|commit| commit.part_of.is_none());
-        let asked = self.closing || self.by_hand || self.has_new_reader();
+        let asked = self.closing || self.is_manual || self.has_new_reader();
         commits || asked || self.logged.is_asking(self.log())
     }
 
     fn capture_at(&self) -> Time {
-        // After a power cut, a service that commits goes on from the newest state.
+        // After a power cut, a service that commits continues from the newest state.
         let at = match self.is_awaited() || self.replicate.commit == Commit::Standby {
             true => self.next_at,
             false => self.next_at.max(self.logged.timed_at(self.log())),
@@ -213,7 +213,7 @@ impl Source {
         });
         let worth_it = !self.hosting.targets.is_empty() && (taken || asked);
         let anyway = self.log().is_some_and(|log| log.captures_anyway);
-        (self.hosting.runs || self.closing || anyway) && (worth_it || self.by_hand)
+        (self.hosting.runs || self.closing || anyway) && (worth_it || self.is_manual)
     }
 
     fn has_new_reader(&self) -> bool {
@@ -242,15 +242,15 @@ impl Source {
         // for it.
         let has_first = confirmed.is_some_and(|id| id.epoch == self.hosting.epoch);
         let late = |commit: &Waiting| {
-            commit.until.is_some_and(|until| until <= now + SUCCESSOR_PATIENCE * 2)
+            commit.until.is_some_and(|until| until <= now + SUCCESSOR_TIMEOUT * 2)
         };
-        let hurries = self.closing || self.by_hand || self.commits.iter().any(late);
+        let hurries = self.closing || self.is_manual || self.commits.iter().any(late);
         let hurries = hurries || self.logged.is_asking(self.log());
         if self.hosting.successor.is_none() || !has_first || confirmed >= newest || hurries {
             self.waits = None;
         } else if self.waits.is_none() && now >= self.waits_again {
-            self.waits = Some(now + SUCCESSOR_PATIENCE);
-            self.waits_again = now + SUCCESSOR_PATIENCE + SUCCESSOR_AGAIN;
+            self.waits = Some(now + SUCCESSOR_TIMEOUT);
+            self.waits_again = now + SUCCESSOR_TIMEOUT + SUCCESSOR_COOLDOWN;
         } else if self.waits.is_some_and(|until| until <= now) {
             self.waits = None;
         }
@@ -265,16 +265,16 @@ impl Source {
 
     /// Makes captures rarer if the service is paused for too long.
     fn stretch(&mut self, stood_ms: u32, since: Time) {
-        let least = Duration::from_millis(u64::from(stood_ms)) * STANDS_PART;
+        let least = Duration::from_millis(u64::from(stood_ms)) * INTERVAL_PER_PAUSE;
         self.stretched = Some(least).filter(|least| *least > self.every());
-        // Somebody who waits has set an earlier time.
+        // A waiting request has set an earlier time.
         if !self.is_awaited() && !self.hosting.rests {
             self.next_at = self.next_at.max(since + least);
         }
     }
 
     /// The capture with the id `captured` has found that the state is still `newest`.
-    fn is_still(&mut self, captured: CheckpointId, newest: CheckpointId, confirmed: bool) {
+    fn on_unchanged(&mut self, captured: CheckpointId, newest: CheckpointId, confirmed: bool) {
         let waiting = self.commits.iter_mut().filter(|it| it.part_of == Some(captured.seq));
         waiting.for_each(|commit| commit.part_of = Some(newest.seq));
         if confirmed {
@@ -284,8 +284,8 @@ impl Source {
 
     /// A capture has failed. Whatever waited for it waits for the next one.
     fn try_again(&mut self, failed: &Capturing, now: Time) {
-        self.next_at = now + CAPTURE_AGAIN * (1 << self.failed.min(DOUBLED_MAX));
-        self.by_hand |= failed.by_hand;
+        self.next_at = now + CAPTURE_RETRY * (1 << self.failed.min(BACKOFF_EXPONENT_MAX));
+        self.is_manual |= failed.is_manual;
         for commit in &mut self.commits {
             commit.part_of = commit.part_of.filter(|part| *part != failed.id.seq);
         }
@@ -304,20 +304,20 @@ impl Source {
             self.next_at = now + if self.closing { Duration::ZERO } else { wait };
         }
         // Captures of a folder at rest may fail, too.
-        let begins_anew =
+        let is_new_run =
             if self.log().is_some() { runs != self.hosting.runs } else { !self.hosting.runs };
-        if begins_anew {
+        if is_new_run {
             self.failed = 0;
             self.logged.on_another_run();
         }
-        let is_news = !was_asking || has_turned || begins_anew;
+        let is_news = !was_asking || has_turned || is_new_run;
         if is_news && self.failed == 0 && self.logged.is_asking(self.log()) {
             self.next_at = now;
         }
     }
 
     fn every(&self) -> Duration {
-        let least = if self.hosting.rests { RESTING_EVERY } else { EVERY_MIN };
+        let least = if self.hosting.rests { IDLE_JOB_INTERVAL } else { INTERVAL_MIN };
         Duration::from_millis(u64::from(self.replicate.every_ms)).max(least)
     }
 }
@@ -338,8 +338,8 @@ impl Copies {
         let epoch = hosting.epoch;
         let known = self.sources.get_mut(&instance).filter(|source| source.hosting.epoch == epoch);
         let retargeted = known.as_ref().is_none_or(|s| s.hosting.targets != hosting.targets);
-        let told = known.as_ref().and_then(|source| source.log()).map(|log| &log.need);
-        if let Some(log) = hosting.log.as_ref().filter(|log| told != Some(&log.need)) {
+        let previous_need = known.as_ref().and_then(|source| source.log()).map(|log| &log.need);
+        if let Some(log) = hosting.log.as_ref().filter(|log| previous_need != Some(&log.need)) {
             let (instance, need) = (instance.clone(), log.need.clone());
             ctx.out.push(Effect::Fsyncs { instance, epoch, need });
         }
@@ -401,7 +401,7 @@ impl Copies {
     /// A link to `peer` is up. Offers were lost while it was down, and commits may wait for them.
     pub(crate) fn on_linked(&mut self, peer: &NodeId, now: Time) {
         for (_, at) in self.sources.values_mut().filter_map(|it| it.offered.get_mut(peer)) {
-            *at = now - OFFER_AGAIN;
+            *at = now - OFFER_RETRY;
         }
     }
 
@@ -430,7 +430,7 @@ impl Copies {
         if closing {
             source.next_at = ctx.now;
         } else if let Some(capturing) = &mut source.capturing {
-            // The service goes on, so this state is not its last one, also if another handover begins.
+            // The service continues, so this state is not its last one, also if another handover begins.
             capturing.last = false;
         }
         self.proceed(ctx, instance);
@@ -439,7 +439,7 @@ impl Copies {
     /// An operator wants a state now, and wants it pinned.
     pub(crate) fn capture_now(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         if let Some(source) = self.sources.get_mut(instance) {
-            (source.next_at, source.by_hand) = (ctx.now, true);
+            (source.next_at, source.is_manual) = (ctx.now, true);
         }
         self.proceed(ctx, instance);
     }
@@ -497,8 +497,8 @@ impl Copies {
         if source.commits.len() >= COMMITS_MAX {
             return answer(ctx, CommitOutcome::Unknown);
         }
-        let patience = Duration::from_millis(u64::from(source.replicate.commit_timeout_ms));
-        let until = (!patience.is_zero()).then_some(ctx.now + patience);
+        let timeout = Duration::from_millis(u64::from(source.replicate.commit_timeout_ms));
+        let until = (!timeout.is_zero()).then_some(ctx.now + timeout);
         source.commits.push(Waiting { ticket, part_of: None, since: ctx.now, until });
         source.next_at = ctx.now;
         self.proceed(ctx, instance);
@@ -546,22 +546,22 @@ impl Copies {
                 let proof = |it| Notice::Proof(instance.clone(), (id.epoch, it), id);
                 self.notices.extend(capturing.proof.map(proof));
                 if capture.unchanged {
-                    source.asked.retain(|_, at| ctx.now < *at + ASK_AGAIN);
+                    source.asked.retain(|_, at| ctx.now < *at + QUERY_INTERVAL);
                     let mut targets = source.hosting.targets.iter();
                     let confirmed =
                         targets.any(|node| ctx.holdings.confirmed(instance, node) >= Some(id));
-                    source.is_still(captured, id, confirmed);
+                    source.on_unchanged(captured, id, confirmed);
                 }
-                if std::mem::take(&mut source.failed) >= TROUBLE_AFTER {
+                if std::mem::take(&mut source.failed) >= REPORT_AFTER_FAILURES {
                     self.notices.push(Notice::Trouble(instance.clone(), String::new()));
                 }
-                if capturing.by_hand {
+                if capturing.is_manual {
                     Self::pin(ctx, instance, id);
                 }
             }
             Err(why) => {
                 source.try_again(&capturing, ctx.now);
-                if source.failed % TROUBLE_AGAIN == TROUBLE_AFTER {
+                if source.failed % REPORT_EVERY_FAILURES == REPORT_AFTER_FAILURES {
                     self.notices.push(Notice::Trouble(instance.clone(), why.clone()));
                 }
                 ctx.event(Event::CopyFailed { instance: instance.to_string(), why });
@@ -621,7 +621,7 @@ impl Copies {
         }
         source.offered.retain(|node, (offered, _)| *node != from || *offered > *id);
         source.asked.insert(from, ctx.now);
-        // A newer state may have been captured while this one was on its way.
+        // A newer state may have been captured while this one was in transit.
         let newest = source.newest.filter(|(newest, _)| newest == id).map(|(_, at)| at);
         let captured = source.captured_at.get(id).copied().or(newest);
         source.confirmed_at = source.confirmed_at.max(captured);
@@ -647,7 +647,7 @@ impl Copies {
             return;
         }
         if let Some((_, at)) = source.offered.get_mut(&from) {
-            *at = ctx.now + (UNABLE_AGAIN - OFFER_AGAIN);
+            *at = ctx.now + (UNABLE_RETRY - OFFER_RETRY);
         }
         if ctx.holdings.note_unable(instance, from, ctx.now) {
             let why = format!("{} cannot store it: {why}", ctx.name_of(&from));
@@ -666,7 +666,7 @@ impl Copies {
             source.seq += 1;
             let id = CheckpointId { epoch: source.hosting.epoch, seq: source.seq };
             let last = source.closing;
-            let by_hand = core::mem::take(&mut source.by_hand);
+            let is_manual = core::mem::take(&mut source.is_manual);
             let is_wanted = source.logged.on_capture(source.hosting.log.as_ref(), ctx.now);
             let proof = source.logged.open_proof(source.log());
             let unless = source
@@ -674,7 +674,8 @@ impl Copies {
                 .map(|(newest, _)| newest)
                 .filter(|newest| !last && !is_wanted && newest.epoch == id.epoch)
                 .filter(|newest| ctx.holdings.own(instance).any(|own| own == *newest));
-            source.capturing = Some(Capturing { id, since: ctx.now, last, by_hand, unless, proof });
+            source.capturing =
+                Some(Capturing { id, since: ctx.now, last, is_manual, unless, proof });
             source.next_at = ctx.now + source.every();
             for commit in source.commits.iter_mut().filter(|commit| commit.part_of.is_none()) {
                 commit.part_of = Some(id.seq);
@@ -688,7 +689,7 @@ impl Copies {
             for target in &source.hosting.targets {
                 let confirmed = ctx.holdings.confirmed(instance, target);
                 let id = match source.offered.get(target) {
-                    Some((_, at)) if ctx.now < *at + OFFER_AGAIN => continue,
+                    Some((_, at)) if ctx.now < *at + OFFER_RETRY => continue,
                     Some((id, _))
                         if id.epoch == newest.epoch
                             && ctx.holdings.own(instance).any(|own| own == *id) =>
@@ -702,7 +703,7 @@ impl Copies {
                 };
                 source.offered.insert(*target, (id, ctx.now));
                 source.asked.insert(*target, ctx.now);
-                ctx.links.want_until(*target, ctx.now + LINK_ERRAND, ctx.now);
+                ctx.links.want_until(*target, ctx.now + LINK_HOLD_TIME, ctx.now);
                 ctx.send(*target, Offer { instance: instance.clone(), id });
             }
         }

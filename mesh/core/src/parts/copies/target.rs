@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use super::history::history;
-use super::source::OFFER_AGAIN;
+use super::source::OFFER_RETRY;
 use super::{Copies, Notice};
 use crate::base::bounded::{List, Text};
 use crate::base::id::{Epoch, NodeId};
@@ -18,7 +18,7 @@ use crate::wire::copies::{Offer, Stored, Unstorable};
 /// While no other board could take over, this many of the newest states are kept, whatever they are.
 const UNPROTECTED_KEPT: usize = 4;
 /// How long removing older states may take until it shows on the disk.
-const ROOM_AGAIN: Duration = Duration::from_secs(8);
+const EVICTION_INTERVAL: Duration = Duration::from_secs(8);
 
 /// A state that this board is fetching.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,9 +31,9 @@ impl Copies {
     /// The active offers a state.
     pub(crate) fn on_offer(&mut self, ctx: &mut CallContext<'_>, from: NodeId, offer: Offer) {
         let Offer { instance, id } = offer;
-        self.early.retain(|of, (.., at)| *of != instance && ctx.now < *at + OFFER_AGAIN);
+        self.early.retain(|of, (.., at)| *of != instance && ctx.now < *at + OFFER_RETRY);
         if !is_wanted(ctx, &instance, id, from) {
-            // The row may still be on its way. Commits would wait until the active repeats the offer.
+            // The row may still be in transit. Commits would wait until the active repeats the offer.
             if self.early.len() < super::FETCHES_MAX {
                 self.early.insert(instance, (id, from, ctx.now));
             }
@@ -100,17 +100,17 @@ impl Copies {
             self.keep_what_the_row_needs(ctx, &instance);
         }
         for (instance, (id, from, at)) in self.early.clone() {
-            if ctx.now < at + OFFER_AGAIN && is_wanted(ctx, &instance, id, from) {
+            if ctx.now < at + OFFER_RETRY && is_wanted(ctx, &instance, id, from) {
                 self.on_offer(ctx, from, Offer { instance, id });
             }
         }
     }
 
-    /// The disk is nearly full. The older half of the history makes room, before this board has to refuse a new
-    /// state. If that is not enough, this is called again.
-    pub(crate) fn make_room(&mut self, ctx: &mut CallContext<'_>) {
+    /// The disk is nearly full. Deletes the older half of the history, before this board has to refuse a new state. If
+    /// that is not enough, this is called again.
+    pub(crate) fn evict_history(&mut self, ctx: &mut CallContext<'_>) {
         // Each store of the board reports its disk, and removing takes a moment.
-        if self.gave_room.values().any(|at| ctx.now < *at + ROOM_AGAIN) {
+        if self.evicted_at.values().any(|at| ctx.now < *at + EVICTION_INTERVAL) {
             return;
         }
         let held: Vec<Instance> = ctx.holdings.instances().cloned().collect();
@@ -119,7 +119,7 @@ impl Copies {
             let kept = older_states(ctx, &instance);
             self.keep_with(ctx, &instance, &kept[..kept.len() / 2]);
             if ctx.holdings.own(&instance).count() < count {
-                self.gave_room.insert(instance, ctx.now);
+                self.evicted_at.insert(instance, ctx.now);
             }
         }
     }
@@ -192,8 +192,8 @@ impl Copies {
     /// newest one. The newest state here may still be wanted, so it is pinned.
     fn pin_abandoned_state(&self, ctx: &mut CallContext<'_>, row: &Row) {
         let instance = row.instance();
-        let by_hand = row.previous == Epoch::default() && row.base != CheckpointId::default();
-        let before = |id: &CheckpointId| by_hand && id.epoch < row.epoch && *id > row.base;
+        let is_manual = row.previous == Epoch::default() && row.base != CheckpointId::default();
+        let before = |id: &CheckpointId| is_manual && id.epoch < row.epoch && *id > row.base;
         let beside = |id: &CheckpointId| id.epoch > row.epoch;
         let newest = ctx.holdings.own(&instance).rev().find(|id| before(id) || beside(id));
         if let Some(id) = newest {
@@ -223,7 +223,7 @@ fn older_states(ctx: &CallContext<'_>, instance: &Instance) -> Vec<CheckpointId>
     let Some(row) = row else { return Vec::new() };
     match ctx.specs.get(&row.spec) {
         Some(spec) => history(ctx.holdings.dated(instance), spec.later.keep_states),
-        // An operator has changed the specification. The new one may be on its way, and boards without a part in the
+        // An operator has changed the specification. The new one may be in transit, and boards without a part in the
         // service never get it.
         None => ctx.holdings.own(instance).rev().collect(),
     }

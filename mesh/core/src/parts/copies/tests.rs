@@ -82,7 +82,7 @@ fn a_rotten_state_is_no_longer_offered_and_the_next_capture_replaces_it() {
     let next = CheckpointId { seq: 3, ..states[0] };
     assert_eq!(asked(&mut board), (vec![next], vec![]));
     assert_eq!(board.holdings.own(&instance).collect::<Vec<_>>(), states[..1]);
-    // A confirmation that was on its way is no misbehaviour: that state was captured.
+    // A confirmation that was in transit is no misbehaviour: that state was captured.
     let stored = Stored { instance: instance.clone(), id: states[1] };
     copies.on_stored(&mut board.ctx(120_020), standby, &stored);
     assert_eq!(board.holdings.confirmed(&instance, &standby), Some(states[1]));
@@ -152,7 +152,7 @@ fn after_the_last_state_of_an_epoch_no_commit_lets_the_service_go_on() {
 }
 
 #[test]
-fn a_service_stands_still_for_a_twentieth_of_the_time() {
+fn a_service_is_paused_for_a_twentieth_of_the_time() {
     let mut board = Surroundings::new();
     let (mut copies, instance, standby, states) = active(&mut board);
     let stored = Stored { instance: instance.clone(), id: states[1] };
@@ -304,13 +304,13 @@ fn the_next_capture_waits_for_the_successor_of_the_standby_but_not_for_long() {
 
 #[test]
 fn an_urgent_commit_and_an_operator_do_not_wait_for_the_successor() {
-    let captures = |patience_ms: u32, by_hand| {
+    let captures = |timeout_ms: u32, is_manual| {
         let mut board = Surroundings::new();
         let (mut copies, instance, standby, states) = active(&mut board);
         let (_, hosting) = runs(&mut board);
         let next = board.peer(2);
         let mut spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
-        (spec.replicate.commit, spec.replicate.commit_timeout_ms) = (Commit::Standby, patience_ms);
+        (spec.replicate.commit, spec.replicate.commit_timeout_ms) = (Commit::Standby, timeout_ms);
         let spec = board.specs.put(order(2, Action::Run(Box::new(spec)))).unwrap();
         let targets = vec![standby, next];
         let filling = Hosting { targets, successor: Some(next), spec, ..hosting };
@@ -320,7 +320,7 @@ fn an_urgent_commit_and_an_operator_do_not_wait_for_the_successor() {
             copies.on_stored(&mut board.ctx(60_030), from, &stored);
         }
         board.effects();
-        match by_hand {
+        match is_manual {
             true => copies.capture_now(&mut board.ctx(61_000), &instance),
             false => copies.on_commit(&mut board.ctx(61_000), &instance, 1),
         }
@@ -371,19 +371,19 @@ fn older_states_stay_until_the_disk_is_nearly_full() {
         |board: &Surroundings| board.holdings.own(&kv()).map(|id| id.seq).collect::<Vec<_>>();
     // The hours end with the states 23, 29 and 35. The last two states always stay.
     assert_eq!(held(&board), [23, 29, 35, 39, 40]);
-    assert_eq!(copies.gave_room(&kv()), None);
+    assert_eq!(copies.evicted_at(&kv()), None);
     // The order with a changed specification comes later than the row that names it.
     board.knows(2, vec![Row { spec: [7; 32], ..row.clone() }]);
     copies.on_table(&mut board.ctx(24_000_000));
     board.knows(3, vec![row.clone()]);
     assert_eq!(held(&board), [23, 29, 35, 39, 40]);
-    copies.make_room(&mut board.ctx(24_000_000));
+    copies.evict_history(&mut board.ctx(24_000_000));
     assert_eq!(held(&board), [35, 39, 40]);
-    assert!(copies.gave_room(&kv()).is_some());
+    assert!(copies.evicted_at(&kv()).is_some());
     // Another store reports the same disk.
-    copies.make_room(&mut board.ctx(24_001_000));
+    copies.evict_history(&mut board.ctx(24_001_000));
     assert_eq!(held(&board), [35, 39, 40]);
-    copies.make_room(&mut board.ctx(24_010_000));
+    copies.evict_history(&mut board.ctx(24_010_000));
     assert_eq!(held(&board), [39, 40], "the newest states are not given up");
     let mut kept = board.effects().into_iter().filter_map(|effect| match effect {
         Effect::Keep { states, .. } => Some(states.len()),

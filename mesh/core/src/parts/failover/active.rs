@@ -5,13 +5,33 @@
 //!   ▲                        │            │ lease over, or the row moved on
 //!   └────────────────────────┴────────────┴──▶ stopping ──▶ idle, or gone
 //! ```
+//!
+//! - `assignment`: the state of one instance.
+//! - [`renewal`]: asks for leases.
+//! - `serving`: announces where the service can be reached.
+//! - [`handover`]: gives the epoch up, for a planned move or because the service does not start.
+//! - `trial`: tries a new specification after a move, and rolls it back if it fails.
+//! - `restart`: restarts an instance at an operator's request.
+//! - `fsyncs`: which boards the fsyncs of a service with the write log need.
+//! - `jobs`: a job claims each due time in the table before it runs.
+//! - `peak`: the measured memory of an instance.
+
+pub(super) mod assignment;
+mod fsyncs;
+pub mod handover;
+pub(super) mod jobs;
+mod peak;
+pub mod renewal;
+mod restart;
+mod serving;
+pub(super) mod trial;
 
 use core::time::Duration;
 
-pub use super::assignment::{Assignment, Run};
-use super::handover::Handover;
-use super::jobs::Phase;
-use super::trial::Trial;
+pub use self::assignment::{Assignment, Run};
+use self::handover::Handover;
+use self::jobs::Phase;
+use self::trial::Trial;
 use super::{AuthoritySnapshot, Failover, FoundRunning, Notice, want_spec};
 use crate::base::bounded::List;
 use crate::base::id::Epoch;
@@ -29,15 +49,15 @@ use crate::state::specs::SpecHash;
 use crate::state::table::Row;
 use crate::trust::record::Name;
 
-/// After running for so long under one epoch, a service counts as healthy here.
+/// After running for this long under one epoch, a service counts as healthy here.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
-/// A disk that is missing may be mounted a little after the board has started. After this time, the standby carries on.
-const DISK_PATIENCE: Duration = Duration::from_secs(10);
-/// A missing disk is looked for again after this time.
-const DISK_AGAIN: Duration = Duration::from_secs(1);
+/// A disk that is missing may be mounted a little after the board has started. After this time, the standby continues.
+const DISK_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval between checks for a missing disk.
+const DISK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Failover {
-    /// Takes up rows that name this board as active, and drops those that do not any more. Returns whether
+    /// Adopts rows that name this board as active, and drops those that do not any more. Returns whether
     /// anything changed.
     pub(super) fn follow_active_rows(&mut self, ctx: &mut CallContext<'_>) -> bool {
         let me = ctx.me.id();
@@ -71,12 +91,12 @@ impl Failover {
         let found = self.found.remove(instance).filter(|ran| ran.exit.is_none());
         self.note_split(ctx, instance);
         let assigned = self.assignments.remove(instance).filter(Assignment::has_shim);
-        let alive = found.map(|ran| ran.found.epoch).or(assigned.map(|it| it.run_epoch));
+        let alive = found.map(|ran| ran.found.epoch).or(assigned.map(|it| it.workload.epoch));
         if let Some(epoch) = alive {
             self.ending.insert(instance.clone(), epoch);
         }
         ctx.persist(Record::Unassigned(instance.clone()), Purpose::Memory);
-        // A removed service may end in peace. A service that belongs to another board now must stop at once.
+        // A removed service may shut down gracefully. A service that belongs to another board now must stop at once.
         let kill =
             ctx.directory.newest().is_some_and(|newest| newest.table.row(instance).is_some());
         ctx.out.push(Effect::Stop { instance: instance.clone(), kill });
@@ -109,9 +129,9 @@ impl Failover {
     pub(crate) fn recall(&mut self, ctx: &mut CallContext<'_>, known: KnownAssignment) {
         let instance = known.row.instance();
         let mut assignment = Assignment::new(known.row, ctx.now);
-        assignment.kept = Some(assignment.row.epoch);
-        (assignment.began, assignment.began_kept) = (known.began, known.began);
-        assignment.resumed = known.began == Some(assignment.row.epoch);
+        assignment.durable.assigned = Some(assignment.row.epoch);
+        (assignment.data.began, assignment.durable.began) = (known.began, known.began);
+        assignment.data.resumed = known.began == Some(assignment.row.epoch);
         assignment.recall_captures(ctx.holdings, &instance);
         assignment.released = known.released;
         assignment.switching = known.switching;
@@ -119,11 +139,11 @@ impl Failover {
         assignment.log.is_recovered = self.recoveries.has_led_to(&assignment.row);
         assignment.trial = Trial::recall(known.failed_trial, &assignment.row);
         // This board does not remember what a former standby granted to the earlier process.
-        assignment.former_until = self.silent_until.max(ctx.now + self.preset.lease);
+        assignment.switch.former_until = self.silent_until.max(ctx.now + self.preset.lease);
         self.assignments.insert(instance, assignment);
     }
 
-    /// Takes up a row that names this board as active. Returns whether the row is new.
+    /// Adopts a row that names this board as active. Returns whether the row is new.
     fn assign(&mut self, ctx: &mut CallContext<'_>, row: Row) -> bool {
         let instance = row.instance();
         let ran = self.found.remove(&instance);
@@ -152,21 +172,18 @@ impl Failover {
             assignment.forget_failures();
         }
         if moved {
-            let before = core::mem::replace(assignment, Assignment::new(row.clone(), now));
-            (assignment.run, assignment.run_epoch) = (before.run, before.run_epoch);
-            (assignment.began, assignment.began_kept) = (before.began, before.began_kept);
-            (assignment.started_by, assignment.trial) = (before.started_by, before.trial);
+            assignment.reset_for_epoch(row.clone(), now);
             assignment.log.is_recovered = is_recovered;
             // A power cut may have removed the records "assigned" and "began" of this epoch.
             assignment.recall_captures(ctx.holdings, &instance);
             ctx.event(Event::Appointed { instance: instance.to_string(), epoch: row.epoch.0 });
         }
-        // A handover that has killed the service, or has been written down, is not taken back.
+        // A handover that has killed the service, or has been persisted, is not taken back.
         let before = &assignment.row;
         let ends = |it: &mut Handover| it.can_be_undone() && !it.outlasts(before, &row);
         let was_stopped = assignment.row.retiring && !row.retiring;
         let thaws = assignment.handover.take_if(ends).is_some() || was_stopped;
-        tell_protection(ctx, known.as_ref(), &row);
+        report_protection(ctx, known.as_ref(), &row);
         assignment.row = row;
         assignment.learnt = now;
         assignment.lease.renew_at = now;
@@ -174,7 +191,7 @@ impl Failover {
         let stops = assignment.has_shim() && (moved || changed || assignment.row.retiring);
         if let Some(epoch) = self.ending.remove(&instance) {
             // The instance was here before, and has not ended yet. The next start must wait for that.
-            (assignment.run, assignment.run_epoch) = (Run::Stopping, epoch);
+            (assignment.run, assignment.workload.epoch) = (Run::Stopping, epoch);
         }
         if let Some(FoundRunning { found, exit }) = ran {
             self.adopt(ctx, instance.clone(), found);
@@ -196,7 +213,7 @@ impl Failover {
         } else {
             self.copy_what_was_saved(&instance);
         }
-        self.tell_copies(&instance);
+        self.notify_copies(&instance);
         true
     }
 
@@ -212,7 +229,7 @@ impl Failover {
 
     fn adopt(&mut self, ctx: &mut CallContext<'_>, instance: Instance, found: Found) {
         let Some(assignment) = self.assignments.get_mut(&instance) else { return };
-        assignment.run_epoch = found.epoch;
+        assignment.workload.epoch = found.epoch;
         assignment.end_trial();
         if assignment.row.epoch != found.epoch || !assignment.should_run() {
             assignment.run = Run::Stopping;
@@ -223,7 +240,7 @@ impl Failover {
         // The former agent may have died during a handover: the service may still be frozen.
         ctx.out.push(Effect::Thaw { instance: instance.clone() });
         let spec = ctx.specs.get(&assignment.row.spec);
-        assignment.stop_grace = spec.map_or(Duration::ZERO, ServiceSpec::stop_grace);
+        assignment.workload.stop_grace = spec.map_or(Duration::ZERO, ServiceSpec::stop_grace);
         let wanted = spec.map(ServiceSpec::digest);
         if spec.is_some_and(|spec| spec.later.job.is_some()) && found.spec == wanted {
             assignment.job.enter(Phase::Found);
@@ -233,16 +250,16 @@ impl Failover {
             // service.
             assignment.run = Run::Stopping;
             ctx.out.push(Effect::Stop { instance: instance.clone(), kill: false });
-            return self.tell_copies(&instance);
+            return self.notify_copies(&instance);
         }
         spec.into_iter().for_each(|spec| assignment.log.follow(spec));
         assignment.run = Run::Running;
-        assignment.serves = true;
-        assignment.runs_since = ctx.now;
-        assignment.started_by = assignment.row.spec;
+        assignment.workload.serves = true;
+        assignment.workload.runs_since = ctx.now;
+        assignment.workload.started_by = assignment.row.spec;
         ctx.event(Event::Adopted { instance: instance.to_string(), epoch: found.epoch.0 });
         self.announce_serving(ctx, &instance, &found.ports);
-        self.tell_copies(&instance);
+        self.notify_copies(&instance);
     }
 
     /// Renews leases that are due, tells the master what needs a change, and starts what may start.
@@ -271,7 +288,7 @@ impl Failover {
         let bound_to = self.promised_to(ctx, instance);
         let silent = ctx.now < self.silent_until;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
-        let kept = assignment.kept == Some(assignment.row.epoch);
+        let kept = assignment.durable.assigned == Some(assignment.row.epoch);
         let idle =
             kept && !self.is_closed && assignment.run == Run::Idle && assignment.handover.is_none();
         // Twice the kill bound: once to kill the service, and once as a useful time to run.
@@ -283,7 +300,7 @@ impl Failover {
         // against this start. There are two exceptions: the promise to the board that gave this epoch up (it
         // is the standby now), and an epoch under which the service has run here already. A promise to an
         // earlier active still binds: that board has not said that it stopped.
-        let goes_on = assignment.began == Some(assignment.row.epoch);
+        let goes_on = assignment.data.began == Some(assignment.row.epoch);
         let bound = bound_to.is_some_and(|to| Some(to) != assignment.row.given_up_by());
         if !goes_on && (bound || (silent && !assignment.row.released)) {
             return;
@@ -323,7 +340,7 @@ impl Failover {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         assignment.log.follow(&spec);
         let has_log = assignment.log.is_used;
-        let goes_on = assignment.began == Some(assignment.row.epoch);
+        let goes_on = assignment.data.began == Some(assignment.row.epoch);
         // A service that commits relies on copies, not on its own syncs.
         let commits = spec.replicate.commit == Commit::Standby;
         let begin = match (spec.state.is_some(), ctx.holdings.start_of(&assignment.row)) {
@@ -351,10 +368,10 @@ impl Failover {
             }
         };
         assignment.run = Run::Starting;
-        assignment.run_epoch = assignment.row.epoch;
-        assignment.started_by = assignment.row.spec;
+        assignment.workload.epoch = assignment.row.epoch;
+        assignment.workload.started_by = assignment.row.spec;
         assignment.job.enter(phase);
-        assignment.stop_grace = spec.stop_grace();
+        assignment.workload.stop_grace = spec.stop_grace();
         assignment.starts += 1;
         ctx.out.push(Effect::Start {
             instance: instance.clone(),
@@ -365,7 +382,7 @@ impl Failover {
             begin,
         });
         if phase != Phase::Rests || has_log {
-            self.tell_copies(instance);
+            self.notify_copies(instance);
         }
     }
 
@@ -378,7 +395,7 @@ impl Failover {
             .map(|(instance, _)| instance.clone())
             .collect();
         for instance in waiting {
-            self.tell_copies(&instance);
+            self.notify_copies(&instance);
             self.start_if_allowed(ctx, &instance);
         }
     }
@@ -424,7 +441,7 @@ impl Failover {
                     assignment.lost |= assignment.run == Run::Starting;
                     assignment.run = Run::Idle;
                     assignment.claim_at = ctx.now;
-                    self.tell_copies(instance);
+                    self.notify_copies(instance);
                 }
             }
             Report::Missing { why, .. } => self.on_missing(ctx, instance, why),
@@ -448,21 +465,21 @@ impl Failover {
         }
     }
 
-    /// The disk with the state is missing. The standby carries on if it can. Otherwise only the disk helps, and it
-    /// is looked for again and again.
+    /// The disk with the state is missing. The standby takes over if it can. Otherwise this board polls until the disk
+    /// is back.
     fn on_missing(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, why: String) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         if assignment.run != Run::Starting {
-            // It was to stop. The next start looks for the state again.
+            // The instance was asked to stop. The next start checks the state again.
             assignment.run = Run::Idle;
-            return self.tell_copies(instance);
+            return self.notify_copies(instance);
         }
-        let since = *assignment.missing_since.get_or_insert(ctx.now);
+        let since = *assignment.data.missing_since.get_or_insert(ctx.now);
         let row = &assignment.row;
         let able = row.ready && row.able != Some(false);
         let carried_on = able && row.standby.is_some_and(|standby| ctx.members.is_up(&standby));
-        assignment.lost |= carried_on && ctx.now.since(since) >= DISK_PATIENCE;
-        assignment.run = Run::Waiting(ctx.now + DISK_AGAIN);
+        assignment.lost |= carried_on && ctx.now.since(since) >= DISK_TIMEOUT;
+        assignment.run = Run::Waiting(ctx.now + DISK_POLL_INTERVAL);
         // Nothing was started.
         assignment.starts = assignment.starts.saturating_sub(1);
         assignment.claim_at = ctx.now;
@@ -472,11 +489,11 @@ impl Failover {
         if news {
             self.announce_serving(ctx, instance, &List::new());
         }
-        self.tell_copies(instance);
+        self.notify_copies(instance);
     }
 
     fn is_of_another_epoch(&self, instance: &Instance, epoch: Epoch) -> bool {
-        let run_epoch = self.assignments.get(instance).map(|assignment| assignment.run_epoch);
+        let run_epoch = self.assignments.get(instance).map(|assignment| assignment.workload.epoch);
         run_epoch.is_some_and(|run_epoch| run_epoch != epoch)
     }
 
@@ -489,11 +506,12 @@ impl Failover {
     ) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         let has_passed = ports.is_some() && assignment.has_shim() && assignment.end_trial();
-        let is_ready_now = assignment.run == Run::Running && !assignment.serves && ports.is_some();
+        let is_ready_now =
+            assignment.run == Run::Running && !assignment.workload.serves && ports.is_some();
         if is_ready_now {
-            assignment.serves = true;
+            assignment.workload.serves = true;
             if has_passed {
-                self.tell_copies(instance);
+                self.notify_copies(instance);
             }
             return self.announce_serving(ctx, instance, ports.unwrap_or(&List::new()));
         }
@@ -501,18 +519,18 @@ impl Failover {
         if assignment.run != Run::Starting {
             return;
         }
-        assignment.serves = ports.is_some();
+        assignment.workload.serves = ports.is_some();
         assignment.run = Run::Running;
-        assignment.runs_since = ctx.now;
-        assignment.failures = 0;
-        assignment.missing_since = None;
+        assignment.workload.runs_since = ctx.now;
+        assignment.failures.count = 0;
+        assignment.data.missing_since = None;
         assignment.note_began(ctx, instance);
         let epoch = assignment.row.epoch.0;
         if !assignment.job.has_program() {
             ctx.event(Event::Runs { instance: instance.to_string(), epoch });
         }
         self.announce_serving(ctx, instance, ports.unwrap_or(&List::new()));
-        self.tell_copies(instance);
+        self.notify_copies(instance);
     }
 
     pub(super) fn on_ended(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, exit: Exit) {
@@ -529,14 +547,15 @@ impl Failover {
             .map_or(Restart { max: 3, within_ms: 60_000 }, |spec| spec.restart_after(&exit));
         let stopping = assignment.run == Run::Stopping;
         let ran = assignment.run == Run::Running;
-        let served = ran && assignment.serves;
-        assignment.has_settled |= served && ctx.now.since(assignment.runs_since) >= SETTLED_AFTER;
+        let served = ran && assignment.workload.serves;
+        assignment.moves.has_settled |=
+            served && ctx.now.since(assignment.workload.runs_since) >= SETTLED_AFTER;
         let why = exit.to_string();
-        assignment.address_fault.clear();
-        assignment.captures_fail = false;
-        assignment.finishes_clients = false;
-        assignment.containers = Default::default();
-        assignment.failures += u32::from(matches!(exit, Exit::Failed { .. }));
+        assignment.workload.address_fault.clear();
+        assignment.data.captures_fail = false;
+        assignment.workload.finishes_clients = false;
+        assignment.workload.containers = Default::default();
+        assignment.failures.count += u32::from(matches!(exit, Exit::Failed { .. }));
         assignment.last_exit = Some(exit.clone());
         if !stopping && exit != Exit::Fenced {
             assignment.fail_trial(ctx, &exit);
@@ -548,13 +567,13 @@ impl Failover {
         };
         let captured = ctx.holdings.own(instance).any(|id| id.epoch == assignment.row.epoch);
         // With the write log, the folder may hold answered fsyncs that no state has.
-        assignment.only_base_state_left =
+        assignment.data.only_base_state_left =
             assignment.keeps_failing() && !captured && !assignment.log.is_used;
         let hopeless = !stopping && assignment.should_resign(restart);
         let epoch = assignment.row.epoch.0;
         ctx.event(Event::Ended { instance: instance.to_string(), epoch, why });
         self.announce_serving(ctx, instance, &List::new());
-        self.tell_copies(instance);
+        self.notify_copies(instance);
         if let Some(assignment) = self.assignments.get_mut(instance) {
             assignment.claim_at = ctx.now;
         }
@@ -596,11 +615,11 @@ impl Failover {
                 && ctx.members.is_up(&row.active)
                 && serves
         };
-        let has_clients = assignment.run == Run::Running && assignment.serves;
+        let has_clients = assignment.run == Run::Running && assignment.workload.serves;
         let finishes = has_clients && rows.into_iter().flatten().any(takes_clients);
         assignment.run = Run::Stopping;
         if finishes {
-            assignment.finishes_clients = true;
+            assignment.workload.finishes_clients = true;
             self.announce_serving(ctx, instance, &List::new());
         }
         ctx.out.push(Effect::Stop { instance: instance.clone(), kill: false });
@@ -608,7 +627,7 @@ impl Failover {
 
     /// Whether an instance that is asked to end gets time for its clients first.
     pub(crate) fn finishes_clients(&self, instance: &Instance) -> bool {
-        self.assignments.get(instance).is_some_and(|it| it.finishes_clients)
+        self.assignments.get(instance).is_some_and(|it| it.workload.finishes_clients)
     }
 
     /// Whether an instance has its stop signal, and may still save its data.
@@ -627,11 +646,11 @@ impl Failover {
     }
 
     /// Tells the `copies` part what to capture, which boards get it, and which boards must confirm it.
-    pub(super) fn tell_copies(&mut self, instance: &Instance) {
+    pub(super) fn notify_copies(&mut self, instance: &Instance) {
         let Some(assignment) = self.assignments.get(instance) else { return };
         let row = &assignment.row;
         // Both boards must confirm from the moment when both hold everything, even while the switch is still
-        // being written down: otherwise an acknowledged write might be on the former standby alone. If that
+        // being persisted: otherwise an acknowledged write might be on the former standby alone. If that
         // standby was not ready, nothing is acknowledged before the switch is durable: after a power cut,
         // nothing would show that there were acknowledged writes.
         let recording = row.ready && assignment.is_recording_switch(row.revision);
@@ -640,7 +659,7 @@ impl Failover {
             true => row.standby.into_iter().chain(row.fill).collect(),
             false => row.standby.filter(|_| row.ready).into_iter().collect(),
         };
-        let gives = assignment.only_base_state_left
+        let gives = assignment.data.only_base_state_left
             || assignment.cannot_begin()
             || assignment.handover.is_some();
         let hosting = Hosting {
@@ -651,21 +670,21 @@ impl Failover {
             targets: row.targets().collect(),
             successor: row.fill.filter(|_| row.ready && !switches),
             required,
-            restoring: assignment.restoring.map(|(at, _)| at),
+            restoring: assignment.data.restoring.map(|(at, _)| at),
             // No board shall get a state with half a migration.
             runs: assignment.run == Run::Running && !assignment.trial.is_pending()
                 || assignment.rests(),
             rests: assignment.rests(),
-            began_is_durable: assignment.began == assignment.began_kept,
-            resumed: assignment.resumed,
+            began_is_durable: assignment.data.began == assignment.durable.began,
+            resumed: assignment.data.resumed,
             log: assignment.hosted_log(),
         };
         self.notices.push(Notice::Hosting(instance.clone(), hosting));
     }
 }
 
-/// Tells the outside world if another standby protects the instance, or none does any longer.
-fn tell_protection(ctx: &mut CallContext<'_>, before: Option<&Row>, row: &Row) {
+/// Emits an event if another standby protects the instance, or if none does any longer.
+fn report_protection(ctx: &mut CallContext<'_>, before: Option<&Row>, row: &Row) {
     let guard = |row: &Row| (row.standby.filter(|_| row.ready), row.epoch);
     if before.map(guard) != Some(guard(row)) {
         let (standby, epoch) = guard(row);

@@ -5,8 +5,8 @@
 
 use core::time::Duration;
 
+use super::active::renewal::next_beat;
 use super::active::{Assignment, Run};
-use super::renewal::next_beat;
 use super::{AuthoritySnapshot, Failover};
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
@@ -18,13 +18,13 @@ use crate::state::table::{CheckpointId, Row};
 use crate::wire::WIRE_LOG;
 use crate::wire::failover::{Claim, Claimed};
 
-/// How long one claim keeps the link to a master wanted.
-const LINK_ERRAND: Duration = Duration::from_secs(30);
-/// After so long, a board whose disk stores no state counts as useless as a standby.
-const UNSTORABLE_PATIENCE: Duration = Duration::from_secs(10);
+/// How long one claim keeps the link to a master open.
+const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
+/// After this time, a board whose disk stores no state counts as useless as a standby.
+const UNSTORABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Failover {
-    /// Another board holds a newer state of an instance: a claim may be due, or a handover may go on.
+    /// Another board holds a newer state of an instance: a claim may be due, or a handover may continue.
     pub(crate) fn on_progress(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         self.hand_over(ctx, instance);
         if let Some(assignment) = self.assignments.get_mut(instance) {
@@ -46,7 +46,7 @@ impl Failover {
         }
         assignment.claim_at = next_beat(ctx.now, heartbeat);
         let row = assignment.row.clone();
-        let rested = ctx.now >= assignment.hand_over_after;
+        let rested = ctx.now >= assignment.moves.not_before;
         // A drained standby would hand the instance back at once, and so on for ever.
         let moves = ctx.directory.newest().is_some_and(|newest| {
             let drained = |node: &NodeId| newest.table.is_draining_or_leaving(node);
@@ -55,13 +55,13 @@ impl Failover {
         // A job finishes its run first.
         let moves = moves && !assignment.standby_gave_it_back(ctx.now) && !assignment.job.is_busy();
         if rested && (moves || assignment.standby_should_try(ctx.now)) {
-            // An error means that no other board is ready to carry on yet. It is tried again.
+            // An error means that no other board is ready to continue yet. It is tried again.
             let _ = self.begin_handover(ctx, instance, Pace::Graceful);
         }
-        self.tend_log(ctx, instance);
+        self.advance_log(ctx, instance);
         self.switch_if_filled(ctx, snapshot, instance);
-        self.tend_job(ctx, snapshot, instance);
-        self.tell_fsync_status(ctx, instance);
+        self.advance_job(ctx, snapshot, instance);
+        self.announce_fsync_status(ctx, instance);
         let Some(assignment) = self.assignments.get(instance) else { return };
         if let Some(claimed) = self.claim_of(ctx, snapshot.master, assignment) {
             self.claim(ctx, snapshot, &row, claimed);
@@ -77,7 +77,7 @@ impl Failover {
         let row = &assignment.row;
         // The successor knows nothing of the grants of the former standby, and may use another preset (rule
         // `former-standby-ignored`).
-        let has_switched = assignment.is_switching() && !assignment.rests_on_former(ctx.now);
+        let has_switched = assignment.is_switching() && !assignment.depends_on_former(ctx.now);
         // An older master does not know that claim, but it can replace the standby.
         let is_understood = master.is_none_or(|master| !ctx.lacks_log(&master));
         if !has_switched && is_understood && assignment.gives_standby_up(ctx, &self.preset) {
@@ -92,7 +92,7 @@ impl Failover {
         if row.retiring {
             // The shim of an earlier process may not have been found yet. After `former_until` its lease is
             // over.
-            let found = ctx.now >= assignment.former_until;
+            let found = ctx.now >= assignment.switch.former_until;
             let rests = matches!(assignment.run, Run::Idle | Run::Waiting(_)) && found;
             return (row.removing && rests).then_some(Claimed::Stopped);
         }
@@ -107,13 +107,13 @@ impl Failover {
         if let Some(order) = assignment.trial.goes_back_to(row) {
             return Some(Claimed::Revert(order));
         }
-        if let Some((at, _)) = assignment.restoring.filter(|(_, until)| ctx.now < *until) {
+        if let Some((at, _)) = assignment.data.restoring.filter(|(_, until)| ctx.now < *until) {
             return Some(Claimed::Restore(at));
         }
         if assignment.lost {
             return assignment.has_vouched().then_some(Claimed::Lost);
         }
-        if (assignment.cannot_begin() || assignment.only_base_state_left)
+        if (assignment.cannot_begin() || assignment.data.only_base_state_left)
             && let Some(start) = ctx.holdings.start_of(row)
             && start > row.base
             && start.epoch < row.epoch
@@ -140,15 +140,15 @@ impl Failover {
         // replaced sooner.
         let takeover = self.preset.lease + self.preset.grace;
         let dead = row.standby.is_some_and(|standby| !ctx.members.is_up(&standby));
-        let patience = match row.ready {
+        let timeout = match row.ready {
             true if dead => takeover,
             true => takeover * 2,
             false => self.preset.heartbeat * 4,
         };
-        let silent = |since: Time| ctx.now.since(since.max(assignment.learnt)) > patience;
+        let silent = |since: Time| ctx.now.since(since.max(assignment.learnt)) > timeout;
         let unable = |node: &NodeId| {
             let since = ctx.holdings.unable_since(&instance, node);
-            since.is_some_and(|since| ctx.now.since(since) > UNSTORABLE_PATIENCE)
+            since.is_some_and(|since| ctx.now.since(since) > UNSTORABLE_TIMEOUT)
         };
         // A board that left on purpose does not come back: there is no silence to wait for.
         let left = |node: &NodeId| ctx.members.has_left(node);
@@ -192,7 +192,7 @@ impl Failover {
     }
 
     /// Switches to the board that was filled, if it holds everything that the standby holds and the lease
-    /// also rests on the master. From then on the former standby does not count (rule `standby-replacement`).
+    /// also depends on the master. From then on the former standby does not count (rule `standby-replacement`).
     /// An instance that wants no standby switches to none.
     fn switch_if_filled(
         &mut self,
@@ -224,7 +224,7 @@ impl Failover {
         let held = ctx.holdings.confirmed(instance, &standby).filter(of_now);
         // A restarted active does not know what the standby had confirmed. It was at most what this board
         // held then (rule `filled-holds-as-much`).
-        let held = held.or(assignment.newest_at_restart);
+        let held = held.or(assignment.data.newest_at_restart);
         let by_master = assignment.lease.until_without(&standby);
         let carried =
             by_master > ctx.now + kill_bound + heartbeat || snapshot.master == Some(standby);
@@ -233,8 +233,8 @@ impl Failover {
             && (carried || is_stopped)
         {
             let revision = row.revision;
-            assignment.switch_kept_for = Some(revision);
-            self.tell_copies(instance);
+            assignment.switch.recording_for = Some(revision);
+            self.notify_copies(instance);
             let instance = instance.clone();
             let record = Record::Switching { instance: instance.clone(), revision };
             ctx.persist(record, Purpose::Promise(DurablePromise::Switching(instance, revision)));
@@ -259,7 +259,7 @@ impl Failover {
             if master == ctx.me.id() {
                 self.on_claim(ctx, snapshot, master, claim.clone());
             } else if claimed != Claimed::Unready || ctx.speaks(&master, WIRE_LOG) {
-                ctx.links.want_until(master, ctx.now + LINK_ERRAND, ctx.now);
+                ctx.links.want_until(master, ctx.now + LINK_HOLD_TIME, ctx.now);
                 ctx.send(master, claim.clone());
             }
         }

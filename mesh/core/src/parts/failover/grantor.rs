@@ -40,7 +40,7 @@ impl Granted {
 
     /// Whether `renew` starts a new series of grants. It does for another active or epoch. It also does when
     /// the promise has been over for so long that the standby had its chance to take over.
-    fn starts_anew(&self, renew: &Renew, from: NodeId, now: Time, lease: Duration) -> bool {
+    fn starts_new_series(&self, renew: &Renew, from: NodeId, now: Time, lease: Duration) -> bool {
         let other = self.to != from || self.epoch != renew.epoch;
         other || now >= self.promise.until() + lease
     }
@@ -71,7 +71,7 @@ impl Failover {
         let moves = snapshot.changing.get(&renew.instance).is_some_and(|moves| *moves);
         let stands = row.standby == Some(me);
         let (lease, as_master) = match snapshot.reign {
-            // A grant as standby may outlive this board's reign, so it comes first. While another board is
+            // A grant as standby may outlive this board's leadership, so it comes first. While another board is
             // being filled, the active needs grants of a master.
             _ if stands && row.fill.is_none() && ctx.keeps_standby(&row) => (asked, false),
             Some((_, until)) if !moves => (asked.min(nested(until.since(ctx.now))), true),
@@ -107,7 +107,7 @@ impl Failover {
 
     /// Whether a promise to this active still binds this board, although the board has restarted and
     /// forgotten it. If so, this board has promised nothing to another board since, and has not taken over
-    /// itself. So it may renew the promise. The active's request says how long its lease still rests on this
+    /// itself. So it may renew the promise. The active's request says how long its lease still depends on this
     /// board, and which incarnation it asks. So a delayed request to an earlier process does not count.
     fn still_binds(&self, ctx: &CallContext<'_>, renew: &Renew) -> bool {
         let left = Duration::from_millis(u64::from(renew.left_ms)).min(self.preset.lease);
@@ -134,7 +134,7 @@ impl Failover {
         if granted.to != from && granted.promise.binds(now) && Some(granted.to) != given_up_by {
             return false;
         }
-        if granted.starts_anew(renew, from, now, limit) {
+        if granted.starts_new_series(renew, from, now, limit) {
             let promise = if granted.to == from { granted.promise } else { Promise::default() };
             *granted = Granted::begin(renew, from, now, promise);
         } else if renew.acked > granted.acked {

@@ -20,10 +20,10 @@ use crate::trust::secrets::{KeptKeys, Secrets, SecretsKey};
 use crate::wire::failover::{Key, WantKey};
 
 /// A start or a check waits for a key for this time. Then it fails, so that the operator learns the reason.
-pub(super) const KEY_PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const KEY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The link to the ordering board outlasts the longest pause between two tries.
-const LINKED_FOR: Duration = Duration::from_secs(30);
-/// So many other instances of the service are asked, too.
+const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
+/// This many other instances of the service are asked, too.
 const SIBLINGS_ASKED_MAX: usize = 3;
 
 /// The keys of this board, for rows of the table only.
@@ -46,7 +46,7 @@ impl Keys {
             self.keep(ctx, &want.instance, key);
             return false;
         }
-        ctx.links.want_until(origin, ctx.now + LINKED_FOR, ctx.now);
+        ctx.links.want_until(origin, ctx.now + LINK_HOLD_TIME, ctx.now);
         let rows = ctx.directory.newest().map(|newest| newest.table.rows_of(&row.service));
         let siblings = rows
             .into_iter()
@@ -55,14 +55,14 @@ impl Keys {
         let siblings: Vec<NodeId> = siblings.map(|it| it.active).take(SIBLINGS_ASKED_MAX).collect();
         siblings
             .iter()
-            .for_each(|board| ctx.links.want_until(*board, ctx.now + LINKED_FOR, ctx.now));
+            .for_each(|board| ctx.links.want_until(*board, ctx.now + LINK_HOLD_TIME, ctx.now));
         for board in [origin, row.active].into_iter().chain(row.standby).chain(siblings) {
             ctx.send(board, want.clone());
         }
         let asked = self.wanted.get(&want.instance).filter(|(wanted, _)| *wanted == id);
         let since = asked.map_or(ctx.now, |(_, since)| *since);
         self.wanted.insert(want.instance, (id, since));
-        ctx.now < since + KEY_PATIENCE
+        ctx.now < since + KEY_TIMEOUT
     }
 
     /// Whether this board can read a new version. If not, it asks the board on which the order was given.
@@ -78,7 +78,7 @@ impl Keys {
             self.next.insert(want.instance, key);
             return true;
         }
-        ctx.links.want_until(origin, ctx.now + LINKED_FOR, ctx.now);
+        ctx.links.want_until(origin, ctx.now + LINK_HOLD_TIME, ctx.now);
         ctx.send(origin, want);
         false
     }

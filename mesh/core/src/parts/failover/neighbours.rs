@@ -12,40 +12,40 @@ use crate::state::specs::SpecHash;
 use crate::state::table::Row;
 use crate::wire::failover::WantSpec;
 
-/// The time between two looks. The timers of leases come at least as often, so this needs no timer of its own.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
-/// The pause between two questions doubles so often while no order comes.
-const DOUBLINGS_MAX: u32 = 5;
+/// The interval between scans. Lease timers fire at least as often, so this needs no timer of its own.
+const SCAN_INTERVAL: Duration = Duration::from_millis(250);
+/// The largest exponent of the backoff between unanswered requests.
+const BACKOFF_EXPONENT_MAX: u32 = 5;
 /// The most orders that are asked for at once. The answers share a queue with the leases.
 const ASKED_MAX: usize = 4;
 
 /// The search for missing orders.
 #[derive(Debug, Default)]
 pub(super) struct Search {
-    look_at: Time,
+    poll_at: Time,
     ask_at: Time,
     missing: BTreeSet<SpecHash>,
-    /// The questions since `missing` has changed.
+    /// The number of requests since `missing` has changed.
     rounds: u32,
-    /// Voters and orders take turns: a voter may be dead, and a member may tell a false hint.
+    /// Rotates through voters and orders, since a voter may be dead and a member's hint may be false.
     turn: usize,
 }
 
 impl Failover {
     pub(super) fn want_neighbours(&mut self, ctx: &mut CallContext<'_>) {
-        if ctx.now < self.neighbours.look_at {
+        if ctx.now < self.neighbours.poll_at {
             return;
         }
         let missing = self.missing_neighbours(ctx);
         let search = &mut self.neighbours;
-        search.look_at = ctx.now + LOOK_AGAIN;
+        search.poll_at = ctx.now + SCAN_INTERVAL;
         if missing != search.missing {
             (search.missing, search.rounds, search.ask_at) = (missing, 0, ctx.now);
         }
         if search.missing.is_empty() || ctx.now < search.ask_at {
             return;
         }
-        search.ask_at = ctx.now + LOOK_AGAIN * (1 << search.rounds.min(DOUBLINGS_MAX));
+        search.ask_at = ctx.now + SCAN_INTERVAL * (1 << search.rounds.min(BACKOFF_EXPONENT_MAX));
         (search.rounds, search.turn) =
             (search.rounds.saturating_add(1), search.turn.wrapping_add(1));
         // Only a voter is sure to have both orders, which show that this board may ask.
@@ -53,7 +53,7 @@ impl Failover {
             Vec::from_iter(ctx.directory.newest().iter().flat_map(|it| it.table.electorate()));
         voters.retain(|voter| *voter != ctx.me.id());
         for voter in &voters {
-            ctx.links.want_until(*voter, search.ask_at + LOOK_AGAIN, ctx.now);
+            ctx.links.want_until(*voter, search.ask_at + SCAN_INTERVAL, ctx.now);
         }
         voters.retain(|voter| ctx.links.usable().any(|it| it == voter));
         let Some(voter) = voters.get(search.turn % voters.len().max(1)) else { return };

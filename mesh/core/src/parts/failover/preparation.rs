@@ -10,10 +10,10 @@
 
 use core::time::Duration;
 
-use super::keys::KEY_PATIENCE;
-use super::orders::{Asker, Progress, tell, tell_progress};
-use super::standby_choice::placer;
-use super::trial::needs_move;
+use super::active::trial::needs_move;
+use super::keys::KEY_TIMEOUT;
+use super::master::orders::{Progress, Requester, report_progress, send_answer};
+use super::master::standby_choice::placer;
 use super::{AuthoritySnapshot, Failover};
 use crate::base::bounded::Text;
 use crate::base::id::NodeId;
@@ -73,7 +73,7 @@ impl Failover {
             Ok(_) => return,
             Err(error) => {
                 let refusal = CommandError::Refused(error.to_string());
-                return self.tell_master(ctx, asked_by, Some(Err(refusal)));
+                return self.reply_to_master(ctx, asked_by, Some(Err(refusal)));
             }
         };
         let me = ctx.me.id();
@@ -91,15 +91,15 @@ impl Failover {
         let preparation = Preparation { order, spec, asked_by, since, asked: now, result };
         self.preparations.insert(instance.clone(), preparation);
         self.check_new_version(ctx, &instance);
-        self.tell_preparation(ctx, &instance);
+        self.report_preparation(ctx, &instance);
     }
 
-    /// Lets the runtime check a new version, once its key is here. The runtime ignores a check that is under way.
+    /// Lets the runtime check a new version, once its key is here. The runtime ignores a check that is in progress.
     pub(super) fn check_new_version(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let Some(it) = self.preparations.get(instance).filter(|it| it.result.is_none()) else {
             return;
         };
-        if self.keys.has_next(ctx, instance, &it.spec) || ctx.now >= it.since + KEY_PATIENCE {
+        if self.keys.has_next(ctx, instance, &it.spec) || ctx.now >= it.since + KEY_TIMEOUT {
             let (instance, spec) = (instance.clone(), Box::new(it.spec.clone()));
             ctx.out.push(Effect::Check { instance, order: it.order, spec });
         }
@@ -118,11 +118,11 @@ impl Failover {
             && it.result.is_none()
         {
             it.result = Some(result.clone());
-            self.tell_preparation(ctx, instance);
+            self.report_preparation(ctx, instance);
         }
     }
 
-    fn tell_preparation(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+    fn report_preparation(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let Some(it) = self.preparations.get(instance) else { return };
         let refusal = |why: String| CommandError::NotPrepared {
             service: instance.to_string(),
@@ -130,11 +130,11 @@ impl Failover {
             why: Text::<WHY_BYTES_MAX>::capped(&why).to_string(),
         };
         let answer = it.result.clone().map(|result| result.map_err(refusal));
-        self.tell_master(ctx, it.asked_by, answer);
+        self.reply_to_master(ctx, it.asked_by, answer);
     }
 
-    /// `answer` is none while the preparation is under way.
-    fn tell_master(
+    /// `answer` is none while the preparation is in progress.
+    fn reply_to_master(
         &mut self,
         ctx: &mut CallContext<'_>,
         (master, seq): (NodeId, u64),
@@ -143,8 +143,8 @@ impl Failover {
         match (answer, master == ctx.me.id()) {
             (Some(answer), true) => self.order_queue.on_prepared(ctx, master, seq, answer),
             (None, true) => self.on_working(ctx, master, seq),
-            (Some(answer), false) => tell(ctx, Asker::Board(master, seq), answer),
-            (None, false) => tell_progress(ctx, Asker::Board(master, seq), Progress::Working),
+            (Some(answer), false) => send_answer(ctx, Requester::Board(master, seq), answer),
+            (None, false) => report_progress(ctx, Requester::Board(master, seq), Progress::Working),
         }
     }
 

@@ -4,6 +4,8 @@
 //! own promise is over. The master agrees when its promise is over too. Only the row that the master then
 //! commits allows the start (rule `votes-decide`).
 
+pub(super) mod ability;
+
 use core::time::Duration;
 
 use super::{AuthoritySnapshot, Failover, want_spec};
@@ -19,13 +21,13 @@ use crate::wire::failover::Claimed;
 #[doc(hidden)]
 pub type Vigil = StandbyWatch;
 
-/// A standby that cannot start the service waits so much longer before it takes over to pass the service on:
+/// A standby that cannot start the service waits this much longer before it takes over to pass the service on:
 /// the former active may only be restarting.
-const UNABLE_PATIENCE: Duration = Duration::from_secs(30);
+const UNABLE_DELAY: Duration = Duration::from_secs(30);
 /// A claim to take over reaches a master within this time: a dead connection is closed earlier.
 const TAKE_LASTS: Duration = Duration::from_secs(20);
-/// How long one look keeps the link to the master wanted.
-const LINK_ERRAND: Duration = Duration::from_secs(30);
+/// How long each check keeps the link to the master open.
+const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
 
 /// An instance that this board stands by for.
 #[derive(Clone, Copy, Debug)]
@@ -34,13 +36,13 @@ pub struct StandbyWatch {
     /// When this board learnt that it is the standby in this epoch. Earlier silence says nothing: the active
     /// may have lived on leases of another standby (rule `former-standby-ignored`).
     learnt: Time,
-    pub(super) look_at: Time,
+    pub(super) poll_at: Time,
     /// When this board last asked to take over.
     asked: Option<Time>,
 }
 
 impl Failover {
-    /// Takes up rows that name this board as standby, and drops those that do not any more. Returns whether
+    /// Adopts rows that name this board as standby, and drops those that do not any more. Returns whether
     /// anything changed.
     pub(super) fn follow_standby_rows(&mut self, ctx: &mut CallContext<'_>) -> bool {
         let me = ctx.me.id();
@@ -56,7 +58,7 @@ impl Failover {
                 self.standby_watches.get_mut(&row.instance()).filter(|v| v.epoch == row.epoch);
             match known {
                 // The row has changed: perhaps this board may take over now.
-                Some(watch) => watch.look_at = ctx.now,
+                Some(watch) => watch.poll_at = ctx.now,
                 None => {
                     if ctx.specs.get(&row.spec).is_none() {
                         lacking.push(row.clone());
@@ -64,7 +66,7 @@ impl Failover {
                     let watch = StandbyWatch {
                         epoch: row.epoch,
                         learnt: ctx.now,
-                        look_at: ctx.now,
+                        poll_at: ctx.now,
                         asked: None,
                     };
                     self.standby_watches.insert(row.instance(), watch);
@@ -89,14 +91,14 @@ impl Failover {
         let due: Vec<Instance> = self
             .standby_watches
             .iter()
-            .filter(|(_, watch)| watch.look_at <= ctx.now)
+            .filter(|(_, watch)| watch.poll_at <= ctx.now)
             .map(|(instance, _)| instance.clone())
             .collect();
         for instance in due {
             let Some(row) = self.row(ctx, &instance) else { continue };
             if let Some(master) = snapshot.master.filter(|master| *master != ctx.me.id()) {
-                // The link must be ready when the active dies: finding the way to the master takes time.
-                ctx.links.want_until(master, ctx.now + LINK_ERRAND, ctx.now);
+                // The link must be ready when the active dies, since connecting to the master takes time.
+                ctx.links.want_until(master, ctx.now + LINK_HOLD_TIME, ctx.now);
             }
             if row.removing {
                 self.claim_stopped(ctx, snapshot, &row);
@@ -109,14 +111,14 @@ impl Failover {
             let heartbeat = self.preset.heartbeat;
             let Some(watch) = self.standby_watches.get_mut(&instance) else { continue };
             if ctx.now < free_at {
-                watch.look_at = free_at;
+                watch.poll_at = free_at;
                 continue;
             }
-            watch.look_at = ctx.now + heartbeat;
+            watch.poll_at = ctx.now + heartbeat;
             if ctx.specs.get(&row.spec).is_none() {
                 want_spec(ctx, &row);
             }
-            let returns = !row.lost && ctx.now < free_at + UNABLE_PATIENCE;
+            let returns = !row.lost && ctx.now < free_at + UNABLE_DELAY;
             let waits = returns && self.unable(&instance).is_some();
             let Some(from) = from.filter(|_| row.ready && !waits) else { continue };
             let Some(watch) = self.standby_watches.get_mut(&instance) else { continue };
@@ -145,7 +147,7 @@ impl Failover {
         let promise = self.granted.get(&instance).map_or(Time::default(), |g| g.promise.until());
         let free_at = promise.max(self.silent_until);
         if let Some(watch) = self.standby_watches.get_mut(&instance) {
-            watch.look_at = free_at.max(ctx.now + self.preset.heartbeat);
+            watch.poll_at = free_at.max(ctx.now + self.preset.heartbeat);
         }
         if ctx.now >= free_at {
             self.claim(ctx, snapshot, row, Claimed::Stopped);

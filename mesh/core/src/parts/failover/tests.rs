@@ -3,7 +3,7 @@
 pub(super) mod active;
 mod fsyncs;
 mod grants;
-mod handing;
+mod handover;
 mod operator;
 mod preparing;
 mod standby;
@@ -49,7 +49,7 @@ impl Bench {
     }
 
     /// This board is master until then.
-    pub(super) fn reigns(&mut self, until_ms: u64) {
+    pub(super) fn leads(&mut self, until_ms: u64) {
         self.snapshot.reign = Some((Term(1), at(until_ms)));
         self.snapshot.master = Some(self.me);
     }
@@ -205,15 +205,15 @@ fn an_instance_without_a_row_is_forgotten_once_no_promise_binds() {
     let row = Row { fill: Some(two), ..row("kv", one, Some(two)) };
     bench.follows(0, vec![row.clone()]);
     bench.failover.has_promised(&kv(), one, at(1_000));
-    bench.failover.passed_over.entry(kv()).or_default();
+    bench.failover.skipped_boards.entry(kv()).or_default();
     let fill = |node| FillingBoard { node, optional: true, able: None };
     bench.failover.fills.insert(kv(), fill(two));
     bench.follows(10, vec![row.clone()]);
-    assert_eq!((bench.failover.fills.len(), bench.failover.passed_over.len()), (1, 1));
+    assert_eq!((bench.failover.fills.len(), bench.failover.skipped_boards.len()), (1, 1));
     bench.follows(20, vec![Row { fill: None, ..row }]);
-    assert_eq!((bench.failover.fills.len(), bench.failover.passed_over.len()), (0, 1));
+    assert_eq!((bench.failover.fills.len(), bench.failover.skipped_boards.len()), (0, 1));
     bench.follows(999, vec![]);
-    assert_eq!((bench.failover.granted.len(), bench.failover.passed_over.len()), (1, 0));
+    assert_eq!((bench.failover.granted.len(), bench.failover.skipped_boards.len()), (1, 0));
     assert_eq!(bench.failover.promise(&kv()), Some((one, at(1_000))));
     bench.follows(1_000, vec![]);
     assert_eq!(bench.failover.promise(&kv()), None);

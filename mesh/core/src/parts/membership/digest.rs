@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! A ── Summary: 64 hashes ──────────────────────▶ B   when their view hashes differ for a while,
-//! A ◀── Entries: B's lines of differing buckets ── B   and now and then with a random member
+//! A ◀── Entries: B's lines of differing buckets ── B   and occasionally with a random member
 //! A ── Facts: what B lacks; Entries(reply) ──────▶ B
 //! A ◀── Facts: what A lacks ────────────────────── B
 //! ```
@@ -23,12 +23,12 @@ use crate::trust::admission;
 use crate::trust::ticket::Revoked;
 use crate::wire::gossip::{BUCKETS, ENTRIES_MAX, Entries, Entry, Fact, Standing, Summary};
 
-/// Views that differ for a shorter time differ because news is on its way.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Views that differ for a shorter time differ because news is in transit.
+const COMPARE_DELAY: Duration = Duration::from_secs(2);
 /// The longest pause between two comparisons that change nothing.
-const PATIENCE_MAX: Duration = Duration::from_secs(64);
+const COMPARE_DELAY_MAX: Duration = Duration::from_secs(64);
 /// How long a link to a random member is kept for a comparison.
-const ERRAND: Duration = Duration::from_secs(15);
+const LINK_HOLD_TIME: Duration = Duration::from_secs(15);
 
 /// The links whose view differs from this node's own.
 #[derive(Default, Debug)]
@@ -62,14 +62,14 @@ impl Membership {
             self.compare.differing.remove(&from);
             return;
         }
-        let new = Difference { views, since: ctx.now, pause: PATIENCE };
+        let new = Difference { views, since: ctx.now, pause: COMPARE_DELAY };
         let known = self.compare.differing.entry(from).or_insert(new);
         if known.views != views {
-            (known.views, known.pause) = (views, PATIENCE);
+            (known.views, known.pause) = (views, COMPARE_DELAY);
         }
         if ctx.now.since(known.since) >= known.pause {
             known.since = ctx.now;
-            known.pause = (known.pause * 2).min(PATIENCE_MAX);
+            known.pause = (known.pause * 2).min(COMPARE_DELAY_MAX);
             self.send_summary(ctx, from);
         }
     }
@@ -86,7 +86,7 @@ impl Membership {
         let me = ctx.me.id();
         let up: Vec<NodeId> = ctx.members.up().map(|(node, _)| *node).collect();
         for node in up.into_iter().filter(|node| *node != me) {
-            ctx.links.want_until(node, ctx.now + ERRAND, ctx.now);
+            ctx.links.want_until(node, ctx.now + LINK_HOLD_TIME, ctx.now);
             if ctx.links.is_usable(&node) {
                 self.send_summary(ctx, node);
             }
@@ -200,10 +200,11 @@ impl Membership {
         facts
     }
 
-    /// Now and then compares with a random member, and dials one that is down.
-    pub(super) fn wander(&mut self, ctx: &mut CallContext<'_>) {
+    /// Occasionally compares with a random member, and dials one that is down.
+    pub(super) fn compare_at_random(&mut self, ctx: &mut CallContext<'_>) {
         let interval = self.timing.wander_interval;
-        self.wander_at = ctx.now + interval - interval / 8 / 256 * (ctx.rng.next_u32() >> 24);
+        self.random_compare_at =
+            ctx.now + interval - interval / 8 / 256 * (ctx.rng.next_u32() >> 24);
         let me = ctx.me.id();
         // Takes the smaller of two random places, so members that changed recently are tried more often.
         // Otherwise a board that has just come back would wait behind all that are gone for long.
@@ -220,7 +221,7 @@ impl Membership {
             all.get(draws[0].min(draws[1]) as usize).map(|(_, node)| *node)
         };
         for node in [pick(Standing::Up, ctx), pick(Standing::Down, ctx)].into_iter().flatten() {
-            ctx.links.want_until(node, ctx.now + ERRAND, ctx.now);
+            ctx.links.want_until(node, ctx.now + LINK_HOLD_TIME, ctx.now);
             if ctx.links.is_usable(&node) {
                 self.send_summary(ctx, node);
             }

@@ -1,14 +1,14 @@
 //! Finds two boards that use one key (rule `duplicate-key-refused`).
 //!
 //! A copy of a board's SD card or data folder makes two boards with one identity. Both can prove it, nobody
-//! can tell which one is right, and a message to one may reach the other. So both are refused and told why,
+//! can tell which one is right, and a message to one may reach the other. So both are refused with the reason,
 //! until only one of them has come for a while.
 //!
 //! One process sends over one connection at a time, and its messages arrive in order. So the numbers of its
 //! probes rise, and start at one when it begins to observe a member again. If the numbers fall to other values
-//! again and again, two processes send them. (A full queue may lose messages, but that happens rarely.)
+//! repeatedly, two processes send them. (A full queue may lose messages, but that happens rarely.)
 //!
-//! While both are refused, they send no probes. Then their signed records tell: those of two boards
+//! While both are refused, they send no probes. Their signed records then show the difference: records of two boards
 //! alternate, and those of one board only get newer.
 
 use core::time::Duration;
@@ -24,10 +24,10 @@ const FALLS: u32 = 5;
 /// The time in which the falls are counted. Messages that a full queue loses cause fewer falls.
 const FALLS_WITHIN: Duration = Duration::from_secs(30);
 /// The first numbers of a peer that begins again do not count as a fall, since the very first probe may be
-/// lost with its old connection. A board that crashes again and again has one probe a second, so it falls to
+/// lost with its old connection. A board that crashes repeatedly has one probe a second, so it falls to
 /// `n` about once in `n` seconds. With numbers above this one, it hardly reaches [`FALLS`] within
 /// [`FALLS_WITHIN`]. Limit: a copy that crashes as often is noticed only when it stays up.
-const ANEW: u64 = FALLS_WITHIN.as_secs() / FALLS as u64;
+const RESTART_SEQ_MAX: u64 = FALLS_WITHIN.as_secs() / FALLS as u64;
 /// Both boards are refused until only one has come for this long.
 pub(super) const REFUSED_FOR: Duration = Duration::from_secs(40);
 /// The most refused identities. If there are more, the one that would be free first is let in.
@@ -41,13 +41,13 @@ pub type Twins = DuplicateKeys;
 #[derive(Debug, Default)]
 pub struct DuplicateKeys {
     /// The probe numbers of peers with a link.
-    courses: BTreeMap<NodeId, Course>,
+    histories: BTreeMap<NodeId, ProbeHistory>,
     refused: BTreeMap<NodeId, Refused>,
 }
 
 /// The numbers of one peer's probes.
 #[derive(Clone, Copy, Debug)]
-struct Course {
+struct ProbeHistory {
     last: u64,
     falls: u32,
     since: Time,
@@ -64,18 +64,18 @@ struct Refused {
 impl DuplicateKeys {
     /// There is a link to a peer. There may have been one before.
     pub(super) fn begins(&mut self, peer: NodeId, now: Time) {
-        self.courses.entry(peer).or_insert(Course { last: 0, falls: 0, since: now });
+        self.histories.entry(peer).or_insert(ProbeHistory { last: 0, falls: 0, since: now });
     }
 
     /// The last connection to a peer was closed.
     pub(super) fn ends(&mut self, peer: &NodeId) {
-        self.courses.remove(peer);
+        self.histories.remove(peer);
     }
 
     /// A probe of a peer came. Returns whether two boards use the peer's key.
     pub(super) fn on_probe(&mut self, peer: NodeId, seq: u64, now: Time) -> bool {
-        let Some(course) = self.courses.get_mut(&peer) else { return false };
-        let falls = ANEW < seq && seq <= course.last;
+        let Some(course) = self.histories.get_mut(&peer) else { return false };
+        let falls = RESTART_SEQ_MAX < seq && seq <= course.last;
         course.last = seq;
         if !falls {
             return false;
@@ -151,10 +151,10 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_begins_anew_now_and_then_is_one_board() {
+    fn a_peer_that_begins_again_now_and_then_is_one_board() {
         assert_eq!(found((1..600).map(|second| (second, second))), None);
-        let anew = (1..600).map(|second| (second, 1 + second % 10));
-        assert_eq!(found(anew), None);
+        let restarting = (1..600).map(|second| (second, 1 + second % 10));
+        assert_eq!(found(restarting), None);
         let out_of_a_queue = (1..600).map(|number| (9, 1 + number % 10));
         assert_eq!(found(out_of_a_queue), None);
         let mut duplicate_keys = DuplicateKeys::default();
@@ -167,7 +167,7 @@ mod tests {
         });
         assert!(!found);
         let found = (100..200).any(|second| {
-            // Now and then the first probes of a process are lost with its old connection.
+            // Occasionally the first probes of a process are lost with its old connection.
             duplicate_keys.begins(peer, at(second));
             let lost = second % 4;
             (1 + lost..4).any(|number| duplicate_keys.on_probe(peer, number, at(second)))

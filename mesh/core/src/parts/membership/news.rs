@@ -22,8 +22,8 @@ use crate::trust::record::{Leave, NodeRecord, Reachability};
 use crate::trust::ticket::{Revocation, Revoked};
 use crate::wire::gossip::{Fact, Facts, Joined, Standing};
 
-/// How long a link to a board is kept that a change of the table names.
-const CONCERNED: Duration = Duration::from_secs(5);
+/// How long the master keeps a link to a board that a change of the table affects.
+const LINK_HOLD_TIME: Duration = Duration::from_secs(5);
 
 impl Membership {
     pub(crate) fn on_facts(&mut self, ctx: &mut CallContext<'_>, from: NodeId, facts: Facts) {
@@ -40,7 +40,7 @@ impl Membership {
                 Fact::Left(signed) => self.on_left(ctx, from, &signed),
                 Fact::Revoked(signed) => self.on_revoked(ctx, Some(from), &signed),
                 Fact::Chosen(announcement) => self.on_table(ctx, (*announcement).into(), from),
-                Fact::Table(told) => self.on_table(ctx, *told, from),
+                Fact::Table(signed_table) => self.on_table(ctx, *signed_table, from),
                 Fact::Voters(change) => {
                     if ctx.directory.change_voters(&change) {
                         ctx.remember_voters();
@@ -73,13 +73,13 @@ impl Membership {
     }
 
     /// Another board tells about a table. This board believes it if the voters that it knows have signed it.
-    fn on_table(&mut self, ctx: &mut CallContext<'_>, told: SignedTable, from: NodeId) {
-        let table = &told.announcement.table;
+    fn on_table(&mut self, ctx: &mut CallContext<'_>, signed_table: SignedTable, from: NodeId) {
+        let table = &signed_table.announcement.table;
         if !ctx.directory.is_newer(table.version) {
             return;
         }
-        if ctx.directory.believes(&told) {
-            return self.announce(ctx, told, Some(from));
+        if ctx.directory.believes(&signed_table) {
+            return self.announce(ctx, signed_table, Some(from));
         }
         ctx.directory.doubt(table, from, ctx.now);
         resolve_doubt(ctx);
@@ -89,22 +89,22 @@ impl Membership {
     pub(crate) fn announce(
         &mut self,
         ctx: &mut CallContext<'_>,
-        told: SignedTable,
+        signed_table: SignedTable,
         from: Option<NodeId>,
     ) {
-        let Version { term, generation, .. } = told.announcement.table.version;
+        let Version { term, generation, .. } = signed_table.announcement.table.version;
         let before = ctx.directory.newest().map(|newest| newest.table.version);
-        let master = told.announcement.master;
-        // `from` is `None` only on the master. It tells the boards of changed rows directly, not only over
-        // the rings: if most boards are gone, the way over the rings ends at the next one of them.
+        let master = signed_table.announcement.master;
+        // `from` is `None` only on the master. It informs the boards of changed rows directly, not only over the rings:
+        // if most boards are gone, a route over the rings ends at the first missing board.
         let concerned = match from {
-            None => concerned(ctx, &told.announcement.table),
+            None => concerned(ctx, &signed_table.announcement.table),
             Some(_) => BTreeSet::new(),
         };
-        if !ctx.directory.put(told.clone()) {
+        if !ctx.directory.put(signed_table.clone()) {
             return;
         }
-        ctx.follow(&told);
+        ctx.follow(&signed_table);
         if before.map(|before| before.term) != Some(term) {
             let name = ctx.name_of(&master);
             ctx.event(Event::MasterIs { node: master, name, term: term.0 });
@@ -115,11 +115,11 @@ impl Membership {
         {
             self.flood(ctx, &Fact::Recovered(Box::new(order)), from);
         }
-        let fact = Fact::Table(Box::new(told));
+        let fact = Fact::Table(Box::new(signed_table));
         let neighbours = self.rings.neighbours(&ctx.me.id());
         for node in concerned.difference(&neighbours) {
             // Without a link, the two boards compare as soon as there is one.
-            ctx.links.want_until(*node, ctx.now + CONCERNED, ctx.now);
+            ctx.links.want_until(*node, ctx.now + LINK_HOLD_TIME, ctx.now);
             if ctx.links.is_usable(node) {
                 self.outbox.push(*node, fact.clone(), ctx.now);
             }
@@ -131,12 +131,11 @@ impl Membership {
     pub(crate) fn tell_table(&mut self, ctx: &mut CallContext<'_>, to: NodeId) {
         let version = ctx.directory.version();
         let Some(fact) = ctx.directory.newest_fact() else { return };
-        let known = self
-            .told
-            .get(&to)
-            .is_some_and(|(told, at)| *told == version && ctx.now.since(*at) < super::TELL_AGAIN);
+        let known = self.tables_sent.get(&to).is_some_and(|(sent, at)| {
+            *sent == version && ctx.now.since(*at) < super::RESEND_INTERVAL
+        });
         if !known && ctx.tell(to, Facts { facts: List::capped([fact]) }) {
-            self.told.insert(to, (version, ctx.now));
+            self.tables_sent.insert(to, (version, ctx.now));
         }
     }
 
@@ -239,7 +238,7 @@ impl Membership {
         }
         let by_member = |by: &NodeId| ctx.members.is_welcome(by);
         if same.is_none() && came_too_late(ctx, &node, &joined, by_member) {
-            return self.tell_of_revocation(ctx, from, &joined);
+            return self.send_revocation(ctx, from, &joined);
         }
         let known = before.is_some();
         let was_forgotten = ctx.members.is_forgotten(&node);
@@ -369,7 +368,7 @@ impl Membership {
     /// Drops the members that came in after their ticket was revoked, at boards that had not heard of it.
     fn drop_latecomers(&mut self, ctx: &mut CallContext<'_>, signed: &Signed<Revocation>) {
         let me = ctx.me.id();
-        // Who goes may have vouched for others.
+        // A dropped member may have admitted others.
         loop {
             let is_listed = |by: &NodeId| ctx.members.get(by).is_some();
             let late = ctx.members.iter().find(|(node, member)| {
@@ -388,7 +387,7 @@ impl Membership {
     }
 
     /// `from` has passed on a board that came in with a revoked ticket: perhaps `from` has not heard of that.
-    fn tell_of_revocation(&mut self, ctx: &CallContext<'_>, from: Option<NodeId>, joined: &Joined) {
+    fn send_revocation(&mut self, ctx: &CallContext<'_>, from: Option<NodeId>, joined: &Joined) {
         let signed =
             joined.credential.ended_by().find_map(|it| ctx.members.revocation(&it).cloned());
         if let (Some(from), Some(signed)) = (from, signed) {
@@ -435,7 +434,7 @@ fn concerned(ctx: &CallContext<'_>, table: &Table) -> BTreeSet<NodeId> {
     let parties = |row: &Row| [Some(row.active), row.standby, row.fill].into_iter().flatten();
     let mut concerned: BTreeSet<NodeId> =
         table.rows.iter().filter(is_news).flat_map(parties).collect();
-    // The next voters confirm nothing until they know that they are.
+    // The next voters confirm nothing until they know that they are voters.
     if before.table.electorate() != table.electorate() {
         concerned.extend(table.electorate());
     }
@@ -447,7 +446,7 @@ fn concerned(ctx: &CallContext<'_>, table: &Table) -> BTreeSet<NodeId> {
 pub(super) fn resolve_doubt(ctx: &mut CallContext<'_>) {
     let voters = ctx.directory.to_ask(ctx.now);
     for node in voters.iter().filter(|node| ctx.members.is_welcome(node)) {
-        ctx.links.want_until(*node, ctx.now + CONCERNED, ctx.now);
+        ctx.links.want_until(*node, ctx.now + LINK_HOLD_TIME, ctx.now);
     }
     ctx.ask_for_proof(voters);
 }

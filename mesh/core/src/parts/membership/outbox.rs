@@ -49,10 +49,10 @@ impl Queue {
 
     /// Lets the large table that waits leave with the other facts.
     fn release_table(&mut self, now: Time) {
-        if let Some(told) = self.table.take() {
-            let further = told.announcement.table.rows.len() - SMALL_ROWS_MAX;
+        if let Some(signed_table) = self.table.take() {
+            let further = signed_table.announcement.table.rows.len() - SMALL_ROWS_MAX;
             self.table_at = now + PAUSE_PER_ROW * u32::try_from(further).unwrap_or(u32::MAX);
-            self.add(Fact::Table(told), now);
+            self.add(Fact::Table(signed_table), now);
         }
     }
 }
@@ -76,13 +76,20 @@ impl Outbox {
         };
         let queue = self.links.entry(to).or_insert_with(new);
         match fact {
-            Fact::Table(told) if told.announcement.table.rows.len() > SMALL_ROWS_MAX => {
-                let electorate = |told: &SignedTable| told.announcement.table.electorate();
+            Fact::Table(signed_table)
+                if signed_table.announcement.table.rows.len() > SMALL_ROWS_MAX =>
+            {
+                let electorate =
+                    |signed_table: &SignedTable| signed_table.announcement.table.electorate();
                 // A board learns of the next voters from the table that the present ones have signed.
-                if queue.table.as_ref().is_some_and(|old| electorate(old) != electorate(&told)) {
+                if queue
+                    .table
+                    .as_ref()
+                    .is_some_and(|old| electorate(old) != electorate(&signed_table))
+                {
                     queue.release_table(now);
                 }
-                queue.table = Some(told);
+                queue.table = Some(signed_table);
             }
             fact => queue.add(fact, now),
         }

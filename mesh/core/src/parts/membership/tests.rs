@@ -103,7 +103,7 @@ fn misbehaved(effects: &[Effect]) -> Option<NodeId> {
 }
 
 #[test]
-fn a_board_that_is_down_and_comes_back_with_the_same_incarnation_is_told_so() {
+fn a_board_that_is_down_and_comes_back_with_the_same_incarnation_is_notified() {
     let mut bench = Bench::new(1);
     let peer = bench.peers[0];
     let admitted = |bench: &mut Bench, as_what: Myself| {
@@ -113,8 +113,11 @@ fn a_board_that_is_down_and_comes_back_with_the_same_incarnation_is_told_so() {
     bench.around.members.set_standing(&peer, Standing::Down, at(1_500));
     admitted(&mut bench, board(1, |_| ()));
     assert_eq!(bench.standing(peer), Standing::Down, "only the board itself can refute that");
-    let told = bench.news();
-    assert!(told.contains(&(peer, Fact::Down { subject: peer, incarnation: FIRST })), "{told:?}");
+    let reported = bench.news();
+    assert!(
+        reported.contains(&(peer, Fact::Down { subject: peer, incarnation: FIRST })),
+        "{reported:?}"
+    );
     let effects = admitted(&mut bench, later(1, 2));
     assert_eq!(bench.standing(peer), Standing::Up);
     let up = |e: &Effect| matches!(e, Effect::Event(Event::MemberUp { incarnation: 2, .. }));

@@ -30,9 +30,9 @@ use crate::interface::config::MembershipTiming;
 const NEW_LINK_ACKS: u32 = 3;
 /// How long the first answer may take if this node observes a member because that member's observers are
 /// suspected. It is enough to dial and to say hello with a delay of 300 ms.
-const COVER_PATIENCE: Duration = Duration::from_secs(2);
+const COVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the first answer may take across NATs. The link may need a reservation at a relay, and a second dial.
-const FAR_PATIENCE: Duration = Duration::from_secs(15);
+const NAT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How slowly the slowest round trip is forgotten: half of it after 22 answers. If a fifth of the packets is
 /// lost, one probe in thirty takes ten times as long as the others.
 const SLOWEST_DECAY: u32 = 32;
@@ -231,15 +231,21 @@ impl Watch {
     /// The member refuted a suspicion or came back. Treats its link as new.
     pub fn renew(&mut self, now: Time) {
         self.acks = 0;
-        self.begin_anew(now);
+        self.reset(now);
     }
 
     /// This node had lost its own links. Forgets what it missed, and keeps what it knows of the link's speed.
-    pub fn begin_anew(&mut self, now: Time) {
+    pub fn reset(&mut self, now: Time) {
         self.asked = None;
         self.alerted = false;
         self.outstanding = None;
         self.next_probe = self.next_probe.min(now);
+    }
+
+    /// The released name of [`Self::reset`].
+    #[doc(hidden)]
+    pub fn begin_anew(&mut self, now: Time) {
+        self.reset(now);
     }
 
     /// Whether the member has missed a probe and nobody has vouched for it.
@@ -248,8 +254,14 @@ impl Watch {
     }
 
     /// How long an answer may take on this link.
-    pub fn patience(&self, timing: &MembershipTiming) -> Duration {
+    pub fn answer_timeout(&self, timing: &MembershipTiming) -> Duration {
         (self.slowest * 5 / 2).clamp(timing.ack_timeout_min, timing.ack_timeout_max)
+    }
+
+    /// The released name of [`Self::answer_timeout`].
+    #[doc(hidden)]
+    pub fn patience(&self, timing: &MembershipTiming) -> Duration {
+        self.answer_timeout(timing)
     }
 
     /// How long after the question another observer may still vouch for the member.
@@ -267,10 +279,10 @@ impl Watch {
     /// How long to wait for the answer to a probe.
     fn timeout(&self, timing: &MembershipTiming) -> Duration {
         match self.acks < NEW_LINK_ACKS {
-            true if self.is_far && self.heard.is_none() => FAR_PATIENCE,
-            true if self.covers => self.patience(timing).max(COVER_PATIENCE),
-            true => self.patience(timing).max(timing.ack_timeout_new),
-            false => self.patience(timing),
+            true if self.is_far && self.heard.is_none() => NAT_TIMEOUT,
+            true if self.covers => self.answer_timeout(timing).max(COVER_TIMEOUT),
+            true => self.answer_timeout(timing).max(timing.ack_timeout_new),
+            false => self.answer_timeout(timing),
         }
     }
 
@@ -408,7 +420,7 @@ mod tests {
         let mut watch = probed();
         assert_eq!(watch.step(at(21_000), &TIMING()), Some(Step::Ask));
         assert!(watch.on_ack(1, at(21_500)));
-        assert_eq!(watch.patience(&TIMING()), Duration::from_millis(3750));
+        assert_eq!(watch.answer_timeout(&TIMING()), Duration::from_millis(3750));
         assert!(!watch.on_ack(77, at(21_500)), "this probe was never sent");
     }
 
@@ -486,7 +498,7 @@ mod tests {
     fn a_slow_round_trip_is_forgotten_slowly() {
         let mut watch = probed();
         assert!(watch.on_ack(1, at(22_000)));
-        assert_eq!(watch.patience(&TIMING()), Duration::from_secs(5));
+        assert_eq!(watch.answer_timeout(&TIMING()), Duration::from_secs(5));
         for _ in 0..22 {
             let seq = watch.probe(at(30_000));
             assert!(watch.on_ack(seq, at(30_001)));

@@ -27,7 +27,7 @@ fn a_board_asks_then_gets_votes_then_is_master_with_one_other_vote() {
         |m: &Message| matches!(m, Message::App(app) if app.table == Some(Box::new(table.clone())));
     assert_eq!(sent.iter().filter(|message| lacks(message)).count(), 2);
     assert_eq!(bench.authority.master(), (Some(bench.me), NEXT));
-    assert_eq!(bench.authority.reign(at(2)), None, "nothing is chosen yet");
+    assert_eq!(bench.authority.leadership(at(2)), None, "nothing is chosen yet");
 }
 
 #[test]
@@ -133,5 +133,5 @@ fn a_single_voter_elects_itself() {
         matches!(e, Effect::Event(Event::TableChosen { term: 5, number: 8, voters: 1 }))
     };
     assert!(effects.iter().any(chosen));
-    assert_eq!(bench.authority.reign(at(0)), Some((NEXT, at(1_500))));
+    assert_eq!(bench.authority.leadership(at(0)), Some((NEXT, at(1_500))));
 }

@@ -30,9 +30,10 @@ fn a_master_sends_heartbeats_and_its_lease_counts_from_the_answered_one() {
     assert_eq!(apps(&effects), [&beat, &beat]);
     assert_eq!(bench.around.links.errand(&bench.one), at(30_250));
     bench.answered_by(250, &[bench.two]);
-    let reigns = |bench: &Bench, ms| bench.authority.reign(at(ms)).map(|(_, until)| until);
-    assert_eq!(reigns(&bench, 1_749), Some(at(1_750)), "one other voter is enough");
-    assert_eq!(reigns(&bench, 1_750), None);
+    let leads_until =
+        |bench: &Bench, ms| bench.authority.leadership(at(ms)).map(|(_, until)| until);
+    assert_eq!(leads_until(&bench, 1_749), Some(at(1_750)), "one other voter is enough");
+    assert_eq!(leads_until(&bench, 1_750), None);
     assert!(bench.authority.is_bound(&bench.around.ctx(START + 1_749)));
     assert!(!bench.authority.is_bound(&bench.around.ctx(START + 1_750)));
 }
@@ -87,8 +88,8 @@ fn a_table_is_chosen_and_announced_when_a_majority_has_it() {
     };
     assert!(effects.iter().any(chosen), "{effects:?}");
     assert_eq!(bench.authority.take_verdicts(), [(1, Verdict::Chosen)]);
-    let told = bench.authority.take_announcement().unwrap().announcement;
-    assert_eq!((told.master, told.table.drained), (bench.me, vec![node]));
+    let announced = bench.authority.take_announcement().unwrap().announcement;
+    assert_eq!((announced.master, announced.table.drained), (bench.me, vec![node]));
     assert_eq!(bench.answered_by(13, &[bench.one]), [], "it is announced only once");
 }
 
@@ -106,11 +107,11 @@ fn answers_to_heartbeats_that_were_never_sent_are_reported() {
     )));
     assert!(!misbehaved(&says(one, ok(TERM - 1, 501))), "it belongs to an earlier term");
     assert!(!misbehaved(&says(stranger, ok(TERM, 501))), "nobody asked it");
-    let reigns = bench.authority.reign(at(500)).map(|(_, until)| until);
-    assert_eq!(reigns, Some(at(1_500)), "none of them extends the lease");
+    let leads_until = bench.authority.leadership(at(500)).map(|(_, until)| until);
+    assert_eq!(leads_until, Some(at(1_500)), "none of them extends the lease");
     bench.act(500, |a, ctx| a.on_app_ok(ctx, one, AppOk { sent: 0, ..ok(TERM, 0) }));
     assert_eq!(
-        bench.authority.reign(at(500)).map(|(_, until)| until),
+        bench.authority.leadership(at(500)).map(|(_, until)| until),
         Some(at(1_500)),
         "a silent board does not extend the lease"
     );
@@ -123,11 +124,11 @@ fn while_the_voters_change_a_lease_needs_both_sides() {
     let mut bench = Bench::elected(0);
     let new = bench.around.peer(3);
     bench.authority.table.incoming = Some(List::capped([bench.one, bench.two, new]));
-    assert_eq!(bench.authority.reign(at(1)).map(|(_, until)| until), Some(at(1_500)));
+    assert_eq!(bench.authority.leadership(at(1)).map(|(_, until)| until), Some(at(1_500)));
     bench.authority.table.incoming = Some(List::capped([bench.me, bench.one, new]));
-    assert_eq!(bench.authority.reign(at(1)).map(|(_, until)| until), Some(at(1_500)));
+    assert_eq!(bench.authority.leadership(at(1)).map(|(_, until)| until), Some(at(1_500)));
     bench.authority.table.incoming = Some(List::capped([new]));
-    assert_eq!(bench.authority.reign(at(1)), None);
+    assert_eq!(bench.authority.leadership(at(1)), None);
 }
 
 fn change(id: u64, what: ChangeOf) -> Change {
@@ -400,7 +401,7 @@ fn a_silent_voter_is_replaced_when_the_new_one_has_the_table() {
 
 /// For instance, it cannot verify who the voters are, or its disk is broken.
 #[test]
-fn a_board_that_does_not_get_ready_to_vote_makes_room_for_another() {
+fn a_board_that_does_not_get_ready_to_vote_is_replaced_by_another() {
     let mut bench = Bench::elected(0);
     let (one, two) = (bench.one, bench.two);
     let new = [bench.around.peer(3), bench.around.peer(4)];

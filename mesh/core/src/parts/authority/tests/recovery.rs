@@ -39,8 +39,8 @@ fn a_forced_recovery_is_refused_if_it_is_not_needed() {
         (BEFORE, 8)
     );
 
-    let mut reigns = Bench::elected(0);
-    assert_eq!(asks(&mut reigns, 1, &[one, two]), Err(NotRecovered::MasterKnown));
+    let mut leads_until = Bench::elected(0);
+    assert_eq!(asks(&mut leads_until, 1, &[one, two]), Err(NotRecovered::MasterKnown));
     let mut knows_none = Bench::new();
     knows_none.authority.table = Table::default();
     assert_eq!(asks(&mut knows_none, 0, &[]), Err(NotRecovered::NoTable));
@@ -63,7 +63,7 @@ fn leases_of_a_lost_master_run_out_before_the_recovered_mesh_decides() {
     assert_eq!(slow.authority.promise.until(), at(0) + promised(Duration::from_secs(20)));
 }
 
-fn told(bench: &mut Bench, version: Version, drained: Vec<NodeId>) -> Vec<Effect> {
+fn announced(bench: &mut Bench, version: Version, drained: Vec<NodeId>) -> Vec<Effect> {
     let voters = List::capped([bench.one]);
     let table = Table { version, voters, drained, ..Table::default() };
     assert!(bench.around.directory.put(Announcement { master: bench.one, table }), "it is newer");
@@ -77,32 +77,32 @@ fn until_it_decides_a_recovered_mesh_takes_the_newest_table_that_a_board_knows()
     let dead = [bench.one, bench.two];
     recover(&mut bench, 0, &dead).unwrap();
     let earlier = |number| Version { term: BEFORE, number, ..Version::default() };
-    told(&mut bench, earlier(7), vec![one]);
+    announced(&mut bench, earlier(7), vec![one]);
     assert_eq!(bench.authority.table.drained, [], "the recovered table continues this one already");
-    told(&mut bench, earlier(20), vec![one]);
+    announced(&mut bench, earlier(20), vec![one]);
     assert_eq!(bench.authority.table.drained, [one]);
     assert_eq!(bench.authority.table.voters, Voters::capped([me]));
     let gone_on = Version { generation: next(&dead), ..earlier(21) };
     assert_eq!((bench.authority.table.version, bench.authority.durable), (gone_on, gone_on));
     bench.act(6_000, Authority::handle_timeout);
     assert!(bench.is_leader());
-    told(&mut bench, earlier(30), vec![]);
+    announced(&mut bench, earlier(30), vec![]);
     assert_eq!(bench.authority.table.drained, [one], "the new master decides already");
 }
 
 #[test]
-fn a_later_generation_ends_a_reign_and_two_recoveries_are_reported() {
+fn a_later_generation_ends_a_leadership_and_two_recoveries_are_reported() {
     let mut bench = Bench::elected(0);
     let later = Version { generation: next(&[]), ..Version::default() };
-    let effects = told(&mut bench, later, vec![]);
+    let effects = announced(&mut bench, later, vec![]);
     assert!(matches!(&effects[..], [Effect::Event(Event::SteppedDown { .. })]), "{effects:?}");
     assert_eq!((bench.authority.table.version, bench.authority.master().0), (later, None));
     let other = Version { generation: Generation(next(&[]).0 + 1), ..Version::default() };
-    let effects = told(&mut bench, other, vec![]);
+    let effects = announced(&mut bench, other, vec![]);
     assert!(matches!(&effects[..], [Effect::Event(Event::RecoveredTwice { generation: 1 })]));
     let mut stranger = Bench::new();
     stranger.authority.table = Table::default();
-    told(&mut stranger, later, vec![]);
+    announced(&mut stranger, later, vec![]);
     assert_eq!(
         stranger.authority.table,
         Table::default(),

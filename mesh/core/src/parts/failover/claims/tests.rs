@@ -4,8 +4,8 @@ mod master;
 
 use std::collections::BTreeSet;
 
-use super::super::standby_choice::*;
-use super::super::{FillingBoard, Notice, PassOverReason, PassedOver};
+use super::super::master::standby_choice::*;
+use super::super::{FillingBoard, Notice, SkipReason, SkippedBoard};
 use super::*;
 use crate::base::id::{Epoch, Term};
 use crate::base::promises::Preset;
@@ -121,13 +121,13 @@ fn a_standby_is_not_dropped_while_the_masters_grant_runs_out() {
     assert!(!switches(1_150));
 }
 
-fn rest(began_ms: u64, why: PassOverReason) -> PassedOver {
+fn rest(began_ms: u64, why: SkipReason) -> SkippedBoard {
     let lasts = Duration::from_secs(10);
-    PassedOver { until: at(began_ms) + lasts, lasts, why }
+    SkippedBoard { until: at(began_ms) + lasts, lasts, why }
 }
 
 #[test]
-fn a_silent_board_is_passed_over_unless_it_was_down_and_is_back() {
+fn a_silent_board_is_skipped_unless_it_was_down_and_is_back() {
     let mut board = Surroundings::new();
     let peer = board.peer(1);
     let spec = board.specs.put(run(1)).unwrap();
@@ -135,17 +135,17 @@ fn a_silent_board_is_passed_over_unless_it_was_down_and_is_back() {
     board.knows(1, vec![row.clone()]);
     let mut failover = Failover::new(Preset::LAN, 0, at(0));
     failover
-        .passed_over
+        .skipped_boards
         .entry(row.instance())
         .or_default()
-        .insert(peer, rest(1_000, PassOverReason::Silent));
+        .insert(peer, rest(1_000, SkipReason::Silent));
     let unable = Row { able: Some(false), ..row.clone() };
     let tried = |board: &mut Surroundings, row, ms| {
         failover.choose_untried(&board.ctx(ms), &AuthoritySnapshot::default(), row, |_| true)
     };
     assert_eq!(tried(&mut board, &row, 10_999), None);
     assert_eq!(tried(&mut board, &row, 11_000), Some(peer), "its time is over");
-    let sooner = 1_000 + PASSED_OVER_FOR_UNABLE.as_millis() as u64;
+    let sooner = 1_000 + SKIPPED_FOR_UNABLE.as_millis() as u64;
     assert_eq!(tried(&mut board, &unable, sooner - 1), None);
     assert_eq!(tried(&mut board, &unable, sooner), Some(peer), "the standby cannot start it");
     board.members.set_standing(&peer, Standing::Down, at(2_000));
@@ -154,7 +154,7 @@ fn a_silent_board_is_passed_over_unless_it_was_down_and_is_back() {
 }
 
 #[test]
-fn a_standby_that_is_able_now_is_not_passed_over_any_more() {
+fn a_standby_that_is_able_now_is_not_skipped_any_more() {
     let mut board = Surroundings::new();
     let [standby, unable, silent] = [1, 2, 3].map(|number| board.peer(number));
     let row = row("kv", board.ctx(0).me.id(), Some(standby));
@@ -162,16 +162,16 @@ fn a_standby_that_is_able_now_is_not_passed_over_any_more() {
     let able = |failover: &mut Failover, board: &mut Surroundings| {
         let ctx = board.ctx(2_000);
         failover.judge_ability(&ctx, &AuthoritySnapshot::default(), &row, (standby, true));
-        failover.passed_over[&row.instance()].keys().copied().collect::<BTreeSet<_>>()
+        failover.skipped_boards[&row.instance()].keys().copied().collect::<BTreeSet<_>>()
     };
     let mut failover = Failover::new(Preset::LAN, 0, at(0));
-    let of = failover.passed_over.entry(row.instance()).or_default();
-    of.insert(standby, rest(1_000, PassOverReason::Unable));
-    of.insert(unable, rest(1_000, PassOverReason::Unable));
-    of.insert(silent, rest(1_000, PassOverReason::Silent));
+    let of = failover.skipped_boards.entry(row.instance()).or_default();
+    of.insert(standby, rest(1_000, SkipReason::Unable));
+    of.insert(unable, rest(1_000, SkipReason::Unable));
+    of.insert(silent, rest(1_000, SkipReason::Silent));
     assert_eq!(able(&mut failover, &mut board), BTreeSet::from([unable, silent]));
-    let of = failover.passed_over.entry(row.instance()).or_default();
-    of.insert(standby, rest(1_000, PassOverReason::Failed));
+    let of = failover.skipped_boards.entry(row.instance()).or_default();
+    of.insert(standby, rest(1_000, SkipReason::Failed));
     assert_eq!(able(&mut failover, &mut board), BTreeSet::from([standby, unable, silent]));
 }
 

@@ -88,7 +88,7 @@ fn an_instance_that_began_in_this_epoch_goes_on_with_its_folder_unless_the_store
             bench.around.holdings.put(&kv(), state(3, 5));
         }
         bench.follows(0, vec![row.clone()]);
-        assignment(&mut bench).began = Some(Epoch(3));
+        assignment(&mut bench).data.began = Some(Epoch(3));
         let begin = begins(&mut bench, 100, &row);
         (begin, assignment(&mut bench).lost)
     };
@@ -240,13 +240,13 @@ fn a_report_of_a_start_counts_only_during_a_start_and_is_announced() {
     assert!(effects.iter().any(began));
     let runs = |bench: &mut Bench| {
         let notices = bench.failover.take_notices();
-        let told = notices.iter().find_map(|notice| match notice {
+        let reported = notices.iter().find_map(|notice| match notice {
             Notice::Serving(signed) => signed.peek().ok(),
             _ => None,
         });
-        let told = told.expect("the start is announced");
-        assert_eq!((told.node, told.epoch, told.spec), (bench.me, Epoch(3), row.spec));
-        (told.runs, !told.why.is_empty())
+        let reported = reported.expect("the start is announced");
+        assert_eq!((reported.node, reported.epoch, reported.spec), (bench.me, Epoch(3), row.spec));
+        (reported.runs, !reported.why.is_empty())
     };
     assert_eq!(runs(&mut bench), (true, false));
     bench.report(300, ended(Exit::Code { code: 3 }));
@@ -271,7 +271,7 @@ fn a_service_whose_state_is_lost_during_its_start_cannot_go_on_here() {
 #[test]
 fn a_missing_disk_is_waited_for_before_the_standby_carries_on() {
     let missing = || Report::Missing { epoch: Epoch(3), why: "no disk".to_owned() };
-    // When the standby could carry on, and when it could not: then only the disk helps.
+    // When the standby could continue, and when it could not: then only the disk helps.
     for ready in [true, false] {
         let (mut bench, row) = assigned(true, |row| row.ready = ready);
         bench.around.holdings.put(&kv(), state(2, 40));
@@ -397,11 +397,11 @@ fn a_drained_board_hands_its_services_over_unless_no_other_board_could_start_the
 
 #[test]
 fn the_row_decides_which_boards_get_copies_and_which_must_confirm_them() {
-    let told = |change: fn(&mut Bench)| {
+    let reported = |change: fn(&mut Bench)| {
         let (mut bench, _) = running(true, |_| ());
         bench.failover.take_notices();
         change(&mut bench);
-        bench.failover.tell_copies(&kv());
+        bench.failover.notify_copies(&kv());
         let notices = bench.failover.take_notices();
         let [Notice::Hosting(_, hosting)] = &notices[..] else { panic!("{notices:?}") };
         assert_eq!((hosting.epoch, hosting.runs, hosting.resumed), (Epoch(3), true, false));
@@ -413,20 +413,23 @@ fn the_row_decides_which_boards_get_copies_and_which_must_confirm_them() {
         let two = bench.two;
         assignment(bench).row.fill = Some(two);
     };
-    assert_eq!(told(|_| ()), (vec![1], vec![1], None));
-    assert_eq!(told(|bench| assignment(bench).row.ready = false), (vec![1], vec![], None));
-    assert_eq!(told(fill), (vec![1, 2], vec![1], None));
+    assert_eq!(reported(|_| ()), (vec![1], vec![1], None));
+    assert_eq!(reported(|bench| assignment(bench).row.ready = false), (vec![1], vec![], None));
+    assert_eq!(reported(fill), (vec![1, 2], vec![1], None));
     let switching = |bench: &mut Bench| {
         let two = bench.two;
         (assignment(bench).row.fill, assignment(bench).switching) = (Some(two), Some(9));
     };
-    assert_eq!(told(switching), (vec![1, 2], vec![1, 2], None));
+    assert_eq!(reported(switching), (vec![1, 2], vec![1, 2], None));
     let keeps = |bench: &mut Bench| {
         let two = bench.two;
-        (assignment(bench).row.fill, assignment(bench).switch_kept_for) = (Some(two), Some(9));
+        (assignment(bench).row.fill, assignment(bench).switch.recording_for) = (Some(two), Some(9));
     };
-    assert_eq!(told(keeps), (vec![1, 2], vec![1, 2], None));
-    assert_eq!(told(|bench| assignment(bench).only_base_state_left = true).2, Some(state(2, 40)));
+    assert_eq!(reported(keeps), (vec![1, 2], vec![1, 2], None));
+    assert_eq!(
+        reported(|bench| assignment(bench).data.only_base_state_left = true).2,
+        Some(state(2, 40))
+    );
 }
 
 #[test]
@@ -434,7 +437,7 @@ fn a_settled_service_has_run_for_a_minute() {
     let settled = |ms: u64| {
         let (mut bench, _) = running(false, |_| ());
         bench.report(200 + ms, ended(Exit::Code { code: 1 }));
-        assignment(&mut bench).has_settled
+        assignment(&mut bench).moves.has_settled
     };
     assert_eq!([settled(59_999), settled(60_000)], [false, true]);
 }
@@ -445,12 +448,12 @@ fn a_service_that_was_never_reached_does_not_settle() {
     begins(&mut bench, 100, &row);
     bench.report(200, Report::Prepares { epoch: Epoch(3) });
     bench.report(100_000, ended(Exit::Unhealthy { why: "no answer".to_owned() }));
-    assert!(!assignment(&mut bench).has_settled);
+    assert!(!assignment(&mut bench).moves.has_settled);
 }
 
 #[test]
 fn endpoints_use_the_first_address_of_this_board() {
-    let told = |address: Option<&str>| {
+    let reported = |address: Option<&str>| {
         let (mut bench, row) = assigned(false, |_| ());
         let addresses = address.map(Text::capped);
         bench.around.me.set_addresses(crate::base::bounded::List::capped(addresses));
@@ -465,10 +468,10 @@ fn endpoints_use_the_first_address_of_this_board() {
         });
         serving.expect("the start is announced").endpoints[0].address.to_string()
     };
-    assert_eq!(told(None), "127.0.0.1:8080");
-    assert_eq!(told(Some("/ip4/10.0.0.5/udp/4001/quic-v1")), "10.0.0.5:8080");
-    assert_eq!(told(Some("/ip6/fd00::5/udp/4001/quic-v1")), "[fd00::5]:8080");
-    assert_eq!(told(Some("/dns4/board.lan/tcp/4001")), "board.lan:8080");
+    assert_eq!(reported(None), "127.0.0.1:8080");
+    assert_eq!(reported(Some("/ip4/10.0.0.5/udp/4001/quic-v1")), "10.0.0.5:8080");
+    assert_eq!(reported(Some("/ip6/fd00::5/udp/4001/quic-v1")), "[fd00::5]:8080");
+    assert_eq!(reported(Some("/dns4/board.lan/tcp/4001")), "board.lan:8080");
 }
 
 #[test]
@@ -481,7 +484,7 @@ fn a_service_that_keeps_failing_has_only_its_base_state_unless_a_newer_one_was_c
         for ms in 0..tries {
             bench.report(1_000 + ms, fails());
         }
-        assignment(&mut bench).only_base_state_left
+        assignment(&mut bench).data.only_base_state_left
     };
     assert_eq!(
         [

@@ -3,12 +3,13 @@
 use super::*;
 use crate::interface::io::{FsyncNeed, LogReport};
 use crate::interface::journal::{Durable, KnownAssignment};
+use crate::parts::failover::active::trial::Trial;
 use crate::service::order::{FsyncStatus, Pace, SignedOrder};
 use crate::service::spec::Fsync;
 use crate::state::hosting::HostedLog;
 use crate::wire::WIRE_LOG;
 
-/// This board was told to start a service with the log, which it has taken over from `one`.
+/// This board was asked to start a service with the log, which it has taken over from `one`.
 fn starting(fsync: Fsync) -> (Bench, Row) {
     let mut bench = Bench::new();
     let mut spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
@@ -33,20 +34,20 @@ fn running(fsync: Fsync) -> (Bench, Row) {
     (bench, row)
 }
 
-/// `one` holds a state from after fsyncs began to need it. Returns what this board has written down.
+/// `one` holds a state from after fsyncs began to need it. Returns what this board has persisted.
 fn joined(bench: &mut Bench, ms: u64) -> Vec<Effect> {
-    tell(bench, ms, 0, &[(bench.one, 0)]);
+    report_log(bench, ms, 0, &[(bench.one, 0)]);
     let proof = hosted(bench).proof.unwrap();
     bench.failover.on_proof(&kv(), (Epoch(3), proof), state(3, 2));
     bench.around.holdings.confirm(&kv(), bench.one, state(3, 2));
-    tell(bench, ms, 0, &[(bench.one, 0)])
+    report_log(bench, ms, 0, &[(bench.one, 0)])
 }
 
 fn kept(bench: &mut Bench, ms: u64, promise: DurablePromise) {
     bench.act(ms, |f, ctx, _| f.on_kept(ctx, promise));
 }
 
-fn tell(bench: &mut Bench, ms: u64, waits_ms: u32, behind: &[(NodeId, u32)]) -> Vec<Effect> {
+fn report_log(bench: &mut Bench, ms: u64, waits_ms: u32, behind: &[(NodeId, u32)]) -> Vec<Effect> {
     let behind = List::capped(behind.iter().copied());
     let report = LogReport { waits_ms, behind, ..LogReport::default() };
     bench.act(ms, |f, ctx, _| f.on_log(ctx, &kv(), Epoch(3), report))
@@ -71,7 +72,7 @@ fn claims(bench: &mut Bench, ms: u64, claimed: Claimed) -> bool {
 #[test]
 fn no_fsync_is_answered_before_the_disk_says_that_the_service_began() {
     let (mut bench, row) = starting(Fsync::Standby);
-    let effects = tell(&mut bench, 10, 5, &[]);
+    let effects = report_log(&mut bench, 10, 5, &[]);
     let began = |it: &Effect| matches!(it, Effect::Persist { record: Record::Began(..), .. });
     assert!(effects.iter().any(began), "its start may wait for this fsync");
     assert_eq!(hosted(&bench).need, FsyncNeed::Wait);
@@ -83,13 +84,16 @@ fn no_fsync_is_answered_before_the_disk_says_that_the_service_began() {
 fn a_standby_becomes_ready_with_a_state_from_after_it_was_needed() {
     let (mut bench, row) = running(Fsync::Standby);
     let one = bench.one;
-    tell(&mut bench, 100, 0, &[(one, 1_000)]);
+    report_log(&mut bench, 100, 0, &[(one, 1_000)]);
     assert_eq!(hosted(&bench).need, FsyncNeed::Nobody, "it is too far behind");
-    tell(&mut bench, 200, 0, &[(one, 999)]);
+    report_log(&mut bench, 200, 0, &[(one, 999)]);
     assert_eq!(hosted(&bench).need, boards([one]));
     let vouches =
         |it: &Effect| matches!(it, Effect::Persist { record: Record::Vouched { .. }, .. });
-    assert!(!tell(&mut bench, 210, 0, &[(one, 0)]).iter().any(vouches), "its state is too old");
+    assert!(
+        !report_log(&mut bench, 210, 0, &[(one, 0)]).iter().any(vouches),
+        "its state is too old"
+    );
     assert!(joined(&mut bench, 300).iter().any(vouches));
     assert!(!claims(&mut bench, 300, Claimed::Ready), "that is not durable yet");
     kept(&mut bench, 310, DurablePromise::Vouched(kv(), row.revision));
@@ -106,9 +110,9 @@ fn a_restarted_active_needs_the_standby_until_its_claim_can_no_longer_be_chosen(
     restart(&mut bench, 200, &journal);
     let found = Found { epoch: row.epoch, spec: None, ports: List::new() };
     bench.report(200, Report::Found(found));
-    tell(&mut bench, 210, 10, &[]);
+    report_log(&mut bench, 210, 10, &[]);
     assert_eq!(hosted(&bench).need, boards([bench.one]));
-    tell(&mut bench, 3_800, 3_600, &[]);
+    report_log(&mut bench, 3_800, 3_600, &[]);
     assert!(claims(&mut bench, 3_800, Claimed::Unready));
     bench.follows(3_900, vec![Row { revision: row.revision + 1, ..row }]);
     assert_eq!(hosted(&bench).need, FsyncNeed::Nobody);
@@ -118,14 +122,14 @@ fn a_restarted_active_needs_the_standby_until_its_claim_can_no_longer_be_chosen(
 fn a_board_that_stalls_while_it_joins_is_not_waited_for() {
     let (mut bench, _) = running(Fsync::Standby);
     let one = bench.one;
-    tell(&mut bench, 100, 0, &[(one, 0)]);
-    tell(&mut bench, 1_800, 1_700, &[(one, 1_700)]);
+    report_log(&mut bench, 100, 0, &[(one, 0)]);
+    report_log(&mut bench, 1_800, 1_700, &[(one, 1_700)]);
     assert_eq!(hosted(&bench).need, boards([one]));
-    tell(&mut bench, 1_900, 1_800, &[(one, 1_800)]);
+    report_log(&mut bench, 1_900, 1_800, &[(one, 1_800)]);
     assert_eq!(hosted(&bench).need, FsyncNeed::Nobody);
-    tell(&mut bench, 2_000, 0, &[(one, 0)]);
+    report_log(&mut bench, 2_000, 0, &[(one, 0)]);
     assert_eq!(hosted(&bench).need, FsyncNeed::Nobody, "it rests");
-    tell(&mut bench, 2_900, 0, &[(one, 0)]);
+    report_log(&mut bench, 2_900, 0, &[(one, 0)]);
     assert_eq!(hosted(&bench).need, boards([one]));
 }
 
@@ -135,10 +139,10 @@ fn only_a_service_that_may_go_on_alone_gives_a_ready_standby_up() {
     {
         let (mut bench, row) = running(fsync);
         bench.follows(100, vec![Row { ready: true, revision: row.revision + 1, ..row }]);
-        tell(&mut bench, 100, 0, &[]);
-        tell(&mut bench, 3_700, 3_599, &[]);
+        report_log(&mut bench, 100, 0, &[]);
+        report_log(&mut bench, 3_700, 3_599, &[]);
         assert!(!claims(&mut bench, 3_700, Claimed::Unready));
-        tell(&mut bench, 3_710, 3_600, &[]);
+        report_log(&mut bench, 3_710, 3_600, &[]);
         assert_eq!(claims(&mut bench, 3_710, Claimed::Unready), gives_up);
         assert_eq!(hosted(&bench).need == boards([bench.one]), fsync != Fsync::Local);
     }
@@ -150,14 +154,14 @@ fn a_strict_service_needs_any_board_that_follows_while_none_is_ready() {
     let two = bench.two;
     bench.follows(100, vec![Row { fill: Some(two), revision: row.revision + 1, ..row }]);
     assert_eq!(hosted(&bench).need, FsyncNeed::Wait);
-    tell(&mut bench, 200, 100, &[(two, 5_000)]);
+    report_log(&mut bench, 200, 100, &[(two, 5_000)]);
     assert_eq!(hosted(&bench).need, boards([two]));
 }
 
 #[test]
 fn the_master_raises_the_revision_for_unready_also_if_the_row_is_not_ready() {
     let mut bench = Bench::new();
-    bench.reigns(60_000);
+    bench.leads(60_000);
     let row = Row { ready: false, ..row("kv", bench.one, Some(bench.two)) };
     bench.follows(0, vec![row.clone()]);
     assert_eq!(bench.judged(10, &row, bench.two, Claimed::Unready), None, "it is not the active");
@@ -181,10 +185,10 @@ fn the_base_of_a_takeover_makes_no_board_ready_but_the_replayed_folder_does() {
 }
 
 /// This board carries an order of an operator out, under epoch 3.
-fn carry_out(bench: &mut Bench, ms: u64, signed: &SignedOrder) -> Vec<Effect> {
+fn execute(bench: &mut Bench, ms: u64, signed: &SignedOrder) -> Vec<Effect> {
     let order = signed.order.peek().unwrap();
     bench.act(ms, |f, ctx, snapshot| {
-        f.carry_out(ctx, snapshot, (&order, Pace::Graceful), Epoch(3));
+        f.execute(ctx, snapshot, (&order, Pace::Graceful), Epoch(3));
     })
 }
 
@@ -214,7 +218,7 @@ fn the_log_is_replayed_after_a_recovery_from_this_board_whenever_its_agent_resta
     let recover = order(7, Action::Recover { service: kv().service, from: bench.me });
     let is_claim = |it: &Effect| matches!(it, Effect::Send { .. });
     for ms in [10, 20] {
-        let effects = carry_out(&mut bench, ms, &recover);
+        let effects = execute(&mut bench, ms, &recover);
         assert!(!effects.iter().any(is_claim), "the order is not durable yet");
         write(&mut journal, effects);
     }
@@ -235,8 +239,8 @@ fn a_restore_ends_a_recovery_that_was_not_carried_out() {
     let mut journal = Durable::default();
     let recover = order(7, Action::Recover { service: kv().service, from: bench.me });
     let restore = order(8, Action::Restore { service: kv().service, at: row.base });
-    write(&mut journal, carry_out(&mut bench, 10, &recover));
-    write(&mut journal, carry_out(&mut bench, 20, &restore));
+    write(&mut journal, execute(&mut bench, 10, &recover));
+    write(&mut journal, execute(&mut bench, 20, &restore));
     restart(&mut bench, 30, &journal);
     bench.follows(40, vec![Row { epoch: Epoch(4), previous: Epoch(0), ..row }]);
     assert!(!replays(&bench));
@@ -247,7 +251,7 @@ fn a_board_that_cannot_start_after_its_takeover_gives_no_board_the_state_without
     let (mut bench, _) = starting(Fsync::Standby);
     bench.report(10, super::active::fails());
     bench.failover.take_notices();
-    bench.failover.tell_copies(&kv());
+    bench.failover.notify_copies(&kv());
     let notices = bench.failover.take_notices();
     let [Notice::Hosting(_, hosting)] = &notices[..] else { panic!("{notices:?}") };
     assert_eq!(hosting.base, None);
@@ -264,7 +268,7 @@ fn a_takeover_from_a_restored_state_replays_no_log() {
     assert!(replays(&bench), "the service did run under epoch 4");
 }
 
-fn tell_off(bench: &mut Bench, ms: u64) -> Vec<Effect> {
+fn report_log_off(bench: &mut Bench, ms: u64) -> Vec<Effect> {
     let report = LogReport { off: true, ..LogReport::default() };
     bench.act(ms, |f, ctx, _| f.on_log(ctx, &kv(), Epoch(3), report))
 }
@@ -274,7 +278,7 @@ fn without_a_file_server_the_first_state_makes_the_standby_ready() {
     let (mut bench, row) = starting(Fsync::Standby);
     bench.report(10, started());
     kept(&mut bench, 20, DurablePromise::Began(kv(), row.epoch));
-    tell_off(&mut bench, 30);
+    report_log_off(&mut bench, 30);
     let vouched = bench.failover.assignments[&kv()].log.vouched;
     assert_eq!(vouched, Some(row.revision), "the journal works while the state is copied");
     kept(&mut bench, 40, DurablePromise::Vouched(kv(), row.revision));
@@ -296,17 +300,17 @@ fn a_service_is_protected_only_when_the_standby_has_what_was_answered_without_it
     let (mut bench, row) = running(Fsync::Standby);
     let one = bench.one;
     bench.follows(100, vec![Row { ready: true, revision: row.revision + 1, ..row.clone() }]);
-    tell(&mut bench, 100, 0, &[(one, 0)]);
+    report_log(&mut bench, 100, 0, &[(one, 0)]);
     assert_eq!(status(&bench), FsyncStatus::ByTheRow);
-    bench.failover.assignments.get_mut(&kv()).unwrap().trial = trial::Trial::Open(row.spec);
-    tell(&mut bench, 200, 0, &[]);
+    bench.failover.assignments.get_mut(&kv()).unwrap().trial = Trial::Open(row.spec);
+    report_log(&mut bench, 200, 0, &[]);
     bench.report(1_000, started());
     for (ms, behind, shown) in [
         (1_000, 0, FsyncStatus::Alone),
         (2_000, 1_500, FsyncStatus::Alone),
         (2_100, 500, FsyncStatus::ByTheRow),
     ] {
-        tell(&mut bench, ms, 0, &[(one, behind)]);
+        report_log(&mut bench, ms, 0, &[(one, behind)]);
         assert_eq!(status(&bench), shown, "at {ms} ms");
     }
 }
@@ -329,8 +333,8 @@ fn an_older_master_is_asked_for_another_standby_instead_of_unready() {
     let (mut bench, row) = running(Fsync::Standby);
     let older = bench.around.member(3, |config| config.board.wire.1 = WIRE_LOG - 1);
     bench.follows(100, vec![Row { ready: true, revision: row.revision + 1, ..row }]);
-    tell(&mut bench, 100, 0, &[]);
-    tell(&mut bench, 3_800, 3_700, &[]);
+    report_log(&mut bench, 100, 0, &[]);
+    report_log(&mut bench, 3_800, 3_700, &[]);
     bench.around.links(older);
     bench.snapshot.master = Some(older);
     assert_eq!(bench.claims(3_800), [(older, Claimed::NeedStandby)]);

@@ -57,7 +57,7 @@ fn a_master_grants_no_longer_than_its_own_lease_and_tells_a_replaced_active() {
         None,
         "this board is neither standby nor master"
     );
-    bench.reigns(1_100);
+    bench.leads(1_100);
     assert_eq!(granted(&mut bench, 100, one, renew(3, 90, 0)), Some((980, true)));
     assert_eq!(granted(&mut bench, 850, one, renew(3, 840, 90)), None, "shorter than a heartbeat");
     bench.failover.take_notices();
@@ -74,7 +74,7 @@ fn a_master_grants_nothing_while_the_epoch_changes_unless_it_is_the_standby() {
         let standby = if standby_is_me { bench.me } else { bench.two };
         let one = bench.one;
         bench.follows(0, vec![row("kv", one, Some(standby))]);
-        bench.reigns(60_000);
+        bench.leads(60_000);
         bench.snapshot.changing.insert(kv(), moves);
         granted(&mut bench, 100, one, renew(3, 90, 0))
     };
@@ -88,7 +88,7 @@ fn a_master_grants_nothing_while_the_epoch_changes_unless_it_is_the_standby() {
 }
 
 /// A restarted master that is also the standby must not leave its active without a lease. As master it could
-/// grant only until its reign ends.
+/// grant only until its leadership ends.
 #[test]
 fn a_master_that_is_the_standby_grants_as_standby_unless_it_is_being_replaced() {
     let grants = |fill| {
@@ -96,7 +96,7 @@ fn a_master_that_is_the_standby_grants_as_standby_unless_it_is_being_replaced() 
         let (me, one) = (bench.me, bench.one);
         let fill = if fill { Some(bench.two) } else { None };
         bench.follows(0, vec![Row { fill, ..row("kv", one, Some(me)) }]);
-        bench.reigns(1_100);
+        bench.leads(1_100);
         granted(&mut bench, 100, one, renew(3, 90, 0))
     };
     assert_eq!(grants(false), Some((1_500, false)));
@@ -159,7 +159,7 @@ fn after_an_epoch_was_given_up_a_promise_to_an_earlier_active_still_binds() {
     let grants = |to_former_active: bool| {
         let mut bench = Bench::new();
         let (me, one, two) = (bench.me, bench.one, bench.two);
-        bench.reigns(60_000);
+        bench.leads(60_000);
         bench.follows(0, vec![Row { released: true, ..row("kv", one, Some(two)) }]);
         let to = if to_former_active { two } else { me };
         bench.failover.has_promised(&kv(), to, at(5_000));
@@ -197,7 +197,7 @@ fn a_restarted_standby_grants_nothing_until_its_forgotten_promise_is_over_or_pro
     assert!(!asks(&mut bench, free - 1, 9_000) && asks(&mut bench, free + 1, 0));
     let mut master = Bench::after(1_500);
     master.follows(0, vec![row("kv", one, Some(master.two))]);
-    master.reigns(60_000);
+    master.leads(60_000);
     assert!(asks(&mut master, 100, 0), "nothing that a former master granted outlives its reign");
 }
 

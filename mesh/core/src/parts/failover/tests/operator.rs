@@ -1,7 +1,7 @@
 //! Tests of operators' orders and of the answers.
 
 mod capacity;
-mod carried_out;
+mod executed;
 mod forget;
 mod judged;
 
@@ -20,7 +20,7 @@ const OP: OpId = OpId(1);
 
 impl Bench {
     /// The code of the answer: "" for success, none while the order waits.
-    fn told(effects: &[Effect]) -> Option<String> {
+    fn reply_code(effects: &[Effect]) -> Option<String> {
         effects.iter().find_map(|effect| match effect {
             Effect::Reply { op: OP, reply: Reply::Done } => Some(String::new()),
             Effect::Reply { op: OP, reply: Reply::Error(error) } => {
@@ -42,7 +42,7 @@ impl Bench {
     /// An operator gives this order to this board, which is master.
     fn says(&mut self, action: Action) -> Option<String> {
         let effects = self.orders(100, action);
-        Self::told(&effects)
+        Self::reply_code(&effects)
     }
 
     fn change(&mut self) -> Option<Change> {
@@ -102,7 +102,7 @@ fn run_order(change: impl FnOnce(&mut ServiceSpec)) -> Action {
 fn orders_about_an_unknown_or_stopped_service_are_refused() {
     let mut bench = Bench::new();
     let (one, two) = (bench.one, bench.two);
-    bench.reigns(60_000);
+    bench.leads(60_000);
     let actions = || {
         let at = state(2, 40);
         let (service, from) = (name(), two);
@@ -130,7 +130,7 @@ fn orders_about_an_unknown_or_stopped_service_are_refused() {
 fn a_service_moves_only_to_a_standby_that_is_ready_and_able() {
     let says = |change: fn(&mut Row)| {
         let mut bench = Bench::new();
-        bench.reigns(60_000);
+        bench.leads(60_000);
         let mut row = row("kv", bench.one, Some(bench.two));
         change(&mut row);
         bench.follows(0, vec![row]);
@@ -148,7 +148,7 @@ fn a_service_moves_only_to_a_standby_that_is_ready_and_able() {
 fn a_running_service_is_not_recovered_and_a_stopped_one_has_no_checkpoint() {
     let says = |serves: bool, up: bool, action: fn(NodeId) -> Action| {
         let mut bench = Bench::new();
-        bench.reigns(60_000);
+        bench.leads(60_000);
         let row = row("kv", bench.one, Some(bench.two));
         bench.follows(0, vec![row.clone()]);
         if serves {
@@ -174,7 +174,7 @@ fn a_running_service_is_not_recovered_and_a_stopped_one_has_no_checkpoint() {
 fn a_report_about_an_older_epoch_does_not_count_as_running() {
     let captures = |epoch, runs| {
         let mut bench = Bench::new();
-        bench.reigns(60_000);
+        bench.leads(60_000);
         let row = row("kv", bench.one, Some(bench.two));
         bench.follows(0, vec![row.clone()]);
         bench.says_it_serves(&Row { epoch: Epoch(epoch), ..row }, runs);
@@ -189,7 +189,7 @@ fn a_report_about_an_older_epoch_does_not_count_as_running() {
 fn the_master_passes_an_order_on_to_the_board_that_can_carry_it_out() {
     let passed = |action: fn(NodeId) -> Action| {
         let mut bench = Bench::new();
-        bench.reigns(60_000);
+        bench.leads(60_000);
         let (one, two) = (bench.one, bench.two);
         bench.follows(0, vec![row("kv", one, Some(two))]);
         let signed = order(7, action(two));
@@ -210,7 +210,7 @@ fn the_master_passes_an_order_on_to_the_board_that_can_carry_it_out() {
 #[test]
 fn an_order_that_was_passed_on_is_repeated_until_it_times_out() {
     let mut bench = Bench::new();
-    bench.reigns(60_000);
+    bench.leads(60_000);
     let row = row("kv", bench.one, Some(bench.two));
     bench.follows(0, vec![row]);
     bench.orders(100, moves());
@@ -222,14 +222,14 @@ fn an_order_that_was_passed_on_is_repeated_until_it_times_out() {
         [passes(&mut bench, 200), passes(&mut bench, 399), passes(&mut bench, 400)],
         [1, 0, 1]
     );
-    let mut expires = |ms| Bench::told(&bench.act(ms, |f, ctx, _| f.order_queue.expire(ctx)));
+    let mut expires = |ms| Bench::reply_code(&bench.act(ms, |f, ctx, _| f.order_queue.expire(ctx)));
     assert_eq!([expires(6_099), expires(6_100)], [None, Some("not-carried-out".to_owned())]);
 }
 
 #[test]
-fn a_new_service_starts_on_a_board_with_room_and_gets_a_standby() {
+fn a_new_service_starts_on_a_board_with_capacity_and_gets_a_standby() {
     let mut bench = Bench::new();
-    bench.reigns(60_000);
+    bench.leads(60_000);
     bench.follows(0, vec![]);
     let signed = order(7, run_order(|_| ()));
     let hash = signed.hash();
@@ -247,14 +247,14 @@ fn a_new_service_starts_on_a_board_with_room_and_gets_a_standby() {
     assert_eq!((row.epoch, row.spec), (Epoch(bench.version + 1), hash));
     let id = change.id;
     let effects = bench.act(120, |f, ctx, _| f.on_verdict(ctx, id, Verdict::Chosen));
-    assert_eq!(Bench::told(&effects).as_deref(), Some(""));
+    assert_eq!(Bench::reply_code(&effects).as_deref(), Some(""));
     assert_eq!(bench.act(121, |f, ctx, _| f.on_verdict(ctx, id, Verdict::Chosen)), [], "once");
 }
 
 #[test]
-fn a_service_that_no_board_has_room_for_is_refused() {
+fn a_service_that_no_board_has_capacity_for_is_refused() {
     let mut bench = Bench::new();
-    bench.reigns(60_000);
+    bench.leads(60_000);
     bench.follows(0, vec![]);
     let nowhere = |spec: &mut ServiceSpec| {
         spec.labels =
@@ -270,7 +270,7 @@ fn a_service_that_no_board_has_room_for_is_refused() {
 fn an_order_that_an_older_board_cannot_read_is_refused_until_that_board_is_updated_or_revoked() {
     let about = || run_order(|spec| spec.later.about = Text::capped("the till"));
     let mut bench = Bench::new();
-    bench.reigns(60_000);
+    bench.leads(60_000);
     bench.follows(0, vec![]);
     bench.around.specs.put(order(7, about())).unwrap();
     let old = bench.around.member(9, |config| config.board.wire = (1, 1));
@@ -289,7 +289,7 @@ fn an_order_that_an_older_board_cannot_read_is_refused_until_that_board_is_updat
 fn an_existing_service_can_change_but_not_gain_or_lose_its_state() {
     let changed = |change: fn(&mut ServiceSpec), of: fn(&mut Row)| {
         let mut bench = Bench::new();
-        bench.reigns(60_000);
+        bench.leads(60_000);
         let spec = bench.runs(false);
         let mut row = Row { spec, able: Some(true), ..row("kv", bench.one, Some(bench.two)) };
         of(&mut row);
@@ -319,7 +319,7 @@ fn an_existing_service_can_change_but_not_gain_or_lose_its_state() {
 fn a_service_is_stopped_or_removed_as_ordered() {
     let changed = |action| {
         let mut bench = Bench::new();
-        bench.reigns(60_000);
+        bench.leads(60_000);
         let row = row("kv", bench.one, Some(bench.two));
         bench.follows(0, vec![row]);
         assert_eq!(bench.says(action), None, "the authority decides first");
@@ -336,7 +336,7 @@ fn a_service_is_stopped_or_removed_as_ordered() {
 #[test]
 fn only_known_boards_are_drained_and_only_up_to_a_limit() {
     let mut bench = Bench::new();
-    bench.reigns(60_000);
+    bench.leads(60_000);
     let (one, stranger) = (bench.one, PublicKey([99; 32]));
     let drain = |node, drained| Action::Drain { node, drained };
     bench.follows(0, vec![]);
@@ -358,15 +358,16 @@ fn only_known_boards_are_drained_and_only_up_to_a_limit() {
 
 #[test]
 fn the_verdict_is_the_answer_and_a_conflict_is_tried_again_for_a_while() {
-    let told = |verdict| {
+    let reply_code = |verdict| {
         let mut bench = Bench::new();
-        bench.reigns(60_000);
+        bench.leads(60_000);
         let row = row("kv", bench.one, Some(bench.two));
         bench.follows(0, vec![row]);
         bench.says(Action::Stop(name()));
         let id = bench.change().unwrap().id;
-        let told = Bench::told(&bench.act(200, |f, ctx, _| f.on_verdict(ctx, id, verdict)));
-        (bench, told)
+        let reply_code =
+            Bench::reply_code(&bench.act(200, |f, ctx, _| f.on_verdict(ctx, id, verdict)));
+        (bench, reply_code)
     };
     for (verdict, code) in [
         (Verdict::Chosen, ""),
@@ -374,30 +375,30 @@ fn the_verdict_is_the_answer_and_a_conflict_is_tried_again_for_a_while() {
         (Verdict::Full, "full"),
         (Verdict::Unknown, "unknown"),
     ] {
-        assert_eq!(told(verdict).1.as_deref(), Some(code));
+        assert_eq!(reply_code(verdict).1.as_deref(), Some(code));
     }
-    let (mut bench, code) = told(Verdict::Conflict);
+    let (mut bench, code) = reply_code(Verdict::Conflict);
     assert_eq!(code, None);
     bench.act(400, |f, ctx, snapshot| f.pass_on(ctx, snapshot));
     let again = bench.change().expect("the order is decided again");
     bench.act(410, |f, ctx, _| f.on_verdict(ctx, again.id, Verdict::Conflict));
-    let mut expires = |ms| Bench::told(&bench.act(ms, |f, ctx, _| f.order_queue.expire(ctx)));
+    let mut expires = |ms| Bench::reply_code(&bench.act(ms, |f, ctx, _| f.order_queue.expire(ctx)));
     assert_eq!([expires(6_199), expires(6_200)], [None, Some("conflict".to_owned())]);
-    let (mut bench, _) = told(Verdict::Conflict);
+    let (mut bench, _) = reply_code(Verdict::Conflict);
     bench.act(400, |f, ctx, snapshot| f.pass_on(ctx, snapshot));
-    let expires = Bench::told(&bench.act(6_200, |f, ctx, _| f.order_queue.expire(ctx)));
+    let expires = Bench::reply_code(&bench.act(6_200, |f, ctx, _| f.order_queue.expire(ctx)));
     assert_eq!(expires.as_deref(), Some("unknown"), "the authority is still deciding");
 }
 
 #[test]
 fn a_forged_order_is_refused_and_so_is_one_too_many() {
     let mut bench = Bench::new();
-    bench.reigns(60_000);
+    bench.leads(60_000);
     let mut forged: SignedOrder = order(1, moves());
     let another = crate::base::id::Keypair::from_seed(&[9; 32]);
     forged.order = Signed::seal(&forged.order.peek().unwrap(), &another).unwrap();
     let effects = bench.act(0, |f, ctx, snapshot| f.on_order(ctx, snapshot, OP, forged));
-    assert_eq!(Bench::told(&effects).as_deref(), Some("refused"));
+    assert_eq!(Bench::reply_code(&effects).as_deref(), Some("refused"));
     bench.snapshot = AuthoritySnapshot::default();
     for number in 0..ORDERS_OPEN_MAX as u64 {
         let signed = order(number, moves());
@@ -405,7 +406,7 @@ fn a_forged_order_is_refused_and_so_is_one_too_many() {
         assert_eq!(bench.act(0, |f, ctx, snapshot| f.on_order(ctx, snapshot, op, signed)), []);
     }
     assert_eq!(bench.says(moves()).as_deref(), Some("busy"));
-    bench.reigns(60_000);
+    bench.leads(60_000);
     let mesh = Action::RecoverMesh { dead: Default::default(), begins: 0, alone: None };
     bench.failover.order_queue = Default::default();
     assert_eq!(
@@ -429,7 +430,7 @@ fn the_answer_to_another_board_has_its_number() {
         (*done, code.to_string())
     };
     assert_eq!(answer(&mut bench), (false, "not-master".to_owned()));
-    bench.reigns(60_000);
+    bench.leads(60_000);
     bench.follows(0, vec![]);
     assert_eq!(answer(&mut bench), (false, "not-found".to_owned()));
 }
@@ -444,19 +445,19 @@ fn an_order_waits_for_a_master_or_is_decided_here_if_this_board_becomes_master()
     assert!(matches!(&sent[..], [(to, Message::Submit(_))] if *to == one));
     assert_eq!(bench.around.links.errand(&one), at(8_000));
     assert_eq!(bench.sent(300, |f, ctx, snapshot| f.pass_on(ctx, snapshot)), [], "once");
-    let expires = Bench::told(&bench.act(8_000, |f, ctx, _| f.order_queue.expire(ctx)));
+    let expires = Bench::reply_code(&bench.act(8_000, |f, ctx, _| f.order_queue.expire(ctx)));
     assert_eq!(expires.as_deref(), Some("unknown"), "the other master decides");
     let mut bench = Bench::new();
     bench.orders(0, moves());
     bench.follows(0, vec![]);
-    bench.reigns(60_000);
+    bench.leads(60_000);
     let effects = bench.act(100, |f, ctx, snapshot| f.pass_on(ctx, snapshot));
-    assert_eq!(Bench::told(&effects).as_deref(), Some("not-found"));
+    assert_eq!(Bench::reply_code(&effects).as_deref(), Some("not-found"));
 }
 
 #[test]
 fn the_masters_answer_is_passed_on_and_an_unknown_code_becomes_a_refusal() {
-    let told = |from_other: bool, done, code: &str| {
+    let reply_code = |from_other: bool, done, code: &str| {
         let mut bench = Bench::new();
         let (one, two) = (bench.one, bench.two);
         bench.snapshot.master = Some(one);
@@ -469,18 +470,18 @@ fn the_masters_answer_is_passed_on_and_an_unknown_code_becomes_a_refusal() {
         let effects = bench.act(10, |f, ctx, _| f.on_submitted(ctx, from, &answer));
         let clean = |e: &Effect| !matches!(e, Effect::Reply { reply: Reply::Error(e), .. } if e.message.to_string().contains('\u{7}'));
         assert!(effects.iter().all(clean));
-        Bench::told(&effects)
+        Bench::reply_code(&effects)
     };
-    assert_eq!(told(false, true, "").as_deref(), Some(""));
-    assert_eq!(told(false, false, "not-ready").as_deref(), Some("not-ready"));
-    assert_eq!(told(false, false, "of-the-future").as_deref(), Some("refused"));
-    assert_eq!(told(true, true, ""), None, "that board was not asked");
+    assert_eq!(reply_code(false, true, "").as_deref(), Some(""));
+    assert_eq!(reply_code(false, false, "not-ready").as_deref(), Some("not-ready"));
+    assert_eq!(reply_code(false, false, "of-the-future").as_deref(), Some("refused"));
+    assert_eq!(reply_code(true, true, ""), None, "that board was not asked");
 }
 
 #[test]
 fn an_order_that_was_carried_out_is_stored_in_the_table_and_not_repeated() {
     let mut bench = Bench::new();
-    bench.reigns(60_000);
+    bench.leads(60_000);
     let (one, two) = (bench.one, bench.two);
     let row = Row { ready: true, able: Some(true), ..row("kv", one, Some(two)) };
     bench.follows(0, vec![row.clone()]);
@@ -509,11 +510,11 @@ fn an_order_that_was_carried_out_is_stored_in_the_table_and_not_repeated() {
     assert_eq!(passes(&mut bench, 400), 0);
 }
 
-/// Each open order is passed on again and again, so a repeated order must not open another one.
+/// Each open order is passed on repeatedly, so a repeated order must not open another one.
 #[test]
 fn an_order_that_a_board_repeats_is_open_once() {
     let mut bench = Bench::new();
-    bench.reigns(60_000);
+    bench.leads(60_000);
     let (one, two) = (bench.one, bench.two);
     bench.follows(0, vec![row("kv", one, Some(two))]);
     let mut asks = |ms, from, seq| {

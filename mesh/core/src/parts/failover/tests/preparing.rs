@@ -8,7 +8,7 @@ use crate::service::order::SignedOrder;
 /// This board is master, and runs `kv`. Returns the order for a new version, which is durable here.
 fn with_new_version() -> (Bench, SignedOrder) {
     let mut bench = Bench::new();
-    bench.reigns(1_000_000);
+    bench.leads(1_000_000);
     let old = bench.runs(true);
     bench.follows(0, vec![Row { spec: old, ..row("kv", bench.me, Some(bench.one)) }]);
     let mut new = bench.around.specs.get(&old).unwrap().clone();

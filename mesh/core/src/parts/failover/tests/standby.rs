@@ -191,8 +191,8 @@ fn checks(effects: &[Effect]) -> usize {
 fn ability_is_checked_often_until_there_is_an_answer_and_then_now_and_then() {
     let mut bench = watch(false, |_| ());
     let spec = bench.around.directory.newest().unwrap().table.rows[0].spec;
-    let looks = |bench: &mut Bench, ms| checks(&bench.act(ms, Failover::handle_timeout));
-    assert_eq!([looks(&mut bench, 0), looks(&mut bench, 999), looks(&mut bench, 1_000)], [1, 0, 1]);
+    let polls = |bench: &mut Bench, ms| checks(&bench.act(ms, Failover::handle_timeout));
+    assert_eq!([polls(&mut bench, 0), polls(&mut bench, 999), polls(&mut bench, 1_000)], [1, 0, 1]);
     bench.report(1_500, Report::Checked { order: [8; 32], result: Ok(()) });
     assert_eq!(bench.claims(1_500), [], "the result was about another order");
     bench.report(1_500, Report::Checked { order: spec, result: Ok(()) });
@@ -200,8 +200,8 @@ fn ability_is_checked_often_until_there_is_an_answer_and_then_now_and_then() {
     assert_eq!(bench.claims(1_500), says);
     assert_eq!(bench.claims(1_700), []);
     bench.failover.standby_watches.clear();
-    assert_eq!([looks(&mut bench, 11_499), looks(&mut bench, 11_500)], [0, 1]);
-    assert_eq!([looks(&mut bench, 21_499), looks(&mut bench, 21_500)], [0, 1]);
+    assert_eq!([polls(&mut bench, 11_499), polls(&mut bench, 11_500)], [0, 1]);
+    assert_eq!([polls(&mut bench, 21_499), polls(&mut bench, 21_500)], [0, 1]);
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn a_check_that_ends_late_does_not_make_a_stopping_board_able() {
 
 #[test]
 fn a_board_that_is_being_filled_checks_its_ability_and_an_uninvolved_board_does_not() {
-    let looks = |change: fn(&mut Row, NodeId)| {
+    let polls = |change: fn(&mut Row, NodeId)| {
         let mut bench = Bench::new();
         let spec = bench.runs(true);
         let mut row = Row { spec, ..row("kv", bench.one, Some(bench.two)) };
@@ -246,14 +246,14 @@ fn a_board_that_is_being_filled_checks_its_ability_and_an_uninvolved_board_does_
         bench.follows(0, vec![row]);
         checks(&bench.act(0, Failover::handle_timeout))
     };
-    assert_eq!(looks(|row, me| row.fill = Some(me)), 1);
-    assert_eq!(looks(|row, me| row.standby = Some(me)), 1);
-    assert_eq!(looks(|_, _| ()), 0);
-    assert_eq!(looks(|row, me| (row.fill, row.retiring) = (Some(me), true)), 0);
+    assert_eq!(polls(|row, me| row.fill = Some(me)), 1);
+    assert_eq!(polls(|row, me| row.standby = Some(me)), 1);
+    assert_eq!(polls(|_, _| ()), 0);
+    assert_eq!(polls(|row, me| (row.fill, row.retiring) = (Some(me), true)), 0);
 }
 
 #[test]
-fn a_new_order_is_checked_anew() {
+fn a_new_order_is_checked_again() {
     let mut bench = watch(false, |_| ());
     let row = bench.around.directory.newest().unwrap().table.rows[0].clone();
     bench.report(10, Report::Checked { order: row.spec, result: Err("gone".to_owned()) });

@@ -86,7 +86,7 @@ fn another_order_begins_without_the_writes_of_the_trial() {
     sync(&mut bench, 220);
     assert_eq!(reverts(&mut bench, 220), Some(spec));
 
-    bench.reigns(10_000);
+    bench.leads(10_000);
     let next = bench.judged(230, &row, bench.me, Claimed::Revert(spec)).unwrap().unwrap();
     assert_eq!((next.spec, next.base, next.previous), (spec, row.base, Epoch(0)));
 }

@@ -13,8 +13,8 @@ fn boards_that_differ_for_ever_compare_ever_more_rarely_until_one_of_them_learns
     let mut bench = Bench::new(1);
     let peer = bench.peers[0];
     let mut compared = |seconds: core::ops::Range<u64>, view| {
-        let told = |s| summaries(&bench.sent(s * 1_000, |m, ctx| m.on_view(ctx, peer, view)));
-        seconds.map(told).sum::<usize>()
+        let reported = |s| summaries(&bench.sent(s * 1_000, |m, ctx| m.on_view(ctx, peer, view)));
+        seconds.map(reported).sum::<usize>()
     };
     assert_eq!(compared(2..3_602, 1), 60, "once in 64 s in the end");
     assert_eq!(compared(3_602..3_610, 2), 2, "at once, and after 4 s more");
@@ -25,11 +25,14 @@ fn views_that_differ_for_two_seconds_are_compared_again_and_again() {
     let mut bench = Bench::new(1);
     let peer = bench.peers[0];
     let same = bench.around.ctx(0).view_hash();
-    let mut told = |ms, view| summaries(&bench.sent(ms, |m, ctx| m.on_view(ctx, peer, view)));
-    assert_eq!([told(2_000, 1), told(3_999, 2), told(4_000, 3)], [0, 0, 1]);
-    assert_eq!([told(4_001, 4), told(6_000, 4)], [0, 1]);
-    assert_eq!([told(7_000, same), told(8_500, 1), told(10_499, 1), told(10_500, 1)], [0, 0, 0, 1]);
-    assert_eq!(told(11_000, 1), 0);
+    let mut reported = |ms, view| summaries(&bench.sent(ms, |m, ctx| m.on_view(ctx, peer, view)));
+    assert_eq!([reported(2_000, 1), reported(3_999, 2), reported(4_000, 3)], [0, 0, 1]);
+    assert_eq!([reported(4_001, 4), reported(6_000, 4)], [0, 1]);
+    assert_eq!(
+        [reported(7_000, same), reported(8_500, 1), reported(10_499, 1), reported(10_500, 1)],
+        [0, 0, 0, 1]
+    );
+    assert_eq!(reported(11_000, 1), 0);
     bench.act(11_000, |m, ctx| m.on_link_lost(ctx, peer));
     assert_eq!(
         summaries(&bench.sent(12_600, |m, ctx| m.on_view(ctx, peer, 1))),
@@ -93,7 +96,7 @@ fn lines(entries: &[Entry]) -> Entries {
 }
 
 #[test]
-fn a_board_that_knows_less_is_told_and_one_that_knows_more_is_asked() {
+fn a_board_that_knows_less_is_notified_and_one_that_knows_more_is_asked() {
     let mut bench = Bench::new(4);
     let peer = bench.peers[0];
     let all: Vec<Entry> = bench.around.members.entries(u64::MAX).collect();
@@ -111,13 +114,16 @@ fn a_board_that_knows_less_is_told_and_one_that_knows_more_is_asked() {
         };
         lines(&all.iter().map(change).collect::<Vec<_>>())
     };
-    let (told, sent) = meets(&mut bench, &changed(0, Standing::Up));
-    assert!(matches!(&told[..], [(to, Fact::Joined(_))] if *to == peer), "{told:?}");
+    let (reported, sent) = meets(&mut bench, &changed(0, Standing::Up));
+    assert!(matches!(&reported[..], [(to, Fact::Joined(_))] if *to == peer), "{reported:?}");
     assert_eq!(sent, []);
     for theirs in [changed(2, Standing::Up), changed(1, Standing::Down)] {
-        let (told, sent) = meets(&mut bench, &theirs);
+        let (reported, sent) = meets(&mut bench, &theirs);
         let [(_, Message::Entries(asked))] = &sent[..] else { panic!("{sent:?}") };
-        assert_eq!((told, asked.reply, asked.buckets), (vec![], true, 1 << bucket_of(&subject)));
+        assert_eq!(
+            (reported, asked.reply, asked.buckets),
+            (vec![], true, 1 << bucket_of(&subject))
+        );
         let reply = Entries { reply: true, ..theirs };
         assert_eq!(meets(&mut bench, &reply), (vec![], vec![]), "a reply is not answered");
     }
@@ -130,9 +136,9 @@ fn a_board_that_knows_less_is_told_and_one_that_knows_more_is_asked() {
     );
 
     let missing: Vec<Entry> = all.iter().filter(|e| e.node != bench.peers[3]).copied().collect();
-    let (told, _) = meets(&mut bench, &lines(&missing));
+    let (reported, _) = meets(&mut bench, &lines(&missing));
     let joined = |fact: &Fact| matches!(fact, Fact::Joined(_));
-    assert_eq!(told.iter().filter(|(_, fact)| joined(fact)).count(), 1);
+    assert_eq!(reported.iter().filter(|(_, fact)| joined(fact)).count(), 1);
     let stranger = Entry { node: board(9, |_| ()).id(), ..all[0] };
     let (_, sent) = meets(&mut bench, &lines(&[&all[..], &[stranger]].concat()));
     assert_eq!(sent.len(), 1, "the unknown member is asked for");
@@ -190,7 +196,7 @@ fn now_and_then_a_board_compares_with_one_member_and_dials_a_dead_one() {
     let sent = bench.sent(15_000, Membership::handle_timeout);
     assert_eq!(summaries(&sent), 1);
     assert_eq!([up, dead].map(|node| bench.around.links.errand(&node)), [at(30_000); 2]);
-    let next = bench.membership.wander_at;
+    let next = bench.membership.random_compare_at;
     assert!(next > at(67_000) && next <= at(75_000), "{next:?}");
 }
 

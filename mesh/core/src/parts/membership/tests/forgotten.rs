@@ -42,8 +42,8 @@ fn a_forgotten_board_counts_as_left_and_old_news_does_not_bring_it_back() {
     let members = &bench.around.members;
     assert!(members.has_left(&one) && members.listed().all(|(node, _)| *node != one));
     assert_eq!(members.below(u16::MAX).count(), 3, "no order waits for its update");
-    let told = bench.membership.facts_about(&bench.around.ctx(2_003), &one, true);
-    assert_eq!(told, [Fact::Down { subject: one, incarnation: FIRST }, forget(one, FIRST)]);
+    let reported = bench.membership.facts_about(&bench.around.ctx(2_003), &one, true);
+    assert_eq!(reported, [Fact::Down { subject: one, incarnation: FIRST }, forget(one, FIRST)]);
 }
 
 #[test]

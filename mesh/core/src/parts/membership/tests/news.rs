@@ -109,7 +109,7 @@ fn a_board_that_leaves_tells_all_linked_boards_at_once() {
 }
 
 #[test]
-fn a_board_of_wire_version_1_is_told_news_in_the_form_that_it_reads() {
+fn a_board_of_wire_version_1_gets_news_in_the_form_that_it_reads() {
     let mut bench = Bench::new(1);
     let old = bench.around.member(9, |config| config.board.wire = (1, 1));
     bench.around.links(old);
@@ -239,8 +239,12 @@ fn a_board_that_came_in_with_a_revoked_ticket_is_no_member_in_whatever_order_the
         let sent_away =
             |notice: &Notice| matches!(notice, Notice::CameTooLate(node, _) if *node == late.id());
         assert_eq!(bench.membership.take_notices().iter().any(sent_away), nth != 1);
-        let told = bench.news().contains(&(two, revoked(REVOKED)));
-        assert_eq!(told, nth == 1, "who vouches for the latecomer has not heard of the revocation");
+        let reported = bench.news().contains(&(two, revoked(REVOKED)));
+        assert_eq!(
+            reported,
+            nth == 1,
+            "who vouches for the latecomer has not heard of the revocation"
+        );
     }
     assert!(views.windows(2).all(|two| two[0] == two[1]));
 }
@@ -280,16 +284,16 @@ fn chosen(master: NodeId, term: u64, number: u64, rows: Vec<Row>) -> Announcemen
 fn a_newer_table_is_passed_on_and_a_new_master_is_reported_once() {
     let mut bench = Bench::new(3);
     let [one, two, _] = bench.peers[..] else { panic!() };
-    let mut told = |term, number| {
+    let mut reported = |term, number| {
         let announcement = chosen(one, term, number, vec![]);
         let effects = bench.facts(2_000, two, Fact::Chosen(Box::new(announcement)));
         let names = matches!(&effects[..], [Effect::Event(Event::MasterIs { .. })]);
         (names, bench.membership.take_notices().len(), bench.news().len())
     };
-    assert_eq!(told(1, 1), (true, 1, 2));
-    assert_eq!(told(1, 2), (false, 1, 2));
-    assert_eq!(told(1, 2), (false, 0, 0));
-    assert_eq!(told(2, 3), (true, 1, 2));
+    assert_eq!(reported(1, 1), (true, 1, 2));
+    assert_eq!(reported(1, 2), (false, 1, 2));
+    assert_eq!(reported(1, 2), (false, 0, 0));
+    assert_eq!(reported(2, 3), (true, 1, 2));
 }
 
 #[test]
@@ -305,17 +309,17 @@ fn a_master_tells_the_boards_of_a_new_row_directly() {
     let rows = vec![before, row("kv", far, Some(unlinked))];
     let next = chosen(me, 1, 2, rows.clone());
     bench.act(3_000, |m, ctx| m.announce(ctx, next.into(), None));
-    let told = to(&bench.news());
-    assert!(told.contains(&far) && !told.contains(&other), "{told:?}");
+    let reported = to(&bench.news());
+    assert!(reported.contains(&far) && !reported.contains(&other), "{reported:?}");
     assert_eq!(
         [far, unlinked, other].map(|n| bench.around.links.errand(&n)),
         [at(8_000), at(8_000), at(0)]
     );
     let mut bench = Bench::new(3);
-    let teller = bench.peers[0];
+    let sender = bench.peers[0];
     let far = bench.around.peer(30);
     bench.around.knows(1, vec![]);
-    bench.act(3_000, |m, ctx| m.announce(ctx, chosen(teller, 1, 2, rows).into(), Some(teller)));
+    bench.act(3_000, |m, ctx| m.announce(ctx, chosen(sender, 1, 2, rows).into(), Some(sender)));
     assert!(!to(&bench.news()).contains(&far), "only the master tells them directly");
 }
 
@@ -323,16 +327,16 @@ fn a_master_tells_the_boards_of_a_new_row_directly() {
 fn a_board_with_an_older_table_gets_the_newest_one_now_and_then() {
     let mut bench = Bench::new(1);
     let peer = bench.peers[0];
-    let told = |bench: &mut Bench, ms| bench.sent(ms, |m, ctx| m.tell_table(ctx, peer)).len();
-    assert_eq!(told(&mut bench, 2_000), 0, "there is no table");
+    let reported = |bench: &mut Bench, ms| bench.sent(ms, |m, ctx| m.tell_table(ctx, peer)).len();
+    assert_eq!(reported(&mut bench, 2_000), 0, "there is no table");
     bench.around.knows(1, vec![]);
-    assert_eq!(told(&mut bench, 2_000), 1);
-    assert_eq!(told(&mut bench, 2_999), 0);
-    assert_eq!(told(&mut bench, 3_000), 1);
+    assert_eq!(reported(&mut bench, 2_000), 1);
+    assert_eq!(reported(&mut bench, 2_999), 0);
+    assert_eq!(reported(&mut bench, 3_000), 1);
     bench.around.knows(2, vec![]);
-    assert_eq!(told(&mut bench, 3_001), 1, "a newer table is sent at once");
+    assert_eq!(reported(&mut bench, 3_001), 1, "a newer table is sent at once");
     bench.act(3_002, |m, ctx| m.on_link_lost(ctx, peer));
-    assert_eq!(told(&mut bench, 3_003), 1, "a new link starts anew");
+    assert_eq!(reported(&mut bench, 3_003), 1, "a new link starts anew");
 }
 
 #[test]
@@ -385,8 +389,8 @@ fn an_alert_against_the_present_incarnation_counts_and_is_passed_on_once() {
     );
     let suspected = [Effect::Event(Event::Suspected { node: one, by: two })];
     assert_eq!(bench.facts(2_000, three, alert(FIRST, two)), suspected);
-    let told = to(&bench.news());
-    assert!(told.contains(&two) && !told.contains(&three), "{told:?}");
+    let reported = to(&bench.news());
+    assert!(reported.contains(&two) && !reported.contains(&three), "{reported:?}");
     assert_eq!(bench.facts(2_000, three, alert(FIRST, two)), []);
     bench.around.members.set_standing(&one, Standing::Down, at(2_001));
     assert_eq!(bench.facts(2_001, two, alert(FIRST, three)), []);

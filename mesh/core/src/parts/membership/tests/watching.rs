@@ -122,7 +122,7 @@ fn a_question_that_comes_after_a_probe_has_left_waits_for_the_next_one() {
     let mut bench = Bench::new(3);
     let [one, _, three] = bench.peers[..] else { panic!() };
     let me = bench.me;
-    // The probe of 1 s is on its way.
+    // The probe of 1 s is in transit.
     bench.act(1_100, |m, ctx| m.on_ask(ctx, one, ask(&[one, me], 1, three)));
     let view = bench.around.ctx(0).view_hash();
     let acked = |bench: &mut Bench, ms, seq| {
@@ -136,7 +136,7 @@ fn a_question_that_comes_after_a_probe_has_left_waits_for_the_next_one() {
 }
 
 /// If just under three quarters of a mesh are dead, one board that comes and goes isolates all survivors
-/// again and again. If each time they forgot their suspicions, the dead boards would stay in the list.
+/// repeatedly. If each time they forgot their suspicions, the dead boards would stay in the list.
 #[test]
 fn a_suspicion_from_long_before_the_isolation_stays() {
     for (before, stays) in [(2_001, true), (2_000, false)] {
@@ -161,7 +161,7 @@ fn a_suspicion_from_long_before_the_isolation_stays() {
 }
 
 /// How long after a lost link a board raises an alert. The `living` boards answer its probes.
-fn patience(bench: &mut Bench, lost: NodeId, living: &[NodeId]) -> u64 {
+fn alert_delay(bench: &mut Bench, lost: NodeId, living: &[NodeId]) -> u64 {
     for peer in living {
         bench.ack(2_000, *peer, 1);
     }
@@ -194,7 +194,7 @@ fn without_another_observer_that_could_vouch_the_alert_comes_early() {
         }
         let living: Vec<NodeId> =
             (1..4).filter(|other| !silent.contains(other)).map(|other| peers[other]).collect();
-        patience(&mut bench, lost, &living)
+        alert_delay(&mut bench, lost, &living)
     };
     assert_eq!(bench(&[], &[]), 3_500);
     assert_eq!(bench(&[], &[1]), 1_200);
@@ -207,13 +207,13 @@ fn without_another_observer_that_could_vouch_the_alert_comes_early() {
 #[test]
 fn strangers_do_not_count_as_observers() {
     let mut bench = Bench::new(4);
-    let (me, lost, way) = (bench.me, bench.peers[0], bench.peers[1]);
+    let (me, lost, via) = (bench.me, bench.peers[0], bench.peers[1]);
     for number in [20, 21] {
         let stranger = board(number, |_| ()).id();
-        bench.act(2_000, |m, ctx| m.on_ask(ctx, way, ask(&[stranger, way, me], 2, lost)));
+        bench.act(2_000, |m, ctx| m.on_ask(ctx, via, ask(&[stranger, via, me], 2, lost)));
     }
     let living = bench.peers[1..].to_vec();
-    assert_eq!(patience(&mut bench, lost, &living), 3_500);
+    assert_eq!(alert_delay(&mut bench, lost, &living), 3_500);
 }
 
 #[test]
@@ -410,7 +410,7 @@ fn an_isolated_board_says_so_and_declares_nobody_down_for_a_while() {
 }
 
 #[test]
-fn the_wait_of_a_suspicion_starts_anew_on_an_isolated_board() {
+fn the_wait_of_a_suspicion_starts_again_on_an_isolated_board() {
     let mut bench = Bench::new(4);
     let [one, two, three, four] = bench.peers[..] else { panic!() };
     bench.facts(1_000, two, Fact::Alert { subject: one, incarnation: FIRST, by: two });
@@ -503,7 +503,7 @@ fn a_small_mesh_has_each_new_member_in_its_rings_at_once() {
 #[test]
 fn an_observer_without_a_link_is_asked_over_others() {
     let mut bench = Bench::new(3);
-    let [lost, unlinked, way] = bench.peers[..] else { panic!() };
+    let [lost, unlinked, via] = bench.peers[..] else { panic!() };
     bench.around.links.on_disconnected(&unlinked, "gone".to_owned(), at(1_500));
     let asks = bench.sent(2_000, |m, ctx| m.on_link_lost(ctx, lost));
     let routes: Vec<Vec<NodeId>> = asks
@@ -514,7 +514,7 @@ fn an_observer_without_a_link_is_asked_over_others() {
         })
         .collect();
     // In a mesh of up to nine boards all are neighbours, so the shortest route is the link that is gone.
-    assert_eq!(routes, [vec![bench.me, way]]);
+    assert_eq!(routes, [vec![bench.me, via]]);
 }
 
 #[test]

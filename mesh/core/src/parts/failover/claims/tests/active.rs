@@ -19,7 +19,7 @@ fn claims(bench: &mut Bench, ms: u64) -> Option<Claimed> {
 fn a_standby_that_holds_a_state_of_this_epoch_is_ready() {
     let ready = |confirmed: (u64, u64), began| {
         let (mut bench, _) = running(true, |row| row.ready = false);
-        assignment(&mut bench).began = began;
+        assignment(&mut bench).data.began = began;
         let one = bench.one;
         bench.around.holdings.confirm(&kv(), one, state(confirmed.0, confirmed.1));
         claims(&mut bench, 300) == Some(Claimed::Ready)
@@ -61,7 +61,7 @@ fn a_standby_that_left_or_is_drained_is_replaced_at_once() {
     (announced.table.version.number, announced.table.drained) = (9, vec![one]);
     assert!(bench.around.directory.put(announced));
     assert_eq!(claims(&mut bench, 300), Some(Claimed::NeedStandby));
-    assignment(&mut bench).began = None;
+    assignment(&mut bench).data.began = None;
     assert_eq!(claims(&mut bench, 300), None, "perhaps no other board could start it");
 }
 
@@ -108,7 +108,8 @@ fn a_fill_is_aborted_if_the_standby_is_useful_again() {
 #[test]
 fn a_filled_board_becomes_standby_once_the_grants_of_the_former_one_have_run_out() {
     let (mut bench, _) = running(true, |_| ());
-    (assignment(&mut bench).switching, assignment(&mut bench).former_until) = (Some(9), at(2_000));
+    (assignment(&mut bench).switching, assignment(&mut bench).switch.former_until) =
+        (Some(9), at(2_000));
     assert_eq!(claims(&mut bench, 1_999), None);
     assert_eq!(claims(&mut bench, 2_000), Some(Claimed::Filled));
 }
@@ -117,7 +118,7 @@ fn a_filled_board_becomes_standby_once_the_grants_of_the_former_one_have_run_out
 fn a_filled_board_becomes_standby_at_once_if_the_masters_grant_ends_no_earlier() {
     let is_filled = |sent_ms| {
         let (mut bench, row) = running(true, |_| ());
-        (assignment(&mut bench).switching, assignment(&mut bench).former_until) =
+        (assignment(&mut bench).switching, assignment(&mut bench).switch.former_until) =
             (Some(9), at(2_000));
         let (master, sent) = (bench.two, at(sent_ms).0);
         let grant = Grant {
@@ -137,7 +138,7 @@ fn a_filled_board_becomes_standby_at_once_if_the_masters_grant_ends_no_earlier()
 #[test]
 fn an_order_to_restore_a_state_is_claimed_until_its_time_is_over() {
     let (mut bench, _) = running(true, |_| ());
-    assignment(&mut bench).restoring = Some((state(2, 40), at(6_000)));
+    assignment(&mut bench).data.restoring = Some((state(2, 40), at(6_000)));
     assert_eq!(claims(&mut bench, 5_999), Some(Claimed::Restore(state(2, 40))));
     assert_ne!(claims(&mut bench, 6_000), Some(Claimed::Restore(state(2, 40))));
 }
@@ -147,7 +148,7 @@ fn a_removed_service_counts_as_stopped_only_when_no_forgotten_shim_can_run_it() 
     let stopped = |removing, run, ms| {
         let (mut bench, row) = running(true, |_| ());
         bench.follows(300, vec![Row { revision: 10, retiring: true, removing, ..row }]);
-        (assignment(&mut bench).run, assignment(&mut bench).former_until) = (run, at(1_000));
+        (assignment(&mut bench).run, assignment(&mut bench).switch.former_until) = (run, at(1_000));
         claims(&mut bench, ms) == Some(Claimed::Stopped)
     };
     assert!(stopped(true, Run::Idle, 1_000) && stopped(true, Run::Waiting(at(9_000)), 1_000));
@@ -233,7 +234,7 @@ fn a_switch_is_recorded_once_the_new_board_holds_as_much_and_the_master_grants()
     assert!(
         !switches(|bench| {
             holds(bench, 3, 5);
-            assignment(bench).newest_at_restart = Some(state(3, 6));
+            assignment(bench).data.newest_at_restart = Some(state(3, 6));
             bench.around.holdings.forget_confirmed(&kv());
             holds(bench, 3, 5);
         }),
@@ -242,5 +243,5 @@ fn a_switch_is_recorded_once_the_new_board_holds_as_much_and_the_master_grants()
     let (mut bench, _) = running(true, |_| ());
     holds(&mut bench, 3, 5);
     bench.act(300, |f, ctx, snapshot| f.switch_if_filled(ctx, snapshot, &kv()));
-    assert!(assignment(&mut bench).switch_kept_for.is_none(), "no board is being filled");
+    assert!(assignment(&mut bench).switch.recording_for.is_none(), "no board is being filled");
 }

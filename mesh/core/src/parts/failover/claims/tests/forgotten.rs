@@ -9,7 +9,7 @@ fn forget(bench: &mut Bench, node: NodeId) {
     bench.act(250, |f, ctx, _| f.note_forgotten(ctx));
 }
 
-/// Whether this board begins to write down that its standby does not count.
+/// Whether this board begins to persist that its standby does not count.
 fn switches(bench: &mut Bench, ms: u64) -> bool {
     let effects = bench.act(ms, Failover::handle_timeout);
     effects.iter().any(|it| matches!(it, Effect::Persist { record: Record::Switching { .. }, .. }))

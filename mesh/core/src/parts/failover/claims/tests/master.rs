@@ -18,7 +18,7 @@ fn master(stateful: bool, change: impl FnOnce(&mut Row, &Bench)) -> MasterBench 
     let mut bench = Bench::new();
     let free = bench.around.peer(3);
     let spec = bench.runs(stateful);
-    bench.reigns(600_000);
+    bench.leads(600_000);
     let mut row = Row { spec, ..row("kv", bench.one, Some(bench.two)) };
     change(&mut row, &bench);
     bench.follows(0, vec![row.clone()]);
@@ -31,14 +31,14 @@ impl MasterBench {
         self.bench.judged(ms, &row, from, claim).map(|row| row.expect("not removed"))
     }
 
-    fn rest(&self, node: NodeId) -> Option<(Duration, PassOverReason)> {
-        let of = self.bench.failover.passed_over.get(&kv())?;
+    fn rest(&self, node: NodeId) -> Option<(Duration, SkipReason)> {
+        let of = self.bench.failover.skipped_boards.get(&kv())?;
         of.get(&node).map(|rest| (rest.lasts, rest.why))
     }
 }
 
 #[test]
-fn a_claim_counts_only_for_the_present_row_and_a_board_with_an_older_one_is_told() {
+fn a_claim_counts_only_for_the_present_row_and_a_board_with_an_older_one_is_notified() {
     let MasterBench { mut bench, row, .. } = master(true, |row, _| row.ready = false);
     let one = bench.one;
     let mut claims = |epoch, revision, change: fn(&mut AuthoritySnapshot)| {
@@ -165,7 +165,7 @@ fn a_board_is_filled_if_one_is_needed_and_none_is_being_filled() {
 }
 
 #[test]
-fn a_board_whose_fill_was_aborted_is_passed_over_unless_it_died_or_is_drained() {
+fn a_board_whose_fill_was_aborted_is_skipped_unless_it_died_or_is_drained() {
     let rests = |change: fn(&mut MasterBench)| {
         let mut m = master(true, |_, _| ());
         let (one, free) = (m.bench.one, m.free);
@@ -178,7 +178,7 @@ fn a_board_whose_fill_was_aborted_is_passed_over_unless_it_died_or_is_drained() 
     let dead = |m: &mut MasterBench| {
         m.bench.around.members.set_standing(&m.free, Standing::Down, at(5));
     };
-    assert_eq!(rests(|_| ()), Some((PASSED_OVER_FOR, PassOverReason::Silent)));
+    assert_eq!(rests(|_| ()), Some((SKIPPED_FOR, SkipReason::Silent)));
     assert_eq!(rests(dead), None);
     let drained = |m: &mut MasterBench| {
         let mut announced = m.bench.around.directory.newest().unwrap().clone();
@@ -258,7 +258,7 @@ fn a_released_instance_goes_to_the_named_standby_if_that_could_start_it() {
     let unable = |row: &mut Row, _: &Bench| row.able = Some(false);
     assert_eq!(released(standby, state(3, 7), unable), (false, true, state(3, 7), 3, None));
     assert_eq!(released(|m| m.free, state(3, 7), |_, _| ()), (false, false, state(3, 7), 3, None));
-    let failed = Some((UNABLE_FOR, PassOverReason::Failed));
+    let failed = Some((UNABLE_FOR, SkipReason::Failed));
     assert_eq!(released(standby, state(2, 40), |_, _| ()), (true, true, state(2, 40), 3, failed));
     assert_eq!(
         released(standby, state(2, 30), |_, _| ()).2,
@@ -296,7 +296,7 @@ fn a_board_may_recover_a_state_only_while_an_operator_wants_it() {
 }
 
 #[test]
-fn the_ability_of_a_standby_is_noted_and_an_unable_one_is_passed_over_for_longer_each_time() {
+fn the_ability_of_a_standby_is_noted_and_an_unable_one_is_skipped_for_longer_each_time() {
     let mut m = master(true, |_, _| ());
     let (two, free) = (m.bench.two, m.free);
     assert_eq!(
@@ -306,11 +306,11 @@ fn the_ability_of_a_standby_is_noted_and_an_unable_one_is_passed_over_for_longer
     );
     let row = m.judged(10, two, Claimed::Able(false)).expect("that is news");
     assert_eq!(row, Row { able: Some(false), ..m.row.clone() });
-    assert_eq!(m.rest(two), Some((UNABLE_FIRST, PassOverReason::Unable)), "it may be restarting");
+    assert_eq!(m.rest(two), Some((UNABLE_FIRST, SkipReason::Unable)), "it may be restarting");
     m.judged(20, two, Claimed::Able(false));
     assert_eq!(
         m.rest(two),
-        Some((UNABLE_FIRST, PassOverReason::Unable)),
+        Some((UNABLE_FIRST, SkipReason::Unable)),
         "while the board is passed over, its answer is known"
     );
     let mut ms = 10;
@@ -363,7 +363,7 @@ fn a_standby_that_is_able_again_is_not_replaced() {
 }
 
 /// The changes that the master asks for when it looks for rows without a standby.
-fn looks(bench: &mut Bench, ms: u64) -> Vec<Option<Row>> {
+fn polls(bench: &mut Bench, ms: u64) -> Vec<Option<Row>> {
     bench.failover.take_notices();
     bench.act(ms, |f, ctx, snapshot| f.appoint(ctx, snapshot));
     bench.changes()
@@ -373,33 +373,33 @@ fn looks(bench: &mut Bench, ms: u64) -> Vec<Option<Row>> {
 fn a_row_without_a_standby_gets_one_which_is_ready_if_there_is_no_state() {
     for stateful in [true, false] {
         let MasterBench { mut bench, .. } = master(stateful, |row, _| row.standby = None);
-        let changes = looks(&mut bench, 10);
+        let changes = polls(&mut bench, 10);
         let [Some(row)] = &changes[..] else { panic!("{changes:?}") };
         assert!(row.standby.is_some_and(|node| node != row.active && node != bench.me));
         assert_eq!(row.ready, !stateful);
-        assert_eq!(looks(&mut bench, 1_009), [], "a second later");
-        assert_eq!(looks(&mut bench, 1_010).len(), 1);
+        assert_eq!(polls(&mut bench, 1_009), [], "a second later");
+        assert_eq!(polls(&mut bench, 1_010).len(), 1);
         bench.snapshot.changing.insert(kv(), false);
-        assert_eq!(looks(&mut bench, 2_010), []);
+        assert_eq!(polls(&mut bench, 2_010), []);
         let reign = bench.snapshot.reign.take();
         (bench.snapshot.master, bench.snapshot.changing) = (Some(bench.me), Default::default());
-        assert_eq!(looks(&mut bench, 3_010), []);
+        assert_eq!(polls(&mut bench, 3_010), []);
         bench.snapshot.reign = reign;
-        assert_eq!(looks(&mut bench, 4_010).len(), 1, "the reign was only interrupted");
+        assert_eq!(polls(&mut bench, 4_010).len(), 1, "the reign was only interrupted");
         bench.snapshot = AuthoritySnapshot::default();
-        assert_eq!(looks(&mut bench, 5_010), []);
+        assert_eq!(polls(&mut bench, 5_010), []);
         assert_eq!(bench.failover.appoint_at, Time::NEVER);
     }
     let MasterBench { mut bench, .. } =
         master(true, |row, _| (row.standby, row.retiring) = (None, true));
-    assert_eq!(looks(&mut bench, 10), []);
+    assert_eq!(polls(&mut bench, 10), []);
 }
 
 #[test]
 fn a_standby_that_is_the_master_or_is_unable_is_replaced() {
     let better = |ms, change: fn(&mut Row, &Bench)| {
         let mut m = master(true, change);
-        let changes = looks(&mut m.bench, ms);
+        let changes = polls(&mut m.bench, ms);
         let optional = m.bench.failover.fills.get(&kv()).is_some_and(|fill| fill.optional);
         assert_eq!(optional, !changes.is_empty());
         changes.len()
@@ -419,23 +419,23 @@ fn a_standby_that_is_the_master_or_is_unable_is_replaced() {
             unable(row, bench);
             not(row, bench);
         });
-        assert_eq!(looks(&mut m.bench, 10), []);
+        assert_eq!(polls(&mut m.bench, 10), []);
     }
     let unready = |row: &mut Row, bench: &Bench| (row.standby, row.ready) = (Some(bench.me), false);
     assert_eq!(better(30_000, unready), 0, "the standby has to be ready first");
     let mut m = master(true, here);
     m.bench.snapshot.changing.insert(kv(), false);
-    assert_eq!(looks(&mut m.bench, 30_000), []);
+    assert_eq!(polls(&mut m.bench, 30_000), []);
 }
 
 #[test]
-fn the_memory_of_passed_over_boards_is_limited_and_old_entries_make_room() {
+fn the_memory_of_skipped_boards_is_limited_and_old_entries_are_evicted() {
     let mut m = master(true, |_, _| ());
     let board = |n: u8| PublicKey([n; 32]);
     let pass = |m: &mut MasterBench, ms, n| {
-        let rest = (Duration::from_secs(10), PassOverReason::Silent);
-        m.bench.failover.pass_over(&m.bench.around.ctx(ms), &m.row, board(n), rest);
-        m.bench.failover.passed_over[&kv()].len()
+        let rest = (Duration::from_secs(10), SkipReason::Silent);
+        m.bench.failover.skip_board(&m.bench.around.ctx(ms), &m.row, board(n), rest);
+        m.bench.failover.skipped_boards[&kv()].len()
     };
     for n in 0..32 {
         assert_eq!(pass(&mut m, u64::from(n), n), usize::from(n) + 1);
@@ -444,16 +444,16 @@ fn the_memory_of_passed_over_boards_is_limited_and_old_entries_make_room() {
     assert_eq!(m.rest(board(77)), None, "all boards are still passed over");
     assert_eq!(pass(&mut m, 10_000, 77), 32);
     assert!(m.rest(board(77)).is_some() && m.rest(board(0)).is_none());
-    m.bench.failover.pass_over(
+    m.bench.failover.skip_board(
         &m.bench.around.ctx(10_001),
         &m.row,
         board(77),
-        (Duration::from_secs(1), PassOverReason::Failed),
+        (Duration::from_secs(1), SkipReason::Failed),
     );
-    let rest = m.bench.failover.passed_over[&kv()][&board(77)];
+    let rest = m.bench.failover.skipped_boards[&kv()][&board(77)];
     assert_eq!(
         (rest.until, rest.why),
-        (at(20_000), PassOverReason::Failed),
+        (at(20_000), SkipReason::Failed),
         "never a shorter time, and the stronger reason"
     );
     let mut m = master(true, |_, _| ());
@@ -466,8 +466,8 @@ fn the_memory_of_passed_over_boards_is_limited_and_old_entries_make_room() {
 fn if_all_boards_were_tried_one_of_them_is_still_better_than_none() {
     let mut m = master(true, |_, _| ());
     for n in 100..132 {
-        let rest = (Duration::from_secs(10), PassOverReason::Unable);
-        m.bench.failover.pass_over(&m.bench.around.ctx(0), &m.row, PublicKey([n; 32]), rest);
+        let rest = (Duration::from_secs(10), SkipReason::Unable);
+        m.bench.failover.skip_board(&m.bench.around.ctx(0), &m.row, PublicKey([n; 32]), rest);
     }
     let ctx = m.bench.around.ctx(10);
     let untried = m.bench.failover.choose_untried(&ctx, &m.bench.snapshot, &m.row, |_| true);

@@ -69,8 +69,8 @@ fn a_restarted_board_remembers_what_it_ran_and_gave_up() {
         bench.act(0, |f, ctx, _| f.recall(ctx, known));
         let silent = bench.failover.silent_until;
         let a = assignment(&mut bench);
-        assert!(a.is_switching() && a.former_until == silent.max(at(1_500)));
-        (a.began, a.resumed, a.newest_at_restart, a.is_released())
+        assert!(a.is_switching() && a.switch.former_until == silent.max(at(1_500)));
+        (a.data.began, a.data.resumed, a.data.newest_at_restart, a.is_released())
     };
     assert_eq!(recalled(None, &[], None), (None, false, None, false));
     assert_eq!(recalled(Some(Epoch(2)), &[], None), (Some(Epoch(2)), false, None, false));

@@ -3,14 +3,14 @@
 use super::*;
 use crate::state::hosting::Hosting;
 
-/// What `copies` was told last.
+/// The last value that was passed to `copies`.
 fn hosting(bench: &mut Bench) -> Hosting {
     let notices = bench.failover.take_notices().into_iter().rev();
-    let mut told = notices.filter_map(|notice| match notice {
+    let mut reported = notices.filter_map(|notice| match notice {
         Notice::Hosting(_, hosting) => Some(hosting),
         _ => None,
     });
-    told.next().expect("it was told")
+    reported.next().expect("it was told")
 }
 
 /// A power cut must not take the epoch from a board that has begun under it: as standby, it would grant the
@@ -44,11 +44,11 @@ fn nothing_is_captured_before_it_is_durable_that_the_instance_began() {
     bench.around.holdings.put(&kv(), state(2, 40));
     begins(&mut bench, 100, &row);
     bench.report(200, started());
-    let told = hosting(&mut bench);
-    assert!(told.runs && !told.began_is_durable);
+    let reported = hosting(&mut bench);
+    assert!(reported.runs && !reported.began_is_durable);
     bench.act(210, |f, ctx, _| f.on_kept(ctx, DurablePromise::Began(kv(), row.epoch)));
-    let told = hosting(&mut bench);
-    assert!(told.runs && told.began_is_durable);
+    let reported = hosting(&mut bench);
+    assert!(reported.runs && reported.began_is_durable);
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn a_board_that_lost_its_store_does_not_go_on_if_commits_may_have_been_acknowled
         let row = Row { spec, ready, fill, ..row("kv", bench.me, Some(bench.one)) };
         bench.follows(0, vec![row.clone()]);
         let assignment = assignment(&mut bench);
-        assignment.began = Some(row.epoch);
+        assignment.data.began = Some(row.epoch);
         assignment.switching = switching.then_some(row.revision);
         // The grant of a former standby does not count during a switch. The grant of a master does.
         let (epoch, sent) = (row.epoch, at(100).0);
@@ -83,8 +83,8 @@ fn a_standby_that_was_not_ready_confirms_nothing_before_the_switch_is_durable() 
         let fill = Bench::new().two;
         let change = |row: &mut Row| (row.ready, row.fill) = (ready, Some(fill));
         let (mut bench, row) = assigned(true, change);
-        assignment(&mut bench).switch_kept_for = Some(row.revision);
-        bench.failover.tell_copies(&kv());
+        assignment(&mut bench).switch.recording_for = Some(row.revision);
+        bench.failover.notify_copies(&kv());
         let before = hosting(&mut bench).required.len();
         let kept = DurablePromise::Switching(kv(), row.revision);
         bench.act(10, |f, ctx, _| f.on_kept(ctx, kept));

@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::interface::reason::CommandError;
-use crate::parts::failover::run_decisions::{Basis, decide_run};
-use crate::parts::failover::search::Search;
+use crate::parts::failover::master::run_decisions::{Basis, decide_run};
+use crate::parts::failover::master::search::Search;
 
 /// A further board, with 1,024 MiB for services. The first three have none.
-fn roomy(bench: &mut Bench, number: u8) -> NodeId {
+fn add_large_board(bench: &mut Bench, number: u8) -> NodeId {
     bench.around.member(number, |config| config.board.memory_bytes = 1280 << 20)
 }
 
@@ -20,12 +20,12 @@ fn asking(count: u16, reserve_mib: u64) -> ServiceSpec {
 fn with_one_instance() -> (Bench, Row) {
     let mut bench = Bench::new();
     let spec = bench.around.specs.put(order(1, Action::Run(Box::new(asking(1, 600))))).unwrap();
-    let row = Row { spec, ..row("kv", roomy(&mut bench, 3), None) };
+    let row = Row { spec, ..row("kv", add_large_board(&mut bench, 3), None) };
     bench.follows(0, vec![row.clone()]);
     (bench, row)
 }
 
-fn has_room(bench: &mut Bench, spec: &ServiceSpec) -> bool {
+fn has_capacity(bench: &mut Bench, spec: &ServiceSpec) -> bool {
     let hash = bench.around.specs.put(order(2, Action::Run(Box::new(spec.clone())))).unwrap();
     let (pending, mut search) = (bench.failover.pending(&bench.snapshot), Search::default());
     let basis = Basis { pending, suspected: &bench.snapshot.suspected, search: &mut search };
@@ -39,18 +39,18 @@ fn has_room(bench: &mut Bench, spec: &ServiceSpec) -> bool {
 #[test]
 fn a_standby_that_is_not_chosen_yet_takes_capacity_from_a_new_instance() {
     let (mut bench, row) = with_one_instance();
-    let standby = Some(roomy(&mut bench, 4));
-    assert!(has_room(&mut bench, &asking(2, 600)));
+    let standby = Some(add_large_board(&mut bench, 4));
+    assert!(has_capacity(&mut bench, &asking(2, 600)));
     bench.snapshot.pending = vec![Row { standby, ..row.clone() }];
-    assert!(!has_room(&mut bench, &asking(2, 600)));
+    assert!(!has_capacity(&mut bench, &asking(2, 600)));
     bench.snapshot.pending.push(row);
-    assert!(!has_room(&mut bench, &asking(2, 600)), "the second change of a row will fail");
+    assert!(!has_capacity(&mut bench, &asking(2, 600)), "the second change of a row will fail");
 }
 
 #[test]
 fn an_instance_counts_with_its_larger_version_until_the_update_reaches_it() {
     let (mut bench, row) = with_one_instance();
-    assert!(has_room(&mut bench, &asking(3, 300)), "the first instance is updated at once");
+    assert!(has_capacity(&mut bench, &asking(3, 300)), "the first instance is updated at once");
     bench.follows(5, vec![row.clone(), Row { ordinal: 1, ..row }]);
-    assert!(!has_room(&mut bench, &asking(3, 300)));
+    assert!(!has_capacity(&mut bench, &asking(3, 300)));
 }

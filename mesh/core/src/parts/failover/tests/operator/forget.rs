@@ -6,30 +6,30 @@ use super::*;
 fn refusal(change: impl FnOnce(&mut Bench) -> Vec<Row>) -> Option<String> {
     let mut bench = Bench::new();
     let node = bench.one;
-    bench.reigns(60_000);
+    bench.leads(60_000);
     bench.around.members.set_standing(&node, Standing::Down, at(0));
     let rows = change(&mut bench);
     bench.follows(0, rows);
     bench.failover.take_notices();
-    let told = bench.says(Action::Forget { node, incarnation: Incarnation(1) });
+    let reply_code = bench.says(Action::Forget { node, incarnation: Incarnation(1) });
     match &bench.failover.take_notices()[..] {
-        [] => assert!(told.is_some()),
-        [Notice::Forget(_), Notice::Change(change)] if told.is_none() => {
+        [] => assert!(reply_code.is_some()),
+        [Notice::Forget(_), Notice::Change(change)] if reply_code.is_none() => {
             assert_eq!(change.what, ChangeOf::Drain { node, drained: false });
         }
-        other => panic!("{told:?}: {other:?}"),
+        other => panic!("{reply_code:?}: {other:?}"),
     }
-    told
+    reply_code
 }
 
 #[test]
 fn a_board_that_is_not_down_is_not_forgotten() {
     assert_eq!(refusal(|_| vec![]), None);
-    let told = refusal(|bench| {
+    let reply_code = refusal(|bench| {
         bench.around.members.set_standing(&bench.one, Standing::Up, at(0));
         vec![]
     });
-    assert_eq!(told.as_deref(), Some("not-down"));
+    assert_eq!(reply_code.as_deref(), Some("not-down"));
 }
 
 #[test]

@@ -18,9 +18,9 @@ impl Bench {
 
     /// What this board, which is master, says to an order to stop a service that does not exist.
     fn judges(&mut self, signed: SignedOrder) -> String {
-        self.reigns(60_000);
+        self.leads(60_000);
         let effects = self.act(100, |f, ctx, snapshot| f.on_order(ctx, snapshot, OP, signed));
-        Self::told(&effects).unwrap()
+        Self::reply_code(&effects).unwrap()
     }
 
     fn clock(&mut self, unix: u64) {
@@ -56,7 +56,7 @@ fn an_order_of_a_revoked_operator_is_refused_everywhere() {
 #[test]
 fn an_order_that_is_being_stored_when_its_operator_is_revoked_is_refused() {
     let mut bench = Bench::new();
-    bench.reigns(60_000);
+    bench.leads(60_000);
     bench.follows(0, vec![]);
     let signed = order(7, run_order(|_| ()));
     let hash = signed.hash();
@@ -64,14 +64,14 @@ fn an_order_that_is_being_stored_when_its_operator_is_revoked_is_refused() {
     bench.revokes(Revoked::Ticket(ticket(Role::Operator).id()));
     bench.around.specs.put(signed).unwrap();
     let effects = bench.act(110, |f, ctx, snapshot| f.on_spec_kept(ctx, snapshot, &hash));
-    assert_eq!(Bench::told(&effects).as_deref(), Some("refused"));
+    assert_eq!(Bench::reply_code(&effects).as_deref(), Some("refused"));
     assert!(bench.change().is_none());
 }
 
 #[test]
 fn a_service_of_a_revoked_operator_runs_on_until_another_one_runs_its_file() {
     let mut bench = Bench::new();
-    bench.reigns(60_000);
+    bench.leads(60_000);
     let old = bench.runs(false);
     let row = Row { spec: old, ..row("kv", bench.one, Some(bench.two)) };
     bench.follows(0, vec![row]);
@@ -138,5 +138,5 @@ fn boards_that_do_not_decide_may_have_another_time() {
     assert_eq!(passes(now + CLOCKS_APART_MAX, 2), 1);
     assert_eq!(passes(now + CLOCKS_APART_MAX + 60, 3), 0, "anybody could repeat it for ever");
     let effects = bench.act(100, |f, ctx, snapshot| f.on_order(ctx, snapshot, OP, stops(now)));
-    assert_eq!(Bench::told(&effects), None, "it goes to the master");
+    assert_eq!(Bench::reply_code(&effects), None, "it goes to the master");
 }

@@ -1,0 +1,391 @@
+//! The work of a master: it sends heartbeats, renews its lease, and has tables chosen.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::{Authority, Role};
+use crate::base::id::{Incarnation, NodeId, Signature};
+use crate::base::machine::Time;
+use crate::base::promises::lease_end;
+use crate::interface::io::Event;
+use crate::parts::call_context::CallContext;
+use crate::state::directory::Announcement;
+use crate::state::table::{Table, Version, Voters};
+use crate::state::voters::{Confirmation, Signatures, SignedTable, can_sign};
+use crate::wire::authority::{App, AppOk, Signs};
+
+/// A table is not sent to the same board more often than this while that board has not confirmed it.
+const RESEND: Duration = Duration::from_millis(500);
+/// After a board did not become ready to be a voter, the master tries other boards first for this time.
+const SLOW_LEARNER: Duration = Duration::from_secs(300);
+/// How long the master asks for a link at a time. It asks again with every heartbeat.
+const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
+
+/// A master's knowledge of its voters and learners.
+#[derive(Debug)]
+pub(super) struct Leadership {
+    me: NodeId,
+    since: Time,
+    /// When the last regular heartbeat was sent, and when the next one is due.
+    last: Time,
+    next: Time,
+    /// A new master that has no lease by this time steps down.
+    deadline: Time,
+    /// The latest end of any lease that this master had. It binds this board after it steps down (rule
+    /// `issued-lease-binds`).
+    issued: Time,
+    peers: BTreeMap<NodeId, Peer>,
+    /// Since when this board is listed as drained or leaving.
+    pub(super) drained_or_leaving_since: Option<Time>,
+    /// Boards that get the table now, so that they can become voters.
+    pub(super) learners: Vec<NodeId>,
+    /// When each of these boards became a learner. Boards that were slow are remembered for some time.
+    learning_since: BTreeMap<NodeId, Time>,
+}
+
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Peer {
+    /// When the master sent the newest heartbeat that the peer has answered.
+    pub(super) acked: Option<Time>,
+    /// The peer's incarnation at that answer.
+    pub(super) life: Option<Incarnation>,
+    /// When the peer's last answer arrived.
+    pub(super) heard: Option<Time>,
+    /// The newest table that is durable on that board.
+    pub(super) durable: Version,
+    table_sent: Option<(Version, Time)>,
+    /// Its signature of the newest table that it signed.
+    signed: Option<Signed>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Signed {
+    version: Version,
+    /// See [`Confirmation::open`]. It changes when another voter is updated.
+    open: bool,
+    signature: Signature,
+}
+
+impl Peer {
+    /// The signature of this statement.
+    fn signature(&self, what: &Confirmation) -> Option<Signature> {
+        let of = |signed: &Signed| (signed.version, signed.open) == (what.version, what.open);
+        self.signed.filter(of).map(|signed| signed.signature)
+    }
+}
+
+impl Leadership {
+    pub(super) fn new(me: NodeId, now: Time, lease: Duration) -> Self {
+        Self {
+            me,
+            since: now,
+            last: now,
+            next: now,
+            deadline: now + lease * 2,
+            issued: now,
+            peers: BTreeMap::new(),
+            drained_or_leaving_since: None,
+            learners: Vec::new(),
+            learning_since: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn since(&self) -> Time {
+        self.since
+    }
+
+    pub(super) fn next_at(&self) -> Time {
+        self.next
+    }
+
+    /// Sends the next heartbeat at most this long after the last one.
+    pub(super) fn advance_heartbeat(&mut self, pause: Duration) {
+        self.next = self.next.min(self.last + pause);
+    }
+
+    pub(super) fn issued(&self) -> Time {
+        self.issued
+    }
+
+    /// These boards get the table, so that they can become voters.
+    pub(super) fn set_learners(&mut self, learners: Vec<NodeId>, now: Time, grace: Duration) {
+        self.learning_since.retain(|node, since| {
+            let age = now.since(*since);
+            age < grace + SLOW_LEARNER && (age >= grace || learners.contains(node))
+        });
+        for node in &learners {
+            self.learning_since.entry(*node).or_insert(now);
+        }
+        self.learners = learners;
+    }
+
+    /// Whether that board has not confirmed the table for so long that another board should be tried first.
+    pub(super) fn learns_slowly(&self, node: &NodeId, table: Version, long_ago: Time) -> bool {
+        self.peer(node).durable < table
+            && self.learning_since.get(node).is_some_and(|since| *since <= long_ago)
+    }
+
+    pub(super) fn peer(&self, node: &NodeId) -> Peer {
+        self.peers.get(node).copied().unwrap_or_default()
+    }
+
+    /// The end of the lease that the voters of `table` have confirmed. While the voters change, it is the
+    /// earlier end of both sides.
+    pub(super) fn lease_end(&self, table: &Table, now: Time, lease: Duration) -> Option<Time> {
+        let end = |side: &Voters| {
+            let acked = |node: &NodeId| match *node == self.me {
+                true => Some(now),
+                false => self.peer(node).acked,
+            };
+            let mut sent: Vec<Option<Time>> = side.iter().map(acked).collect();
+            lease_end(&mut sent, lease)
+        };
+        let voters = end(&table.voters)?;
+        match &table.incoming {
+            None => Some(voters),
+            Some(incoming) => Some(voters.min(end(incoming)?)),
+        }
+    }
+}
+
+impl Authority {
+    /// Does what is due: steps down without a lease, sends heartbeats, proposes changes.
+    pub(super) fn lead(&mut self, ctx: &mut CallContext<'_>) {
+        self.note_peers(ctx);
+        self.note_issued(ctx);
+        let Role::Leader(leadership) = &mut self.role else { return };
+        let end = leadership.lease_end(&self.table, ctx.now, self.preset.lease).unwrap_or_default();
+        if ctx.now >= end.max(leadership.deadline) {
+            return self.step_down(ctx, "a majority of the voters has not answered in time");
+        }
+        if ctx.now < leadership.next {
+            return;
+        }
+        (leadership.last, leadership.next) = (ctx.now, ctx.now + self.preset.heartbeat);
+        self.want_specs(ctx);
+        self.govern(ctx);
+        // These changes may wait because the master had no lease when the version before was chosen.
+        self.propose_waiting(ctx);
+        self.send_heartbeats(ctx);
+    }
+
+    pub(crate) fn on_app_ok(&mut self, ctx: &mut CallContext<'_>, from: NodeId, ok: AppOk) {
+        if !self.is_answer_to_us(ctx, from, ok.term) {
+            return;
+        }
+        if ok.term > self.term {
+            return self.enter_term(ctx, ok.term);
+        }
+        let Role::Leader(leadership) = &mut self.role else { return };
+        if ok.term < self.term {
+            return;
+        }
+        let Some(peer) = leadership.peers.get_mut(&from) else { return };
+        if Time(ok.sent) > ctx.now || ok.durable > self.table.version {
+            return ctx.misbehaved(from, "an answer to a heartbeat that was never sent");
+        }
+        peer.heard = Some(ctx.now);
+        peer.durable = peer.durable.max(ok.durable);
+        if ok.sent != 0 {
+            peer.acked = peer.acked.max(Some(Time(ok.sent)));
+            peer.life = ctx.life_of(&from);
+        }
+        self.note_issued(ctx);
+        self.count_acks(ctx);
+    }
+
+    /// A voter signs the table that it has written.
+    pub(crate) fn on_signs(&mut self, ctx: &mut CallContext<'_>, from: NodeId, signs: &Signs) {
+        let Role::Leader(leadership) = &mut self.role else { return };
+        let Some(peer) = leadership.peers.get_mut(&from) else { return };
+        if signs.version != self.table.version || self.committed >= signs.version {
+            return;
+        }
+        let what = Confirmation::of(&self.table, ctx.me.id(), ctx.members);
+        // A voter that has not heard yet that another one was updated signs something else. It signs again with the
+        // next heartbeat.
+        if what.is_signed(&from, &signs.signature) {
+            let (version, open, signature) = (what.version, what.open, signs.signature);
+            peer.signed = Some(Signed { version, open, signature });
+            self.count_acks(ctx);
+        }
+    }
+
+    /// The signatures of the newest table.
+    fn signatures(&self, ctx: &CallContext<'_>, what: &Confirmation) -> Signatures {
+        let Role::Leader(leadership) = &self.role else { return Signatures::default() };
+        let me = ctx.me.id();
+        let signature = |node: &NodeId| match *node == me {
+            true => Some(what.sign(ctx.me.keypair())),
+            false => leadership.peer(node).signature(what),
+        };
+        let voters = self.table.electorate().into_iter();
+        Signatures::capped(voters.filter_map(|node| Some((node, signature(&node)?))))
+    }
+
+    /// Checks whether a majority has the newest table, so that it is chosen.
+    pub(super) fn count_acks(&mut self, ctx: &mut CallContext<'_>) {
+        let me = ctx.me.id();
+        let version = self.table.version;
+        let Role::Leader(leadership) = &self.role else { return };
+        if self.committed >= version {
+            return;
+        }
+        let signing = can_sign(ctx.members, &me);
+        let what = Confirmation::of(&self.table, me, ctx.members);
+        let durable = |node: &NodeId| match *node == me {
+            true => self.durable >= version,
+            false => {
+                let peer = leadership.peer(node);
+                let must_sign = signing && can_sign(ctx.members, node);
+                peer.durable >= version && (!must_sign || peer.signature(&what).is_some())
+            }
+        };
+        if !self.table.is_majority(durable) {
+            return;
+        }
+        self.committed = version;
+        ctx.event(Event::TableChosen {
+            term: version.term.0,
+            number: version.number,
+            voters: u16::try_from(self.table.voters.len()).unwrap_or(u16::MAX),
+        });
+        let announcement = Announcement { master: me, table: self.table.clone() };
+        let announced = match signing {
+            true => SignedTable { announcement, open: what.open, by: self.signatures(ctx, &what) },
+            false => announcement.into(),
+        };
+        // The proof that the next voters may decide is durable before the table in which they do.
+        ctx.follow(&announced);
+        self.announcement = Some(announced);
+        self.settle_changes();
+        self.finish_voter_change(ctx);
+        self.propose_waiting(ctx);
+    }
+
+    /// Makes a new version of the table and sends it. Only one version is in transit at a time.
+    pub(super) fn propose(&mut self, ctx: &mut CallContext<'_>, change: impl FnOnce(&mut Table)) {
+        debug_assert_eq!(self.committed, self.table.version, "one update in flight");
+        change(&mut self.table);
+        self.table.version.number += 1;
+        self.persist_table(ctx);
+        self.note_peers(ctx);
+        self.send_heartbeats(ctx);
+    }
+
+    fn send_heartbeats(&mut self, ctx: &mut CallContext<'_>) {
+        let Role::Leader(leadership) = &mut self.role else { return };
+        let lease_ms = u32::try_from(self.preset.lease.as_millis()).unwrap_or(u32::MAX);
+        for (node, peer) in &mut leadership.peers {
+            ctx.links.want_until(*node, ctx.now + LINK_HOLD_TIME, ctx.now);
+            // A board that has the last version gets the next one at once. So tables do not pile up before a
+            // slow disk.
+            let due = peer.table_sent.is_none_or(|(version, sent)| {
+                peer.durable >= version || ctx.now.since(sent) >= RESEND
+            });
+            let lacks = peer.durable < self.table.version && due;
+            if lacks && ctx.links.is_usable(node) {
+                peer.table_sent = Some((self.table.version, ctx.now));
+            }
+            let app = App {
+                generation: self.table.version.generation,
+                term: self.term,
+                sent: ctx.now.0,
+                lease_ms,
+                committed: self.committed,
+                table: lacks.then(|| Box::new(self.table.clone())),
+            };
+            ctx.send(*node, app);
+        }
+    }
+
+    pub(super) fn want(&self, ctx: &mut CallContext<'_>, node: NodeId) {
+        ctx.links.want_until(node, ctx.now + LINK_HOLD_TIME, ctx.now);
+    }
+
+    /// Keeps one entry for each voter and each learner, and for no other board.
+    fn note_peers(&mut self, ctx: &CallContext<'_>) {
+        let me = ctx.me.id();
+        let mut wanted = self.table.electorate();
+        let Role::Leader(leadership) = &mut self.role else { return };
+        wanted.extend(leadership.learners.iter().copied());
+        wanted.remove(&me);
+        leadership.peers.retain(|node, _| wanted.contains(node));
+        for node in wanted {
+            leadership.peers.entry(node).or_default();
+        }
+    }
+
+    pub(super) fn note_issued(&mut self, ctx: &CallContext<'_>) {
+        let lease = self.preset.lease;
+        let Role::Leader(leadership) = &mut self.role else { return };
+        if let Some(end) = leadership.lease_end(&self.table, ctx.now, lease) {
+            leadership.issued = leadership.issued.max(end);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::VoterState;
+    use super::*;
+    use crate::base::bounded::List;
+    use crate::base::promises::Preset;
+    use crate::parts::call_context::samples::{Surroundings, at};
+
+    /// The master was elected by a joint table that ended its own vote. It replaces a voter that is gone.
+    #[test]
+    fn a_master_without_a_vote_can_get_one() {
+        let mut around = Surroundings::new();
+        let me = around.joins();
+        let (one, two) = (around.peer(1), around.peer(2));
+        let gone = crate::base::id::PublicKey([9; 32]);
+        let mut table = Table { voters: List::capped([one, two, gone]), ..Table::default() };
+        table.version.number = 5;
+        let version = table.version;
+        let mut authority = Authority::new(Preset::LAN, VoterState::default(), Some(table), at(0));
+        authority.committed = version;
+        let mut leadership = Leadership::new(me, at(0), Preset::LAN.lease);
+        let answers =
+            Peer { acked: Some(at(90)), heard: Some(at(100)), durable: version, ..Peer::default() };
+        leadership.peers = BTreeMap::from([(one, answers), (two, answers)]);
+        authority.role = Role::Leader(Box::new(leadership));
+        authority.govern(&mut around.ctx(100));
+        let incoming = authority.table.incoming.as_ref().expect("a change of voters");
+        assert!([one, two, me].iter().all(|node| incoming.contains(node)), "{incoming:?}");
+    }
+
+    /// The answer that chose the version before came so late that the master had no lease at that moment.
+    #[test]
+    fn a_waiting_change_is_proposed_as_soon_as_the_master_has_a_lease_again() {
+        let mut around = Surroundings::new();
+        let me = around.joins();
+        let (one, two) = (around.peer(1), around.peer(2));
+        let mut table = Table { voters: List::capped([me, one, two]), ..Table::default() };
+        table.version.number = 5;
+        let version = table.version;
+        let mut authority = Authority::new(Preset::LAN, VoterState::default(), Some(table), at(0));
+        authority.committed = version;
+        let lease = u64::try_from(Preset::LAN.lease.as_millis()).expect("it is short");
+        let acked = |authority: &mut Authority, ms: u64| {
+            let answers = Peer {
+                acked: Some(at(ms)),
+                heard: Some(at(ms)),
+                durable: version,
+                ..Peer::default()
+            };
+            let Role::Leader(leadership) = &mut authority.role else { panic!("it reigns") };
+            leadership.peers = BTreeMap::from([(one, answers), (two, answers)]);
+        };
+        authority.role = Role::Leader(Box::new(Leadership::new(me, at(0), Preset::LAN.lease)));
+        let what = crate::state::change::ChangeOf::Drain { node: two, drained: true };
+        authority.waiting.push(crate::state::change::Change { id: 1, what, order: None });
+        acked(&mut authority, 0);
+        let late = lease + 1;
+        authority.propose_waiting(&mut around.ctx(late));
+        assert_eq!(authority.table.version, version, "a master without a lease changes nothing");
+        acked(&mut authority, late + 10);
+        authority.lead(&mut around.ctx(late + 20));
+        assert!(authority.table.is_drained(&two));
+    }
+}

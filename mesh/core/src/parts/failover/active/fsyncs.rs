@@ -1,0 +1,475 @@
+//! The active of a service with the write log: which boards an fsync needs, and when another board may become ready.
+//!
+//! Every board that could take over must have each answered fsync (rule `alone-only-when-unready`). So a board is needed from
+//! before the claim that makes it ready until the row says that it is not ready.
+//!
+//! ```text
+//! alone ─▶ X is close ─▶ X is needed ─▶ X holds a later state ─▶ journal ─▶ Ready, Filled ─▶ ready
+//!   ▲                        │ X stalls                                                        │ an fsync waits too long
+//!   └────────────────────────┴──────────────────────── the row has changed ◀─ Unready ◀────────┘
+//! ```
+//!
+//! See `docs/design/fsync.md`.
+
+use core::time::Duration;
+
+use super::{Assignment, Run};
+use crate::base::bounded::List;
+use crate::base::id::{Epoch, NodeId};
+use crate::base::machine::Time;
+use crate::base::promises::Preset;
+use crate::interface::io::{FsyncNeed, LogReport};
+use crate::interface::journal::Record;
+use crate::parts::call_context::CallContext;
+use crate::parts::failover::{Failover, Notice};
+use crate::parts::ops::{DurablePromise, Purpose};
+use crate::service::fsync::{Fsync, FsyncStatus};
+use crate::service::order::Instance;
+use crate::service::spec::ServiceSpec;
+use crate::state::holdings::Holdings;
+use crate::state::hosting::HostedLog;
+use crate::state::table::CheckpointId;
+
+/// Fsyncs may begin to wait for a board whose lag is below this, in milliseconds.
+const JOIN_LAG_MS_MAX: u32 = 1_000;
+/// The maximum age of a usable report of the driver.
+const REPORT_AGE: Duration = Duration::from_millis(300);
+/// An fsync that waits this long is shown to users.
+const WAIT_SHOWN: Duration = Duration::from_secs(1);
+/// After a board has stalled fsyncs, they do not wait for it during this time. The time doubles with each stall.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// The maximum backoff exponent.
+const BACKOFF_EXPONENT_MAX: u32 = 5;
+/// The backoff is reset this long after its last delay has ended.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
+
+/// The write log of an instance under one epoch.
+#[derive(Debug, Default)]
+pub(in crate::parts::failover) struct Log {
+    /// The setting of the process that runs, or that runs next.
+    fsync: Option<Fsync>,
+    /// Whether the instance has had the log under this epoch. A stored state may then lack answered fsyncs.
+    pub(in crate::parts::failover) is_used: bool,
+    /// Whether an operator has recovered the instance from this board.
+    pub(super) is_recovered: bool,
+    report: LogReport,
+    reported_at: Time,
+    joining: Option<Joining>,
+    /// How many boards have begun to join.
+    joins: u64,
+    /// The revision of the row for which a claim that makes the standby ready may be in transit.
+    pub(in crate::parts::failover) vouched: Option<u64>,
+    /// The revision for which this process has made that durable.
+    pub(super) vouch_durable: Option<u64>,
+    stall: Option<Stall>,
+    /// The last value that was passed to `copies`.
+    reported: Option<HostedLog>,
+    /// Since when fsyncs need the present boards.
+    need_since: Time,
+    earlier: Earlier,
+}
+
+/// Whether a ready standby has the fsyncs from before it was needed. A row stays ready through a trial, and through a change of
+/// the setting.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Earlier {
+    /// The epoch or the agent is new.
+    #[default]
+    Unknown,
+    /// Fsyncs are answered without the standby.
+    Passing,
+    /// Fsyncs were answered without the standby until this time.
+    Lacking(Time),
+    Held,
+}
+
+/// A board that fsyncs wait for, so that it can become ready.
+#[derive(Clone, Copy, Debug)]
+struct Joining {
+    node: NodeId,
+    /// A state with all that was answered without that board, as soon as there is one.
+    state: Option<CheckpointId>,
+}
+
+/// The last board that has stalled fsyncs.
+#[derive(Clone, Copy, Debug)]
+struct Stall {
+    node: NodeId,
+    backoff_until: Time,
+    doubled: u32,
+}
+
+impl Log {
+    /// Takes the setting of a process that starts, or was found.
+    pub(in crate::parts::failover) fn follow(&mut self, spec: &ServiceSpec) {
+        self.fsync = spec.fsync();
+        self.is_used |= self.fsync.is_some();
+    }
+
+    /// The fsyncs of a process end with it.
+    pub(super) fn forget_waiting(&mut self) {
+        self.report.waits_ms = 0;
+    }
+
+    fn waits(&self) -> Duration {
+        Duration::from_millis(u64::from(self.report.waits_ms))
+    }
+
+    fn behind_ms(&self, node: NodeId) -> Option<u32> {
+        self.report.behind.iter().find(|(it, _)| *it == node).map(|(_, ms)| *ms)
+    }
+
+    fn is_close(&self, node: NodeId) -> bool {
+        self.behind_ms(node).is_some_and(|ms| ms < JOIN_LAG_MS_MAX)
+    }
+
+    fn waits_for_boards(&self) -> bool {
+        matches!(self.fsync, Some(Fsync::Standby | Fsync::Strict)) && !self.report.off
+    }
+
+    fn note_stall(&mut self, node: NodeId, now: Time) {
+        let before = self.stall.filter(|it| it.node == node);
+        if before.is_none_or(|it| now >= it.backoff_until) {
+            let before = before.filter(|it| now < it.backoff_until + BACKOFF_RESET_AFTER);
+            let doubled = before.map_or(0, |it| BACKOFF_EXPONENT_MAX.min(it.doubled + 1));
+            self.stall =
+                Some(Stall { node, backoff_until: now + BACKOFF_MIN * (1 << doubled), doubled });
+        }
+    }
+}
+
+impl Assignment {
+    /// Whether the state that this epoch starts from is complete only with the log that this board has received.
+    pub(crate) fn replays_log(&self, holdings: &Holdings) -> bool {
+        holdings.start_of(&self.row).is_some_and(|start| self.continues_log_of(start))
+    }
+
+    /// Whether this epoch continues the tail of that state. After a takeover, a state from before the previous epoch is one that
+    /// this epoch has only inherited: an operator may have restored it (rule `restore-drops-the-tail`).
+    fn continues_log_of(&self, state: CheckpointId) -> bool {
+        self.row.is_taken_over() && state.epoch == self.row.previous || self.log.is_recovered
+    }
+
+    /// Whether no other board may continue from the base (rule `base-lacks-the-tail`).
+    pub(in crate::parts::failover) fn base_lacks_tail(&self) -> bool {
+        self.log.is_used && self.continues_log_of(self.row.base)
+    }
+
+    /// Whether a process of this epoch may be there.
+    fn may_write(&self) -> bool {
+        self.has_shim() && self.workload.epoch == self.row.epoch
+    }
+
+    /// Whether no fsync can depend on another board: there was no log under this epoch, or the process runs without it.
+    fn is_plain(&self) -> bool {
+        !self.log.is_used || self.log.report.off && self.may_write()
+    }
+
+    /// Whether the row says that the standby may take over, or may still come to say so.
+    fn standby_may_take(&self) -> bool {
+        self.row.ready || self.log.vouched == Some(self.row.revision)
+    }
+
+    /// The boards that fsyncs wait for (rules `alone-only-when-unready`, `both-while-switching`).
+    fn fsync_need(&self, fsync: Fsync) -> FsyncNeed {
+        let (row, log) = (&self.row, &self.log);
+        if fsync == Fsync::Local || self.trial.is_pending() {
+            return FsyncNeed::Nobody;
+        }
+        // After a power cut, this board would put a stored state in the place of the folder (rule `began-before-fsync`).
+        if self.durable.began != Some(row.epoch) {
+            return FsyncNeed::Wait;
+        }
+        let switches = self.is_switching() || self.is_recording_switch(row.revision);
+        let joins = |node: &NodeId| log.joining.is_some_and(|it| it.node == *node);
+        let standby = row.standby.filter(|node| self.standby_may_take() || joins(node));
+        let fill = row.fill.filter(|node| switches || joins(node));
+        if standby.or(fill).is_some() {
+            return FsyncNeed::Boards(List::capped(standby.into_iter().chain(fill)));
+        }
+        if fsync == Fsync::Standby {
+            return FsyncNeed::Nobody;
+        }
+        let following = row.targets().filter(|node| log.behind_ms(*node).is_some());
+        let best = following.min_by_key(|node| !log.is_close(*node));
+        best.map_or(FsyncNeed::Wait, |node| FsyncNeed::Boards(List::capped([node])))
+    }
+
+    /// What `copies` must know of the log.
+    pub(in crate::parts::failover) fn hosted_log(&self) -> Option<HostedLog> {
+        let log = &self.log;
+        let logs = log.fsync.is_some() && self.may_write() && !log.report.off;
+        // A service that starts or stops is captured only if it could not continue without.
+        let is_held_up = log.report.waits_ms > 0 && !self.is_unused() && !self.trial.is_pending();
+        let wants_state = logs && log.report.wants_state;
+        let proof = log.joining.filter(|it| it.state.is_none()).map(|_| log.joins);
+        log.is_used.then(|| HostedLog {
+            need: log.fsync.map_or(FsyncNeed::Nobody, |fsync| self.fsync_need(fsync)),
+            is_followed: logs && self.row.targets().all(|node| log.behind_ms(node).is_some()),
+            wants_state,
+            holds_fsyncs: wants_state && log.report.waits_ms > 0,
+            proof,
+            captures_anyway: wants_state && is_held_up || proof.is_some() && self.is_at_rest(),
+        })
+    }
+
+    /// Whether this board has all that was answered, and is needed for all that follows (rule `needed-before-ready`).
+    pub(in crate::parts::failover) fn has_all_fsyncs(
+        &self,
+        ctx: &CallContext<'_>,
+        node: NodeId,
+    ) -> bool {
+        let state = self.log.joining.filter(|it| it.node == node).and_then(|it| it.state);
+        let held = ctx.holdings.confirmed(&self.row.instance(), &node);
+        self.is_plain() || state.is_some() && held >= state
+    }
+
+    /// Whether a claim may make the standby ready: no later process of this board would answer alone (rule
+    /// `vouched-before-claimed`).
+    pub(in crate::parts::failover) fn has_vouched(&self) -> bool {
+        !self.log.is_used || self.log.vouch_durable == Some(self.row.revision)
+    }
+
+    /// Whether fsyncs have waited so long for the standby that it shall lose its right to take over.
+    pub(in crate::parts::failover) fn gives_standby_up(
+        &self,
+        ctx: &CallContext<'_>,
+        preset: &Preset,
+    ) -> bool {
+        let (row, log) = (&self.row, &self.log);
+        let Some(standby) = row.standby.filter(|_| self.standby_may_take()) else { return false };
+        // A strict service gains nothing by giving a ready standby up. It would only wait for another one.
+        let may = log.waits_for_boards() && (log.fsync == Some(Fsync::Standby) || !row.ready);
+        let is_dead = !ctx.members.is_up(&standby) && !self.hears(standby, ctx.now, preset);
+        // The fsync may have waited for other boards, and may have its answer by now.
+        let is_news = log.reported_at >= log.need_since + preset.heartbeat * 2;
+        let is_late = is_news && log.waits() >= (preset.lease + preset.grace) * 2;
+        may && self.may_write() && (is_late || is_dead && log.report.waits_ms > 0)
+    }
+
+    fn hears(&self, standby: NodeId, now: Time, preset: &Preset) -> bool {
+        self.lease.sent(&standby).is_some_and(|sent| now.since(sent) <= preset.heartbeat * 2)
+    }
+
+    /// Whether only a board that follows the log can become ready.
+    pub(in crate::parts::failover) fn needs_followers(&self) -> bool {
+        self.may_write() && self.log.waits_for_boards()
+    }
+
+    /// Whether a standby that holds a state could become ready again. After `Unready` it holds one, dead or alive.
+    pub(in crate::parts::failover) fn could_join(&self, now: Time, preset: &Preset) -> bool {
+        let must_be_close = self.needs_followers();
+        let is_reached =
+            |node| self.hears(node, now, preset) && (!must_be_close || self.log.is_close(node));
+        self.is_plain() || self.row.standby.is_some_and(is_reached)
+    }
+
+    /// The board that is to become ready next, if it must join for that.
+    fn candidate(&self) -> Option<NodeId> {
+        let row = &self.row;
+        row.fill
+            .or(row.standby.filter(|_| !row.ready))
+            .filter(|_| self.should_run() && !self.is_plain())
+    }
+
+    /// Stops waiting for a board that is no candidate any more, or that stalls fsyncs.
+    fn end_joining(&mut self, now: Time, preset: &Preset) {
+        let Some(Joining { node, .. }) = self.log.joining else { return };
+        let (log, takeover) = (&self.log, preset.lease + preset.grace);
+        let stalls = !log.is_close(node) && log.waits() >= takeover
+            || !self.row.ready && log.waits() >= takeover * 2;
+        let has_left = log.report.waits_ms > 0 && log.behind_ms(node).is_none();
+        if stalls {
+            self.log.note_stall(node, now);
+        }
+        if stalls || has_left || self.candidate() != Some(node) {
+            self.log.joining = None;
+        }
+    }
+
+    /// Begins to wait for the candidate, unless that would hold the service up.
+    fn begin_joining(&mut self, ctx: &CallContext<'_>) {
+        let Some(node) = self.candidate().filter(|_| self.log.joining.is_none()) else { return };
+        let held = ctx.holdings.confirmed(&self.row.instance(), &node);
+        let held = held.filter(|id| self.belongs_to_epoch(ctx.holdings, *id));
+        let log = &self.log;
+        let rests = log.stall.is_some_and(|it| it.node == node && ctx.now < it.backoff_until);
+        let is_due = match self.may_write() {
+            _ if self.is_unused() => held.is_some(),
+            true if log.waits_for_boards() => log.is_close(node) && held.is_some(),
+            true => held.is_some(),
+            false => ctx.members.is_up(&node),
+        };
+        if is_due && !rests {
+            // Nothing is answered before the instance has begun, so the base has all.
+            self.log.joining = Some(Joining { node, state: held.filter(|_| self.is_unused()) });
+            self.log.joins += 1;
+        }
+    }
+
+    /// Persists that the standby may become ready under this revision of the row.
+    fn vouch(&mut self, ctx: &mut CallContext<'_>) {
+        let (row, revision) = (&self.row, self.row.revision);
+        let is_joined = |node| !row.ready && self.has_all_fsyncs(ctx, node);
+        let is_due = self.lost || row.fill.is_none() && row.standby.is_some_and(is_joined);
+        let promise = Purpose::Promise(DurablePromise::Vouched(row.instance(), revision));
+        if is_due && !self.has_vouched() && !ctx.ops.any(|open| *open == promise) {
+            ctx.persist(Record::Vouched { instance: row.instance(), revision }, promise);
+            self.log.vouched = Some(revision);
+        }
+    }
+
+    /// Finds out whether the standby has the fsyncs that have not waited for it.
+    fn follow_earlier(&mut self, now: Time) {
+        let passes = self.may_write() && (!self.log.waits_for_boards() || self.trial.is_pending());
+        // A board that becomes ready from now on needs a newer state.
+        let is_unready = !self.standby_may_take() && !self.is_recording_switch(self.row.revision);
+        let log = &mut self.log;
+        let behind = self.row.standby.and_then(|node| log.behind_ms(node));
+        let behind = behind.map(|ms| Duration::from_millis(u64::from(ms)));
+        log.earlier = match (log.earlier, behind) {
+            _ if passes => Earlier::Passing,
+            (Earlier::Passing, _) => {
+                log.joining = None;
+                Earlier::Lacking(now)
+            }
+            _ if is_unready => Earlier::Held,
+            (Earlier::Lacking(at), Some(behind)) if behind + REPORT_AGE < now.since(at) => {
+                Earlier::Held
+            }
+            (Earlier::Unknown, Some(behind)) if behind < WAIT_SHOWN => Earlier::Held,
+            (earlier, _) => earlier,
+        };
+    }
+
+    /// Whether a ready standby may lack an answered fsync.
+    fn may_lack_earlier(&self) -> bool {
+        match self.log.earlier {
+            // The process may turn out to have no file server.
+            Earlier::Unknown => self.may_write(),
+            Earlier::Passing | Earlier::Lacking(_) => true,
+            Earlier::Held => false,
+        }
+    }
+
+    /// The fsync status of the instance. `None`: it has no write log.
+    pub(crate) fn fsync_status(&self) -> Option<FsyncStatus> {
+        let fsync = self.log.fsync?;
+        let lacks_board = fsync == Fsync::Strict && self.fsync_need(fsync) == FsyncNeed::Wait;
+        Some(match fsync {
+            _ if self.log.report.off => FsyncStatus::Off,
+            Fsync::Local => FsyncStatus::Local,
+            _ if self.trial.is_pending() => FsyncStatus::Alone,
+            _ if self.run == Run::Running && lacks_board => FsyncStatus::Waiting,
+            _ if self.log.waits() >= WAIT_SHOWN => FsyncStatus::Waiting,
+            _ if self.row.ready && self.may_lack_earlier() => FsyncStatus::Alone,
+            Fsync::Standby | Fsync::Strict => FsyncStatus::ByTheRow,
+        })
+    }
+
+    /// How far the best board that follows the log is behind, milliseconds.
+    pub(crate) fn log_behind_ms(&self) -> Option<u32> {
+        let behind = self.row.targets().filter_map(|node| self.log.behind_ms(node));
+        behind.min().filter(|_| self.may_write() && self.log.fsync.is_some())
+    }
+}
+
+impl Failover {
+    /// Handles the driver's report about the log of an instance.
+    pub(crate) fn on_log(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+        epoch: Epoch,
+        report: LogReport,
+    ) {
+        let assignment = self.assignments.get_mut(instance);
+        let Some(it) = assignment.filter(|it| it.row.epoch == epoch) else { return };
+        let gave_up = it.gives_standby_up(ctx, &self.preset);
+        (it.log.report, it.log.reported_at) = (report, ctx.now);
+        if !it.may_write() {
+            it.log.forget_waiting();
+        }
+        if it.log.report.waits_ms > 0 {
+            if it.run == Run::Stopping && it.log.fsync.is_none() {
+                // A former agent has started this process, by a specification that is gone.
+                (it.log.fsync, it.log.is_used) = (Some(Fsync::Standby), true);
+            }
+            if matches!(it.run, Run::Starting | Run::Stopping) {
+                // Its start, or a stop during its start, may end only after this fsync.
+                it.note_began(ctx, instance);
+            }
+        }
+        if !gave_up && it.gives_standby_up(ctx, &self.preset) {
+            it.claim_at = ctx.now;
+        }
+        self.advance_log(ctx, instance);
+    }
+
+    /// The folder holds the base and the log behind it. From now on it counts, also if the service never starts here.
+    pub(super) fn on_replayed(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        let assignment = self.assignments.get_mut(instance);
+        if let Some(it) = assignment.filter(|it| it.may_write() && it.log.is_used) {
+            it.note_began(ctx, instance);
+            self.notify_copies(instance);
+        }
+    }
+
+    /// The capture for the board that joins has ended with this state.
+    pub(crate) fn on_proof(&mut self, instance: &Instance, proof: (Epoch, u64), id: CheckpointId) {
+        let Some(it) = self.assignments.get_mut(instance) else { return };
+        if let Some(joining) = &mut it.log.joining
+            && proof == (it.row.epoch, it.log.joins)
+        {
+            joining.state = Some(id);
+        }
+    }
+
+    /// Takes the next steps for the log of an instance. Call it before a claim is made.
+    pub(in crate::parts::failover) fn advance_log(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+    ) {
+        let Some(it) = self.assignments.get_mut(instance) else { return };
+        // A process that stops may have been started by the specification before.
+        let keeps_setting = it.run == Run::Stopping && it.log.fsync.is_some();
+        if let Some(spec) = ctx.specs.get(&it.row.spec).filter(|_| !keeps_setting) {
+            it.log.follow(spec);
+        }
+        it.follow_earlier(ctx.now);
+        if !it.log.is_used {
+            return;
+        }
+        if let Some(standby) = it.row.standby.filter(|_| it.gives_standby_up(ctx, &self.preset)) {
+            it.log.note_stall(standby, ctx.now);
+        }
+        it.end_joining(ctx.now, &self.preset);
+        it.begin_joining(ctx);
+        it.vouch(ctx);
+        let hosted = it.hosted_log();
+        let need = |log: &Option<HostedLog>| log.as_ref().map(|log| log.need.clone());
+        if need(&hosted) != need(&it.log.reported) {
+            it.log.need_since = ctx.now;
+        }
+        if core::mem::replace(&mut it.log.reported, hosted) != it.log.reported {
+            self.notify_copies(instance);
+        }
+    }
+
+    /// Announces the fsync status of an instance, if it differs from what the members know.
+    pub(in crate::parts::failover) fn announce_fsync_status(
+        &mut self,
+        ctx: &CallContext<'_>,
+        instance: &Instance,
+    ) {
+        let status = self.assignments.get(instance).and_then(Assignment::fsync_status);
+        // No other report of this moment may be taken for an old one, whether it comes before or after.
+        let is_quiet = || !self.notices.iter().any(|it| matches!(it, Notice::Serving(_)));
+        let stamp = ctx.now.0.saturating_sub(1);
+        let reported = ctx.directory.serving(instance).filter(|reported| reported.stamp < stamp);
+        if reported.is_some_and(|reported| reported.later.fsync != status) && is_quiet() {
+            self.amend_serving(ctx, instance, |it| (it.later.fsync, it.stamp) = (status, stamp));
+        }
+    }
+}

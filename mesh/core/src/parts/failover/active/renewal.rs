@@ -1,0 +1,342 @@
+//! Renewal: the active asks its standby for a lease, the master if the standby does not answer, and the
+//! voters if neither does.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::Run;
+use crate::base::id::{Incarnation, NodeId};
+use crate::base::machine::Time;
+use crate::base::promises::lease_end;
+use crate::interface::io::Effect;
+use crate::parts::call_context::CallContext;
+use crate::parts::failover::master::without_data::{CONFIRM_INTERVAL, CONFIRMED_FOR};
+use crate::parts::failover::{AuthoritySnapshot, Failover, Notice};
+use crate::service::order::Instance;
+use crate::state::specs::SpecHash;
+use crate::state::table::{Row, Voters};
+use crate::wire::failover::{Grant, Renew, Support, WantSupport};
+use crate::wire::{WIRE_GRACEFUL, WIRE_PLACES};
+
+/// How long one request keeps the link to a grantor open.
+const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
+
+/// A grant is remembered for this many leases: the next request to that grantor must confirm it.
+const GRANTS_KEPT: u32 = 8;
+
+/// The lease: what each grantor has granted under this epoch.
+#[derive(Debug)]
+pub struct Lease {
+    grants: BTreeMap<NodeId, Granted>,
+    /// Until when each of these voters supports the instance.
+    supports: (Voters, BTreeMap<NodeId, Time>),
+    /// Until when a majority of the voters does (rule `voters-extend-lease`).
+    supported_until: Time,
+    pub(super) renew_at: Time,
+    /// When the link to the standby last came up.
+    linked: Option<Time>,
+    /// When the newest request was sent that a master has granted.
+    confirmed: Option<Time>,
+    /// The order that was checked last, and whether its service may lack data.
+    lacks_data: Option<(SpecHash, bool)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Granted {
+    /// When the newest request that was granted was sent.
+    sent: Time,
+    until: Time,
+}
+
+impl Lease {
+    pub(in crate::parts::failover) fn new(now: Time) -> Self {
+        Self {
+            grants: BTreeMap::new(),
+            supports: Default::default(),
+            supported_until: Time::default(),
+            renew_at: now,
+            linked: None,
+            confirmed: None,
+            lacks_data: None,
+        }
+    }
+
+    /// Until when the instance may run, by this board's clock.
+    pub fn until(&self) -> Time {
+        self.grants.values().map(|granted| granted.until).fold(self.supported_until, Time::max)
+    }
+
+    /// Counts the promise of one of these voters.
+    fn add_support(&mut self, voters: &Voters, from: NodeId, until: Time) {
+        if self.supports.0 != *voters {
+            self.supports = (voters.clone(), BTreeMap::new());
+        }
+        let known = self.supports.1.entry(from).or_default();
+        *known = until.max(*known);
+        let mut ends: Vec<_> = voters.iter().map(|it| self.supports.1.get(it).copied()).collect();
+        let majority = lease_end(&mut ends, Duration::ZERO).unwrap_or_default();
+        self.supported_until = self.supported_until.max(majority);
+    }
+
+    /// Until when the instance may run by the grants of all boards but `node`.
+    pub(in crate::parts::failover) fn until_without(&self, node: &NodeId) -> Time {
+        let others = self.grants.iter().filter(|(grantor, _)| *grantor != node);
+        others.map(|(_, granted)| granted.until).max().unwrap_or_default()
+    }
+
+    /// When the newest request that this grantor has granted was sent.
+    pub(in crate::parts::failover) fn sent(&self, grantor: &NodeId) -> Option<Time> {
+        self.grants.get(grantor).map(|granted| granted.sent)
+    }
+
+    /// Whether the grants of the standby count only for some time after one of a master (rule `master-confirms-dataless`).
+    fn needs_master(&mut self, ctx: &CallContext<'_>, row: &Row) -> bool {
+        if self.lacks_data.is_none_or(|(order, _)| order != row.spec) {
+            self.lacks_data = ctx.specs.get(&row.spec).map(|spec| (row.spec, spec.may_lack_data()));
+        }
+        let is_new = row.standby.is_some_and(|standby| ctx.speaks(&standby, WIRE_GRACEFUL));
+        is_new && self.lacks_data.is_some_and(|(_, lacks)| lacks)
+    }
+
+    /// Notes that the service of this order has data, although its file names none.
+    pub(in crate::parts::failover) fn note_data(&mut self, order: SpecHash) {
+        self.lacks_data = Some((order, false));
+    }
+
+    /// Whether no master has granted a request within that time.
+    fn is_unconfirmed(&self, now: Time, within: Duration) -> bool {
+        self.confirmed.is_none_or(|confirmed| now.since(confirmed) >= within)
+    }
+
+    /// Whether the service has no data, and has stopped because no master answers.
+    pub(crate) fn waits_for_master(&self, now: Time) -> bool {
+        let lacks_data = self.lacks_data.is_some_and(|(_, lacks)| lacks);
+        lacks_data && self.confirmed.is_some() && self.is_unconfirmed(now, CONFIRMED_FOR)
+    }
+
+    /// Whether this standby has a new link and has granted nothing since. Perhaps it was restarted, and does
+    /// not know its role yet. The promise that it may renew ends soon.
+    fn is_urgent(&self, standby: &NodeId, now: Time, heartbeat: Duration) -> bool {
+        let granted = |linked| self.sent(standby).is_some_and(|sent| sent >= linked);
+        self.linked.is_some_and(|linked| now < linked + heartbeat * 2 && !granted(linked))
+    }
+
+    /// How long the instance may still run by the grants of this board alone.
+    fn left(&self, grantor: &NodeId, now: Time) -> Duration {
+        self.grants.get(grantor).map_or(Duration::ZERO, |granted| granted.until.since(now))
+    }
+
+    /// Ignores the grants of a former standby from now on (rule `former-standby-ignored`). Grants of the new
+    /// standby and of masters count. Returns until when the removed grant was valid.
+    pub(in crate::parts::failover) fn forget(&mut self, grantor: &NodeId) -> Time {
+        self.grants.remove(grantor).map_or(Time::default(), |granted| granted.until)
+    }
+}
+
+impl Failover {
+    /// Asks for another lease, if that is due.
+    pub(in crate::parts::failover) fn renew(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        instance: &Instance,
+    ) {
+        let heartbeat = self.preset.heartbeat;
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        if !assignment.needs_lease(ctx.now) || ctx.now < assignment.lease.renew_at {
+            return;
+        }
+        let standby = assignment.row.standby.filter(|_| !assignment.is_switching());
+        let is_urgent =
+            standby.is_some_and(|node| assignment.lease.is_urgent(&node, ctx.now, heartbeat));
+        let is_urgent = is_urgent || assignment.depends_on_former(ctx.now);
+        let left = assignment.lease.until().since(ctx.now);
+        let is_short = !left.is_zero() && left < self.preset.lease / 2;
+        assignment.lease.renew_at = match is_urgent || is_short {
+            true => ctx.now + heartbeat / 4,
+            false => next_beat(ctx.now, heartbeat),
+        };
+        // An instance that is being given up needs no lease, and no board is to promise one.
+        if assignment.handover.is_some_and(|handover| !handover.can_be_undone()) {
+            return;
+        }
+        let needs_master = assignment.lease.needs_master(ctx, &assignment.row);
+        let is_overdue = |rounds| {
+            needs_master && assignment.lease.is_unconfirmed(ctx.now, CONFIRM_INTERVAL * rounds)
+        };
+        let row = &assignment.row;
+        let fresh = |node: &NodeId, within: Duration| {
+            assignment.lease.sent(node).is_some_and(|sent| ctx.now.since(sent) <= within)
+        };
+        let mut grantors: Vec<NodeId> = standby.into_iter().collect();
+        // Normally the pair needs no master. It needs one if the standby has been silent for two heartbeats
+        // or is about to be replaced, or if there is no lease yet.
+        let pair_holds = standby.is_some_and(|node| fresh(&node, heartbeat * 2));
+        let granting = snapshot.master.filter(|master| fresh(master, heartbeat * 3));
+        let needs_voters = is_short || !pair_holds && granting.is_none();
+        if !pair_holds || row.fill.is_some() || assignment.sheds_standby(ctx) || is_overdue(2) {
+            // The known master, or all boards that might be master if it does not grant.
+            grantors.extend(granting.map_or_else(|| snapshot.masters(), |master| vec![master]));
+        } else if is_overdue(1) {
+            grantors.extend(snapshot.master);
+        }
+        let lease_ms = u32::try_from(self.preset.lease.as_millis()).unwrap_or(u32::MAX);
+        let (epoch, members) = (row.epoch, &*ctx.members);
+        let renews: Vec<(NodeId, Renew)> = grantors
+            .into_iter()
+            .map(|grantor| {
+                let acked = assignment.lease.sent(&grantor).map_or(0, |sent| sent.0);
+                let left = assignment.lease.left(&grantor, ctx.now).as_millis();
+                let left_ms = u32::try_from(left).unwrap_or(u32::MAX);
+                let life = members.get(&grantor).map_or(Incarnation(0), |it| it.incarnation());
+                let (instance, sent) = (instance.clone(), ctx.now.0);
+                let is_kept = needs_master && standby == Some(grantor);
+                let confirmed = assignment.lease.confirmed.filter(|_| is_kept).map_or(0, |at| at.0);
+                (
+                    grantor,
+                    Renew { instance, epoch, sent, acked, left_ms, life, lease_ms, confirmed },
+                )
+            })
+            .collect();
+        for (at, (grantor, renew)) in renews.iter().enumerate() {
+            if renews[..at].iter().any(|(asked, _)| asked == grantor) {
+                continue;
+            }
+            if *grantor == ctx.me.id() {
+                self.on_renew(ctx, snapshot, *grantor, renew.clone());
+            } else {
+                ctx.links.want_until(*grantor, ctx.now + LINK_HOLD_TIME, ctx.now);
+                ctx.send(*grantor, renew.clone());
+            }
+        }
+        if needs_voters {
+            self.ask_voters(
+                ctx,
+                WantSupport { instance: instance.clone(), epoch, sent: ctx.now.0, lease_ms },
+            );
+        }
+    }
+
+    fn ask_voters(&mut self, ctx: &mut CallContext<'_>, want: WantSupport) {
+        // Support keeps a service alive. The first start under an epoch needs the standby or the master, since they know
+        // their promises to earlier actives.
+        let has_begun =
+            self.assignments.get(&want.instance).is_some_and(|it| it.has_shim() || !it.is_unused());
+        let voters = ctx.directory.newest().map(|newest| newest.table.voters.clone());
+        for voter in voters.filter(|_| has_begun).into_iter().flatten() {
+            if voter == ctx.me.id() {
+                self.notices.push(Notice::WantSupport(want.clone()));
+            } else if ctx.speaks(&voter, WIRE_PLACES) {
+                ctx.links.want_until(voter, ctx.now + LINK_HOLD_TIME, ctx.now);
+                ctx.send(voter, want.clone());
+            }
+        }
+    }
+
+    /// Handles the promise of a voter.
+    pub(crate) fn on_support(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        from: NodeId,
+        support: &Support,
+    ) {
+        let Some(assignment) = self.assignments.get_mut(&support.instance) else { return };
+        let voters = ctx.directory.newest().map(|newest| &newest.table.voters);
+        let counts = voters == Some(&support.voters) && support.voters.contains(&from);
+        if assignment.row.epoch != support.epoch || !assignment.needs_lease(ctx.now) || !counts {
+            return;
+        }
+        let sent = Time(support.sent);
+        if sent > ctx.now {
+            return ctx.misbehaved(from, "support for a request that was never made");
+        }
+        let lease = Duration::from_millis(u64::from(support.lease_ms)).min(self.preset.lease);
+        let before = assignment.lease.until();
+        assignment.lease.add_support(&support.voters, from, sent + lease);
+        self.use_lease(ctx, &support.instance, before);
+    }
+
+    /// A link to `peer` is up. A restarted standby may renew a forgotten promise only while that promise
+    /// lasts, so it is asked at once and often.
+    pub(crate) fn on_linked(&mut self, peer: NodeId, now: Time) {
+        let heartbeat = self.preset.heartbeat;
+        for assignment in self.assignments.values_mut() {
+            // A peer that connects repeatedly is not asked each time.
+            let rests = assignment.lease.linked.is_some_and(|linked| now < linked + heartbeat);
+            if assignment.row.standby == Some(peer) && !rests {
+                (assignment.lease.renew_at, assignment.lease.linked) = (now, Some(now));
+            }
+        }
+    }
+
+    /// Handles the grant of a lease.
+    pub(crate) fn on_grant(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        from: NodeId,
+        grant: &Grant,
+    ) {
+        let Some(assignment) = self.assignments.get_mut(&grant.instance) else { return };
+        // A grant of a former standby must not prolong the lease: the new standby counts the silence (rule
+        // `former-standby-ignored`).
+        let standby = assignment.row.standby == Some(from) && !assignment.is_switching();
+        let counts = standby || (grant.as_master && snapshot.masters().contains(&from));
+        if assignment.row.epoch != grant.epoch || !assignment.needs_lease(ctx.now) || !counts {
+            return;
+        }
+        let sent = Time(grant.sent);
+        if sent > ctx.now {
+            return ctx.misbehaved(from, "a grant of a request that was never made");
+        }
+        let lease = Duration::from_millis(u64::from(grant.lease_ms)).min(self.preset.lease);
+        let before = assignment.lease.until();
+        // No master counts while the standby is too old for the rule, so the rule begins with the last grant of that time.
+        let confirms = grant.as_master || !ctx.speaks(&from, WIRE_GRACEFUL);
+        let confirmed = if confirms { sent } else { Time(grant.confirmed) };
+        if confirmed.0 != 0 && confirmed <= sent {
+            assignment.lease.confirmed = assignment.lease.confirmed.max(Some(confirmed));
+        }
+        let longest = match assignment.lease.needs_master(ctx, &assignment.row) {
+            true => assignment.lease.confirmed.map_or(Time::default(), |at| at + CONFIRMED_FOR),
+            false => Time::NEVER,
+        };
+        let granted =
+            assignment.lease.grants.entry(from).or_insert(Granted { sent, until: Time::default() });
+        granted.sent = granted.sent.max(sent);
+        granted.until = granted.until.max(longest.min(sent + lease));
+        let (now, kept) = (ctx.now, self.preset.lease * GRANTS_KEPT);
+        assignment.lease.grants.retain(|_, granted| now.since(granted.sent) < kept);
+        if grant.as_master && assignment.row.fill.is_some() {
+            // The replacement of the standby may wait for this grant.
+            assignment.claim_at = ctx.now;
+        }
+        self.use_lease(ctx, &grant.instance, before);
+    }
+
+    /// Passes the lease on to the instance, if the lease has become longer than `before`.
+    fn use_lease(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, before: Time) {
+        let Some(assignment) = self.assignments.get(instance) else { return };
+        let until = assignment.lease.until();
+        if until <= before || until <= ctx.now + self.preset.kill_bound {
+            return;
+        }
+        match assignment.run {
+            Run::Stopping if !assignment.is_saving(ctx.now) => {}
+            Run::Starting | Run::Running | Run::Stopping => {
+                let (instance, epoch) = (instance.clone(), assignment.row.epoch);
+                ctx.out.push(Effect::Extend { instance, epoch, until });
+            }
+            Run::Idle => self.start_if_allowed(ctx, instance),
+            Run::Waiting(_) => {}
+        }
+        self.hand_over(ctx, instance);
+    }
+}
+
+/// The next multiple of `heartbeat`. All instances of a board renew at these moments, so the board wakes up once for all of
+/// them, and their messages share packets.
+pub(in crate::parts::failover) fn next_beat(now: Time, heartbeat: Duration) -> Time {
+    let beat = u64::try_from(heartbeat.as_nanos()).unwrap_or(u64::MAX).max(1);
+    Time(now.0 - now.0 % beat) + heartbeat
+}

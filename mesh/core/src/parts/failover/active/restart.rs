@@ -1,0 +1,84 @@
+//! A restart that an operator asks of the active. The row stays as it is, so it needs no master.
+
+use super::Run;
+use crate::interface::reason::CommandError;
+use crate::parts::call_context::CallContext;
+use crate::parts::failover::Failover;
+use crate::service::order::Instance;
+
+impl Failover {
+    /// Asks an instance to end, and starts it again. That is no failure, so it never moves the instance.
+    ///
+    /// # Errors
+    /// The instance is not to run here, or a move or a trial decides about its end.
+    pub(crate) fn restart(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+    ) -> Result<(), CommandError> {
+        let name = || instance.to_string();
+        let here = self.assignments.get_mut(instance).filter(|_| !self.is_closed);
+        let it = here.ok_or_else(|| CommandError::NotRunningNow(name()))?;
+        if it.row.retiring {
+            return Err(CommandError::Stopped(name()));
+        }
+        if !it.should_run() || it.handover.is_some() || it.trial.is_pending() {
+            let why =
+                format!("`{instance}` is being moved or updated: wait until that has finished");
+            return Err(CommandError::Refused(why));
+        }
+        it.forget_failures();
+        match it.run {
+            Run::Starting | Run::Running => {
+                it.learnt = ctx.now;
+                self.ask_to_end(ctx, instance);
+            }
+            Run::Idle | Run::Waiting(_) => self.start_if_allowed(ctx, instance),
+            Run::Stopping => {}
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::promises::Preset;
+    use crate::interface::io::{Effect, Exit, Report};
+    use crate::parts::call_context::samples::{Surroundings, at};
+    use crate::service::order::samples::run;
+    use crate::state::table::Row;
+    use crate::state::table::samples::row;
+
+    fn running(retiring: bool) -> (Surroundings, Failover, Row) {
+        let mut board = Surroundings::new();
+        let (standby, spec) = (board.peer(1), board.specs.put(run(1)).unwrap());
+        let row = Row { spec, retiring, ..row("kv", board.ctx(0).me.id(), Some(standby)) };
+        board.knows(1, vec![row.clone()]);
+        let mut failover = Failover::new(Preset::LAN, 0, at(0));
+        failover.on_table(&mut board.ctx(0));
+        let it = failover.assignments.get_mut(&row.instance()).unwrap();
+        (it.run, it.workload.epoch) = (Run::Running, row.epoch);
+        board.effects();
+        (board, failover, row)
+    }
+
+    #[test]
+    fn a_restart_is_graceful_and_no_failure() {
+        let (mut board, mut failover, row) = running(false);
+        let instance = row.instance();
+        failover.restart(&mut board.ctx(1), &instance).unwrap();
+        assert!(matches!(board.effects()[..], [Effect::Stop { kill: false, .. }]));
+        let ended = Report::Ended { epoch: row.epoch, exit: Exit::Stopped };
+        failover.on_report(&mut board.ctx(2), &instance, ended);
+        assert_eq!(failover.assignments[&instance].run, Run::Idle, "a failure would wait");
+    }
+
+    #[test]
+    fn a_restart_does_not_start_what_is_stopped() {
+        let (mut board, mut failover, row) = running(true);
+        let refused = failover.restart(&mut board.ctx(1), &row.instance()).unwrap_err();
+        assert_eq!(refused.code(), "stopped");
+        assert!(board.effects().is_empty());
+    }
+}

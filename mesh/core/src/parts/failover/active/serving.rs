@@ -1,0 +1,190 @@
+//! The active tells all members where its service can be reached, and what keeps its state from being copied.
+
+use core::time::Duration;
+
+use super::Run;
+use crate::base::bounded::{List, Text};
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::base::signed::Signed;
+use crate::parts::call_context::CallContext;
+use crate::parts::failover::{Failover, Notice};
+use crate::service::drill::Drill;
+use crate::service::exit::Exit;
+use crate::service::networks::Offer;
+use crate::service::order::{Condition, Endpoint, Instance, Reach, Serving, ServingLater};
+use crate::service::spec::PORTS_MAX;
+use crate::trust::record::Name;
+use crate::trust::ticket::host_in;
+use crate::wire::failover::Drilled;
+
+/// The minimum time between two announcements that a standby can trigger.
+const DRILLS_APART_MIN: Duration = Duration::from_secs(5);
+
+impl Failover {
+    /// Announces why the state of a local instance is not copied. An empty reason clears the fault.
+    pub(crate) fn on_trouble(&mut self, ctx: &CallContext<'_>, instance: &Instance, why: &str) {
+        if let Some(assignment) = self.assignments.get_mut(instance) {
+            assignment.data.captures_fail = !why.is_empty();
+        }
+        self.amend_serving(ctx, instance, |serving| serving.why = Text::capped(why));
+    }
+
+    /// Announces why a floating address does not lead to a local instance. An empty reason clears the fault.
+    pub(super) fn on_address(&mut self, ctx: &CallContext<'_>, instance: &Instance, why: String) {
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        let fault = Text::capped(&why);
+        assignment.workload.address_fault = why;
+        self.amend_serving(ctx, instance, |serving| serving.later.reach.fault = fault);
+    }
+
+    /// Announces the condition of a local instance's containers.
+    pub(super) fn on_containers(
+        &mut self,
+        ctx: &CallContext<'_>,
+        instance: &Instance,
+        condition: Condition,
+    ) {
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        assignment.workload.containers = condition.clone();
+        if ctx
+            .directory
+            .serving(instance)
+            .is_some_and(|reported| reported.later.containers != condition)
+        {
+            self.amend_serving(ctx, instance, |serving| serving.later.containers = condition);
+        }
+    }
+
+    /// As standby: tells the active about the last drill, unless all members know it. The runtime repeats its report.
+    pub(super) fn on_own_drill(
+        &self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+        drill: Drill,
+    ) {
+        let reported = ctx.directory.serving(instance);
+        if let Some(reported) =
+            reported.filter(|reported| reported.later.drill.as_ref() != Some(&drill))
+        {
+            ctx.send(reported.node, Drilled { instance: instance.clone(), drill });
+        }
+    }
+
+    /// As active: tells all members about the last drill of the standby.
+    pub(crate) fn on_drilled(&mut self, ctx: &CallContext<'_>, from: NodeId, drilled: Drilled) {
+        let Drilled { instance, drill } = drilled;
+        let standby = self.assignments.get(&instance).and_then(|it| it.row.standby);
+        let reported =
+            ctx.directory.serving(&instance).filter(|reported| reported.later.drill.is_some());
+        let is_due =
+            reported.is_none_or(|reported| ctx.now.since(Time(reported.stamp)) >= DRILLS_APART_MIN);
+        if standby == Some(from) && drill.node == from && is_due {
+            self.amend_serving(ctx, &instance, |serving| serving.later.drill = Some(drill));
+        }
+    }
+
+    /// Tells all members a changed report about an instance that runs here.
+    pub(in crate::parts::failover) fn amend_serving(
+        &mut self,
+        ctx: &CallContext<'_>,
+        instance: &Instance,
+        amend: impl FnOnce(&mut Serving),
+    ) {
+        let runs = self
+            .assignments
+            .get(instance)
+            .is_some_and(|it| it.run == Run::Running || it.is_on_duty());
+        let reported = ctx.directory.serving(instance);
+        let Some(reported) = reported.filter(|reported| runs && reported.node == ctx.me.id())
+        else {
+            return;
+        };
+        let mut serving = Serving { stamp: ctx.now.0, ..reported.clone() };
+        amend(&mut serving);
+        if let Ok(signed) = Signed::seal(&serving, ctx.me.keypair()) {
+            self.notices.push(Notice::Serving(Box::new(signed)));
+        }
+    }
+
+    /// Tells all members whether an instance serves here, and at which addresses.
+    pub(super) fn announce_serving(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+        ports: &List<(Name, u16), PORTS_MAX>,
+    ) {
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        assignment.job.is_announced = assignment.is_on_duty();
+        let host = host_of(ctx);
+        let endpoints = ports.iter().map(|(name, port)| Endpoint {
+            name: name.clone(),
+            address: Text::capped(&format!("{host}:{port}")),
+        });
+        // Boards keep the published ports open while another board takes over, or while this one asks for a new order.
+        let mut reach = Reach {
+            fault: Text::capped(&assignment.workload.address_fault),
+            ..match ctx.specs.get(&assignment.row.spec) {
+                Some(spec) => Reach::of(spec),
+                None => ctx.directory.reach(instance),
+            }
+        };
+        if instance.ordinal > 0 {
+            // One address can be on one board only.
+            reach.addresses = List::new();
+        }
+        let serving = Serving {
+            instance: instance.clone(),
+            epoch: assignment.row.epoch,
+            life: ctx.me.record().incarnation,
+            stamp: ctx.now.0,
+            node: ctx.me.id(),
+            runs: assignment.run == Run::Running || assignment.is_on_duty(),
+            spec: assignment.workload.started_by,
+            why: match &assignment.last_exit {
+                _ if assignment.workload.finishes_clients || assignment.is_on_duty() => {
+                    Text::default()
+                }
+                Some(Exit::Stopped) if assignment.is_moving() => Text::default(),
+                // An operator has stopped or restarted it. With a reason, its next start would look like a failure.
+                Some(Exit::Stopped)
+                    if matches!(assignment.run, Run::Idle | Run::Starting)
+                        && (assignment.should_run() || assignment.row.retiring)
+                        && !self.is_closed =>
+                {
+                    Text::default()
+                }
+                Some(exit) if assignment.run != Run::Running => Text::capped(&exit.to_string()),
+                // It may run for a while, and be killed again.
+                Some(exit @ Exit::Unhealthy { .. }) if !assignment.workload.serves => {
+                    Text::capped(&exit.to_string())
+                }
+                _ => Text::default(),
+            },
+            endpoints: List::capped(endpoints),
+            later: ServingLater {
+                reach,
+                drill: None,
+                update: assignment.trial.reported(),
+                without_data: assignment.data.without_data == Some(assignment.workload.started_by),
+                containers: assignment.workload.containers.clone(),
+                need: assignment.need(ctx),
+                fsync: assignment.fsync_status(),
+                retired: None,
+                offer: match ctx.specs.get(&assignment.row.spec) {
+                    Some(spec) => Offer::of(spec),
+                    None => ctx.directory.offer(instance).cloned().unwrap_or_default(),
+                },
+            },
+        };
+        if let Ok(signed) = Signed::seal(&serving, ctx.me.keypair()) {
+            self.notices.push(Notice::Serving(Box::new(signed)));
+        }
+    }
+}
+
+/// The host part of this board's address: of the first address that it announces, or loopback.
+fn host_of(ctx: &CallContext<'_>) -> String {
+    let first = ctx.me.record().addresses.first().and_then(|address| host_in(address));
+    first.unwrap_or_else(|| "127.0.0.1".to_owned())
+}

@@ -1,0 +1,37 @@
+//! The orders that this board carried out for the master, so that no member can repeat one (rule
+//! `passed-once`).
+//!
+//! A restart may forget this list. The table itself names each order that ended an epoch, and a repeated
+//! `checkpoint` costs one capture.
+
+use std::collections::VecDeque;
+
+use crate::base::id::Epoch;
+use crate::service::order::{Action, Order};
+use crate::state::noted::{Noted, noted};
+use crate::trust::judge::CLOCKS_APART_MAX;
+
+/// The most orders that are remembered. A new one replaces the oldest.
+const EXECUTED_MAX: usize = 256;
+
+/// Each order, and the epoch that it was carried out for.
+#[derive(Default, Debug)]
+pub(super) struct ExecutedOrders(VecDeque<(Noted, Epoch)>);
+
+impl ExecutedOrders {
+    /// Whether to carry an order out for this epoch, at the time `unix`. The master repeats an order until the
+    /// table shows that it is done, so the same epoch is right again. A `checkpoint` is sent once.
+    pub(super) fn takes(&mut self, order: &Order, epoch: Epoch, unix: u64) -> bool {
+        // An entry stays as long as its order would be accepted as new.
+        self.0.retain(|((_, expires), _)| expires.saturating_add(CLOCKS_APART_MAX) > unix);
+        let order_noted = noted(order);
+        if let Some((_, of)) = self.0.iter().find(|(known, _)| *known == order_noted) {
+            return *of == epoch && !matches!(order.action, Action::Checkpoint(_));
+        }
+        if self.0.len() >= EXECUTED_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((order_noted, epoch));
+        true
+    }
+}

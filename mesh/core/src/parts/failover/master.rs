@@ -1,0 +1,24 @@
+//! The master: turns claims, orders and the proposals of policies into changes of the table.
+//!
+//! - `claim_decisions`, `standby_choice`: takeovers, and the choice of a standby.
+//! - [`orders`]: takes an operator's signed order to the master, and the answer back.
+//! - `order_decisions`, `run_decisions`, `forget`: what each kind of order changes.
+//! - `search`: finds a reachable board for a new instance.
+//! - `rolling`: updates the instances of a service one by one.
+//! - `repair`: moves an instance to a chosen board, and repairs violated placement rules.
+//! - `provision`: checks and applies what a scaling policy proposes.
+//! - `power`: which board sleeps, is woken or is power-cycled.
+//! - `without_data`: starts a service without data elsewhere when both of its boards are dead.
+
+mod claim_decisions;
+mod forget;
+pub(super) mod order_decisions;
+pub mod orders;
+pub(super) mod power;
+pub(super) mod provision;
+pub(super) mod repair;
+pub(super) mod rolling;
+pub(super) mod run_decisions;
+pub(super) mod search;
+pub(super) mod standby_choice;
+pub(super) mod without_data;

@@ -1,0 +1,338 @@
+//! The master's decisions about the rows of the table: on the claims of actives and standbys, and on rows
+//! that lack a standby or could have a better one.
+//!
+//! The master compares a claim with the row that is chosen *now*. It answers a claim about an older revision
+//! with the newest table.
+
+use core::time::Duration;
+
+use crate::base::id::{Epoch, NodeId};
+use crate::base::machine::Time;
+use crate::parts::call_context::CallContext;
+use crate::parts::failover::active::trial;
+use crate::parts::failover::{AuthoritySnapshot, Failover, FillingBoard, Notice, SkipReason};
+use crate::state::change::{Change, ChangeOf};
+use crate::state::noted::{Noted, has_room};
+use crate::state::power::PowerRecord;
+use crate::state::table::{CheckpointId, Row};
+use crate::wire::failover::{Claim, Claimed};
+
+/// How often a master scans for rows without a standby. It also scans whenever the table changes.
+const APPOINT_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of a change that no order asked for: no operator waits for the result.
+pub(super) const NO_REQUEST: u64 = 0;
+
+impl Failover {
+    /// As master: decides about the claim of a board that a row needs a change.
+    pub(crate) fn on_claim(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        from: NodeId,
+        claim: Claim,
+    ) {
+        if snapshot.reign.is_none() || snapshot.changing.contains_key(&claim.instance) {
+            return;
+        }
+        let Some(newest) = ctx.directory.newest() else { return };
+        let generation = newest.table.version.generation;
+        let Some(row) = newest.table.row(&claim.instance).cloned() else { return };
+        let claimed = (row.generation, claim.epoch, claim.revision);
+        if row.age() != claimed {
+            if row.age() > claimed && from != ctx.me.id() {
+                self.notices.push(Notice::Tell(from));
+            }
+            return;
+        }
+        // A new epoch is above the one that it follows, and above all epochs of earlier generations.
+        let epoch = row.next_epoch(generation);
+        let next = Row { epoch, fill: None, released: false, able: None, ..row.clone() };
+        let changed = match claim.claim {
+            // The board repeats its claim.
+            Claimed::Take { .. } | Claimed::Recover(_) if snapshot.inherits => None,
+            Claimed::Take { from: base } => {
+                self.judge_take(ctx, snapshot, &row, (from, base), next)
+            }
+            Claimed::Recover(base) => self.judge_recovery(from, next, base),
+            Claimed::Stopped => {
+                let over = from == row.active || self.is_unbound(ctx, snapshot, &row, from);
+                if row.removing && over {
+                    self.change(&row, None);
+                }
+                None
+            }
+            Claimed::Able(able) => self.judge_ability(ctx, snapshot, &row, (from, able)),
+            _ if row.active != from => {
+                return ctx.misbehaved(from, "a claim for an instance that it does not run");
+            }
+            Claimed::Release { to, last } => Some(self.judge_release(ctx, &row, next, (to, last))),
+            Claimed::Revert(old) => trial::revert(ctx, &row, next, old),
+            Claimed::Restore(base) => {
+                Some(Row { previous: Epoch(0), base, ready: false, lost: false, ..next })
+            }
+            Claimed::NeedStandby if row.fill.is_none() => {
+                self.choose(ctx, snapshot, &row).map(|fill| Row { fill: Some(fill), ..row.clone() })
+            }
+            Claimed::AbortFill => {
+                self.skip_if_unusable(ctx, &row, row.fill);
+                Some(Row { fill: None, ..row.clone() })
+            }
+            Claimed::Filled if row.fill.is_some() => Some(self.judge_filled(ctx, &row)),
+            // The active has given its standby up. That holds even if the reason has gone since.
+            Claimed::Filled => Some(Row { standby: None, ready: false, able: None, ..row.clone() }),
+            Claimed::Ready => row.standby.map(|_| Row { ready: true, ..row.clone() }),
+            Claimed::Unready => {
+                // Also if nothing changes: a claim `Ready` for this revision may still be in transit (rule
+                // `unready-ends-claims`).
+                return self.change(&row, Some(Row { ready: false, ..row.clone() }));
+            }
+            // The standby may take over with its newest complete state, ready or not (rule
+            // `lost-state-is-told`).
+            Claimed::Lost => Some(Row { lost: true, ready: row.standby.is_some(), ..row.clone() }),
+            // The standby may hold only the former base.
+            Claimed::Begins(base) if base > row.base && base.epoch == row.previous => {
+                Some(Row { base, ready: false, ..row.clone() })
+            }
+            Claimed::NeedAnother if row.fill.is_none() => self.judge_need(ctx, snapshot, &row),
+            Claimed::NeedStandby | Claimed::NeedAnother | Claimed::Begins(_) => None,
+        };
+        if let Some(changed) = changed.filter(|changed| *changed != row) {
+            let newest = ctx.directory.newest();
+            let unix = ctx.time.for_orders(ctx.now);
+            let has_capacity = newest.is_some_and(|newest| has_room(&newest.table.orders, unix));
+            let order = self.order_queue.order_behind(&row, &changed).filter(|_| has_capacity);
+            self.change_by(order, &row, Some(changed));
+        }
+    }
+
+    /// Whether nothing of an instance can run any more, whatever its active says: `by` is its standby and
+    /// says that it has promised nothing, and no promise binds this master. Without a standby, the master
+    /// decides alone.
+    fn is_unbound(
+        &self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        row: &Row,
+        by: NodeId,
+    ) -> bool {
+        let granted = self.granted.get(&row.instance());
+        let binds = granted.is_some_and(|granted| granted.promise.binds(ctx.now));
+        let silent = ctx.now < self.silent_until;
+        row.standby.unwrap_or(ctx.me.id()) == by && !binds && !silent && !snapshot.inherits
+    }
+
+    /// The master's vote about a takeover. The claim itself is the vote of the standby.
+    fn judge_take(
+        &self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        row: &Row,
+        (from, base): (NodeId, CheckpointId),
+        next: Row,
+    ) -> Option<Row> {
+        let bound = self.granted.get(&row.instance()).is_some_and(|g| g.promise.binds(ctx.now));
+        let silent = ctx.now < self.silent_until;
+        if row.standby != Some(from) || !row.ready || row.retiring || bound || silent {
+            return None;
+        }
+        // Rule `wake-before-takeover`.
+        let power = ctx.directory.newest().and_then(|it| it.table.power_of(&row.active));
+        if power.is_some_and(PowerRecord::is_coming) {
+            return None;
+        }
+        let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
+        // The new active starts with at least the state that it has now. If it loses that state before the
+        // start, it must not begin with an older one. Newer states may still come (rule
+        // `newest-state-at-start`).
+        let base = base.max(row.base);
+        let next = Row {
+            previous: row.epoch,
+            base,
+            active: from,
+            standby: Some(row.active),
+            ready: stateless,
+            lost: false,
+            ..next
+        };
+        // The silent board is most likely dead, and commits would wait for it. So another board is filled at
+        // once. Only the new active can make that board the standby. If the master did it here, the board
+        // could take over from an active that never learnt of its epoch.
+        let able = row.able != Some(false) || row.lost;
+        let fill = match able {
+            true => self.choose(ctx, snapshot, &next),
+            // A standby that cannot start the service takes over only to pass it on. Without a third board,
+            // it is better to wait for the former active.
+            false => {
+                let unable = Row { able: row.able, ..next.clone() };
+                Some(self.choose_untried(ctx, snapshot, &unable, |_| true)?)
+            }
+        };
+        Some(Row { fill, ..next })
+    }
+
+    /// The filled board becomes the standby.
+    fn judge_filled(&mut self, ctx: &CallContext<'_>, row: &Row) -> Row {
+        let fill = self.fills.get(&row.instance()).filter(|f| row.fill == Some(f.node));
+        let able = fill.and_then(|fill| fill.able);
+        if !fill.is_some_and(|fill| fill.optional) {
+            self.skip_if_unusable(ctx, row, row.standby);
+        }
+        // An instance that never ran has no state that the new standby could hold.
+        let ready = row.ready || !row.is_first();
+        Row { standby: row.fill, fill: None, ready, able, ..row.clone() }
+    }
+
+    /// Neither the active nor its standby could start the instance: chooses a board that was not tried yet.
+    fn judge_need(
+        &mut self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        row: &Row,
+    ) -> Option<Row> {
+        // A board that was silent lately is skipped only for a short time, as if the standby lacked the
+        // program.
+        let unable = Row { able: Some(false), ..row.clone() };
+        let node = self.choose_untried(ctx, snapshot, &unable, |_| true)?;
+        self.fills.insert(row.instance(), FillingBoard { node, optional: true, able: None });
+        Some(Row { fill: Some(node), ..row.clone() })
+    }
+
+    /// The active has stopped permanently under this epoch. If its standby cannot continue, the same board gets
+    /// a new epoch.
+    fn judge_release(
+        &mut self,
+        ctx: &CallContext<'_>,
+        row: &Row,
+        next: Row,
+        (to, last): (NodeId, CheckpointId),
+    ) -> Row {
+        if last != CheckpointId::default() && last.epoch < row.epoch {
+            // Nothing has begun under this epoch.
+            self.skip_with_backoff(ctx, row, row.active, SkipReason::Failed);
+        }
+        let blank = row.is_first() && !row.ready && last == CheckpointId::default();
+        // The next epoch begins with no less than the row named.
+        let base = last.max(row.base);
+        let previous = if blank { Epoch::default() } else { row.epoch };
+        let next = Row { previous, base, ..next };
+        // The newest message of the standby counts: the active may not know it yet.
+        let able = row.able != Some(false);
+        if (row.ready || blank) && able && row.standby == Some(to) {
+            // Forgets the promise to the board that gives its epoch up. A promise to an earlier active still
+            // binds: that board may rely on it.
+            let instance = row.instance();
+            self.granted.retain(|of, granted| *of != instance || granted.to != row.active);
+            let next = Row { spec: self.order_queue.update_of(row).unwrap_or(row.spec), ..next };
+            let (standby, ready) = (Some(row.active), row.ready);
+            return Row { active: to, standby, ready, released: true, ..next };
+        }
+        // `to` holds the last state. So the row stays ready if `to` is still its standby, or if there is no
+        // state.
+        let kept = row.standby == Some(to) || last == CheckpointId::default();
+        Row { ready: row.ready && row.standby.is_some() && kept, ..next }
+    }
+
+    /// An operator wants this board to start the state that it has, since the boards with newer states are
+    /// gone permanently.
+    fn judge_recovery(&self, from: NodeId, next: Row, base: CheckpointId) -> Option<Row> {
+        let wanted = self.order_queue.recovers(&next.instance(), &from);
+        wanted.then_some(Row {
+            previous: Epoch::default(),
+            base,
+            active: from,
+            standby: None,
+            ready: false,
+            lost: false,
+            ..next
+        })
+    }
+
+    /// As master: makes the changes for which no board asks.
+    pub(in crate::parts::failover) fn appoint(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+    ) {
+        if ctx.now < self.appoint_at {
+            return;
+        }
+        if snapshot.reign.is_none() {
+            // A new term begins with a new table, which sets `appoint_at`. A master that regains its lease continues
+            // without a new table.
+            self.repairs = Default::default();
+            let interrupted = snapshot.master == Some(ctx.me.id());
+            self.appoint_at = if interrupted { ctx.now + APPOINT_INTERVAL } else { Time::NEVER };
+            return;
+        }
+        self.appoint_at = ctx.now + APPOINT_INTERVAL;
+        self.replace_lost_pairs(ctx, snapshot);
+        let Some(newest) = ctx.directory.newest() else { return };
+        let over = |row: &&Row| row.removing && self.is_unbound(ctx, snapshot, row, ctx.me.id());
+        let over: Vec<Row> = newest.table.rows.iter().filter(over).cloned().collect();
+        for row in over.iter().filter(|row| !snapshot.changing.contains_key(&row.instance())) {
+            self.change(row, None);
+        }
+        self.find_better_standbys(ctx, snapshot);
+        self.find_first_standbys(ctx, snapshot);
+        self.roll(ctx, snapshot);
+        self.repair(ctx, snapshot);
+        self.provision(ctx, snapshot);
+        self.govern_power(ctx, snapshot);
+    }
+
+    /// A standby, or a board that is being filled, says whether it could start the instance.
+    pub(in crate::parts::failover) fn judge_ability(
+        &mut self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        row: &Row,
+        (from, able): (NodeId, bool),
+    ) -> Option<Row> {
+        if ![row.standby, row.fill].contains(&Some(from)) {
+            return None;
+        }
+        let of = self.skipped_boards.entry(row.instance()).or_default();
+        let rest = of.get(&from).copied();
+        if able {
+            // A failed start still counts, although the program is there.
+            of.retain(|node, rest| *node != from || rest.why == SkipReason::Failed);
+        } else if snapshot.suspected.contains(&from) {
+            // It is about to stop. When it is back, it is as good as any other board.
+        } else if rest.is_none_or(|rest| rest.until <= ctx.now || rest.why == SkipReason::Silent) {
+            self.skip_with_backoff(ctx, row, from, SkipReason::Unable);
+        }
+        let fill = self.fills.get(&row.instance()).filter(|fill| row.fill == Some(fill.node));
+        let optional = fill.is_some_and(|fill| fill.optional);
+        if row.standby == Some(from) {
+            // The standby is able now: the board that was to replace it is not needed.
+            let drops = optional && able && row.able == Some(false);
+            let fill = row.fill.filter(|_| !drops);
+            return Some(Row { able: Some(able), fill, ..row.clone() });
+        }
+        self.fills.insert(row.instance(), FillingBoard { node: from, optional, able: Some(able) });
+        // If there is no other board, one that only keeps the state is better than none.
+        // A standby that only wants to sleep stays instead (rule `sleep-keeps-spares`).
+        let table = ctx.directory.newest().map(|newest| &newest.table);
+        let optional =
+            optional || table.zip(row.standby).is_some_and(|(it, node)| it.is_resting(&node));
+        let drops =
+            !able && (optional || self.choose_untried(ctx, snapshot, row, |_| true).is_some());
+        drops.then(|| Row { fill: None, ..row.clone() })
+    }
+
+    pub(in crate::parts::failover) fn change(&mut self, row: &Row, changed: Option<Row>) {
+        self.change_by(None, row, changed);
+    }
+
+    fn change_by(&mut self, order: Option<Noted>, row: &Row, changed: Option<Row>) {
+        self.notices.push(Notice::Change(Box::new(Change {
+            id: NO_REQUEST,
+            what: ChangeOf::Row {
+                instance: row.instance(),
+                made_for: Some(row.revision),
+                row: changed,
+            },
+            order,
+        })));
+    }
+}

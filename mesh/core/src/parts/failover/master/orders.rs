@@ -1,0 +1,601 @@
+//! The path from an operator's signed order to a changed row.
+//!
+//! Any board accepts an order and passes it to the master. The master checks the order, stores it durably,
+//! and asks the authority for the change.
+
+mod queue;
+
+use core::time::Duration;
+
+pub use self::queue::ORDER_TIME_MAX;
+use self::queue::{Answer, InFlight, ORDER_TIMEOUT, Open, Stage};
+pub(in crate::parts::failover) use self::queue::{
+    Done, FORWARDED_TIMEOUT, Forwarded, OrderQueue, Progress, Requester,
+};
+use super::forget::{all_can_forget, may_forget};
+use super::order_decisions::{
+    decide_drain, decide_job_run, decide_route, decide_rows, executor_of, is_forwarded,
+};
+use super::provision::decide_policy;
+use super::run_decisions::{Basis, decide_run, decide_scale, decide_start};
+use crate::base::bounded::Text;
+use crate::base::id::{NodeId, OpId};
+use crate::interface::io::{Effect, Reply};
+use crate::interface::journal::Record;
+use crate::interface::reason::{CommandError, Conflict, Unanswered};
+use crate::parts::call_context::CallContext;
+use crate::parts::failover::active::trial::needs_move;
+use crate::parts::failover::preparation::who_prepares;
+use crate::parts::failover::{AuthoritySnapshot, Failover, Notice};
+use crate::parts::ops::Purpose;
+use crate::service::order::{Action, Order, OrderError, SignedOrder};
+use crate::state::change::{Change, ChangeOf, Verdict};
+use crate::state::noted::noted;
+/// Release 0.1.0 has this limit here.
+#[doc(hidden)]
+pub use crate::state::specs::ORDERS_OPEN_MAX;
+use crate::state::specs::SpecHash;
+use crate::state::table::Row;
+use crate::trust::judge::is_revoked;
+use crate::wire::failover::{Pass, Prepare, Spec, Submit, Submitted, Working};
+use crate::wire::{
+    WIRE_GRACEFUL, WIRE_JOBS, WIRE_PLACES, WIRE_POWER, WIRE_ROUTES, WIRE_SCALES, WIRE_STARTS,
+};
+
+/// The time between two attempts to reach the master.
+const ORDER_RETRY: Duration = Duration::from_millis(200);
+/// The time between two questions to a board that gets ready for a new version.
+const PREPARE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(in crate::parts::failover) fn send_answer(
+    ctx: &mut CallContext<'_>,
+    requester: Requester,
+    answer: Answer,
+) {
+    match requester {
+        Requester::Here(op) => {
+            let reply = answer.map_or_else(Reply::from, |()| Reply::Done);
+            ctx.out.push(Effect::Reply { op, reply });
+        }
+        Requester::Board(node, seq) => {
+            // The other board shows the text unchanged.
+            let (done, code, text) = match answer {
+                Ok(()) => (true, "", String::new()),
+                Err(error) => (false, error.code(), error.to_string()),
+            };
+            let (code, text) = (Text::capped(code), Text::capped(&text));
+            ctx.send(node, Submitted { seq, done, code, text });
+        }
+    }
+}
+
+pub(in crate::parts::failover) fn report_progress(
+    ctx: &mut CallContext<'_>,
+    requester: Requester,
+    progress: Progress,
+) {
+    match (progress, requester) {
+        (Progress::Failed(error), _) => send_answer(ctx, requester, Err(error)),
+        (Progress::Working, Requester::Board(node, seq)) if ctx.speaks(&node, WIRE_GRACEFUL) => {
+            ctx.send(node, Working { seq });
+        }
+        (Progress::Working | Progress::Silent, _) => {}
+    }
+}
+
+/// Sends the specification to the board that is to recover a service. The row does not name that board yet, so no
+/// other board gives it the specification (rule `orders-for-their-boards`).
+fn give_spec(ctx: &mut CallContext<'_>, to: NodeId, action: &Action) {
+    let Action::Recover { service, .. } = action else { return };
+    let row = ctx.directory.newest().and_then(|newest| newest.table.find(service));
+    if let Some(order) = row.and_then(|row| ctx.specs.order(&row.spec)).cloned() {
+        ctx.send(to, Spec { order });
+    }
+}
+
+/// An order that some board of the mesh could not read is refused.
+fn all_can_read(ctx: &CallContext<'_>, order: &Order, signed: &SignedOrder) -> Answer {
+    let power = Text::capped("power");
+    let (service, wire) = match &order.action {
+        // An older master would let the service begin empty.
+        Action::Run(spec) if !signed.given_states().is_empty() => (&spec.name, WIRE_PLACES),
+        Action::Restore { service, at } if at.is_given() => (service, WIRE_PLACES),
+        Action::Run(spec) => (&spec.name, spec.wire_version()),
+        Action::Scale { service, .. } | Action::MoveTo { service, .. } => (service, WIRE_PLACES),
+        Action::Start(service) => (service, WIRE_STARTS),
+        Action::RunJob(service) => (service, WIRE_JOBS),
+        Action::Route { service, .. } => (service, WIRE_ROUTES),
+        Action::ScaleBy { service, .. } => (service, WIRE_SCALES),
+        Action::Power { .. } => (&power, WIRE_POWER),
+        Action::Forget { node, .. } => return all_can_forget(ctx, node),
+        _ => return Ok(()),
+    };
+    let below: Vec<&str> = ctx.members.below(wire).map(|member| &*member.record.name).collect();
+    if below.is_empty() {
+        return Ok(());
+    }
+    let names = below.into_iter().map(str::to_owned).collect();
+    Err(CommandError::UpdateFirst(service.to_string(), names))
+}
+
+impl Failover {
+    /// Handles an order that an operator gave on this board.
+    pub(crate) fn on_order(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        op: OpId,
+        order: SignedOrder,
+    ) {
+        self.take_order(ctx, snapshot, Requester::Here(op), order);
+    }
+
+    /// Handles an order that another board passed on.
+    pub(crate) fn on_submit(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        from: NodeId,
+        submit: Submit,
+    ) {
+        let requester = Requester::Board(from, submit.seq);
+        if snapshot.reign.is_none() {
+            return send_answer(ctx, requester, Err(CommandError::NotMaster));
+        }
+        self.take_order(ctx, snapshot, requester, submit.order);
+    }
+
+    /// Handles the answer of a master, or the refusal of a board that should carry out an order.
+    pub(crate) fn on_submitted(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        from: NodeId,
+        answer: &Submitted,
+    ) {
+        let Some(open) = self.order_queue.open.get_mut(&answer.seq) else { return };
+        match &open.stage {
+            Stage::WithMaster(to, _) if *to != from => return,
+            Stage::WithMaster(_, signed)
+                if !answer.done && *answer.code == *CommandError::NotMaster.code() =>
+            {
+                // The mesh elects another master.
+                open.stage = Stage::Waiting(signed.clone());
+                open.not_before = ctx.now + ORDER_RETRY;
+                return;
+            }
+            Stage::WithMaster(..) | Stage::Preparing(..) => {}
+            // Only the table shows that the order is done.
+            Stage::WithBoard(in_flight) if in_flight.passed.by == from && !answer.done => {}
+            _ => return,
+        }
+        let error = || CommandError::told(&answer.code, &answer.text);
+        let verdict = if answer.done { Ok(()) } else { Err(error()) };
+        match open.stage {
+            Stage::Preparing(..) => self.order_queue.on_prepared(ctx, from, answer.seq, verdict),
+            _ => self.order_queue.close(ctx, answer.seq, verdict),
+        }
+    }
+
+    /// Another board says that it still works on an order.
+    pub(crate) fn on_working(&mut self, ctx: &mut CallContext<'_>, from: NodeId, seq: u64) {
+        if self.order_queue.open.get(&seq).is_some_and(|open| open.stage.with() == Some(from)) {
+            self.order_queue.on_progress(ctx, seq, Progress::Working);
+        }
+    }
+
+    /// An order is durable here. Decides about it if it waited for that.
+    pub(crate) fn on_spec_kept(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        hash: &SpecHash,
+    ) {
+        let waiting: Vec<u64> = self
+            .order_queue
+            .open
+            .iter()
+            .filter(|(_, open)| matches!(&open.stage, Stage::Storing(_, kept) if kept == hash))
+            .map(|(id, _)| *id)
+            .collect();
+        for id in waiting {
+            self.decide_now(ctx, snapshot, id);
+        }
+        self.start_what_waits_for(ctx, hash);
+    }
+
+    /// Decides about an order that was waiting.
+    fn decide_now(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot, id: u64) {
+        let Some(open) = self.order_queue.open.get_mut(&id) else { return };
+        let (Stage::Storing(order, hash) | Stage::DecideAgain(order, hash)) = &open.stage else {
+            return;
+        };
+        let (order, hash) = (order.clone(), *hash);
+        // The operator may have been revoked while the order waited (rule `operators-end`).
+        if ctx.specs.order(&hash).is_some_and(|signed| is_revoked(ctx.members, signed)) {
+            let error = CommandError::Refused(OrderError::Revoked.to_string());
+            return self.order_queue.close(ctx, id, Err(error));
+        }
+        open.stage = Stage::Deciding(order.clone(), hash);
+        self.decide(ctx, snapshot, id, &order, hash);
+    }
+
+    /// The authority has decided about a change.
+    pub(crate) fn on_verdict(&mut self, ctx: &mut CallContext<'_>, id: u64, verdict: Verdict) {
+        if verdict == Verdict::Conflict
+            && let Some(open) = self.order_queue.open.get_mut(&id)
+            && let Stage::Deciding(order, hash) = &open.stage
+        {
+            // The order holds for any revision of the row, so it is tried again. A board that passed the
+            // order on must get the answer before it gives up.
+            open.until = open.until.min(ctx.now + FORWARDED_TIMEOUT);
+            open.stage = Stage::DecideAgain(order.clone(), *hash);
+            return;
+        }
+        let answer = match verdict {
+            Verdict::Chosen | Verdict::Repeated => Ok(()),
+            Verdict::Conflict => Err(CommandError::Conflict(Conflict::Once)),
+            Verdict::Full => Err(CommandError::TableFull),
+            Verdict::Unknown => Err(CommandError::Unknown(Unanswered::MasterChanged)),
+        };
+        self.order_queue.close(ctx, id, answer);
+    }
+
+    fn take_order(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        requester: Requester,
+        signed: SignedOrder,
+    ) {
+        let again = matches!(requester, Requester::Board(..))
+            && self.order_queue.open.values().any(|open| open.asked_by == requester);
+        if again {
+            // This order is open already and will be answered.
+            return;
+        }
+        if self.order_queue.open.len() >= ORDERS_OPEN_MAX {
+            return send_answer(ctx, requester, Err(CommandError::Busy));
+        }
+        let judged = match snapshot.reign {
+            Some(_) => ctx.timely(&signed),
+            None => ctx.authorised(&signed),
+        };
+        let order = match judged {
+            Ok(order) => order,
+            Err(error) => {
+                return send_answer(ctx, requester, Err(CommandError::Refused(error.to_string())));
+            }
+        };
+        if let Err(refusal) = all_can_read(ctx, &order, &signed) {
+            return send_answer(ctx, requester, Err(refusal));
+        }
+        if snapshot.reign.is_some() {
+            return self.keep_order(ctx, snapshot, requester, order, &signed);
+        }
+        self.order_queue.open(ctx, requester, Stage::Waiting(Box::new(signed)));
+        self.pass_on(ctx, snapshot);
+    }
+
+    /// Sends waiting orders to the master, if there is a link to it.
+    pub(in crate::parts::failover) fn pass_on(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+    ) {
+        if snapshot.reign.is_none() && snapshot.master.is_some_and(|it| it != ctx.me.id()) {
+            self.order_queue.return_new_versions(ctx);
+        }
+        if ctx.now >= self.order_queue.retry_at {
+            self.order_queue.retry_at = ctx.now + ORDER_RETRY;
+            self.pass_again(ctx, snapshot);
+            for id in self.order_queue.open.keys().copied().collect::<Vec<_>>() {
+                self.ask_to_prepare(ctx, id);
+                self.approach_target(ctx, snapshot, id);
+            }
+            let again = |(id, open): (&u64, &Open)| {
+                matches!(open.stage, Stage::DecideAgain(..)).then_some(*id)
+            };
+            let again: Vec<u64> = self.order_queue.open.iter().filter_map(again).collect();
+            for id in again {
+                self.decide_now(ctx, snapshot, id);
+            }
+        }
+        if snapshot.reign.is_some() {
+            return self.take_what_waits(ctx, snapshot);
+        }
+        let Some(master) = snapshot.master.filter(|master| *master != ctx.me.id()) else { return };
+        for (seq, open) in &mut self.order_queue.open {
+            let Stage::Waiting(signed) = &open.stage else { continue };
+            if ctx.now < open.not_before {
+                continue;
+            }
+            ctx.links.want_until(master, open.until, ctx.now);
+            if ctx.send(master, Submit { seq: *seq, order: (**signed).clone() }) {
+                open.stage = Stage::WithMaster(master, signed.clone());
+            }
+        }
+    }
+
+    /// This board has become master: decides about the waiting orders.
+    fn take_what_waits(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
+        let waits = |(id, open): (&u64, &Open)| match &open.stage {
+            Stage::Waiting(signed) => Some((*id, open.asked_by, (**signed).clone())),
+            _ => None,
+        };
+        let waiting: Vec<_> = self.order_queue.open.iter().filter_map(waits).collect();
+        for (id, asked_by, signed) in waiting {
+            self.order_queue.open.remove(&id);
+            self.take_order(ctx, snapshot, asked_by, signed);
+        }
+    }
+
+    /// Handles a newer table, which may show that another board has carried out an order.
+    pub(in crate::parts::failover) fn order_queue_follows_table(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+    ) {
+        for (id, passed) in self.order_queue.passed() {
+            match ctx.directory.newest().and_then(|newest| newest.table.row(&passed.instance)) {
+                Some(row) if row.epoch == passed.epoch => self.order_queue.note_row(id, row),
+                Some(row) if passed.is_done(row) => self.order_queue.close(ctx, id, Ok(())),
+                _ => {
+                    let error = CommandError::Conflict(Conflict::Moved);
+                    self.order_queue.close(ctx, id, Err(error));
+                }
+            }
+        }
+    }
+
+    /// As master, lets another board or this one carry out an order.
+    fn pass(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        requester: Requester,
+        order: &Order,
+        signed: &SignedOrder,
+    ) {
+        let passed = match executor_of(ctx, &order.action) {
+            Ok(passed) => passed,
+            Err(refusal) => return send_answer(ctx, requester, Err(refusal)),
+        };
+        if passed.done == Done::MovedTo(passed.by) {
+            return send_answer(ctx, requester, Ok(()));
+        }
+        let is_trial = matches!(order.action, Action::Run(_));
+        let done = if is_trial { Done::Tried(signed.hash()) } else { passed.done };
+        let passed = Forwarded { done, ..passed };
+        let (by, epoch) = (passed.by, passed.epoch);
+        let is_due = !matches!(passed.done, Done::MovedTo(_));
+        let mut seq = u64::default();
+        if matches!(order.action, Action::Checkpoint(_)) {
+            send_answer(ctx, requester, Ok(()));
+        } else {
+            let (order, signed) = (Box::new(order.clone()), Box::new(signed.clone()));
+            let stage =
+                Stage::WithBoard(InFlight { passed, order, signed, was_named: false, is_due });
+            seq = self.order_queue.open(ctx, requester, stage);
+        }
+        if !is_due {
+            self.approach_target(ctx, snapshot, seq);
+        } else if by == ctx.me.id() {
+            let progress = self.execute(ctx, snapshot, (order, signed.pace()), epoch);
+            self.order_queue.on_progress(ctx, seq, progress);
+        } else {
+            ctx.links.want_until(by, ctx.now + ORDER_TIMEOUT, ctx.now);
+            give_spec(ctx, by, &order.action);
+            ctx.send(by, Pass { seq, order: signed.clone(), epoch });
+        }
+    }
+
+    /// Asks the board that gets ready for an order, if there is one and the question is due.
+    fn ask_to_prepare(&mut self, ctx: &mut CallContext<'_>, seq: u64) {
+        let Some(open) = self.order_queue.open.get_mut(&seq) else { return };
+        let Stage::Preparing(board, _, hash) = open.stage else { return };
+        let Some(order) = ctx.specs.order(&hash).filter(|_| ctx.now >= open.not_before).cloned()
+        else {
+            return;
+        };
+        open.not_before = ctx.now + PREPARE_POLL_INTERVAL;
+        if board == ctx.me.id() {
+            return self.prepare(ctx, (board, seq), &order);
+        }
+        ctx.links.want_until(board, ctx.now + ORDER_TIMEOUT, ctx.now);
+        ctx.send(board, Prepare { seq, order });
+    }
+
+    /// Makes the board to which an order moves an instance the standby. Only then does the active get the order.
+    fn approach_target(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        id: u64,
+    ) {
+        let Some(Stage::WithBoard(in_flight)) = self.order_queue.open.get(&id).map(|it| &it.stage)
+        else {
+            return;
+        };
+        let row =
+            ctx.directory.newest().and_then(|newest| newest.table.row(&in_flight.passed.instance));
+        let (Done::MovedTo(to), Some(row), Some(_)) = (in_flight.passed.done, row, snapshot.reign)
+        else {
+            return;
+        };
+        if in_flight.is_due {
+            return;
+        }
+        let mut was_named = in_flight.was_named;
+        let progress = match self.make_standby(ctx, snapshot, (row, to), &mut was_named) {
+            Ok(true) => Progress::Silent,
+            Ok(false) => Progress::Working,
+            Err(error) => Progress::Failed(error),
+        };
+        if let Some(Stage::WithBoard(in_flight)) =
+            self.order_queue.open.get_mut(&id).map(|it| &mut it.stage)
+        {
+            in_flight.was_named = was_named;
+            in_flight.is_due = matches!(progress, Progress::Silent);
+            ctx.links.want_until(in_flight.passed.by, ctx.now + ORDER_TIMEOUT, ctx.now);
+        }
+        self.order_queue.on_progress(ctx, id, progress);
+    }
+
+    /// Sends the orders that other boards carry out once more.
+    fn pass_again(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
+        let me = ctx.me.id();
+        let mut mine = Vec::new();
+        for (seq, open) in &self.order_queue.open {
+            let Stage::WithBoard(in_flight) = &open.stage else { continue };
+            if !in_flight.is_due {
+                continue;
+            }
+            if in_flight.passed.by == me {
+                mine.push((
+                    *seq,
+                    in_flight.order.clone(),
+                    in_flight.signed.pace(),
+                    in_flight.passed.epoch,
+                ));
+            } else {
+                let (order, epoch) = ((*in_flight.signed).clone(), in_flight.passed.epoch);
+                give_spec(ctx, in_flight.passed.by, &in_flight.order.action);
+                ctx.send(in_flight.passed.by, Pass { seq: *seq, order, epoch });
+            }
+        }
+        for (seq, order, pace, epoch) in mine {
+            let progress = self.execute(ctx, snapshot, (&order, pace), epoch);
+            self.order_queue.on_progress(ctx, seq, progress);
+        }
+    }
+
+    /// As master, makes an order durable if a row will name it by its hash. Then decides about it.
+    fn keep_order(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        requester: Requester,
+        order: Order,
+        signed: &SignedOrder,
+    ) {
+        if is_forwarded(&order.action) {
+            let newest = ctx.directory.newest();
+            if newest.is_some_and(|newest| newest.table.orders.contains(&noted(&order))) {
+                return send_answer(ctx, requester, Ok(()));
+            }
+            return self.pass(ctx, snapshot, requester, &order, signed);
+        }
+        if let Action::Forget { node, incarnation } = order.action {
+            if let Err(refusal) = may_forget(ctx, &self.pending(snapshot), node, incarnation) {
+                return send_answer(ctx, requester, Err(refusal));
+            }
+            self.notices.push(Notice::Forget(Box::new(signed.clone())));
+        }
+        let hash = signed.hash();
+        let keeps = matches!(order.action, Action::Run(_)) && ctx.specs.get(&hash).is_none();
+        if keeps {
+            self.order_queue.open(ctx, requester, Stage::Storing(Box::new(order), hash));
+            let record = Record::Spec(Box::new(signed.clone()));
+            ctx.persist(record, Purpose::Spec(Box::new(signed.clone())));
+        } else {
+            let stage = Stage::Deciding(Box::new(order.clone()), hash);
+            let id = self.order_queue.open(ctx, requester, stage);
+            self.decide(ctx, snapshot, id, &order, hash);
+        }
+    }
+
+    /// Refuses an order, unless it lacks only capacity that a sleeping board has.
+    fn refuse_or_wait(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        (id, order, hash): (u64, &Order, SpecHash),
+        error: CommandError,
+    ) {
+        let lacks_capacity = matches!(error, CommandError::NoRoom(_)) && snapshot.reign.is_some();
+        if !lacks_capacity || !self.wakes_for_order(ctx, snapshot, &order.action) {
+            return self.order_queue.close(ctx, id, Err(error));
+        }
+        if let Some(open) = self.order_queue.open.get_mut(&id) {
+            open.stage = Stage::DecideAgain(Box::new(order.clone()), hash);
+            open.search = Default::default();
+        }
+        self.order_queue.on_progress(ctx, id, Progress::Working);
+    }
+
+    /// Turns an order into a change of the newest chosen table.
+    fn decide(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        id: u64,
+        order: &Order,
+        hash: SpecHash,
+    ) {
+        self.order_queue.replace_new_versions(ctx, id, &order.action);
+        if let Action::Run(spec) = &order.action {
+            // Failures with the old specification say nothing about the new one.
+            self.skipped_boards.retain(|instance, _| instance.service != spec.name);
+            self.fills.retain(|instance, _| instance.service != spec.name);
+        }
+        if let Action::Power { node, verb } = order.action {
+            let order = Some(noted(order));
+            return match self.decide_power(ctx, snapshot, (node, verb)) {
+                Ok(what) => self.notices.push(Notice::Change(Box::new(Change { id, what, order }))),
+                Err(error) => self.order_queue.close(ctx, id, Err(error)),
+            };
+        }
+        let pending = self.pending(snapshot);
+        let Some(open) = self.order_queue.open.get_mut(&id) else { return };
+        let basis = Basis { pending, suspected: &snapshot.suspected, search: &mut open.search };
+        let decided = match &order.action {
+            Action::Run(spec) => decide_run(ctx, basis, spec, hash),
+            Action::Scale { service, count } => decide_scale(ctx, basis, service, *count),
+            Action::Start(name) => decide_start(ctx, basis, name).map(Some),
+            Action::Stop(name) => {
+                decide_rows(ctx, name, |row| Some(Row { retiring: true, ..row })).map(Some)
+            }
+            Action::Remove { service, force } => decide_rows(ctx, service, |row| {
+                (!force).then_some(Row { retiring: true, removing: true, ..row })
+            })
+            .map(Some),
+            Action::RunJob(name) => decide_job_run(ctx, name).map(Some),
+            Action::Route { service, steering } => decide_route(ctx, service, steering).map(Some),
+            Action::ScaleBy { service, policy } => decide_policy(ctx, service, policy).map(Some),
+            Action::Drain { node, drained } => decide_drain(ctx, *node, *drained).map(Some),
+            Action::Forget { node, .. } => {
+                Ok(Some(ChangeOf::Drain { node: *node, drained: false }))
+            }
+            // The board that carries out such an order gets it from `pass`.
+            Action::Move(_)
+            | Action::MoveTo { .. }
+            | Action::Checkpoint(_)
+            | Action::Restore { .. }
+            | Action::Recover { .. }
+            | Action::Power { .. }
+            | Action::RecoverMesh { .. } => Err(CommandError::NotHere),
+        };
+        let what = match decided {
+            Ok(Some(what)) => what,
+            Ok(None) => return open.stage = Stage::DecideAgain(Box::new(order.clone()), hash),
+            Err(error) => return self.refuse_or_wait(ctx, snapshot, (id, order, hash), error),
+        };
+        if let Some(board) =
+            who_prepares(ctx, order, &what).into_iter().find(|it| !open.prepared_on.contains(it))
+        {
+            open.stage = Stage::Preparing(board, Box::new(order.clone()), hash);
+            open.not_before = ctx.now;
+            return self.ask_to_prepare(ctx, id);
+        }
+        if needs_move(ctx, order, &what) {
+            let (requester, signed) = (open.asked_by, ctx.specs.order(&hash).cloned());
+            let Some(signed) = signed else { return };
+            self.order_queue.open.remove(&id);
+            return self.pass(ctx, snapshot, requester, order, &signed);
+        }
+        let order = Some(noted(order));
+        self.notices.push(Notice::Change(Box::new(Change { id, what, order })));
+    }
+}
+
+#[cfg(test)]
+mod tests;

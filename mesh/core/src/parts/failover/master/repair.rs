@@ -1,0 +1,231 @@
+//! Moves to a chosen board, and the repair of broken rules of placement (rule `repair-one-at-a-time`).
+//!
+//! ```text
+//! the board is filled ─▶ it becomes the standby ─▶ the active hands over
+//! ```
+//!
+//! Each step is one that the mesh also takes for other reasons. So a move that is interrupted leaves nothing to clean up.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use super::rolling::serves;
+use super::standby_choice::placer;
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::interface::reason::CommandError;
+use crate::parts::call_context::CallContext;
+use crate::parts::failover::{AuthoritySnapshot, Failover, SkipReason};
+use crate::policy::rebalance::{self, Move};
+use crate::service::order::Pace;
+use crate::state::table::Row;
+use crate::wire::WIRE_PLACES;
+use crate::wire::failover::Shift;
+
+/// The interval between scans for a violated rule.
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+/// A board must be up for this long before a repair moves anything to it: a board that has just come back may go again.
+const STEADY_AFTER: Duration = Duration::from_secs(45);
+/// How long the master waits for the copy of a state.
+const FILL_MAX: Duration = Duration::from_secs(3600);
+/// How long it asks the active to hand over.
+const HANDOVER_MAX: Duration = Duration::from_secs(120);
+
+/// As master: the repair in progress, and when to scan for the next one.
+#[derive(Debug, Default)]
+pub(in crate::parts::failover) struct Repairs {
+    in_progress: Option<Repair>,
+    poll_at: Time,
+}
+
+impl Repairs {
+    /// Whether an instance of that service is being moved.
+    pub(in crate::parts::failover) fn moves(&self, service: &str) -> bool {
+        self.in_progress.as_ref().is_some_and(|it| *it.shift.instance.service == *service)
+    }
+}
+
+#[derive(Debug)]
+struct Repair {
+    shift: Shift,
+    was_named: bool,
+    until: Time,
+}
+
+impl Failover {
+    /// As master: takes the next step that makes `to` the standby of a row. Returns whether the active can hand over to it.
+    /// `was_named` remembers whether the row has named that board. If the row drops that board, the board was unusable.
+    pub(super) fn make_standby(
+        &mut self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        (row, to): (&Row, NodeId),
+        was_named: &mut bool,
+    ) -> Result<bool, CommandError> {
+        let (instance, board) = (row.instance(), ctx.name_of(&to));
+        let cannot = |why: &str| {
+            CommandError::NotMovedThere(instance.to_string(), board.clone(), why.to_owned())
+        };
+        if row.retiring {
+            return Err(CommandError::Stopped(instance.to_string()));
+        }
+        if let Some(down) = [to, row.active].iter().find(|node| !ctx.members.is_up(node)) {
+            return Err(cannot(&format!("{} is not up", ctx.name_of(down))));
+        }
+        if row.standby == Some(to) && row.able == Some(false) {
+            return Err(CommandError::StandbyUnable(board, instance.to_string()));
+        }
+        *was_named |= names(row, to);
+        let is_standby = row.standby == Some(to);
+        // The active gives a fill up when a standby becomes ready.
+        let is_filling =
+            !row.ready && row.standby.is_some_and(|standby| ctx.members.is_up(&standby));
+        let is_checking = is_standby && row.able.is_none();
+        if row.fill.is_some()
+            || is_filling
+            || is_checking
+            || snapshot.changing.contains_key(&instance)
+        {
+            return Ok(false);
+        }
+        if *was_named && !is_standby {
+            return Err(cannot("that board lacks the program, or cannot store the state"));
+        }
+        let spec = ctx.specs.get(&row.spec).ok_or(CommandError::Busy)?;
+        let mut placer = placer(ctx, &self.pending(snapshot)).ok_or(CommandError::NoMaster)?;
+        placer.remove(&instance);
+        let checked = placer.check_active((&instance, spec), (&row.active, &to));
+        checked.map_err(|it| {
+            cannot(&format!("that board is {}", it.reasons.trim_start_matches("1 ")))
+        })?;
+        if !is_standby {
+            self.name_standby(ctx, row, to);
+        }
+        Ok(is_standby)
+    }
+
+    /// As master: continues with the repair in progress, or scans for a broken rule.
+    pub(in crate::parts::failover) fn repair(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+    ) {
+        let is_busy = !snapshot.changing.is_empty() || self.order_queue.moves_something();
+        if self.repairs.in_progress.is_none() && ctx.now >= self.repairs.poll_at && !is_busy {
+            self.repairs.poll_at = ctx.now + SCAN_INTERVAL;
+            self.repairs.in_progress = self.find_repair(ctx, snapshot);
+            if self.repairs.in_progress.is_none() {
+                self.repair_standby(ctx, snapshot, |node| is_steady(ctx, node));
+            }
+        }
+        let Some(mut repair) = self.repairs.in_progress.take() else { return };
+        let row =
+            ctx.directory.newest().and_then(|newest| newest.table.row(&repair.shift.instance));
+        let Some(row) = row.filter(|row| row.epoch == repair.shift.epoch).cloned() else {
+            self.repairs.poll_at = ctx.now;
+            return;
+        };
+        let to = repair.shift.to;
+        let is_ready = self.make_standby(ctx, snapshot, (&row, to), &mut repair.was_named);
+        if is_ready.is_err() || ctx.now >= repair.until {
+            return self.skip_with_backoff(ctx, &row, to, SkipReason::Failed);
+        }
+        if is_ready == Ok(true) {
+            // The copy may have taken long, and the rule may hold again.
+            if self
+                .find_repair(ctx, snapshot)
+                .is_none_or(|it| it.shift.instance != repair.shift.instance)
+            {
+                return;
+            }
+            repair.until = repair.until.min(ctx.now + HANDOVER_MAX);
+            if row.active == ctx.me.id() {
+                self.on_shift(ctx, snapshot, row.active, &repair.shift);
+            } else {
+                ctx.links.want_until(row.active, ctx.now + SCAN_INTERVAL, ctx.now);
+                ctx.send(row.active, repair.shift.clone());
+            }
+        }
+        self.repairs.in_progress = Some(repair);
+    }
+
+    fn find_repair(&self, ctx: &CallContext<'_>, snapshot: &AuthoritySnapshot) -> Option<Repair> {
+        let placer = placer(ctx, &self.pending(snapshot))?;
+        let excluded = |row: &Row| {
+            let is_fresh = |node: &NodeId| {
+                !is_steady(ctx, node) && !self.power_clocks.has_just_woken(ctx, node)
+            };
+            let fresh = ctx.members.up().map(|(node, _)| *node).filter(is_fresh);
+            let mut excluded = self.no_targets(ctx, snapshot, row)?;
+            excluded.extend(fresh);
+            (ctx.speaks(&row.active, WIRE_PLACES) && can_be_spared(ctx, row)).then_some(excluded)
+        };
+        let Move { instance, to, .. } = rebalance::repair(placer, &excluded)?;
+        let epoch = ctx.directory.newest()?.table.row(&instance)?.epoch;
+        Some(Repair {
+            shift: Shift { instance, epoch, to },
+            was_named: false,
+            until: ctx.now + FILL_MAX,
+        })
+    }
+
+    /// As master: the moves that would spread the services better.
+    pub(crate) fn plan_moves(
+        &self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+    ) -> Vec<Move> {
+        let Some(placer) = placer(ctx, &self.pending(snapshot)) else { return Vec::new() };
+        rebalance::plan(placer, &|row| self.no_targets(ctx, snapshot, row))
+    }
+
+    /// The boards to which an instance should not move. None: it cannot move now.
+    fn no_targets(
+        &self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        row: &Row,
+    ) -> Option<BTreeSet<NodeId>> {
+        let is_reached =
+            ctx.members.is_up(&row.active) && !snapshot.suspected.contains(&row.active);
+        let skipped_boards = self.skipped_now(ctx, row);
+        (is_reached && !row.lost)
+            .then(|| snapshot.suspected.iter().copied().chain(skipped_boards).collect())
+    }
+
+    /// As active: the master wants an instance on its standby.
+    pub(crate) fn on_shift(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        from: NodeId,
+        shift: &Shift,
+    ) {
+        let Some(assignment) = self.assignments.get(&shift.instance) else { return };
+        let is_meant = assignment.row.epoch == shift.epoch
+            && assignment.row.standby == Some(shift.to)
+            && !assignment.job.is_busy();
+        if snapshot.masters().contains(&from) && is_meant && ctx.now >= assignment.moves.not_before
+        {
+            // After an error, the master asks again.
+            let _ = self.begin_handover(ctx, &shift.instance, Pace::Graceful);
+        }
+    }
+}
+
+/// Whether the row names that board as its standby, or to become that.
+pub(in crate::parts::failover) fn names(row: &Row, board: NodeId) -> bool {
+    [row.standby, row.fill].contains(&Some(board))
+}
+
+/// Whether an instance may stop for a move: it does not serve, or all other instances of its service do.
+fn can_be_spared(ctx: &CallContext<'_>, row: &Row) -> bool {
+    let rows = ctx.directory.newest().map(|newest| newest.table.rows_of(&row.service));
+    let mut live =
+        rows.into_iter().flatten().filter(|it| !it.retiring && ctx.members.is_up(&it.active));
+    serves(ctx, row).is_none() || live.all(|other| serves(ctx, other).is_some())
+}
+
+fn is_steady(ctx: &CallContext<'_>, node: &NodeId) -> bool {
+    ctx.members.get(node).is_some_and(|member| ctx.now.since(member.since) >= STEADY_AFTER)
+}

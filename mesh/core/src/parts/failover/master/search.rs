@@ -1,0 +1,139 @@
+//! The search for a board that can be reached.
+//!
+//! A master has links to few boards. It knows the others from gossip, or from before its restart, and some of
+//! them may have died or left. A service that is placed on a missing board is down until that board returns.
+//! So before a service is placed, the board must have been reached.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::parts::call_context::CallContext;
+use crate::policy::placement::NoRoom;
+
+/// Boards that are tried in one round, if one board is needed.
+const AT_ONCE: usize = 4;
+/// After this many rounds, only boards with a link count. All rounds together are shorter than an order's
+/// timeout.
+const ROUNDS_MAX: u32 = 2;
+/// How long one round waits for a link: enough for two dials over a slow network.
+const ROUND: Duration = Duration::from_secs(2);
+
+/// The progress of one search.
+#[derive(Default, Debug)]
+pub(in crate::parts::failover) struct Search {
+    /// How many boards are needed beyond the first one.
+    further: usize,
+    rounds: u32,
+    until: Time,
+    /// The boards that this search tries to reach, and until when.
+    tried: BTreeMap<NodeId, Time>,
+}
+
+impl Search {
+    /// The order places this many instances.
+    pub(super) fn needs(&mut self, boards: usize) {
+        self.further = boards.saturating_sub(1);
+    }
+
+    /// Returns the best board that was reached. `best` returns the best board that is not in the given set.
+    /// The result is `None` while boards are being tried: then call this again a little later.
+    ///
+    /// # Errors
+    /// No board that can be reached has capacity.
+    pub(super) fn poll(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        best: impl Fn(&CallContext<'_>, &BTreeSet<NodeId>) -> Result<NodeId, NoRoom>,
+    ) -> Result<Option<NodeId>, NoRoom> {
+        let mut without = self.unreached_boards(ctx);
+        let first = best(ctx, &without)?;
+        if is_reached(ctx, &first) {
+            return Ok(Some(first));
+        }
+        if ctx.now >= self.until {
+            self.rounds += 1;
+            self.until = ctx.now + ROUND;
+            for _ in 0..AT_ONCE + self.further {
+                let Ok(next) = best(ctx, &without) else { break };
+                if !is_reached(ctx, &next) {
+                    ctx.links.want_until(next, self.until, ctx.now);
+                    self.tried.insert(next, self.until);
+                }
+                without.insert(next);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Boards that must not be chosen: this search has not reached them in time.
+    pub(super) fn unreached_boards(&self, ctx: &CallContext<'_>) -> BTreeSet<NodeId> {
+        let all = self.rounds >= ROUNDS_MAX && ctx.now >= self.until;
+        let timed_out = |node: &NodeId| self.tried.get(node).is_some_and(|until| ctx.now >= *until);
+        let known = ctx.members.up().map(|(node, _)| *node);
+        known.filter(|node| (all || timed_out(node)) && !is_reached(ctx, node)).collect()
+    }
+}
+
+fn is_reached(ctx: &CallContext<'_>, node: &NodeId) -> bool {
+    *node == ctx.me.id() || ctx.links.is_usable(node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parts::call_context::samples::Surroundings;
+
+    /// Chooses the first of these boards that is not excluded.
+    fn first_of(
+        boards: &[NodeId],
+    ) -> impl Fn(&CallContext<'_>, &BTreeSet<NodeId>) -> Result<NodeId, NoRoom> {
+        |_, without| {
+            let left = boards.iter().find(|node| !without.contains(node));
+            left.copied().ok_or_else(|| NoRoom { reasons: "none is left".to_owned() })
+        }
+    }
+
+    #[test]
+    fn a_board_without_a_link_is_tried_and_skipped_if_it_cannot_be_reached() {
+        let mut around = Surroundings::new();
+        let remembered: Vec<NodeId> = (1..=9).map(|number| around.remembers(number)).collect();
+        let here = around.peer(20);
+        let boards: Vec<NodeId> = remembered.iter().copied().chain([here]).collect();
+        let mut search = Search::default();
+        let mut poll = |around: &mut Surroundings, ms| {
+            search.poll(&mut around.ctx(ms), first_of(&boards)).expect("one is there")
+        };
+        assert_eq!(poll(&mut around, 0), None);
+        let tried = |around: &Surroundings| {
+            remembered.iter().filter(|node| around.links.get(node).is_some()).count()
+        };
+        assert_eq!(tried(&around), AT_ONCE);
+        assert_eq!(poll(&mut around, 1999), None);
+        assert_eq!(poll(&mut around, 2000), None, "the next four");
+        assert_eq!(tried(&around), 2 * AT_ONCE);
+        assert_eq!(poll(&mut around, 4000), Some(here), "of the ninth it is not known either");
+    }
+
+    #[test]
+    fn the_best_board_is_taken_as_soon_as_there_is_a_link_to_it() {
+        let mut around = Surroundings::new();
+        let best = around.remembers(1);
+        let here = around.peer(20);
+        let mut search = Search::default();
+        let boards = [best, here];
+        assert_eq!(search.poll(&mut around.ctx(0), first_of(&boards)), Ok(None));
+        around.peer(1);
+        assert_eq!(search.poll(&mut around.ctx(100), first_of(&boards)), Ok(Some(best)));
+    }
+
+    #[test]
+    fn where_no_board_is_there_it_says_so() {
+        let mut around = Surroundings::new();
+        let boards = [around.remembers(1)];
+        let mut search = Search::default();
+        assert_eq!(search.poll(&mut around.ctx(0), first_of(&boards)), Ok(None));
+        assert!(search.poll(&mut around.ctx(2000), first_of(&boards)).is_err());
+    }
+}

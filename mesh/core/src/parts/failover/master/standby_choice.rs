@@ -1,0 +1,300 @@
+//! The master's choice of a standby, and its memory of boards that were unusable as one.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use crate::base::id::NodeId;
+use crate::parts::call_context::CallContext;
+use crate::parts::failover::{
+    AuthoritySnapshot, Failover, FillingBoard, Notice, SkipReason, SkippedBoard,
+};
+use crate::policy::placement::{Placer, voters_support};
+use crate::state::table::Row;
+
+/// How long a board that was unusable as a standby is tried last.
+pub(in crate::parts::failover) const SKIPPED_FOR: Duration = Duration::from_secs(300);
+/// The same, if the present standby cannot start the instance.
+pub(in crate::parts::failover) const SKIPPED_FOR_UNABLE: Duration = Duration::from_secs(30);
+/// The same, for a board that says for the first time that it cannot start the instance. An application says so before it
+/// ends, and may be back soon.
+pub(in crate::parts::failover) const UNABLE_FIRST: Duration = Duration::from_secs(5);
+/// The same, for a board that says so again. Doubled each time, up to `UNABLE_FOR_MAX`.
+pub(in crate::parts::failover) const UNABLE_FOR: Duration = Duration::from_secs(60);
+/// The limit for `UNABLE_FOR`.
+pub(in crate::parts::failover) const UNABLE_FOR_MAX: Duration = Duration::from_secs(1800);
+/// A board must be up for this long before a standby moves to it from the master's board.
+const STEADY_AFTER: Duration = Duration::from_secs(30);
+/// How many such boards are remembered for one instance.
+pub(super) const SKIPPED_MAX: usize = 32;
+
+impl Failover {
+    /// The rows that this master has decided on, and that are not chosen yet. They take capacity, too.
+    pub(in crate::parts::failover) fn pending(&self, snapshot: &AuthoritySnapshot) -> Vec<Row> {
+        let unsent = self.notices.iter().flat_map(|notice| match notice {
+            Notice::Change(change) => change.what.rows(),
+            _ => Vec::new(),
+        });
+        // All changes are made for the chosen table, so only the first one of a row will count.
+        let mut seen = BTreeSet::new();
+        let rows = snapshot.pending.iter().chain(unsent.filter_map(|(.., row)| row));
+        rows.filter(|row| seen.insert(row.instance())).cloned().collect()
+    }
+
+    /// Chooses a standby for this row. A board that was unusable is still better than none.
+    pub(in crate::parts::failover) fn choose(
+        &self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        row: &Row,
+    ) -> Option<NodeId> {
+        self.choose_in(ctx, snapshot, &mut placer(ctx, &self.pending(snapshot))?, row)
+    }
+
+    fn choose_in(
+        &self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        placer: &mut Placer<'_>,
+        row: &Row,
+    ) -> Option<NodeId> {
+        let untried = self.to_skip(ctx, snapshot, row, |_| true);
+        untried
+            .and_then(|without| choose_without(ctx, placer, &without, row))
+            .or_else(|| choose_without(ctx, placer, &snapshot.suspected, row))
+    }
+
+    /// Chooses a board that has not failed as a standby recently, and that the caller's `fit` accepts.
+    pub(in crate::parts::failover) fn choose_untried(
+        &self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        row: &Row,
+        fit: impl Fn(&NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let without = self.to_skip(ctx, snapshot, row, fit)?;
+        choose_without(ctx, &mut placer(ctx, &self.pending(snapshot))?, &without, row)
+    }
+
+    /// The boards that are not worth a try. None: no board is.
+    fn to_skip(
+        &self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        row: &Row,
+        fit: impl Fn(&NodeId) -> bool,
+    ) -> Option<BTreeSet<NodeId>> {
+        let skipped_boards = self.skipped_now(ctx, row);
+        if skipped_boards.len() >= SKIPPED_MAX {
+            // Other boards may have been tried too, but are not remembered. Each try copies the whole state.
+            return None;
+        }
+        let unfit = ctx.members.up().map(|(node, _)| *node).filter(|node| !fit(node));
+        Some(snapshot.suspected.iter().copied().chain(skipped_boards).chain(unfit).collect())
+    }
+
+    /// The boards that were unusable for this row lately.
+    pub(super) fn skipped_now(&self, ctx: &CallContext<'_>, row: &Row) -> Vec<NodeId> {
+        let now = ctx.now;
+        let rests = |node: &NodeId, rest: &SkippedBoard| match rest.why {
+            SkipReason::Unable | SkipReason::Failed => now < rest.until,
+            // The board was declared down since, and is back: its fault may be gone.
+            SkipReason::Silent if ctx.members.get(node).is_some_and(|m| m.since > rest.began()) => {
+                false
+            }
+            SkipReason::Silent if row.able == Some(false) => {
+                now < rest.began() + SKIPPED_FOR_UNABLE
+            }
+            SkipReason::Silent => now < rest.until,
+        };
+        let skipped_boards = self.skipped_boards.get(&row.instance()).into_iter().flatten();
+        skipped_boards.filter(|(node, rest)| rests(node, rest)).map(|(node, _)| *node).collect()
+    }
+
+    /// Makes a board the first standby of a row, or has it filled to replace a standby that is good enough.
+    pub(super) fn name_standby(&mut self, ctx: &CallContext<'_>, row: &Row, node: NodeId) -> Row {
+        let changed = if row.standby.is_some() {
+            self.fills.insert(row.instance(), FillingBoard { node, optional: true, able: None });
+            Row { fill: Some(node), ..row.clone() }
+        } else {
+            let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
+            Row { standby: Some(node), ready: stateless, ..row.clone() }
+        };
+        self.change(row, Some(changed.clone()));
+        changed
+    }
+
+    /// As master: finds a standby for every row without one.
+    pub(super) fn find_first_standbys(
+        &mut self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+    ) {
+        let lacks = |row: &&Row| row.standby.is_none() && ctx.wants_standby(row);
+        let mut lacking = free_rows(ctx, snapshot).filter(lacks).peekable();
+        let Some(mut placer) = lacking.peek().and_then(|_| placer(ctx, &self.pending(snapshot)))
+        else {
+            return;
+        };
+        for row in lacking {
+            if let Some(standby) = self.choose_in(ctx, snapshot, &mut placer, row) {
+                placer.put(self.name_standby(ctx, row, standby));
+            }
+        }
+    }
+
+    /// As master: replaces standbys that cannot start their instance. It also replaces this board itself as a standby, unless the
+    /// voters could extend the lease after its death.
+    pub(super) fn find_better_standbys(
+        &mut self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+    ) {
+        let Some(table) = ctx.directory.newest().map(|newest| &newest.table) else { return };
+        let badly_placed = |row: &&Row| {
+            let here = row.standby == Some(ctx.me.id())
+                && row.ready
+                && !voters_support(ctx.members, table, &row.active)
+                // If the active is about to hand over, the handover comes first.
+                && !table.is_draining_or_leaving(&row.active);
+            !row.lost && (here || row.able == Some(false))
+        };
+        for row in free_rows(ctx, snapshot).filter(badly_placed) {
+            // A board that has just come back may go again. It is not worth moving a standby there only to
+            // keep it off the master's board.
+            let steady = |node: &NodeId| {
+                let member = ctx.members.get(node);
+                member.is_some_and(|member| ctx.now.since(member.since) >= STEADY_AFTER)
+            };
+            let fit = |node: &NodeId| row.able == Some(false) || steady(node);
+            if let Some(node) = self.choose_untried(ctx, snapshot, row, fit) {
+                self.name_standby(ctx, row, node);
+            }
+        }
+    }
+
+    /// As master: replaces one standby that does not meet the conditions of its service, or that could not run all that it would
+    /// take over.
+    pub(super) fn repair_standby(
+        &mut self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        fit: impl Fn(&NodeId) -> bool,
+    ) {
+        let Some(mut placer) = placer(ctx, &self.pending(snapshot)) else { return };
+        for row in
+            free_rows(ctx, snapshot).filter(|row| row.ready && ctx.members.is_up(&row.active))
+        {
+            let (Some(standby), Some(spec)) = (row.standby, ctx.specs.get(&row.spec)) else {
+                continue;
+            };
+            if placer.is_fit(spec, &standby) && !placer.overbooks(row, &standby) {
+                continue;
+            }
+            let without = self.to_skip(ctx, snapshot, row, &fit);
+            let chosen =
+                without.and_then(|without| choose_without(ctx, &mut placer, &without, row));
+            // A board of the last resort would be replaced again.
+            let has_capacity = |node: &NodeId| {
+                placer.without(&row.instance(), |it| it.can_stand_by((row, spec), node))
+            };
+            if let Some(node) = chosen.filter(has_capacity) {
+                self.name_standby(ctx, row, node);
+                return;
+            }
+        }
+    }
+
+    /// Skips a board that was unusable as a standby. A board that died, is drained or leaves is not
+    /// skipped: when it is back, it is as good as any other.
+    pub(super) fn skip_if_unusable(
+        &mut self,
+        ctx: &CallContext<'_>,
+        row: &Row,
+        node: Option<NodeId>,
+    ) {
+        let table = ctx.directory.newest().map(|newest| &newest.table);
+        let useless = |node: &NodeId| {
+            let is_draining_or_leaving =
+                table.is_some_and(|table| table.is_draining_or_leaving(node));
+            ctx.members.is_up(node) && !is_draining_or_leaving
+        };
+        if let Some(node) = node.filter(useless) {
+            self.skip_board(ctx, row, node, (SKIPPED_FOR, SkipReason::Silent));
+        }
+    }
+
+    /// Makes the master try other boards first for a while.
+    pub(in crate::parts::failover) fn skip_board(
+        &mut self,
+        ctx: &CallContext<'_>,
+        row: &Row,
+        node: NodeId,
+        (lasts, why): (Duration, SkipReason),
+    ) {
+        let of = self.skipped_boards.entry(row.instance()).or_default();
+        // Entries stay longer than they count: the length of the next one depends on them.
+        of.retain(|_, rest| ctx.now < rest.until + UNABLE_FOR_MAX);
+        if of.len() >= SKIPPED_MAX && !of.contains_key(&node) {
+            // An expired entry is evicted. Otherwise this board would be tried again at once.
+            let over = of.iter().find(|(_, rest)| rest.until <= ctx.now).map(|(node, _)| *node);
+            over.and_then(|over| of.remove(&over));
+        }
+        if of.len() < SKIPPED_MAX || of.contains_key(&node) {
+            let known = of.get(&node).filter(|rest| ctx.now < rest.until);
+            let until = known.map_or(ctx.now, |rest| rest.until).max(ctx.now + lasts);
+            let why = known.map_or(why, |rest| rest.why.max(why));
+            of.insert(node, SkippedBoard { until, lasts, why });
+        }
+    }
+
+    /// Skips a board for longer each time: it will most likely fail again, and every try changes the
+    /// table.
+    pub(super) fn skip_with_backoff(
+        &mut self,
+        ctx: &CallContext<'_>,
+        row: &Row,
+        node: NodeId,
+        why: SkipReason,
+    ) {
+        let of = self.skipped_boards.get(&row.instance());
+        let before = of.and_then(|of| of.get(&node)).filter(|rest| rest.why == why);
+        let lasts = match before {
+            None if why == SkipReason::Unable => UNABLE_FIRST,
+            None => UNABLE_FOR,
+            Some(before) => (before.lasts * 2).clamp(UNABLE_FOR, UNABLE_FOR_MAX),
+        };
+        self.skip_board(ctx, row, node, (lasts, why));
+    }
+}
+
+/// The mesh as it will be when the `pending` rows are chosen.
+pub(in crate::parts::failover) fn placer<'a>(
+    ctx: &'a CallContext<'_>,
+    pending: &[Row],
+) -> Option<Placer<'a>> {
+    let mut placer = Placer::of(ctx.members, ctx.specs, ctx.directory)?;
+    pending.iter().for_each(|row| placer.put(row.clone()));
+    Some(placer)
+}
+
+/// The rows of instances that are to run, and for which no change of the row or of the standby is in progress.
+fn free_rows<'a>(
+    ctx: &'a CallContext<'_>,
+    snapshot: &'a AuthoritySnapshot,
+) -> impl Iterator<Item = &'a Row> {
+    let rows = ctx.directory.newest().into_iter().flat_map(|newest| &newest.table.rows);
+    let is_changing = |row: &Row| {
+        !snapshot.changing.is_empty() && snapshot.changing.contains_key(&row.instance())
+    };
+    rows.filter(move |row| !row.retiring && row.fill.is_none() && !is_changing(row))
+}
+
+fn choose_without(
+    ctx: &CallContext<'_>,
+    placer: &mut Placer<'_>,
+    without: &BTreeSet<NodeId>,
+    row: &Row,
+) -> Option<NodeId> {
+    let spec = ctx.specs.get(&row.spec).filter(|_| ctx.wants_standby(row))?;
+    placer.without(&row.instance(), |placer| placer.standby((row, spec), without).ok())
+}

@@ -1,0 +1,154 @@
+//! Ability: whether this board could start the instances that it stands by for, or is being filled with.
+//!
+//! A board without the program of a service can hold the state, but is unusable when the active dies. So
+//! each standby checks this early, repeats the check occasionally, and tells the master. A board that is to
+//! be filled checks before it fetches anything.
+
+use core::time::Duration;
+
+use crate::base::bounded::Text;
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::interface::io::{Effect, Event};
+use crate::parts::call_context::CallContext;
+use crate::parts::failover::{AuthoritySnapshot, Failover, want_spec};
+use crate::service::order::{Instance, SERVING_WHY_BYTES_MAX};
+use crate::state::specs::SpecHash;
+use crate::state::table::Row;
+use crate::wire::failover::Claimed;
+
+/// The time between two checks: the program may be installed or removed meanwhile.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The same, if there was no answer yet.
+const CHECK_RETRY: Duration = Duration::from_secs(1);
+/// The interval between reports to the master, until the row shows the result.
+const RESEND_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether this board could start an instance.
+#[derive(Clone, Debug)]
+pub(in crate::parts::failover) struct Ability {
+    /// The specification that this is about.
+    pub(in crate::parts::failover) spec: SpecHash,
+    /// The reason if this board could not start it; `None` if that is not known yet.
+    able: Option<Result<(), Text<SERVING_WHY_BYTES_MAX>>>,
+    check_at: Time,
+    /// Whether this board has stood aside since its last check began. The result of that check is out of date then.
+    stands_aside: bool,
+    pub(in crate::parts::failover) poll_at: Time,
+}
+
+impl Ability {
+    /// Checks again, but not more often than usual for a program that has just started.
+    pub(in crate::parts::failover) fn check_soon(&mut self, now: Time) {
+        let checked = self.check_at - CHECK_INTERVAL;
+        self.check_at = self.check_at.min(now.max(checked + CHECK_RETRY));
+        self.poll_at = self.poll_at.min(self.check_at);
+    }
+}
+
+fn concerns(row: &Row, me: &NodeId) -> bool {
+    [row.standby, row.fill].contains(&Some(*me)) && !row.retiring
+}
+
+impl Failover {
+    /// Adopts rows that name this board as standby, or as the board to be filled.
+    pub(in crate::parts::failover) fn follow_abilities(&mut self, ctx: &CallContext<'_>) {
+        let me = ctx.me.id();
+        let Some(newest) = ctx.directory.newest() else { return };
+        let table = &newest.table;
+        self.abilities.retain(|instance, _| table.row(instance).is_some_and(|r| concerns(r, &me)));
+        for row in table.rows.iter().filter(|row| concerns(row, &me)) {
+            let (spec, now) = (row.spec, ctx.now);
+            let new =
+                || Ability { spec, able: None, check_at: now, stands_aside: false, poll_at: now };
+            let ability = self.abilities.entry(row.instance()).or_insert_with(new);
+            if ability.spec != spec {
+                *ability = new();
+            }
+            ability.poll_at = now;
+        }
+    }
+
+    /// Checks what is due, and tells the master what the row does not say.
+    pub(in crate::parts::failover) fn check_abilities(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+    ) {
+        let due = self.abilities.iter().filter(|(_, ability)| ability.poll_at <= ctx.now);
+        let due: Vec<Instance> = due.map(|(instance, _)| instance.clone()).collect();
+        for instance in due {
+            let row = ctx.directory.newest().and_then(|n| n.table.row(&instance)).cloned();
+            let (Some(row), Some(ability)) = (row, self.abilities.get_mut(&instance)) else {
+                self.abilities.remove(&instance);
+                continue;
+            };
+            if ability.check_at <= ctx.now {
+                // An application that has just started may not have said yet which services it hosts.
+                let again = if ability.able.is_some() { CHECK_INTERVAL } else { CHECK_RETRY };
+                (ability.check_at, ability.stands_aside) = (ctx.now + again, false);
+                match ctx.specs.get(&row.spec).cloned().map(Box::new) {
+                    Some(_) if self.keys.wait(ctx, &row) => {}
+                    Some(spec) => ctx.out.push(Effect::Check {
+                        instance: instance.clone(),
+                        order: row.spec,
+                        spec,
+                    }),
+                    None => want_spec(ctx, &row),
+                }
+            }
+            ability.poll_at = ability.check_at;
+            let Some(able) = ability.able.as_ref().map(Result::is_ok) else { continue };
+            let is_known = row.standby == Some(ctx.me.id()) && row.able == Some(able);
+            if !is_known {
+                ability.poll_at = ability.check_at.min(ctx.now + RESEND_INTERVAL);
+                self.claim(ctx, snapshot, &row, Claimed::Able(able));
+            }
+        }
+    }
+
+    /// Handles the result of a check of the specification behind `order`.
+    pub(in crate::parts::failover) fn on_checked(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+        order: SpecHash,
+        result: Result<(), String>,
+    ) {
+        let ability = self.abilities.get_mut(instance);
+        let Some(ability) = ability.filter(|it| it.spec == order && !it.stands_aside) else {
+            return;
+        };
+        let able = result.map_err(|why| Text::capped(&why));
+        if ability.able.as_ref() == Some(&able) {
+            return;
+        }
+        ability.check_at = ctx.now + CHECK_INTERVAL;
+        if let Err(why) = &able {
+            let (instance, why) = (instance.to_string(), why.to_string());
+            ctx.event(Event::Unable { instance, why });
+        }
+        ability.able = Some(able);
+        ability.poll_at = ctx.now;
+        if let Some(watch) = self.standby_watches.get_mut(instance) {
+            watch.poll_at = ctx.now;
+        }
+    }
+
+    /// This board is about to stop. It tells the master that it cannot start the instance, so that another board
+    /// takes its place. That is no fault, so there is no event.
+    pub(crate) fn stand_aside(&mut self, ctx: &CallContext<'_>, instance: &Instance) {
+        let Some(ability) = self.abilities.get_mut(instance) else { return };
+        ability.able = Some(Err(Text::capped("this board is about to stop")));
+        (ability.check_at, ability.stands_aside) = (ctx.now + CHECK_INTERVAL, true);
+        // The master drops a claim while the row is changing.
+        ability.poll_at = ctx.now;
+    }
+
+    /// Why this board could not start an instance that it stands by for. `None` if it could, or if that is
+    /// unknown.
+    pub(crate) fn unable(&self, instance: &Instance) -> Option<&str> {
+        let able = self.abilities.get(instance)?.able.as_ref()?;
+        able.as_ref().err().map(|why| &**why)
+    }
+}
