@@ -345,6 +345,16 @@ pub enum ContainersError {
     /// The containers are in too many networks.
     #[error("the containers of a service are in {NETWORKS_MAX} networks at most, not {0}")]
     Networks(usize),
+    /// A container has an option, or a value of an option, from a later release.
+    #[error(
+        "the container `{container}` has an option that this version of Hedgerow does not understand ({why}): update Hedgerow on all boards"
+    )]
+    Options {
+        /// The name of the container.
+        container: String,
+        /// The key or value that is not understood.
+        why: String,
+    },
 }
 
 impl Containers {
@@ -456,6 +466,7 @@ impl Containers {
             if !is_plain(&container.name) || !names.insert(&container.name) {
                 return Err(ContainersError::Name(container.name.clone()));
             }
+            container.parse_options()?;
             for mount in &container.mounts {
                 if let Source::Volume(name) = &mount.source
                     && !is_in_volume(name)

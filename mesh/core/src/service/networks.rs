@@ -27,7 +27,7 @@ pub const DEFAULT: &str = "_default";
 
 /// The place of a container in one network.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Attachment {
     /// Further names of the container in this network.
@@ -67,6 +67,7 @@ impl fmt::Display for Protocol {
 
 /// A published port for one protocol, and the address on which it answers.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Binding {
     /// The name of the port of the service.

@@ -3,20 +3,24 @@
 //! That release accepts them in a compose file, so such a file must keep running in a mesh with its boards. They refuse a
 //! field that they do not know, but they skip an unknown name in [`Container::cap_drop`]. So the options travel there, as one
 //! entry with JSON.
+//!
+//! This release refuses an option that it does not understand. Boards of wire version 4 do not, so a new option or value
+//! must raise [`ServiceSpec::wire_version`](crate::service::spec::ServiceSpec::wire_version).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 
-use super::{Container, ContainerPort, is_false};
+use super::{Container, ContainerPort, ContainersError, is_false};
 use crate::service::networks::{Attachment, Binding};
 
 /// The entry begins with this. The names of capabilities are in upper case.
 const PREFIX: &str = "options=";
 
-/// Settings of a container that older boards ignore. A board also ignores those that later releases add.
+/// Settings of a container that older boards ignore.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Options {
     /// Whether it may use all system calls.
@@ -121,20 +125,111 @@ impl Propagation {
 }
 
 impl Container {
-    /// Its settings that older boards ignore.
+    /// The options that this release understands. [`Containers::parse`](super::Containers::parse) refuses a container that
+    /// has others.
     pub fn options(&self) -> Options {
-        let json = self.cap_drop.iter().find_map(|entry| entry.strip_prefix(PREFIX));
-        json.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+        self.parse_options().unwrap_or_else(|_| {
+            let entries = self.option_entries();
+            let objects = entries.filter_map(|it| serde_json::from_str::<Map<_, _>>(it).ok());
+            let mut known: Map<String, Value> = objects.flatten().collect();
+            known.retain(|key, value| Options::deserialize(json!({ key: value })).is_ok());
+            Options::deserialize(Value::Object(known)).unwrap_or_default()
+        })
     }
 
-    /// Changes its [`Options`]. The default ones leave no trace in the specification.
+    /// All options, or an error that names the first unknown key or value.
+    pub(super) fn parse_options(&self) -> Result<Options, ContainersError> {
+        let refuse = |why| ContainersError::Options { container: self.name.clone(), why };
+        let mut entries = self.option_entries();
+        let Some(json) = entries.next() else { return Ok(Options::default()) };
+        if entries.next().is_some() {
+            return Err(refuse("two sets of options".to_owned()));
+        }
+        serde_json::from_str(json).map_err(|error| {
+            // serde lists all known keys. That would push the advice out of a message with a length limit.
+            let text = error.to_string();
+            refuse(text.split_once(", expected").map_or(&*text, |(cause, _)| cause).to_owned())
+        })
+    }
+
+    fn option_entries(&self) -> impl Iterator<Item = &str> {
+        self.cap_drop.iter().filter_map(|entry| entry.strip_prefix(PREFIX))
+    }
+
+    /// Changes its [`Options`]. The default ones leave no trace in the specification. A container with an unknown option
+    /// stays unchanged, so that it is still refused.
     pub fn change_options(&mut self, change: impl FnOnce(&mut Options)) {
-        let mut options = self.options();
+        let Ok(mut options) = self.parse_options() else { return };
         change(&mut options);
         self.cap_drop.retain(|entry| !entry.starts_with(PREFIX));
         if options != Options::default() {
             let json = serde_json::to_string(&options).expect("all keys are texts");
             self.cap_drop.insert(format!("{PREFIX}{json}"));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::bounded::Text;
+    use crate::base::id::CellId;
+    use crate::service::containers::{Containers, VOLUMES};
+    use crate::service::order::Action;
+    use crate::service::order::samples::{order, spec, ticket};
+    use crate::trust::ticket::Role;
+
+    /// Options of a later release. In each one, the unknown key or value is `future`.
+    const UNKNOWN: [&str; 5] = [
+        r#""future":true"#,
+        r#""propagation":{"/mnt":"future"}"#,
+        r#""networks":{"back":{"future":1}}"#,
+        r#""bindings":[{"name":"a","port":1,"protocol":"future"}]"#,
+        r#""bindings":[{"name":"a","port":1,"protocol":"tcp","future":1}]"#,
+    ];
+
+    fn container(option: &str) -> Container {
+        let entry = format!(r#"{PREFIX}{{"no_network":true,{option},"docker_api":["/sock"]}}"#);
+        Container { name: "db".to_owned(), cap_drop: [entry].into(), ..Container::default() }
+    }
+
+    fn verify_order(container: Container) -> Result<(), String> {
+        let all = Containers { containers: vec![container], ..Containers::default() };
+        let mut spec = spec();
+        spec.state = Some(Text::capped(VOLUMES));
+        spec.later.containers = Text::capped(&json!(all).to_string());
+        let (signed, root) = (order(1, Action::Run(Box::new(spec))), ticket(Role::Operator).root);
+        signed.verify(&root, CellId::default()).map(drop).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn an_order_with_an_unknown_option_is_refused() {
+        assert_eq!(verify_order(container(r#""tty":true"#)), Ok(()));
+        for option in UNKNOWN {
+            let error = verify_order(container(option)).unwrap_err();
+            assert!(error.contains("`db`") && error.contains("`future`): update"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_second_set_of_options_is_refused() {
+        let mut container = container(r#""tty":true"#);
+        container.cap_drop.insert(format!("{PREFIX}{{}}"));
+        assert!(verify_order(container).unwrap_err().contains("two sets"));
+    }
+
+    #[test]
+    fn an_unknown_option_resets_no_other_option() {
+        for option in UNKNOWN {
+            let options = container(option).options();
+            assert!(options.no_network && options.docker_api.contains("/sock"), "{option}");
+        }
+    }
+
+    #[test]
+    fn changing_the_options_does_not_drop_an_unknown_one() {
+        let mut container = container(UNKNOWN[0]);
+        container.change_options(|options| options.tty = true);
+        assert!(verify_order(container).is_err());
     }
 }
