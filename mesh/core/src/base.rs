@@ -2,6 +2,7 @@
 
 pub mod bounded;
 pub mod codec;
+pub mod extensions;
 pub mod id;
 pub mod machine;
 pub mod promises;

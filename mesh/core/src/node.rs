@@ -5,6 +5,7 @@
 
 mod capacity;
 mod commands;
+mod compatibility;
 mod departure;
 mod door;
 mod facts;

@@ -35,7 +35,7 @@ use crate::base::codec::CodecError;
 /// The largest frame without its length field, bytes.
 pub const FRAME_BYTES_MAX: usize = codec::DECODE_BYTES_MAX;
 /// The wire version of this build. It also speaks every version from [`WIRE_VERSION_MIN`] on.
-pub const WIRE_VERSION: u16 = 4;
+pub const WIRE_VERSION: u16 = 5;
 /// The first wire version that has [`News`], and in which values may grow at their end.
 pub const WIRE_GROWS: u16 = 2;
 /// The first wire version that has [`Handover`] and [`Withdraw`].
@@ -58,6 +58,8 @@ pub const WIRE_LOG: u16 = 4;
 pub const WIRE_SCALES: u16 = 4;
 /// The first wire version in which boards sleep.
 pub const WIRE_POWER: u16 = 4;
+/// The first wire version with [extensions](crate::base::extensions) in specifications, orders and tables.
+pub(crate) const WIRE_EXTENSIONS: u16 = 5;
 /// The oldest wire version that this build speaks.
 pub const WIRE_VERSION_MIN: u16 = 1;
 

@@ -10,11 +10,8 @@ use crate::interface::effects::Effects;
 use crate::interface::io::{Effect, Event};
 use crate::interface::journal::Record;
 use crate::parts::ops::Purpose;
-use crate::service::spec::ServiceSpec;
-use crate::state::table::Row;
 use crate::trust::admission;
 use crate::trust::ticket::{Revocation, Ticket};
-use crate::wire::WIRE_VERSION_MIN;
 use crate::wire::gossip::{Fact, Facts};
 use crate::wire::hello::{Hello, Refusal, Refused, Welcome};
 
@@ -52,27 +49,6 @@ impl Node {
         if !is_bare {
             self.accept(now, peer, accepted, out);
         }
-    }
-
-    /// The wire version that a board must speak to read every order of the table.
-    fn wire_in_use(&self) -> u16 {
-        let rows = self.directory.newest().into_iter().flat_map(|newest| &newest.table.rows);
-        let needed = |row: &Row| match row.ordinal {
-            0 => self.specs.get(&row.spec).map(ServiceSpec::wire_version),
-            _ => Some(crate::wire::WIRE_PLACES),
-        };
-        let has_routes = self.directory.newest().is_some_and(|it| !it.table.routes.is_empty());
-        let of_routes = has_routes.then_some(crate::wire::WIRE_ROUTES);
-        let has_scales = self.directory.newest().is_some_and(|it| !it.table.scales.is_empty());
-        let of_scales = has_scales.then_some(crate::wire::WIRE_SCALES);
-        let has_power = self.directory.newest().is_some_and(|it| !it.table.power.is_empty());
-        let of_power = has_power.then_some(crate::wire::WIRE_POWER);
-        rows.filter_map(needed)
-            .chain(of_routes)
-            .chain(of_scales)
-            .chain(of_power)
-            .max()
-            .unwrap_or(WIRE_VERSION_MIN)
     }
 
     fn accept(

@@ -15,6 +15,7 @@ use super::scaling::{PolicyName, Retired};
 use super::spec::{PORTS_MAX, Publish, ServiceSpec, SpecError, service_name};
 use crate::base::bounded::{List, Text};
 use crate::base::codec::{self, CodecError, Gap};
+use crate::base::extensions::{ExtensionError, Extensions};
 use crate::base::id::{CellId, Domain, Epoch, Incarnation, Keypair, MeshId, NodeId, PublicKey};
 use crate::base::signed::{Signable, Signed};
 use crate::state::power::PowerVerb;
@@ -219,7 +220,16 @@ pub enum OrderError {
     /// The specification cannot be run.
     #[error(transparent)]
     Spec(#[from] SpecError),
+    /// The order needs a later release.
+    #[error(transparent)]
+    Extension(#[from] ExtensionError),
 }
+
+/// The ordinals of new instances, and the states with which they begin.
+type GivenStates = List<(u16, CheckpointId), { COUNT_MAX as usize }>;
+
+/// What precedes the given states and the extensions of an order. The byte is [`Pace::Fast`], or the first zero of the gap.
+type TrailerStart = (u8, Gap);
 
 impl Order {
     /// Checks that the order has not expired at the time `unix`, and does not last for too long.
@@ -279,10 +289,42 @@ impl SignedOrder {
         }
     }
 
+    /// Signs this order again with these extensions. Its pace and its given states stay.
+    ///
+    /// # Errors
+    /// The order is damaged, or becomes larger than [`ORDER_BYTES_MAX`].
+    pub fn with_extensions(
+        &self,
+        extensions: &Extensions,
+        key: &Keypair,
+    ) -> Result<Self, CodecError> {
+        let (order, credential) = (self.order.peek()?, self.credential.clone());
+        let (pace, states) = (self.pace(), self.given_states());
+        if extensions.is_empty() {
+            return match states.is_empty() {
+                true => Self::seal_at(pace, &order, key, credential),
+                false => Self::seal_with_states(&states, &order, key, credential),
+            };
+        }
+        let trailer = (pace, Gap, states, extensions);
+        Ok(Self { order: Signed::seal_with(&order, &trailer, key)?, credential })
+    }
+
+    /// The extensions of this order. The signature is not checked.
+    ///
+    /// # Errors
+    /// The list is damaged. It may hold a required extension, so it must not count as empty.
+    pub fn extensions(&self) -> Result<Extensions, CodecError> {
+        if self.order.peek_later::<TrailerStart>().is_err() {
+            return Ok(Extensions::default());
+        }
+        let (_, _, extensions): (TrailerStart, GivenStates, _) = self.order.peek_later()?;
+        Ok(extensions)
+    }
+
     /// The states of [`SignedOrder::seal_with_states`]. The signature is not checked.
     pub(crate) fn given_states(&self) -> Vec<(u16, CheckpointId)> {
-        type States = List<(u16, CheckpointId), { COUNT_MAX as usize }>;
-        let (_, states): (Gap, States) = self.order.peek_later().unwrap_or_default();
+        let (_, states): (TrailerStart, GivenStates) = self.order.peek_later().unwrap_or_default();
         states.into_iter().filter(|(_, state)| state.is_given()).collect()
     }
 
@@ -311,6 +353,7 @@ impl SignedOrder {
         if order.mesh != MeshId::of_root(root) || order.cell != cell {
             return Err(OrderError::Elsewhere);
         }
+        self.extensions().map_err(|_| OrderError::Forged)?.check()?;
         if let Action::Run(spec) = &order.action {
             spec.check()?;
         }

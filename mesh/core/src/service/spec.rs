@@ -19,6 +19,7 @@ use super::routing::Routing;
 use super::scaling::{Scaling, ScalingError};
 use crate::base::bounded::{List, Text};
 use crate::base::codec;
+use crate::base::extensions::{ExtensionError, Extensions};
 use crate::base::id::Digest16;
 use crate::trust::record::{Class, LABELS_MAX, Name};
 use crate::trust::secrets::Secrets;
@@ -85,8 +86,8 @@ pub struct ServiceSpec {
 }
 
 /// The fields that wire version 2 and later versions added, in the order in which they came. They are written
-/// all or not at all: the codec knows a field by its place only. A new one goes to the end, its zero value
-/// means "not given", and [`ServiceSpec::wire_version`] says which boards can read it.
+/// all or not at all: the codec knows a field by its place only. A zero value means "not given". New settings go
+/// into `extensions`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
 pub struct Later {
     /// The purpose of the service, in the operator's words.
@@ -131,19 +132,23 @@ pub struct Later {
     /// How it grows and shrinks. None: only operators change its count.
     #[serde(default)]
     pub scaling: Option<Scaling>,
+    /// All settings that were added after wire version 4.
+    #[serde(default)]
+    pub extensions: Extensions,
 }
 
 /// The last fields are written only up to the last one that is given, so that other orders keep their bytes.
 impl Serialize for Later {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let has_scaling = self.scaling.is_some();
+        let has_extensions = !self.extensions.is_empty();
+        let has_scaling = has_extensions || self.scaling.is_some();
         let has_log = has_scaling || self.log.is_some();
         let has_routing = has_log || !self.routing.is_empty();
         codec::serialize_fields!(
             self, to, "Later";
             about, user, group, keep_states, engine, publish, addresses, containers, health, secrets, drill_ms,
             update_by_move, placement, access, job;
-            routing if has_routing, log if has_log, scaling if has_scaling
+            routing if has_routing, log if has_log, scaling if has_scaling, extensions if has_extensions
         )
     }
 }
@@ -328,6 +333,9 @@ pub enum SpecError {
     /// The service cannot scale as the file says.
     #[error(transparent)]
     Scaling(#[from] ScalingError),
+    /// The service needs a later release.
+    #[error(transparent)]
+    Extension(#[from] ExtensionError),
 }
 
 /// Whether a service can have this name. Folders and URLs use it as it is.
@@ -365,6 +373,7 @@ impl ServiceSpec {
     pub fn wire_version(&self) -> u16 {
         let only_about = Later { about: self.later.about.clone(), ..Later::default() };
         match &self.later {
+            later if !later.extensions.is_empty() => later.extensions.wire_version(),
             _ if self.exceeds_wire_3() => crate::wire::WIRE_NETWORKS,
             later if later.scaling.is_some() => crate::wire::WIRE_SCALES,
             later if later.log.is_some() => crate::wire::WIRE_LOG,
@@ -451,6 +460,7 @@ impl ServiceSpec {
     /// # Errors
     /// The specification cannot be run. The error says why.
     pub fn check(&self) -> Result<(), SpecError> {
+        self.later.extensions.check()?;
         if !is_service_name(&self.name) {
             return Err(SpecError::Name(self.name.to_string()));
         }

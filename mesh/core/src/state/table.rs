@@ -13,6 +13,7 @@ use super::power::{POWER_RECORDS_MAX, PowerRecord};
 use super::routes::{ROUTES_MAX, RouteRecord};
 use super::scales::{SCALES_MAX, ScaleRecord};
 use crate::base::bounded::List;
+use crate::base::extensions::{ExtensionError, Extensions};
 use crate::base::id::{Epoch, NodeId, Term};
 use crate::service::order::Instance;
 use crate::service::spec::service_name;
@@ -128,6 +129,8 @@ pub struct Table {
     pub scales: Vec<ScaleRecord>,
     /// The boards that sleep or are being switched, sorted by id.
     pub power: Vec<PowerRecord>,
+    /// All records that were added after wire version 4.
+    pub extensions: Extensions,
 }
 
 /// One instance of a service. A journal holds it in full; a table writes it in compact form.
@@ -323,6 +326,59 @@ enum Optional {
         List<ScaleRecord, SCALES_MAX>,
         List<PowerRecord, POWER_RECORDS_MAX>,
     ),
+    /// The last variant: further records are extensions.
+    Extended(Records),
+}
+
+/// Everything that [`Optional`] can hold.
+#[derive(Default, Serialize, Deserialize)]
+struct Records {
+    incoming: Option<List<u16, VOTERS_MAX>>,
+    jobs: List<JobRecord, JOBS_MAX>,
+    routes: List<RouteRecord, ROUTES_MAX>,
+    scales: List<ScaleRecord, SCALES_MAX>,
+    power: List<PowerRecord, POWER_RECORDS_MAX>,
+    extensions: Extensions,
+}
+
+/// Chooses the oldest variant that holds all records, so that released boards compute the same hash.
+impl From<Records> for Optional {
+    fn from(records: Records) -> Self {
+        if !records.extensions.is_empty() {
+            return Self::Extended(records);
+        }
+        let Records { incoming, jobs, routes, scales, power, .. } = records;
+        if !power.is_empty() {
+            Self::Power(incoming, jobs, routes, scales, power)
+        } else if !scales.is_empty() {
+            Self::Scales(incoming, jobs, routes, scales)
+        } else if !routes.is_empty() {
+            Self::Routes(incoming, jobs, routes)
+        } else if !jobs.is_empty() {
+            Self::Jobs(incoming, jobs)
+        } else {
+            incoming.map_or(Self::None, Self::Incoming)
+        }
+    }
+}
+
+impl From<Optional> for Records {
+    fn from(optional: Optional) -> Self {
+        let empty = Self::default();
+        match optional {
+            Optional::None => empty,
+            Optional::Incoming(incoming) => Self { incoming: Some(incoming), ..empty },
+            Optional::Jobs(incoming, jobs) => Self { incoming, jobs, ..empty },
+            Optional::Routes(incoming, jobs, routes) => Self { incoming, jobs, routes, ..empty },
+            Optional::Scales(incoming, jobs, routes, scales) => {
+                Self { incoming, jobs, routes, scales, ..empty }
+            }
+            Optional::Power(incoming, jobs, routes, scales, power) => {
+                Self { incoming, jobs, routes, scales, power, ..empty }
+            }
+            Optional::Extended(records) => records,
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -374,7 +430,7 @@ impl CompactRow {
             0 => Ok(None),
             1 => Ok(Some(true)),
             2 => Ok(Some(false)),
-            _ => Err(InvalidTable),
+            _ => Err(InvalidTable::Inconsistent),
         }
     }
 }
@@ -411,29 +467,14 @@ impl From<Table> for Compact {
         Self {
             version: table.version,
             voters: side(&table.voters),
-            optional: match table.incoming.as_ref().map(side) {
-                incoming if !table.power.is_empty() => {
-                    let (jobs, routes) = (List::capped(table.jobs), List::capped(table.routes));
-                    Optional::Power(
-                        incoming,
-                        jobs,
-                        routes,
-                        List::capped(table.scales),
-                        List::capped(table.power),
-                    )
-                }
-                incoming if !table.scales.is_empty() => {
-                    let (jobs, routes) = (List::capped(table.jobs), List::capped(table.routes));
-                    Optional::Scales(incoming, jobs, routes, List::capped(table.scales))
-                }
-                incoming if !table.routes.is_empty() => {
-                    Optional::Routes(incoming, List::capped(table.jobs), List::capped(table.routes))
-                }
-                incoming if !table.jobs.is_empty() => {
-                    Optional::Jobs(incoming, List::capped(table.jobs))
-                }
-                incoming => incoming.map_or(Optional::None, Optional::Incoming),
-            },
+            optional: Optional::from(Records {
+                incoming: table.incoming.as_ref().map(side),
+                jobs: List::capped(table.jobs),
+                routes: List::capped(table.routes),
+                scales: List::capped(table.scales),
+                power: List::capped(table.power),
+                extensions: table.extensions,
+            }),
             rows: List::capped(rows),
             nodes: List::capped(nodes.iter().copied()),
             orders: List::capped(table.orders),
@@ -443,37 +484,29 @@ impl From<Table> for Compact {
     }
 }
 
-/// The table names a board that it does not list, has no voters, or its rows are not sorted.
+/// Why a table cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a table that contradicts itself")]
-struct InvalidTable;
+enum InvalidTable {
+    /// The table names a board that it does not list, has no voters, or its rows are not sorted.
+    #[error("a table that contradicts itself")]
+    Inconsistent,
+    #[error(transparent)]
+    Extension(#[from] ExtensionError),
+}
 
 impl TryFrom<Compact> for Table {
     type Error = InvalidTable;
 
     fn try_from(compact: Compact) -> Result<Self, InvalidTable> {
-        let node = |index: u16| compact.nodes.get(usize::from(index)).copied().ok_or(InvalidTable);
+        let node = |index: u16| {
+            compact.nodes.get(usize::from(index)).copied().ok_or(InvalidTable::Inconsistent)
+        };
         let side = |side: &List<u16, VOTERS_MAX>| {
             let nodes = side.iter().map(|index| node(*index)).collect::<Result<Vec<_>, _>>()?;
             Ok(List::capped(nodes))
         };
-        let (mut scales, mut power) = (Vec::new(), Vec::new());
-        let (incoming, jobs, routes) = match compact.optional {
-            Optional::None => (None, Vec::new(), Vec::new()),
-            Optional::Incoming(incoming) => (Some(incoming), Vec::new(), Vec::new()),
-            Optional::Jobs(incoming, jobs) => (incoming, jobs.into_vec(), Vec::new()),
-            Optional::Routes(incoming, jobs, routes) => {
-                (incoming, jobs.into_vec(), routes.into_vec())
-            }
-            Optional::Scales(incoming, jobs, routes, records) => {
-                scales = records.into_vec();
-                (incoming, jobs.into_vec(), routes.into_vec())
-            }
-            Optional::Power(incoming, jobs, routes, scaled, records) => {
-                (scales, power) = (scaled.into_vec(), records.into_vec());
-                (incoming, jobs.into_vec(), routes.into_vec())
-            }
-        };
+        let Records { incoming, jobs, routes, scales, power, extensions } = compact.optional.into();
+        extensions.check()?;
         let mut rows = Vec::with_capacity(compact.rows.len());
         for row in &compact.rows {
             rows.push(row.expand(compact.version.generation, node)?);
@@ -485,11 +518,11 @@ impl TryFrom<Compact> for Table {
             && scales.is_sorted_by(|one, next| one.service < next.service);
         let voters: Voters = side(&compact.voters)?;
         if !sorted || voters.is_empty() {
-            return Err(InvalidTable);
+            return Err(InvalidTable::Inconsistent);
         }
         let incoming = incoming.as_ref().map(side).transpose()?;
         if incoming.as_ref().is_some_and(|incoming| incoming.is_empty()) {
-            return Err(InvalidTable);
+            return Err(InvalidTable::Inconsistent);
         }
         let orders = compact.orders.into_vec();
         let nodes = |of: &List<u16, DRAINED_MAX>| {
@@ -505,10 +538,11 @@ impl TryFrom<Compact> for Table {
             orders,
             drained,
             leaving,
-            jobs,
-            routes,
-            scales,
-            power,
+            jobs: jobs.into_vec(),
+            routes: routes.into_vec(),
+            scales: scales.into_vec(),
+            power: power.into_vec(),
+            extensions,
         })
     }
 }
@@ -573,6 +607,7 @@ mod tests {
             routes: Vec::new(),
             scales: Vec::new(),
             power: Vec::new(),
+            extensions: Extensions::default(),
         }
     }
 

@@ -5,8 +5,9 @@
 //! time, so the clocks of other boards do not matter (rule `master-dates-orders`).
 
 use super::ticket::Revoked;
+use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
-use crate::service::order::{Order, OrderError, SignedOrder};
+use crate::service::order::{Action, Order, OrderError, SignedOrder};
 use crate::state::members::Members;
 
 /// How far the clocks of two boards may be apart when one judges an order of the other, seconds. A day, because
@@ -27,6 +28,25 @@ impl CallContext<'_> {
         match is_revoked(self.members, signed) {
             true => Err(OrderError::Revoked),
             false => Ok(order),
+        }
+    }
+
+    /// Refuses an order with extensions while a member is too old for them.
+    pub(crate) fn check_extensions(
+        &self,
+        order: &Order,
+        signed: &SignedOrder,
+    ) -> Result<(), CommandError> {
+        let own = signed.extensions().map_err(|error| CommandError::Refused(error.to_string()))?;
+        let (subject, of_spec) = match &order.action {
+            Action::Run(spec) => (&*spec.name, spec.later.extensions.wire_version()),
+            _ => ("this order", 0),
+        };
+        let too_old = self.members.below(own.wire_version().max(of_spec));
+        let names: Vec<String> = too_old.map(|member| member.record.name.to_string()).collect();
+        match names.is_empty() {
+            true => Ok(()),
+            false => Err(CommandError::UpdateFirst(subject.to_owned(), names)),
         }
     }
 
