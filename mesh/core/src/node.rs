@@ -3,12 +3,12 @@
 //! The node itself handles its phases (starting, running, left, halted) and who may speak. The node ignores
 //! everything from a peer until the `hello` of that peer was accepted. All later messages go to a part.
 
+mod accessors;
 mod capacity;
 mod commands;
 mod compatibility;
 mod departure;
-mod door;
-mod facts;
+mod handshake;
 mod jobs;
 mod log;
 mod moves;

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
     use crate::base::bounded::{List, Text};
     use crate::base::id::Incarnation;
-    use crate::node::door::tests::node;
+    use crate::node::handshake::tests::node;
     use crate::service::job::{Job, Read};
     use crate::state::directory::Announcement;
     use crate::state::jobs::Runner;

@@ -80,7 +80,7 @@ mod tests {
     use crate::base::bounded::{List, Text};
     use crate::base::id::Keypair;
     use crate::base::signed::Signed;
-    use crate::node::door::tests::node;
+    use crate::node::handshake::tests::node;
     use crate::parts::call_context::samples::at;
     use crate::trust::effective_time::BUILD_UNIX;
     use crate::trust::remote::Request;

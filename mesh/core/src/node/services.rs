@@ -565,7 +565,7 @@ mod tests {
     use crate::base::id::NodeId;
     use crate::interface::io::Effect;
     use crate::node::Node;
-    use crate::node::door::tests::{meet, node, says};
+    use crate::node::handshake::tests::{meet, node, says};
     use crate::parts::call_context::samples::board;
     use crate::service::order::Action;
     use crate::service::order::samples::{order, run, spec};

@@ -231,7 +231,7 @@ mod tests {
     use crate::base::bounded::Text;
     use crate::base::id::Epoch;
     use crate::interface::io::{Command, Input};
-    use crate::node::door::tests::{meet, node, says};
+    use crate::node::handshake::tests::{meet, node, says};
     use crate::parts::call_context::samples::{at, board};
     use crate::state::directory::Announcement;
     use crate::state::table::Table;

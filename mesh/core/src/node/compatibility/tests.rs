@@ -9,7 +9,7 @@ use crate::interface::effects::Effects;
 use crate::interface::io::{Command, Effect, Input, NodeView, Reply};
 use crate::interface::views::ExtendedNodeView;
 use crate::node::Node;
-use crate::node::door::tests::{meet, node, says};
+use crate::node::handshake::tests::{meet, node, says};
 use crate::parts::call_context::samples::{at, board};
 use crate::service::order::samples::{order, run, spec, ticket};
 use crate::service::order::{Action, Order, OrderError, Pace, SignedOrder};
