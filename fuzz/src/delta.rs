@@ -19,10 +19,10 @@ const SUM_BYTES: usize = 8;
 /// A delta from a board that may lie. The store gets the state that the head names, or stays as it is.
 pub fn delta(data: &[u8]) {
     let mut input = Bytes(data);
-    let mend = input.byte() & 1 != 0;
+    let fix_checksums = input.byte() & 1 != 0;
     let mut next = |before: &[u8]| {
         let mut bytes = input.piece().to_vec();
-        if mend && let Some((body, sum)) = bytes.split_last_chunk_mut::<SUM_BYTES>() {
+        if fix_checksums && let Some((body, sum)) = bytes.split_last_chunk_mut::<SUM_BYTES>() {
             sum.copy_from_slice(&blake3::hash(&[before, body].concat()).as_bytes()[..SUM_BYTES]);
         }
         bytes
@@ -44,7 +44,7 @@ pub fn pack(data: &[u8]) {
     let Some((how, pack)) = data.split_first() else { return };
     let mut pack = pack.to_vec();
     if how & 1 != 0 {
-        mend_footer(&mut pack);
+        fix_footer(&mut pack);
     }
     let disk = MemVfs::new(1);
     disk.create_folder(INSTANCE).expect("an empty disk");
@@ -57,7 +57,7 @@ pub fn pack(data: &[u8]) {
     whole(&store, &disk);
 }
 
-fn mend_footer(pack: &mut [u8]) -> Option<()> {
+fn fix_footer(pack: &mut [u8]) -> Option<()> {
     let (body, _magic) = pack.split_last_chunk_mut::<8>()?;
     let (body, sum) = body.split_last_chunk_mut::<32>()?;
     let footer_at = usize::try_from(u64::from_le_bytes(*body.last_chunk()?)).ok()?;

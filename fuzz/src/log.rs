@@ -11,7 +11,7 @@ use hedgerow_replication::vfs::{Loss, MemVfs, Vfs};
 
 use crate::Seed;
 use crate::bytes::{Bytes, put_piece};
-use crate::restore::Scratch;
+use crate::restore::Sandbox;
 
 const STATE: CkptId = CkptId { epoch: 1, seq: 1 };
 /// Paths, and texts of links. Those that climb out stay in the scratch folder.
@@ -54,14 +54,14 @@ pub fn log(data: &[u8]) {
 }
 
 fn replay(disk: &MemVfs, receipt: Position) {
-    let scratch = Scratch::new();
-    let target = scratch.0.join("in/state");
+    let sandbox = Sandbox::new();
+    let target = sandbox.0.join("in/state");
     fs::create_dir(&target).expect("a scratch folder");
     match replay_from(disk, STATE, &target, RestoreOptions { ignore_owners: true }) {
         Ok(replayed) => assert_eq!(replayed.end, receipt),
         Err(error) => assert!(matches!(error, LogError::Replay { .. }), "{error}"),
     }
-    scratch.nothing_else(&target);
+    sandbox.assert_no_escape(&target);
 }
 
 /// A record with a correct checksum.

@@ -366,11 +366,15 @@ impl Driver {
                 let frame = wire::encode(&message).expect("what is sent fits a frame");
                 let read = wire::decode(&frame);
                 assert_eq!(read.as_ref(), Ok(&message), "the receiver cannot read it");
-                let door = matches!(
+                let is_handshake = matches!(
                     message,
                     Message::Hello(_) | Message::Refused(_) | Message::Welcome(_)
                 );
-                assert!(door || self.admitted.contains(&to), "{} to a stranger", message.name());
+                assert!(
+                    is_handshake || self.admitted.contains(&to),
+                    "{} to a stranger",
+                    message.name()
+                );
                 if self.sent.len() < SENT_MAX {
                     self.sent.push_back((to, message));
                 }

@@ -63,9 +63,9 @@ pub fn records(data: &[u8]) {
             let Ok(signed) = SignedOrder::seal(&order, key, SCENE.credential.clone()) else {
                 return;
             };
-            if let Ok(told) = signed.verify_fresh(&root, cell, UNIX) {
-                assert_eq!((told.operator, told.mesh), (key.public(), SCENE.mesh()));
-                if let Action::Run(spec) = &told.action {
+            if let Ok(verified) = signed.verify_fresh(&root, cell, UNIX) {
+                assert_eq!((verified.operator, verified.mesh), (key.public(), SCENE.mesh()));
+                if let Action::Run(spec) = &verified.action {
                     let state = spec.state.as_ref().map_or("x", |state| state);
                     assert!(!state.starts_with('/') && state.split('/').all(|part| part != ".."));
                     assert!(!spec.name.contains('/') && !spec.name.starts_with('.'));

@@ -45,8 +45,8 @@ pub fn restore(data: &[u8]) {
         _ => built(&mut input, &mut chunks),
     };
     let Some(state) = sealed else { return };
-    let scratch = Scratch::new();
-    let target = scratch.0.join("in/state");
+    let sandbox = Sandbox::new();
+    let target = sandbox.0.join("in/state");
     for _ in 0..=how >> 1 & 1 {
         let before = target.exists();
         let options = RestoreOptions { ignore_owners: true };
@@ -59,7 +59,7 @@ pub fn restore(data: &[u8]) {
             Err(RestoreError::OldStays { .. }) => return,
             Err(_) => assert_eq!(target.exists(), before, "the target is unchanged"),
         }
-        scratch.nothing_else(&target);
+        sandbox.assert_no_escape(&target);
     }
 }
 
@@ -111,9 +111,9 @@ fn all_below(folder: &Path) -> BTreeSet<PathBuf> {
 }
 
 /// A folder with a file that must not change. It is in memory if the system has such a place.
-pub(crate) struct Scratch(pub(crate) PathBuf);
+pub(crate) struct Sandbox(pub(crate) PathBuf);
 
-impl Scratch {
+impl Sandbox {
     pub(crate) fn new() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let memory = Path::new("/dev/shm");
@@ -126,7 +126,7 @@ impl Scratch {
         Self(folder)
     }
 
-    pub(crate) fn nothing_else(&self, target: &Path) {
+    pub(crate) fn assert_no_escape(&self, target: &Path) {
         let outside: BTreeSet<PathBuf> =
             all_below(&self.0).into_iter().filter(|path| !path.starts_with(target)).collect();
         let canaries = [self.0.join("canary"), self.0.join("in/canary")];
@@ -138,7 +138,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for Sandbox {
     fn drop(&mut self) {
         if fs::remove_dir_all(&self.0).is_err() {
             // Without root privileges, the permissions of a folder may prevent its deletion.

@@ -58,14 +58,14 @@ fn open(bytes: &[u8]) {
 pub fn transfer(data: &[u8]) {
     let mut input = Bytes(data);
     let how = input.byte();
-    let (mend, has_ancestor, crash) = (how & 1 != 0, how & 2 != 0, how & 4 != 0);
+    let (fix_checksums, has_ancestor, crash) = (how & 1 != 0, how & 2 != 0, how & 4 != 0);
     let mut header = input.piece().to_vec();
     let mut segments = Vec::new();
     while !input.is_empty() {
         segments.push(input.piece());
     }
-    if mend && let Some(mended) = mended(&header, &segments) {
-        header = mended;
+    if fix_checksums && let Some(repaired) = repaired(&header, &segments) {
+        header = repaired;
     }
     let vfs = MemVfs::new(1);
     let config = StoreConfig { quota_bytes: QUOTA_BYTES, ..StoreConfig::default() };
@@ -125,7 +125,7 @@ pub(crate) fn whole(store: &Store, vfs: &MemVfs) {
 }
 
 /// A header that matches the changed segments, so that the lie is at least consistent.
-fn mended(header: &[u8], segments: &[&[u8]]) -> Option<Vec<u8>> {
+fn repaired(header: &[u8], segments: &[&[u8]]) -> Option<Vec<u8>> {
     let mut header: Header = codec::decode(header.get(4..)?).ok()?;
     for (declared, segment) in header.segments.iter_mut().zip(segments) {
         declared.id = SegmentId::of(segment);

@@ -159,33 +159,37 @@ pub(crate) fn table() -> Table {
 }
 
 /// That table, as a master announces it.
-fn told() -> SignedTable {
+fn signed_table() -> SignedTable {
     let announcement = Announcement { master: SCENE.me.public(), table: table() };
-    let mut told = SignedTable { open: false, ..announcement.into() };
-    let signature = told.what().sign(&SCENE.me);
-    told.by = List::capped([(SCENE.me.public(), signature)]);
-    told
+    let mut signed_table = SignedTable { open: false, ..announcement.into() };
+    let signature = signed_table.what().sign(&SCENE.me);
+    signed_table.by = List::capped([(SCENE.me.public(), signature)]);
+    signed_table
 }
 
 /// The only voter is this board.
 fn known_voters() -> KnownVoters {
-    let mut told = told();
-    told.announcement.table.voters = List::capped([SCENE.me.public()]);
-    let signature = told.what().sign(&SCENE.me);
+    let mut signed_table = signed_table();
+    signed_table.announcement.table.voters = List::capped([SCENE.me.public()]);
+    let signature = signed_table.what().sign(&SCENE.me);
     let mut known = KnownVoters::default();
-    known.follow(&told.what(), &List::capped([(SCENE.me.public(), signature)]), &List::default());
+    known.follow(
+        &signed_table.what(),
+        &List::capped([(SCENE.me.public(), signature)]),
+        &List::default(),
+    );
     known
 }
 
 /// The messages with signatures of tables, and those of a voter that stops.
 fn about_voters() -> [Message; 5] {
-    let told = told();
-    let (version, signature) = (told.announcement.table.version, told.by[0].1);
-    let change = VoterChange { what: told.what(), by: told.by.clone() };
+    let signed_table = signed_table();
+    let (version, signature) = (signed_table.announcement.table.version, signed_table.by[0].1);
+    let change = VoterChange { what: signed_table.what(), by: signed_table.by.clone() };
     let facts = [
         Fact::Recovered(Box::new(SCENE.orders[0].clone())),
         Fact::Voters(Box::new(change)),
-        Fact::Table(Box::new(told)),
+        Fact::Table(Box::new(signed_table)),
     ];
     [
         News::from(Facts { facts: List::capped(facts) }).into(),

@@ -1,6 +1,6 @@
 //! Runs the corpus and a limited number of random changes of each seed. The changes are the same each time.
 
-#![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use std::collections::BTreeMap;
 use std::panic::catch_unwind;
@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use hedgerow_fuzz::{TARGETS, Target, target};
+use hedgerow_testkit::{Rng, temp_root};
 
 /// Longer inputs take time and find nothing more.
 const INPUT_BYTES_MAX: usize = 16 * 1024;
@@ -59,11 +60,11 @@ fn mutate(target: Target) {
         (target.run)(seed);
     }
     let began = Instant::now();
-    let mut dice = Dice(0x6865_6467_6572_6f77);
+    let mut mutator = Mutator(Rng::new(1));
     for round in 0..target.mutations {
-        let input = dice.change(&seeds);
+        let input = mutator.change(&seeds);
         if catch_unwind(|| (target.run)(&input)).is_err() {
-            let file = std::env::temp_dir().join(format!("hedgerow-fuzz-{}-{round}", target.name));
+            let file = temp_root().join(format!("hedgerow-fuzz-{}-{round}", target.name));
             std::fs::write(&file, &input).unwrap();
             panic!(
                 "change {round}: cargo run -p hedgerow-fuzz -- {} {}; after the correction, keep the file in fuzz/corpus/{}/",
@@ -76,20 +77,12 @@ fn mutate(target: Target) {
     println!("{}: {} changes in {:?}", target.name, target.mutations, began.elapsed());
 }
 
-/// Random numbers that are the same in every run (splitmix64).
-struct Dice(u64);
+/// Makes random changes that are the same in every run.
+struct Mutator(Rng);
 
-impl Dice {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut x = self.0;
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ (x >> 31)
-    }
-
+impl Mutator {
     fn below(&mut self, limit: usize) -> usize {
-        (self.next() % limit.max(1) as u64) as usize
+        self.0.below(limit.max(1) as u64) as usize
     }
 
     /// One of the seeds with one to eight changes. Most are small, and some insert a part of another seed.
@@ -110,8 +103,8 @@ impl Dice {
                     drop(bytes.splice(at..at, again));
                 }
                 7 => {
-                    let noise: Vec<u8> = (0..len).map(|_| self.number()).collect();
-                    drop(bytes.splice(at..(at + self.below(2) * len).min(bytes.len()), noise));
+                    let random: Vec<u8> = (0..len).map(|_| self.number()).collect();
+                    drop(bytes.splice(at..(at + self.below(2) * len).min(bytes.len()), random));
                 }
                 _ => {
                     let other = &seeds[self.below(seeds.len())];
@@ -133,7 +126,7 @@ impl Dice {
         const EDGES: [u8; 10] = [0, 1, 2, 127, 128, 250, 251, 252, 253, 255];
         match self.below(2) {
             0 => EDGES[self.below(EDGES.len())],
-            _ => self.next() as u8,
+            _ => self.below(256) as u8,
         }
     }
 }

@@ -62,14 +62,14 @@ use crate::trust::myself::Myself;
 use crate::trust::ticket::{Address, Bootstrap, Revoked};
 
 /// How long a peer is not dialled after a refusal, by this node or by the peer.
-const SHUN: Duration = Duration::from_secs(60);
+const REFUSAL_BACKOFF: Duration = Duration::from_secs(60);
 /// The same pause where two boards have one key. It is short, because the members see from the repeated
 /// attempts that both boards still run.
 const DUPLICATE_KEY_PAUSE: Duration = Duration::from_secs(10);
 /// How long `status` shows that two boards have one key. Members repeat the refusal while both boards run.
 const DUPLICATE_KEY_SHOWN: Duration = Duration::from_secs(60);
 /// How long this node tries to reach a node that it noticed on the LAN, to find out whether it is a member.
-const CURIOSITY: Duration = Duration::from_secs(20);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time between two attempts to reach the boards that the ticket names, while there is no connection.
 const BOOTSTRAP_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -153,7 +153,7 @@ impl Node {
             Input::WallClock(unix) => self.clock.read_clock(unix, now),
             Input::Addresses(addresses) => {
                 if self.me.set_addresses(addresses) && self.phase == Phase::Running {
-                    self.rise(now, Incarnation(0), out);
+                    self.raise_incarnation(now, Incarnation(0), out);
                 }
             }
             Input::BuildCommit(commit) => self.on_build_commit(now, &commit, out),
@@ -240,7 +240,7 @@ impl Node {
         let preset = self.me.config().preset;
         let before = core::mem::replace(&mut self.called_at, now);
         if self.phase != Phase::Running
-            || self.note_leap(now, before, out)
+            || self.detect_resume(now, before, out)
             || now.since(before) <= preset.stall_max()
         {
             return;
@@ -338,8 +338,13 @@ impl Node {
     }
 
     /// The term of this node and the end of its lease, if it is master and may decide.
-    pub fn reign(&self, now: Time) -> Option<(Term, Time)> {
+    pub fn leadership(&self, now: Time) -> Option<(Term, Time)> {
         self.authority.reign(now)
+    }
+
+    #[doc(hidden)]
+    pub fn reign(&self, now: Time) -> Option<(Term, Time)> {
+        self.leadership(now)
     }
 
     /// The authority part, to read.
@@ -355,7 +360,7 @@ impl Node {
     fn on_build_commit(&mut self, now: Time, commit: &str, out: &mut Effects) {
         self.me.set_commit(commit);
         if self.phase == Phase::Running {
-            self.rise(now, Incarnation(0), out);
+            self.raise_incarnation(now, Incarnation(0), out);
         }
     }
 
@@ -365,7 +370,7 @@ impl Node {
         }
         self.links.learn(node, address);
         if self.members.get(&node).is_none() {
-            self.links.want_until(node, now + CURIOSITY, now);
+            self.links.want_until(node, now + DISCOVERY_TIMEOUT, now);
         }
     }
 
@@ -373,7 +378,7 @@ impl Node {
         let dialled = self.links.is_dialling(&peer);
         self.links.on_connected(peer, address, now);
         if self.phase == Phase::Running && dialled {
-            self.greet(peer, out);
+            self.send_hello(peer, out);
         }
     }
 
@@ -456,20 +461,20 @@ impl Node {
             Message::Drilled(drilled) => failover.on_drilled(&ctx, from, drilled),
             Message::Shift(shift) => failover.on_shift(&mut ctx, &snapshot, from, &shift),
             Message::AskMoves(asked) => self.on_ask_moves(now, from, asked, out),
-            Message::Moves(told) => self.on_moves(now, from, told, out),
+            Message::Moves(received) => self.on_moves(now, from, received, out),
             Message::HookFailed(it) => failover.on_hook_failed(&ctx, &snapshot, from, &it),
             Message::Offer(offer) => copies.on_offer(&mut ctx, from, offer),
             Message::Stored(stored) => copies.on_stored(&mut ctx, from, &stored),
             Message::Unstorable(report) => copies.on_unstorable(&mut ctx, from, &report),
             Message::AskStates(asked) => self.on_ask_states(now, from, &asked, out),
-            Message::States(told) => self.on_states(now, from, told, out),
+            Message::States(received) => self.on_states(now, from, received, out),
             Message::Hello(_) | Message::Refused(_) | Message::Welcome(_) => {}
         }
     }
 
     /// Takes an incarnation above `above` and announces it. If no reserved incarnation is left, reserves some
     /// first.
-    fn rise(&mut self, now: Time, above: Incarnation, out: &mut Effects) {
+    fn raise_incarnation(&mut self, now: Time, above: Incarnation, out: &mut Effects) {
         match self.me.rise_above(above) {
             Ok(()) => {
                 let (Parts { membership, .. }, mut ctx) = self.ctx(now, out);
@@ -483,9 +488,9 @@ impl Node {
     }
 
     fn reserve(&mut self, upto: Incarnation, refute: Option<Incarnation>, out: &mut Effects) {
-        let under_way =
+        let in_progress =
             self.ops.any(|p| matches!(p, Purpose::Incarnations(other, _) if *other >= upto));
-        if !under_way {
+        if !in_progress {
             let purpose = Purpose::Incarnations(upto, refute);
             self.ops.persist(Record::Incarnations { upto }, purpose, out);
         }
@@ -578,11 +583,11 @@ impl Node {
                 }
                 // The others count a board that sleeps as down.
                 Notice::Refute(_) if self.is_asleep() => {}
-                Notice::Refute(incarnation) => self.rise(now, incarnation, out),
+                Notice::Refute(incarnation) => self.raise_incarnation(now, incarnation, out),
                 Notice::DuplicateKey(node) => self.drop_duplicate_keys(now, node, out),
                 Notice::CameTooLate(node, signed) => {
                     self.ops.persist(Record::Forget(node), Purpose::Memory, out);
-                    self.send_away(now, node, signed, Refusal::TicketRevoked, out);
+                    self.expel(now, node, signed, Refusal::TicketRevoked, out);
                 }
                 Notice::Revoked(revocation, signed) => {
                     let record = Record::Revocation(signed.clone());
@@ -590,7 +595,7 @@ impl Node {
                     let target = revocation.target.to_string();
                     out.push(Effect::Event(Event::Revoked { target }));
                     if let Revoked::Node(node) = revocation.target {
-                        self.send_away(now, node, signed, Refusal::NodeRevoked, out);
+                        self.expel(now, node, signed, Refusal::NodeRevoked, out);
                     }
                 }
             }
@@ -607,7 +612,7 @@ impl Node {
                 if self.phase == Phase::Starting {
                     self.begin(now, out);
                 } else if let Some(above) = refute {
-                    self.rise(now, above, out);
+                    self.raise_incarnation(now, above, out);
                 }
             }
             Some(Purpose::Leave(command)) => self.finish_leaving(now, command, out),
@@ -638,11 +643,12 @@ impl Node {
     fn snapshot(&self, now: Time) -> AuthoritySnapshot {
         // A board that was a voter has an old table and an old master in its authority part.
         let own = self.authority.table();
-        let told = self.directory.newest().filter(|told| told.table.version > own.version);
+        let received =
+            self.directory.newest().filter(|received| received.table.version > own.version);
         let (heard, term) = self.authority.master();
         let announced = self.directory.newest();
         let newer = announced.filter(|a| heard.is_none() || a.table.version.term > term);
-        let table = told.map_or(own, |told| &told.table);
+        let table = received.map_or(own, |received| &received.table);
         let withdrawn = self.authority.withdrawn(&self.members, now);
         AuthoritySnapshot {
             reign: self.authority.reign(now),
@@ -766,8 +772,8 @@ fn keep_spec(ctx: &mut CallContext<'_>, authority: &Authority, from: NodeId, ord
         .chain(announced)
         .any(|table| table.rows.iter().any(|row| row.spec == hash));
     // Several boards were asked, and the order from the first answer may not be durable yet.
-    let on_its_way = ctx.ops.any(|p| matches!(p, Purpose::Spec(written) if written.hash() == hash));
-    if !named || on_its_way || ctx.specs.get(&hash).is_some() {
+    let is_pending = ctx.ops.any(|p| matches!(p, Purpose::Spec(written) if written.hash() == hash));
+    if !named || is_pending || ctx.specs.get(&hash).is_some() {
         return;
     }
     match order.verify(&ctx.me.belonging.root, ctx.me.config().cell) {

@@ -43,7 +43,7 @@ pub struct OpId(pub u64);
 )]
 pub struct Incarnation(pub u64);
 
-/// The number of a master's reign, as in Raft.
+/// The number of a master's leadership, as in Raft.
 #[derive(
     Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug,
 )]

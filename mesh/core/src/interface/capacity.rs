@@ -1,4 +1,4 @@
-//! The figures behind the sentences about capacity.
+//! The metrics behind the sentences about capacity.
 
 use crate::policy::capacity::{Capacity, Load, Resource};
 use crate::service::placement::Need;
@@ -10,7 +10,7 @@ pub struct InstanceUse {
     pub(crate) need: Need,
 }
 
-/// What fills a board.
+/// The load of a board.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BoardUse {
     pub(crate) capacity: Capacity,
@@ -24,7 +24,7 @@ pub struct BoardUse {
     pub(crate) instances: Vec<InstanceUse>,
 }
 
-/// What the next death of a board would cost.
+/// What the next board failure of a board would cost.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Survival {
     /// The voters of which none may die.

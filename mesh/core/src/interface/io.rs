@@ -161,7 +161,7 @@ pub enum Input {
     Paths(crate::policy::paths::PathNews),
     /// The memory that programs other than Hedgerow and its services use, bytes. Given at the start and about every ten seconds.
     OtherMemory(u64),
-    /// How the write log of an instance on this board does. Given at each change, and every 250 ms while a figure is not 0.
+    /// How the write log of an instance on this board does. Given at each change, and every 250 ms while a metric is not 0.
     Log {
         /// The instance.
         instance: Instance,
@@ -285,7 +285,7 @@ pub enum Effect {
         to: List<NodeId, COPIES_MAX>,
     },
     /// Fetch a state from a board that has it, verify it and make it durable. Answered by `Fetched`. A newer
-    /// `Fetch` for the same instance replaces the one under way, which then gets no answer.
+    /// `Fetch` for the same instance replaces the one in progress, which then gets no answer.
     Fetch {
         /// The instance.
         instance: Instance,
@@ -369,7 +369,7 @@ pub enum CommitOutcome {
     Ok(u64),
     /// No other board holds the state, and the service did not want to wait longer.
     Unprotected,
-    /// The epoch ended, or the time ran out, while the commit was under way.
+    /// The epoch ended, or the time ran out, while the commit was in progress.
     Unknown,
     /// The epoch of this instance has ended.
     Fenced,

@@ -43,7 +43,7 @@ pub const MAGIC: &[u8; 8] = b"hedgejr1";
 pub const BODY_BYTES_MAX: usize = 256 * 1024;
 /// A journal below this size is not compacted, bytes.
 pub const COMPACT_BYTES_MIN: u64 = 64 * 1024;
-/// Orders that are kept although no row names them yet: a table that names them may still be on its way.
+/// Orders that are kept although no row names them yet: a table that names them may still be in transit.
 pub const SPECS_UNNAMED_MAX: usize = ORDERS_OPEN_MAX;
 
 const HEAD_BYTES: usize = 12;

@@ -6,7 +6,7 @@ use crate::base::id::NodeId;
 use crate::state::power::PowerPhase;
 use crate::trust::power::PowerAbilities;
 
-/// What the driver tells about power.
+/// What the driver reports about power.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum PowerNews {
@@ -76,8 +76,8 @@ pub struct PowerView {
     pub phase: PowerPhase,
     /// Rises with every step.
     pub revision: u32,
-    /// Whether something has failed on the way.
+    /// Whether a step has failed.
     pub failed: bool,
-    /// What happens and why, with the figures.
+    /// What happens and why, with the metrics.
     pub why: String,
 }

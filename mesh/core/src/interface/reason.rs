@@ -29,7 +29,7 @@ pub enum Reason {
     Finding(Finding),
     /// Why a command was not carried out.
     Command(CommandError),
-    /// What the next death of a board would cost.
+    /// What the next board failure of a board would cost.
     Survival(Box<Survival>),
 }
 
@@ -180,7 +180,7 @@ pub enum BoardReason {
         /// A service that no other board has capacity for, and how many boards failed at which condition.
         stuck: Option<(String, String)>,
     },
-    /// It sleeps, or is on its way there or back: the decision in words.
+    /// It sleeps, or is going to sleep or waking: the decision in words.
     Resting(String),
 }
 
@@ -198,7 +198,7 @@ pub enum ServiceReason {
     },
     /// The service is being removed. This board has not reported yet that it stopped.
     Removing(String),
-    /// Its board is told to stop it.
+    /// Its board is asked to stop it.
     Stopping,
     /// An operator stopped it.
     Stopped {
@@ -234,7 +234,7 @@ pub enum ServiceReason {
         /// Where its log is, unless it could not be started: the service and its board.
         logs: Option<(String, String)>,
     },
-    /// No master has told this board yet what runs.
+    /// No master has sent this board a table yet.
     Remembered,
     /// Its board has not started it yet.
     Starting,
@@ -385,7 +385,7 @@ pub enum Finding {
     Addresses(Vec<String>),
     /// What fills the member.
     BoardUse(Box<BoardUse>),
-    /// What an instance counts on its boards.
+    /// The capacity that an instance uses on its boards.
     InstanceUse(InstanceUse),
     /// A constraint of a service, and how many boards that are up meet it, of how many.
     Constraint(String, usize, usize),
@@ -463,7 +463,7 @@ pub enum CommandError {
     Unknown(Unanswered),
     /// The table is full.
     TableFull,
-    /// Too many orders are under way.
+    /// Too many orders are in progress.
     Busy,
     /// These boards could not read the order for that service.
     UpdateFirst(String, Vec<String>),
@@ -514,7 +514,7 @@ pub enum CommandError {
     NameClash(String),
     /// The first instance of this service cannot be removed alone.
     FirstInstance(String),
-    /// The board of an instance lacks the capacity for its new file: the instance, the board, the figures.
+    /// The board of an instance lacks the capacity for its new file: the instance, the board, the metrics.
     NoRoomThere(String, String, String),
     /// An instance cannot move to a chosen board: the instance, the board, why.
     NotMovedThere(String, String, String),
@@ -526,9 +526,9 @@ pub enum CommandError {
     StillNeeded(String, String),
 }
 
-impl From<crate::policy::placement::NoRoom> for CommandError {
-    fn from(no_room: crate::policy::placement::NoRoom) -> Self {
-        Self::NoRoom(no_room.reasons)
+impl From<crate::policy::placement::NoCapacity> for CommandError {
+    fn from(no_capacity: crate::policy::placement::NoCapacity) -> Self {
+        Self::NoRoom(no_capacity.reasons)
     }
 }
 
@@ -635,16 +635,21 @@ impl CommandError {
     }
 
     /// What another board answered, by its code and its text.
-    pub fn told(code: &str, text: &str) -> Self {
+    pub fn from_remote(code: &str, text: &str) -> Self {
         let text = text.chars().filter(|c| !c.is_control()).collect();
         // What a board of another version says may have no code here.
-        let known = TOLD.iter().copied().find(|known| *known == code);
+        let known = REMOTE_CODES.iter().copied().find(|known| *known == code);
         Self::Told(known.unwrap_or("refused"), text)
+    }
+
+    #[doc(hidden)]
+    pub fn told(code: &str, text: &str) -> Self {
+        Self::from_remote(code, text)
     }
 }
 
 /// The codes with which a master or another board answers an order.
-const TOLD: [&str; 25] = [
+const REMOTE_CODES: [&str; 25] = [
     "address-taken",
     "being-removed",
     "busy",

@@ -59,7 +59,7 @@ pub struct ScalingView {
     pub gap: Option<String>,
     /// The use of memory and disk below which a shard may retire, percent. None: no shard retires.
     pub retire_below_percent: Option<u8>,
-    /// The last decision with its figures, for people.
+    /// The last decision with its metrics, for people.
     pub decision: Option<String>,
     /// The time of that decision, unix seconds.
     pub decided_at: Option<u64>,

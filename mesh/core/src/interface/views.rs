@@ -25,7 +25,7 @@ pub const NO_EPOCH: u64 = 0;
 /// One of a fixed list of short texts. It is an alias, because serde would borrow a plain `&str`.
 pub type StateName = &'static str;
 
-/// The state of an instance if no master has told the node what runs since the node started.
+/// The state of an instance if no master has sent the node a table since the node started.
 pub const UNKNOWN: StateName = "unknown";
 
 /// The mesh as seen from one node.
@@ -72,7 +72,7 @@ pub struct StatusView<W = String> {
     /// The boards that must be up before this node can know a master. Empty if none is missing.
     #[serde(default)]
     pub waits_for: W,
-    /// Whether all services would run again after the death of any one board. None: no service runs, or this node knows no table.
+    /// Whether all services would run again after the failure of any one board. None: no service runs, or this node knows no table.
     #[serde(default)]
     pub survives: Option<bool>,
     /// A sentence about `survives`. It says what is missing.
@@ -167,7 +167,7 @@ pub struct InstanceView<W = String> {
     /// Its name.
     pub instance: String,
     /// `running`, `starting`, `down`, `stopping`, `stopped`, `removing`, `idle` (a job between runs). Or `unknown`: since this node started,
-    /// no master has told it what runs, so the other fields are what it remembers.
+    /// no master has sent it a table, so the other fields are what it remembers.
     #[serde(deserialize_with = "one_of_names")]
     pub state: StateName,
     /// The name of the board that runs it. Empty if this node remembers only its state.
@@ -256,7 +256,7 @@ pub struct JobView {
     pub next: Option<u64>,
     /// Whether a run beside the schedule waits for its start.
     pub is_asked: bool,
-    /// The run under way.
+    /// The run in progress.
     pub running: Option<Turn>,
     /// The last run that is over.
     pub last: Option<JobRun>,
@@ -390,7 +390,7 @@ pub struct Dial {
 }
 
 impl Dial {
-    /// The way to a port of a service on this board.
+    /// How to connect to a port of a service on this board.
     pub fn to(spec: &crate::service::spec::ServiceSpec, port: &str) -> Self {
         let has = |names: &[crate::trust::record::Name]| names.iter().any(|name| **name == *port);
         let access = &spec.later.access;

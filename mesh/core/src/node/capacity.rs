@@ -1,4 +1,4 @@
-//! Capacity as this node tells it: its own memory, what fills each board, and whether the mesh survives the next death.
+//! Capacity as this node reports it: its own memory, the load of each board, and whether the mesh survives the next board failure.
 
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -16,12 +16,12 @@ use crate::service::placement::{Constraint, Need, Placement, mib};
 use crate::state::table::Row;
 use crate::trust::record::NodeRecord;
 
-/// Each new figure for the memory of other programs goes to all members. So it must differ by such a part of the memory …
+/// Each new value for the memory of other programs goes to all members. So it must differ by the total memory divided by this number.
 const DIFFERS_BY_ONE_IN: u64 = 16;
-/// … for so long.
+/// How long the difference must last before it is announced.
 const DIFFERS_FOR: Duration = Duration::from_secs(300);
 
-/// How the measured memory of other programs compares with the figure in this node's record.
+/// How the measured memory of other programs compares with the value in this node's record.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum OtherMemory {
     #[default]
@@ -37,7 +37,7 @@ impl Node {
         let differs = u64::from(measured.abs_diff(record.other_memory_mib())) > tolerance;
         let before = core::mem::replace(&mut self.other_memory, OtherMemory::Close);
         let is_due = match before {
-            // Before the start, a new figure costs nothing.
+            // Before the start, a new value costs nothing.
             OtherMemory::Unmeasured => differs || measured > 0 && self.phase != Phase::Running,
             OtherMemory::Close if differs => {
                 return self.other_memory = OtherMemory::DiffersSince(now);
@@ -50,7 +50,7 @@ impl Node {
         if is_due {
             self.me.set_other_memory(measured);
             if self.phase == Phase::Running {
-                self.rise(now, Incarnation(0), out);
+                self.raise_incarnation(now, Incarnation(0), out);
             }
         }
     }
@@ -59,26 +59,26 @@ impl Node {
         Placer::of(&self.members, &self.specs, &self.directory)
     }
 
-    /// What an instance counts on its boards.
+    /// The capacity that an instance uses on its boards.
     pub(super) fn instance_use(&self, row: &Row) -> Option<InstanceUse> {
         let instance = row.instance();
         Some(instance_use(&instance, self.placer()?.need(&instance, self.specs.get(&row.spec))))
     }
 
     /// What the file of an instance says about its boards. A misspelt name shows here.
-    pub(super) fn wishes(&self, row: &Row) -> Vec<Finding> {
+    pub(super) fn placement_rules(&self, row: &Row) -> Vec<Finding> {
         let Some(spec) = self.specs.get(&row.spec) else { return Vec::new() };
         let Placement { constraints, near, .. } = &spec.later.placement;
         let constraint = |it: &Constraint| {
-            let meet = self.members.up().filter(|(_, member)| it.holds_for(&member.record));
-            Finding::Constraint(it.to_string(), meet.count(), self.members.up().count())
+            let connect = self.members.up().filter(|(_, member)| it.holds_for(&member.record));
+            Finding::Constraint(it.to_string(), connect.count(), self.members.up().count())
         };
         let exists = self.directory.newest().is_some_and(|it| !it.table.rows_of(near).is_empty());
         let near = (!near.is_empty()).then(|| Finding::Near(near.to_string(), exists));
         constraints.iter().map(constraint).chain(near).collect()
     }
 
-    /// What fills a board. None if it runs no services.
+    /// The load of a board. None if it runs no services.
     pub(super) fn board_use(&self, board: &NodeRecord) -> Option<BoardUse> {
         let placer = self.placer().filter(|_| board.board.runs_services())?;
         let (capacity, loads) = (Capacity::of(board), placer.loads());
@@ -91,14 +91,14 @@ impl Node {
         Some(BoardUse { capacity, other_mib, own, kept, spare: loads.spare(), instances })
     }
 
-    /// Whether all services would run again after the death of any board. None if no service is to run.
+    /// Whether all services would run again after the failure of any board. None if no service is to run.
     pub(super) fn survival(&self) -> Option<Survival> {
         let placer = self.placer().filter(|placer| placer.rows().next().is_some())?;
         let voters = &self.directory.newest()?.table.voters;
         let up: Vec<&NodeId> = voters.iter().filter(|voter| self.members.is_up(voter)).collect();
         let needs_all = up.len().saturating_sub(1) * 2 <= voters.len();
         let is_exposed = |(row, need): &&(Row, Need)| {
-            // Only its siblings may have told that an instance is a shard.
+            // Only its siblings may have reported that an instance is a shard.
             let serves_elsewhere = |other: &Row| {
                 let is_up = other.active != row.active && self.members.is_up(&other.active);
                 is_up && !placer.need(&other.instance(), None).is_sharded
@@ -138,7 +138,7 @@ impl Node {
         })
     }
 
-    /// The most that a board would lack after one death, or lacks already.
+    /// The most that a board would lack after one board failure, or lacks already.
     fn shortage(&self, board: &NodeRecord, placer: &Placer<'_>) -> Option<Shortage> {
         let (capacity, own) = (Capacity::of(board), placer.loads().own(&board.node));
         let after = |(dead, load)| Some((capacity.lacks(own + load)?, Some(dead)));

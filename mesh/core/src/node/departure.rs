@@ -29,17 +29,17 @@ use crate::wire::authority::{Depart, Departure as Answer, Intent, Word};
 use crate::wire::gossip::Standing;
 
 /// The time between two questions to the master.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// An answer to an older question may be out of date.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long the master must say that it needs this board. A single lost heartbeat can be the reason for one
 /// such answer.
 const NEEDED_FOR: Duration = Duration::from_secs(1);
 /// How long no master may answer until leaving fails.
-const NO_MASTER_FOR: Duration = Duration::from_secs(8);
+const MASTER_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long services may take until they can move, and then again until they have moved. Enough for two moves
 /// and a pause.
-const PATIENCE: Duration = Duration::from_secs(60);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A service may need minutes to stop. So leaving does not fail during a handover, or within this time after it.
 const AFTER_HANDOVER: Duration = Duration::from_secs(20);
 /// How long the actives have to replace this board as standby, if another board can be standby. It is longer
@@ -49,17 +49,17 @@ const REPLACED_WITHIN: Duration = Duration::from_secs(2);
 /// The progress of leaving.
 #[derive(Default, Debug)]
 pub(super) struct Departure {
-    under_way: Option<UnderWay>,
+    in_progress: Option<Attempt>,
     ask_at: Time,
-    /// Whether somebody was told the outcome of the last attempt.
-    told: bool,
+    /// Whether the operator has received the outcome of the last attempt.
+    is_answered: bool,
 }
 
 /// A row that names this board, and its revision.
 type Role = (Instance, u64);
 
 #[derive(Debug)]
-struct UnderWay {
+struct Attempt {
     command: OpId,
     /// Whether the master lists this board as leaving. Nothing moves earlier.
     leaves: bool,
@@ -86,8 +86,8 @@ impl Node {
             self.stay(CommandError::Forced, out);
             return self.leave(command, out);
         }
-        if self.is_by_itself() {
-            return match self.needing(now, false) {
+        if self.is_alone() {
+            return match self.blocking_instance(now, false) {
                 None => self.leave(command, out),
                 Some(instance) => {
                     let reply = services_stay(&instance, Moved::Nothing).into();
@@ -95,16 +95,16 @@ impl Node {
                 }
             };
         }
-        if self.departure.under_way.is_some() {
+        if self.departure.in_progress.is_some() {
             let reply = CommandError::LeavingAlready.into();
             return out.push(Effect::Reply { op: command, reply });
         }
-        self.departure.told = true;
-        self.departure.under_way = Some(UnderWay {
+        self.departure.is_answered = true;
+        self.departure.in_progress = Some(Attempt {
             command,
             leaves: false,
             roles: None,
-            until: now + PATIENCE,
+            until: now + MOVE_TIMEOUT,
             unanswered_since: None,
             needed_since: None,
             answer: None,
@@ -113,42 +113,42 @@ impl Node {
     }
 
     pub(super) fn departure_timeout(&self) -> Option<Timeout> {
-        let acts = self.departure.under_way.is_some() || self.is_listed();
+        let acts = self.departure.in_progress.is_some() || self.is_listed();
         acts.then_some(Timeout { at: self.departure.ask_at, reason: "departure" })
     }
 
     pub(super) fn run_departure(&mut self, now: Time, out: &mut Effects) {
-        self.departure.ask_at = now + ASK_AGAIN;
+        self.departure.ask_at = now + RETRY_INTERVAL;
         let roles = self.is_listed().then(|| self.roles());
-        if let (Some(way), Some(roles)) = (&mut self.departure.under_way, roles)
-            && way.leaves
-            && way.roles.as_ref().is_none_or(|(known, _)| *known != roles)
+        if let (Some(attempt), Some(roles)) = (&mut self.departure.in_progress, roles)
+            && attempt.leaves
+            && attempt.roles.as_ref().is_none_or(|(known, _)| *known != roles)
         {
-            way.roles = Some((roles, now));
+            attempt.roles = Some((roles, now));
         }
-        if let Some(way) = &mut self.departure.under_way
+        if let Some(attempt) = &mut self.departure.in_progress
             && self.failover.is_handing_over()
         {
-            way.until = way.until.max(now + AFTER_HANDOVER);
+            attempt.until = attempt.until.max(now + AFTER_HANDOVER);
         }
-        let Some(way) = &self.departure.under_way else {
-            if !core::mem::replace(&mut self.departure.told, true) {
+        let Some(attempt) = &self.departure.in_progress else {
+            if !core::mem::replace(&mut self.departure.is_answered, true) {
                 out.push(Effect::Event(Event::Stays));
             }
             return self.ask_to_leave(now, Intent::Stays, out);
         };
-        if let Some(why) = self.reason_to_stay(now, way) {
+        if let Some(why) = self.reason_to_stay(now, attempt) {
             return self.stay(why, out);
         }
-        let leaves = way.leaves;
-        if let Some(instance) = self.kept_by_a_stopped_one(now, leaves) {
+        let leaves = attempt.leaves;
+        if let Some(instance) = self.blocking_stopped_instance(now, leaves) {
             // A stopped service does not move, so waiting does not help.
             return self.stay(services_stay(&instance, Moved::Nothing), out);
         }
-        if !leaves && self.needing(now, false).is_some() {
+        if !leaves && self.blocking_instance(now, false).is_some() {
             // The master is asked only when everything could move. So nothing has moved if it refuses.
-            if let Some(way) = &mut self.departure.under_way {
-                way.unanswered_since = None;
+            if let Some(attempt) = &mut self.departure.in_progress {
+                attempt.unanswered_since = None;
             }
             return;
         }
@@ -161,32 +161,32 @@ impl Node {
 
     /// Handles the master's answer.
     pub(super) fn on_departure(&mut self, now: Time, answer: Answer, out: &mut Effects) {
-        let Some(way) = &mut self.departure.under_way else { return };
+        let Some(attempt) = &mut self.departure.in_progress else { return };
         if Time(answer.sent) > now || now.since(Time(answer.sent)) > ANSWER_AGE_MAX {
             return;
         }
-        way.answer = Some(answer.word);
-        way.unanswered_since = None;
-        way.needed_since = match answer.word {
-            Word::Needed => way.needed_since.or(Some(now)),
+        attempt.answer = Some(answer.word);
+        attempt.unanswered_since = None;
+        attempt.needed_since = match answer.word {
+            Word::Needed => attempt.needed_since.or(Some(now)),
             Word::Go | Word::Wait => None,
         };
         if answer.word != Word::Go {
             return;
         }
-        let command = way.command;
-        if !way.leaves {
-            way.leaves = true;
-            way.until = now + PATIENCE;
+        let command = attempt.command;
+        if !attempt.leaves {
+            attempt.leaves = true;
+            attempt.until = now + MOVE_TIMEOUT;
             self.departure.ask_at = now;
             return;
         }
-        let known = way.roles.clone();
+        let known = attempt.roles.clone();
         let rests = known.is_some_and(|(known, since)| {
             known == self.roles() && now.since(since) >= REPLACED_WITHIN
         });
-        if rests && self.needing(now, true).is_none() {
-            self.departure.under_way = None;
+        if rests && self.blocking_instance(now, true).is_none() {
+            self.departure.in_progress = None;
             self.leave(command, out);
         }
     }
@@ -211,8 +211,8 @@ impl Node {
 
     /// Asks every board that may be master, which can include this one.
     fn ask_to_leave(&mut self, now: Time, intent: Intent, out: &mut Effects) {
-        if let Some(way) = &mut self.departure.under_way {
-            way.unanswered_since.get_or_insert(now);
+        if let Some(attempt) = &mut self.departure.in_progress {
+            attempt.unanswered_since.get_or_insert(now);
         }
         let me = self.me.id();
         let masters = self.snapshot(now).masters();
@@ -222,7 +222,7 @@ impl Node {
             if master == me {
                 own_answer = authority.judge_departure(&mut ctx, me, intent);
             } else {
-                ctx.links.want_until(master, ctx.now + NO_MASTER_FOR, ctx.now);
+                ctx.links.want_until(master, ctx.now + MASTER_TIMEOUT, ctx.now);
                 ctx.send(master, Depart { sent: now.0, intent });
             }
         }
@@ -232,37 +232,37 @@ impl Node {
     }
 
     /// Why this board must stay, if it must.
-    fn reason_to_stay(&self, now: Time, way: &UnderWay) -> Option<CommandError> {
+    fn reason_to_stay(&self, now: Time, attempt: &Attempt) -> Option<CommandError> {
         let lasts = |since: Option<Time>, max| since.is_some_and(|since| now.since(since) >= max);
-        let late = now >= way.until;
-        if lasts(way.unanswered_since, NO_MASTER_FOR) {
+        let late = now >= attempt.until;
+        if lasts(attempt.unanswered_since, MASTER_TIMEOUT) {
             return Some(CommandError::Stays(StayReason::NoMaster, Moved::Nothing));
         }
-        let needed = lasts(way.needed_since, NEEDED_FOR) && !way.leaves;
-        if needed || (late && way.answer == Some(Word::Needed)) {
+        let needed = lasts(attempt.needed_since, NEEDED_FOR) && !attempt.leaves;
+        if needed || (late && attempt.answer == Some(Word::Needed)) {
             return Some(CommandError::Stays(StayReason::Needed, Moved::Nothing));
         }
         if !late {
             return None;
         }
-        Some(match self.needing(now, way.leaves) {
-            Some(instance) if way.leaves => services_stay(&instance, Moved::Some),
+        Some(match self.blocking_instance(now, attempt.leaves) {
+            Some(instance) if attempt.leaves => services_stay(&instance, Moved::Some),
             Some(instance) => services_stay(&instance, Moved::Nothing),
             None => CommandError::Stays(StayReason::Slow, Moved::Some),
         })
     }
 
-    /// Ends the attempt to leave. If the table lists this board as leaving, the master is told later that it
+    /// Ends the attempt to leave. If the table lists this board as leaving, the master learns later that it
     /// stays.
     fn stay(&mut self, why: CommandError, out: &mut Effects) {
-        if let Some(way) = self.departure.under_way.take() {
-            out.push(Effect::Reply { op: way.command, reply: why.into() });
+        if let Some(attempt) = self.departure.in_progress.take() {
+            out.push(Effect::Reply { op: attempt.command, reply: why.into() });
         }
     }
 
     /// The first instance that needs this board. If the board is not leaving yet: one that no other board is
     /// ready to take over. If it is leaving: one that no other board has taken over.
-    fn needing(&self, now: Time, leaving: bool) -> Option<Instance> {
+    fn blocking_instance(&self, now: Time, leaving: bool) -> Option<Instance> {
         let needs = |row: &&Row| self.needs_me(row, now, leaving);
         let Some(newest) = self.directory.newest() else {
             // After a restart, a board without contact cannot know whether others hold the states of its
@@ -275,7 +275,7 @@ impl Node {
     }
 
     /// A stopped instance whose state only this board holds. Asked only while nothing has moved.
-    fn kept_by_a_stopped_one(&self, now: Time, leaving: bool) -> Option<Instance> {
+    fn blocking_stopped_instance(&self, now: Time, leaving: bool) -> Option<Instance> {
         let me = self.me.id();
         let rows = self.directory.newest().map(|newest| &newest.table.rows);
         let other = |row: &Row| if row.active == me { row.standby } else { Some(row.active) };
@@ -341,7 +341,7 @@ impl Node {
 
     /// Whether no other member is up, and no majority of voters needs this board. A member that was declared
     /// down may come back, and could not decide anything without the only voter.
-    fn is_by_itself(&self) -> bool {
+    fn is_alone(&self) -> bool {
         let me = self.me.id();
         let electorate = self.authority.table().electorate();
         let decides_for_others = electorate.iter().any(|voter| *voter != me);

@@ -1,7 +1,7 @@
 //! Decides which peers are let in. Everything else that a peer sends is ignored until its `hello` was
 //! accepted.
 
-use super::{DUPLICATE_KEY_PAUSE, LastRefusal, Node, Parts, SHUN};
+use super::{DUPLICATE_KEY_PAUSE, LastRefusal, Node, Parts, REFUSAL_BACKOFF};
 use crate::base::bounded::{List, Text};
 use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
@@ -18,7 +18,7 @@ use crate::wire::hello::{Hello, Refusal, Refused, Welcome};
 impl Node {
     /// Says `hello` first, since this node has dialled (rule `strangers-prove-first`). The transport has proved
     /// the peer's key. If no member and no ticket names this key, anybody may be there.
-    pub(super) fn greet(&self, peer: NodeId, out: &mut Effects) {
+    pub(super) fn send_hello(&self, peer: NodeId, out: &mut Effects) {
         let own = self.me.belonging.credential.ticket.peek().ok();
         let offered = self.me.config().ticket.as_ref().map(Ticket::body);
         let mut named = own.into_iter().chain(offered).flat_map(|ticket| ticket.bootstrap);
@@ -94,15 +94,15 @@ impl Node {
         if !self.let_in || reason == Refusal::DuplicateKey {
             self.last_refusal = Some(LastRefusal { node: peer, reason, by_me: true, at: now });
         }
-        self.keep_away(now, &peer, reason);
+        self.back_off(now, &peer, reason);
     }
 
     /// Stops dialling a refused peer for a while. A member with a duplicate key stays a member and is dialled
     /// again soon.
-    fn keep_away(&mut self, now: Time, peer: &NodeId, reason: Refusal) {
+    fn back_off(&mut self, now: Time, peer: &NodeId, reason: Refusal) {
         match reason {
             Refusal::DuplicateKey => self.links.put_off(peer, now + DUPLICATE_KEY_PAUSE),
-            _ => self.links.shun(peer, now + SHUN),
+            _ => self.links.shun(peer, now + REFUSAL_BACKOFF),
         }
     }
 
@@ -122,7 +122,7 @@ impl Node {
         if refused.reason == Refusal::DuplicateKey && self.members.get(&from).is_none() {
             let what =
                 "it claims that two boards have this board's key, but it is no member".to_owned();
-            self.links.shun(&from, now + SHUN);
+            self.links.shun(&from, now + REFUSAL_BACKOFF);
             return out.push(Effect::Event(Event::Misbehaved { node: from, what }));
         }
         let text: String = refused.text.chars().filter(|c| !c.is_control()).collect();
@@ -133,7 +133,7 @@ impl Node {
         if reason == Refusal::TicketRevoked && self.change_ticket(now, from, out) {
             return;
         }
-        self.keep_away(now, &from, reason);
+        self.back_off(now, &from, reason);
         if !self.let_in {
             // This node accepted the peer. But the peer refuses this node, and a node that no member has let
             // in has no members.
@@ -165,7 +165,7 @@ impl Node {
     /// Disconnects a board that was revoked, or whose ticket was. First sends it the signed revocation: an honest
     /// board then stops, or takes another ticket when it joins again. A refusal alone would not prove that the
     /// operator wants it.
-    pub(super) fn send_away(
+    pub(super) fn expel(
         &mut self,
         now: Time,
         node: NodeId,
@@ -221,20 +221,20 @@ pub(super) mod tests {
         for op in out.drain().filter_map(written).collect::<Vec<_>>() {
             node.handle_input(at(1), Input::Persisted { op, result: Ok(()) }, &mut out);
         }
-        meet(&mut node, &peer, 2);
-        says(&mut node, 3, peer.id(), peer.hello(false).into());
+        connect(&mut node, &peer, 2);
+        receive(&mut node, 3, peer.id(), peer.hello(false).into());
         assert!(node.admitted.contains(&peer.id()));
         (node, peer)
     }
 
-    pub(in crate::node) fn meet(node: &mut Node, peer: &Myself, ms: u64) -> Vec<Effect> {
+    pub(in crate::node) fn connect(node: &mut Node, peer: &Myself, ms: u64) -> Vec<Effect> {
         let (peer, address) = (peer.id(), Address::default());
         let mut out = Effects::default();
         node.handle_input(at(ms), Input::Connected { peer, address }, &mut out);
         out.drain().collect()
     }
 
-    pub(in crate::node) fn says(
+    pub(in crate::node) fn receive(
         node: &mut Node,
         ms: u64,
         from: NodeId,
@@ -258,7 +258,7 @@ pub(super) mod tests {
             let status = node.status(at(ms));
             (status.view == ViewState::Isolated, status.view_why.to_string())
         };
-        says(&mut node, 10, peer.id(), duplicate_keys());
+        receive(&mut node, 10, peer.id(), duplicate_keys());
         let (isolated, text) = why(&mut node, 11);
         assert!(isolated && text.starts_with("n1 refused this board: two boards"), "{text}");
         let shown = 10 + DUPLICATE_KEY_SHOWN.as_millis() as u64;
@@ -281,24 +281,24 @@ pub(super) mod tests {
     fn dials(node: &mut Node, peer: &Myself, ms: u64) -> Vec<Effect> {
         node.links.want_until(peer.id(), at(ms + 1_000), at(ms));
         node.handle_timeout(at(ms), &mut Effects::default());
-        meet(node, peer, ms)
+        connect(node, peer, ms)
     }
 
     #[test]
     fn whoever_connects_learns_nothing_until_it_has_shown_that_it_is_a_member() {
         let (mut node, _) = node();
         let (member, stranger) = (board(2, |_| ()), board(3, |_| ()));
-        assert_eq!(meet(&mut node, &member, 10), []);
+        assert_eq!(connect(&mut node, &member, 10), []);
         for ms in [11, 12] {
             // It says hello again after a restart, when it knows nothing any more.
-            let answer = says(&mut node, ms, member.id(), member.hello(false).into());
+            let answer = receive(&mut node, ms, member.id(), member.hello(false).into());
             assert_eq!(hellos(&answer), [(1, true)]);
         }
-        assert_eq!(hellos(&says(&mut node, 13, member.id(), member.hello(true).into())), []);
-        assert_eq!(meet(&mut node, &stranger, 20), []);
+        assert_eq!(hellos(&receive(&mut node, 13, member.id(), member.hello(true).into())), []);
+        assert_eq!(connect(&mut node, &stranger, 20), []);
         let credential = member.hello(false).credential;
         let hello = Hello { credential, ..stranger.hello(false) };
-        assert_eq!(hellos(&says(&mut node, 21, stranger.id(), hello.into())), []);
+        assert_eq!(hellos(&receive(&mut node, 21, stranger.id(), hello.into())), []);
         assert!(node.refused.contains(&stranger.id()));
     }
 
@@ -316,7 +316,7 @@ pub(super) mod tests {
         let record = hello.record.peek().unwrap();
         assert_eq!((record.incarnation.0, record.addresses.len()), (0, 0));
         assert_ne!(record.name, node.me.record().name);
-        let rest = says(&mut node, 3_001, unknown.id(), unknown.hello(false).into());
+        let rest = receive(&mut node, 3_001, unknown.id(), unknown.hello(false).into());
         assert_eq!(hellos(&rest), [(1, true)]);
         assert!(node.admitted.contains(&unknown.id()));
     }
@@ -325,11 +325,11 @@ pub(super) mod tests {
     fn a_listener_takes_a_board_in_when_it_has_said_everything() {
         let (mut node, _) = node();
         let newcomer = board(2, |_| ());
-        meet(&mut node, &newcomer, 10);
-        let answer = says(&mut node, 11, newcomer.id(), newcomer.bare_hello().into());
+        connect(&mut node, &newcomer, 10);
+        let answer = receive(&mut node, 11, newcomer.id(), newcomer.bare_hello().into());
         assert_eq!((hellos(&answer), answer.len()), (vec![(1, false)], 1), "it asks for the rest");
         assert!(node.members.get(&newcomer.id()).is_none());
-        let rest = says(&mut node, 12, newcomer.id(), newcomer.hello(true).into());
+        let rest = receive(&mut node, 12, newcomer.id(), newcomer.hello(true).into());
         assert_eq!(hellos(&rest), []);
         assert_eq!(node.members.get(&newcomer.id()).unwrap().record, *newcomer.record());
     }
@@ -339,10 +339,10 @@ pub(super) mod tests {
         let (mut node, _) = node();
         assert_eq!(node.status(at(4)).outdated.to_string(), "");
         let old = board(2, |config| config.board.wire = (1, 1));
-        meet(&mut node, &old, 5);
-        says(&mut node, 6, old.id(), old.hello(false).into());
-        let told = node.status(at(7)).outdated.to_string();
-        assert!(told.starts_with("n2 runs an older version of Hedgerow"), "{told}");
+        connect(&mut node, &old, 5);
+        receive(&mut node, 6, old.id(), old.hello(false).into());
+        let shown = node.status(at(7)).outdated.to_string();
+        assert!(shown.starts_with("n2 runs an older version of Hedgerow"), "{shown}");
     }
 
     fn revoked(node: NodeId, mesh: &Myself) -> Signed<Revocation> {
@@ -364,8 +364,8 @@ pub(super) mod tests {
             assert!(node.directory.put(Announcement { master: node.me.id(), table }));
             let old = board(2, |config| config.board.wire = (1, 1));
             let hello = Hello { wire: (1, 1), ..old.hello(false) };
-            meet(&mut node, &old, 10);
-            says(&mut node, 11, old.id(), hello.into());
+            connect(&mut node, &old, 10);
+            receive(&mut node, 11, old.id(), hello.into());
             node.refused.contains(&old.id())
         };
         assert!(!refused(""), "the board can read this order");
@@ -395,17 +395,17 @@ pub(super) mod tests {
         table.version.number = 1;
         assert!(node.directory.put(Announcement { master: active, table }));
         assert!(node.directory.put_serving(serving, signed));
-        let told = |node: &Node| {
+        let shown = |node: &Node| {
             let seen = &node.instances(at(10))[0];
             (seen.state, seen.why.to_string().contains("was revoked"))
         };
-        assert_eq!(told(&node), ("running", false));
+        assert_eq!(shown(&node), ("running", false));
         let revocation =
             Revocation { mesh: peer.belonging.mesh, target: Revoked::Ticket(ticket), at: 0 };
         let signed = Signed::seal(&revocation, &Keypair::from_seed(&[1; 32])).unwrap();
         let command = Command::Revoke(signed);
         node.handle_input(at(10), Input::Command { op: OpId(1), command }, &mut Effects::default());
-        assert_eq!(told(&node), ("running", true));
+        assert_eq!(shown(&node), ("running", true));
     }
 
     /// Whether a board may come in with a ticket that a delegate dated back to 1970. The delegate's
@@ -433,8 +433,8 @@ pub(super) mod tests {
             Ticket::issue_as_delegate(root.public(), &delegate, certificate, request, seed);
         let new = board(9, |_| ());
         let credential = ticket.unwrap().bind_node(&new.id());
-        meet(&mut node, &new, 10);
-        says(&mut node, 11, new.id(), Hello { credential, ..new.hello(false) }.into());
+        connect(&mut node, &new, 10);
+        receive(&mut node, 11, new.id(), Hello { credential, ..new.hello(false) }.into());
         node.admitted.contains(&new.id())
     }
 
@@ -479,7 +479,7 @@ pub(super) mod tests {
         let me = board(0, |_| ());
         let signed = revoked(me.id(), &me);
         let facts = List::capped([Fact::Revoked(Box::new(signed.clone()))]);
-        let effects = says(&mut node, 10, peer.id(), Facts { facts }.into());
+        let effects = receive(&mut node, 10, peer.id(), Facts { facts }.into());
         assert!(halts(&effects) && node.is_revoked());
         let kept = |effect| match effect {
             Effect::Persist { record: record @ Record::Revocation(_), .. } => Some(record),
@@ -525,8 +525,8 @@ pub(super) mod tests {
     fn a_stranger_cannot_claim_that_a_key_is_duplicate() {
         let (mut node, _) = node();
         let stranger = board(9, |_| ());
-        meet(&mut node, &stranger, 10);
-        let effects = says(&mut node, 11, stranger.id(), duplicate_keys());
+        connect(&mut node, &stranger, 10);
+        let effects = receive(&mut node, 11, stranger.id(), duplicate_keys());
         let [Effect::Event(Event::Misbehaved { node: who, .. })] = &effects[..] else {
             panic!("{effects:?}")
         };
@@ -549,7 +549,7 @@ pub(super) mod tests {
         for second in 1..20_u64 {
             for seq in [500 + second, 100 + second] {
                 let probe = Probe { seq, view: 0 };
-                let effects = says(&mut node, second * 1_000, peer.id(), probe.into());
+                let effects = receive(&mut node, second * 1_000, peer.id(), probe.into());
                 refused = refused.or(refuses(&effects).then_some(second));
             }
         }
@@ -560,11 +560,11 @@ pub(super) mod tests {
             node.handle_input(at(ms), gone, &mut Effects::default());
         };
         parts(&mut node, 20_000);
-        meet(&mut node, &peer, 20_100);
-        assert!(refuses(&says(&mut node, 20_200, peer.id(), peer.hello(false).into())));
+        connect(&mut node, &peer, 20_100);
+        assert!(refuses(&receive(&mut node, 20_200, peer.id(), peer.hello(false).into())));
         parts(&mut node, 45_500);
-        meet(&mut node, &peer, 46_000);
-        says(&mut node, 46_100, peer.id(), peer.hello(false).into());
+        connect(&mut node, &peer, 46_000);
+        receive(&mut node, 46_100, peer.id(), peer.hello(false).into());
         assert!(node.admitted.contains(&peer.id()));
     }
 }

@@ -11,7 +11,7 @@ use crate::state::jobs::JobRecord;
 use crate::state::table::Row;
 use crate::trust::remote::{ServiceTask, Verb};
 
-/// A due time without a run is told after so many seconds. The clocks of boards may differ.
+/// A due time without a run is reported after this number of seconds. The clocks of boards may differ.
 const OVERDUE_SECONDS: u64 = 120;
 
 impl Node {

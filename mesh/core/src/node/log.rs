@@ -49,11 +49,11 @@ impl Node {
             Fsync::Standby | Fsync::Strict => Some(FsyncStatus::ByTheRow),
         };
         let is_up = self.members.is_up(&row.active);
-        let told = serving.filter(|it| it.spec == row.spec).and_then(|it| it.later.fsync);
+        let reported = serving.filter(|it| it.spec == row.spec).and_then(|it| it.later.fsync);
         // Nothing waits on a board that is down.
-        let waits_in_vain = told == Some(FsyncStatus::Waiting) && !is_up;
-        let told = if waits_in_vain { Some(FsyncStatus::ByTheRow) } else { told };
-        let status = here.and_then(Assignment::fsync_status).or(told).or_else(ordered);
+        let is_stale = reported == Some(FsyncStatus::Waiting) && !is_up;
+        let reported = if is_stale { Some(FsyncStatus::ByTheRow) } else { reported };
+        let status = here.and_then(Assignment::fsync_status).or(reported).or_else(ordered);
         status.map_or("", |status| status.state(row.ready).name())
     }
 }

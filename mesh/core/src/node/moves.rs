@@ -17,9 +17,9 @@ use crate::wire::WIRE_PLACES;
 use crate::wire::failover::{AskMoves, Moves};
 
 /// How long a master may take to answer, an election included.
-const PATIENCE: Duration = Duration::from_secs(8);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// The master is asked again after this time.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A master makes a new plan for the same table only after this time, whoever asks.
 const PLAN_KEPT_FOR: Duration = Duration::from_secs(2);
 /// Questions of operators that are open at the same time.
@@ -42,7 +42,7 @@ impl Node {
             _ if !old.is_empty() => CommandError::UpdateFirst("rebalance".to_owned(), old),
             OPEN_MAX.. => CommandError::Busy,
             _ => {
-                self.planning.open.insert(op, now + PATIENCE);
+                self.planning.open.insert(op, now + ANSWER_TIMEOUT);
                 return self.run_planning(now, out);
             }
         };
@@ -56,7 +56,7 @@ impl Node {
 
     /// Asks the master, and ends the commands that have waited for too long.
     pub(super) fn run_planning(&mut self, now: Time, out: &mut Effects) {
-        self.planning.ask_at = now + ASK_AGAIN;
+        self.planning.ask_at = now + RETRY_INTERVAL;
         let master = self.snapshot(now).master;
         for (op, until) in self.planning.open.clone() {
             if now >= until {
@@ -102,8 +102,8 @@ impl Node {
         }
     }
 
-    pub(super) fn on_moves(&mut self, now: Time, from: NodeId, told: Moves, out: &mut Effects) {
-        let op = OpId(told.question);
+    pub(super) fn on_moves(&mut self, now: Time, from: NodeId, response: Moves, out: &mut Effects) {
+        let op = OpId(response.question);
         if !self.snapshot(now).masters().contains(&from) || self.planning.open.remove(&op).is_none()
         {
             return;
@@ -117,7 +117,7 @@ impl Node {
         };
         out.push(Effect::Reply {
             op,
-            reply: Reply::Moves(told.moves.into_iter().map(view).collect()),
+            reply: Reply::Moves(response.moves.into_iter().map(view).collect()),
         });
     }
 }

@@ -20,14 +20,14 @@ impl Node {
         match news {
             PathNews::Own { reachability, link_cost } => {
                 if self.me.set_reach(reachability, link_cost) && runs {
-                    self.rise(now, Incarnation(0), out);
+                    self.raise_incarnation(now, Incarnation(0), out);
                 }
             }
             PathNews::Wanted(peer) if peer != self.me.id() && self.members.is_welcome(&peer) => {
                 self.links.want_until(peer, now + WANTED_FOR, now);
             }
             PathNews::Replaced(peer) if runs && self.members.is_welcome(&peer) => {
-                self.greet(peer, out);
+                self.send_hello(peer, out);
             }
             PathNews::Wanted(_) | PathNews::Replaced(_) => {}
             PathNews::InUse(peer) => self.links.keep_open(&peer, now),

@@ -1,10 +1,10 @@
-//! This board's part in power: it tells what it can do and when it is idle, and runs the hooks that the table asks of it.
+//! This board's part in power: it announces what it can do and when it is idle, and runs the hooks that the table asks of it.
 //!
 //! ```text
-//! the table says `suspending` ─▶ the record says `asleep` ─▶ the hook runs ─▶ the clock leaps ─▶ a new record, new links
+//! the table says `suspending` ─▶ the record says `asleep` ─▶ the hook runs ─▶ the clock jumps ─▶ a new record, new links
 //! ```
 //!
-//! A hook may return before the board sleeps, or after it has woken. So only the leap of the lease clock shows that it has slept.
+//! A hook may return before the board sleeps, or after it has woken. So only the jump of the lease clock shows that it has slept.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,18 +26,18 @@ use crate::trust::power::PowerClaims;
 use crate::wire::gossip::Standing;
 use crate::wire::power::HookFailed;
 
-/// The time between two looks while something is under way.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
-/// If no call has come for so long, the board has slept.
-const LEAP_MIN: Duration = Duration::from_secs(2);
+/// The time between two polls while something is in progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// If no call has come for this time, the board has slept.
+const CLOCK_JUMP_MIN: Duration = Duration::from_secs(2);
 /// How long after the start of its hook a board must sleep.
-const SUSPENDS_WITHIN: Duration = Duration::from_secs(60);
+const SUSPEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time between two magic packets. The first one may come before the board sleeps.
-const PACKET_AGAIN: Duration = Duration::from_secs(2);
+const PACKET_INTERVAL: Duration = Duration::from_secs(2);
 /// How long links to the voters are wanted after a sleep, and to the master for a report.
-const ERRAND: Duration = Duration::from_secs(30);
+const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
 
-/// See the module.
+/// This board's state for sleeping, and for switching other boards.
 #[derive(Debug, Default)]
 pub(super) struct Power {
     /// The revision of each record that this board has seen. None before the first table.
@@ -48,7 +48,7 @@ pub(super) struct Power {
     sleep: Option<(SwitchId, Option<Time>)>,
     /// Since when this board is idle, and the highest use of its processors since then.
     idle: Option<(Time, u8)>,
-    look_at: Option<Time>,
+    poll_at: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -78,9 +78,9 @@ impl Node {
     }
 
     /// Ends the sleep of this board if the call before this one was long ago. Returns whether it has slept.
-    pub(super) fn note_leap(&mut self, now: Time, before: Time, out: &mut Effects) -> bool {
+    pub(super) fn detect_resume(&mut self, now: Time, before: Time, out: &mut Effects) -> bool {
         let has_slept = self.power.sleep.is_some_and(|(_, began)| began.is_some())
-            && now.since(before) >= LEAP_MIN;
+            && now.since(before) >= CLOCK_JUMP_MIN;
         if has_slept {
             // The peers have closed these, but the timers of the transport may have slept too.
             self.links
@@ -93,13 +93,13 @@ impl Node {
     }
 
     /// The computer shuts down on purpose, so no board should cycle it.
-    pub(super) fn tell_of_shutdown(&mut self, now: Time, out: &mut Effects) {
+    pub(super) fn announce_shutdown(&mut self, now: Time, out: &mut Effects) {
         if self.members.iter().any(|(_, it)| can_cycle(&it.record, self.me.record())) {
             self.claim(now, out, |claims| claims.is_off = true);
         }
     }
 
-    /// Follows a newer table: tells each decision, and begins what this board is to do.
+    /// Follows a newer table: reports each decision, and begins what this board is to do.
     pub(super) fn follow_power(&mut self, now: Time, out: &mut Effects) {
         let Some(records) = self.directory.newest().map(|it| it.table.power.clone()) else {
             return;
@@ -133,7 +133,7 @@ impl Node {
     }
 
     pub(super) fn power_timeout(&self) -> Option<Timeout> {
-        self.power.look_at.map(|at| Timeout { at, reason: "power" })
+        self.power.poll_at.map(|at| Timeout { at, reason: "power" })
     }
 
     /// Runs the hook `suspend`, repeats magic packets, and tells the master what has failed.
@@ -143,7 +143,7 @@ impl Node {
                 self.power.sleep = Some((task, Some(now)));
                 self.switch(task, Hook::Suspend, out);
             }
-            Some((task, Some(began))) if now.since(began) >= SUSPENDS_WITHIN => {
+            Some((task, Some(began))) if now.since(began) >= SUSPEND_TIMEOUT => {
                 self.fail_switch(now, task, "the hook `suspend` has not suspended the board", out);
             }
             _ => {}
@@ -153,14 +153,14 @@ impl Node {
             if let Some(failure) = &task.failure {
                 self.report(now, failure, out);
             } else if task.again_at.is_some_and(|at| now >= at) {
-                task.again_at = Some(now + PACKET_AGAIN);
+                task.again_at = Some(now + PACKET_INTERVAL);
                 let packet = self.members.get(&task.id.node).and_then(magic_packet);
                 packet.into_iter().for_each(|how| self.switch(task.id, how, out));
             }
         }
         let is_busy = tasks.values().any(|it| it.failure.is_some() || it.again_at.is_some());
         self.power.tasks = tasks;
-        self.power.look_at = (is_busy || self.is_asleep()).then_some(now + LOOK_AGAIN);
+        self.power.poll_at = (is_busy || self.is_asleep()).then_some(now + POLL_INTERVAL);
     }
 
     /// The last decision about the power of a member.
@@ -226,12 +226,12 @@ impl Node {
             (PowerPhase::Cycling, Some(board)) if can_cycle(me, &board.record) => Ok(Hook::Cycle),
             _ => Err("there is no such hook"),
         };
-        let again_at = matches!(how, Ok(Hook::MagicPacket { .. })).then_some(now + PACKET_AGAIN);
+        let again_at = matches!(how, Ok(Hook::MagicPacket { .. })).then_some(now + PACKET_INTERVAL);
         self.power.tasks.insert(id.node, Task { id, again_at, failure: None });
-        self.power.look_at = Some(now + LOOK_AGAIN);
+        self.power.poll_at = Some(now + POLL_INTERVAL);
         match how {
             Ok(Hook::Suspend) => {
-                // The hook runs at the next look, when the record has left.
+                // The hook runs at the next poll, after the record was sent.
                 self.power.sleep = Some((id, None));
                 self.claim(now, out, |claims| claims.is_asleep = true);
             }
@@ -254,7 +254,7 @@ impl Node {
         }
         if let Some(task) = self.power.tasks.get_mut(&id.node).filter(|it| it.id == id) {
             task.failure = Some(HookFailed { task: id, why: Text::capped(why) });
-            self.power.look_at = Some(now + LOOK_AGAIN);
+            self.power.poll_at = Some(now + POLL_INTERVAL);
         }
     }
 
@@ -265,7 +265,7 @@ impl Node {
             if master == ctx.me.id() {
                 failover.on_hook_failed(&ctx, &snapshot, master, failure);
             } else {
-                ctx.links.want_until(master, now + ERRAND, now);
+                ctx.links.want_until(master, now + LINK_HOLD_TIME, now);
                 ctx.send(master, failure.clone());
             }
         }
@@ -276,13 +276,13 @@ impl Node {
         self.claim(now, out, |claims| (claims.is_asleep, claims.idle) = (false, None));
         // Its neighbours on the rings may all sleep by now.
         for voter in self.snapshot(now).masters().into_iter().filter(|it| *it != self.me.id()) {
-            self.links.want_until(voter, now + ERRAND, now);
+            self.links.want_until(voter, now + LINK_HOLD_TIME, now);
         }
         self.links.retry_now(now);
     }
 
     fn note_use(&mut self, now: Time, percent: u8, out: &mut Effects) {
-        let PowerClaims { abilities, idle: told, .. } = self.me.record().power();
+        let PowerClaims { abilities, idle: announced, .. } = self.me.record().power();
         let Some(after) =
             abilities.sleep_after_s.filter(|_| abilities.can_sleep && !self.is_asleep())
         else {
@@ -293,8 +293,10 @@ impl Node {
         self.power.idle =
             (!runs && percent <= abilities.idle_percent).then_some((since, peak.max(percent)));
         let long = self.power.idle.filter(|_| now.since(since).as_secs() >= u64::from(after));
-        // Each new record goes to all members, so the figure stays as it was told.
-        self.claim(now, out, |claims| claims.idle = long.map(|(_, peak)| told.unwrap_or(peak)));
+        // Each new record goes to all members, so the value stays as it was announced.
+        self.claim(now, out, |claims| {
+            claims.idle = long.map(|(_, peak)| announced.unwrap_or(peak))
+        });
     }
 
     /// Changes what the record of this board says about power, and announces that.
@@ -302,7 +304,7 @@ impl Node {
         let mut claims = self.me.record().power();
         change(&mut claims);
         if self.me.set_power(&claims) && self.phase == Phase::Running {
-            self.rise(now, Incarnation(0), out);
+            self.raise_incarnation(now, Incarnation(0), out);
         }
     }
 }

@@ -50,9 +50,9 @@ pub enum RecoverError {
 impl core::error::Error for RecoverError {}
 
 /// How long the node tries to reach the boards that a new ticket names.
-const CONTACTS_WANTED: Duration = Duration::from_secs(60);
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Refusals of the former ticket may arrive for this long after a change.
-const OLD_HELLOS_LAST: Duration = Duration::from_secs(10);
+const OLD_TICKET_GRACE: Duration = Duration::from_secs(10);
 
 impl Node {
     /// Creates a node from the `durable` records of its journal and the states `held` by its store. `seed`
@@ -208,14 +208,14 @@ impl Node {
         for peer in self.links.connected() {
             out.push(Effect::Disconnect { peer });
         }
-        self.look_for_contacts(now);
+        self.dial_contacts(now);
     }
 
     /// A board says that the ticket of this node is revoked. This node may have missed the revocation, so it takes the
     /// operator's new ticket, if that ticket names the board. Returns whether another hello is worth a try.
     pub(super) fn change_ticket(&mut self, now: Time, refuser: NodeId, out: &mut Effects) -> bool {
         if let Some(at) = self.changed_ticket {
-            return now < at + OLD_HELLOS_LAST;
+            return now < at + OLD_TICKET_GRACE;
         }
         let Some(ticket) = &self.me.config().ticket else { return false };
         let offered = Belonging::by_ticket(ticket, &self.me.id());
@@ -230,16 +230,16 @@ impl Node {
             Record::Belongs { root: offered.root, credential: offered.credential.clone() };
         self.ops.persist(belongs, Purpose::Memory, out);
         (self.me.belonging, self.me.admission, self.changed_ticket) = (offered, None, Some(now));
-        self.rise(now, Incarnation(0), out);
+        self.raise_incarnation(now, Incarnation(0), out);
         true
     }
 
     /// Tries to reach the boards that a new ticket names. So a ticket leads a member back that has lost the
     /// addresses of all others, or of one part of the mesh.
-    fn look_for_contacts(&mut self, now: Time) {
+    fn dial_contacts(&mut self, now: Time) {
         let Some(ticket) = &self.me.config().ticket else { return };
         for contact in ticket.body().bootstrap {
-            self.dial_ticket_board(&contact, now + CONTACTS_WANTED, now);
+            self.dial_ticket_board(&contact, now + CONTACT_TIMEOUT, now);
         }
     }
 }

@@ -12,15 +12,15 @@ use crate::parts::failover::serves_by;
 use crate::service::order::Instance;
 use crate::state::scales::ScaleRecord;
 
-/// The time between two looks while a shard retires.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+/// The time between two polls while a shard retires.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// The shards on this board that receive data from a retiring shard.
 #[derive(Debug, Default)]
 pub(super) struct Receivers {
     /// The shards here that may have taken data: the attempt, and since when this board knows that its command has ended.
     since: BTreeMap<Instance, (u64, Time)>,
-    look_at: Option<Time>,
+    poll_at: Option<Time>,
 }
 
 impl Node {
@@ -34,9 +34,9 @@ impl Node {
             let (instance, attempt) =
                 (Instance { service, ordinal: retirement.ordinal }, retirement.attempt);
             let row = table.row(&instance).filter(|row| row.active == self.me.id())?;
-            let told = serves_by(&self.specs, &self.directory, row)?.later.retired.as_ref();
+            let reported = serves_by(&self.specs, &self.directory, row)?.later.retired.as_ref();
             let scaling = self.specs.get(&row.spec)?.later.scaling.as_ref()?;
-            told.is_none_or(|told| told.attempt != attempt).then(|| Retiring {
+            reported.is_none_or(|reported| reported.attempt != attempt).then(|| Retiring {
                 instance,
                 epoch: row.epoch,
                 attempt,
@@ -53,14 +53,14 @@ impl Node {
     }
 
     pub(super) fn retirement_timeout(&self) -> Option<Timeout> {
-        self.receivers.look_at.map(|at| Timeout { at, reason: "retirement" })
+        self.receivers.poll_at.map(|at| Timeout { at, reason: "retirement" })
     }
 
     /// Follows a newer table.
     pub(super) fn follow_retirements(&mut self, now: Time) {
         let mut records = self.directory.newest().into_iter().flat_map(|it| &it.table.scales);
-        let next = self.receivers.look_at.unwrap_or(now + LOOK_AGAIN);
-        self.receivers.look_at = records.any(|it| it.retirement.is_some()).then_some(next);
+        let next = self.receivers.poll_at.unwrap_or(now + POLL_INTERVAL);
+        self.receivers.poll_at = records.any(|it| it.retirement.is_some()).then_some(next);
     }
 
     /// Tells all members of each shard here whose copy is newer than the end of the command.

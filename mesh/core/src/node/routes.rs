@@ -73,7 +73,7 @@ impl Node {
     /// The ports that this node answers on for services, and where each instance runs now.
     pub fn published(&self) -> Vec<PublishedView> {
         let mut all = Vec::new();
-        for (instance, reach, offer) in self.directory.ways() {
+        for (instance, reach, offer) in self.directory.exposure() {
             let open = reach.published.iter().filter(|_| offer.bindings.is_empty());
             let open =
                 open.map(|Publish { name, port }| (name, *port, self.open_scope(instance, name)));
@@ -153,7 +153,7 @@ impl Node {
         }
     }
 
-    /// The address to which this node forwards clients of a service on another board. A false member must not lead them to
+    /// The address to which this node forwards clients of a service on another board. A malicious member must not lead them to
     /// other computers, to the own services of this board, or round in a circle: only the port is the member's choice.
     pub(super) fn forward_to(&self, node: &NodeId, endpoint: &str) -> Option<String> {
         let (host, port) = endpoint.rsplit_once(':')?;

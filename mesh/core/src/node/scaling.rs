@@ -1,4 +1,4 @@
-//! What the node tells about services that scale: to their policies, and to people.
+//! What the node reports about services that scale: to their policies, and to people.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,12 @@ use crate::state::table::{Row, Table};
 use crate::words;
 
 impl Node {
-    /// The view for each policy that a service has, without figures: the caller [adds them](ServiceLoad::measure). Empty unless
+    /// The view for each policy that a service has, without metrics: the caller [adds them](ServiceLoad::measure). Empty unless
     /// this node is master.
     pub fn scaling_views(&self, now: Time) -> BTreeMap<PolicyName, View> {
         let mut views = BTreeMap::new();
-        let Some(newest) = self.directory.newest().filter(|_| self.reign(now).is_some()) else {
+        let Some(newest) = self.directory.newest().filter(|_| self.leadership(now).is_some())
+        else {
             return views;
         };
         let empty = || {

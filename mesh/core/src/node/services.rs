@@ -22,24 +22,24 @@ use crate::trust::judge::is_revoked;
 
 /// A commit that waits for longer than this is reported.
 const COMMITS_WAIT_SECONDS: u64 = 1;
-/// How long it is reported that older states had to make room.
-const ROOM_SHOWN: Duration = Duration::from_secs(86_400);
+/// How long it is reported that older states were deleted to free disk space.
+const EVICTION_SHOWN: Duration = Duration::from_secs(86_400);
 
 impl Node {
-    /// Every instance in the newest table. Before a master has told one: what the journal and the store know.
+    /// Every instance in the newest table. Before a master has sent one: what the journal and the store know.
     pub(super) fn instances(&self, now: Time) -> Vec<InstanceView<Reason>> {
         let rows = self.rows().into_values().map(|row| self.instance_view(now, row));
         rows.chain(self.remembered_states().map(|known| self.view_of_state(known))).collect()
     }
 
-    /// Before a master has told a table: the instances of which the store has a state, and the journal no row.
+    /// Before a master has sent a table: the instances of which the store has a state, and the journal no row.
     pub(super) fn remembered_states(&self) -> impl Iterator<Item = &Instance> {
         let rows = self.rows();
-        let untold = self.directory.newest().is_none();
-        self.holdings.instances().filter(move |known| untold && !rows.contains_key(*known))
+        let lacks_table = self.directory.newest().is_none();
+        self.holdings.instances().filter(move |known| lacks_table && !rows.contains_key(*known))
     }
 
-    /// The rows of the newest table. Before a master has told one: those that the journal knows.
+    /// The rows of the newest table. Before a master has sent one: those that the journal knows.
     pub(super) fn rows(&self) -> BTreeMap<Instance, &Row> {
         if let Some(newest) = self.directory.newest() {
             return newest.table.rows.iter().map(|row| (row.instance(), row)).collect();
@@ -96,8 +96,8 @@ impl Node {
         let here = here.map(|(_, assignment)| assignment);
         let serves = serving.is_some_and(|serving| serving.runs);
         let runs_here = here.is_some_and(|it| it.run == Run::Running);
-        let told = self.directory.newest().is_some();
-        let state = if told || runs_here {
+        let has_table = self.directory.newest().is_some();
+        let state = if has_table || runs_here {
             self.state_of(row, serves || runs_here)
         } else {
             ServiceState::Unknown
@@ -129,7 +129,7 @@ impl Node {
             starts: here.map(|assignment| assignment.starts),
             lease_ms: here.map(|a| a.lease.until().since(now).as_millis() as u64),
             // A row from the journal says nothing about other boards.
-            ready: told && self.is_ready(row),
+            ready: has_table && self.is_ready(row),
             unable: row.able == Some(false),
             fill: row
                 .fill
@@ -224,7 +224,7 @@ impl Node {
     }
 
     /// Why no other board can become its standby, as far as this board knows. None if one can.
-    pub(super) fn nowhere(&self, row: &Row) -> Option<String> {
+    pub(super) fn why_no_standby(&self, row: &Row) -> Option<String> {
         let spec = self.specs.get(&row.spec)?;
         let mut placer = self.placer()?;
         placer.remove(&row.instance());
@@ -233,15 +233,16 @@ impl Node {
 
     /// Whether the file of an instance says `spare = 0`.
     fn wants_no_standby(&self, row: &Row) -> bool {
-        let told = || self.directory.need(&row.instance())?.spare;
-        self.specs.get(&row.spec).map_or_else(told, |spec| spec.later.placement.spare) == Some(0)
+        let reported = || self.directory.need(&row.instance())?.spare;
+        self.specs.get(&row.spec).map_or_else(reported, |spec| spec.later.placement.spare)
+            == Some(0)
     }
 
     /// Why no board can stand by for this instance, if there is none.
     pub fn unprotected(&self, instance: &str) -> Option<ServiceReason> {
         let row = self.rows().into_values().find(|row| row.instance().to_string() == instance)?;
         let lacks = row.standby.is_none() && !self.wants_no_standby(row);
-        let reasons = lacks.then(|| self.nowhere(row)).flatten()?;
+        let reasons = lacks.then(|| self.why_no_standby(row)).flatten()?;
         Some(ServiceReason::NoRoomForStandby(reasons))
     }
 
@@ -249,7 +250,7 @@ impl Node {
     fn stuck_standby(&self, row: &Row) -> Option<(String, String)> {
         let table = &self.directory.newest()?.table;
         let standby = row.standby.filter(|standby| table.is_draining_or_leaving(standby))?;
-        Some((self.name_of(&standby), self.nowhere(row)?))
+        Some((self.name_of(&standby), self.why_no_standby(row)?))
     }
 
     /// What commits wait for.
@@ -260,8 +261,8 @@ impl Node {
             return CommitBlocker::StandbyAway(name);
         }
         let refuses = self.holdings.unable_since(&row.instance(), &standby);
-        let nowhere = row.fill.is_none().then(|| self.nowhere(row)).flatten();
-        match (refuses, nowhere) {
+        let why_no_standby = row.fill.is_none().then(|| self.why_no_standby(row)).flatten();
+        match (refuses, why_no_standby) {
             (None, _) => CommitBlocker::NotConfirmed(name),
             (Some(_), None) => CommitBlocker::DiskFull(name),
             (Some(_), Some(reasons)) => CommitBlocker::DiskFullNoRoom { standby: name, reasons },
@@ -304,8 +305,9 @@ impl Node {
     ) -> Reason {
         // The active reports to all members why the service does not run. A report about another
         // specification does not help.
-        let told = serving.filter(|serving| serving.spec == row.spec && !serving.why.is_empty());
-        let ended = told.map(|serving| serving.why.to_string());
+        let reported =
+            serving.filter(|serving| serving.spec == row.spec && !serving.why.is_empty());
+        let ended = reported.map(|serving| serving.why.to_string());
         let active = || self.name_of(&row.active);
         let commits_wait = self.commits_wait(now, row);
         let reason = match (state, ended) {
@@ -352,20 +354,20 @@ impl Node {
             _ if self.is_operator_revoked(row) => ServiceReason::OperatorRevoked,
             _ => match self.standby_why(row) {
                 Some(why) => why,
-                None if self.gave_room_lately(now, row) => ServiceReason::OlderStatesGone,
+                None if self.evicted_recently(now, row) => ServiceReason::OlderStatesGone,
                 None => return Reason::Nothing,
             },
         };
         reason.into()
     }
 
-    /// Whether the instance runs and has not passed its health check yet. `told` is what its board says.
-    fn is_unchecked(&self, row: &Row, serving: Option<&Serving>, told: Option<&str>) -> bool {
+    /// Whether the instance runs and has not passed its health check yet. `reported` is what its board says.
+    fn is_unchecked(&self, row: &Row, serving: Option<&Serving>, reported: Option<&str>) -> bool {
         let spec = self.specs.get(&row.spec);
         let is_checked = spec.is_some_and(|it| it.later.health.is_given() && !it.ports.is_empty());
         is_checked
             && serving.is_some_and(|serving| serving.runs && serving.endpoints.is_empty())
-            && told.is_none_or(|why| ExitKind::decode(why) == ExitKind::Unhealthy)
+            && reported.is_none_or(|why| ExitKind::decode(why) == ExitKind::Unhealthy)
     }
 
     fn is_without_data(&self, row: &Row, serving: Option<&Serving>) -> bool {
@@ -373,10 +375,10 @@ impl Node {
             || self.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none())
     }
 
-    /// Whether older states here made room on a disk that was nearly full.
-    fn gave_room_lately(&self, now: Time, row: &Row) -> bool {
-        let gave = self.copies.gave_room(&row.instance());
-        gave.is_some_and(|at| now.since(at) < ROOM_SHOWN)
+    /// Whether older states here were deleted from a disk that was nearly full.
+    fn evicted_recently(&self, now: Time, row: &Row) -> bool {
+        let evicted = self.copies.gave_room(&row.instance());
+        evicted.is_some_and(|at| now.since(at) < EVICTION_SHOWN)
     }
 
     /// Whether the operator who ordered the instance was revoked.
@@ -397,7 +399,7 @@ impl Node {
             return None;
         }
         let Some(standby) = row.standby else {
-            return Some(match self.nowhere(row) {
+            return Some(match self.why_no_standby(row) {
                 Some(reasons) => ServiceReason::NoRoomForStandby(reasons),
                 None => ServiceReason::NoStandby,
             });
@@ -413,7 +415,7 @@ impl Node {
             if self.members.is_up(&standby) {
                 return Some(ServiceReason::StandbyFetching);
             }
-            return Some(match self.nowhere(row) {
+            return Some(match self.why_no_standby(row) {
                 Some(reasons) => ServiceReason::StandbyAwayNoRoom(reasons),
                 None => ServiceReason::StandbyAway,
             });
@@ -512,7 +514,7 @@ impl Node {
         findings.extend(self.scaling_view(row).map(Box::new).map(Finding::Scaling));
         findings.extend(standby);
         findings.extend(self.instance_use(row).filter(|_| !row.retiring).map(Finding::InstanceUse));
-        findings.extend(self.wishes(row));
+        findings.extend(self.placement_rules(row));
         findings.extend(view.copy_age_ms.map(Finding::CopyAge));
         if let Some((_, here)) = self.failover.assignments().find(|(known, _)| **known == instance)
         {
@@ -565,7 +567,7 @@ mod tests {
     use crate::base::id::NodeId;
     use crate::interface::io::Effect;
     use crate::node::Node;
-    use crate::node::handshake::tests::{meet, node, says};
+    use crate::node::handshake::tests::{connect, node, receive};
     use crate::parts::call_context::samples::board;
     use crate::service::order::Action;
     use crate::service::order::samples::{order, run, spec};
@@ -582,13 +584,13 @@ mod tests {
         let (mut node, voter) = node();
         let others = [2, 3, 4, 5].map(|number| board(number, |_| ()));
         for other in &others {
-            meet(&mut node, other, 10);
-            says(&mut node, 11, other.id(), other.hello(false).into());
+            connect(&mut node, other, 10);
+            receive(&mut node, 11, other.id(), other.hello(false).into());
         }
         let [active, standby, fill, other] = others.map(|board| board.id());
         let hash = node.specs.put(run(1)).unwrap();
         let gives = |node: &mut Node, to: NodeId| {
-            let effects = says(node, 20, to, WantSpec { hash }.into());
+            let effects = receive(node, 20, to, WantSpec { hash }.into());
             let spec = |e: &Effect| matches!(e, Effect::Send { message: Message::Spec(_), .. });
             effects.iter().any(spec)
         };
@@ -608,8 +610,8 @@ mod tests {
     fn a_standby_is_not_ready_before_it_has_the_key_for_the_secrets() {
         let (mut node, origin) = node();
         let standby = board(2, |_| ());
-        meet(&mut node, &standby, 10);
-        says(&mut node, 11, standby.id(), standby.hello(false).into());
+        connect(&mut node, &standby, 10);
+        receive(&mut node, 11, standby.id(), standby.hello(false).into());
         let env = List::capped([(Text::capped("PASSWORD"), Text::capped("tulip"))]);
         let secret = ServiceSpec { env, ..spec() }.encrypt(origin.keypair()).unwrap();
         let mut is_ready = |spec: &ServiceSpec, able| {
@@ -634,8 +636,8 @@ mod tests {
         for (other, (name, network)) in
             others.iter().zip([("a", "front"), ("b", "front"), ("c", "back")])
         {
-            meet(&mut node, other, 10);
-            says(&mut node, 11, other.id(), other.hello(false).into());
+            connect(&mut node, other, 10);
+            receive(&mut node, 11, other.id(), other.hello(false).into());
             let mut spec = ServiceSpec { name: Name::capped(name), ..spec() };
             spec.later.access.networks = List::capped([Name::capped(network)]);
             let hash = node.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
@@ -646,7 +648,7 @@ mod tests {
         table.version.number = 1;
         assert!(node.directory.put(Announcement { master: voter.id(), table }));
         let gives = others.map(|to| {
-            let effects = says(&mut node, 20, to.id(), WantSpec { hash }.into());
+            let effects = receive(&mut node, 20, to.id(), WantSpec { hash }.into());
             effects.iter().any(|e| matches!(e, Effect::Send { message: Message::Spec(_), .. }))
         });
         assert_eq!(gives, [true, true, false]);

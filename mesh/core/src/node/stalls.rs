@@ -8,7 +8,7 @@ use crate::base::promises::Preset;
 use crate::interface::reason::BoardReason;
 
 /// How long a stall is reported.
-const MEMORY: Duration = Duration::from_secs(600);
+const STALL_SHOWN: Duration = Duration::from_secs(600);
 
 /// The longest recent stall.
 #[derive(Clone, Copy, Default, Debug)]
@@ -32,7 +32,7 @@ impl Stalls {
 
     /// The longest recent stall.
     fn worst(&self, now: Time) -> Option<Duration> {
-        (now.since(self.at) < MEMORY && !self.worst.is_zero()).then_some(self.worst)
+        (now.since(self.at) < STALL_SHOWN && !self.worst.is_zero()).then_some(self.worst)
     }
 
     /// What to report, if the delay is longer than the leases of `preset` allow.

@@ -21,11 +21,11 @@ use crate::trust::record::Name;
 use crate::wire::copies::{AskStates, KeptState, States};
 
 /// How long the boards of the service may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the other boards may take.
-const OTHERS_PATIENCE: Duration = Duration::from_millis(500);
+const OTHERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// A board without an answer is asked again after this time. Perhaps there was no link yet.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Questions of operators that are open at the same time.
 const OPEN_MAX: usize = 16;
 
@@ -94,14 +94,14 @@ impl Node {
     ) {
         let instance = self.directory.instance_named(&service);
         let here = kept(&self.holdings, &instance);
-        let parties = self.rows().get(&instance).map(|row| parties(row));
-        let error = match &parties {
+        let holders = self.rows().get(&instance).map(|row| holders(row));
+        let error = match &holders {
             None if here.is_empty() => CommandError::NoService(instance.service.to_string()),
             _ if self.questions.open.len() >= OPEN_MAX => CommandError::Busy,
             _ => {
                 let me = self.me.id();
                 let mut asked: BTreeSet<NodeId> = self.links.usable().copied().collect();
-                asked.extend(parties.into_iter().flatten().filter(|node| *node != me));
+                asked.extend(holders.into_iter().flatten().filter(|node| *node != me));
                 let found = BTreeMap::from([(me, here)]);
                 self.questions.last += 1;
                 let question = Question {
@@ -110,8 +110,8 @@ impl Node {
                     asked,
                     found,
                     ask_at: now,
-                    others_until: now + OTHERS_PATIENCE,
-                    until: now + PATIENCE,
+                    others_until: now + OTHERS_TIMEOUT,
+                    until: now + ANSWER_TIMEOUT,
                 };
                 self.questions.open.insert(self.questions.last, question);
                 return self.run_questions(now, out);
@@ -131,8 +131,8 @@ impl Node {
         let mut done = Vec::new();
         let mut messages = Vec::new();
         for (number, question) in &self.questions.open {
-            let parties = rows.get(&question.instance).map(|row| parties(row)).unwrap_or_default();
-            let counts = |node| now < question.others_until || parties.contains(node);
+            let holders = rows.get(&question.instance).map(|row| holders(row)).unwrap_or_default();
+            let counts = |node| now < question.others_until || holders.contains(node);
             let waits = question.asked.iter().any(|node| counts(node) && self.members.is_up(node));
             if !waits || now >= question.until {
                 done.push(*number);
@@ -143,11 +143,11 @@ impl Node {
         for (question, instance, asked) in messages {
             let (_, mut ctx) = self.ctx(now, out);
             for node in asked {
-                ctx.links.want_until(node, now + PATIENCE, now);
+                ctx.links.want_until(node, now + ANSWER_TIMEOUT, now);
                 ctx.send(node, AskStates { instance: instance.clone(), question });
             }
             if let Some(open) = self.questions.open.get_mut(&question) {
-                open.ask_at = now + ASK_AGAIN;
+                open.ask_at = now + RETRY_INTERVAL;
             }
         }
         for number in done {
@@ -171,11 +171,17 @@ impl Node {
         ctx.send(from, States { question: asked.question, states });
     }
 
-    pub(super) fn on_states(&mut self, now: Time, from: NodeId, told: States, out: &mut Effects) {
-        if let Some(question) = self.questions.open.get_mut(&told.question)
+    pub(super) fn on_states(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        response: States,
+        out: &mut Effects,
+    ) {
+        if let Some(question) = self.questions.open.get_mut(&response.question)
             && question.asked.remove(&from)
         {
-            question.found.insert(from, told.states.into_vec());
+            question.found.insert(from, response.states.into_vec());
             self.run_questions(now, out);
         }
     }
@@ -203,8 +209,8 @@ impl Node {
             role: role(node).name().to_owned(),
             pinned: state.pinned,
         });
-        let parties = row.map(|row| parties(row)).unwrap_or_default();
-        let silent = parties.iter().filter(|node| question.asked.contains(node));
+        let holders = row.map(|row| holders(row)).unwrap_or_default();
+        let silent = holders.iter().filter(|node| question.asked.contains(node));
         StatesView {
             service: question.instance.service.to_string(),
             states: states.collect(),
@@ -214,7 +220,7 @@ impl Node {
 }
 
 /// The boards that should have states of an instance.
-fn parties(row: &Row) -> Vec<NodeId> {
+fn holders(row: &Row) -> Vec<NodeId> {
     [Some(row.active), row.standby, row.fill].into_iter().flatten().collect()
 }
 
@@ -231,7 +237,7 @@ mod tests {
     use crate::base::bounded::Text;
     use crate::base::id::Epoch;
     use crate::interface::io::{Command, Input};
-    use crate::node::handshake::tests::{meet, node, says};
+    use crate::node::handshake::tests::{connect, node, receive};
     use crate::parts::call_context::samples::{at, board};
     use crate::state::directory::Announcement;
     use crate::state::table::Table;
@@ -256,8 +262,8 @@ mod tests {
         let (mut node, voter) = node();
         let [active, standby] = [2, 3].map(|number| board(number, |_| ()));
         for party in [&active, &standby] {
-            meet(&mut node, party, 10);
-            says(&mut node, 11, party.id(), party.hello(false).into());
+            connect(&mut node, party, 10);
+            receive(&mut node, 11, party.id(), party.hello(false).into());
         }
         let mut table =
             Table { rows: vec![row("kv", active.id(), Some(standby.id()))], ..Table::default() };
@@ -275,7 +281,7 @@ mod tests {
             });
             asked.collect::<BTreeMap<_, _>>()
         };
-        let told = |question, seq, pinned| {
+        let response = |question, seq, pinned| {
             let states = List::capped([KeptState { id: id(seq), at: 1_000 + seq, pinned }]);
             Message::from(States { question, states })
         };
@@ -283,8 +289,10 @@ mod tests {
         let asked = asks(&mut node, 100);
         assert!(asked.contains_key(&voter.id()), "it may have been the standby once");
         let question = asked[&active.id()];
-        assert!(answer(&says(&mut node, 110, active.id(), told(question, 9, false))).is_none());
-        let effects = says(&mut node, 120, standby.id(), told(question, 7, true));
+        assert!(
+            answer(&receive(&mut node, 110, active.id(), response(question, 9, false))).is_none()
+        );
+        let effects = receive(&mut node, 120, standby.id(), response(question, 7, true));
         assert!(answer(&effects).is_none(), "another board may have states, too");
         let mut out = Effects::default();
         node.run_questions(at(600), &mut out);
@@ -300,7 +308,7 @@ mod tests {
         assert!(view.silent.is_empty() && view.states[1].pinned);
 
         let question = asks(&mut node, 700)[&active.id()];
-        says(&mut node, 710, active.id(), told(question, 9, false));
+        receive(&mut node, 710, active.id(), response(question, 9, false));
         let mut out = Effects::default();
         node.run_questions(at(2_699), &mut out);
         assert!(answer(out.as_slice()).is_none());
@@ -308,6 +316,8 @@ mod tests {
         let effects: Vec<Effect> = out.drain().collect();
         assert_eq!(answer(&effects).unwrap().silent, [node.name_of(&standby.id())]);
         // A late answer to a closed question is ignored.
-        assert!(answer(&says(&mut node, 2_800, standby.id(), told(question, 7, true))).is_none());
+        assert!(
+            answer(&receive(&mut node, 2_800, standby.id(), response(question, 7, true))).is_none()
+        );
     }
 }

@@ -73,7 +73,7 @@ impl Node {
         let newest = self.directory.newest()?;
         let voters = &newest.table.voters;
         let voters_up = voters.iter().filter(|voter| self.members.is_up(voter)).count();
-        let reigns = self.authority.reign(now).is_some();
+        let has_lease = self.authority.reign(now).is_some();
         Some(MasterView {
             node: newest.master,
             name: self.name_of(&newest.master),
@@ -81,12 +81,12 @@ impl Node {
             version: newest.table.version.number,
             voters: voters.iter().map(|voter| self.name_of(voter)).collect(),
             voters_up: voters_up as u32,
-            reigns,
+            reigns: has_lease,
             why: self.master_why(&newest.master, voters, voters_up),
         })
     }
 
-    /// Why no master has told this node a table since it started. None if one has, or may do so in a moment.
+    /// Why no master has sent this node a table since it started. None if one has, or may do so in a moment.
     fn awaited_voters(&self) -> Option<MasterReason> {
         if self.directory.newest().is_some() || self.phase != Phase::Running || !self.let_in {
             return None;
@@ -340,8 +340,8 @@ impl Node {
                 let moves =
                     |row: &Row| row.able != Some(false) && row.standby.is_some_and(|it| !goes(&it));
                 let mut rows = rows.filter(|row| names(row) && row.fill.is_none() && !moves(row));
-                let stuck =
-                    rows.find_map(|row| Some((row.instance().to_string(), self.nowhere(row)?)));
+                let stuck = rows
+                    .find_map(|row| Some((row.instance().to_string(), self.why_no_standby(row)?)));
                 BoardReason::Draining { left, stuck }
             }
         }
@@ -351,9 +351,9 @@ impl Node {
         let view = self.node_view(now, node, member);
         let seconds = now.since(member.since).as_secs();
         let is_linked = view.link_state() == LinkState::Linked;
-        let is_told = matches!(view.why, Reason::Board(BoardReason::Resting(_)));
+        let explains_power = matches!(view.why, Reason::Board(BoardReason::Resting(_)));
         let mut findings = vec![Finding::Board(view.state, seconds, Box::new(view.why))];
-        findings.extend(view.power.filter(|_| !is_told).map(|it| Finding::Power(it.why)));
+        findings.extend(view.power.filter(|_| !explains_power).map(|it| Finding::Power(it.why)));
         findings.extend(self.why_awake(member).map(Finding::Awake));
         if view.me {
             findings.push(Finding::Answers(self.view(now).0));

@@ -26,8 +26,8 @@ use crate::state::table::Row;
 use crate::wire::WIRE_HANDS_OVER;
 use crate::wire::authority::{Withdraw, Withdrawal as Answer, Word};
 
-/// The time between two looks at the progress, and between two questions to the master.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// The time between two checks of the progress, and between two questions to the master.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A board that has just started connects within this time. Until then, the others take it for a board that stays away.
 const CONNECTS_WITHIN: Duration = Duration::from_millis(300);
 /// How long a master may take to find another standby, once the row says that one is needed.
@@ -41,7 +41,7 @@ const RELEASED_MAX: Duration = Duration::from_secs(8);
 /// How long the last copy of a service that could not move may take.
 const LAST_COPY_MAX: Duration = Duration::from_secs(60);
 
-/// A withdrawal under way.
+/// A withdrawal in progress.
 #[derive(Debug)]
 pub(super) struct Withdrawal {
     command: OpId,
@@ -54,11 +54,11 @@ pub(super) struct Withdrawal {
     busy_at: Time,
     step: Step,
     step_began: Time,
-    look_at: Time,
+    poll_at: Time,
     /// When this board sent the newest question that a master has answered with more than "wait".
     cleared: Option<Time>,
-    /// When this board first asked to be replaced as a standby, or last saw that under way.
-    stood_aside: Option<Time>,
+    /// When this board first asked to be replaced as a standby, or last saw that in progress.
+    replacement_since: Option<Time>,
 }
 
 /// The role that is being given up.
@@ -92,9 +92,9 @@ impl Node {
             busy_at: now,
             step: Step::Master,
             step_began: now,
-            look_at: now,
+            poll_at: now,
             cleared: None,
-            stood_aside: None,
+            replacement_since: None,
         });
     }
 
@@ -106,88 +106,93 @@ impl Node {
     /// Begins the withdrawal of a computer that shuts down.
     pub(super) fn begin_to_vacate(&mut self, now: Time, command: OpId, out: &mut Effects) {
         self.failover.close();
-        self.tell_of_shutdown(now, out);
+        self.announce_shutdown(now, out);
         self.begin_to_withdraw(now, command, Some(READY_MAX), out);
-        self.withdrawal.iter_mut().for_each(|way| way.is_shutdown = true);
+        self.withdrawal.iter_mut().for_each(|withdrawal| withdrawal.is_shutdown = true);
     }
 
     pub(super) fn withdrawal_timeout(&self) -> Option<Timeout> {
-        self.withdrawal.as_ref().map(|way| Timeout { at: way.look_at, reason: "withdrawal" })
+        self.withdrawal
+            .as_ref()
+            .map(|withdrawal| Timeout { at: withdrawal.poll_at, reason: "withdrawal" })
     }
 
     /// Takes the withdrawal as far as possible now.
     pub(super) fn run_withdrawal(&mut self, now: Time, out: &mut Effects) {
         self.ask_to_withdraw(now, out);
-        let Some(mut way) = self.withdrawal.take() else { return };
-        way.look_at = now + LOOK_AGAIN;
-        if way.move_within.is_some() && self.is_busy(now) {
-            way.busy_at = now;
+        let Some(mut withdrawal) = self.withdrawal.take() else { return };
+        withdrawal.poll_at = now + POLL_INTERVAL;
+        if withdrawal.move_within.is_some() && self.is_busy(now) {
+            withdrawal.busy_at = now;
         }
-        while !self.waits(now, &mut way, out) {
-            way.step_began = now;
-            way.step = match way.step {
-                Step::Master if way.move_within.is_some() => Step::Active,
-                Step::Active if way.is_shutdown => Step::Rest,
+        while !self.waits(now, &mut withdrawal, out) {
+            withdrawal.step_began = now;
+            withdrawal.step = match withdrawal.step {
+                Step::Master if withdrawal.move_within.is_some() => Step::Active,
+                Step::Active if withdrawal.is_shutdown => Step::Rest,
                 Step::Active | Step::Rest => Step::Standby,
                 Step::Master | Step::Standby => Step::Voter,
-                Step::Voter => return self.answer_withdrawal(now, &way, out),
+                Step::Voter => return self.answer_withdrawal(now, &withdrawal, out),
             };
         }
-        self.withdrawal = Some(way);
+        self.withdrawal = Some(withdrawal);
     }
 
     /// This board has left the mesh, so it has no roles any more.
     pub(super) fn end_withdrawal(&mut self, now: Time, out: &mut Effects) {
-        if let Some(way) = self.withdrawal.take() {
-            self.answer_withdrawal(now, &way, out);
+        if let Some(withdrawal) = self.withdrawal.take() {
+            self.answer_withdrawal(now, &withdrawal, out);
         }
     }
 
     /// Handles the master's answer.
     pub(super) fn on_withdrawal(&mut self, now: Time, answer: Answer) {
         let sent = Time(answer.sent);
-        if let Some(way) = self.withdrawal.as_mut().filter(|way| (way.began..=now).contains(&sent))
+        if let Some(withdrawal) =
+            self.withdrawal.as_mut().filter(|withdrawal| (withdrawal.began..=now).contains(&sent))
         {
-            let is_final = answer.word == Word::Needed && sent >= way.began + CONNECTS_WITHIN;
-            way.cleared = (answer.word == Word::Go || is_final).then_some(sent);
+            let is_final =
+                answer.word == Word::Needed && sent >= withdrawal.began + CONNECTS_WITHIN;
+            withdrawal.cleared = (answer.word == Word::Go || is_final).then_some(sent);
         }
     }
 
     /// Does the work of the present step. Returns whether the step goes on.
-    fn waits(&mut self, now: Time, way: &mut Withdrawal, out: &mut Effects) -> bool {
+    fn waits(&mut self, now: Time, withdrawal: &mut Withdrawal, out: &mut Effects) -> bool {
         let preset = self.me.config().preset;
-        let lasted = now.since(way.step_began);
+        let lasted = now.since(withdrawal.step_began);
         // By then a voter that restarted just before has ended its silence, and has answered.
         let hopes_for_voters =
-            now.since(way.busy_at) < promised(preset.lease) + preset.heartbeat * 2;
-        match way.step {
+            now.since(withdrawal.busy_at) < promised(preset.lease) + preset.heartbeat * 2;
+        match withdrawal.step {
             Step::Master => {
                 let (Parts { authority, .. }, mut ctx) = self.ctx(now, out);
-                let may_get_heir =
+                let may_get_successor =
                     authority.reign(now).is_some() && authority.table().voters.len() > 1;
                 hopes_for_voters && authority.give_way(&mut ctx)
-                    || may_get_heir && lasted < CONNECTS_WITHIN
+                    || may_get_successor && lasted < CONNECTS_WITHIN
             }
             Step::Active => {
-                let in_time = way.move_within.is_some_and(|within| lasted < within);
+                let in_time = withdrawal.move_within.is_some_and(|within| lasted < within);
                 let is_released = self.failover.assignments().any(|(_, here)| here.is_released());
                 // A service that has its stop signal may need minutes, and its move must not be cut off.
                 in_time && self.move_services(now, out)
                     || self.failover.is_handing_over()
-                    || is_released && now.since(way.busy_at) < RELEASED_MAX
+                    || is_released && now.since(withdrawal.busy_at) < RELEASED_MAX
             }
             Step::Rest => {
                 let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
                 failover.stop_all(&mut ctx);
                 self.is_busy(now)
-                    || self.sends_last_copy() && now.since(way.busy_at) < LAST_COPY_MAX
+                    || self.sends_last_copy() && now.since(withdrawal.busy_at) < LAST_COPY_MAX
             }
-            Step::Standby => lasted < REPLACED_MAX && self.be_replaced(now, way, out),
+            Step::Standby => lasted < REPLACED_MAX && self.be_replaced(now, withdrawal, out),
             Step::Voter => {
-                let cleared = way.cleared.is_some_and(|at| now.since(at) <= preset.heartbeat * 2);
+                let cleared =
+                    withdrawal.cleared.is_some_and(|at| now.since(at) <= preset.heartbeat * 2);
                 // A board that has just restarted may have been suspected still in the step before.
-                let stands_by = way.move_within.is_some() && lasted < REPLACED_MAX;
-                let is_being_replaced = stands_by && self.be_replaced(now, way, out);
+                let stands_by = withdrawal.move_within.is_some() && lasted < REPLACED_MAX;
+                let is_being_replaced = stands_by && self.be_replaced(now, withdrawal, out);
                 is_being_replaced || hopes_for_voters && !cleared && self.has_master_to_ask(now)
             }
         }
@@ -221,15 +226,15 @@ impl Node {
 
     /// The instances of this board that have a standby. One that is not ready may still become so, or be replaced.
     fn unmoved(&self) -> impl Iterator<Item = &Instance> {
-        let is_told = self.directory.newest().is_some();
+        let has_table = self.directory.newest().is_some();
         self.failover.assignments().filter_map(move |(instance, here)| {
-            let is_known = is_told || here.run == Run::Running;
+            let is_known = has_table || here.run == Run::Running;
             (is_known && here.row.standby.is_some() && !here.row.retiring).then_some(instance)
         })
     }
 
     /// Has other boards take the place of this one as standby. Returns whether that may still happen.
-    fn be_replaced(&mut self, now: Time, way: &mut Withdrawal, out: &mut Effects) -> bool {
+    fn be_replaced(&mut self, now: Time, withdrawal: &mut Withdrawal, out: &mut Effects) -> bool {
         let (me, snapshot) = (self.me.id(), self.snapshot(now));
         let gone = snapshot.suspected;
         let Some(newest) = self.directory.newest() else { return false };
@@ -243,13 +248,13 @@ impl Node {
         }
         // A new master or a slow disk can delay the change of a row.
         let is_unheard = |row: &Row| row.standby == Some(me) && row.able != Some(false);
-        let is_under_way = |row: &Row| {
+        let is_in_progress = |row: &Row| {
             snapshot.master.is_some() && is_unheard(row) || row.fill.is_some_and(|fill| fill != me)
         };
-        if rows.iter().any(is_under_way) {
-            way.stood_aside = Some(now);
+        if rows.iter().any(is_in_progress) {
+            withdrawal.replacement_since = Some(now);
         }
-        !rows.is_empty() && now.since(*way.stood_aside.get_or_insert(now)) < FOUND_MAX
+        !rows.is_empty() && now.since(*withdrawal.replacement_since.get_or_insert(now)) < FOUND_MAX
     }
 
     /// Whether another board stands by for that row, is being filled, or could be.
@@ -292,11 +297,11 @@ impl Node {
         }
     }
 
-    fn answer_withdrawal(&self, now: Time, way: &Withdrawal, out: &mut Effects) {
-        let unmoved = self.unmoved().filter(|_| way.move_within.is_some());
+    fn answer_withdrawal(&self, now: Time, withdrawal: &Withdrawal, out: &mut Effects) {
+        let unmoved = self.unmoved().filter(|_| withdrawal.move_within.is_some());
         let unmoved: BTreeSet<String> = unmoved.map(Instance::to_string).collect();
         let mut views = self.instances(now);
         views.retain(|view| unmoved.contains(&view.instance));
-        out.push(Effect::Reply { op: way.command, reply: Reply::Instances(views) });
+        out.push(Effect::Reply { op: withdrawal.command, reply: Reply::Instances(views) });
     }
 }

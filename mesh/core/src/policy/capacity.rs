@@ -26,7 +26,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Combines each figure of two loads.
+    /// Combines each metric of two loads.
     fn zip(self, other: Self, with: impl Fn(u64, u64) -> u64) -> Self {
         Self {
             instances: with(self.instances, other.instances),
@@ -93,12 +93,12 @@ impl Capacity {
 
     /// What the board lacks for this load, and how much of it.
     pub(crate) fn lacks(self, load: Load) -> Option<(Resource, u64)> {
-        let figures = [
+        let amounts = [
             (Resource::Slots, load.heavy.saturating_sub(self.slots)),
             (Resource::Memory, load.memory_mib.saturating_sub(self.memory_mib)),
             (Resource::Instances, load.instances.saturating_sub(BOARD_INSTANCES_MAX)),
         ];
-        figures.into_iter().find(|(_, missing)| *missing > 0)
+        amounts.into_iter().find(|(_, missing)| *missing > 0)
     }
 
     /// The part of the board that this load takes, in millionths. It ignores other programs, so that equal boards stay equal.
@@ -173,10 +173,10 @@ impl Loads {
             *known = *known + load;
         }
         // The deaths that cost most memory need not be those that cost most slots.
-        let highest = |figure: fn(&Load) -> u64| {
-            let mut figures: Vec<u64> = by_active.values().map(figure).collect();
-            figures.sort_unstable();
-            figures.iter().rev().take(self.spare().into()).sum()
+        let highest = |amount: fn(&Load) -> u64| {
+            let mut amounts: Vec<u64> = by_active.values().map(amount).collect();
+            amounts.sort_unstable();
+            amounts.iter().rev().take(self.spare().into()).sum()
         };
         Load {
             instances: highest(|load| load.instances),

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::paths::is_metered;
-use super::placement::{NoRoom, Placer, Spare};
+use super::placement::{NoCapacity, Placer, Spare};
 use crate::base::id::NodeId;
 use crate::service::spec::ServiceSpec;
 use crate::state::table::Row;
@@ -22,7 +22,7 @@ pub(crate) fn place(
     placer: &Placer<'_>,
     (row, spec): (&Row, &ServiceSpec),
     without: &Boards,
-) -> Result<Row, NoRoom> {
+) -> Result<Row, NoCapacity> {
     let instance = row.instance();
     let any = placer.active((&instance, spec), &Boards::new(), Spare::Kept)?;
     let (tiers, mut tried) = (tiers(placer, spec, without), crowded(placer, spec));
@@ -51,7 +51,7 @@ pub(crate) fn place(
             reasons = "no board could stand by for it";
         }
     }
-    Err(NoRoom { reasons: reasons.to_owned() })
+    Err(NoCapacity { reasons: reasons.to_owned() })
 }
 
 /// The boards that each try leaves out.

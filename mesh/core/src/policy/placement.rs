@@ -31,10 +31,13 @@ const SITE_LABEL: &str = "site";
 
 /// Why no board fits.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NoRoom {
+pub struct NoCapacity {
     /// How many boards failed at which condition: `2 full, 1 drained`.
     pub reasons: String,
 }
+
+#[doc(hidden)]
+pub use self::NoCapacity as NoRoom;
 
 /// All that placement knows of the mesh. A caller puts its own decisions in, so that the next choice counts them.
 #[derive(Clone)]
@@ -78,7 +81,7 @@ pub(super) struct Rank {
 }
 
 impl<'a> Placer<'a> {
-    /// The mesh as the newest table has it. None before a master has told one.
+    /// The mesh as the newest table has it. None before a master has sent one.
     pub(crate) fn of(
         members: &'a Members,
         specs: &'a Specs,
@@ -118,11 +121,15 @@ impl<'a> Placer<'a> {
         }
     }
 
-    /// Looks at the mesh as it would be without an instance.
-    pub(crate) fn without<R>(&mut self, instance: &Instance, look: impl FnOnce(&Self) -> R) -> R {
+    /// Inspects the mesh as it would be without an instance.
+    pub(crate) fn without<R>(
+        &mut self,
+        instance: &Instance,
+        inspect: impl FnOnce(&Self) -> R,
+    ) -> R {
         let row = self.rows.get(instance).map(|(row, _)| row.clone());
         self.remove(instance);
-        let seen = look(self);
+        let seen = inspect(self);
         row.into_iter().for_each(|row| self.put(row));
         seen
     }
@@ -149,8 +156,8 @@ impl<'a> Placer<'a> {
     /// What an instance needs. One that has never run is expected to use as much as the first one of its service.
     pub(crate) fn need(&self, instance: &Instance, spec: Option<&ServiceSpec>) -> Need {
         let first = || self.directory.need(&Instance { ordinal: 0, ..instance.clone() });
-        let told = self.directory.need(instance).or_else(first).unwrap_or_default();
-        spec.map_or(told, |spec| Need::of(spec, told.measured_mib))
+        let reported = self.directory.need(instance).or_else(first).unwrap_or_default();
+        spec.map_or(reported, |spec| Need::of(spec, reported.measured_mib))
     }
 
     /// The best board to run an instance, apart from the boards in `silent`.
@@ -162,7 +169,7 @@ impl<'a> Placer<'a> {
         (instance, spec): (&Instance, &ServiceSpec),
         silent: &BTreeSet<NodeId>,
         spare: Spare,
-    ) -> Result<NodeId, NoRoom> {
+    ) -> Result<NodeId, NoCapacity> {
         let choice = Choice::new(self, instance, spec);
         let rank = |node: &NodeId, member: &Member| {
             let mut rank = choice.rank(node, member, self.loads.own(node));
@@ -172,8 +179,8 @@ impl<'a> Placer<'a> {
         };
         let chosen =
             choice.best(silent, |node, member| choice.full_for_active(node, member, spare), rank);
-        chosen.or_else(|no_room| {
-            choice.best_below_index(silent, |node| self.loads.own(node), rank).ok_or(no_room)
+        chosen.or_else(|no_capacity| {
+            choice.best_below_index(silent, |node| self.loads.own(node), rank).ok_or(no_capacity)
         })
     }
 
@@ -185,7 +192,7 @@ impl<'a> Placer<'a> {
         &self,
         (row, spec): (&Row, &ServiceSpec),
         silent: &BTreeSet<NodeId>,
-    ) -> Result<NodeId, NoRoom> {
+    ) -> Result<NodeId, NoCapacity> {
         let instance = row.instance();
         let mut choice = Choice::new(self, &instance, spec).beside(&row.active);
         choice.skipped = [Some(row.active), row.standby, row.fill].into_iter().flatten().collect();
@@ -212,7 +219,7 @@ impl<'a> Placer<'a> {
             rank,
         );
         let load = |node: &NodeId| self.loads.after_death(node, &row.active);
-        chosen.or_else(|no_room| choice.best_below_index(silent, load, rank).ok_or(no_room))
+        chosen.or_else(|no_capacity| choice.best_below_index(silent, load, rank).ok_or(no_capacity))
     }
 
     /// Checks whether one board could run an instance.
@@ -223,7 +230,7 @@ impl<'a> Placer<'a> {
         &self,
         (instance, spec): (&Instance, &ServiceSpec),
         (from, to): (&NodeId, &NodeId),
-    ) -> Result<(), NoRoom> {
+    ) -> Result<(), NoCapacity> {
         let mut choice = Choice::new(self, instance, spec).beside(from);
         choice.skipped =
             self.members.up().map(|(node, _)| *node).filter(|node| node != to).collect();
@@ -236,7 +243,7 @@ impl<'a> Placer<'a> {
     ///
     /// # Errors
     /// What it lacks.
-    pub(crate) fn check_capacity(&self, row: &Row, spec: &ServiceSpec) -> Result<(), NoRoom> {
+    pub(crate) fn check_capacity(&self, row: &Row, spec: &ServiceSpec) -> Result<(), NoCapacity> {
         let choice = Choice::new(self, &row.instance(), spec);
         let Some(member) = self.members.get(&row.active) else { return Ok(()) };
         let Some(refusal) = choice.full_for_active(&row.active, member, Spare::Kept) else {
@@ -416,7 +423,7 @@ impl<'a> Choice<'a> {
         silent: &BTreeSet<NodeId>,
         full: impl Fn(&NodeId, &Member) -> Option<Refusal>,
         rank: impl Fn(&NodeId, &Member) -> R,
-    ) -> Result<NodeId, NoRoom> {
+    ) -> Result<NodeId, NoCapacity> {
         let Placer { members, table, assumed_awake, .. } = self.placer;
         let mut refusals = Refusals::default();
         let assumed = assumed_awake.iter().filter(|node| !members.is_up(node));
@@ -460,13 +467,13 @@ fn tie(instance: &Instance, node: &NodeId) -> [u8; 8] {
 ///
 /// # Errors
 /// The board that cannot, and why.
-pub fn keeps_memory(row: &Row, spec: &ServiceSpec, members: &Members) -> Result<(), NoRoom> {
+pub fn keeps_memory(row: &Row, spec: &ServiceSpec, members: &Members) -> Result<(), NoCapacity> {
     let wanted =
         Requirements::of(spec, members.get(&row.active).map(|active| &active.record.board));
     let boards = [Some(row.active), row.standby, row.fill].into_iter().flatten();
     for member in boards.filter_map(|node| members.get(&node)) {
         if let Some(why) = wanted.loses_memory(&member.record.board) {
-            return Err(NoRoom {
+            return Err(NoCapacity {
                 reasons: format!("it is on {}, a board {why}", member.record.name),
             });
         }
@@ -485,7 +492,7 @@ pub fn choose_active(
     table: &Table,
     master: &NodeId,
     silent: &BTreeSet<NodeId>,
-) -> Result<NodeId, NoRoom> {
+) -> Result<NodeId, NoCapacity> {
     let (specs, directory) = Default::default();
     let mut placer = Placer::new((members, &specs, &directory), table, *master);
     placer.remove(instance);
@@ -503,7 +510,7 @@ pub fn choose_standby(
     table: &Table,
     master: &NodeId,
     silent: &BTreeSet<NodeId>,
-) -> Result<NodeId, NoRoom> {
+) -> Result<NodeId, NoCapacity> {
     let (specs, directory) = Default::default();
     let mut placer = Placer::new((members, &specs, &directory), table, *master);
     placer.remove(&row.instance());

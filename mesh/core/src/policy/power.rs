@@ -15,7 +15,7 @@ use crate::state::power::Cause;
 use crate::state::table::{Row, Table, VOTERS_MAX};
 use crate::trust::record::{Name, NodeRecord};
 
-/// So many boards must be able to wake one that sleeps without an order. One of them may be the board that dies.
+/// The number of boards that must be able to wake a board that sleeps without an order. One of them may be the board that dies.
 const WAKERS_MIN: usize = 2;
 
 /// Why a board must stay awake.
@@ -25,7 +25,7 @@ pub(crate) enum Indispensable {
     OnlyByOrder,
     /// It runs this instance.
     Runs(String),
-    /// It has not been at so little CPU for so long.
+    /// Its CPU use has not been low enough for long enough.
     Busy {
         percent: u8,
         seconds: u32,
@@ -35,7 +35,7 @@ pub(crate) enum Indispensable {
     /// Too few other boards can wake this sleeper.
     LastWaker(String),
     Relay,
-    /// So many other boards could vote.
+    /// Only this number of other boards could vote.
     Voters(usize),
     Instance(String),
 }
@@ -45,7 +45,7 @@ pub(crate) enum Indispensable {
 pub(crate) struct Outlook<'a> {
     placer: Placer<'a>,
     table: &'a Table,
-    /// Boards that are up, but on which nothing may count.
+    /// Boards that are up, but must not be relied on.
     silent: BTreeSet<NodeId>,
     /// The boards that were of no use for a row lately.
     useless: &'a dyn Fn(&Row) -> Vec<NodeId>,
@@ -77,7 +77,7 @@ impl<'a> Outlook<'a> {
             .or_else(|| self.wanted_by_rows(sleepers))
     }
 
-    /// Places new instances on paper. Returns the ordinal of the first one that needs a board which is not up yet, and the
+    /// Places new instances in a dry run. Returns the ordinal of the first one that needs a board which is not up yet, and the
     /// `sleepers` to wake.
     pub(crate) fn wanted_to_grow(
         mut self,
@@ -117,7 +117,7 @@ impl<'a> Outlook<'a> {
         (first, sleepers.iter().copied().filter(|it| coming.contains(it)).collect())
     }
 
-    /// Checks that the mesh could decide, relay and survive a death without that board (rule `sleep-keeps-spares`).
+    /// Checks that the mesh could decide, relay and survive a failure without that board (rule `sleep-keeps-spares`).
     pub(crate) fn can_spare(mut self, node: NodeId, cause: &Cause) -> Result<(), Indispensable> {
         let members = self.placer.members;
         let member = members.get(&node).filter(|it| it.record.can_sleep());
@@ -144,7 +144,7 @@ impl<'a> Outlook<'a> {
         if self.voters() < VOTERS_MAX {
             return Err(Indispensable::Voters(self.voters()));
         }
-        self.do_without(node).map_err(|instance| Indispensable::Instance(instance.to_string()))
+        self.reassign_roles(node).map_err(|instance| Indispensable::Instance(instance.to_string()))
     }
 
     /// Whether a board that sleeps could run an instance of a service.
@@ -163,7 +163,7 @@ impl<'a> Outlook<'a> {
         let able =
             self.awake().filter_map(|it| Some((can_wake(members, it, sleeper)?, it.record.node)));
         let mut able: Vec<_> = able.filter(|(_, node)| *node != sleeper.record.node).collect();
-        able.sort_by_key(|(way, _)| *way);
+        able.sort_by_key(|(method, _)| *method);
         able.into_iter().map(|(_, node)| node).collect()
     }
 
@@ -191,18 +191,19 @@ impl<'a> Outlook<'a> {
         self.placer.members.iter().filter(|(node, it)| self.is_usable(node) && can_vote(it)).count()
     }
 
-    /// Gives the roles of a board to others, on paper. The error is the instance for which that fails.
-    fn do_without(&mut self, node: NodeId) -> Result<(), Name> {
+    /// Gives the roles of a board to others, in a dry run. The error is the instance for which that fails.
+    fn reassign_roles(&mut self, node: NodeId) -> Result<(), Name> {
         let own = self.rows().into_iter().filter(|row| row.active == node);
         for row in own {
-            let heir = row.targets().find(|it| self.is_usable(it));
-            let heir = heir.or_else(|| self.standby_for(&row)).ok_or_else(|| name_of(&row))?;
+            let successor = row.targets().find(|it| self.is_usable(it));
+            let successor =
+                successor.or_else(|| self.standby_for(&row)).ok_or_else(|| name_of(&row))?;
             let spec = self.placer.specs.get(&row.spec).ok_or_else(|| name_of(&row))?;
             self.placer.remove(&row.instance());
-            let fits = self.placer.check_active((&row.instance(), spec), (&node, &heir));
+            let fits = self.placer.check_active((&row.instance(), spec), (&node, &successor));
             fits.map_err(|_| name_of(&row))?;
             let standby = spec.later.placement.wants_standby().then_some(node);
-            self.placer.put(Row { active: heir, standby, fill: None, able: None, ..row });
+            self.placer.put(Row { active: successor, standby, fill: None, able: None, ..row });
         }
         if let Some((_, Cause::Standby(it) | Cause::Crowded(it, _) | Cause::Room(it))) =
             self.wanted_by_rows(&[node])
@@ -213,7 +214,7 @@ impl<'a> Outlook<'a> {
         stuck.map_or(Ok(()), |(row, _)| Err(name_of(row)))
     }
 
-    /// Serves each instance and each standby from the boards that are awake, on paper, until one needs a sleeper.
+    /// Serves each instance and each standby from the boards that are awake, in a dry run, until one needs a sleeper.
     fn wanted_by_rows(&mut self, sleepers: &[NodeId]) -> Option<(NodeId, Cause)> {
         let mut seen: BTreeMap<(Name, NodeId), u8> = BTreeMap::new();
         for row in self.rows() {
@@ -318,7 +319,7 @@ pub(crate) fn can_switch_on(by: &NodeRecord, board: &NodeRecord) -> bool {
     by.power().abilities.switch_of(&board.name).is_some_and(|it| it.can_wake)
 }
 
-/// The IPv4 addresses that a board has told.
+/// The IPv4 addresses that a board has reported.
 pub(crate) fn ipv4_of(board: &NodeRecord) -> Vec<Ipv4Addr> {
     let all = board.addresses.iter().filter_map(|address| match ip_in(address)? {
         IpAddr::V4(ip) => Some(ip),
@@ -333,17 +334,17 @@ pub(crate) fn has_unique_name(members: &Members, board: &NodeRecord) -> bool {
     others.all(|(node, it)| it.record.name != board.name || members.has_left(node))
 }
 
-/// How a board can wake another one; the better way comes first.
+/// How a board can wake another one; the better method comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Way {
+enum WakeMethod {
     Hook,
     MagicPacket,
 }
 
-fn can_wake(members: &Members, by: &Member, sleeper: &Member) -> Option<Way> {
+fn can_wake(members: &Members, by: &Member, sleeper: &Member) -> Option<WakeMethod> {
     let (by, sleeper) = (&by.record, &sleeper.record);
     if can_switch_on(by, sleeper) && has_unique_name(members, sleeper) {
-        return Some(Way::Hook);
+        return Some(WakeMethod::Hook);
     }
     let abilities = sleeper.power().abilities;
     abilities.wake_mac.filter(|_| by.board.runs_services())?;
@@ -352,7 +353,7 @@ fn can_wake(members: &Members, by: &Member, sleeper: &Member) -> Option<Way> {
         // A transport without IP addresses has one network only.
         None => sleeper.addresses.iter().all(|address| ip_in(address).is_none()),
     };
-    is_near.then_some(Way::MagicPacket)
+    is_near.then_some(WakeMethod::MagicPacket)
 }
 
 /// Whether a board with the addresses `here` is in the network of one with the addresses `there`.
@@ -360,7 +361,7 @@ fn is_in_network(here: &[Ipv4Addr], there: &[Ipv4Addr], (own, prefix): (Ipv4Addr
     let is_inside = |ip: &Ipv4Addr| {
         *ip != own && (ip.to_bits() ^ own.to_bits()).leading_zeros() >= prefix.into()
     };
-    // Many sites have the same private network. Boards behind one router tell the same outside address.
+    // Many sites have the same private network. Boards behind one router announce the same outside address.
     let outside = |all: &[Ipv4Addr]| -> BTreeSet<Ipv4Addr> {
         all.iter()
             .copied()

@@ -78,7 +78,7 @@ pub(crate) fn repair(mut placer: Placer<'_>, excluded: Excluded<'_>) -> Option<M
     moves.find(|found| found.why <= Why::Siblings)
 }
 
-/// The moves that are worth making, in their order. No instance moves twice. In a large mesh, only the fullest boards are looked at.
+/// The moves that are worth making, in their order. No instance moves twice. In a large mesh, only the fullest boards are considered.
 pub(crate) fn plan(mut placer: Placer<'_>, excluded: Excluded<'_>) -> Vec<Move> {
     let specs = placer.specs;
     let near = |row: &Row| {

@@ -28,7 +28,7 @@ use crate::trust::record::Name;
 
 /// The time between two calls of a policy.
 pub const INTERVAL: Duration = Duration::from_secs(2);
-/// The most proposals of one call that are looked at.
+/// The most proposals of one call that are considered.
 pub const PROPOSALS_MAX: usize = 2 * SCALES_MAX;
 
 /// Decides how many instances services should have, and which of them get clients.
@@ -62,7 +62,7 @@ pub fn built_in(name: &str) -> Option<Box<dyn Policy>> {
     }
 }
 
-/// A change that a policy wants. `why` names the figures that caused it, for `events`, `why` and the dashboard.
+/// A change that a policy wants. `why` names the metrics that caused it, for `events`, `why` and the dashboard.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Proposal {
@@ -75,7 +75,7 @@ pub enum Proposal {
         count: u16,
         /// Boards that shall get no role in a new instance.
         avoid: Vec<NodeId>,
-        /// The figures, for people.
+        /// The metrics, for people.
         why: String,
     },
     /// New clients should go to the instances by these weights. An operator's `route` comes first.
@@ -85,7 +85,7 @@ pub enum Proposal {
         service: String,
         /// By ordinal. Further instances get 1. Empty: the boards compute the weights again.
         weights: Vec<u8>,
-        /// The figures, for people.
+        /// The metrics, for people.
         why: String,
     },
     /// A board should be awake, or asleep. The mesh wakes boards for a count, and lets idle ones sleep, without this.
@@ -95,7 +95,7 @@ pub enum Proposal {
         board: NodeId,
         /// True: it is woken, and stays awake while this is repeated. False: it sleeps if it runs no instance and can be spared.
         awake: bool,
-        /// The figures, for people.
+        /// The metrics, for people.
         why: String,
     },
 }

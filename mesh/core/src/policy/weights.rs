@@ -1,10 +1,10 @@
-//! The weights of the instances of a service, from the figures that one board has.
+//! The weights of the instances of a service, from the metrics that one board has.
 //!
-//! Clients change the figures, and all boards react to them at the same time. So three rules keep the weights calm:
+//! Clients change the metrics, and all boards react to them at the same time. So three rules keep the weights calm:
 //!
-//! - Each step goes only a quarter of the way to what the figures ask for.
-//! - An instance that is nearly as good as the best one has the full weight. So one odd figure changes nothing.
-//! - No instance falls below a tenth of the full weight, so its figures stay fresh and it can recover.
+//! - Each step goes only a quarter of the way to what the metrics ask for.
+//! - An instance that is nearly as good as the best one has the full weight. So one outlier changes nothing.
+//! - No instance falls below a tenth of the full weight, so its metrics stay fresh and it can recover.
 
 use crate::service::routing::Policy;
 
@@ -16,9 +16,9 @@ pub const WEIGHT_MIN: u32 = 10;
 const LEVEL_BEST: u32 = 1000;
 /// From this level on, an instance has the full weight.
 const LEVEL_GOOD: u32 = 750;
-/// A step covers one of so many parts of the way.
+/// A step moves a level by its distance to the target, divided by this number.
 const STEP_PARTS: u32 = 4;
-/// Added to each figure, so that differences between small figures count little.
+/// Added to each metric, so that differences between small metrics count little.
 const CPU_NOISE_MILLICORES: u64 = 250;
 const LATENCY_NOISE_US: u64 = 1000;
 
@@ -44,34 +44,34 @@ impl Level {
     }
 }
 
-/// The levels after one step. Each instance comes with its level and its figure: the free CPU of its board in thousandths of a
-/// core, or its latency in microseconds. If one figure is missing, all instances are equal.
+/// The levels after one step. Each instance comes with its level and its metric: the free CPU of its board in thousandths of a
+/// core, or its latency in microseconds. If one metric is missing, all instances are equal.
 pub fn step(policy: Policy, instances: &[(Level, Option<u32>)]) -> Vec<Level> {
-    let merit = |figure: u32| match policy {
+    let score = |metric: u32| match policy {
         Policy::Equal => None,
-        Policy::Cpu => Some(u64::from(figure) + CPU_NOISE_MILLICORES),
-        Policy::Latency => Some((1 << 48) / (u64::from(figure) + LATENCY_NOISE_US)),
+        Policy::Cpu => Some(u64::from(metric) + CPU_NOISE_MILLICORES),
+        Policy::Latency => Some((1 << 48) / (u64::from(metric) + LATENCY_NOISE_US)),
     };
-    let merits: Option<Vec<u64>> = instances.iter().map(|(_, it)| it.and_then(merit)).collect();
-    let Some(merits) = merits else { return vec![Level::default(); instances.len()] };
-    let best = merits.iter().copied().max().unwrap_or(1);
-    let goal = |merit: u64| u32::try_from(merit * u64::from(LEVEL_BEST) / best).unwrap_or(0);
-    instances.iter().zip(merits).map(|((level, _), merit)| level.towards(goal(merit))).collect()
+    let scores: Option<Vec<u64>> = instances.iter().map(|(_, it)| it.and_then(score)).collect();
+    let Some(scores) = scores else { return vec![Level::default(); instances.len()] };
+    let best = scores.iter().copied().max().unwrap_or(1);
+    let goal = |score: u64| u32::try_from(score * u64::from(LEVEL_BEST) / best).unwrap_or(0);
+    instances.iter().zip(scores).map(|((level, _), score)| level.towards(goal(score))).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The weights after each of `steps` steps. The figures may depend on the weights.
+    /// The weights after each of `steps` steps. The metrics may depend on the weights.
     fn run(
         policy: Policy,
         steps: usize,
-        figures: impl Fn([u32; 2]) -> [Option<u32>; 2],
+        metrics: impl Fn([u32; 2]) -> [Option<u32>; 2],
     ) -> Vec<[u32; 2]> {
         let mut levels = vec![Level::default(); 2];
         let next = |_| {
-            let [one, two] = figures([levels[0].weight(), levels[1].weight()]);
+            let [one, two] = metrics([levels[0].weight(), levels[1].weight()]);
             levels = step(policy, &[(levels[0], one), (levels[1], two)]);
             [levels[0].weight(), levels[1].weight()]
         };
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn a_better_instance_gets_more_and_the_worst_one_still_gets_some() {
-        let end = |policy, figures: [u32; 2]| run(policy, 40, |_| figures.map(Some))[39];
+        let end = |policy, metrics: [u32; 2]| run(policy, 40, |_| metrics.map(Some))[39];
         assert_eq!(end(Policy::Cpu, [3750, 750]), [100, 33]);
         assert_eq!(end(Policy::Latency, [39_000, 9_000]), [33, 100]);
         assert_eq!(end(Policy::Cpu, [u32::MAX, 0]), [100, WEIGHT_MIN]);
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn small_differences_one_odd_figure_and_missing_figures_leave_the_weights_equal() {
+    fn small_differences_one_odd_metric_and_missing_metrics_leave_the_weights_equal() {
         assert_eq!(run(Policy::Cpu, 40, |_| [Some(3900), Some(3100)])[39], [100, 100]);
         assert_eq!(run(Policy::Latency, 40, |_| [Some(100), Some(400)])[39], [100, 100]);
         assert_eq!(run(Policy::Cpu, 1, |_| [Some(64_000), Some(0)]), [[100, 100]]);
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_settle_although_the_clients_change_the_figures() {
+    fn weights_settle_although_the_clients_change_the_metrics() {
         // Clients need four cores. One board has four, and the other one has two.
         let free = |[one, two]: [u32; 2]| {
             let first = 4000 * one / (one + two);

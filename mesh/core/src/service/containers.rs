@@ -294,7 +294,7 @@ pub struct ContainerHealth {
     pub every_ms: u64,
     /// The most time of one check, milliseconds.
     pub timeout_ms: u64,
-    /// So many failures in a row mean that it does not work.
+    /// This number of failures in a row means that it does not work.
     pub retries: u32,
     /// Failures do not count during this time after the start, milliseconds.
     pub start_ms: u64,

@@ -22,7 +22,7 @@ pub struct Health {
     pub every_ms: u32,
     /// The time for an answer.
     pub timeout_ms: u32,
-    /// The service is killed after so many failed checks, one after the other.
+    /// The service is killed after this number of failed checks, one after the other.
     pub fail_after: u16,
     /// Failures do not count for so long after the start, or until the first check that is passed.
     pub grace_ms: u32,

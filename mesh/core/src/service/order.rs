@@ -111,7 +111,7 @@ pub enum Action {
         /// True to drain, false to end it.
         drained: bool,
     },
-    /// Give a service so many instances.
+    /// Give a service this number of instances.
     Scale {
         /// The service.
         service: Name,
@@ -522,7 +522,7 @@ pub enum Update {
 }
 
 impl ServingLater {
-    pub(crate) fn ways(&self) -> (Reach, Offer) {
+    pub(crate) fn exposure(&self) -> (Reach, Offer) {
         (self.reach.clone(), self.offer.clone())
     }
 
@@ -543,7 +543,7 @@ pub struct Reach {
 }
 
 impl Reach {
-    /// The ways that a specification names.
+    /// The ports and addresses that a specification names.
     pub fn of(spec: &ServiceSpec) -> Self {
         Self {
             published: spec.later.publish.clone(),
@@ -667,7 +667,7 @@ mod tests {
         };
         let fields = (instance, 1_u64, 2_u64, 3_u64, key.public(), true, [4_u8; 32], "", [(); 0]);
         let fields = codec::encode(&fields).unwrap();
-        // An empty list is one more byte, its length, and the way that is not there is none.
+        // An empty list is one more byte, its length, and the empty `later` adds no byte.
         assert_eq!(codec::encode(&serving).unwrap(), [&fields[..], &[0]].concat());
     }
 

@@ -426,7 +426,7 @@ impl ServiceSpec {
     }
 
     /// Whether a copy of the frozen service has all that the service has promised to keep. Every other service may hold data
-    /// that it writes only when it is told to end.
+    /// that it writes only when it is asked to end.
     pub(crate) fn moves_frozen(&self) -> bool {
         let commits = self.state.is_some() && self.replicate.commit == Commit::Standby;
         commits || self.is_hosted() || self.containers().is_some_and(|all| all.memory)

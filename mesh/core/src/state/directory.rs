@@ -28,7 +28,7 @@ use crate::wire::gossip::Fact;
 /// Instances whose addresses are kept.
 pub const SERVING_MAX: usize = 2 * ROWS_MAX;
 /// A board is asked for a proof at most once in this time.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A chosen table and the master that announced it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -69,7 +69,7 @@ pub struct Directory {
 pub struct Doubted {
     /// Its version.
     pub version: Version,
-    /// The board that told it.
+    /// The board that sent it.
     pub by: NodeId,
     /// When this board heard of such a table for the first time since it last believed a newer one.
     pub since: Time,
@@ -139,13 +139,13 @@ impl Directory {
     }
 
     /// Whether this board believes this table: it is signed by the voters that this board knows.
-    pub fn believes(&self, told: &SignedTable) -> bool {
-        self.voters.believes(&told.what(), &told.by)
+    pub fn believes(&self, received: &SignedTable) -> bool {
+        self.voters.believes(&received.what(), &received.by)
     }
 
     /// Takes the voters of a table that this board believes. Returns whether there is something to store.
-    pub fn follow(&mut self, told: &SignedTable) -> bool {
-        self.voters.follow(&told.what(), &told.by, &self.own)
+    pub fn follow(&mut self, received: &SignedTable) -> bool {
+        self.voters.follow(&received.what(), &received.by, &self.own)
     }
 
     /// Takes the voters of this board's own table, if it is a voter. Returns whether there is something to store.
@@ -180,7 +180,7 @@ impl Directory {
     /// The boards to ask now for the proof of the table that this board does not believe. Names them once for each
     /// table, and not too often.
     pub fn to_ask(&mut self, now: Time) -> BTreeSet<NodeId> {
-        let rested = self.asked_at.is_none_or(|at| now.since(at) >= ASK_AGAIN);
+        let rested = self.asked_at.is_none_or(|at| now.since(at) >= RETRY_INTERVAL);
         match &mut self.doubted {
             Some(doubted) if rested && !doubted.unasked.is_empty() => {
                 self.asked_at = Some(now);
@@ -192,7 +192,7 @@ impl Directory {
 
     /// Whether this board may ask that one for a proof now. Everything that a peer sends can lead to this question.
     pub fn may_ask(&mut self, node: NodeId, now: Time) -> bool {
-        self.asked.retain(|_, at| now.since(*at) < ASK_AGAIN);
+        self.asked.retain(|_, at| now.since(*at) < RETRY_INTERVAL);
         let may = !self.asked.contains_key(&node);
         if may {
             self.asked.insert(node, now);
@@ -235,12 +235,12 @@ impl Directory {
     /// Keeps an announcement if it is newer than the known one. Returns whether it is. The caller has checked
     /// that this board [believes](Self::believes) it.
     pub fn put(&mut self, announcement: impl Into<SignedTable>) -> bool {
-        let told = announcement.into();
-        let newer = self.is_newer(told.announcement.table.version);
+        let received = announcement.into();
+        let newer = self.is_newer(received.announcement.table.version);
         if newer {
-            let version = told.announcement.table.version;
+            let version = received.announcement.table.version;
             self.doubted.take_if(|doubted| doubted.version <= version);
-            self.newest = Some(told);
+            self.newest = Some(received);
             self.moves += 1;
             self.judge_statements();
         }
@@ -261,7 +261,7 @@ impl Directory {
             let before = core::mem::take(statements);
             for statement in before.of_active.into_iter().chain(before.other) {
                 if is_of_active(&statement.said, row) && row.is_some_and(|row| !row.retiring) {
-                    self.reach.insert(instance.clone(), statement.said.later.ways());
+                    self.reach.insert(instance.clone(), statement.said.later.exposure());
                     self.needs.insert(instance.clone(), statement.said.later.need);
                 }
                 if !statements.knows(&statement.said, row) {
@@ -284,13 +284,13 @@ impl Directory {
         self.reach.get(instance).map(|(reach, _)| reach.clone()).unwrap_or_default()
     }
 
-    /// The bindings and the networks of an instance, as its active has told them.
+    /// The bindings and the networks of an instance, as its active has reported them.
     pub(crate) fn offer(&self, instance: &Instance) -> Option<&Offer> {
         self.reach.get(instance).map(|(_, offer)| offer)
     }
 
-    /// What the actives have told about the ports of their instances.
-    pub(crate) fn ways(&self) -> impl Iterator<Item = (&Instance, &Reach, &Offer)> {
+    /// What the actives have reported about the ports of their instances.
+    pub(crate) fn exposure(&self) -> impl Iterator<Item = (&Instance, &Reach, &Offer)> {
         self.reach.iter().map(|(instance, (reach, offer))| (instance, reach, offer))
     }
 
@@ -300,7 +300,7 @@ impl Directory {
         row.map_or_else(|| Instance { service: name.clone(), ordinal: 0 }, Row::instance)
     }
 
-    /// What an instance needs, if an active has told it.
+    /// What an instance needs, if an active has reported it.
     pub(crate) fn need(&self, instance: &Instance) -> Option<Need> {
         self.needs.get(instance).copied()
     }
@@ -312,8 +312,8 @@ impl Directory {
 
     /// What a shard has reported about this attempt to retire the last shard of its service.
     pub(crate) fn retired(&self, instance: &Instance, attempt: u64) -> Option<&Result<(), Why>> {
-        let told = self.serving(instance)?.later.retired.as_ref();
-        told.filter(|told| told.attempt == attempt).map(|told| &told.result)
+        let received = self.serving(instance)?.later.retired.as_ref();
+        received.filter(|received| received.attempt == attempt).map(|received| &received.result)
     }
 
     /// Where an instance can be reached, as its active says.
@@ -335,7 +335,7 @@ impl Directory {
     }
 
     /// Keeps a verified statement about where an instance can be reached, if it is newer than the known one.
-    /// If there is no room, forgets statements about instances that the table does not name. Returns whether
+    /// If the list is full, forgets statements about instances that the table does not name. Returns whether
     /// the statement was new.
     pub fn put_serving(&mut self, serving: Serving, signed: Signed<Serving>) -> bool {
         if self.knows_serving(&serving) {
@@ -354,7 +354,7 @@ impl Directory {
         self.moves += 1;
         let statements = self.serving.entry(serving.instance.clone()).or_default();
         if is_of_active(&serving, row) && row.is_some_and(|row| !row.retiring) {
-            self.reach.insert(serving.instance.clone(), serving.later.ways());
+            self.reach.insert(serving.instance.clone(), serving.later.exposure());
             self.needs.insert(serving.instance.clone(), serving.later.need);
         }
         statements.put(Statement { said: serving, signed }, row);

@@ -153,7 +153,7 @@ impl Holdings {
         news
     }
 
-    /// Forgets that the disks of some boards took no state: they may have room now.
+    /// Forgets that the disks of some boards took no state: they may have free space now.
     pub(crate) fn forget_unable(&mut self, instance: &Instance, of: impl Fn(&NodeId) -> bool) {
         if let Some(holding) = self.instances.get_mut(instance) {
             holding.unable.retain(|node, _| !of(node));

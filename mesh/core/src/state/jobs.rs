@@ -1,4 +1,4 @@
-//! The record of a job in the table: which due times are used up, which run is under way, and how the last one ended.
+//! The record of a job in the table: which due times are used up, which run is in progress, and how the last one ended.
 //!
 //! It stands beside the row of the job, so that a run changes no revision: a move or the replacement of a standby goes on.
 
@@ -29,7 +29,7 @@ pub struct JobRecord {
     used: List<(u64, u64), SPANS_MAX>,
     /// Whether a run is wanted beside the schedule.
     pub is_asked: bool,
-    /// The run under way, and the only agent that may start it.
+    /// The run in progress, and the only agent that may start it.
     pub running: Option<(Turn, Runner)>,
     /// The last run that is over.
     pub last: Option<JobRun>,
@@ -75,7 +75,7 @@ pub enum JobStep {
     Ask,
     /// That run begins.
     Asked(Turn, Runner),
-    /// The run under way is over.
+    /// The run in progress is over.
     End(JobRun),
 }
 

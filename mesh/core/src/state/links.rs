@@ -47,7 +47,7 @@ pub struct Link {
     /// The rings want this link all the time.
     standing: bool,
     /// Another part wants this link until then.
-    errand_until: Time,
+    requested_until: Time,
     /// An open link stays open until then, since the other side may want it. This is no reason to dial.
     linger_until: Time,
     retry_at: Time,
@@ -77,7 +77,7 @@ impl Link {
             phase: Phase::Idle,
             since: now,
             standing: false,
-            errand_until: Time::default(),
+            requested_until: Time::default(),
             linger_until: Time::default(),
             retry_at: now,
             failures: 0,
@@ -87,7 +87,7 @@ impl Link {
     }
 
     fn wanted(&self, now: Time) -> bool {
-        self.standing || now < self.errand_until
+        self.standing || now < self.requested_until
     }
 
     fn open(&self) -> bool {
@@ -124,7 +124,7 @@ impl Links {
     /// Asks for a link to `peer` until `until`.
     pub fn want_until(&mut self, peer: NodeId, until: Time, now: Time) {
         if let Some(link) = self.entry(peer, now) {
-            link.errand_until = link.errand_until.max(until);
+            link.requested_until = link.requested_until.max(until);
         }
     }
 
@@ -146,7 +146,7 @@ impl Links {
     /// For tests: until when a part other than the rings wants a link to `peer`.
     #[cfg(test)]
     pub(crate) fn errand(&self, peer: &NodeId) -> Time {
-        self.peers.get(peer).map_or(Time::default(), |link| link.errand_until)
+        self.peers.get(peer).map_or(Time::default(), |link| link.requested_until)
     }
 
     /// Asks for links to exactly these peers, all the time. Links that were asked for by
@@ -169,8 +169,8 @@ impl Links {
     /// Remembers an address of a node, whether it is a member or not.
     pub fn learn(&mut self, node: NodeId, address: &Address) {
         if !self.book.contains_key(&node) && self.book.len() >= BOOK_MAX {
-            // A stranger may answer with another key each time. So nodes to which nobody wants a link make
-            // room.
+            // A stranger may answer with another key each time. So nodes to which nobody wants a link are
+            // evicted.
             let idle = self.book.keys().find(|known| !self.peers.contains_key(*known)).copied();
             let Some(idle) = idle else { return };
             self.book.remove(&idle);
@@ -238,7 +238,7 @@ impl Links {
     pub fn shun(&mut self, peer: &NodeId, until: Time) {
         if let Some(link) = self.peers.get_mut(peer) {
             link.standing = false;
-            (link.errand_until, link.linger_until) = (Time::default(), Time::default());
+            (link.requested_until, link.linger_until) = (Time::default(), Time::default());
             link.retry_at = until;
         }
     }
@@ -287,12 +287,12 @@ impl Links {
             .values()
             .map(|link| match link.phase {
                 Phase::Idle if link.standing => link.retry_at,
-                Phase::Idle if link.retry_at < link.errand_until => link.retry_at,
-                Phase::Idle => link.retry_at.max(link.errand_until),
+                Phase::Idle if link.retry_at < link.requested_until => link.retry_at,
+                Phase::Idle => link.retry_at.max(link.requested_until),
                 Phase::Dialling => link.since + DIAL_MAX,
                 Phase::Closing { .. } => link.since + LINGER,
                 Phase::Connected | Phase::Admitted if link.standing => Time::NEVER,
-                Phase::Connected | Phase::Admitted => link.errand_until.max(link.linger_until),
+                Phase::Connected | Phase::Admitted => link.requested_until.max(link.linger_until),
             })
             .filter(|at| *at != Time::NEVER)
             .min()
@@ -317,11 +317,11 @@ fn addresses_of(
     members: &Members,
 ) -> List<Address, ADDRESSES_MAX> {
     let record = members.get(peer).map(|member| &member.record.addresses);
-    in_turns(record.into_iter().flatten(), book.get(peer).into_iter().flatten())
+    interleave(record.into_iter().flatten(), book.get(peer).into_iter().flatten())
 }
 
 /// Addresses of both lists, in turns. If a board has moved, one list is outdated; it must not take all places.
-fn in_turns<'a>(
+fn interleave<'a>(
     mut record: impl Iterator<Item = &'a Address>,
     mut book: impl Iterator<Item = &'a Address>,
 ) -> List<Address, ADDRESSES_MAX> {
@@ -415,13 +415,13 @@ mod tests {
         let at = |host| Text::capped(&format!("/ip4/192.0.2.{host}/tcp/4711"));
         let old: Vec<Address> = (0..ADDRESSES_MAX).map(at).collect();
         let seen = [at(1), at(100)];
-        let dialled = in_turns(old.iter(), seen.iter());
+        let dialled = interleave(old.iter(), seen.iter());
         assert_eq!(dialled.len(), ADDRESSES_MAX);
         assert!(dialled.contains(&at(0)) && dialled.contains(&at(100)), "{dialled:?}");
     }
 
     #[test]
-    fn unwanted_nodes_make_room_in_the_address_book_and_wanted_ones_stay() {
+    fn unwanted_nodes_are_evicted_from_the_address_book_and_wanted_ones_stay() {
         let (now, at) = (Time(1), Text::capped("/ip4/192.0.2.1/tcp/4711"));
         let mut links = Links::default();
         let wanted: Vec<NodeId> = (0..BOOK_MAX as u16 / 2).map(node).collect();

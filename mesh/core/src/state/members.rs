@@ -123,7 +123,7 @@ impl Members {
     }
 
     /// Adds or replaces a member. If the list is full, the member that has been down or gone for longest
-    /// makes room. If all are up, gives the new member back.
+    /// is evicted. If all are up, gives the new member back.
     pub fn put(&mut self, member: Member) -> Result<(), Box<Member>> {
         let node = member.record.node;
         if !self.list.contains_key(&node) && self.list.len() >= MEMBERS_MAX {

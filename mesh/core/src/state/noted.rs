@@ -19,7 +19,7 @@ pub(crate) fn has_room(orders: &[Noted], unix: u64) -> bool {
     orders.len() < ORDERS_MAX || dated_ahead(orders, unix).is_some()
 }
 
-/// Notes an order. Returns false if there is no room.
+/// Notes an order. Returns false if the list is full.
 pub(crate) fn note(orders: &mut Vec<Noted>, order: Noted, unix: u64) -> bool {
     if orders.len() >= ORDERS_MAX {
         let Some(ahead) = dated_ahead(orders, unix) else { return false };
@@ -29,7 +29,7 @@ pub(crate) fn note(orders: &mut Vec<Noted>, order: Noted, unix: u64) -> bool {
     true
 }
 
-/// The oldest entry that would stay for longer than an order lasts. It makes room for a new one, so orders
+/// The oldest entry that would stay for longer than an order lasts. It is evicted for a new one, so orders
 /// from a clock that is ahead never fill the list (rule `master-dates-orders`).
 fn dated_ahead(orders: &[Noted], unix: u64) -> Option<usize> {
     orders.iter().position(|(_, expires)| *expires > unix.saturating_add(ORDER_SECONDS_MAX))

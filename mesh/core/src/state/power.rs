@@ -40,7 +40,7 @@ pub enum PowerVerb {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum PowerPhase {
-    /// Nothing is under way.
+    /// Nothing is in progress.
     Awake,
     /// Its roles move to other boards.
     Clearing,
@@ -122,7 +122,7 @@ impl PowerRecord {
         self.phase == PowerPhase::Waking && self.tries <= TRIES_MAX
     }
 
-    /// Whether the board is on its way to sleep.
+    /// Whether the board is going to sleep.
     pub(crate) fn is_falling_asleep(&self) -> bool {
         matches!(self.phase, PowerPhase::Clearing | PowerPhase::Suspending)
     }
@@ -141,7 +141,7 @@ impl Table {
         self.power.binary_search_by_key(node, |it| it.node).ok().map(|at| &self.power[at])
     }
 
-    /// Whether a board sleeps, is on its way to sleep, or is being woken. It gets no role then.
+    /// Whether a board sleeps, is going to sleep, or is being woken. It gets no role then.
     pub fn is_resting(&self, node: &NodeId) -> bool {
         self.power_of(node).is_some_and(|it| it.is_asleep() || it.is_falling_asleep())
     }

@@ -67,7 +67,7 @@ pub struct Decision {
     pub policy: PolicyName,
     /// What happens.
     pub deed: Deed,
-    /// The figures that caused it, or the error.
+    /// The metrics that caused it, or the error.
     pub why: Why,
 }
 

@@ -15,7 +15,7 @@ use crate::service::spec::ServiceSpec;
 /// The most orders that are kept: one for each row, and some whose rows have changed.
 pub const SPECS_MAX: usize = 2048;
 
-/// The newest orders are kept even if no row names them: the table that names one may still be on its way.
+/// The newest orders are kept even if no row names them: the table that names one may still be in transit.
 const NEWEST_MAX: usize = 512;
 
 /// The most orders that one board handles at the same time.
@@ -45,7 +45,7 @@ impl Specs {
         specs
     }
 
-    /// Keeps a verified order, if it runs a service and there is room.
+    /// Keeps a verified order, if it runs a service and the limit allows it.
     pub fn put(&mut self, signed: SignedOrder) -> Option<SpecHash> {
         let hash = signed.hash();
         let Ok(Action::Run(spec)) = signed.order.peek().map(|order| order.action) else {
@@ -68,7 +68,7 @@ impl Specs {
         Some(hash)
     }
 
-    /// Forgets orders that nobody names any more, as soon as half of the room is used.
+    /// Forgets orders that nobody names any more, as soon as half of the capacity is used.
     pub fn retain(&mut self, named: impl Fn(&SpecHash) -> bool) {
         if self.known.len() > SPECS_MAX / 2 {
             let newest = &self.newest;

@@ -61,7 +61,7 @@ pub struct App {
 /// The answer to a heartbeat. It leaves at once, and a second one when a table has become durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AppOk {
-    /// The answering board's term. A higher one than the master's ends the master's reign.
+    /// The answering board's term. A higher one than the master's ends the master's leadership.
     pub term: Term,
     /// `sent` of the heartbeat. 0 does not count for a lease: the board must stay silent, or only confirms a
     /// table.
@@ -84,7 +84,7 @@ pub struct Signs {
 pub struct Depart {
     /// When it was sent, in nanoseconds on the sender's clock. The receiver only sends it back.
     pub sent: u64,
-    /// The sender's step on its way out.
+    /// The sender's step in leaving the mesh.
     pub intent: Intent,
 }
 
@@ -114,7 +114,7 @@ pub enum Word {
     /// Yes. To [`Intent::Asks`]: the board may begin to leave. To [`Intent::Leaves`]: the others now decide
     /// without it.
     Go,
-    /// Not yet: a change is on its way, or the master is new. The board asks again.
+    /// Not yet: a change is pending, or the master is new. The board asks again.
     Wait,
     /// No: without this board there is no majority, and no other board can take its place as a voter.
     Needed,

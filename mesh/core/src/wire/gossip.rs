@@ -182,7 +182,7 @@ impl Fact {
     /// This fact for a peer of wire version 1, if that version has such news.
     pub fn for_version_1(self) -> Option<Self> {
         match self {
-            Self::Table(told) => Some(Self::Chosen(Box::new(told.announcement))),
+            Self::Table(signed) => Some(Self::Chosen(Box::new(signed.announcement))),
             Self::Voters(_) | Self::Recovered(_) | Self::Forgotten(_) => None,
             other => Some(other),
         }
@@ -271,7 +271,7 @@ mod tests {
     use crate::wire::{Message, decode, encode};
 
     #[test]
-    fn a_fact_of_a_later_version_is_passed_over_and_the_others_are_read() {
+    fn a_fact_of_a_later_version_is_skipped_and_the_others_are_read() {
         let fact = |n| Fact::Down { subject: PublicKey([n; 32]), incarnation: Incarnation(1) };
         let items = [Item::Known(fact(1)), Item::Later(FACT_KINDS), Item::Known(fact(2))];
         let sent = Message::from(News { facts: List::capped(items) });

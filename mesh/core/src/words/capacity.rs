@@ -1,4 +1,4 @@
-//! Sentences about capacity: what fills a board, and whether the mesh survives the next death.
+//! Sentences about capacity: what fills a board, and whether the mesh survives the next board failure.
 
 use core::fmt;
 

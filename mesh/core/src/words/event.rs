@@ -12,7 +12,7 @@ pub fn sentence(event: &Event, name: &dyn Fn(&NodeId) -> String) -> String {
 /// As [`sentence`], with advice in these terms.
 pub fn sentence_in(event: &Event, name: &dyn Fn(&NodeId) -> String, terms: &Terms) -> String {
     // What peers wrote must not steer a terminal.
-    Names(name, terms).told(event).chars().filter(|c| !c.is_control()).collect()
+    Names(name, terms).describe(event).chars().filter(|c| !c.is_control()).collect()
 }
 
 struct Names<'a>(&'a dyn Fn(&NodeId) -> String, &'a Terms);
@@ -26,7 +26,7 @@ impl Names<'_> {
     }
 
     #[expect(clippy::too_many_lines, reason = "one sentence for each")]
-    fn told(&self, event: &Event) -> String {
+    fn describe(&self, event: &Event) -> String {
         match event {
             Event::Started { node, .. } => format!("this board ({}) started", self.of(node)),
             Event::Admitted { name, .. } => format!("this board let {name} in"),

@@ -6,7 +6,7 @@ use super::{Explain, Terms};
 use crate::interface::reason::{BoardReason, Gap, MasterReason, Outdated, ViewReason};
 use crate::interface::views::ViewState;
 use crate::node::RecoverError;
-use crate::policy::placement::NoRoom;
+use crate::policy::placement::NoCapacity;
 use crate::wire::hello::Refusal;
 use crate::words::shell::quote;
 
@@ -237,9 +237,9 @@ impl Refusal {
     }
 }
 
-impl std::error::Error for NoRoom {}
+impl std::error::Error for NoCapacity {}
 
-impl fmt::Display for NoRoom {
+impl fmt::Display for NoCapacity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "no board has capacity for the service: {}", self.reasons)
     }

@@ -1,4 +1,4 @@
-//! Decisions about scaling, and the figures behind those of the built-in policies.
+//! Decisions about scaling, and the metrics behind those of the built-in policies.
 
 use core::fmt;
 use core::time::Duration;

@@ -115,7 +115,7 @@ mod tests {
     use crate::interface::reason::{CommandError, Reason};
 
     #[test]
-    fn applications_are_told_methods_instead_of_commands() {
+    fn applications_are_shown_methods_instead_of_commands() {
         let name = || "shop".to_owned();
         let said = |error: CommandError| Reason::from(error).in_terms(Terms::METHODS).to_string();
         assert_eq!(

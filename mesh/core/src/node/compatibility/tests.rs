@@ -9,7 +9,7 @@ use crate::interface::effects::Effects;
 use crate::interface::io::{Command, Effect, Input, NodeView, Reply};
 use crate::interface::views::ExtendedNodeView;
 use crate::node::Node;
-use crate::node::handshake::tests::{meet, node, says};
+use crate::node::handshake::tests::{connect, node, receive};
 use crate::parts::call_context::samples::{at, board};
 use crate::service::order::samples::{order, run, spec, ticket};
 use crate::service::order::{Action, Order, OrderError, Pace, SignedOrder};
@@ -64,8 +64,8 @@ fn verify(signed: &SignedOrder) -> Result<Order, OrderError> {
 /// Whether the node admits a new board that speaks this wire version.
 fn admits(node: &mut Node, wire: u16) -> bool {
     let peer = board(2, |config| config.board.wire.1 = wire);
-    meet(node, &peer, 10);
-    says(node, 11, peer.id(), peer.hello(false).into());
+    connect(node, &peer, 10);
+    receive(node, 11, peer.id(), peer.hello(false).into());
     node.admitted.contains(&peer.id())
 }
 
@@ -182,8 +182,8 @@ fn the_commit_of_a_member_is_one_more_json_field() {
         let ((mut node, _), mut peer) = (node(), board(2, |_| ()));
         node.handle_input(at(9), Input::BuildCommit(reported.into()), &mut Effects::default());
         peer.set_commit(reported);
-        meet(&mut node, &peer, 10);
-        says(&mut node, 11, peer.id(), peer.hello(false).into());
+        connect(&mut node, &peer, 10);
+        receive(&mut node, 11, peer.id(), peer.hello(false).into());
         for id in [node.id(), peer.id()] {
             let view = node.nodes(at(12)).into_iter().find(|view| view.node == id).unwrap();
             let view = view.map(&|reason| reason.to_string());

@@ -1,8 +1,8 @@
-//! Why boards were not chosen, with the figures that an operator needs.
+//! Why boards were not chosen, with the metrics that an operator needs.
 
 use std::collections::BTreeMap;
 
-use super::NoRoom;
+use super::NoCapacity;
 use crate::policy::capacity::{BOARD_INSTANCES_MAX, Resource};
 use crate::service::placement::Need;
 use crate::state::members::Member;
@@ -38,7 +38,7 @@ impl<'a> Refusals<'a> {
         }
     }
 
-    pub(super) fn explain(self, need: Need) -> NoRoom {
+    pub(super) fn explain(self, need: Need) -> NoCapacity {
         let full = self.full.iter().map(|(resource, count)| match resource {
             Resource::Slots => format!(
                 "{count} full (it is heavy, and each slot is in use or kept for a takeover: class low has 1 slot, med 2, hi 4)"
@@ -50,7 +50,7 @@ impl<'a> Refusals<'a> {
         });
         let unfit = self.unfit.iter().map(|(why, count)| format!("{count} {why}"));
         let reasons = full.chain(unfit).collect::<Vec<_>>().join(", ");
-        NoRoom {
+        NoCapacity {
             reasons: if reasons.is_empty() { "no other board is up".to_owned() } else { reasons },
         }
     }
@@ -58,13 +58,13 @@ impl<'a> Refusals<'a> {
     fn memory(&self, need: Need) -> String {
         let (missing, kept_mib, board) = self.closest.unwrap_or_default();
         let needed = u64::from(need.memory_mib());
-        let figures = format!(
+        let amounts = format!(
             "it needs {needed} MiB, and {board} has {} MiB free",
             needed.saturating_sub(missing)
         );
         match kept_mib {
-            0 => figures,
-            _ => format!("{figures} beside {kept_mib} MiB that it keeps for takeovers"),
+            0 => amounts,
+            _ => format!("{amounts} beside {kept_mib} MiB that it keeps for takeovers"),
         }
     }
 }

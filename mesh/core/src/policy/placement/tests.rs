@@ -101,7 +101,7 @@ impl Site {
         &mut self,
         without: &[NodeId],
         wish: impl FnOnce(&mut Placement),
-    ) -> Result<Row, NoRoom> {
+    ) -> Result<Row, NoCapacity> {
         let mut spec =
             ServiceSpec { name: Text::capped(&format!("s{}", self.rows.len())), ..spec() };
         wish(&mut spec.later.placement);

@@ -14,57 +14,57 @@ use crate::words::scaling as words;
 
 /// From this use on, the CPU does not show how much more the clients want, percent.
 const SATURATED: u32 = 95;
-/// The figures of an instance say nothing until it has served for a whole sample.
+/// The metrics of an instance say nothing until it has served for a whole sample.
 const SETTLES_IN: Duration = Duration::from_secs(3);
 /// After this time, a new instance that does not serve delays no further step.
-const START_PATIENCE: Duration = Duration::from_secs(120);
-/// After so long without a call, as under another master, nothing is known about the load meanwhile.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// After this time without a call, as under another master, nothing is known about the load meanwhile.
 const FORGETS_AFTER: Duration = Duration::from_secs(20);
-/// A shard that was full gets clients again when it is so many percent below the threshold.
+/// A shard that was full gets clients again when it is this many percent below the threshold.
 const REOPENS_BELOW: u32 = 5;
 
-/// See the module. It keeps a service between `min` and `max` of its view, so a policy on top of it sets a floor by raising `min`.
+/// The policy `reactive`. It keeps a service between `min` and `max` of its view, so a policy on top of it sets a floor by raising `min`.
 #[derive(Clone, Debug, Default)]
 pub struct Reactive {
-    courses: BTreeMap<String, Course>,
+    trends: BTreeMap<String, Trend>,
     called_at: Time,
 }
 
 /// The recent past of one service.
 #[derive(Clone, Debug, Default)]
-struct Course {
+struct Trend {
     count: u16,
     starts_until: Time,
     settled_at: Time,
-    busy: Spell,
-    full: Spell,
-    idle: Spell,
+    busy: ConditionTimer,
+    full: ConditionTimer,
+    idle: ConditionTimer,
     /// The count that the present overload has asked for, and why.
     wish: Option<(u16, String)>,
 }
 
 /// Since when a condition has held.
 #[derive(Clone, Copy, Debug, Default)]
-struct Spell(Option<Time>);
+struct ConditionTimer(Option<Time>);
 
 impl Policy for Reactive {
     fn decide(&mut self, now: Time, view: &View) -> Vec<Proposal> {
-        let mut before = core::mem::take(&mut self.courses);
+        let mut before = core::mem::take(&mut self.trends);
         if now.since(core::mem::replace(&mut self.called_at, now)) > FORGETS_AFTER {
             before.clear();
         }
         let mut proposals = Vec::new();
         for service in &view.services {
-            let mut course = before.remove(&service.name).unwrap_or_default();
-            proposals.extend(course.count(now, service, view));
+            let mut trend = before.remove(&service.name).unwrap_or_default();
+            proposals.extend(trend.count(now, service, view));
             proposals.extend(weights(service));
-            self.courses.insert(service.name.clone(), course);
+            self.trends.insert(service.name.clone(), trend);
         }
         proposals
     }
 }
 
-impl Course {
+impl Trend {
     fn count(&mut self, now: Time, service: &ServiceLoad, view: &View) -> Option<Proposal> {
         let (count, min, max) = (service.count(), service.scaling.min, service.scaling.max);
         let mut shrinks = None;
@@ -92,12 +92,12 @@ impl Course {
         }
     }
 
-    /// Whether the figures show the effect of the last change. Until then, no time counts.
+    /// Whether the metrics show the effect of the last change. Until then, the timers do not run.
     fn is_settled(&mut self, now: Time, service: &ServiceLoad) -> bool {
         let any = |readiness| service.instances.iter().any(|it| it.readiness == readiness);
         let is_new = core::mem::replace(&mut self.count, service.count()) != service.count();
         if is_new {
-            self.starts_until = now + START_PATIENCE;
+            self.starts_until = now + START_TIMEOUT;
         }
         // Overload may make instances fail. So only the starts after a change are awaited.
         if !any(Readiness::Starts) {
@@ -105,7 +105,7 @@ impl Course {
         }
         if is_new || now < self.starts_until || any(Readiness::Retires) {
             self.settled_at = now + SETTLES_IN;
-            self.busy = Spell(self.wish.is_some().then_some(now));
+            self.busy = ConditionTimer(self.wish.is_some().then_some(now));
             (self.full, self.idle) = Default::default();
         }
         now >= self.settled_at
@@ -126,7 +126,7 @@ impl Course {
             let one_more = wished.unwrap_or_default().max(count.saturating_add(1));
             let wish = doubled.map_or(one_more, |it| it.saturating_mul(2)).min(scaling.max);
             self.wish = Some((wish, words::busy(cpu, scaling, doubled.is_some())));
-            self.busy = Spell(Some(now));
+            self.busy = ConditionTimer(Some(now));
         }
     }
 
@@ -141,7 +141,7 @@ impl Course {
         least.filter(|_| is_due).map(|least| words::full(least, scaling))
     }
 
-    /// Why one instance can go. A missing figure is never a reason.
+    /// Why one instance can go. A missing metric is never a reason.
     fn follow_idle(&mut self, now: Time, service: &ServiceLoad) -> Option<String> {
         let (scaling, count) = (&service.scaling, u64::from(service.count()));
         let is_low = |fill: Option<Fill>| {
@@ -169,7 +169,7 @@ impl Course {
     }
 }
 
-impl Spell {
+impl ConditionTimer {
     fn has_lasted(&mut self, now: Time, holds: bool, time: Duration) -> bool {
         self.0 = holds.then(|| self.0.unwrap_or(now));
         // Calls come a little early or late. That must not cost a whole interval.

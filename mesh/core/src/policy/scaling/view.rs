@@ -1,4 +1,4 @@
-//! What a policy sees. A figure is `None` if it was not measured in the last seconds.
+//! What a policy sees. A metric is `None` if it was not measured in the last seconds.
 //!
 //! All types have a default value and public fields, so a test or a model can make its own views.
 
@@ -21,7 +21,7 @@ pub struct View {
     pub services: Vec<ServiceLoad>,
     /// The boards that are up.
     pub boards: Vec<BoardLoad>,
-    /// The boards that sleep or are being woken, without figures.
+    /// The boards that sleep or are being woken, without metrics.
     pub sleepers: Vec<BoardLoad>,
 }
 

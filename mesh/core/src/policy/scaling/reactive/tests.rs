@@ -55,7 +55,7 @@ fn thresholds_that_are_close_to_each_other_cause_no_swing() {
 }
 
 #[test]
-fn a_missing_figure_removes_nothing() {
+fn a_missing_metric_removes_nothing() {
     let (mut policy, mut service) = (Reactive::default(), service(3));
     service.instances[..2].iter_mut().for_each(|it| it.cpu = percent(0));
     let view = View { services: vec![service], ..View::default() };
@@ -98,7 +98,7 @@ fn an_idle_spell_from_before_a_pause_of_the_policy_does_not_count() {
 }
 
 #[test]
-fn a_full_shard_gets_no_clients_while_another_one_has_room() {
+fn a_full_shard_gets_no_clients_while_another_one_has_capacity() {
     let after = |before: &[u8], disks: &[u64]| match weights(&ServiceLoad {
         weights: before.to_vec(),
         ..shards(disks)
