@@ -131,11 +131,7 @@ impl Node {
             // A row from the journal says nothing about other boards.
             ready: has_table && self.is_ready(row),
             unable: row.able == Some(false),
-            fill: row
-                .fill
-                .as_ref()
-                .filter(|_| state != ServiceState::Down)
-                .map(|fill| self.name_of(fill)),
+            fill: row.fill.filter(|_| state != ServiceState::Down).map(|it| self.name_of(&it)),
             copy_age_ms: self.copy_age_ms(now, &instance),
             spec: spec.map(ServiceSpec::digest),
             current: containers.is_some_and(|it| !it.is_starting || job.is_some())

@@ -503,7 +503,7 @@ impl TryFrom<Compact> for Table {
         };
         let side = |side: &List<u16, VOTERS_MAX>| {
             let nodes = side.iter().map(|index| node(*index)).collect::<Result<Vec<_>, _>>()?;
-            Ok(List::capped(nodes))
+            Ok::<_, InvalidTable>(List::capped(nodes))
         };
         let Records { incoming, jobs, routes, scales, power, extensions } = compact.optional.into();
         extensions.check()?;
