@@ -204,7 +204,7 @@ impl Node {
             }
             Input::DiskNearlyFull => {
                 let (Parts { copies, .. }, mut ctx) = self.ctx(now, out);
-                copies.make_room(&mut ctx);
+                copies.evict_history(&mut ctx);
             }
             Input::Log { instance, epoch, report } => {
                 let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
@@ -339,7 +339,7 @@ impl Node {
 
     /// The term of this node and the end of its lease, if it is master and may decide.
     pub fn leadership(&self, now: Time) -> Option<(Term, Time)> {
-        self.authority.reign(now)
+        self.authority.leadership(now)
     }
 
     #[doc(hidden)]
@@ -651,7 +651,7 @@ impl Node {
         let table = received.map_or(own, |received| &received.table);
         let withdrawn = self.authority.withdrawn(&self.members, now);
         AuthoritySnapshot {
-            reign: self.authority.reign(now),
+            reign: self.authority.leadership(now),
             master: newer.map(|newer| newer.master).or(heard),
             electorate: table.electorate().into_iter().collect(),
             changing: self.authority.changing().collect(),

@@ -404,6 +404,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
             log,
             scaling: None,
             drill_ms: file.drill.map(|every| every.0),
+            extensions: Default::default(),
         },
     })
 }

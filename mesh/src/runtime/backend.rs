@@ -152,6 +152,8 @@ pub(super) struct Backends {
 impl Backends {
     /// The runtime of a service. The error says why this program has none.
     pub(super) fn of(&self, spec: &ServiceSpec) -> Result<Arc<dyn Backend>, StartError> {
+        // After a downgrade, the journal can hold a specification from a later release.
+        spec.later.extensions.check()?;
         if spec.is_hosted() {
             let (hosts, tasks) = (self.hosts.clone(), self.shims.tasks.clone());
             Ok(Arc::new(InProcess { hosts, tasks }))

@@ -28,6 +28,8 @@ pub(super) enum StartError {
          run` its file again"
     )]
     NoKey,
+    #[error(transparent)]
+    Extension(#[from] hedgerow_core::base::extensions::ExtensionError),
     #[error("the program on this board runs no processes: it was started without a shim")]
     NoShim,
     #[error("{NO_CONTAINERS}")]

@@ -154,7 +154,7 @@ impl Node {
         }
         if leaves {
             let (Parts { failover, .. }, ctx) = self.ctx(now, out);
-            failover.hurry_away(&ctx);
+            failover.expedite_moves(&ctx);
         }
         self.ask_to_leave(now, if leaves { Intent::Leaves } else { Intent::Asks }, out);
     }

@@ -74,7 +74,7 @@ impl Node {
             let is_copied = age.is_some_and(|age| age < now.since(since));
             if is_copied || self.copies.source(&instance).is_none() {
                 let (parts, ctx) = self.ctx(now, out);
-                parts.failover.tell_retired(&ctx, &instance, attempt, Ok(()));
+                parts.failover.announce_retired(&ctx, &instance, attempt, Ok(()));
             }
             self.receivers.since.insert(instance, (attempt, since));
         }

@@ -373,7 +373,7 @@ impl Node {
 
     /// Whether older states here were deleted from a disk that was nearly full.
     fn evicted_recently(&self, now: Time, row: &Row) -> bool {
-        let evicted = self.copies.gave_room(&row.instance());
+        let evicted = self.copies.evicted_at(&row.instance());
         evicted.is_some_and(|at| now.since(at) < EVICTION_SHOWN)
     }
 

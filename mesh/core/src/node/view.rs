@@ -73,7 +73,7 @@ impl Node {
         let newest = self.directory.newest()?;
         let voters = &newest.table.voters;
         let voters_up = voters.iter().filter(|voter| self.members.is_up(voter)).count();
-        let has_lease = self.authority.reign(now).is_some();
+        let has_lease = self.authority.leadership(now).is_some();
         Some(MasterView {
             node: newest.master,
             name: self.name_of(&newest.master),

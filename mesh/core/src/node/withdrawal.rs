@@ -168,8 +168,8 @@ impl Node {
             Step::Master => {
                 let (Parts { authority, .. }, mut ctx) = self.ctx(now, out);
                 let may_get_successor =
-                    authority.reign(now).is_some() && authority.table().voters.len() > 1;
-                hopes_for_voters && authority.give_way(&mut ctx)
+                    authority.leadership(now).is_some() && authority.table().voters.len() > 1;
+                hopes_for_voters && authority.transfer_leadership(&mut ctx)
                     || may_get_successor && lasted < CONNECTS_WITHIN
             }
             Step::Active => {

@@ -95,6 +95,7 @@ fn give_spec(ctx: &mut CallContext<'_>, to: NodeId, action: &Action) {
 
 /// An order that some board of the mesh could not read is refused.
 fn all_can_read(ctx: &CallContext<'_>, order: &Order, signed: &SignedOrder) -> Answer {
+    ctx.check_extensions(order, signed)?;
     let power = Text::capped("power");
     let (service, wire) = match &order.action {
         // An older master would let the service begin empty.
