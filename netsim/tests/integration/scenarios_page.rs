@@ -1,15 +1,13 @@
 //! Tests the manual page on scenario files: its examples run, and it names everything that a file may
 //! contain.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::path::Path;
 
 use hedgerow_netsim::plan::Plan;
 use hedgerow_netsim::scenario;
 use hedgerow_netsim::world::run;
 
-const PAGE: &str = include_str!("../../docs/develop/scenarios.md");
+const PAGE: &str = include_str!("../../../docs/develop/scenarios.md");
 const HEAD: &str = "about = \"x\"\nnodes = 3\nhorizon = \"40s\"\n";
 
 fn examples() -> Vec<Plan> {

@@ -1,7 +1,5 @@
 //! Tests the manual page on hosted simulation: its code is part of this file and runs here.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -159,7 +157,7 @@ fn smallest(plan: &Plan) -> Option<String> {
     Some(scenario::text(&small.plan, "a number is forgotten"))
 }
 
-const PAGE: &str = include_str!("../../docs/reference/hosted-simulation.md");
+const PAGE: &str = include_str!("../../../docs/reference/hosted-simulation.md");
 
 #[test]
 fn the_code_of_the_page_is_in_this_file() {

@@ -1,7 +1,5 @@
 //! Runs every scenario file, and checks that equal runs have equal trace hashes.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,7 +1,5 @@
 //! Runs are the same in every build, so the hashes in golden.txt must also hold in this one.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::path::Path;
 
 use hedgerow_netsim::golden;

@@ -1,8 +1,6 @@
 //! Everything that the manual and the code say of each other exists: rules, scenarios, links, pages and source files.
 //! The manual also keeps its form. `mesh/cli/src/reference.rs` checks its commands.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,5 @@
 //! The rules of the protocol: where they are defined, cited and broken on purpose.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,5 @@
 //! Your own services in the simulated world: they meet the same faults as their boards.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,7 +9,7 @@ use hedgerow_netsim::hosted::{Log, Note, Simulation};
 use hedgerow_netsim::plan::Outcome;
 use hedgerow_netsim::time::{MILLI, Nanos, SECOND};
 
-#[path = "../examples/hosted.rs"]
+#[path = "../../examples/hosted.rs"]
 #[allow(dead_code, reason = "its main is not run here")]
 mod example;
 

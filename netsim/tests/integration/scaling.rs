@@ -1,7 +1,5 @@
 //! Services that scale: under constant load, with a master that dies at each step of a retirement, and under random faults.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::path::Path;
 
 use hedgerow_netsim::swarm::{self, Schedule};

@@ -1,0 +1,12 @@
+//! The integration tests of the simulator, and the checks of the manual.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod docs;
+mod golden;
+mod hosted;
+mod hosted_page;
+mod rules;
+mod scaling;
+mod scenarios;
+mod scenarios_page;
