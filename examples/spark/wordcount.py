@@ -3,7 +3,7 @@
 
     examples/spark/wordcount.py book.txt > counts.txt
 
-Run it on a board that can give orders. docs/reference/spark.md says what each board needs.
+Run it on a board that can give orders. examples/spark/README.md says what each board needs.
 """
 
 import argparse
