@@ -47,7 +47,7 @@ async fn main() -> anyhow::Result<()> {
     loop {
         tokio::select! {
             observed = events.next() => match observed {
-                Some(observed) => tell(observed),
+                Some(observed) => print_event(observed),
                 // The node stopped by itself, because its disk failed or it was revoked.
                 None => return Ok(()),
             },
@@ -59,9 +59,9 @@ async fn main() -> anyhow::Result<()> {
     }
 }
 
-fn tell(observed: Observed) {
+fn print_event(observed: Observed) {
     match observed {
-        Observed::Event(happened) => match happened.event {
+        Observed::Event(stamped) => match stamped.event {
             Event::MemberUp { name, .. } => println!("{name} is up"),
             Event::MemberDown { name, .. } => println!("{name} is down"),
             Event::MemberLeft { name, .. } => println!("{name} has left"),

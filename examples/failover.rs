@@ -20,16 +20,16 @@ use hedgerow::mesh::{Active, BoxFuture, Checkpoint, CommitError, Fault, Hosted, 
 use tokio::sync::mpsc;
 
 /// What the counters on all boards report to `main`.
-enum News {
-    Begins(u64),
-    Held(u64),
+enum Progress {
+    Started(u64),
+    Committed(u64),
 }
 
 struct Counter {
     value: AtomicU64,
 }
 
-static NEWS: std::sync::OnceLock<mpsc::Sender<News>> = std::sync::OnceLock::new();
+static PROGRESS: std::sync::OnceLock<mpsc::Sender<Progress>> = std::sync::OnceLock::new();
 
 impl Hosted for Counter {
     fn checkpoint(&self, out: &mut Checkpoint) -> Result<(), Fault> {
@@ -42,7 +42,7 @@ impl Hosted for Counter {
 
     fn run(self: Arc<Self>, ctx: Active) -> BoxFuture<'static, Result<(), Fault>> {
         Box::pin(async move {
-            tell(News::Begins(self.value.load(Ordering::SeqCst))).await;
+            report(Progress::Started(self.value.load(Ordering::SeqCst))).await;
             loop {
                 tokio::select! {
                     () = ctx.fenced() => return Ok(()),
@@ -50,8 +50,8 @@ impl Hosted for Counter {
                 }
                 let value = self.value.fetch_add(1, Ordering::SeqCst) + 1;
                 match ctx.commit().await {
-                    Ok(_) => tell(News::Held(value)).await,
-                    // The counter continues. Nobody is told a number that might be lost.
+                    Ok(_) => report(Progress::Committed(value)).await,
+                    // The counter continues. It reports no number that might be lost.
                     Err(CommitError::Unprotected | CommitError::Unknown) => {}
                     Err(_) => return Ok(()),
                 }
@@ -60,41 +60,44 @@ impl Hosted for Counter {
     }
 }
 
-async fn tell(news: News) {
-    if let Some(main) = NEWS.get() {
+async fn report(progress: Progress) {
+    if let Some(main) = PROGRESS.get() {
         // An error means that the program is ending.
-        let _ = main.send(news).await;
+        let _ = main.send(progress).await;
     }
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let (sender, mut news) = mpsc::channel(16);
-    let _first = NEWS.set(sender);
+    let (sender, mut receiver) = mpsc::channel(16);
+    let _first = PROGRESS.set(sender);
     let mut meshes = Mesh::memory(3).await?;
     for mesh in meshes.iter() {
         let counter = Counter { value: AtomicU64::new(0) };
         mesh.service("counter").every(Duration::from_secs(1)).host(counter).await?;
     }
 
-    let mut held = 0;
+    let mut committed = 0;
     let mut crashes = 0;
-    while let Some(news) = news.recv().await {
-        match news {
-            News::Begins(from) => {
-                println!("{} counts from {from}", runs_on(&meshes).await?);
-                anyhow::ensure!(from >= held, "{held} was held by a second board, but is lost");
+    while let Some(progress) = receiver.recv().await {
+        match progress {
+            Progress::Started(from) => {
+                println!("{} counts from {from}", active_board(&meshes).await?);
+                anyhow::ensure!(
+                    from >= committed,
+                    "{committed} was held by a second board, but is lost"
+                );
             }
-            News::Held(value) => held = value,
+            Progress::Committed(value) => committed = value,
         }
-        if held >= 5 && crashes == 0 {
-            println!("{held} is held by a second board");
-            let board = runs_on(&meshes).await?;
+        if committed >= 5 && crashes == 0 {
+            println!("{committed} is held by a second board");
+            let board = active_board(&meshes).await?;
             meshes.crash(meshes.position(&board).unwrap_or_default());
             println!("{board} has crashed");
             crashes += 1;
-        } else if held >= 10 {
-            println!("{held} is held by a second board");
+        } else if committed >= 10 {
+            println!("{committed} is held by a second board");
             break;
         }
     }
@@ -102,13 +105,15 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// The board that runs the service, as the boards that have not crashed know it.
-async fn runs_on(meshes: &hedgerow::mesh::Meshes) -> anyhow::Result<String> {
+async fn active_board(meshes: &hedgerow::mesh::Meshes) -> anyhow::Result<String> {
     loop {
         for mesh in meshes.iter() {
             let services = mesh.services().await.unwrap_or_default();
             // Only the board that runs the service knows the lease.
-            if let Some(one) = services.into_iter().find(|one| one.lease_ms.is_some()) {
-                return Ok(one.active);
+            if let Some(instance) =
+                services.into_iter().find(|instance| instance.lease_ms.is_some())
+            {
+                return Ok(instance.active);
             }
         }
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -19,7 +19,7 @@ impl Policy for OnePerBoard {
     fn decide(&mut self, _: Time, view: &View) -> Vec<Proposal> {
         let boards = u16::try_from(view.boards.len()).unwrap_or(u16::MAX);
         let why = format!("{boards} boards are up");
-        // The master keeps each count between `min` and `max`, and within the room of the boards.
+        // The master keeps each count between `min` and `max`, and within the capacity of the boards.
         view.services.iter().map(|service| Proposal::count(service, boards, &why)).collect()
     }
 }

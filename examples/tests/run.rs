@@ -7,8 +7,8 @@ use std::sync::{Mutex, PoisonError};
 
 fn output(program: &str) -> Vec<String> {
     // The boards of the examples have preset `lan`, which allows no long stall. So one example runs at a time.
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    static EXCLUSIVE: Mutex<()> = Mutex::new(());
+    let _guard = EXCLUSIVE.lock().unwrap_or_else(PoisonError::into_inner);
     let output = Command::new(program).output().unwrap();
     let (out, err) = (output.stdout, String::from_utf8_lossy(&output.stderr).into_owned());
     assert!(output.status.success(), "{}\n{err}\n{}", output.status, String::from_utf8_lossy(&out));
@@ -16,7 +16,7 @@ fn output(program: &str) -> Vec<String> {
 }
 
 #[test]
-fn hello_sees_three_boards_and_hears_a_message() {
+fn hello_sees_three_boards_and_receives_a_message() {
     assert_eq!(
         output(env!("CARGO_BIN_EXE_hello")),
         ["board-0 sees board-0 Up, board-1 Up, board-2 Up", "board-0 hears from board-2: 21.5 °C",]
@@ -24,7 +24,7 @@ fn hello_sees_three_boards_and_hears_a_message() {
 }
 
 #[test]
-fn failover_goes_on_with_what_was_held() {
+fn failover_continues_from_the_last_commit() {
     let lines = output(env!("CARGO_BIN_EXE_failover"));
     let [first, held, crashed, second, more] = lines.as_slice() else { panic!("{lines:#?}") };
     let (first, from) = first.split_once(" counts from ").unwrap();

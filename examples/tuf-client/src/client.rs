@@ -33,7 +33,7 @@ impl Client {
             Err(error) => return Err(error.into()),
         }
         while let Some(request) = client.verifier.wanted(client.now)? {
-            client.answer(&request)?;
+            client.fetch(&request)?;
         }
         Ok(client)
     }
@@ -42,7 +42,7 @@ impl Client {
         let target = loop {
             match self.verifier.find(path, self.now)? {
                 Lookup::Found(target) => break target,
-                Lookup::Needs(request) => self.answer(&request)?,
+                Lookup::Needs(request) => self.fetch(&request)?,
                 Lookup::Absent => bail!("no trusted role has signed {path:?}"),
             }
         };
@@ -72,7 +72,7 @@ impl Client {
         bail!("the limit is {ROOTS_MAX} new roots in one run; run the command again")
     }
 
-    fn answer(&mut self, request: &Request) -> Result<()> {
+    fn fetch(&mut self, request: &Request) -> Result<()> {
         if self.verifier.update(request, &self.stored(&request.role), self.now).is_ok() {
             return Ok(());
         }

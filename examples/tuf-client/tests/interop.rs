@@ -135,8 +135,7 @@ impl Site {
 
 fn python() -> Option<Command> {
     let Some(python) = env::var_os("HEDGEROW_PYTHON_TUF").filter(|path| !path.is_empty()) else {
-        // `eprintln` would be captured.
-        writeln!(std::io::stderr(), "SKIPPED: set HEDGEROW_PYTHON_TUF=$(.ci/python-tuf)").ok();
+        hedgerow_testkit::skip("set HEDGEROW_PYTHON_TUF=$(.ci/python-tuf)");
         return None;
     };
     let mut command = Command::new(python);
