@@ -1,4 +1,4 @@
-//! Your own services in the simulated world: they meet the same faults as their boards.
+//! Hosted services in the simulator: they suffer the same faults as their boards.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,8 +35,8 @@ fn a_counter_that_answers_before_it_commits_is_noticed() {
 
 /// What a [`Ticker`] does besides ticking.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Habit {
-    Obeys,
+enum Behaviour {
+    StopsAtTheFence,
     IgnoresTheFence,
     SpawnsATask,
     Blocks,
@@ -46,27 +46,27 @@ enum Habit {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Says {
-    Begins(u64),
-    Ticks(u64),
+enum Event {
+    Started(u64),
+    Tick(u64),
     Spawned,
-    IsFenced,
-    Answered(String),
-    Gone,
+    Fenced,
+    CommitResult(String),
+    Dropped,
 }
 
 /// Ticks every ten milliseconds.
 struct Ticker {
     value: AtomicU64,
-    habit: Habit,
-    log: Log<Says>,
+    behaviour: Behaviour,
+    log: Log<Event>,
 }
 
-struct Gone(Log<Says>);
+struct DropGuard(Log<Event>);
 
-impl Drop for Gone {
+impl Drop for DropGuard {
     fn drop(&mut self) {
-        self.0.note(Says::Gone);
+        self.0.note(Event::Dropped);
     }
 }
 
@@ -75,18 +75,18 @@ static GLOBAL: AtomicU64 = AtomicU64::new(0);
 impl Ticker {
     async fn tick(&self, ctx: &Active) {
         let value = self.value.fetch_add(1, Ordering::SeqCst) + 1;
-        self.log.note(Says::Ticks(value));
-        match self.habit {
-            Habit::Blocks => tokio::task::spawn_blocking(|| ()).await.unwrap(),
-            Habit::ReadsAGlobal => {
-                self.log.note(Says::Ticks(GLOBAL.fetch_add(1, Ordering::SeqCst)));
+        self.log.note(Event::Tick(value));
+        match self.behaviour {
+            Behaviour::Blocks => tokio::task::spawn_blocking(|| ()).await.unwrap(),
+            Behaviour::ReadsAGlobal => {
+                self.log.note(Event::Tick(GLOBAL.fetch_add(1, Ordering::SeqCst)));
             }
-            Habit::Polls => loop {
+            Behaviour::Polls => loop {
                 tokio::task::yield_now().await;
             },
-            Habit::Commits => {
+            Behaviour::Commits => {
                 let answer = format!("{:?}", ctx.commit().await);
-                self.log.note(Says::Answered(answer));
+                self.log.note(Event::CommitResult(answer));
             }
             _ => {}
         }
@@ -104,50 +104,52 @@ impl Hosted for Ticker {
 
     fn run(self: Arc<Self>, ctx: Active) -> BoxFuture<'static, Result<(), Fault>> {
         Box::pin(async move {
-            let _gone = Gone(self.log.clone());
-            self.log.note(Says::Begins(self.value.load(Ordering::SeqCst)));
-            if self.habit == Habit::SpawnsATask {
+            let _guard = DropGuard(self.log.clone());
+            self.log.note(Event::Started(self.value.load(Ordering::SeqCst)));
+            if self.behaviour == Behaviour::SpawnsATask {
                 let log = self.log.clone();
                 tokio::spawn(async move {
                     loop {
                         tokio::time::sleep(Duration::from_millis(10)).await;
-                        log.note(Says::Spawned);
+                        log.note(Event::Spawned);
                     }
                 });
             }
             loop {
                 tokio::select! {
                     biased;
-                    () = ctx.fenced(), if self.habit != Habit::IgnoresTheFence => {
+                    () = ctx.fenced(), if self.behaviour != Behaviour::IgnoresTheFence => {
                         assert!(ctx.lease().left.is_zero());
-                        self.log.note(Says::IsFenced);
+                        self.log.note(Event::Fenced);
                         return Ok(());
                     }
                     () = tokio::time::sleep(Duration::from_millis(10)) => {}
                 }
-                assert!(self.habit == Habit::IgnoresTheFence || !ctx.lease().left.is_zero());
+                assert!(
+                    self.behaviour == Behaviour::IgnoresTheFence || !ctx.lease().left.is_zero()
+                );
                 self.tick(&ctx).await;
             }
         })
     }
 }
 
-fn simulation(habit: Habit, boards: u16, faults: &str) -> (Simulation, Log<Says>) {
+fn simulation(behaviour: Behaviour, boards: u16, faults: &str) -> (Simulation, Log<Event>) {
     let text = format!(
         "about = \"x\"\nnodes = {boards}\nhorizon = \"60s\"\n\n[[service]]\nname = \"ticker\"\nat = \"15s\"\n\n{faults}"
     );
     let log = Log::default();
-    let first = Ticker { value: AtomicU64::new(7), habit, log: log.clone() };
+    let first = Ticker { value: AtomicU64::new(7), behaviour, log: log.clone() };
     let own = log.clone();
     let restore = move |from: &Restored| -> Result<Ticker, Fault> {
-        Ok(Ticker { value: AtomicU64::new(from.value("value")?), habit, log: own.clone() })
+        Ok(Ticker { value: AtomicU64::new(from.value("value")?), behaviour, log: own.clone() })
     };
     let simulation = Simulation::scenario(&text).unwrap();
     (simulation.host_with("ticker", &first, restore).unwrap(), log)
 }
 
-fn run(habit: Habit, faults: &str) -> (Outcome, Vec<Note<Says>>) {
-    let (simulation, log) = simulation(habit, 5, faults);
+fn run(behaviour: Behaviour, faults: &str) -> (Outcome, Vec<Note<Event>>) {
+    let (simulation, log) = simulation(behaviour, 5, faults);
     let outcome = simulation.run();
     assert_eq!(outcome.findings, []);
     (outcome, log.take())
@@ -155,39 +157,39 @@ fn run(habit: Habit, faults: &str) -> (Outcome, Vec<Note<Says>>) {
 
 /// The board that runs the service if nothing happens.
 fn active() -> u16 {
-    let (_, notes) = run(Habit::Obeys, "");
-    assert!(matches!(notes[0].event, Says::Begins(7)), "{}", notes[0]);
+    let (_, notes) = run(Behaviour::StopsAtTheFence, "");
+    assert!(matches!(notes[0].event, Event::Started(7)), "{}", notes[0]);
     assert!(notes.iter().all(|note| note.board == notes[0].board));
     notes[0].board
 }
 
-fn fault(what: &str, lasts: &str) -> String {
+fn fault(what: &str, duration: &str) -> String {
     let node = active();
-    format!("[[fault]]\nat = \"30s\"\ndo = \"{what}\"\nnode = {node}\n{lasts}\n")
+    format!("[[fault]]\nat = \"30s\"\ndo = \"{what}\"\nnode = {node}\n{duration}\n")
 }
 
-fn cut_off() -> String {
+fn isolate_active() -> String {
     let node = active();
     format!("[[fault]]\nat = \"30s\"\ndo = \"partition\"\ngroups = [[{node}]]\n")
 }
 
-fn first(notes: &[Note<Says>], event: &Says) -> usize {
+fn first(notes: &[Note<Event>], event: &Event) -> usize {
     notes.iter().position(|note| note.event == *event).unwrap()
 }
 
 /// The first start after that time, and the value that it started with.
-fn next_begins(notes: &[Note<Says>], after: Nanos) -> (&Note<Says>, u64) {
+fn next_start(notes: &[Note<Event>], after: Nanos) -> (&Note<Event>, u64) {
     let later = notes.iter().filter(|note| note.at > after);
-    let begins = later.filter_map(|note| match note.event {
-        Says::Begins(value) => Some((note, value)),
+    let starts = later.filter_map(|note| match note.event {
+        Event::Started(value) => Some((note, value)),
         _ => None,
     });
-    begins.into_iter().next().unwrap()
+    starts.into_iter().next().unwrap()
 }
 
-fn last_tick(notes: &[Note<Says>]) -> u64 {
-    let tick = |note: &Note<Says>| match note.event {
-        Says::Ticks(value) => Some(value),
+fn last_tick(notes: &[Note<Event>]) -> u64 {
+    let tick = |note: &Note<Event>| match note.event {
+        Event::Tick(value) => Some(value),
         _ => None,
     };
     notes.iter().rev().find_map(tick).unwrap()
@@ -195,109 +197,111 @@ fn last_tick(notes: &[Note<Says>]) -> u64 {
 
 #[test]
 fn after_a_power_cut_the_standby_continues_from_a_checkpoint() {
-    for habit in [Habit::Obeys, Habit::SpawnsATask] {
-        let (_, notes) = run(habit, &fault("power-cut", ""));
-        let gone = first(&notes, &Says::Gone);
-        assert_eq!(notes[gone].at, 30 * SECOND);
-        let (begins, value) = next_begins(&notes, 30 * SECOND);
+    for behaviour in [Behaviour::StopsAtTheFence, Behaviour::SpawnsATask] {
+        let (_, notes) = run(behaviour, &fault("power-cut", ""));
+        let dropped = first(&notes, &Event::Dropped);
+        assert_eq!(notes[dropped].at, 30 * SECOND);
+        let (start, value) = next_start(&notes, 30 * SECOND);
         assert_eq!(
-            gone + 1,
-            first(&notes, &begins.event),
+            dropped + 1,
+            first(&notes, &start.event),
             "the service does nothing after the power cut"
         );
-        assert!(begins.board != notes[0].board && begins.epoch > notes[0].epoch, "{begins}");
+        assert!(start.board != notes[0].board && start.epoch > notes[0].epoch, "{start}");
         // The service is captured once a second, and ticks a hundred times in between.
-        let last = last_tick(&notes[..gone]);
+        let last = last_tick(&notes[..dropped]);
         assert!(value <= last && last < value + 150, "{last}, then {value}");
     }
 }
 
 #[test]
 fn after_a_crash_of_the_agent_the_service_restarts_on_the_same_board() {
-    let (_, notes) = run(Habit::SpawnsATask, &fault("crash", "for = \"1s\""));
-    let gone = first(&notes, &Says::Gone);
-    assert_eq!(notes[gone].at, 30 * SECOND);
-    let (begins, value) = next_begins(&notes, 30 * SECOND);
-    assert_eq!((begins.board, begins.epoch), (notes[0].board, notes[0].epoch));
-    assert!(value <= last_tick(&notes[..gone]) && value > 1000, "{value}");
-    assert!(!notes[gone..].iter().any(|note| note.at < begins.at && note.event == Says::Spawned));
+    let (_, notes) = run(Behaviour::SpawnsATask, &fault("crash", "for = \"1s\""));
+    let dropped = first(&notes, &Event::Dropped);
+    assert_eq!(notes[dropped].at, 30 * SECOND);
+    let (start, value) = next_start(&notes, 30 * SECOND);
+    assert_eq!((start.board, start.epoch), (notes[0].board, notes[0].epoch));
+    assert!(value <= last_tick(&notes[..dropped]) && value > 1000, "{value}");
+    assert!(
+        !notes[dropped..].iter().any(|note| note.at < start.at && note.event == Event::Spawned)
+    );
 }
 
 #[test]
 fn a_planned_move_loses_nothing() {
     let faults = "[[fault]]\nat = \"30s\"\ndo = \"move\"\nservice = \"ticker\"\n";
-    let (_, notes) = run(Habit::Obeys, faults);
-    // The service is frozen since its last capture, so it is not told to end.
-    let gone = first(&notes, &Says::Gone);
-    let (begins, value) = next_begins(&notes, notes[gone].at);
-    assert!(begins.board != notes[0].board, "{begins}");
-    assert_eq!(value, last_tick(&notes[..gone]));
+    let (_, notes) = run(Behaviour::StopsAtTheFence, faults);
+    // The service is frozen since its last capture, so it is not fenced.
+    let dropped = first(&notes, &Event::Dropped);
+    let (start, value) = next_start(&notes, notes[dropped].at);
+    assert!(start.board != notes[0].board, "{start}");
+    assert_eq!(value, last_tick(&notes[..dropped]));
 }
 
 #[test]
-fn a_stopped_service_is_told_to_end_and_keeps_its_last_state() {
+fn a_stopped_service_is_fenced_and_keeps_its_last_state() {
     let order =
         |at, what| format!("[[fault]]\nat = \"{at}\"\ndo = \"{what}\"\nservice = \"ticker\"\n\n");
     let faults = order("30s", "stop") + &order("40s", "run");
-    let (_, notes) = run(Habit::Obeys, &faults);
-    let fenced = first(&notes, &Says::IsFenced);
-    assert_eq!(notes[fenced + 1].event, Says::Gone);
-    let (begins, value) = next_begins(&notes, notes[fenced].at);
-    assert!(begins.at > 40 * SECOND, "{begins}");
+    let (_, notes) = run(Behaviour::StopsAtTheFence, &faults);
+    let fenced = first(&notes, &Event::Fenced);
+    assert_eq!(notes[fenced + 1].event, Event::Dropped);
+    let (start, value) = next_start(&notes, notes[fenced].at);
+    assert!(start.at > 40 * SECOND, "{start}");
     assert_eq!(value, last_tick(&notes[..fenced]));
 
     // A service that does not end is dropped after five seconds, or when its lease ends. It continues from
     // its last checkpoint.
-    let (_, notes) = run(Habit::IgnoresTheFence, &faults);
-    let gone = first(&notes, &Says::Gone);
-    let waited = notes[gone].at - notes[fenced].at;
+    let (_, notes) = run(Behaviour::IgnoresTheFence, &faults);
+    let dropped = first(&notes, &Event::Dropped);
+    let waited = notes[dropped].at - notes[fenced].at;
     assert!(waited > 3 * SECOND && waited <= 5 * SECOND + MILLI, "{waited}");
-    let (_, value) = next_begins(&notes, notes[gone].at);
-    assert!(value < last_tick(&notes[..gone]), "{value}");
+    let (_, value) = next_start(&notes, notes[dropped].at);
+    assert!(value < last_tick(&notes[..dropped]), "{value}");
 }
 
 #[test]
 fn a_service_that_ignores_the_end_of_its_lease_is_dropped() {
-    let faults = cut_off();
-    let (_, notes) = run(Habit::Obeys, &faults);
-    let obeyed = notes[first(&notes, &Says::IsFenced)].at;
-    let (_, notes) = run(Habit::IgnoresTheFence, &faults);
-    let gone = notes[first(&notes, &Says::Gone)].at;
-    assert!(obeyed > 33 * SECOND && obeyed < 35 * SECOND, "{obeyed}");
+    let faults = isolate_active();
+    let (_, notes) = run(Behaviour::StopsAtTheFence, &faults);
+    let fenced = notes[first(&notes, &Event::Fenced)].at;
+    let (_, notes) = run(Behaviour::IgnoresTheFence, &faults);
+    let dropped = notes[first(&notes, &Event::Dropped)].at;
+    assert!(fenced > 33 * SECOND && fenced < 35 * SECOND, "{fenced}");
     // This is half the kill bound. The clock may err by 1 %, and counts whole milliseconds.
-    let between = gone - obeyed;
+    let between = dropped - fenced;
     assert!(between.abs_diff(250 * MILLI) < 5 * MILLI, "{between}");
-    let (begins, _) = next_begins(&notes, 30 * SECOND);
-    assert!(begins.at > gone, "{begins}");
+    let (start, _) = next_start(&notes, 30 * SECOND);
+    assert!(start.at > dropped, "{start}");
 }
 
 #[test]
 fn tasks_that_the_service_spawned_outlive_its_lease() {
-    let (_, notes) = run(Habit::SpawnsATask, &cut_off());
-    let gone = notes[first(&notes, &Says::Gone)].clone();
-    let (begins, _) = next_begins(&notes, gone.at);
-    let late = |note: &&Note<Says>| note.board == gone.board && note.at > begins.at;
-    let late = notes.iter().filter(late).filter(|note| note.event == Says::Spawned).count();
+    let (_, notes) = run(Behaviour::SpawnsATask, &isolate_active());
+    let dropped = notes[first(&notes, &Event::Dropped)].clone();
+    let (start, _) = next_start(&notes, dropped.at);
+    let late = |note: &&Note<Event>| note.board == dropped.board && note.at > start.at;
+    let late = notes.iter().filter(late).filter(|note| note.event == Event::Spawned).count();
     assert!(late > 1000, "{late}");
 }
 
 #[test]
 fn time_passes_for_a_paused_process_but_it_does_nothing() {
-    let (_, notes) = run(Habit::Obeys, &fault("pause", "for = \"2s\""));
-    let during = |note: &&Note<Says>| note.at > 30 * SECOND && note.at < 32 * SECOND;
+    let (_, notes) = run(Behaviour::StopsAtTheFence, &fault("pause", "for = \"2s\""));
+    let during = |note: &&Note<Event>| note.at > 30 * SECOND && note.at < 32 * SECOND;
     assert_eq!(notes.iter().filter(during).count(), 0);
     let before = notes.iter().filter(|note| note.at <= 30 * SECOND).count();
     let after = &notes[before];
     assert!(after.at < 32 * SECOND + 20 * MILLI, "{after}");
-    assert_eq!(after.event, Says::Ticks(last_tick(&notes[..before]) + 1), "one tick was missed");
+    assert_eq!(after.event, Event::Tick(last_tick(&notes[..before]) + 1), "one tick was missed");
 }
 
 #[test]
 fn a_commit_with_no_standby_fails_after_five_seconds_of_virtual_time() {
-    let (simulation, log) = simulation(Habit::Commits, 1, "");
+    let (simulation, log) = simulation(Behaviour::Commits, 1, "");
     assert_eq!(simulation.run().findings, []);
     let notes = log.take();
-    let refused = Says::Answered("Err(Unprotected)".to_owned());
+    let refused = Event::CommitResult("Err(Unprotected)".to_owned());
     let answer = first(&notes, &refused);
     let waited = notes[answer].at - notes[answer - 1].at;
     assert!(waited.abs_diff(5 * SECOND) < 100 * MILLI, "{waited}");
@@ -310,24 +314,25 @@ fn a_commit_with_no_standby_fails_after_five_seconds_of_virtual_time() {
 
 #[test]
 fn a_commit_returns_when_the_standby_has_it() {
-    let (_, notes) = run(Habit::Commits, "");
-    let answers = |note: &&Note<Says>| matches!(note.event, Says::Answered(_));
-    let good =
-        |note: &&Note<Says>| matches!(&note.event, Says::Answered(text) if text.starts_with("Ok"));
+    let (_, notes) = run(Behaviour::Commits, "");
+    let answers = |note: &&Note<Event>| matches!(note.event, Event::CommitResult(_));
+    let good = |note: &&Note<Event>| matches!(&note.event, Event::CommitResult(text) if text.starts_with("Ok"));
     let (all, good) = (notes.iter().filter(answers).count(), notes.iter().filter(good).count());
     assert!(good > 20 && good + 2 >= all, "{good} of {all}");
 }
 
 #[test]
 fn equal_plans_give_equal_runs_and_a_nondeterministic_service_is_noticed() {
-    for habit in [Habit::Obeys, Habit::Blocks, Habit::SpawnsATask, Habit::Commits] {
-        let (simulation, log) = simulation(habit, 5, &fault("power-cut", ""));
+    for behaviour in
+        [Behaviour::StopsAtTheFence, Behaviour::Blocks, Behaviour::SpawnsATask, Behaviour::Commits]
+    {
+        let (simulation, log) = simulation(behaviour, 5, &fault("power-cut", ""));
         assert_eq!(simulation.run_twice().findings, []);
         let notes = log.take();
         assert_eq!(simulation.run().findings, []);
         assert_eq!(log.take(), notes, "only the first of the two runs keeps its notes");
     }
-    let (simulation, _) = simulation(Habit::ReadsAGlobal, 5, "");
+    let (simulation, _) = simulation(Behaviour::ReadsAGlobal, 5, "");
     let findings = simulation.run_twice().findings;
     assert_eq!(findings.len(), 1);
     assert_eq!(findings[0].rule, "deterministic");
@@ -335,15 +340,15 @@ fn equal_plans_give_equal_runs_and_a_nondeterministic_service_is_noticed() {
 
 #[test]
 fn a_service_that_polls_without_waiting_fails_instead_of_hanging() {
-    let (_, notes) = run(Habit::Polls, "");
-    let begins = notes.iter().filter(|note| matches!(note.event, Says::Begins(_))).count();
-    assert!(begins > 1, "it was started again");
+    let (_, notes) = run(Behaviour::Polls, "");
+    let starts = notes.iter().filter(|note| matches!(note.event, Event::Started(_))).count();
+    assert!(starts > 1, "it was started again");
 }
 
 #[test]
 fn an_unknown_service_name_is_refused_with_the_known_names() {
-    let (simulation, log) = simulation(Habit::Obeys, 5, "");
-    let first = Ticker { value: AtomicU64::new(0), habit: Habit::Obeys, log };
+    let (simulation, log) = simulation(Behaviour::StopsAtTheFence, 5, "");
+    let first = Ticker { value: AtomicU64::new(0), behaviour: Behaviour::StopsAtTheFence, log };
     let error = simulation.host("s7", &first).err().unwrap().to_string();
     assert!(error.contains("`s7`") && error.contains("ticker"), "{error}");
 }

@@ -5,26 +5,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use hedgerow::hosted::{Active, BoxFuture, Checkpoint, Fault, Hosted, Restored};
 
-/// Clients: on a board somebody at a socket.
-trait Front: Default + Send + Sync + 'static {
-    /// Somebody wants a number.
-    fn asked(&self) -> BoxFuture<'_, ()>;
-    /// Here it is.
+/// The connection to the clients. On a real board, it is a socket.
+trait Frontend: Default + Send + Sync + 'static {
+    /// Waits until a client asks for a number.
+    fn request(&self) -> BoxFuture<'_, ()>;
+    /// Sends the number to that client.
     fn answer(&self, number: u64);
 }
 
 struct Counter<F> {
     value: AtomicU64,
-    front: F,
+    frontend: F,
 }
 
-impl<F: Front> Counter<F> {
-    fn restored(from: &Restored, front: F) -> Result<Self, Fault> {
-        Ok(Self { value: AtomicU64::new(from.value("value")?), front })
+impl<F: Frontend> Counter<F> {
+    fn restored(from: &Restored, frontend: F) -> Result<Self, Fault> {
+        Ok(Self { value: AtomicU64::new(from.value("value")?), frontend })
     }
 }
 
-impl<F: Front> Hosted for Counter<F> {
+impl<F: Frontend> Hosted for Counter<F> {
     fn checkpoint(&self, out: &mut Checkpoint) -> Result<(), Fault> {
         Ok(out.put_value("value", &self.value.load(Ordering::SeqCst))?)
     }
@@ -39,12 +39,12 @@ impl<F: Front> Hosted for Counter<F> {
                 tokio::select! {
                     biased;
                     () = ctx.fenced() => return Ok(()),
-                    () = self.front.asked() => {}
+                    () = self.frontend.request() => {}
                 }
                 let number = self.value.fetch_add(1, Ordering::SeqCst) + 1;
-                // Nobody is told a number that might be forgotten.
+                // No client gets a number that might be lost.
                 if ctx.commit().await.is_ok() {
-                    self.front.answer(number);
+                    self.frontend.answer(number);
                 }
             }
         })
@@ -60,35 +60,35 @@ use hedgerow_netsim::swarm::Schedule;
 use hedgerow_netsim::{scenario, shrink};
 
 #[derive(Clone, PartialEq, Debug)]
-enum Saw {
+enum Event {
     Begin(u64),
     Answer(u64),
 }
 
 /// Twenty clients a second.
 #[derive(Default)]
-struct Clients(Log<Saw>);
+struct Clients(Log<Event>);
 
-impl Front for Clients {
-    fn asked(&self) -> BoxFuture<'_, ()> {
+impl Frontend for Clients {
+    fn request(&self) -> BoxFuture<'_, ()> {
         Box::pin(tokio::time::sleep(Duration::from_millis(50)))
     }
 
     fn answer(&self, number: u64) {
-        self.0.note(Saw::Answer(number));
+        self.0.note(Event::Answer(number));
     }
 }
 
-fn simulate(of: Simulation, name: &str) -> Result<(Outcome, Vec<Note<Saw>>), HostError> {
+fn simulate(sim: Simulation, name: &str) -> Result<(Outcome, Vec<Note<Event>>), HostError> {
     let log = Log::default();
-    let of_clients = log.clone();
+    let client_log = log.clone();
     let restore = move |from: &Restored| {
-        let counter = Counter::restored(from, Clients(of_clients.clone()))?;
-        of_clients.note(Saw::Begin(counter.value.load(Ordering::SeqCst)));
+        let counter = Counter::restored(from, Clients(client_log.clone()))?;
+        client_log.note(Event::Begin(counter.value.load(Ordering::SeqCst)));
         Ok(counter)
     };
-    let first = Counter { value: AtomicU64::new(0), front: Clients(log.clone()) };
-    let outcome = of.host_with(name, &first, restore)?.run();
+    let first = Counter { value: AtomicU64::new(0), frontend: Clients(log.clone()) };
+    let outcome = sim.host_with(name, &first, restore)?.run();
     Ok((outcome, log.take()))
 }
 
@@ -119,19 +119,19 @@ fn the_board_loses_power() {
     }
     assert!(outcome.findings.is_empty(), "{:?}", outcome.findings);
     let boards: Vec<u16> = notes.iter().map(|note| note.board).collect();
-    assert!(boards.iter().any(|board| *board != boards[0]), "nobody went on");
+    assert!(boards.iter().any(|board| *board != boards[0]), "no board took over");
 }
 
-/// A run that begins knows every number that was given out.
-fn forgotten(notes: &[Note<Saw>]) -> Option<Finding> {
+/// Finds a start whose state lacks a number that a client has got.
+fn forgotten(notes: &[Note<Event>]) -> Option<Finding> {
     let mut given = 0;
     for note in notes {
         match note.event {
-            Saw::Answer(number) => given = given.max(number),
-            Saw::Begin(number) if number < given => {
+            Event::Answer(number) => given = given.max(number),
+            Event::Begin(number) if number < given => {
                 return Some(note.finding(&format!("{given} was given out before")));
             }
-            Saw::Begin(_) => {}
+            Event::Begin(_) => {}
         }
     }
     None
@@ -150,7 +150,7 @@ fn no_number_is_forgotten_whatever_happens() {
 fn smallest(plan: &Plan) -> Option<String> {
     let fails = |plan: &Plan| match simulate(Simulation::of(plan.clone()), "s0") {
         Ok((_, notes)) => forgotten(&notes).into_iter().collect(),
-        // It was left out of this plan.
+        // The shrinker has removed the service from this plan.
         Err(_) => Vec::new(),
     };
     let small = shrink::shrink_by(plan, Duration::from_secs(60), fails)?;
@@ -172,7 +172,7 @@ fn the_code_of_the_page_is_in_this_file() {
 #[test]
 fn a_number_that_is_given_too_early_is_found_and_the_plan_made_small() {
     let note = |event| Note { at: 1, board: 0, epoch: 1, event };
-    assert!(forgotten(&[note(Saw::Answer(2)), note(Saw::Begin(1))]).is_some());
+    assert!(forgotten(&[note(Event::Answer(2)), note(Event::Begin(1))]).is_some());
     // The service of the page is right, so there is nothing to make smaller.
     let plan = Simulation::scenario(POWER_CUT).unwrap().plan().clone();
     assert_eq!(smallest(&plan), None);

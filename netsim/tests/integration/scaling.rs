@@ -5,14 +5,14 @@ use std::path::Path;
 use hedgerow_netsim::swarm::{self, Schedule};
 use hedgerow_netsim::{campaign, scenario};
 
-fn passes(about: &str, text: &str) {
+fn assert_passes(about: &str, text: &str) {
     let text = format!("about = \"{about}\"\nstates = \"names\"\n{text}");
     let plan = scenario::parse(Path::new("made.toml"), &text).unwrap_or_else(|it| panic!("{it}"));
     assert_eq!(campaign::run(&plan, None).findings, [], "{about}");
 }
 
 #[test]
-fn a_constant_load_turns_the_count_once_at_most_in_ten_minutes() {
+fn a_constant_load_reverses_scaling_once_at_most_in_ten_minutes() {
     for percent in (0..=100).step_by(5) {
         // 100 % fill four instances. Every other run begins with too many.
         let (cpu, replicas) = (4 * percent, if percent % 10 == 0 { 1 } else { 4 });
@@ -22,7 +22,7 @@ fn a_constant_load_turns_the_count_once_at_most_in_ten_minutes() {
             service = [{{ name = "web", at = "15s", replicas = {replicas}, scale = {{ max = 4, cpu = [[0, {cpu}]], noise = 5 }} }}]
             expect = [{{ by = "619s", that = "reversals", service = "web", at-most = 1 }}]"#
         );
-        passes(&format!("{percent} %"), &text);
+        assert_passes(&format!("{percent} %"), &text);
     }
 }
 
@@ -37,13 +37,13 @@ fn a_shard_retires_whenever_the_master_or_a_board_of_a_shard_dies() {
             fault = [{{ at = "{second}s", do = "power-cut", node = {node}, for = "40s" }}]
             expect = [{{ by = "109s", that = "running", service = "db", count = 1 }}]"#
         );
-        passes(&format!("n{node} dies at {second} s"), &text);
+        assert_passes(&format!("n{node} dies at {second} s"), &text);
     }
 }
 
 #[test]
 fn services_that_scale_survive_random_faults() {
-    // With seed 86, the first shard never runs, so only its siblings tell that it is no replica.
+    // With seed 86, the first shard never runs, so only its siblings show that it is not a replica.
     for (seed, boards) in (0..8).map(|seed| (seed, 5)).chain([(86, 4)]) {
         let outcome = campaign::run(&swarm::plan(seed, boards, Schedule::Scale), None);
         assert_eq!(outcome.findings, [], "seed {seed}");

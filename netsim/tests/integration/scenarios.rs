@@ -29,8 +29,8 @@ fn failures_of(file: &Path) -> (Vec<String>, BTreeSet<&'static str>) {
     let findings = outcome.findings.iter();
     let mut failures: Vec<String> =
         findings.map(|finding| format!("{}: {finding:?}", file.display())).collect();
-    for (fault, injected, felt) in outcome.tally.lines() {
-        if injected != felt {
+    for (fault, injected, effective) in outcome.tally.lines() {
+        if injected != effective {
             failures.push(format!("{}: {fault} made no difference to any board", file.display()));
         }
     }
@@ -38,17 +38,17 @@ fn failures_of(file: &Path) -> (Vec<String>, BTreeSet<&'static str>) {
 }
 
 #[test]
-fn every_scenario_passes_with_all_faults_felt_and_all_events_reported() {
+fn every_scenario_passes_with_all_faults_effective_and_all_events_reported() {
     let files = scenario_files();
     let next = AtomicUsize::new(0);
     let work = || {
-        let (mut failures, mut told) = (Vec::new(), BTreeSet::new());
+        let (mut failures, mut reported) = (Vec::new(), BTreeSet::new());
         while let Some(file) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let (wrong, events) = failures_of(file);
-            failures.extend(wrong);
-            told.extend(events);
+            let (found, events) = failures_of(file);
+            failures.extend(found);
+            reported.extend(events);
         }
-        (failures, told)
+        (failures, reported)
     };
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
     let all: Vec<_> = std::thread::scope(|scope| {
@@ -57,9 +57,10 @@ fn every_scenario_passes_with_all_faults_felt_and_all_events_reported() {
     });
     let failures: Vec<String> = all.iter().flat_map(|(failures, _)| failures.clone()).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    let told: BTreeSet<&str> = all.into_iter().flat_map(|(_, told)| told).collect();
-    let untold: Vec<&&str> = told::EVENTS.iter().filter(|event| !told.contains(*event)).collect();
-    assert!(untold.is_empty(), "{untold:?}");
+    let reported: BTreeSet<&str> = all.into_iter().flat_map(|(_, reported)| reported).collect();
+    let unreported: Vec<&&str> =
+        told::EVENTS.iter().filter(|event| !reported.contains(*event)).collect();
+    assert!(unreported.is_empty(), "{unreported:?}");
 }
 
 #[test]
@@ -80,18 +81,18 @@ fn services_with_the_write_log_survive_random_faults() {
 
 #[test]
 fn boards_that_sleep_survive_random_faults() {
-    let mut told = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     for seed in 0..3 {
         let outcome = campaign::run(&swarm::plan(seed, 5, Schedule::Power), None);
         assert!(outcome.findings.is_empty(), "seed {seed}: {:?}", outcome.findings);
-        told.extend(outcome.deeds.events);
+        reported.extend(outcome.deeds.events);
     }
-    assert!(told.contains("Power"));
+    assert!(reported.contains("Power"));
 }
 
-struct Nobody;
+struct NoopWatcher;
 
-impl Watcher for Nobody {
+impl Watcher for NoopWatcher {
     fn see(&mut self, _: &Observation<'_>) {}
 }
 
@@ -100,7 +101,7 @@ fn boards_with_filled_journals_need_not_join() {
     let mut plan = Plan::calm(1, 32, 12 * SECOND);
     plan.acquainted = true;
     plan.expects = vec![(10 * SECOND, Expect::AllUp), (10 * SECOND, Expect::SameView)];
-    let mut world = World::measured(plan, Box::new(Nobody));
+    let mut world = World::measured(plan, Box::new(NoopWatcher));
     world.run_until(12 * SECOND);
     let outcome = world.finish();
     assert_eq!(outcome.findings, []);
