@@ -1,45 +1,11 @@
-//! Everything that the manual and the code say of each other exists: rules, scenarios, links, pages and source files.
-//! The manual also keeps its form. `mesh/cli/src/reference.rs` checks its commands.
+//! Checks the references between the manual and the code: rules, scenarios, links, pages and source files.
+//! Also checks the form of the manual. `mesh/cli/src/reference.rs` checks its commands.
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-/// Words that have a meaning of their own only in this project, and the terms that people search for.
-const PRIVATE_WORDS: [(&[&str], &str); 7] = [
-    (&["room"], "capacity, or free space"),
-    (&["mend", "mends", "mended", "mending"], "fix"),
-    (&["pass over", "passes over", "passed over", "passing over"], "skip"),
-    (&["anew"], "again"),
-    (&["reign", "reigns", "reigned", "reigning"], "term, or is master"),
-    (&["in vain"], "without success"),
-    (&["stand still", "stands still", "stood still", "standing still"], "pause"),
-];
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
-
-/// The files below `folder` whose names end in `.ext`, with their text.
-fn texts(folder: &str, ext: &str) -> Vec<(PathBuf, String)> {
-    let mut folders = vec![root().join(folder)];
-    let mut texts = Vec::new();
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                let name = path.file_name().unwrap().to_string_lossy();
-                if name != "target" && !name.starts_with('.') {
-                    folders.push(path);
-                }
-            } else if path.extension().is_some_and(|it| it == ext) {
-                let text = fs::read_to_string(&path).unwrap();
-                texts.push((path, text));
-            }
-        }
-    }
-    texts
-}
+use crate::repository::{prose, root, texts};
 
 fn name(text: &str) -> &str {
     text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').next().unwrap_or_default()
@@ -51,7 +17,7 @@ fn every_rule_that_is_cited_is_defined() {
     let lines = pages.iter().flat_map(|(_, text)| text.lines());
     let defined: BTreeSet<&str> = lines.filter_map(|line| line.strip_prefix("### ")).collect();
     let code = ["mesh", "replication", "netsim", "fuzz", "examples"].map(|it| texts(it, "rs"));
-    // In two parts, or this file would cite one.
+    // The pattern is split, so that this file does not match it.
     for (path, text) in code.iter().flatten() {
         for rule in text.split(concat!("rule ", "`")).skip(1).map(name) {
             assert!(defined.contains(rule), "{}: no page defines `{rule}`", path.display());
@@ -60,7 +26,7 @@ fn every_rule_that_is_cited_is_defined() {
 }
 
 #[test]
-fn every_scenario_that_a_page_names_is_there() {
+fn every_scenario_that_a_page_names_exists() {
     for (path, text) in texts("docs", "md") {
         let commands = text.split("`cargo netsim run ").skip(1);
         for scenario in commands.filter_map(|rest| rest.split('`').next()) {
@@ -88,7 +54,7 @@ fn every_link_and_picture_leads_to_a_file_and_a_heading() {
 }
 
 #[test]
-fn every_page_that_the_source_names_is_there() {
+fn every_page_that_the_source_names_exists() {
     let mut missing = Vec::new();
     for (path, text) in ["rs", "toml", "service"].into_iter().flat_map(|ext| texts(".", ext)) {
         for word in paths(&text).filter(|word| word.starts_with("docs/")) {
@@ -103,7 +69,7 @@ fn every_page_that_the_source_names_is_there() {
 
 /// Only paths from the root of the repository are checked.
 #[test]
-fn every_source_file_that_a_page_names_is_there() {
+fn every_source_file_that_a_page_names_exists() {
     let folders = ["mesh/", "replication/", "netsim/", "fuzz/", "examples/", "docs/", ".ci/"];
     let mut missing = Vec::new();
     for (path, text) in texts(".", "md") {
@@ -129,16 +95,16 @@ fn the_index_of_the_manual_lists_every_page() {
 }
 
 #[test]
-fn every_page_says_first_whom_it_serves() {
-    let mut silent = Vec::new();
+fn every_page_names_its_audience_first() {
+    let mut missing = Vec::new();
     for (path, text) in texts("docs", "md") {
         let mut lines = text.lines().filter(|line| !line.is_empty());
         let has_title = lines.next().is_some_and(|line| line.starts_with("# "));
         if !has_title || !lines.next().is_some_and(|line| line.starts_with("For ")) {
-            silent.push(path.display().to_string());
+            missing.push(path.display().to_string());
         }
     }
-    assert!(silent.is_empty(), "no \"For …\" under the title:\n{}", silent.join("\n"));
+    assert!(missing.is_empty(), "no \"For …\" under the title:\n{}", missing.join("\n"));
 }
 
 #[test]
@@ -152,37 +118,6 @@ fn start_and_guides_have_at_most_10_000_words() {
 fn the_readme_has_at_most_120_lines() {
     let lines = fs::read_to_string(root().join("README.md")).unwrap().lines().count();
     assert!(lines <= 120, "{lines} lines: move details into the manual");
-}
-
-#[test]
-fn the_manual_uses_standard_words() {
-    let mut found = Vec::new();
-    for (path, text) in texts(".", "md") {
-        let words = format!(" {} ", words(&text).join(" "));
-        for (forms, standard) in PRIVATE_WORDS {
-            let used = forms.iter().filter(|form| words.contains(&format!(" {form} ")));
-            found.extend(used.map(|form| format!("{}: \"{form}\": {standard}", path.display())));
-        }
-    }
-    assert!(found.is_empty(), "replace these words:\n{}", found.join("\n"));
-}
-
-/// The lines of a page that are outside of its code blocks.
-fn prose(page: &str) -> impl Iterator<Item = &str> {
-    let mut is_code = false;
-    page.lines().filter(move |line| {
-        let is_fence = line.trim_start().starts_with("```");
-        is_code ^= is_fence;
-        !is_code && !is_fence
-    })
-}
-
-/// The words of a page outside of code, in lower case. A name with hyphens, such as that of a rule, is one word.
-fn words(page: &str) -> Vec<String> {
-    let text = prose(page).collect::<Vec<_>>().join(" ");
-    let parts = text.split('`').step_by(2);
-    let words = parts.flat_map(|part| part.split(|c: char| !c.is_alphanumeric() && c != '-'));
-    words.filter(|word| !word.is_empty()).map(str::to_lowercase).collect()
 }
 
 /// The targets of the links and pictures in a line, in Markdown or in HTML.

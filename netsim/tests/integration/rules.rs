@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
 
 use hedgerow_netsim::exam::mutants;
+
+use crate::repository::root;
 
 /// The pages that define rules: each has a heading of its own.
 const PAGES: [&str; 10] = [
@@ -17,18 +18,22 @@ const PAGES: [&str; 10] = [
     "design/fsync",
     "design/jobs",
     "design/power",
-    "reference/remote",
+    "design/security",
 ];
 
 /// Rules that no change of one place in the core can break, and why.
-const WITHOUT_MUTANT: [(&str, &str); 9] = [
+const WITHOUT_MUTANT: [(&str, &str); 10] = [
+    (
+        "bans-need-own-offence",
+        "the driver bans members, in mesh/network/src/swarm/limits/conduct.rs",
+    ),
     ("copies-stay-inside", "the simulator has no files; mesh/images/tests/copy.rs has real ones"),
     ("chunks-are-verified", "the driver reads states; mesh/src/remote/states/chunks.rs tests it"),
     (
         "given-state-or-no-start",
         "the simulator has no uploads; mesh/cli/tests/system/states/given.rs has real ones",
     ),
-    ("lent-states-stay", "the driver lends states; mesh/cli/tests/system/states.rs tests it"),
+    ("lent-states-stay", "the driver pins states; mesh/cli/tests/system/states.rs tests it"),
     ("only-named-parts", "the driver sends parts; mesh/cli/tests/system/states/given.rs tests it"),
     ("read-is-fresh", "nobody reads states in the simulator; mesh/cli/tests/system/states.rs does"),
     ("crystal-clock", "the driver reads the clock; the simulator has one of its own"),
@@ -38,10 +43,6 @@ const WITHOUT_MUTANT: [(&str, &str); 9] = [
     ),
     ("holders-lost", "no code chooses an older state: breaking the rule means writing that code"),
 ];
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
 
 fn defined() -> BTreeSet<String> {
     let pages =
