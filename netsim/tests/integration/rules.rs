@@ -27,7 +27,10 @@ const WITHOUT_MUTANT: [(&str, &str); 10] = [
         "bans-need-own-offence",
         "the driver bans members, in mesh/network/src/swarm/limits/conduct.rs",
     ),
-    ("copies-stay-inside", "the simulator has no files; mesh/images/tests/copy.rs has real ones"),
+    (
+        "copies-stay-inside",
+        "the simulator has no files; mesh/images/tests/integration/copy.rs has real ones",
+    ),
     ("chunks-are-verified", "the driver reads states; mesh/src/remote/states/chunks.rs tests it"),
     (
         "given-state-or-no-start",
@@ -39,7 +42,7 @@ const WITHOUT_MUTANT: [(&str, &str); 10] = [
     ("crystal-clock", "the driver reads the clock; the simulator has one of its own"),
     (
         "every-write-is-there",
-        "simulated services have no files; replication/tests/writes.rs has real ones",
+        "simulated services have no files; replication/tests/integration/writes.rs has real ones",
     ),
     ("holders-lost", "no code chooses an older state: breaking the rule means writing that code"),
 ];
