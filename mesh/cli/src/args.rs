@@ -3,18 +3,52 @@
 //! All texts here fit a terminal of 80 columns. Values are parsed into the types that the other modules use,
 //! so a wrong value is reported before a command has done anything.
 
+mod context;
+
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
-use clap::{ArgAction, Parser, Subcommand, ValueEnum};
+use clap::parser::ValueSource;
+use clap::{ArgAction, CommandFactory as _, Parser, Subcommand, ValueEnum};
 
-use crate::delta::DeltaCommand;
-use crate::exit::{self, Exit, Failure, Outcome};
-use crate::names::{ClassName, Label, Lifetime, PresetName, ShortName};
-use crate::states::At;
+use crate::base::exit;
+use crate::base::meshes::{Choice, GLOBAL};
+use crate::base::names::ShortName;
+use crate::base::output::Output;
+use crate::base::settings::flags::UpArgs;
+use crate::commands::alert::AlertCommand;
+use crate::commands::backup::{BackupArgs, RestoreArgs};
+use crate::commands::bundle::BundleArgs;
+use crate::commands::cp::CpArgs;
+use crate::commands::dashboard::DashboardArgs;
+use crate::commands::delta::DeltaCommand;
+use crate::commands::events::EventsArgs;
+use crate::commands::exec::ExecArgs;
+use crate::commands::federation::FederationCommand;
+use crate::commands::mesh::MeshCommand;
+use crate::commands::revisions::{DiffArgs, HistoryArgs, PullArgs, RollbackArgs, ShowArgs};
+use crate::commands::service::FileArgs;
+use crate::commands::service::image::ImageArgs;
+use crate::commands::service::lifecycle::{Names, RestartArgs, RmArgs};
+use crate::commands::service::ps::PsArgs;
+use crate::commands::service::route::RouteArgs;
+use crate::commands::stats::StatsArgs;
+use crate::commands::status::StatusArgs;
+use crate::commands::ticket::TicketCommand;
+use crate::commands::token::TokenCommand;
+use crate::commands::update;
+use crate::operations::power::PowerArgs;
+use crate::operations::prune::PruneArgs;
+use crate::operations::service::Choices;
+use crate::operations::service::logs::LogsArgs;
+use crate::operations::states::At;
+use crate::tools::demo::args::{DemoArgs, TrialArgs};
+use crate::tools::experiment::ExperimentArgs;
+use crate::tools::kv::CommitArg;
 
-/// The heading in `--help` of the options that every command has.
-pub(crate) const GLOBAL: &str = "Options of every command";
+/// The options of `run` that say nothing about the service, or that count only once.
+const NOT_LASTING: [&str; 7] =
+    ["detach", "file", "build", "set-aside", "dry-run", "json", "import"];
 
 /// Keeps services running on small computers without a central server.
 ///
@@ -29,7 +63,7 @@ pub(crate) struct Args {
     #[arg(long, global = true, help_heading = GLOBAL, env = "HEDGEROW_HOME", value_name = "DIR")]
     pub(crate) home: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) choice: crate::meshes::Choice,
+    pub(crate) choice: Choice,
     /// How to print: for people, or for programs.
     #[arg(short, long, global = true, help_heading = GLOBAL, value_enum, default_value_t = Output::Text)]
     pub(crate) output: Output,
@@ -38,15 +72,6 @@ pub(crate) struct Args {
     pub(crate) verbose: u8,
     #[command(subcommand)]
     pub(crate) command: Command,
-}
-
-/// How to print.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(crate) enum Output {
-    /// Sentences and tables of 80 columns.
-    Text,
-    /// JSON; `events` prints one value on each line.
-    Json,
 }
 
 /// The commands.
@@ -88,10 +113,10 @@ pub(crate) enum Command {
     },
     /// List, choose and remove the meshes of which this computer is a client.
     #[command(subcommand)]
-    Mesh(crate::meshes::MeshCommand),
+    Mesh(MeshCommand),
     /// Join clusters at several sites: each stays a mesh of its own.
     #[command(subcommand)]
-    Federation(crate::federation::FederationCommand),
+    Federation(FederationCommand),
     /// List the clusters of the federation, with their boards, problems and releases.
     Clusters,
     /// Run this board in the foreground until it is stopped or leaves.
@@ -99,9 +124,9 @@ pub(crate) enum Command {
     /// Show whether all is well, and what to do if not.
     ///
     /// It fits one screen. With --verbose it lists every board and service.
-    Status(crate::see::StatusArgs),
+    Status(StatusArgs),
     /// Serve the dashboard on this computer, and print a link that logs in once.
-    Dashboard(crate::web::dashboard::DashboardArgs),
+    Dashboard(DashboardArgs),
     /// List every member with its id, version and addresses.
     Nodes,
     /// Check this board: what it can do for Hedgerow, what is missing, and the command that fixes it.
@@ -117,10 +142,10 @@ pub(crate) enum Command {
     ///
     /// It has the versions, the status, the events, the settings and the files of the services. It also works while the board
     /// is down. Read it before you pass it on.
-    Bundle(crate::bundle::BundleArgs),
+    Bundle(BundleArgs),
     /// Notify a webhook or a command when a problem begins, and when it is resolved.
     #[command(subcommand)]
-    Alert(crate::alerts::AlertCommand),
+    Alert(AlertCommand),
     /// Show everything that is known about one board or one service.
     Why {
         /// The name of a service or a board, or the beginning of a board's id.
@@ -142,11 +167,11 @@ pub(crate) enum Command {
     /// Show what has happened: deaths, takeovers, failures and orders.
     ///
     /// Routine events, such as copies and messages on topics, are shown with --verbose, and in JSON.
-    Events(crate::see::EventsArgs),
+    Events(EventsArgs),
     /// Run a service, or change a running service to the present content of its file.
     Run {
         #[command(flatten)]
-        files: crate::service::FileArgs,
+        files: FileArgs,
         /// A path of the compose file whose content belongs to the service and is copied to its standby.
         #[arg(long, value_name = "PATH")]
         state: Vec<PathBuf>,
@@ -163,34 +188,34 @@ pub(crate) enum Command {
         #[arg(long)]
         json: bool,
         #[command(flatten)]
-        choices: crate::service::Choices,
+        choices: Choices,
         #[command(flatten)]
         image: Box<ImageArgs>,
     },
     /// Start a stopped service again, without its file.
-    Start(crate::service::lifecycle::Names),
+    Start(Names),
     /// Stop a service. Its state is kept, and `start` starts it again.
-    Stop(crate::service::lifecycle::Names),
+    Stop(Names),
     /// Restart a service or one container on its board, and wait until it runs.
     ///
     /// It gets its stop signal and its grace period. Replicas are restarted one after the other.
-    Restart(crate::service::lifecycle::RestartArgs),
+    Restart(RestartArgs),
     /// Stop a service and remove it from the mesh. Its data is set aside.
-    Rm(crate::service::lifecycle::RmArgs),
+    Rm(RmArgs),
     /// As `rm`, for the compose project of this folder.
-    Down(crate::service::lifecycle::Names),
+    Down(Names),
     /// Print the files with which a service was ordered. Secrets are hidden.
-    Show(crate::revisions::ShowArgs),
+    Show(ShowArgs),
     /// List the revisions of a service: what was ordered, when, and by whom.
-    History(crate::revisions::HistoryArgs),
+    History(HistoryArgs),
     /// Compare two revisions of a service, or files with the service that runs.
-    Diff(crate::revisions::DiffArgs),
+    Diff(DiffArgs),
     /// Run an earlier revision of a service again. Its data stays as it is.
-    Rollback(crate::revisions::RollbackArgs),
+    Rollback(RollbackArgs),
     /// Give a service the newest images for its tags. If they fail their trial, the service returns to the old images.
-    Pull(crate::revisions::PullArgs),
+    Pull(PullArgs),
     /// Remove data that was set aside, and unused images. It lists them first, and asks.
-    Prune(crate::prune::PruneArgs),
+    Prune(PruneArgs),
     /// Move a service to its standby, with all its files.
     ///
     /// The service gets its stop signal and its grace period, and the last copy follows. A service that needs longer is killed;
@@ -226,7 +251,7 @@ pub(crate) enum Command {
     ///
     /// A policy or weights count on all boards, and nothing restarts. They last until `auto`, or until the service is removed.
     /// Instances that are not named keep their manual weight, or get 1. Weight 0 drains an instance.
-    Route(crate::service::route::RouteArgs),
+    Route(RouteArgs),
     /// Spread the services better over the boards, one move after the other.
     ///
     /// Each move is a `failover --to`, so it closes the connections of that instance. After a move that fails, the others are
@@ -249,9 +274,9 @@ pub(crate) enum Command {
         name: ShortName,
     },
     /// Start a service again from an older state, or bring services back from a backup.
-    Restore(crate::backup::RestoreArgs),
+    Restore(RestoreArgs),
     /// Save the services with their data and secrets in a folder: encrypted, and only what has changed.
-    Backup(crate::backup::BackupArgs),
+    Backup(BackupArgs),
     /// Write a state of a service to a tar archive. Without a running board or a key, it reads this board's store.
     Export {
         /// The service.
@@ -277,7 +302,7 @@ pub(crate) enum Command {
     ///
     /// That needs hooks under `[power]` in hedgerow.toml. The master refuses the sleep of a board that the mesh needs to
     /// decide, to relay or to survive a death. It wakes a sleeping board when it needs one.
-    Power(crate::power::PowerArgs),
+    Power(PowerArgs),
     /// Remove a permanently lost board from the mesh.
     Forget {
         /// The board's name, or the beginning of its id. It must be down.
@@ -299,12 +324,12 @@ pub(crate) enum Command {
         force: bool,
     },
     /// List the services with their boards and containers.
-    Ps(crate::service::see::PsArgs),
+    Ps(PsArgs),
     /// Show the CPU, memory and clients of services, or the load of boards.
     ///
     /// The table refreshes every two seconds. For a service, 100% is one core; for a board, it is all cores. With `-o json`, each
     /// refresh is one line.
-    Stats(crate::stats::StatsArgs),
+    Stats(StatsArgs),
     /// Print where a service can be reached: only host:port.
     Resolve {
         /// The service.
@@ -315,21 +340,21 @@ pub(crate) enum Command {
         port: Option<String>,
     },
     /// Show the output of a service. The output on another board needs the operator's key.
-    Logs(crate::service::logs::LogsArgs),
+    Logs(LogsArgs),
     /// Run a program in a service or on a board, through the mesh. Needs the operator's key.
     ///
     /// The output and the exit code are those of the program. It ends with this command. `exec SERVICE sh` gives a shell.
-    Exec(crate::exec::ExecArgs),
+    Exec(ExecArgs),
     /// Copy files out of a service, or into it. Needs the operator's key.
     ///
     /// The rules are those of `docker cp`. A source that ends with `/.` means the content of a folder.
-    Cp(crate::cp::CpArgs),
+    Cp(CpArgs),
     /// Put a load on services by a script or in a shell, and plot the results. Needs the operator's key.
     ///
     /// Clients on the boards that you name send requests at a rate: constant, ramp, sine, flash crowd or trace. The results are CSV
     /// files and one page, with latency, queueing, instances, boards awake and energy. Ctrl-C stops the clients, and writes the
     /// results so far. In the shell, `help` lists the verbs.
-    Experiment(crate::experiment::ExperimentArgs),
+    Experiment(ExperimentArgs),
     /// The clients of an experiment on this board.
     #[command(hide = true)]
     ExperimentClients,
@@ -338,10 +363,10 @@ pub(crate) enum Command {
     Ticket(TicketCommand),
     /// Make, list and remove the tokens for the API of this computer.
     #[command(subcommand)]
-    Token(crate::web::tokens::TokenCommand),
+    Token(TokenCommand),
     /// Sign new software and bring it to the boards.
     #[command(subcommand)]
-    Update(crate::update::Command),
+    Update(update::Command),
     /// Make, apply or inspect a delta between two files or folders.
     #[command(subcommand)]
     Delta(DeltaCommand),
@@ -379,285 +404,51 @@ pub(crate) enum Command {
     Completion {
         /// The shell.
         #[arg(value_enum)]
-        shell: crate::completion::Shell,
+        shell: Shell,
     },
     /// Show the version of this program and of the running board.
     Version,
 }
 
-/// The options to run a board.
-#[derive(clap::Args, Clone, Default, Debug)]
-#[command(
-    after_help = "Precedence, highest first: flag, environment variable, hedgerow.toml in the data folder, \
-                        default.\n"
-)]
-pub(crate) struct UpArgs {
-    /// The name of this board [default: the host name].
-    #[arg(long, env = "HEDGEROW_NAME")]
-    pub(crate) name: Option<ShortName>,
-    /// An address to listen on, as a multiaddr; may be repeated [default: port 4711 on IPv4 and IPv6,
-    /// QUIC and TCP].
-    #[arg(long, env = "HEDGEROW_LISTEN", value_delimiter = ',', value_name = "ADDRESS")]
-    pub(crate) listen: Vec<String>,
-    /// A DNS name or an address that other boards use instead, for example behind a forwarded port.
-    #[arg(long, env = "HEDGEROW_ANNOUNCE", value_delimiter = ',', value_name = "ADDRESS")]
-    pub(crate) announce: Vec<String>,
-    /// Do not look for other boards on the LAN.
-    #[arg(
-        long,
-        env = "HEDGEROW_NO_MDNS",
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true",
-        hide_possible_values = true,
-        value_name = "BOOL"
-    )]
-    pub(crate) no_mdns: Option<bool>,
-    /// A label for the placement of services, KEY=VALUE; may be repeated.
-    #[arg(
-        long = "label",
-        env = "HEDGEROW_LABELS",
-        value_delimiter = ',',
-        value_name = "KEY=VALUE"
-    )]
-    pub(crate) labels: Vec<Label>,
-    /// How long leases last: `lan` for fast wired networks, `sd` for boards on SD cards, `wan` for everything
-    /// else [default: wan].
-    #[arg(long, env = "HEDGEROW_PRESET")]
-    pub(crate) preset: Option<PresetName>,
-    /// The class of this board: it runs 1, 2 or 4 heavy services [default: by memory and cores].
-    #[arg(long, env = "HEDGEROW_CLASS", ignore_case = true)]
-    pub(crate) class: Option<ClassName>,
-    /// The memory of this board, such as "2 GiB" [default: measured].
-    #[arg(long, env = "HEDGEROW_MEMORY", value_name = "SIZE")]
-    pub(crate) memory: Option<hedgerow::orders::Bytes>,
-    /// The cores of this board [default: measured].
-    #[arg(long, env = "HEDGEROW_CORES", value_name = "COUNT")]
-    pub(crate) cores: Option<std::num::NonZeroU16>,
-    /// Serve the API and the dashboard on this address, such as 0.0.0.0:4712. Callers need a token. Beyond loopback, it
-    /// uses TLS [default: off].
-    #[arg(long, env = "HEDGEROW_API", value_name = "ADDRESS:PORT")]
-    pub(crate) api: Option<std::net::SocketAddr>,
-    /// Join with the ticket in this file; may be repeated. Without a mesh, the board waits for such a file, for
-    /// `init` or for `join`. It removes the file once it is in the mesh.
-    #[arg(long = "ticket-file", value_name = "FILE")]
-    pub(crate) ticket_files: Vec<PathBuf>,
-    /// Record every input of this board into this new file, for `netsim replay FILE`. The file will contain
-    /// the private key of the board, so keep it secret.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) record: Option<std::path::PathBuf>,
-    /// End together with this process, which must have started this board.
-    #[arg(long, hide = true, value_name = "PID")]
-    pub(crate) parent: Option<u32>,
+/// The shells that have a script.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum Shell {
+    Bash,
+    Zsh,
+    Fish,
 }
 
-impl UpArgs {
-    /// Checks that the user typed no flag without effect: the flags for a board need `--up`.
-    ///
-    /// # Errors
-    /// A flag was typed without `--up`.
-    pub(crate) fn only_with(&self, up: bool) -> Outcome {
-        if up { Ok(()) } else { self.none_typed("add --up, give it to `hedgerow up` later, or") }
-    }
-
-    /// Checks that no flag for a board was typed. Values from the environment are allowed, because they count
-    /// at the next start.
-    ///
-    /// # Errors
-    /// A flag was typed. The message has `advice` before the way that always works.
-    pub(crate) fn none_typed(&self, advice: &str) -> Outcome {
-        let typed = |given: bool, variable: &str| given && std::env::var_os(variable).is_none();
-        let flags = [
-            ("--name", typed(self.name.is_some(), "HEDGEROW_NAME")),
-            ("--listen", typed(!self.listen.is_empty(), "HEDGEROW_LISTEN")),
-            ("--announce", typed(!self.announce.is_empty(), "HEDGEROW_ANNOUNCE")),
-            ("--no-mdns", typed(self.no_mdns.is_some(), "HEDGEROW_NO_MDNS")),
-            ("--label", typed(!self.labels.is_empty(), "HEDGEROW_LABELS")),
-            ("--preset", typed(self.preset.is_some(), "HEDGEROW_PRESET")),
-            ("--class", typed(self.class.is_some(), "HEDGEROW_CLASS")),
-            ("--memory", typed(self.memory.is_some(), "HEDGEROW_MEMORY")),
-            ("--cores", typed(self.cores.is_some(), "HEDGEROW_CORES")),
-            ("--api", typed(self.api.is_some(), "HEDGEROW_API")),
-            ("--ticket-file", !self.ticket_files.is_empty()),
-            ("--record", self.record.is_some()),
-        ];
-        match flags.iter().find(|(_, typed)| *typed) {
-            None => Ok(()),
-            Some((flag, _)) => {
-                let message = format!(
-                    "{flag} has no effect here: {advice} write the setting into hedgerow.toml in the data folder"
-                );
-                Err(Failure::new(Exit::Usage, "without-up", message))
+/// The options with which this process was given `run`, as far as another `run` needs them to order the same.
+pub(crate) fn lasting_options() -> Vec<String> {
+    let command = Args::command();
+    let matches = command.clone().get_matches();
+    let (Some(run), Some(("run", given))) = (command.find_subcommand("run"), matches.subcommand())
+    else {
+        return Vec::new();
+    };
+    let mut words = Vec::new();
+    for arg in run.get_arguments() {
+        let id = arg.get_id().as_str();
+        if given.value_source(id) != Some(ValueSource::CommandLine) {
+            continue;
+        }
+        let values =
+            given.get_raw(id).into_iter().flatten().map(|it| it.to_string_lossy().into_owned());
+        match arg.get_long().filter(|long| !NOT_LASTING.contains(long)) {
+            Some(long) if arg.get_action().takes_values() => {
+                words.extend(values.map(|value| format!("--{long}={value}")));
             }
+            Some(long) => words.push(format!("--{long}")),
+            None if arg.is_last_set() => words.extend(["--".to_owned()].into_iter().chain(values)),
+            None => {}
         }
     }
-}
-
-/// The ticket commands.
-#[derive(Subcommand, Debug)]
-pub(crate) enum TicketCommand {
-    /// Make a ticket and print the command that joins another board with it.
-    New {
-        /// What a holder of the ticket may do.
-        #[arg(long, value_enum, default_value_t = RoleArg::Member)]
-        role: RoleArg,
-        /// How long boards can join and operators can give orders with it: 30m, 24h, 7d, or never.
-        #[arg(long, default_value = "7d", value_name = "TIME")]
-        expires: Lifetime,
-    },
-    /// List the tickets that were made in this data folder.
-    Ls,
-    /// Revoke a ticket, a board, an operator or a delegate permanently.
-    #[command(override_usage = "hedgerow ticket revoke [OPTIONS] [TICKET]")]
-    Revoke(RevokeArgs),
-}
-
-/// What to revoke: one of these.
-#[derive(clap::Args, Debug)]
-#[group(required = true, multiple = false)]
-pub(crate) struct RevokeArgs {
-    /// The id of the ticket or its beginning, as `ticket ls` shows it, or the whole ticket.
-    #[arg(value_name = "TICKET")]
-    pub(crate) ticket: Option<String>,
-    /// The board to revoke: its name or the beginning of its id.
-    #[arg(long, value_name = "NODE")]
-    pub(crate) node: Option<String>,
-    /// The key of the operator to revoke, as `why SERVICE` shows it.
-    #[arg(long, value_name = "KEY")]
-    pub(crate) operator: Option<String>,
-    /// A ticket that the delegate to revoke has made, or the id of the delegate's certificate.
-    #[arg(long, value_name = "TICKET")]
-    pub(crate) delegate: Option<String>,
-}
-
-/// What a holder of a ticket may do.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(crate) enum RoleArg {
-    /// Join as a board.
-    Member,
-    /// Give orders, as a board or as a client.
-    Operator,
-}
-
-/// When a write is acknowledged.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(crate) enum CommitArg {
-    /// Once it is on the disk of the board that runs the service.
-    Async,
-    /// Once the standby holds it too.
-    Standby,
-}
-
-impl CommitArg {
-    /// The text of this value on the command line.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Async => "async",
-            Self::Standby => "standby",
-        }
-    }
-}
-
-/// The mesh that `demo` and `trial` start.
-#[derive(clap::Args, Clone, Debug)]
-pub(crate) struct MeshArgs {
-    /// The number of boards.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(3..=20))]
-    pub(crate) nodes: u16,
-    /// How long leases last. Use `sd` on a slow or busy computer.
-    #[arg(long, value_enum, default_value_t = PresetName::Lan)]
-    pub(crate) preset: PresetName,
-    /// The time between two copies of the service's state: 500ms, 1s, ...
-    #[arg(long, default_value = "1s", value_name = "TIME")]
-    pub(crate) every: String,
-    /// When the service acknowledges a write: when it is on its own disk, or on the standby, too.
-    #[arg(long, value_enum, default_value_t = CommitArg::Standby)]
-    pub(crate) commit: CommitArg,
-    /// The seed of all random choices [default: random].
-    #[arg(long)]
-    pub(crate) seed: Option<u64>,
-    /// Keep the folders of the boards, with their logs.
-    #[arg(long)]
-    pub(crate) keep: bool,
-}
-
-/// The options of `demo`.
-#[derive(clap::Args, Debug)]
-pub(crate) struct DemoArgs {
-    #[command(subcommand)]
-    pub(crate) command: Option<DemoCommand>,
-    /// Keep a mesh running until Ctrl-C, with a dashboard and a few services to try.
-    #[arg(long, conflicts_with_all = ["oci", "update", "size", "keep"])]
-    pub(crate) stay: bool,
-    /// With --stay: the port of the service kv on 127.0.0.1; 0 is a free one. Without it: 8080, if that is free.
-    #[arg(long, requires = "stay", conflicts_with_all = ["oci", "update", "keep"])]
-    pub(crate) port: Option<u16>,
-    /// Run the service in a container; with its memory, if CRIU is installed. Needs root, runc and nftables.
-    #[arg(long, conflicts_with = "commit")]
-    pub(crate) oci: bool,
-    /// Show signed updates: waves, a rollback, and a new program.
-    #[arg(long, conflicts_with = "oci")]
-    pub(crate) update: bool,
-    /// With --update: only measure how a release of this size spreads.
-    #[arg(long, requires = "update", value_name = "MB")]
-    pub(crate) size: Option<u32>,
-    #[command(flatten)]
-    pub(crate) mesh: MeshArgs,
-}
-
-/// The commands for the mesh of `demo --stay`.
-#[derive(Subcommand, Debug)]
-pub(crate) enum DemoCommand {
-    /// Kill all processes of a board of `demo --stay`, as a power cut does.
-    Unplug {
-        /// The name of the board, such as barn.
-        board: String,
-    },
-    /// Start an unplugged board of `demo --stay` again.
-    Plug {
-        /// The name of the board, such as barn.
-        board: String,
-    },
-    /// Remove the processes and files of `demo --stay` after it was killed.
-    #[command(hide = true)]
-    CleanUp,
-}
-
-/// The options of `trial`.
-#[derive(clap::Args, Debug)]
-pub(crate) struct TrialArgs {
-    /// The measurement.
-    #[arg(value_enum)]
-    pub(crate) kind: TrialKind,
-    /// The number of runs.
-    #[arg(long, alias = "kills", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    pub(crate) runs: u32,
-    /// The size of a file that the state has from the beginning, MiB.
-    #[arg(long, default_value_t = 0, value_name = "MIB")]
-    pub(crate) size: u32,
-    #[command(flatten)]
-    pub(crate) mesh: MeshArgs,
-}
-
-/// The measurements.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(crate) enum TrialKind {
-    /// Kill the board of the service: how long until another board answers?
-    Takeover,
-    /// The same at random moments while clients write: what is lost?
-    Commit,
-    /// Move the service: how long does nobody answer?
-    Move,
-    /// Pause processes and continue them: do two services ever answer at once?
-    Pause,
-    /// Kill agents and start them again: is anything lost?
-    Restarts,
+    words
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory as _;
 
     #[test]
     fn every_help_fits_the_screen() {
@@ -670,7 +461,7 @@ mod tests {
 
     fn check(command: &mut clap::Command) {
         for line in command.render_long_help().to_string().lines() {
-            assert!(line.chars().count() <= crate::text::WIDTH, "{line}");
+            assert!(line.chars().count() <= crate::base::text::WIDTH, "{line}");
         }
         command.get_subcommands_mut().for_each(check);
     }
@@ -685,46 +476,4 @@ mod tests {
         assert_eq!(parse(&["hedgerow", "up", "--no-mdns"]), Some(true));
         assert_eq!(parse(&["hedgerow", "up", "--no-mdns=false"]), Some(false));
     }
-}
-
-/// A service that is one container.
-#[derive(clap::Args, Debug)]
-pub(crate) struct ImageArgs {
-    /// Run one container of this image, such as redis:7, or an archive or folder with an image, such as ./redis.tar.
-    #[arg(long, conflicts_with = "FileArgs")]
-    pub(crate) image: Option<String>,
-    /// The name of the service. The default is the name of the image.
-    #[arg(long, requires = "image", conflicts_with = "FileArgs")]
-    pub(crate) name: Option<String>,
-    /// A volume and its place in the container, such as data:/data. It is copied to the standby.
-    #[arg(
-        long = "volume",
-        value_name = "NAME:PATH",
-        requires = "image",
-        conflicts_with = "FileArgs"
-    )]
-    pub(crate) volumes: Vec<String>,
-    /// A folder or tar archive with which a new volume begins, such as db=/srv/old/db or db=shop.tar. Also for a file with containers.
-    #[arg(long = "import", value_name = "VOLUME=PATH")]
-    pub(crate) imports: Vec<String>,
-    /// A port on which every board answers, such as 8080, or 8080:80 if the program listens on 80.
-    #[arg(
-        short,
-        long = "port",
-        value_name = "PORT",
-        requires = "image",
-        conflicts_with = "FileArgs"
-    )]
-    pub(crate) ports: Vec<String>,
-    /// An environment variable of the container.
-    #[arg(short, long, value_name = "NAME=VALUE", requires = "image", conflicts_with = "FileArgs")]
-    pub(crate) env: Vec<String>,
-    /// Has no effect: a service always runs in the background.
-    #[arg(short, long, hide = true)]
-    pub(crate) detach: bool,
-    #[command(flatten)]
-    pub(crate) job: crate::service::job::JobArgs,
-    /// The command of the container, in place of that of the image.
-    #[arg(last = true, requires = "image", conflicts_with = "FileArgs")]
-    pub(crate) command: Vec<String>,
 }

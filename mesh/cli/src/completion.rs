@@ -9,17 +9,18 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{env, thread};
 
-use clap::{Arg, Command, CommandFactory as _, Parser as _, ValueEnum};
+use clap::{Arg, Command, CommandFactory as _, Parser as _};
 use clap_complete::engine::ValueCompleter as _;
 use clap_complete::env::{Bash, EnvCompleter, Fish, Zsh};
 use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate, PathCompleter};
 use hedgerow::control::schema::{Detail, InstanceView, NodeView};
 use hedgerow_core::words::shell::quote;
 
-use crate::args::Args;
-use crate::client::segment;
-use crate::context::{Context, print};
-use crate::exit::{Failure, Outcome};
+use crate::args::{Args, Shell};
+use crate::base::client::segment;
+use crate::base::context::{Context, print};
+use crate::base::exit::{Failure, Outcome};
+use crate::base::runtime;
 
 /// The script sets this variable to the name of its shell.
 const VARIABLE: &str = "HEDGEROW_COMPLETE";
@@ -28,14 +29,6 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// zsh loads an installed script as the function `_hedgerow` at the first completion, and expects the answer from that call.
 const ZSH_FIRST_CALL: &str =
     "if [[ $funcstack[1] == _hedgerow ]]; then _clap_dynamic_completer_hedgerow \"$@\"; fi\n";
-
-/// The shells that have a script.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(crate) enum Shell {
-    Bash,
-    Zsh,
-    Fish,
-}
 
 /// The names that an argument takes.
 #[derive(Clone, Copy, Debug)]
@@ -104,7 +97,7 @@ impl Takes {
         let begun = typed.clone();
         // On a thread of its own, nothing can make the shell wait: not even a data folder on a disk that hangs.
         let ask = move || {
-            crate::client(async {
+            runtime::client(async {
                 let context = context_of(env::args_os().collect())?;
                 found.send(self.names(&context, &begun).await?).map_err(|_| Failure::reader_gone())
             })
@@ -168,7 +161,7 @@ fn context_of(words: Vec<OsString>) -> Outcome<Context> {
         }
     }
     line.push("nodes".to_owned());
-    Context::new(&Args::try_parse_from(line).map_err(|error| Failure::failed(error.to_string()))?)
+    Args::try_parse_from(line).map_err(|error| Failure::failed(error.to_string()))?.context()
 }
 
 /// A word as it was typed, without its quotes, and with a variable or `~` at its beginning replaced. Shells do not do that

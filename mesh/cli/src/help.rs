@@ -3,7 +3,7 @@
 use clap::{Command, CommandFactory as _};
 
 use crate::args::Args;
-use crate::text;
+use crate::base::text;
 
 /// Every command that is not hidden stands in one group.
 const GROUPS: [(&str, &[&str]); 9] = [

@@ -4,75 +4,54 @@
 //! asks that socket or prepares the data folder while no daemon runs. `demo` starts several daemons of this
 //! program.
 //!
-//! ```text
-//! args ─▶ init, join ─▶ folder ─▶ up ─▶ api (routes, problem) ◀── unix socket ──┐
-//!      └▶ see, service, ticket ────────────────────▶ client ────────────────────┘
-//!      └▶ demo ─▶ real `hedgerow` processes, one of them `kv`
-//! ```
+//! Each layer uses only those below it, and the modules of a layer form no cycle. `.ci/layers` checks both rules.
+//!
+//! | layer | content |
+//! |---|---|
+//! | the files beside this one | the command tree, help and completion |
+//! | [`tools`] | `demo`, `trial`, `kv` and `experiment` |
+//! | [`commands`] | arguments and printing |
+//! | [`daemon`] | the agent and its background tasks |
+//! | [`web`] | the API on TCP |
+//! | [`operations`] | work that commands and routes share |
+//! | [`base`] | context, client, settings, exit codes and output |
 //!
 //! The rules of the protocol are in the library, not here.
 
-mod alerts;
 mod args;
-mod backup;
-mod bundle;
-mod child;
-mod client;
+mod base;
+mod commands;
 mod completion;
-mod context;
-mod cp;
-mod delta;
-mod demo;
-mod doctor;
-mod exec;
-mod exit;
-mod experiment;
-mod federation;
-mod folder;
+mod daemon;
 mod help;
-mod init;
-mod instances;
-mod join;
-mod kv;
-mod launcher;
-mod meshes;
-mod names;
-mod output;
+mod operations;
 #[cfg(test)]
 mod package;
-mod passphrase;
-mod power;
-mod prune;
 #[cfg(test)]
 mod reference;
-mod remote;
-mod revisions;
-mod see;
-mod service;
-mod settings;
-mod states;
-mod stats;
-mod systemd;
-mod target;
-mod text;
-mod ticket;
 mod tips;
-mod unattended;
-mod up;
-mod update;
-mod upkeep;
+mod tools;
 mod web;
-mod which;
 
 use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
 use tokio::runtime::Builder;
 
-use args::{Args, Command, Output};
-use context::Context;
-use exit::{Failure, Outcome};
-use unattended::Starter;
+use crate::args::{Args, Command};
+use crate::base::context::Context;
+use crate::base::exit::Outcome;
+use crate::base::output::{self, Output};
+use crate::base::runtime::{client, no_runtime};
+use crate::base::settings::flags::UpArgs;
+use crate::commands::starter::{self, Starter};
+use crate::commands::{
+    alert, backup, bundle, cp, dashboard, delta, doctor, events, exec, federation, init, join,
+    leave, mesh, prune, revisions, service, states, stats, status, ticket, token, update, version,
+};
+use crate::daemon::{launcher, up};
+use crate::operations::{maintenance, power};
+use crate::tools::{demo, experiment, kv};
 
 /// The threads of a daemon: one for the node, one for its network and its clients.
 const DAEMON_THREADS: usize = 2;
@@ -89,7 +68,7 @@ fn main() -> ExitCode {
         args.output = Output::Json;
     }
     let json = args.output == Output::Json;
-    match Context::new(&args).and_then(|context| run(&context, args.command)) {
+    match args.context().and_then(|context| run(&context, args.command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(json),
     }
@@ -101,7 +80,7 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Join { ticket, client: true, flags, .. } => {
             client(join::client::join(context, &ticket, &flags))
         }
-        Command::Mesh(command) => meshes::run(context, command),
+        Command::Mesh(command) => mesh::run(context, command),
         Command::Federation(command) => client(federation::run(context, command)),
         Command::Clusters => client(federation::clusters::show(context)),
         Command::Init { flags, .. } | Command::Join { flags, .. } if launcher::is_repeated() => {
@@ -121,20 +100,28 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Demo(args) => client(demo::demo(context, args)),
         Command::DemoPage { port } => client(demo::serve_page(port)),
         Command::Trial(args) => client(demo::trial(context, args)),
-        Command::Status(args) => client(see::status(context, args)),
-        Command::Dashboard(args) => client(web::dashboard::dashboard(context, args)),
-        Command::Nodes => client(see::nodes(context)),
+        Command::Status(args) => client(status::status(context, args)),
+        Command::Dashboard(args) => client(dashboard::dashboard(context, args)),
+        Command::Nodes => client(status::nodes(context)),
         Command::Doctor { .. } => client(doctor::doctor(context)),
         Command::Bundle(args) => client(bundle::bundle(context, args)),
-        Command::Alert(command) => client(alerts::run(context, command)),
-        Command::Why { object } => client(see::why(context, &object)),
+        Command::Alert(command) => client(alert::run(context, command)),
+        Command::Why { object } => client(status::why(context, &object)),
         Command::Ping { node, count, interval } => {
-            client(see::ping(context, &node, count, interval.0))
+            client(status::ping(context, &node, count, interval.0))
         }
-        Command::Events(args) => client(see::events(context, args)),
+        Command::Events(args) => client(events::events(context, args)),
         Command::Run { files, state, local, set_aside, dry_run, json: _, choices, image } => {
             let options = service::Options { state, local };
-            client(service::run(context, files, (options, choices, set_aside), dry_run, *image))
+            let recorded = args::lasting_options();
+            client(service::run(
+                context,
+                files,
+                (options, choices, set_aside),
+                recorded,
+                dry_run,
+                *image,
+            ))
         }
         Command::Start(names) => client(service::lifecycle::start(context, names)),
         Command::Stop(names) => client(service::lifecycle::stop(context, names)),
@@ -148,67 +135,61 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Pull(args) => client(revisions::pull(context, args)),
         Command::Prune(args) => client(prune::prune(context, args)),
         Command::Failover { name, to, fast } => {
-            say(context, service::failover(context, &name, to.as_deref(), fast))
+            say(context, operations::service::failover(context, &name, to.as_deref(), fast))
         }
         Command::Scale { name, count, policy } => {
             client(service::placement::scale(context, &name, count.as_deref(), policy.as_deref()))
         }
         Command::Route(args) => client(service::route::route(context, args)),
         Command::Rebalance { dry_run } => client(service::placement::rebalance(context, dry_run)),
-        Command::Checkpoint { name } => say(context, upkeep::checkpoint(context, &name)),
+        Command::Checkpoint { name } => say(context, maintenance::checkpoint(context, &name)),
         Command::States { name } => client(states::states(context, &name)),
         Command::Restore(args) => client(backup::restore(context, args)),
         Command::Backup(args) => client(backup::backup(context, args)),
         Command::Export { name, at, file } => client(states::export(context, &name, at, file)),
         Command::Delta(command) => delta::run(context, command),
-        Command::Drain { board } => say(context, upkeep::drain(context, &board, true)),
-        Command::Undrain { board } => say(context, upkeep::drain(context, &board, false)),
+        Command::Drain { board } => say(context, maintenance::drain(context, &board, true)),
+        Command::Undrain { board } => say(context, maintenance::drain(context, &board, false)),
         Command::Power(args) => say(context, power::order(context, &args)),
-        Command::Forget { board } => say(context, upkeep::forget(context, &board)),
+        Command::Forget { board } => say(context, maintenance::forget(context, &board)),
         Command::Recover { service, from, dead, force } => {
             let (service, from) = (service.as_ref(), from.as_deref());
-            say(context, upkeep::recover(context, service, from, &dead, force))
+            say(context, maintenance::recover(context, service, from, &dead, force))
         }
-        Command::Ps(args) => client(service::see::ps(context, args)),
+        Command::Ps(args) => client(service::ps::ps(context, args)),
         Command::Stats(args) => client(stats::stats(context, args)),
         Command::Resolve { name, port } => {
-            client(service::see::resolve(context, &name, port.as_deref()))
+            client(service::ps::resolve(context, &name, port.as_deref()))
         }
-        Command::Logs(args) => client(service::logs::logs(context, args)),
+        Command::Logs(args) => client(operations::service::logs::logs(context, args)),
         Command::Exec(args) => client(exec::exec(context, args)),
         Command::Cp(args) => client(cp::cp(context, args)),
         Command::Experiment(args) => client(experiment::experiment(context, args)),
         Command::ExperimentClients => client(experiment::worker::serve()),
         Command::Ticket(command) => client(ticket::run(context, command)),
-        Command::Token(command) => web::tokens::run(context, command),
+        Command::Token(command) => token::run(context, command),
         Command::Update(command) => update::run(context, command),
         Command::Kv { data, port, listen, commit } => {
             client(kv::serve(&data, (listen, port), commit))
         }
-        Command::Leave { force } => client(see::leave(context, force)),
+        Command::Leave { force } => client(leave::leave(context, force)),
         Command::Completion { shell } => completion::print_script(shell),
-        Command::Version => client(see::version(context)),
+        Command::Version => client(version::version(context)),
     }
 }
 
 /// Starts the board after `init` or `join`.
-fn start(context: &Context, starter: Starter, flags: args::UpArgs) -> Outcome {
+fn start(context: &Context, starter: Starter, flags: UpArgs) -> Outcome {
     match starter {
         Starter::User => Ok(()),
         Starter::Command => daemon(context, flags),
-        Starter::Agent => client(unattended::see_start(context)),
+        Starter::Agent => client(starter::see_start(context)),
     }
 }
 
-fn daemon(context: &Context, flags: args::UpArgs) -> Outcome {
+fn daemon(context: &Context, flags: UpArgs) -> Outcome {
     let runtime = Builder::new_multi_thread().worker_threads(DAEMON_THREADS).enable_all().build();
     runtime.map_err(|error| no_runtime(&error))?.block_on(up::up(context, flags))
-}
-
-/// One thread: the processes that `demo` starts must be children of the main thread.
-fn client(work: impl Future<Output = Outcome>) -> Outcome {
-    let runtime = Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| no_runtime(&error))?.block_on(work)
 }
 
 /// Gives an order, and prints its result.
@@ -217,8 +198,4 @@ fn say<T: serde::Serialize>(
     order: impl Future<Output = Outcome<output::Said<T>>>,
 ) -> Outcome {
     client(async { context.say(&order.await?) })
-}
-
-fn no_runtime(error: &std::io::Error) -> Failure {
-    Failure::failed(format!("the operating system refused a thread or a timer: {error}"))
 }

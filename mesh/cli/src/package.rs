@@ -1,15 +1,14 @@
 //! The files of the Debian package that this program can write itself: manual pages, completions and the settings
 //! file. The script `package/build` runs this test to get them, so the normal build needs no crate for it.
 
-use std::env;
-use std::fs;
 use std::path::PathBuf;
+use std::{env, fs};
 
 use clap::CommandFactory as _;
 
-use crate::args::Args;
-use crate::completion::{self, Shell};
-use crate::settings;
+use crate::args::{Args, Shell};
+use crate::base::settings;
+use crate::completion;
 
 #[test]
 fn it_has_a_page_for_every_command_completions_and_settings() {

@@ -8,8 +8,9 @@ use std::{env, fs};
 use clap::builder::StyledStr;
 use clap::{Arg, Command, CommandFactory as _};
 
-use crate::args::{Args, GLOBAL};
-use crate::exit;
+use crate::args::Args;
+use crate::base::exit;
+use crate::base::meshes::GLOBAL;
 
 #[test]
 fn the_page_of_commands_is_current() {

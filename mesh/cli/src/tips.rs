@@ -4,9 +4,8 @@ use clap::CommandFactory as _;
 use clap::error::{ContextKind, Error, ErrorKind};
 
 use crate::args::Args;
-use crate::context::print_stderr;
-use crate::exit::Exit;
-use crate::text::wrap;
+use crate::base::exit::Exit;
+use crate::base::text::{print_stderr, wrap};
 
 /// Prints the error of the command line, and ends this process.
 pub(crate) fn exit(error: &Error) -> ! {

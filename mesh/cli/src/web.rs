@@ -7,7 +7,7 @@
 //!
 //! `up --api` runs the server on a thread of the agent, and `dashboard` in a process of its own.
 
-mod access;
+pub(crate) mod access;
 mod assets;
 mod connections;
 pub(crate) mod dashboard;
@@ -25,7 +25,6 @@ mod views;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -33,50 +32,26 @@ use aide::axum::ApiRouter;
 use axum::http::StatusCode;
 use axum::{Extension, Router, middleware};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
-use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use self::access::{Access, Role};
+use self::access::Access;
 use self::guard::Guard;
 use self::hosts::Hosts;
-pub(crate) use self::hosts::name_in;
 use self::problem::Problem;
 use self::tls::Tls;
-use crate::context::Context;
-use crate::exit::{Exit, Failure, Outcome};
+use self::tokens::Role;
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::base::output::Served;
+use crate::base::runtime;
+use crate::base::settings::api::Settings;
 
-/// The folder of tokens and certificate in the data folder. Its name begins with [`hedgerow_sys::files::RESERVED`].
-pub(crate) const FOLDER: &str = ".hedgerow-api";
 /// On a busy core, the threads that renew leases come first.
 const NICENESS: i32 = 5;
 /// The most connections that wait to be accepted, as in the standard library.
 const BACKLOG: i32 = 128;
 /// How long the agent waits for the thread of the server to end.
 const STOP_WAIT: Duration = Duration::from_secs(1);
-
-/// The settings of the server, apart from its address.
-#[derive(Debug)]
-pub(crate) struct Settings {
-    /// The name of the board.
-    pub(crate) board: String,
-    /// Further names by which it is reached.
-    pub(crate) hosts: Vec<String>,
-    /// The user's own certificate chain and key.
-    pub(crate) certificate: Option<(PathBuf, PathBuf)>,
-    /// Whether the computer may get the address later, such as from DHCP or a VPN after a boot.
-    pub(crate) awaits_address: bool,
-}
-
-/// Where a server answers.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Served {
-    /// Such as `https://192.168.1.5:4712`.
-    pub(crate) url: String,
-    /// The file of its certificate. None: it has no TLS.
-    pub(crate) certificate: Option<PathBuf>,
-    /// The SHA-256 of that certificate, as browsers show it.
-    pub(crate) fingerprint: Option<String>,
-}
 
 /// A server that has its port, and does not answer yet.
 pub(crate) struct Server {
@@ -136,7 +111,7 @@ impl Server {
     /// # Errors
     /// The system gives no thread.
     pub(crate) fn spawn(self, context: Context) -> Outcome<Background> {
-        let refused = |error| crate::no_runtime(&error);
+        let refused = |error| runtime::no_runtime(&error);
         let Served { url, certificate, fingerprint } = &self.served;
         let certificate = certificate.as_ref().map(|path| path.display().to_string());
         tracing::info!(url, certificate, fingerprint, "the API listens");
@@ -165,20 +140,9 @@ impl Server {
 
     async fn serve(self, context: Context, access: Arc<Access>) -> Outcome {
         let listener = tokio::net::TcpListener::from_std(self.listener);
-        let listener = listener.map_err(|error| crate::no_runtime(&error))?;
+        let listener = listener.map_err(|error| runtime::no_runtime(&error))?;
         connections::accept(listener, self.tls, router(context, self.hosts, access)).await;
         Ok(())
-    }
-}
-
-impl Served {
-    /// The lines about the certificate, for people. Empty without TLS.
-    pub(crate) fn trust(&self) -> String {
-        let (Some(path), Some(print)) = (&self.certificate, &self.fingerprint) else {
-            return String::new();
-        };
-        let (first, second) = print.split_at(print.len().div_ceil(2));
-        format!("\nIts certificate: {}\n  SHA-256 {first}\n          {second}", path.display())
     }
 }
 

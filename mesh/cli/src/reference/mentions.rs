@@ -7,7 +7,7 @@ use std::{fs, mem};
 
 use clap::{Arg, Command};
 
-use super::{program, repository};
+use crate::reference::{program, repository};
 
 #[test]
 fn every_command_on_a_page_exists() {

@@ -10,44 +10,17 @@ use aide::axum::routing::{get_with, post_with};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use data_encoding::BASE32_DNSSEC;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::problem::{Answer, Body, Problem};
-use super::tokens::Store;
-use crate::context::Context;
+use super::tokens::{Hash, Role, Store, new_token, random};
+use crate::base::context::Context;
 
 /// How long a link can be used.
-pub(super) const CODE_LIFE: Duration = Duration::from_secs(15 * 60);
+pub(crate) const CODE_LIFE: Duration = Duration::from_secs(15 * 60);
 /// The most unused links, and the most logins. A further one displaces the oldest.
 const LOGINS_MAX: usize = 64;
-
-/// What the holder of a token may do.
-#[derive(
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Debug,
-    Serialize,
-    Deserialize,
-    JsonSchema,
-    clap::ValueEnum,
-)]
-#[serde(rename_all = "kebab-case")]
-pub(super) enum Role {
-    /// See everything but secrets, also logs.
-    Read,
-    /// Also give orders.
-    Operate,
-}
-
-/// The hash of a secret. Secrets are random and long, so a fast hash is enough, and the time of a comparison tells nothing.
-#[derive(Clone, PartialEq, Eq)]
-pub(super) struct Hash(pub(super) String);
 
 pub(super) struct Access {
     stored: Store,
@@ -84,31 +57,6 @@ struct Session {
     can_order: bool,
     /// Why not. Empty if it can.
     why: String,
-}
-
-impl Role {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Read => "read",
-            Self::Operate => "operate",
-        }
-    }
-}
-
-impl Hash {
-    pub(super) fn of(secret: &str) -> Self {
-        Self(blake3::hash(secret.as_bytes()).to_hex().to_string())
-    }
-}
-
-/// A new token. Its prefix lets scanners for leaked secrets find it.
-pub(super) fn new_token() -> String {
-    format!("hedgerow_{}", random())
-}
-
-/// 160 random bits.
-fn random() -> String {
-    BASE32_DNSSEC.encode(&hedgerow_sys::random_seed()[..20])
 }
 
 impl Access {

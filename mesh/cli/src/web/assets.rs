@@ -11,7 +11,7 @@ use axum::routing::get;
 use flate2::Compression;
 use flate2::read::GzEncoder;
 
-use crate::context::Context;
+use crate::base::context::Context;
 
 /// The name, the media type and the content of each file.
 static FILES: &[(&str, &str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));

@@ -22,8 +22,9 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::problem::Problem;
-use crate::client::Client;
-use crate::exit::{Exit, Failure, Outcome};
+use crate::base::client::Client;
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::operations::events;
 
 /// The pause between two questions for the status. It grows up to [`AGAIN`] if the board answers slowly.
 const STATUS_PAUSE: Duration = Duration::from_millis(300);
@@ -68,7 +69,7 @@ pub(super) fn frame(name: &str, data: &impl Serialize) -> Bytes {
 
 /// The event in a line of the board, unless it is routine.
 pub(super) fn notable(line: &str) -> Option<EventLine> {
-    serde_json::from_str(line).ok().filter(|event| !crate::see::is_routine(event))
+    serde_json::from_str(line).ok().filter(|event| !events::is_routine(event))
 }
 
 impl Feed {

@@ -15,10 +15,11 @@ use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
-use super::access::{Access, Hash, Role};
+use super::access::Access;
 use super::connections::Known;
 use super::hosts::Hosts;
 use super::problem::Problem;
+use super::tokens::{Hash, Role};
 use super::{assets, feed};
 
 /// The most streams of events and logs at once. They leave most connections to other requests.

@@ -5,11 +5,10 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 
-use super::Settings;
 use super::problem::Problem;
+use crate::base::settings::api::{Settings, name_in};
 
 /// All names are in lower case.
 pub(super) struct Hosts {
@@ -57,13 +56,6 @@ impl Hosts {
             name.parse::<IpAddr>().is_ok() || self.names().any(|it| *it == name)
         })
     }
-}
-
-/// The name or address in `host:port`.
-pub(crate) fn name_in(authority: &str) -> Option<String> {
-    let authority: Authority =
-        authority.parse().ok().filter(|_| !authority.contains(['@', '*']))?;
-    Some(authority.host().trim_matches(['[', ']']).trim_end_matches('.').to_lowercase())
 }
 
 /// The addresses of this computer.

@@ -17,7 +17,7 @@ use hedgerow_core::base::id::NodeId;
 use self::families::{Families, Labels};
 use super::openapi::answers_with;
 use super::problem::Problem;
-use crate::context::Context;
+use crate::base::context::Context;
 
 const MEDIA: &str = "text/plain; version=0.0.4; charset=utf-8";
 

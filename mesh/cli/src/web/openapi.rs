@@ -10,7 +10,7 @@ use axum::routing::get;
 use serde_json::{Value, json};
 
 use super::guard::is_open;
-use crate::context::Context;
+use crate::base::context::Context;
 
 const ABOUT: &str = "The API of a Hedgerow mesh. `GET` needs a token with the role `read`, and all other methods need \
     `operate`. Fields are added, never renamed.";

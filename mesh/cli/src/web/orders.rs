@@ -13,9 +13,9 @@ use aide::transform::TransformOperation;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::context::Context;
-use crate::names::ShortName;
-use crate::target::Target;
+use crate::base::context::Context;
+use crate::base::names::ShortName;
+use crate::operations::target::Target;
 
 #[derive(Deserialize, JsonSchema)]
 struct Service {

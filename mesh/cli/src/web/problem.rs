@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use crate::exit::{Exit, Failure};
+use crate::base::exit::{Exit, Failure};
 
 /// An error.
 #[derive(Clone, Debug, Serialize, JsonSchema)]

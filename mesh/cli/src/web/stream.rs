@@ -21,7 +21,7 @@ use super::feed::{Feed, Figures, frame};
 use super::guard::EVENT_STREAM;
 use super::openapi::answers_with;
 use super::problem::{Problem, Query};
-use crate::context::Context;
+use crate::base::context::Context;
 
 const TOPICS_MAX: usize = 64;
 /// A comment after this time keeps proxies from closing a quiet stream, and shows whether its reader has gone.

@@ -21,9 +21,9 @@ use rustls::server::ParsedCertificate;
 use tokio_rustls::TlsAcceptor;
 
 use super::hosts::{self, Hosts};
-use super::{FOLDER, Settings, tokens};
-use crate::exit::{Exit, Failure, Outcome};
-use crate::folder::fault;
+use super::tokens::{self, FOLDER};
+use crate::base::exit::{Exit, Failure, Outcome, fault};
+use crate::base::settings::api::Settings;
 
 pub(super) struct Tls {
     pub(super) certificate: PathBuf,

@@ -1,80 +1,86 @@
-//! `token`: the bearer tokens of the API on this computer.
-//!
-//! Each token is one file, named by its hash. The server reads that file for each request, so a change counts at once and needs no
-//! lock. Services do not see the folder.
+//! The bearer tokens of the API: their roles, and their files on this computer.
 
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use hedgerow::net::write_durably;
+use data_encoding::BASE32_DNSSEC;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::FOLDER;
-use super::access::{Hash, Role, new_token};
-use crate::context::Context;
-use crate::exit::{Exit, Failure, Outcome};
-use crate::folder::{self, fault};
-use crate::names::{Lifetime, ShortName};
-use crate::output::Done;
-use crate::text::{Table, date, wrap};
-use crate::ticket::now;
+use crate::base::clock::now;
+use crate::base::exit::{Outcome, fault};
 
-/// The id of a token is so many characters of its hash.
-const ID_LENGTH: usize = 10;
+/// The folder of tokens and certificate in the data folder. Its name begins with [`hedgerow_sys::files::RESERVED`].
+pub(crate) const FOLDER: &str = ".hedgerow-api";
 
-/// The token commands.
-#[derive(clap::Subcommand, Debug)]
-pub(crate) enum TokenCommand {
-    /// Make a token and print it. It is shown only once.
-    New(NewArgs),
-    /// List the tokens of this data folder.
-    Ls,
-    /// Remove a token. Its open streams end.
-    Rm {
-        /// The name of the token, or its id.
-        #[arg(value_name = "TOKEN")]
-        which: String,
-    },
+/// What the holder of a token may do.
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Debug,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    clap::ValueEnum,
+)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Role {
+    /// See everything but secrets, also logs.
+    Read,
+    /// Also give orders.
+    Operate,
 }
 
-/// The arguments of `token new`.
-#[derive(clap::Args, Debug)]
-pub(crate) struct NewArgs {
-    /// What a holder of the token may do.
-    #[arg(long, value_enum, default_value = "read")]
-    role: Role,
-    /// A name that says who uses it, such as prometheus.
-    #[arg(long)]
-    name: Option<ShortName>,
-    /// How long it is valid: 30m, 24h, 7d, or never for no end.
-    #[arg(long, alias = "expires", default_value = "never", value_name = "TIME")]
-    valid_for: Lifetime,
-}
+/// The hash of a secret. Secrets are random and long, so a fast hash is enough, and the time of a comparison tells nothing.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Hash(pub(crate) String);
 
 /// The tokens of one data folder.
-pub(super) struct Store(PathBuf);
+pub(crate) struct Store(pub(crate) PathBuf);
 
 /// The file of a token. Times are unix seconds.
 #[derive(Serialize, Deserialize)]
-struct Entry {
-    id: String,
-    name: Option<String>,
-    role: Role,
-    created: u64,
-    expires: Option<u64>,
+pub(crate) struct Entry {
+    pub(crate) id: String,
+    pub(crate) name: Option<String>,
+    pub(crate) role: Role,
+    pub(crate) created: u64,
+    pub(crate) expires: Option<u64>,
 }
 
-#[derive(Serialize)]
-struct Made {
-    token: String,
-    #[serde(flatten)]
-    entry: Entry,
+impl Role {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Operate => "operate",
+        }
+    }
+}
+
+impl Hash {
+    pub(crate) fn of(secret: &str) -> Self {
+        Self(blake3::hash(secret.as_bytes()).to_hex().to_string())
+    }
+}
+
+/// A new token. Its prefix lets scanners for leaked secrets find it.
+pub(crate) fn new_token() -> String {
+    format!("hedgerow_{}", random())
+}
+
+/// 160 random bits.
+pub(super) fn random() -> String {
+    BASE32_DNSSEC.encode(&hedgerow_sys::random_seed()[..20])
 }
 
 impl Store {
-    pub(super) fn of(home: &Path) -> Self {
+    pub(crate) fn of(home: &Path) -> Self {
         Self(home.join(FOLDER).join("tokens"))
     }
 
@@ -84,7 +90,7 @@ impl Store {
     }
 
     /// Each token with its file, oldest first.
-    fn all(&self) -> Outcome<Vec<(PathBuf, Entry)>> {
+    pub(crate) fn all(&self) -> Outcome<Vec<(PathBuf, Entry)>> {
         let files = match fs::read_dir(&self.0) {
             Ok(files) => files.flatten().map(|it| it.path()).filter(|it| it.extension().is_none()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -102,105 +108,13 @@ impl Entry {
         serde_json::from_slice(&fs::read(path).ok()?).ok()
     }
 
-    fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         self.expires.is_none_or(|end| now() < end)
     }
 }
 
-/// Runs one token command.
-///
-/// # Errors
-/// The data folder cannot be used, or the token is not there.
-pub(crate) fn run(context: &Context, command: TokenCommand) -> Outcome {
-    let store = Store::of(&context.home);
-    match command {
-        TokenCommand::New(args) => new(context, &store, args),
-        TokenCommand::Ls => list(context, &store),
-        TokenCommand::Rm { which } => remove(context, &store, &which),
-    }
-}
-
 /// Makes a folder that only this user can read.
-pub(super) fn make_folder(path: &Path) -> Outcome {
+pub(crate) fn make_folder(path: &Path) -> Outcome {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.map_err(|error| fault("make", path, &error))
-}
-
-fn new(context: &Context, store: &Store, args: NewArgs) -> Outcome {
-    // The user may mean another folder, and the token would then not work.
-    if let Some((code, why)) = folder::not_ready(&context.home).filter(|_| !context.is_client()) {
-        return Err(Failure::new(Exit::Failed, code, why));
-    }
-    let name = args.name.map(|it| it.to_string());
-    if let Some(name) = &name
-        && store.all()?.iter().any(|(_, it)| it.name.as_ref() == Some(name))
-    {
-        let remove = context.command(&format!("token rm {name}"));
-        let message = format!("a token has this name: choose another one, or run `{remove}`");
-        return Err(Failure::new(Exit::Failed, "name-taken", message));
-    }
-    let (token, created) = (new_token(), now());
-    let expires = match args.valid_for {
-        Lifetime::Seconds(seconds) => Some(created.saturating_add(seconds)),
-        Lifetime::Never => None,
-    };
-    let Hash(hash) = Hash::of(&token);
-    let entry = Entry { id: hash[..ID_LENGTH].to_owned(), name, role: args.role, created, expires };
-    let path = store.0.join(hash);
-    make_folder(&store.0)?;
-    serde_json::to_vec(&entry)
-        .map_err(io::Error::other)
-        .and_then(|json| write_durably(&path, &json))
-        .map_err(|error| fault("write", &path, &error))?;
-    context.note(&format!(
-        "This token may {} through the API of this computer. It is not shown again. Send it as \
-         `Authorization: Bearer TOKEN`, or paste it into the dashboard.",
-        entry.role.name()
-    ));
-    context.show(&Made { token, entry }, |made| made.token.clone())
-}
-
-fn list(context: &Context, store: &Store) -> Outcome {
-    let all: Vec<Entry> = store.all()?.into_iter().map(|(_, entry)| entry).collect();
-    context.show(&all, |all| {
-        if all.is_empty() {
-            let new = context.command("token new");
-            return wrap(&format!("This data folder has no token; `{new}` makes one."), 0);
-        }
-        let mut table = Table::new(&["TOKEN", "NAME", "ROLE", "MADE (UTC)", "EXPIRES (UTC)"]);
-        for it in all {
-            let expires = match it.expires {
-                None => "never".to_owned(),
-                Some(end) if it.is_valid() => date(end),
-                Some(_) => "expired".to_owned(),
-            };
-            let name = it.name.clone().unwrap_or_else(|| "-".to_owned());
-            table.row(vec![
-                it.id.clone(),
-                name,
-                it.role.name().to_owned(),
-                date(it.created),
-                expires,
-            ]);
-        }
-        table.render()
-    })
-}
-
-fn remove(context: &Context, store: &Store, which: &str) -> Outcome {
-    let is_meant = |(path, entry): &(PathBuf, Entry)| {
-        entry.id == which
-            || entry.name.as_deref() == Some(which)
-            || path.ends_with(Hash::of(which).0)
-    };
-    let (path, entry) = store.all()?.into_iter().find(is_meant).ok_or_else(|| {
-        let message =
-            format!("there is no such token; `{}` lists them", context.command("token ls"));
-        Failure::new(Exit::NotFound, "not-found", message)
-    })?;
-    fs::remove_file(&path)
-        .and_then(|()| hedgerow_sys::files::sync_folder(&path))
-        .map_err(|error| fault("remove", &path, &error))?;
-    let done = Done { done: "removed".to_owned(), object: entry.id };
-    context.show(&done, |done| format!("The token {} is removed.", done.object))
 }

@@ -29,8 +29,9 @@ use tokio::time::{Instant, timeout};
 
 use super::feed::notable;
 use super::problem::{Answer, Path, Problem, Query};
-use crate::client::segment;
-use crate::context::Context;
+use crate::base::client::segment;
+use crate::base::context::Context;
+use crate::operations::clusters;
 
 /// `/healthz` needs no token, so it asks the board at most once in this time.
 const HEALTH_AGAIN: Duration = Duration::from_secs(1);
@@ -130,7 +131,7 @@ async fn relay<T>(context: &Context, path: &str) -> View<T> {
 
 /// The list is empty outside of a federation.
 async fn clusters(State(context): State<Context>) -> Answer<Vec<Cluster>> {
-    match crate::federation::clusters::all(&context).await {
+    match clusters::all(&context).await {
         Err(failure) if failure.code == "no-federation" => Ok(Json(Vec::new())),
         all => Ok(Json(all?)),
     }

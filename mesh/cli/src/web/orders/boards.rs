@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use super::about;
 use super::work::{Optional, Order, Ordered, plain};
-use crate::context::Context;
-use crate::names::{Lifetime, ShortName};
-use crate::output::{PlannedMove, Said};
-use crate::power::{self, PowerArgs, Verb};
-use crate::prune::{self, Item, PruneArgs, Skipped};
-use crate::service::placement;
+use crate::base::context::Context;
+use crate::base::names::{Lifetime, ShortName};
+use crate::base::output::{PlannedMove, Said};
+use crate::operations::power::{self, PowerArgs, Verb};
+use crate::operations::prune::{self, Item, PruneArgs, Skipped};
+use crate::operations::service::placement;
+use crate::operations::{maintenance, rollout};
 use crate::web::problem::{Body, Path};
-use crate::{update, upkeep};
 
 #[derive(Deserialize, JsonSchema)]
 struct Board {
@@ -138,11 +138,11 @@ pub(super) fn routes() -> ApiRouter<Context> {
 }
 
 async fn drain<const DRAINED: bool>(order: Order, Path(path): Path<Board>) -> Ordered {
-    order.give_plain(async move |it| upkeep::drain(it, &path.board, DRAINED).await).await
+    order.give_plain(async move |it| maintenance::drain(it, &path.board, DRAINED).await).await
 }
 
 async fn forget(order: Order, Path(path): Path<Board>) -> Ordered {
-    order.give_plain(async move |it| upkeep::forget(it, &path.board).await).await
+    order.give_plain(async move |it| maintenance::forget(it, &path.board).await).await
 }
 
 async fn switch(order: Order, Path(Board { board }): Path<Board>, action: Verb) -> Ordered {
@@ -180,14 +180,14 @@ async fn recover(order: Order, Body(how): Body<RecoverOrder>) -> Ordered {
     let dead: Vec<String> = how.dead.iter().map(ToString::to_string).collect();
     let from = how.from.map(|it| it.to_string());
     let recover = async move |context: &Context| {
-        upkeep::recover(context, how.service.as_ref(), from.as_deref(), &dead, how.force).await
+        maintenance::recover(context, how.service.as_ref(), from.as_deref(), &dead, how.force).await
     };
     order.give_plain(recover).await
 }
 
 async fn pause(order: Order, Path(Package { package }): Path<Package>) -> Ordered {
     let pause = async move |context: &Context| {
-        update::pause(context, &package).await?;
+        rollout::pause(context, &package).await?;
         Ok(plain(format!("No further board begins with the release of {package}.")))
     };
     order.give(pause).await

@@ -12,10 +12,10 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::work::{EVENTS_MAX, Reply, apart, ask, each, event};
 use super::{Service, about};
-use crate::context::Context;
-use crate::exit::{Exit, Failure};
-use crate::names::ShortName;
-use crate::service::logs::{self, LogsArgs, Sent};
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure};
+use crate::base::names::ShortName;
+use crate::operations::service::logs::{self, LogsArgs, Sent};
 use crate::web::guard::busy;
 use crate::web::problem::{Path, Problem, Query};
 

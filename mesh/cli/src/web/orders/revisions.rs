@@ -13,11 +13,13 @@ use serde::{Deserialize, Serialize};
 use super::run::Kind;
 use super::work::{Optional, ask};
 use super::{Service, about};
-use crate::context::Context;
-use crate::exit::{Exit, Failure, Outcome};
-use crate::names::ShortName;
-use crate::revisions::{Listed, Shown, between, changes, choose, previous, variable_lines};
-use crate::service::Lasting;
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::base::names::ShortName;
+use crate::operations::revisions::{
+    Listed, Shown, between, changes, choose, previous, variable_lines,
+};
+use crate::operations::service::Lasting;
 use crate::web::problem::{Answer, Path, Query};
 
 #[derive(Deserialize, JsonSchema)]

@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use super::work::{Order, Ordered};
 use super::{Service, about};
-use crate::context::Context;
-use crate::exit::{Exit, Failure, Outcome};
-use crate::names::ShortName;
-use crate::output::Said;
-use crate::revisions::choose;
-use crate::service::{self, Lasting};
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::base::names::ShortName;
+use crate::base::output::Said;
+use crate::operations::revisions::choose;
+use crate::operations::service::{self, Lasting, preview};
 use crate::web::problem::{Body, Path};
 
 /// The kind of a file.
@@ -120,7 +120,7 @@ async fn run(context: &Context, given: Description, base: Option<Revision>) -> O
         return Err(preview.refused.remove(0).into());
     }
     preview.warnings.iter().for_each(|warning| context.warn(warning));
-    let sentence = format!("{} This was a dry run.", service::preview::head(&preview));
+    let sentence = format!("{} This was a dry run.", preview::head(&preview));
     let (service, preview) = (preview.service.clone(), serde_json::to_value(&preview).ok());
     Ok(Said { value: Ran { service, instance: None, preview }, sentence })
 }

@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 use super::run::{Ran, ran};
 use super::work::{Optional, Order, Ordered, plain};
 use super::{Service, about};
-use crate::context::Context;
-use crate::exit::{Exit, Failure};
-use crate::names::ShortName;
-use crate::output::Said;
-use crate::service::{self, lifecycle, placement, route};
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure};
+use crate::base::names::ShortName;
+use crate::base::output::Said;
+use crate::operations::service::{self, lifecycle, placement, route};
+use crate::operations::{maintenance, revisions, states};
 use crate::web::problem::{Body, Path, Query};
-use crate::{revisions, states, upkeep};
 
 #[derive(Deserialize, JsonSchema)]
 struct Removal {
@@ -266,5 +266,5 @@ async fn restore(
 }
 
 async fn checkpoint(order: Order, Path(path): Path<Service>) -> Ordered {
-    order.give_plain(async move |it| upkeep::checkpoint(it, &path.service).await).await
+    order.give_plain(async move |it| maintenance::checkpoint(it, &path.service).await).await
 }

@@ -9,12 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use super::about;
 use super::work::{Optional, Order, Ordered, ask};
-use crate::args::{RevokeArgs, RoleArg};
-use crate::context::Context;
-use crate::exit::{Exit, Failure};
-use crate::names::{LIFETIME_MAX_SECONDS, Lifetime};
-use crate::output::{ListedTicket, Said};
-use crate::ticket;
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure};
+use crate::base::names::{LIFETIME_MAX_SECONDS, Lifetime};
+use crate::base::output::{ListedTicket, Said};
+use crate::operations::ticket;
+use crate::operations::ticket::issue::RoleArg;
+use crate::operations::ticket::revoke::RevokeArgs;
 use crate::web::problem::{Answer, Body};
 
 const VALID_SECONDS: u64 = 7 * 86_400;

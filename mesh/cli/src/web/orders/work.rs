@@ -25,9 +25,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::context::Context;
-use crate::exit::Outcome;
-use crate::output::Said;
+use crate::base::context::Context;
+use crate::base::exit::Outcome;
+use crate::base::output::Said;
 use crate::web::guard::{EVENT_STREAM, busy};
 use crate::web::problem::{Problem, object};
 

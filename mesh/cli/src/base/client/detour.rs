@@ -1,0 +1,31 @@
+//! Connects a client to boards that it cannot dial, through the federation.
+
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use hedgerow::client::Detour;
+use hedgerow::net::remote::Stream;
+use hedgerow_core::base::id::{MeshId, NodeId};
+
+use super::Client;
+
+/// The way of a client to boards that it cannot dial.
+#[derive(Debug)]
+struct Through(Client);
+
+/// A detour over the API of the federation.
+pub(crate) fn detour(federation: Client) -> Arc<dyn Detour> {
+    Arc::new(Through(federation))
+}
+
+impl Detour for Through {
+    fn open(&self, mesh: MeshId, board: NodeId) -> BoxFuture<'_, Result<Box<dyn Stream>, String>> {
+        let open = async move {
+            let mesh = hedgerow::federation::whole_id(mesh);
+            let stream = self.0.upgrade(&format!("/v1/clusters/{mesh}/boards/{board}")).await;
+            Ok(Box::new(stream.map_err(|failure| failure.message)?) as _)
+        };
+        open.boxed()
+    }
+}

@@ -1,0 +1,50 @@
+//! A client that follows the events goes on with another board when its gateway has gone.
+
+use hedgerow::control::schema::EventLine;
+
+use super::{Client, Lines};
+use crate::base::exit::Outcome;
+
+/// The stream that goes on.
+pub(super) const EVENTS: &str = "/v1/events?follow=true";
+
+/// What the next gateway must not repeat.
+#[derive(Debug)]
+pub(super) struct Follow {
+    client: Client,
+    /// The time of the newest event so far, unix milliseconds.
+    newest_ms: u64,
+    /// Each board begins with its past. That is skipped up to this time.
+    shown_ms: Option<u64>,
+}
+
+impl Follow {
+    pub(super) fn new(client: Client) -> Self {
+        Self { client, newest_ms: 0, shown_ms: None }
+    }
+
+    /// The next line. It fails only if no board serves the client.
+    pub(super) async fn next(&mut self, lines: &mut Lines) -> Outcome<String> {
+        loop {
+            let line = match lines.next_here().await {
+                Ok(Some(line)) => line,
+                Err(failure) if failure.code != "hung-up" => return Err(failure),
+                _ => {
+                    tokio::time::sleep(PAUSE).await;
+                    *lines = self.client.stream(EVENTS).await?;
+                    self.shown_ms = Some(self.newest_ms);
+                    continue;
+                }
+            };
+            let at_ms = serde_json::from_str(&line).map_or(0, |it: EventLine| it.at_ms);
+            self.newest_ms = self.newest_ms.max(at_ms);
+            self.shown_ms.take_if(|shown_ms| at_ms > *shown_ms);
+            if self.shown_ms.is_none() {
+                return Ok(line);
+            }
+        }
+    }
+}
+
+/// A board that stops ends its streams a moment before its connections.
+const PAUSE: std::time::Duration = std::time::Duration::from_millis(200);

@@ -1,0 +1,116 @@
+//! A client packs the files that a command on a board gives as a path, and uploads them to its gateway.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::fs::File;
+use std::io::{self, Seek as _, Write as _};
+use std::path::{Path, PathBuf};
+
+use futures::stream;
+use hedgerow::client::Packed;
+use hedgerow::control::schema::Imported;
+use hedgerow::net::updates;
+use hedgerow::orders::Error;
+use hedgerow_core::service::containers::Seed;
+use hedgerow_updates::{Id, Status};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::Request;
+use hyper::body::{Bytes, Frame};
+use serde::de::DeserializeOwned;
+use tokio::io::AsyncReadExt as _;
+use tokio::task::spawn_blocking;
+
+use super::{Client, parse, read_all};
+use crate::base::exit::{Failure, Outcome, fault};
+
+/// The bytes that are read at once.
+const PIECE_BYTES: usize = 256 * 1024;
+
+impl Client {
+    /// Returns the digest of the image in an archive or folder.
+    pub(super) async fn upload_image(&self, path: PathBuf) -> Outcome<String> {
+        let shown = path.display().to_string();
+        let file = match path.is_dir() {
+            true => self.pack(move |to| archive(&path, to).map_err(unread(&path))).await?,
+            false => File::open(&path).map_err(unread(&path))?,
+        };
+        match self.upload::<Imported>("image", file).await {
+            Ok(imported) => Ok(imported.digest),
+            Err(it) => Err(Failure { message: format!("{shown}: {}", it.message), ..it }),
+        }
+    }
+
+    pub(super) async fn upload_files(&self, path: PathBuf) -> Outcome<Seed> {
+        let keys = self.home.clone();
+        let write = move |to: &File| Ok(Packed::write(&path, &keys, to).map_err(Error::Image)?);
+        self.upload("files", self.pack(write).await?).await
+    }
+
+    pub(super) async fn upload_update(
+        &self,
+        files: &BTreeMap<String, String>,
+        contents: &BTreeMap<Id, (PathBuf, u64)>,
+    ) -> Outcome<Status> {
+        let (files, mut contents) = (files.clone(), contents.clone());
+        let write = move |mut to: &File| {
+            // An exported archive has all contents in one file.
+            let (mut starts, mut sources, mut end) = (BTreeMap::new(), Vec::new(), 0);
+            for (path, offset) in contents.values_mut() {
+                *offset += *match starts.entry(std::mem::take(path)) {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(new) => {
+                        let bytes = new.key().metadata().map_err(unread(new.key()))?.len();
+                        sources.push(new.key().clone());
+                        end += bytes;
+                        new.insert(end - bytes)
+                    }
+                };
+            }
+            let line = serde_json::json!(updates::Request::Import { files, contents });
+            to.write_all(format!("{line}\n").as_bytes()).map_err(unread(Path::new("metadata")))?;
+            sources.iter().try_for_each(|path| {
+                let copied = File::open(path).and_then(|mut from| io::copy(&mut from, &mut to));
+                copied.map(drop).map_err(unread(path))
+            })
+        };
+        self.upload("update", self.pack(write).await?).await
+    }
+
+    /// Fills a file without a name. The board needs the length before the first byte.
+    async fn pack(&self, write: impl FnOnce(&File) -> Outcome + Send + 'static) -> Outcome<File> {
+        let home = self.home.clone();
+        let packed = spawn_blocking(move || {
+            let unwritten = |error| fault("write into", &home, &error);
+            let mut file = tempfile::tempfile_in(&home).map_err(unwritten)?;
+            write(&file)?;
+            file.rewind().map_err(unwritten)?;
+            Ok(file)
+        });
+        packed.await.map_err(|error| Failure::failed(error.to_string()))?
+    }
+
+    /// This has no limit of time: the gateway ends an upload that stalls, and a gateway that is silent is left.
+    async fn upload<T: DeserializeOwned>(&self, kind: &str, file: File) -> Outcome<T> {
+        let bytes = file.metadata().map_err(|error| Failure::failed(error.to_string()))?.len();
+        let source = tokio::fs::File::from_std(file).take(bytes);
+        let pieces = stream::try_unfold(source, |mut source| async {
+            let mut piece = Vec::with_capacity(PIECE_BYTES);
+            let count = source.read_buf(&mut piece).await?;
+            io::Result::Ok((count > 0).then(|| (Frame::data(Bytes::from(piece)), source)))
+        });
+        let head = Request::post(format!("/v1/upload/{kind}")).header("content-length", bytes);
+        parse(&read_all(self.send(head, StreamBody::new(pieces).boxed_unsync()).await?).await?)
+    }
+}
+
+fn archive(folder: &Path, to: &File) -> io::Result<()> {
+    let mut archive = tar::Builder::new(to);
+    archive.follow_symlinks(false);
+    archive.sparse(false);
+    archive.append_dir_all(".", folder)?;
+    archive.finish()
+}
+
+fn unread(path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::failed(format!("cannot pack {} for the upload: {error}", path.display()))
+}

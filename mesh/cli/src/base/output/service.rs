@@ -1,0 +1,132 @@
+//! The parts of the output about services.
+
+use hedgerow::control::schema::{InstanceView, MoveView};
+use hedgerow_core::service::drill::Drill;
+use serde::{Deserialize, Serialize};
+
+use crate::base::clock::now;
+use crate::base::text;
+
+/// `hedgerow failover`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Moved {
+    /// `moved`.
+    pub(crate) done: String,
+    /// The service.
+    pub(crate) object: String,
+    /// The name of the board that now runs it, if this board already knows it.
+    pub(crate) to: Option<String>,
+}
+
+/// `hedgerow run`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub(crate) struct Ran {
+    /// The first instance.
+    #[serde(flatten)]
+    pub(crate) first: InstanceView,
+    /// All instances, if there are several.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) instances: Vec<InstanceView>,
+}
+
+/// `hedgerow scale`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub(crate) struct Scaled {
+    /// `scaled`.
+    pub(crate) done: String,
+    /// The service.
+    pub(crate) object: String,
+    /// How many instances run.
+    pub(crate) count: u64,
+    /// These, and the shards that are stopped.
+    pub(crate) instances: Vec<InstanceView>,
+}
+
+/// `hedgerow rebalance`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub(crate) struct Rebalanced {
+    /// Whether the moves were only listed.
+    pub(crate) dry_run: bool,
+    /// The moves, in their order.
+    pub(crate) moves: Vec<PlannedMove>,
+}
+
+/// One move of `hedgerow rebalance`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, schemars::JsonSchema)]
+pub(crate) struct PlannedMove {
+    /// What the master proposed.
+    #[serde(flatten)]
+    pub(crate) planned: MoveView,
+    /// Whether the instance runs on the other board.
+    pub(crate) moved: bool,
+    /// Why the move has failed.
+    pub(crate) error: Option<String>,
+}
+
+/// `hedgerow logs`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Logs {
+    /// The instance.
+    pub(crate) instance: String,
+    /// The path of its newest log file. For another board: its name, a colon, and the path in its data folder.
+    pub(crate) file: String,
+    /// Its output, oldest first: time of day, `out` or `err`, and the line.
+    pub(crate) lines: Vec<String>,
+}
+
+/// The name of the board that runs it, if this board knows it.
+pub(crate) fn active(instance: &InstanceView) -> &str {
+    if instance.active.is_empty() { "-" } else { &instance.active }
+}
+
+/// Whether its file says `spare = 0`. Every other instance that runs without a standby has a reason for that.
+pub(crate) fn wants_no_standby(it: &InstanceView) -> bool {
+    it.is_up() && it.standby.is_none() && it.why.is_empty() && !it.is_everywhere()
+}
+
+/// Whether the standby could take over, and the age of its state: `standby ready, 0.4 s old`. Empty without a
+/// standby.
+pub(crate) fn copy(instance: &InstanceView) -> String {
+    if instance.standby.is_none() {
+        return String::new();
+    }
+    let ready = match (instance.ready, instance.unable) {
+        (true, _) => "standby ready",
+        (false, true) => "standby cannot start it",
+        (false, false) => "standby not ready",
+    };
+    // Without a ready standby, a service with the write log has only the age of its last whole state, which promises nothing.
+    let age = instance.copy_age_ms.filter(|_| instance.ready || instance.fsync.is_empty());
+    let age = age.map(|ms| format!(", {} old", text::age(ms)));
+    let next = instance.fill.as_ref().map(|next| format!(", {next} is filling"));
+    let parts = [age, instance.drill.as_ref().map(drill), next];
+    ready.to_owned() + &parts.into_iter().flatten().collect::<String>()
+}
+
+/// What the death of the active would lose now. Only for a running service with the write log: for others, that is the age of the copy.
+pub(crate) fn loss(instance: &InstanceView) -> Option<String> {
+    let age = instance.copy_age_ms.filter(|_| instance.ready).map(text::age);
+    let behind = |unknown: &str| age.map_or(unknown.to_owned(), |age| format!("the last {age}"));
+    Some(match &*instance.fsync {
+        _ if instance.state != "running" => return None,
+        "protected" if instance.unable && !instance.ready => {
+            "its data is copied, but a death of its board stops it".to_owned()
+        }
+        "protected" => "a death loses nothing that was synced".to_owned(),
+        "unprotected" => "unprotected: fsyncs reach only its own board".to_owned(),
+        "waiting" => "fsyncs wait for a standby".to_owned(),
+        "local" => format!("a death loses {}", behind("what the standby has not got yet")),
+        "off" => {
+            let behind = behind("all since the last copy");
+            format!("the write log is off on its board: a death loses {behind}")
+        }
+        _ => return None,
+    })
+}
+
+/// `, drill passed 4m ago in 0.3 s`.
+fn drill(drill: &Drill) -> String {
+    let result = if drill.fault.is_empty() { "passed" } else { "FAILED" };
+    let ago = text::ago(now().saturating_sub(drill.at).max(1).saturating_mul(1000));
+    format!(", drill {result} {ago} ago in {}", text::age(drill.took_ms.into()))
+}

@@ -1,0 +1,249 @@
+//! `backup` and `restore --from`: the services of a mesh in a folder. The crate `hedgerow-backup` has the repository.
+
+mod copy;
+mod maintenance;
+mod restore;
+mod schedule;
+
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use hedgerow::orders::Board as _;
+use hedgerow_backup::{Error, Keep, Repository};
+use indicatif::HumanBytes;
+
+pub(crate) use self::restore::{RestoreArgs, restore};
+use crate::base::context::{Context, progress};
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::base::names::ShortName;
+use crate::base::passphrase::{self, Passphrase};
+use crate::base::text;
+use crate::operations::backup::make::{Made, Options, make};
+use crate::operations::backup::{counted, unopened};
+
+/// The file, in the data folder or in the state of the job, with the folders that have had a backup, one in each line.
+const KNOWN_FOLDERS: &str = "backup-folders";
+
+/// The arguments of `backup`.
+#[derive(clap::Args, Debug)]
+#[command(subcommand_negates_reqs = true, disable_help_subcommand = true)]
+pub(crate) struct BackupArgs {
+    #[command(subcommand)]
+    command: Option<maintenance::Command>,
+    /// The folder for the backups: on a disk, or on a share. The folder above it must exist.
+    #[arg(required = true)]
+    dir: Option<PathBuf>,
+    /// Only these services [default: all].
+    #[arg(value_name = "SERVICE")]
+    services: Vec<ShortName>,
+    /// Also save the images of containers.
+    #[arg(long)]
+    images: bool,
+    /// Also save the root key and the operator's key of this data folder.
+    #[arg(long)]
+    keys: bool,
+    /// Fail if the folder has no backups yet, as when its disk is not mounted.
+    #[arg(long, conflicts_with = "new")]
+    existing: bool,
+    /// Begin again in a folder whose backups are gone.
+    #[arg(long)]
+    new: bool,
+    /// Then bring the copy of the folder in this cluster of the federation up to date.
+    #[arg(long, value_name = "CLUSTER")]
+    copy_to: Option<String>,
+    #[command(flatten)]
+    keep: KeepArgs,
+    #[command(flatten)]
+    schedule: schedule::ScheduleArgs,
+    /// Read the passphrase from the first line of this file.
+    #[arg(long, env = "HEDGEROW_PASSPHRASE_FILE", value_name = "FILE", global = true)]
+    passphrase_file: Option<PathBuf>,
+}
+
+/// The flags of the retention.
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub(crate) struct KeepArgs {
+    /// Keep the newest N backups of each service. Without any `--keep-…`, every backup stays.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep_last: Option<u32>,
+    /// Keep the newest backup of each of N hours.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep_hourly: Option<u32>,
+    /// Keep the newest backup of each of N days.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep_daily: Option<u32>,
+    /// Keep the newest backup of each of N weeks.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep_weekly: Option<u32>,
+    /// Keep the newest backup of each of N months.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep_monthly: Option<u32>,
+}
+
+impl KeepArgs {
+    /// The rule that the flags give.
+    pub(crate) fn rule(self) -> Keep {
+        let mut keep = Keep::default();
+        keep.last = self.keep_last.unwrap_or(0);
+        keep.hourly = self.keep_hourly.unwrap_or(0);
+        keep.daily = self.keep_daily.unwrap_or(0);
+        keep.weekly = self.keep_weekly.unwrap_or(0);
+        keep.monthly = self.keep_monthly.unwrap_or(0);
+        keep
+    }
+}
+
+/// Makes a backup, or runs one of the commands for a repository.
+///
+/// # Errors
+/// The repository or the mesh cannot be used, or the backup is incomplete.
+pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
+    let file = args.passphrase_file.take();
+    let file = file.as_deref();
+    let dir = match (args.command.take(), args.dir.take()) {
+        (Some(command), None) if args.keep.rule().is_all() => {
+            return maintenance::run(context, command, file).await;
+        }
+        (None, Some(dir)) => {
+            std::path::absolute(&dir).unwrap_or(dir).components().collect::<PathBuf>()
+        }
+        _ => {
+            let message = "write the command first, as in `hedgerow backup check DIR`";
+            return Err(Failure::new(Exit::Usage, "usage", message));
+        }
+    };
+    if args.schedule.is_given() {
+        return schedule::order(context, &args, &dir, file).await;
+    }
+    let job = args.schedule.job(context)?;
+    let notes = job.as_ref().map_or(&*context.home, |_| Path::new(schedule::STATE));
+    let is_new = !Repository::exists(&dir);
+    if is_new {
+        check_new(context, (&dir, notes), args.existing, args.new)?;
+    }
+    let mesh = context.client().status().await?.mesh.to_string();
+    let (orders, passphrase) = match job {
+        Some(job) => job,
+        None => {
+            let orders = context.orders();
+            // Without the key, each service would fail, and an empty backup would be stored.
+            orders.operator().await?;
+            let passphrase = match is_new {
+                true => new_passphrase(file, &format!("Passphrase for new backups in {dir:?}"))?,
+                false => old_passphrase(file, &dir)?,
+            };
+            (orders, passphrase)
+        }
+    };
+    let options = Options {
+        dir: dir.clone(),
+        mesh,
+        services: args.services.iter().map(ToString::to_string).collect(),
+        images: args.images,
+        keys: args.keys.then(|| context.home.clone()),
+        must_exist: !is_new,
+        keep: args.keep.rule(),
+    };
+    let made = make(&orders, &passphrase, &options, &progress::printer(context.clone())).await?;
+    if is_new {
+        context.note(
+            "Keep the passphrase outside the mesh. Without it, nobody can read these backups.",
+        );
+    }
+    remember(notes, &dir);
+    context.show(&made, |made| for_people(made, &dir))?;
+    let has_content = made.keys || made.services.iter().any(|it| it.failure.is_none());
+    if let Some(cluster) = args.copy_to.as_ref().filter(|_| has_content) {
+        // Nothing is pruned while a backup of the folder is missing or damaged.
+        let (board, prunes) = (args.schedule.client(context)?, !made.pruned.removed.is_empty());
+        copy::send(context, &board, (&dir, cluster), prunes).await?;
+    }
+    made.outcome()
+}
+
+/// A folder without backups may be the place of a disk that is not mounted.
+fn check_new(
+    context: &Context,
+    (dir, notes): (&Path, &Path),
+    must_exist: bool,
+    begins_again: bool,
+) -> Outcome {
+    let gone = Failure::from(Error::NoRepository(dir.to_owned()));
+    if must_exist {
+        return Err(gone);
+    }
+    if !begins_again && is_known(notes, dir) {
+        let message =
+            format!("{} It had backups before. To begin again there, add --new", gone.message);
+        return Err(Failure { message, ..gone });
+    }
+    Repository::check_new(dir)?;
+    let disk = |path: &Path| path.ancestors().find_map(|it| it.metadata().ok()).map(|it| it.dev());
+    if disk(dir) == disk(&context.home) {
+        context.note(&format!(
+            "warning: {} is on the same disk as the data folder. If it should be on another disk, mount that one.",
+            dir.display()
+        ));
+    }
+    Ok(())
+}
+
+fn is_known(notes: &Path, dir: &Path) -> bool {
+    let known = fs::read_to_string(notes.join(KNOWN_FOLDERS)).unwrap_or_default();
+    known.lines().any(|line| line == dir.to_string_lossy())
+}
+
+fn remember(notes: &Path, dir: &Path) {
+    if !is_known(notes, dir) {
+        let file = fs::File::options().append(true).create(true).open(notes.join(KNOWN_FOLDERS));
+        // The backup is made. Only a later warning needs the note.
+        let _ = file.and_then(|mut file| writeln!(file, "{}", dir.display()));
+    }
+}
+
+fn for_people(made: &Made, dir: &Path) -> String {
+    let saved = made.services.iter().filter(|it| it.failure.is_none()).count();
+    let mut text = format!(
+        "Backup {} in {} has {}{}, {}. It added {}.",
+        made.backup,
+        dir.display(),
+        counted(saved, "service"),
+        if made.keys { " and the keys" } else { "" },
+        HumanBytes(made.bytes),
+        HumanBytes(made.written_bytes)
+    );
+    if !made.pruned.removed.is_empty() {
+        text += &format!(" {}", maintenance::removed(&made.pruned));
+    }
+    text::wrap(&text, 2)
+}
+
+/// Opens a repository with the passphrase from `file` or from the terminal.
+fn open(dir: &Path, file: Option<&Path>) -> Outcome<Repository> {
+    if !Repository::exists(dir) {
+        return Err(Error::NoRepository(dir.to_owned()).into());
+    }
+    let passphrase = old_passphrase(file, dir)?;
+    Repository::open(dir, &passphrase).map_err(|error| unopened(error, &passphrase))
+}
+
+fn old_passphrase(file: Option<&Path>, dir: &Path) -> Outcome<Passphrase> {
+    file.map_or_else(|| passphrase::ask(&format!("Passphrase for {dir:?}")).map_err(unasked), read)
+}
+
+fn new_passphrase(file: Option<&Path>, question: &str) -> Outcome<Passphrase> {
+    file.map_or_else(|| passphrase::ask_new(question).map_err(unasked), read)
+}
+
+fn read(file: &Path) -> Outcome<Passphrase> {
+    match passphrase::read(file) {
+        Ok(line) if line.is_empty() => Err(unasked(passphrase::missing_in(file))),
+        read => read.map_err(|error| unasked(format!("cannot read {}: {error}", file.display()))),
+    }
+}
+
+fn unasked(why: String) -> Failure {
+    Failure::new(Exit::Failed, "passphrase", why)
+}

@@ -1,0 +1,229 @@
+//! `cp`: copies files between a service and this computer. They travel as a [tar stream](hedgerow_images::copy).
+
+use std::io::{self, BufReader, BufWriter, IsTerminal as _};
+use std::os::fd::OwnedFd;
+
+use futures::FutureExt as _;
+use hedgerow::control::schema::NodeView;
+use hedgerow::net::remote::{CHUNK_BYTES_MAX, Channel, CopyDetails, Frame, service_task};
+use hedgerow_core::trust::remote::Verb;
+use hedgerow_images::copy::{self, CopyError, Shape};
+use hedgerow_sys::beneath::Folder;
+use tokio::io::{AsyncWrite, AsyncWriteExt as _};
+use tokio::net::unix::pipe;
+use tokio::sync::oneshot;
+
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::base::text;
+use crate::commands::exec::Signals;
+use crate::operations::remote;
+use crate::operations::target::{self, Target};
+
+/// The bytes that are read or written at once.
+const BUFFER_BYTES: usize = 4 * CHUNK_BYTES_MAX;
+/// No further frame is added to a write of this size.
+const GATHERED_BYTES_MAX: usize = 16 * CHUNK_BYTES_MAX;
+
+/// The arguments of `cp`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct CpArgs {
+    /// Keep the owners and groups of the files. That needs root at the destination.
+    #[arg(long, short)]
+    archive: bool,
+    /// Copy the target of the source, if that is a link.
+    #[arg(long, short = 'L')]
+    follow_link: bool,
+    /// For a service with `everywhere`: the board on which the program runs.
+    #[arg(long)]
+    board: Option<String>,
+    /// SERVICE[/CONTAINER]:PATH, a path on this computer, or `-` for a tar stream.
+    #[allow(rustdoc::broken_intra_doc_links, reason = "this is the help")]
+    source: String,
+    /// The same. One of the two names a service.
+    destination: String,
+}
+
+/// Copies in one of the two directions.
+///
+/// # Errors
+/// The files before the failure stay, and each of them is complete.
+pub(crate) async fn cp(context: &Context, args: CpArgs) -> Outcome {
+    let (verb, (target, path), local) = match (
+        in_service(&args.source),
+        in_service(&args.destination),
+    ) {
+        (Some(far), None) => (Verb::GetFiles, far, &args.destination),
+        (None, Some(far)) => (Verb::PutFiles, far, &args.source),
+        _ => {
+            return Err(usage(
+                "one of the two paths needs the form SERVICE:PATH, and the other one not; begin a local path with `./`",
+            ));
+        }
+    };
+    if path.is_empty() || local.is_empty() {
+        return Err(usage("a path is empty; `.` is the top of a service"));
+    }
+    let (is_get, is_stream) = (verb == Verb::GetFiles, local == "-");
+    if is_stream && is_get && io::stdout().is_terminal() {
+        return Err(usage(
+            "a tar stream cannot be written to a terminal; send it to a file or a pipe",
+        ));
+    }
+    let name = copy::name_of(if is_get { path } else { local }).to_owned();
+    let mut details = CopyDetails::default();
+    details.path = path.to_owned();
+    details.name = (is_get || !is_stream).then(|| name.clone());
+    (details.follow, details.keeps_owners) = (args.follow_link, args.archive);
+    let (instance, board) = find(context, &target, args.board.as_deref(), &mut details).await?;
+    let task =
+        service_task(&instance, verb, &details).map_err(|_| usage("the path is too long"))?;
+    let channel = remote::begin(context, &board, task).await?;
+    match (is_get, is_stream) {
+        (true, true) => receive(&channel, &board, tokio::io::stdout()).await,
+        (true, false) => get(&channel, &board, (absolute(local)?, name), args.archive).await,
+        (false, true) => {
+            put(&channel, &board, remote::send_input(&channel, Some(io::stdin()))).await
+        }
+        (false, false) => {
+            put(&channel, &board, send(&channel, (absolute(local)?, name), args.follow_link)).await
+        }
+    }
+}
+
+/// As with docker, a path that begins with `/` or `.` is local, also with a colon.
+fn in_service(text: &str) -> Option<(Target, &str)> {
+    let (target, path) = text.split_once(':')?;
+    Some((target.parse().ok()?, path))
+}
+
+/// The instance and its board. The files of a stopped service are on the board that ran it last.
+async fn find(
+    context: &Context,
+    target: &Target,
+    board: Option<&str>,
+    details: &mut CopyDetails,
+) -> Outcome<(String, NodeView)> {
+    match target.resolve(context, board).await {
+        Err(failure) if failure.code == "stopped" => {
+            let mut known = target.known(context).await?;
+            let instance = known.instances.remove(0);
+            (details.container, details.is_stopped) = (known.container, true);
+            let board = target::board_of(context, &instance).await?;
+            Ok((instance.instance, board))
+        }
+        found => found.map(|found| {
+            details.container = found.container;
+            (found.instance, found.board)
+        }),
+    }
+}
+
+async fn get(
+    channel: &Channel,
+    board: &NodeView,
+    (path, name): (String, String),
+    keeps_owners: bool,
+) -> Outcome {
+    let mut signals = Signals::catch()?;
+    let (from, to) = io::pipe().map_err(no_pipe)?;
+    let to = pipe::Sender::from_owned_fd(OwnedFd::from(to)).map_err(no_pipe)?;
+    let unpacked = on_thread(move |root| {
+        let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
+        copy::unpack(root, &path, (Shape::One(&name), keeps_owners), &mut from)?;
+        io::copy(&mut from, &mut io::sink()).map(drop).map_err(CopyError::Archive)
+    });
+    let received = tokio::select! {
+        received = receive(channel, board, to) => received,
+        _ = signals.next() => Err(Failure::new(Exit::Failed, "interrupted", "the copy was interrupted")),
+    };
+    // The pipe is closed, so the thread removes the file that is incomplete.
+    let unpacked = unpacked.await;
+    match received {
+        Err(failure) if failure.exit != Exit::Ok => Err(failure),
+        _ => unpacked,
+    }
+}
+
+/// Writes the output of the task. Frames that have arrived are written together, because each write waits for another thread.
+async fn receive(channel: &Channel, board: &NodeView, mut to: impl AsyncWrite + Unpin) -> Outcome {
+    let mut gathered = Vec::new();
+    loop {
+        let mut next = Some(channel.receive().await);
+        while let Some(Ok(Frame::Output(bytes))) = &next {
+            gathered.extend_from_slice(bytes);
+            let has_room = gathered.len() < GATHERED_BYTES_MAX;
+            next = has_room.then(|| channel.receive().now_or_never()).flatten();
+        }
+        if !gathered.is_empty() {
+            remote::write(&mut to, &gathered).await?;
+            gathered.clear();
+        }
+        let Some(last) = next else { continue };
+        match last {
+            Ok(Frame::Exit(0)) => return to.shutdown().await.map_err(no_pipe),
+            other => return Err(remote::broken_off(board, other)),
+        }
+    }
+}
+
+/// Waits for the board while the input is sent.
+async fn put(channel: &Channel, board: &NodeView, input: impl Future<Output = Outcome>) -> Outcome {
+    tokio::select! {
+        biased;
+        Err(failure) = input => Err(failure),
+        ended = receive(channel, board, tokio::io::sink()) => ended,
+    }
+}
+
+/// Sends local files. After a failure the input has no end, so the board does not take it for complete.
+async fn send(channel: &Channel, (path, name): (String, String), follow: bool) -> Outcome {
+    let (from, to) = io::pipe().map_err(no_pipe)?;
+    let packed = on_thread(move |root| {
+        copy::pack(root, (&path, &name), follow, BufWriter::with_capacity(BUFFER_BYTES, to))
+    });
+    if remote::send_bytes(channel, from).await? {
+        packed.await?;
+        let _ = channel.send(Frame::InputEnd).await;
+    }
+    Ok(())
+}
+
+/// Starts work with the files of this computer at once. The thread does not keep the process from ending.
+fn on_thread(
+    work: impl FnOnce(&Folder) -> Result<(), CopyError> + Send + 'static,
+) -> impl Future<Output = Outcome> {
+    let (done, result) = oneshot::channel();
+    std::thread::spawn(move || {
+        let root = Folder::open_root("/").map_err(|error| CopyError::Io("/".into(), error));
+        drop(done.send(root.and_then(|root| work(&root))));
+    });
+    async {
+        result.await.map_err(|_| Failure::failed("the copy has crashed"))?.map_err(|error| {
+            // The message may have names that the board has sent.
+            let message = text::clean(&error.to_string());
+            match error {
+                CopyError::Missing(_) => Failure::new(Exit::NotFound, "not-found", message),
+                _ => Failure::failed(message),
+            }
+        })
+    }
+}
+
+/// The end of the path stays as it is, because `/` and `/.` have a meaning there.
+fn absolute(path: &str) -> Outcome<String> {
+    if path.starts_with('/') {
+        return Ok(path.to_owned());
+    }
+    let here = std::env::current_dir().ok().and_then(|it| it.into_os_string().into_string().ok());
+    let here = here.ok_or_else(|| usage("the current folder cannot be used; give a whole path"))?;
+    Ok(format!("{here}/{path}"))
+}
+
+fn usage(message: &str) -> Failure {
+    Failure::new(Exit::Usage, "usage", message)
+}
+
+fn no_pipe(error: io::Error) -> Failure {
+    Failure::failed(format!("cannot pass the files on: {error}"))
+}

@@ -1,0 +1,92 @@
+//! The disk with the data folder: whether it can be written, how fast, and how much space is left.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Write as _};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use hedgerow::net::faults::{self, as_root};
+use hedgerow_replication::btrfs::{Unsupported, support};
+use rustix::fs::{Mode, OFlags};
+
+use super::{Board, Found};
+use crate::base::folder::unfit;
+
+/// How often a block is written and synced.
+const WRITES: usize = 20;
+/// The size of such a block, bytes. Records of the journal are smaller.
+const BLOCK: usize = 4096;
+
+/// Writes to the data folder, or to the folder in which it would be made.
+pub(super) fn folder(board: &Board) -> Vec<Found> {
+    let place = board.place();
+    let shown = place.display();
+    let mut times = match write(&place) {
+        Ok(times) => times,
+        Err(error) if error.kind() == ErrorKind::Unsupported => {
+            return vec![match unfit(&place) {
+                Some(why) => Found::missing(format!("{why}: choose another folder with --home")),
+                None => Found::ok(format!("the speed of {shown} cannot be measured: {error}")),
+            }];
+        }
+        Err(error) => return vec![Found::fault(faults::unwritable(&place, &error))],
+    };
+    times.sort_unstable();
+    let (usual, worst) = (times[WRITES / 2], times[WRITES - 1]);
+    let speed = format!(
+        "a write to {shown} is on the disk after {:.1} ms, at worst after {:.1} ms",
+        usual.as_secs_f64() * 1e3,
+        worst.as_secs_f64() * 1e3
+    );
+    let preset = board.settings.as_ref().ok().map(|settings| settings.preset);
+    let mut found = vec![match preset.filter(|preset| preset.stall_max() < worst) {
+        Some(preset) => Found::weak(format!(
+            "{speed}. That is longer than the preset `{}` allows ({} ms): choose one with longer leases \
+             in hedgerow.toml (`sd`, `wan`), or use a better card",
+            preset.name,
+            preset.stall_max().as_millis()
+        )),
+        None => Found::ok(speed),
+    }];
+    found.extend(faults::volatile(&place).map(Found::fault));
+    found.push(match (faults::room(&place), faults::free(&place)) {
+        (Some(fault), _) => Found::fault(fault),
+        (None, Some(free)) => Found::ok(format!("{} MiB are free in {shown}", free >> 20)),
+        (None, None) => Found::ok(format!("the free space in {shown} is unknown")),
+    });
+    found
+}
+
+/// Whether large states can be held as snapshots.
+pub(super) fn snapshots(board: &Board) -> Vec<Found> {
+    let without = "without snapshots, a service with a large state is paused longer for each copy";
+    vec![match support(&board.place()) {
+        Ok(_) => Found::ok("this board can hold large states as snapshots"),
+        // They write more, so the operator decides.
+        Err(Unsupported::NoMkfs) => Found::ok(format!("{without}: btrfs-progs is not installed"))
+            .mend(as_root("apt install btrfs-progs")),
+        Err(why) => Found::ok(format!("{without}: {why}")),
+    }]
+}
+
+/// Whether services with the write log get their file server here.
+pub(super) fn write_log(_: &Board) -> Vec<Found> {
+    vec![Found::ok(match hedgerow_files::check() {
+        Ok(()) => "this board can log the writes of services".to_owned(),
+        Err(why) => format!("a service with the write log runs here without it: {why}"),
+    })]
+}
+
+/// How long each block needs until it is on the disk. The file has no name, so nothing stays behind.
+fn write(folder: &Path) -> io::Result<Vec<Duration>> {
+    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+    let mut file = File::from(rustix::fs::open(folder, flags, Mode::RUSR | Mode::WUSR)?);
+    let block = [7; BLOCK];
+    let once = |_| {
+        let begun = Instant::now();
+        file.write_all(&block)?;
+        file.sync_all()?;
+        Ok(begun.elapsed())
+    };
+    (0..WRITES).map(once).collect()
+}

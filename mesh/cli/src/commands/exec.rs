@@ -1,0 +1,217 @@
+//! `exec`: runs a program in a service or on a board.
+
+mod terminal;
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::io::{self, IsTerminal as _};
+use std::time::Duration;
+
+use hedgerow::control::schema::NodeView;
+use hedgerow::net::remote::{Channel, ExecDetails, Frame, service_task};
+use hedgerow_core::base::bounded::Text;
+use hedgerow_core::trust::remote::{Task, Verb};
+use tokio::time::timeout;
+
+use self::terminal::Raw;
+pub(crate) use self::terminal::Signals;
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::operations::board_lookup;
+use crate::operations::remote::{self, begin, broken_off, too_long};
+use crate::operations::target::Target;
+
+/// The time in which a program may end by itself after a signal to this command.
+const GRACE: Duration = Duration::from_secs(3);
+
+/// The arguments of `exec`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ExecArgs {
+    /// Pass the standard input on. A program in a service always gets it.
+    #[arg(long, short = 'i', visible_alias = "interactive")]
+    stdin: bool,
+    /// Give the program a terminal. In a service, that is the default if input and output are terminals.
+    #[arg(long, short)]
+    tty: bool,
+    /// Give it no terminal, also with --tty.
+    #[arg(long, short = 'T', alias = "no-TTY")]
+    no_tty: bool,
+    /// Start the program and return. Its output is dropped.
+    #[arg(long, short)]
+    detach: bool,
+    /// Run it as this user [default: that of the service].
+    #[arg(long, short, value_name = "USER[:GROUP]")]
+    user: Option<String>,
+    /// Run it in this folder [default: that of the service].
+    #[arg(long, short, value_name = "DIR")]
+    workdir: Option<String>,
+    /// Set a variable. NAME alone passes on the value that it has here.
+    #[arg(long, short, value_name = "NAME=VALUE")]
+    env: Vec<String>,
+    /// For a service with `everywhere`: the board on which the program runs.
+    #[arg(long)]
+    board: Option<String>,
+    /// SERVICE, SERVICE/CONTAINER, or a board. If a board has the name of a service, `SERVICE/` means the service.
+    #[arg(value_name = "SERVICE_CONTAINER_OR_BOARD")]
+    target: String,
+    /// The program and its arguments. No shell reads them.
+    #[arg(required = true, trailing_var_arg = true)]
+    command: Vec<String>,
+}
+
+/// Runs a program, and ends this process with the program's exit code.
+///
+/// # Errors
+/// The program did not start, or its end is unknown.
+pub(crate) async fn exec(context: &Context, args: ExecArgs) -> Outcome {
+    let place = place(context, &args).await?;
+    let mut details = args.details(matches!(place, Place::Service(_)))?;
+    let (board, service) = match place {
+        Place::Board(board) => (board, None),
+        Place::Service(target) => {
+            let found = target.resolve(context, args.board.as_deref()).await?;
+            details.container = found.container;
+            (found.board, Some(found.instance))
+        }
+    };
+    details.on_board = service.is_none();
+    let ended = if details.on_board && is_plain(&details) {
+        // Release 0.3.0 knows this task. It takes no signals, and reports every failure with exit code 1.
+        let words: Result<Vec<_>, _> =
+            args.command.iter().map(|it| Text::try_from(&**it)).collect();
+        let task = Task::Exec(words.and_then(TryInto::try_into).map_err(|_| too_long())?);
+        Ok(attend(&begin(context, &board, task).await?, &board, args.stdin).await?)
+    } else {
+        let name = service.as_deref().unwrap_or("board");
+        let task = service_task(name, Verb::Exec, &details).map_err(|_| too_long())?;
+        attend_with_signals(&begin(context, &board, task).await?, &board, &details).await
+    };
+    let code = ended.or_else(|failure: Failure| {
+        let code = match &*failure.code {
+            "cannot-start" => 126,
+            "no-program" => 127,
+            "ended" => 137,
+            _ => return Err(failure),
+        };
+        failure.report(context.json);
+        Ok(code)
+    })?;
+    std::process::exit(code.into())
+}
+
+enum Place {
+    Board(NodeView),
+    Service(Target),
+}
+
+/// The name of a board comes first, then that of a service, then the beginning of a board's id.
+async fn place(context: &Context, args: &ExecArgs) -> Outcome<Place> {
+    let given = &args.target;
+    let nodes: Vec<NodeView> = context.client().get("/v1/nodes").await?;
+    if args.board.is_none() && nodes.iter().any(|it| it.name == *given && it.state != "left") {
+        return board_lookup::board(context, given).await.map(Place::Board);
+    }
+    let target = given.strip_suffix('/').unwrap_or(given).parse::<Target>();
+    let unknown = match target {
+        Ok(target) if args.board.is_some() || given.contains('/') => {
+            return Ok(Place::Service(target));
+        }
+        Ok(target) => match target.known(context).await {
+            Ok(_) => return Ok(Place::Service(target)),
+            Err(failure) => Some(failure),
+        },
+        Err(_) => None,
+    };
+    match (board_lookup::board(context, given).await, unknown) {
+        (Err(failure), Some(mut unknown)) if failure.code == "not-found" => {
+            unknown.message =
+                unknown.message.replacen("no service has", "no service and no board has", 1);
+            Err(unknown)
+        }
+        (board, _) => board.map(Place::Board),
+    }
+}
+
+impl ExecArgs {
+    /// A service has the defaults of `docker compose exec`, and a board those of `docker exec`.
+    fn details(&self, in_service: bool) -> Outcome<ExecDetails> {
+        let is_at_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
+        let has_terminal =
+            (self.tty || in_service && is_at_terminal) && !self.no_tty && !self.detach;
+        let mut details = ExecDetails::default();
+        details.has_input = (self.stdin || in_service) && !self.detach;
+        if has_terminal && self.stdin && !io::stdin().is_terminal() {
+            let message = "the input is not a terminal; leave out -t, or add -T";
+            return Err(Failure::new(Exit::Usage, "no-terminal", message));
+        }
+        details.terminal = has_terminal.then(terminal::size);
+        details.words.clone_from(&self.command);
+        details.env = variables(&self.env)?;
+        (details.user, details.folder) = (self.user.clone(), self.workdir.clone());
+        details.detach = self.detach;
+        Ok(details)
+    }
+}
+
+fn variables(given: &[String]) -> Outcome<BTreeMap<String, String>> {
+    let pair = |text: &String| match text.split_once('=') {
+        Some(("", _)) => {
+            Some(Err(Failure::new(Exit::Usage, "usage", "-e needs a name before `=`")))
+        }
+        Some((name, value)) => Some(Ok((name.to_owned(), value.to_owned()))),
+        None => std::env::var(text).ok().map(|value| Ok((text.clone(), value))),
+    };
+    given.iter().filter_map(pair).collect()
+}
+
+fn is_plain(details: &ExecDetails) -> bool {
+    let ExecDetails { terminal, user, folder, env, detach, .. } = details;
+    terminal.is_none() && user.is_none() && folder.is_none() && env.is_empty() && !detach
+}
+
+/// Passes input and output on. Returns the exit code.
+async fn attend(channel: &Channel, board: &NodeView, has_input: bool) -> Outcome<u8> {
+    let output = async {
+        loop {
+            match channel.receive().await {
+                Ok(Frame::Output(bytes)) => remote::write(tokio::io::stdout(), &bytes).await?,
+                Ok(Frame::Errors(bytes)) => remote::write(tokio::io::stderr(), &bytes).await?,
+                Ok(Frame::Exit(code)) => return Ok(code),
+                other => return Err(broken_off(board, other)),
+            }
+        }
+    };
+    tokio::select! {
+        ended = output => ended,
+        Err(failure) = remote::send_input(channel, has_input.then(io::stdin)) => Err(failure),
+    }
+}
+
+/// The same with signals and with the terminal, which is as before when this returns.
+async fn attend_with_signals(
+    channel: &Channel,
+    board: &NodeView,
+    details: &ExecDetails,
+) -> Outcome<u8> {
+    let mut signals = Signals::catch()?;
+    let has_terminal = details.terminal.is_some();
+    let has_keys = has_terminal && details.has_input && io::stdin().is_terminal();
+    let _raw = has_keys.then(Raw::begin).transpose()?;
+    let interrupted = async {
+        let number = signals.next().await;
+        let passed_on = async {
+            let _ = channel.send(Frame::Signal(number)).await;
+            pending().await
+        };
+        let _ = timeout(GRACE, async {
+            tokio::select! { () = passed_on => {}, _ = signals.next() => {} }
+        })
+        .await;
+        128 + number
+    };
+    tokio::select! {
+        ended = attend(channel, board, details.has_input) => ended,
+        code = interrupted => Ok(code),
+        Err(failure) = terminal::send_sizes(channel), if has_terminal => Err(failure),
+    }
+}

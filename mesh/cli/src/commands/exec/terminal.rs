@@ -1,0 +1,75 @@
+//! The terminal of this command, and its signals.
+
+use std::io;
+
+use crossterm::terminal;
+use futures::future::select_all;
+use hedgerow::net::remote::{Channel, Frame};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::base::exit::{Failure, Outcome};
+
+/// Rows and columns if there is no terminal.
+const USUAL_SIZE: (u16, u16) = (24, 80);
+
+/// While this lives, each key goes to the program unchanged, also Ctrl-C.
+pub(super) struct Raw(());
+
+impl Raw {
+    pub(super) fn begin() -> Outcome<Self> {
+        terminal::enable_raw_mode().map_err(cannot("use the terminal"))?;
+        // A program that aborts at a panic drops nothing.
+        let usual = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            let _ = terminal::disable_raw_mode();
+            usual(panic);
+        }));
+        Ok(Self(()))
+    }
+}
+
+impl Drop for Raw {
+    fn drop(&mut self) {
+        // The terminal may be gone.
+        let _ = terminal::disable_raw_mode();
+    }
+}
+
+/// The signals that ask a command to end. They do not end this process once they are caught.
+pub(crate) struct Signals(Vec<(u8, Signal)>);
+
+impl Signals {
+    pub(crate) fn catch() -> Outcome<Self> {
+        // SIGHUP, SIGINT, SIGQUIT and SIGTERM have these numbers on every Unix.
+        let all = [1, 2, 3, 15].map(|it: u8| Ok((it, signal(SignalKind::from_raw(it.into()))?)));
+        all.into_iter().collect::<io::Result<_>>().map(Self).map_err(cannot("get signals"))
+    }
+
+    /// The number of the next one.
+    pub(crate) async fn next(&mut self) -> u8 {
+        let (_, index, _) = select_all(self.0.iter_mut().map(|(_, it)| Box::pin(it.recv()))).await;
+        self.0[index].0
+    }
+}
+
+/// Rows and columns.
+pub(super) fn size() -> (u16, u16) {
+    let size = terminal::window_size().ok().map(|it| (it.rows, it.columns));
+    size.filter(|(rows, columns)| *rows > 0 && *columns > 0).unwrap_or(USUAL_SIZE)
+}
+
+/// Tells the size, and each new one, until the channel closes.
+pub(super) async fn send_sizes(channel: &Channel) -> Outcome {
+    let mut changes = signal(SignalKind::window_change()).map_err(cannot("get signals"))?;
+    loop {
+        let (rows, columns) = size();
+        if channel.send(Frame::Resize { rows, columns }).await.is_err() {
+            return Ok(());
+        }
+        changes.recv().await;
+    }
+}
+
+fn cannot(what: &str) -> impl FnOnce(io::Error) -> Failure {
+    move |error| Failure::failed(format!("cannot {what}: {error}"))
+}

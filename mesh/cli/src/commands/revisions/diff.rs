@@ -1,0 +1,76 @@
+//! `diff`: compares two revisions, or the present revision with files on this computer.
+
+use std::path::PathBuf;
+
+use hedgerow::orders::Run;
+use serde::Serialize;
+
+use crate::base::context::Context;
+use crate::base::exit::{Failure, Outcome};
+use crate::commands::service::FileArgs;
+use crate::operations::revisions::diff::{between, previous};
+use crate::operations::revisions::{choose, printable};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct DiffArgs {
+    /// A service, to compare two of its revisions. Or a file or folder as for `run`, to see what `run` would change [default: the
+    /// compose file of the current folder].
+    #[arg(value_name = "SERVICE|FILE")]
+    what: Option<String>,
+    /// The older revision [default: the one that ran before the present one].
+    from: Option<u32>,
+    /// The newer revision [default: the present one].
+    to: Option<u32>,
+    /// Also print the secrets.
+    #[arg(long)]
+    secrets: bool,
+}
+
+#[derive(Serialize)]
+struct Compared {
+    service: String,
+    from: u32,
+    /// None: the files on this computer.
+    to: Option<u32>,
+    /// In the unified format. Empty: nothing differs.
+    diff: String,
+    /// The changes of mounted files that `run` would not send.
+    warnings: Vec<String>,
+}
+
+/// Prints the difference.
+///
+/// # Errors
+/// As for [`super::show`], or the files are wrong.
+pub(crate) async fn diff(context: &Context, args: DiffArgs) -> Outcome {
+    let orders = context.orders();
+    let services = orders.services().await?;
+    // A folder often has the name of its service.
+    let is_service = |it: &&String| services.contains(it) || !PathBuf::from(it).exists();
+    let mut warnings = Vec::new();
+    let (all, local) = match args.what.as_ref().filter(is_service) {
+        Some(service) => (orders.revisions(service).await?, None),
+        None => {
+            let source = FileArgs::of(args.what.map(PathBuf::from)).source()?;
+            let preview = orders.preview(&Run::new(source)).await?;
+            warnings = preview.unsent;
+            let local =
+                preview.revision.ok_or_else(|| Failure::failed("the files make no service"))?;
+            (orders.revisions(&local.service).await?, Some(local))
+        }
+    };
+    let new = local.as_ref().map_or_else(|| choose(context, &all, args.to), Ok)?;
+    let old = match (args.from, &local) {
+        (None, None) => previous(&all, new)?,
+        (number, _) => choose(context, &all, number)?,
+    };
+    let to = local.is_none().then_some(new.number);
+    let diff = between((old, new), to, args.secrets);
+    let compared = Compared { service: new.service.clone(), from: old.number, to, diff, warnings };
+    context.show(&compared, |it| match it.diff.is_empty() {
+        true => "Nothing differs.".to_owned(),
+        false => printable(&it.diff),
+    })?;
+    compared.warnings.iter().for_each(|warning| context.note(&format!("warning: {warning}")));
+    Ok(())
+}

@@ -1,0 +1,36 @@
+//! `version`: the versions of this program and of the running board.
+
+use hedgerow::control::schema::Version;
+
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Outcome};
+use crate::base::output::Versions;
+
+/// Shows the versions of this program and of the daemon, if one runs.
+///
+/// # Errors
+/// Standard output cannot be written.
+pub(crate) async fn version(context: &Context) -> Outcome {
+    let daemon = match context.client().get::<Version>("/v1/version").await {
+        Ok(version) => Some(version),
+        Err(failure) if failure.exit == Exit::NoDaemon || context.is_client() => None,
+        Err(failure) => return Err(failure),
+    };
+    let versions = Versions { program: Version::of_this(), daemon };
+    context.show(&versions, |versions| {
+        let program = &versions.program;
+        let line =
+            |v: &Version| format!("{}, wire {}-{}, {}", v.version, v.wire_min, v.wire_max, v.arch);
+        match &versions.daemon {
+            Some(daemon) if context.is_client() => {
+                format!("hedgerow {}\nThe entry board has {}.", line(program), line(daemon))
+            }
+            Some(daemon) if daemon != program => format!(
+                "hedgerow {}\nThe running board has {}; restart it to update it.",
+                line(program),
+                line(daemon)
+            ),
+            _ => format!("hedgerow {}", line(program)),
+        }
+    })
+}

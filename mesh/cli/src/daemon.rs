@@ -1,0 +1,10 @@
+//! The agent of a board, which `hedgerow up` runs, and its background tasks.
+
+pub(crate) mod alerts;
+mod gateway;
+pub(crate) mod launcher;
+mod power;
+mod signals;
+mod systemd;
+pub(crate) mod unattended;
+pub(crate) mod up;

@@ -1,0 +1,184 @@
+//! One target on one board: decides when a message goes out, and notes how that went.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use hedgerow::control::schema::{MeshProblem, Status, ViewState};
+use hedgerow_sys::clock::unix_now;
+
+use super::ledger::{Entry, Key, Ledger, Timers};
+use super::message::Message;
+use super::overview::FAILED;
+use super::reports::{self, Offer, Reports, key};
+use crate::base::settings::alerts::Target;
+
+/// A board that has become the sender waits so long for the ledgers of the others.
+const SETTLE: Duration = Duration::from_secs(2);
+/// A board is new for so many times `after`. So the board that has told of its death also tells of its return.
+const NEW_FOR: u32 = 3;
+/// After so many failed tries, the next board has its turn.
+const ROUND: u32 = 3;
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(300);
+
+#[derive(Debug)]
+pub(super) struct Outlet {
+    pub(super) target: Target,
+    pub(super) ledger: Ledger,
+    timers: Timers,
+    begun: Instant,
+    due: Vec<Key>,
+    /// Since when this board is the sender, without the arrival of a board.
+    sends_since: Option<Instant>,
+    is_delivering: bool,
+    next_try: Instant,
+    failures: u32,
+    failure: Option<String>,
+}
+
+/// The problems of the mesh at one moment.
+pub(super) struct Scene<'a> {
+    status: &'a Status,
+    present: BTreeMap<Key, MeshProblem>,
+    /// The last faults of the boards that do not answer. Those of their services have moved on with the services.
+    unconfirmed: BTreeSet<Key>,
+}
+
+impl<'a> Scene<'a> {
+    pub(super) fn new(status: &'a Status, reports: &Reports) -> Self {
+        let present = status.problems.iter().flatten().map(|it| {
+            let mut it = match reports::is_local(status, it) {
+                true => reports::seen_on(&status.name, it.clone()),
+                false => it.clone(),
+            };
+            reports::bound(&mut it);
+            (key(&it), it)
+        });
+        let is_drained = |board: &String| {
+            status.notices.iter().any(|it| it.code == "drained" && it.subject == *board)
+        };
+        let mut last = reports.faults(status, false);
+        last.retain(|it| it.board.as_ref() == Some(&it.subject) && !is_drained(&it.subject));
+        let unconfirmed = last.iter().map(key).collect();
+        Self { status, present: present.collect(), unconfirmed }
+    }
+
+    /// Whether a problem that the status does not list may still be there.
+    fn is_unknown(&self, key: &Key) -> bool {
+        let (code, subject) = key;
+        let is_noted =
+            |noted| self.status.notices.iter().any(|it| it.code == noted && it.subject == *subject);
+        let lacks_master = self.present.keys().any(|(code, _)| code == "no-master");
+        let is_of_subject = |instance: &String| {
+            instance == subject || instance.rsplit_once('.').is_some_and(|it| it.0 == subject)
+        };
+        let deaths = self.status.problems.iter().flatten().filter(|it| it.code == "board-down");
+        let is_harmed = deaths.flat_map(|it| &it.instances).any(is_of_subject);
+        match &**code {
+            _ if !matches!(self.status.view, ViewState::Whole | ViewState::Alone) => true,
+            "board-down" => is_noted("suspect"),
+            // The status counts the minutes from the start of this board.
+            "service-stuck" if is_noted("under-way") => true,
+            // Without a master, or with a dead board, the faults of services are part of that entry.
+            _ => lacks_master || is_harmed || self.unconfirmed.contains(key),
+        }
+    }
+}
+
+impl Outlet {
+    pub(super) fn new(target: Target, ledger: Ledger, now: Instant) -> Self {
+        Self {
+            target,
+            ledger,
+            timers: Timers::default(),
+            begun: now,
+            due: Vec::new(),
+            sends_since: None,
+            is_delivering: false,
+            next_try: now,
+            failures: 0,
+            failure: None,
+        }
+    }
+
+    pub(super) fn offer(&self, id: &str, now: Instant) -> Offer {
+        Offer {
+            name: self.target.name(id),
+            is_new: now - self.begun < self.target.after * NEW_FOR,
+            rounds: self.failures / ROUND,
+            failure: self.failure.clone(),
+            is_stuck: self.failure.is_some() && !self.due.is_empty(),
+            digest: self.ledger.digest(),
+        }
+    }
+
+    /// A board has arrived, and may know more.
+    pub(super) fn settle(&mut self) {
+        self.sends_since = None;
+    }
+
+    /// Follows the problems. Every board with the target does that, so that it can take over at once.
+    pub(super) fn follow(&mut self, id: &str, scene: &Scene<'_>, now: Instant) {
+        let own = (FAILED.to_owned(), self.target.name(id));
+        let present = scene.present.keys().filter(|key| **key != own).cloned().collect();
+        let time = (now, self.target.after);
+        self.due = self.timers.due(&self.ledger, &present, |key| scene.is_unknown(key), time);
+        // The failures of a past outage must not decide who sends the next message.
+        if self.due.is_empty() && !self.is_delivering {
+            self.failures = 0;
+            self.next_try = self.next_try.min(now + self.target.after / 2);
+        }
+    }
+
+    /// The message to deliver now, and the entries for the ledger afterwards. Call it right after [`Outlet::follow`].
+    pub(super) fn begin(
+        &mut self,
+        scene: &Scene<'_>,
+        is_sender: bool,
+        now: Instant,
+    ) -> Option<(Message, Vec<(Key, Entry)>)> {
+        self.sends_since = is_sender.then(|| self.sends_since.unwrap_or(now));
+        let is_settled = now - self.sends_since? >= SETTLE;
+        if !is_settled || self.is_delivering || now < self.next_try || self.due.is_empty() {
+            return None;
+        }
+        self.is_delivering = true;
+        let entries = self.ledger.turned(self.due.clone(), unix_now());
+        let keys =
+            |is_wrong| entries.iter().filter(move |it| it.1.is_wrong == is_wrong).map(|it| &it.0);
+        let wrong: Vec<_> = keys(true).filter_map(|key| scene.present.get(key).cloned()).collect();
+        let well: Vec<Key> = keys(false).cloned().collect();
+        let open = self.ledger.wrong().count() + wrong.len() - well.len();
+        let news = format!("{} {} {:?}", scene.status.mesh, self.ledger.digest(), self.due);
+        let id = blake3::hash(news.as_bytes()).to_hex()[..16].to_owned();
+        Some((Message::new(scene.status, id, (wrong, well), open), entries))
+    }
+
+    /// The end of a delivery that [`Outlet::begin`] has begun.
+    pub(super) fn end(
+        &mut self,
+        entries: Vec<(Key, Entry)>,
+        failure: Option<String>,
+        now: Instant,
+    ) {
+        self.is_delivering = false;
+        if failure.is_some() {
+            self.next_try =
+                now + RETRY_MIN.saturating_mul(2_u32.saturating_pow(self.failures)).min(RETRY_MAX);
+            self.failures = self.failures.saturating_add(1);
+            self.failure = failure;
+        } else {
+            self.ledger.merge(entries);
+            // What begins meanwhile goes into one message.
+            (self.next_try, self.failures, self.failure) = (now + self.target.after / 2, 0, None);
+        }
+    }
+
+    /// The result of a test message.
+    pub(super) fn tested(&mut self, failure: Option<String>, now: Instant) {
+        if failure.is_none() {
+            (self.failures, self.next_try) = (0, now);
+        }
+        self.failure = failure;
+    }
+}

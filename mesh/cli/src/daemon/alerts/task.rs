@@ -1,0 +1,376 @@
+//! The task of `up` that follows the status, talks to the other boards, and starts deliveries.
+//!
+//! It runs on every board, also without a target, since each board reports the faults that only it knows.
+
+mod store;
+mod test_message;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use hedgerow::control::schema::{MeshProblem, Status, ViewState};
+use hedgerow::net::{ALERTS_TOPIC, AlertCall, AskError, Client, Home, Observed, Thresholds};
+use hedgerow_core::base::bounded::Text;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Command, Event};
+use tokio::sync::mpsc;
+use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
+use tokio::time::{sleep_until, timeout};
+
+use self::store::{Store, Stored};
+use self::test_message::Trial;
+use super::deliver::deliver;
+use super::ledger::{Entry, Key, Ledger};
+use super::notifier::{Outlet, Scene};
+use super::overview;
+use super::reports::{self, ENTRIES_MAX, Report, Reports, Said, Schedule, answers, members};
+use crate::base::exit::Outcome;
+use crate::base::settings;
+use crate::base::settings::alerts::{Limits, Targets};
+
+/// Users filter the log by this name.
+const LOG_TARGET: &str = "hedgerow::alerts::task";
+/// The time between two looks at the status and the settings: at least, with a target at most, and without one.
+const LOOK_MIN: Duration = Duration::from_millis(250);
+const LOOK_MAX: Duration = Duration::from_secs(5);
+const LOOK_IDLE: Duration = Duration::from_secs(10);
+/// The looks within the time `after` of a target.
+const LOOKS: u32 = 6;
+/// A disk that stalls must not keep the board from telling of it.
+const READ_WAIT: Duration = Duration::from_secs(5);
+/// A report in which only figures have changed is published again after this time.
+const FIGURES_AGE_MAX: Duration = Duration::from_secs(300);
+
+struct Alerts {
+    client: Client,
+    home: Home,
+    status: Status,
+    thresholds: Thresholds,
+    /// What is wrong with the settings file.
+    mistake: Option<String>,
+    /// A read of the settings file that has not ended in time.
+    reading: Option<JoinHandle<Outcome<(Targets, Limits)>>>,
+    /// The ledgers of an earlier run, until their targets are read.
+    stored_ledgers: BTreeMap<String, Ledger>,
+    outlets: BTreeMap<String, Outlet>,
+    reports: Reports,
+    reported: Instant,
+    schedule: Schedule,
+    /// The boards that answered at the last look, with their incarnations.
+    present: BTreeSet<(NodeId, u64)>,
+    next_look: Instant,
+    deliveries: JoinSet<Delivered>,
+    trials: Vec<Trial>,
+    store: Store,
+}
+
+/// The end of a delivery.
+struct Delivered {
+    target: String,
+    purpose: Purpose,
+    failure: Option<String>,
+}
+
+enum Purpose {
+    Alert(Vec<(Key, Entry)>),
+    Test { call: u64 },
+}
+
+/// Starts the task. It ends with the node, or when the result is dropped.
+pub(crate) fn start(home: &Home, client: Client) -> JoinSet<Result<(), AskError>> {
+    let (mut task, calls) = (JoinSet::new(), client.alert_calls());
+    task.spawn(run(home.clone(), client, calls));
+    task
+}
+
+async fn run(
+    home: Home,
+    client: Client,
+    mut calls: mpsc::Receiver<AlertCall>,
+) -> Result<(), AskError> {
+    let mut events = client.events();
+    let mut alerts = Alerts::new(home, client).await?;
+    loop {
+        let wake = alerts.schedule.next().map_or(alerts.next_look, |at| at.min(alerts.next_look));
+        tokio::select! {
+            () = sleep_until(wake.into()) => alerts.look().await?,
+            Some(Ok(delivered)) = alerts.deliveries.join_next() => alerts.delivered(delivered).await?,
+            Some(call) = calls.recv() => {
+                alerts.look().await?;
+                alerts.answer(call).await?;
+            }
+            observed = events.next() => match observed {
+                Some(Observed::Event(stamped)) => alerts.observe(stamped.event).await?,
+                // As if all boards had just arrived, so that they are asked.
+                Some(Observed::Lagged(_)) => alerts.present.clear(),
+                None => return Ok(()),
+            },
+        }
+    }
+}
+
+impl Alerts {
+    async fn new(home: Home, client: Client) -> Result<Self, AskError> {
+        let (store, Stored { reports, ledgers }) = Store::open(&home).await;
+        let now = Instant::now();
+        let mut alerts = Self {
+            status: client.status().await?,
+            client,
+            home,
+            thresholds: Thresholds::default(),
+            mistake: None,
+            reading: None,
+            stored_ledgers: ledgers,
+            outlets: BTreeMap::new(),
+            reports,
+            reported: now,
+            schedule: Schedule::default(),
+            present: BTreeSet::new(),
+            next_look: now,
+            deliveries: JoinSet::new(),
+            trials: Vec::new(),
+            store,
+        };
+        alerts.read_settings().await?;
+        Ok(alerts)
+    }
+
+    async fn look(&mut self) -> Result<(), AskError> {
+        self.read_settings().await?;
+        self.status = self.client.status().await?;
+        let now = Instant::now();
+        self.greet(now);
+        let scene = Scene::new(&self.status, &self.reports);
+        self.outlets.iter_mut().for_each(|(id, outlet)| outlet.follow(id, &scene, now));
+        let report = self.report(now);
+        let known = self.reports.0.entry(self.status.node).or_default();
+        let is_stale = known.faults != report.faults && now - self.reported >= FIGURES_AGE_MAX;
+        if report.differs(known) || is_stale {
+            *known = Report { stamp: known.stamp, ..report };
+            self.reported = now;
+            self.schedule.repeat(now);
+        }
+        for (id, outlet) in &mut self.outlets {
+            let is_sender =
+                self.reports.senders(&self.status, id).first().is_some_and(|it| it.0.me);
+            if let Some((message, entries)) = outlet.begin(&scene, is_sender, now) {
+                let (target, delivery) =
+                    (id.clone(), deliver(outlet.target.receiver.clone(), message));
+                self.deliveries.spawn(async move {
+                    let failure = delivery.await.err().map(|it| it.to_string());
+                    Delivered { target, purpose: Purpose::Alert(entries), failure }
+                });
+            }
+        }
+        self.announce(now).await?;
+        self.show();
+        self.end_trials(now);
+        self.store.keep(&self.reports, &self.outlets);
+        self.next_look = now + self.interval();
+        Ok(())
+    }
+
+    fn interval(&self) -> Duration {
+        let afters =
+            self.outlets.values().map(|it| (it.target.after / LOOKS).clamp(LOOK_MIN, LOOK_MAX));
+        let has_targets = self.reports.0.values().any(|it| !it.offers.is_empty());
+        afters.min().unwrap_or(if has_targets { LOOK_MAX } else { LOOK_IDLE })
+    }
+
+    fn look_soon(&mut self) {
+        self.next_look = self.next_look.min(Instant::now() + LOOK_MIN);
+    }
+
+    /// A file with a mistake changes nothing.
+    async fn read_settings(&mut self) -> Result<(), AskError> {
+        let (home, pending) = (self.home.clone(), self.reading.take());
+        let mut reading =
+            pending.unwrap_or_else(|| spawn_blocking(move || settings::alerts(&home)));
+        let Ok(ended) = timeout(READ_WAIT, &mut reading).await else {
+            self.reading = Some(reading);
+            return Ok(());
+        };
+        let Ok(read) = ended else { return Ok(()) };
+        let mistake = read.as_ref().err().map(|it| it.message.clone());
+        if let Some(new) = mistake.as_ref().filter(|_| mistake != self.mistake) {
+            tracing::warn!(target: LOG_TARGET, "the former alerts and thresholds stay: {new}");
+        }
+        self.mistake = mistake;
+        let Ok((Targets(targets), limits)) = read else { return Ok(()) };
+        let mut before = std::mem::take(&mut self.outlets);
+        for target in targets {
+            let id = target.id(&self.status.mesh);
+            let outlet = match before.remove(&id) {
+                Some(mut outlet) => {
+                    outlet.target = target;
+                    outlet
+                }
+                None => {
+                    let ledger = self.stored_ledgers.remove(&id).unwrap_or_default();
+                    Outlet::new(target, ledger, Instant::now())
+                }
+            };
+            self.outlets.insert(id, outlet);
+        }
+        if self.thresholds != limits.into() {
+            self.thresholds = limits.into();
+            self.client.set_thresholds(self.thresholds).await?;
+        }
+        Ok(())
+    }
+
+    /// Boards that arrive have missed the reports, and this board may have missed theirs.
+    fn greet(&mut self, now: Instant) {
+        let status = &self.status;
+        let present = members(status).filter(|it| answers(status, it));
+        let present: BTreeSet<_> = present.map(|it| (it.node, it.incarnation)).collect();
+        let before = std::mem::replace(&mut self.present, present);
+        // The incarnation of this board rises when it returns from the dead.
+        let is_back = !before.contains(&(status.node, status.incarnation));
+        let arrived = self.present.iter().filter(|it| is_back || !before.contains(it));
+        let arrived: Vec<NodeId> = arrived.map(|it| it.0).filter(|it| *it != status.node).collect();
+        let has_news = |node: &NodeId| self.reports.0.get(node).is_some_and(|it| !it.is_empty());
+        if !arrived.is_empty() && (has_news(&status.node) || arrived.iter().any(has_news)) {
+            self.schedule.asks.extend(arrived.into_iter().filter(has_news));
+            self.schedule.repeat(now);
+            self.outlets.values_mut().for_each(Outlet::settle);
+        }
+        if status.view == ViewState::Whole {
+            self.reports.0.retain(|node, _| members(status).any(|it| it.node == *node));
+        }
+    }
+
+    /// What this board has to say.
+    fn report(&self, now: Instant) -> Report {
+        let found = self.status.problems.iter().flatten();
+        let faults = found.filter(|it| reports::is_local(&self.status, it)).cloned().collect();
+        let offers = self.outlets.iter().map(|(id, it)| (id.clone(), it.offer(id, now))).collect();
+        Report { stamp: (0, 0), faults, offers }.bounded()
+    }
+
+    /// Publishes the report if that is due, and the ledgers that differ from that of another board.
+    async fn announce(&mut self, now: Instant) -> Result<(), AskError> {
+        let Some(asks) = self.schedule.take_due(now) else { return Ok(()) };
+        if self.schedule.next().is_none() {
+            // Such a board runs a program without alerts, so it must not stay the sender.
+            let silent = members(&self.status).filter(|it| asks.contains(&it.node));
+            for board in silent.filter(|it| answers(&self.status, it)) {
+                self.reports.0.remove(&board.node);
+            }
+        }
+        let own = self.reports.0.entry(self.status.node).or_default();
+        own.stamp = (self.status.incarnation, own.stamp.1.saturating_add(1));
+        let report = own.clone();
+        // The ledgers go first: a board that becomes the sender by this report needs them.
+        for (id, outlet) in &self.outlets {
+            let (digest, senders) =
+                (outlet.ledger.digest(), self.reports.senders(&self.status, id));
+            if senders.iter().any(|(it, offer)| answers(&self.status, it) && offer.digest != digest)
+            {
+                for entries in Vec::from(outlet.ledger.clone()).chunks(ENTRIES_MAX) {
+                    self.publish(&Said::Told { target: id.clone(), entries: entries.to_vec() })
+                        .await?;
+                }
+            }
+        }
+        self.publish(&Said::Report { report, asks }).await
+    }
+
+    /// A node that does not take part refuses. Its report follows when boards arrive.
+    async fn publish(&self, said: &Said) -> Result<(), AskError> {
+        let Ok(body) = serde_json::to_vec(said).unwrap_or_default().try_into() else {
+            tracing::warn!(target: LOG_TARGET, "a publication about alerts is too long");
+            return Ok(());
+        };
+        self.client.ask(Command::Publish { topic: Text::capped(ALERTS_TOPIC), body }).await?;
+        Ok(())
+    }
+
+    /// Gives the status what the node does not know.
+    fn show(&self) {
+        let (mut problems, notices) = overview::entries(&self.status, &self.reports);
+        problems.extend(self.reports.faults(&self.status, true));
+        // The message of the parser may quote a secret.
+        problems.extend(self.mistake.as_ref().map(|_| {
+            let text = "its hedgerow.toml has a mistake, so the board would not start again";
+            let mut problem = MeshProblem::new("settings", &self.status.name, text);
+            "`hedgerow doctor` on that board names it".clone_into(&mut problem.next);
+            problem
+        }));
+        self.client.add_to_status(problems, notices);
+    }
+
+    async fn observe(&mut self, event: Event) -> Result<(), AskError> {
+        match event {
+            Event::Topic { topic, from, body } if topic == ALERTS_TOPIC => {
+                if let Ok(said) = serde_json::from_slice(&body) {
+                    self.hear(from, said).await?;
+                }
+            }
+            Event::Started { .. } | Event::MemberUp { .. } | Event::MemberDown { .. } => {
+                self.look_soon()
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn hear(&mut self, from: NodeId, said: Said) -> Result<(), AskError> {
+        match said {
+            Said::Report { report, asks } => {
+                let (report, known) = (report.bounded(), self.reports.0.entry(from).or_default());
+                if from == self.status.node || report.stamp <= known.stamp {
+                    return Ok(());
+                }
+                let is_behind = |(id, offer): (&String, &reports::Offer)| {
+                    self.outlets.get(id).is_some_and(|it| it.ledger.digest() != offer.digest)
+                };
+                let has_changed = report.faults != known.faults || report.offers != known.offers;
+                if asks.contains(&self.status.node)
+                    || has_changed && report.offers.iter().any(is_behind)
+                {
+                    self.schedule.once(Instant::now());
+                }
+                *known = report;
+                self.schedule.asks.remove(&from);
+                if has_changed {
+                    self.show();
+                    self.look_soon();
+                }
+            }
+            Said::Told { target, entries } => {
+                if let Some(outlet) = self.outlets.get_mut(&target) {
+                    outlet.ledger.merge(entries);
+                    self.look_soon();
+                }
+            }
+            Said::Test { call, target, boards } if boards.contains(&self.status.node) => {
+                self.read_settings().await?;
+                self.send_test(call, target);
+            }
+            Said::Test { .. } => {}
+            Said::Tested { call, target, failure } => self.note_test(call, &target, from, failure),
+        }
+        Ok(())
+    }
+
+    async fn delivered(&mut self, delivered: Delivered) -> Result<(), AskError> {
+        let Delivered { target, purpose, failure } = delivered;
+        let Some(outlet) = self.outlets.get_mut(&target) else { return Ok(()) };
+        match (&failure, outlet.target.name(&target)) {
+            (Some(why), name) => {
+                tracing::warn!(target: LOG_TARGET, "a message to {name} has not arrived: {why}")
+            }
+            (None, name) => tracing::info!(target: LOG_TARGET, "a message to {name} has arrived"),
+        }
+        match purpose {
+            Purpose::Alert(entries) => outlet.end(entries, failure, Instant::now()),
+            Purpose::Test { call } => {
+                outlet.tested(failure.clone(), Instant::now());
+                self.note_test(call, &target, self.status.node, failure.clone());
+                self.publish(&Said::Tested { call, target, failure }).await?;
+            }
+        }
+        self.look().await
+    }
+}

@@ -1,0 +1,99 @@
+//! The calls of the API: the list of the targets, and test messages from any board.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use hedgerow::net::{AlertCall, AskError, random_seed};
+use hedgerow_core::base::id::NodeId;
+
+use super::{Alerts, Delivered, Purpose};
+use crate::base::settings::alerts::TARGETS_MAX;
+use crate::daemon::alerts::deliver::{DELIVERY_MAX, deliver};
+use crate::daemon::alerts::message::Message;
+use crate::daemon::alerts::overview::{self, TargetView};
+use crate::daemon::alerts::reports::{self, Said};
+
+/// The calls that wait for test messages. A further one gets the place of the oldest.
+const TRIALS_MAX: usize = 8;
+/// With so many deliveries under way, a board sends no test message.
+const DELIVERIES_MAX: usize = 3 * TARGETS_MAX;
+const ANSWER_WAIT: Duration = DELIVERY_MAX.saturating_add(Duration::from_secs(3));
+
+/// A call that waits for the results of its test messages.
+pub(super) struct Trial {
+    number: u64,
+    call: AlertCall,
+    targets: Vec<TargetView>,
+    /// The targets and boards whose results are missing.
+    open: BTreeSet<(String, NodeId)>,
+    until: Instant,
+}
+
+impl Alerts {
+    pub(super) async fn answer(&mut self, call: AlertCall) -> Result<(), AskError> {
+        let mut targets = overview::targets(&self.status, &self.reports);
+        let number = random_seed().iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
+        let mut open = BTreeSet::new();
+        for target in targets.iter_mut().filter(|_| call.test) {
+            let count = if call.all { usize::MAX } else { 1 };
+            let mut boards = Vec::new();
+            for board in target.boards.iter_mut().filter(|it| it.up).take(count) {
+                (board.tested, board.failure) =
+                    (true, Some("the board has not answered".to_owned()));
+                open.insert((target.id.clone(), board.node));
+                boards.push(board.node);
+            }
+            if boards.contains(&self.status.node) {
+                self.send_test(number, target.id.clone());
+            }
+            self.publish(&Said::Test { call: number, target: target.id.clone(), boards }).await?;
+        }
+        let now = Instant::now();
+        self.trials.push(Trial { number, call, targets, open, until: now + ANSWER_WAIT });
+        self.end_trials(now);
+        Ok(())
+    }
+
+    pub(super) fn send_test(&mut self, call: u64, target: String) {
+        let outlet = self.outlets.get(&target).filter(|_| self.deliveries.len() < DELIVERIES_MAX);
+        let Some(outlet) = outlet else { return };
+        let message =
+            Message::test(&self.status, format!("{call:016x}-{}", self.status.node.short()));
+        let delivery = deliver(outlet.target.receiver.clone(), message);
+        self.deliveries.spawn(async move {
+            let failure = delivery.await.err().map(|it| it.to_string());
+            Delivered { target, purpose: Purpose::Test { call }, failure }
+        });
+    }
+
+    pub(super) fn note_test(
+        &mut self,
+        call: u64,
+        target: &str,
+        by: NodeId,
+        failure: Option<String>,
+    ) {
+        let Some(trial) = self.trials.iter_mut().find(|it| it.number == call) else { return };
+        if trial.open.remove(&(target.to_owned(), by)) {
+            let boards =
+                trial.targets.iter_mut().filter(|it| it.id == target).flat_map(|it| &mut it.boards);
+            for board in boards.filter(|it| it.node == by) {
+                board.failure = failure.as_deref().map(reports::failure);
+            }
+            self.look_soon();
+        }
+    }
+
+    /// Answers the calls that have all results, or have waited long enough.
+    pub(super) fn end_trials(&mut self, now: Instant) {
+        for trial in std::mem::take(&mut self.trials).into_iter().rev() {
+            if !trial.open.is_empty() && now < trial.until && self.trials.len() < TRIALS_MAX {
+                self.trials.insert(0, trial);
+            } else {
+                // An error means that the caller has gone.
+                let _ =
+                    trial.call.answer.send(serde_json::to_value(trial.targets).unwrap_or_default());
+            }
+        }
+    }
+}

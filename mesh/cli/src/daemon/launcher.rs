@@ -1,0 +1,170 @@
+//! Runs the version of the program that an update has brought, and ends its trial if it fails.
+//!
+//! A board that has no such version runs without a launcher. Otherwise the installed program stays as the parent of the agent, so
+//! systemd keeps its main process. The environment variables and the exit code below are a contract with all later versions.
+
+use std::env;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{self, Command, ExitStatus};
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+use hedgerow_updates::steps::{Launch, Programs};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::{sleep, timeout};
+
+use crate::base::exit::{self, Failure, Outcome};
+use crate::daemon::signals::{Signals, is_shutdown};
+use crate::daemon::systemd;
+
+/// Users filter the log by this name.
+const LOG_TARGET: &str = "hedgerow::launcher";
+/// The process id of the launcher, and its file.
+const PID: &str = "HEDGEROW_LAUNCHER_PID";
+const FILE: &str = "HEDGEROW_LAUNCHER";
+/// The exit code by which an agent asks for the program that is due.
+const AGAIN: i32 = 75;
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const STOP_WAIT: Duration = Duration::from_secs(20);
+/// At a shutdown, the agent waits for the grace periods of its services, and limits that time itself.
+const SHUTDOWN_WAIT: Duration = Duration::from_secs(3600);
+/// A committed version is broken if it fails so many times in a row, each time so soon after its start.
+const FAILURES_MAX: u32 = 3;
+const EARLY: Duration = Duration::from_secs(60);
+
+/// It is read once, since the kernel changes the name when a package replaces the file.
+static INSTALLED: LazyLock<PathBuf> = LazyLock::new(|| {
+    let given = parent().and_then(|_| env::var_os(FILE)).map(PathBuf::from);
+    given.or_else(|| env::current_exe().ok()).unwrap_or_default()
+});
+
+/// The file of the program that was started first.
+pub(crate) fn installed() -> PathBuf {
+    INSTALLED.clone()
+}
+
+/// The launcher, if it has started this process. Services and hooks inherit its variables.
+pub(crate) fn parent() -> Option<u32> {
+    named().filter(|id| *id == std::os::unix::process::parent_id())
+}
+
+/// Whether an earlier process has carried out `init` or `join` of this command line.
+pub(crate) fn is_repeated() -> bool {
+    parent().is_some() || named() == Some(process::id())
+}
+
+/// Whether this process must be the launcher.
+pub(crate) fn is_needed(home: &Path) -> bool {
+    let programs = Programs::new(home, installed());
+    parent().is_none() && (programs.due().program != installed() || programs.broken().is_some())
+}
+
+/// Makes way for the program that is due. It returns only if that fails.
+pub(crate) fn restart() -> Failure {
+    if parent().is_some() {
+        process::exit(AGAIN);
+    }
+    let error = command(&installed()).exec();
+    Failure::failed(format!("cannot start {} again: {error}", installed().display()))
+}
+
+/// Runs agents until one ends for good, and ends as that one did.
+pub(crate) async fn run(home: &Path, signals: &mut Signals) -> Outcome {
+    let programs = Programs::new(home, installed());
+    let fault = |error| exit::fault("launch the program in", home, &error);
+    // A second launcher would take the refusal of its agent for a failed trial.
+    let lock = std::fs::File::open(home.join("program")).map_err(fault)?;
+    rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive)
+        .map_err(|_| hedgerow::net::HomeError::Locked(home.to_owned()))?;
+    // The cause may have been a wrong setting, or a port in use.
+    if programs.broken().is_some() {
+        programs.set_broken(None).map_err(fault)?;
+    }
+    let mut failures = 0;
+    loop {
+        let (launch, began) = (programs.launch().map_err(fault)?, Instant::now());
+        tracing::info!(target: LOG_TARGET, trial = launch.trial.is_some(), "launching {}", launch.program.display());
+        let (code, how) = match watch(&programs, &launch, signals).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(status)) if status.code() == Some(AGAIN) && programs.due() != launch => {
+                failures = 0;
+                continue;
+            }
+            Ok(Some(status)) => (status.code().unwrap_or(1), format!("ended ({status})")),
+            Err(error) if launch.program == installed() => return Err(fault(error)),
+            Err(error) => (1, format!("failed: {error}")),
+        };
+        if is_on_trial(&programs, &launch) {
+            tracing::warn!(target: LOG_TARGET, "the new program {how}; going back to the committed version");
+            programs.fail(&format!("the new program {how}")).map_err(fault)?;
+            continue;
+        }
+        if code == 0 || launch.program == installed() || began.elapsed() > EARLY {
+            process::exit(code);
+        }
+        failures += 1;
+        if failures >= FAILURES_MAX {
+            // Without an agent, no release could fix the fault.
+            let why =
+                format!("the released program {how}, so the installed one runs on this board");
+            tracing::error!(target: LOG_TARGET, "{why}");
+            programs.set_broken(Some(why)).map_err(fault)?;
+        }
+    }
+}
+
+/// None: a signal has stopped the board.
+async fn watch(
+    programs: &Programs,
+    launch: &Launch,
+    signals: &mut Signals,
+) -> std::io::Result<Option<ExitStatus>> {
+    let mut agent =
+        tokio::process::Command::from(command(&launch.program)).kill_on_drop(true).spawn()?;
+    let began = Instant::now();
+    let is_late = async {
+        while is_on_trial(programs, launch) {
+            if launch.trial.is_some_and(|limit| began.elapsed() > limit) {
+                return true;
+            }
+            systemd::alive("a new version is on trial");
+            sleep(LOOK_AGAIN).await;
+        }
+        false
+    };
+    tokio::select! {
+        biased;
+        name = signals.next() => {
+            let (signal, wait) = match is_shutdown(name).await {
+                true => (Signal::POWER, SHUTDOWN_WAIT),
+                false => (Signal::TERM, STOP_WAIT),
+            };
+            if let Some(id) = agent.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+                kill_process(id, signal)?;
+            }
+            let _ = timeout(wait, agent.wait()).await;
+            Ok(None)
+        }
+        status = agent.wait() => status.map(Some),
+        true = is_late => {
+            agent.kill().await?;
+            Err(std::io::Error::other(format!("it has not committed after {} s", began.elapsed().as_secs())))
+        }
+    }
+}
+
+fn is_on_trial(programs: &Programs, launch: &Launch) -> bool {
+    launch.trial.is_some() && programs.due() == *launch
+}
+
+fn command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.arg0(installed()).args(env::args_os().skip(1));
+    command.env(PID, process::id().to_string()).env(FILE, installed());
+    command
+}
+
+fn named() -> Option<u32> {
+    env::var(PID).ok()?.parse().ok()
+}

@@ -1,0 +1,191 @@
+//! Boards that nobody types on: `up --ticket-file FILE`.
+//!
+//! Such a board waits until it belongs to a mesh. Either somebody runs `init` or `join`, or a ticket lies in one
+//! of the files. The file is removed when a member has let the board in, unless a reboot deletes the data folder.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use hedgerow::net::{Client, Home, faults};
+use hedgerow_core::base::id::Digest16;
+use hedgerow_core::interface::io::{Command, Reply, StatusView, ViewState};
+use hedgerow_core::trust::ticket::{TICKET_TEXT_BYTES_MAX, Ticket};
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+use crate::base::exit::Outcome;
+use crate::base::folder;
+use crate::daemon::systemd;
+use crate::operations::join;
+
+/// Users filter the log by this name.
+const LOG_TARGET: &str = "hedgerow::unattended";
+/// The pause between two looks for a mesh or a ticket.
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// The pause between two signs of life.
+const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
+/// The most bytes of a ticket file that are read. Text in UTF-16 with an explanation fits.
+const FILE_BYTES_MAX: u64 = 4 * TICKET_TEXT_BYTES_MAX as u64;
+
+/// The files in which a ticket may lie.
+#[derive(Debug)]
+pub(crate) struct TicketFiles {
+    paths: Vec<PathBuf>,
+    /// The last ticket that was tried.
+    tried: Option<Digest16>,
+    /// The file that this board joins with, if it will not need that file again.
+    used: Option<PathBuf>,
+    /// What is wrong with each file, so that the log has it once.
+    faults: BTreeMap<PathBuf, String>,
+}
+
+impl TicketFiles {
+    /// Nothing is read yet.
+    pub(crate) fn new(paths: Vec<PathBuf>) -> Self {
+        Self { paths, tried: None, used: None, faults: BTreeMap::new() }
+    }
+
+    /// Whether the board waits for a mesh instead of failing without one.
+    pub(crate) fn can_wait(&self) -> bool {
+        !self.paths.is_empty()
+    }
+
+    /// Waits until the board in `home` belongs to a mesh. Takes the ticket from a file, if there is one.
+    ///
+    /// # Errors
+    /// The folder cannot be used, or another agent waits there.
+    pub(crate) async fn wait_for_mesh(&mut self, home: &Home) -> Outcome {
+        self.take(home);
+        let Some((_, why)) = folder::not_ready(home.path()) else { return Ok(()) };
+        let _awaited = folder::await_board(home)?;
+        tracing::info!(target: LOG_TARGET, "{}", folder::not_ready(home.path()).map_or(why, |(_, why)| why));
+        while let Some((_, why)) = folder::not_ready(home.path()) {
+            systemd::ready(self.faults.values().next().unwrap_or(&why));
+            sleep(LOOK_AGAIN).await;
+            self.take(home);
+        }
+        Ok(())
+    }
+
+    /// Prepares the board with the first ticket that can be used.
+    fn take(&mut self, home: &Home) {
+        let Some((path, ticket)) = self.find() else { return };
+        // `init` or `join` runs at this moment, or another agent: that is noticed elsewhere.
+        let Ok(_lock) = home.lock() else { return };
+        self.tried = Some(ticket.id());
+        match join::keep(home, &ticket) {
+            Ok(()) => {
+                tracing::info!(target: LOG_TARGET, file = %path.display(), mesh = %ticket.body().mesh_name, "joining");
+                if faults::volatile(home.path()).is_none() {
+                    self.used = Some(path);
+                } else if ticket.body().expires != 0 {
+                    tracing::warn!(
+                        target: LOG_TARGET,
+                        "this board needs {} after each reboot, but that ticket expires: make one with `--expires never`",
+                        path.display()
+                    );
+                }
+            }
+            Err(failure) => self.complain(path, &failure.message),
+        }
+    }
+
+    /// The first ticket in the files.
+    fn find(&mut self) -> Option<(PathBuf, Ticket)> {
+        for path in self.paths.clone() {
+            let ticket = match read(&path) {
+                Ok(None) => {
+                    self.faults.remove(&path);
+                    continue;
+                }
+                Ok(Some(text)) => {
+                    Ticket::parse(ticket_in(&text)).map_err(|error| error.to_string())
+                }
+                Err(error) => Err(format!("cannot read it: {error}")),
+            };
+            match ticket {
+                Ok(ticket) => return Some((path, ticket)),
+                Err(why) => self.complain(path, &why),
+            }
+        }
+        None
+    }
+
+    fn complain(&mut self, path: PathBuf, why: &str) {
+        let fault = format!("cannot join with the ticket in {}: {why}", path.display());
+        if self.faults.get(&path) != Some(&fault) {
+            tracing::warn!(target: LOG_TARGET, "{fault}. This board reads the file again when it changes");
+            self.faults.insert(path, fault);
+        }
+    }
+
+    /// Whether there is a ticket that was not tried yet.
+    fn has_another(&mut self) -> bool {
+        self.find().is_some_and(|(_, ticket)| Some(ticket.id()) != self.tried)
+    }
+
+    /// Removes the file that this board joined with: whoever reads the ticket can join, too.
+    fn remove_used(&mut self) {
+        let Some(path) = self.used.take() else { return };
+        match fs::remove_file(&path) {
+            Ok(()) => {
+                tracing::info!(target: LOG_TARGET, file = %path.display(), "joined; the ticket file is removed")
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => tracing::warn!(
+                target: LOG_TARGET,
+                "cannot remove the ticket file {}: {error}. Remove it: whoever reads it can join the mesh",
+                path.display()
+            ),
+        }
+    }
+}
+
+/// Tells systemd how the board does, and removes the ticket file when the board is in the mesh. Ends when the
+/// board must start again with another ticket.
+pub(crate) async fn attend(node: &Client, files: &mut TicketFiles) {
+    if !systemd::listens() && !files.can_wait() {
+        return std::future::pending().await;
+    }
+    let mut every = interval(SIGN_OF_LIFE);
+    every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        every.tick().await;
+        // A node that hangs does not answer. Then systemd hears nothing and restarts the board.
+        let Ok(Reply::Status(status)) = node.ask(Command::Status).await else { continue };
+        systemd::alive(&in_a_line(&status));
+        match status.view {
+            ViewState::Starting => {}
+            ViewState::Joining if files.has_another() => return,
+            ViewState::Joining => {}
+            _ => files.remove_used(),
+        }
+    }
+}
+
+fn in_a_line(status: &StatusView) -> String {
+    let StatusView { name, mesh_name, view, up, view_why, .. } = status;
+    format!("{name} in the mesh {mesh_name}. View: {view}, boards up: {up}. {view_why}")
+}
+
+/// The text of the file. A ticket is ASCII, so everything else is dropped: the mark that some editors put at
+/// the beginning, and the zeros of UTF-16.
+fn read(path: &Path) -> io::Result<Option<String>> {
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
+        Ok(_) => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error),
+    }
+    let is_text = |byte: &u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
+    Ok(Some(bytes.into_iter().filter(is_text).map(char::from).collect()))
+}
+
+/// The text from the ticket on. People also save the whole text that `ticket new` prints.
+fn ticket_in(text: &str) -> &str {
+    // The code behind it has no digit 1, so the last match is the beginning.
+    let begin = text.to_ascii_lowercase().rfind("hedge1");
+    text.get(begin.unwrap_or_default()..).unwrap_or_default().trim()
+}

@@ -1,0 +1,44 @@
+//! Makes and restores backups. The crate `hedgerow-backup` has the repository.
+
+pub(crate) mod contents;
+pub(crate) mod extract;
+pub(crate) mod job;
+pub(crate) mod make;
+pub(crate) mod plan;
+pub(crate) mod restore;
+
+use hedgerow_backup::{Error, Fault, Repository};
+
+pub(crate) use self::job::looks_like_backup_job;
+use crate::base::exit::{Exit, Failure};
+use crate::base::passphrase;
+
+pub(crate) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Why a repository does not open with this passphrase.
+pub(crate) fn unopened(error: Error, given: &str) -> Failure {
+    let is_wrong = matches!(error, Error::WrongPassphrase(_));
+    let mut failure = Failure::from(error);
+    failure.message.extend(is_wrong.then(|| passphrase::remark(given)));
+    failure
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let exit = match error {
+            Error::NoRepository(_) | Error::NoParent(_) => Exit::NotFound,
+            _ => Exit::Failed,
+        };
+        Self::new(exit, error.code(), error.to_string())
+    }
+}
+
+/// The failure that names each file.
+pub(crate) fn damage(repository: &Repository, faults: &[Fault], advice: &str) -> Failure {
+    let lines: String = faults.iter().map(|fault| format!("\n  {fault}")).collect();
+    let message =
+        format!("the backups in {} are damaged:{lines}\n{advice}", repository.path().display());
+    Failure::new(Exit::Failed, "backup-damaged", message)
+}

@@ -1,0 +1,513 @@
+//! Makes a backup. Nothing here needs a terminal or a key: the [`Orders`] say in whose name the boards are asked.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use hedgerow::orders::{self, Orders, Part, Progress, Revision, StateAt, StateReader};
+use hedgerow_backup::{
+    Backup, ContentWriter, Draft, Error, Item, Keep, Pruned, Repository, Service, ShelfWriter,
+};
+use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::interface::views::UNKNOWN;
+use hedgerow_sys::clock::unix_now;
+use serde::Serialize;
+use zeroize::Zeroizing;
+
+use super::contents::{
+    self, DESCRIPTION, Description, Distrust, KEY_FILES, KEYS, Keys, PART, PARTS, STATE,
+};
+use super::job;
+use crate::base::exit::{self, Exit, Failure, Outcome};
+
+type KeyBytes = Zeroizing<Vec<u8>>;
+
+/// What to save, and where.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Options {
+    /// The folder of the repository.
+    pub(crate) dir: PathBuf,
+    /// The id of the mesh.
+    pub(crate) mesh: String,
+    /// Empty: all services.
+    pub(crate) services: Vec<String>,
+    /// Whether images are saved.
+    pub(crate) images: bool,
+    /// The data folder whose keys are saved.
+    pub(crate) keys: Option<PathBuf>,
+    /// Whether a folder without a repository is refused.
+    pub(crate) must_exist: bool,
+    /// Which backups stay.
+    pub(crate) keep: Keep,
+}
+
+/// `hedgerow backup`.
+#[derive(Debug, Serialize)]
+pub(crate) struct Made {
+    /// The short id of the backup.
+    pub(crate) backup: String,
+    /// When it began, unix seconds.
+    pub(crate) at: u64,
+    /// Whether it surely has the present data of every service.
+    pub(crate) complete: bool,
+    /// Why it may lack services that it does not name.
+    pub(crate) doubt: Option<String>,
+    /// Its services.
+    pub(crate) services: Vec<Saved>,
+    /// Whether it has keys.
+    pub(crate) keys: bool,
+    /// The size of what it holds.
+    pub(crate) bytes: u64,
+    /// The size of its new files.
+    pub(crate) written_bytes: u64,
+    /// What the retention has removed.
+    pub(crate) pruned: Pruned,
+    /// What may not be as the user expects.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// A service in a backup.
+#[derive(Debug, Serialize)]
+pub(crate) struct Saved {
+    pub(crate) service: String,
+    pub(crate) bytes: u64,
+    /// Why it is incomplete.
+    pub(crate) failure: Option<String>,
+    /// Why its data may be older than the backup.
+    pub(crate) doubt: Option<String>,
+}
+
+struct Maker<'a> {
+    orders: &'a Orders,
+    options: &'a Options,
+    draft: &'a Draft,
+    progress: &'a (dyn Fn(Progress<'_>) + Sync),
+    written_bytes: u64,
+    warnings: Vec<String>,
+    /// The parts that this backup has saved.
+    parts: Vec<Item>,
+}
+
+/// Why an item was not saved.
+enum Stop {
+    /// The other services go on.
+    Service(String),
+    Backup(Error),
+}
+
+/// Gives a part to the repository, and keeps the error that `io::Write` cannot carry.
+struct PartWriter<'a, 'b> {
+    content: ContentWriter<'a, 'b>,
+    progress: &'b (dyn Fn(Progress<'_>) + Sync),
+    bytes: u64,
+    of: u64,
+    failure: Option<Error>,
+}
+
+/// Makes a backup, and applies the retention. It blocks while it writes. An incomplete backup is no error: see
+/// [`Made::outcome`].
+///
+/// # Errors
+/// The repository cannot be opened or written, no board answers, or a named service does not exist.
+pub(crate) async fn make(
+    orders: &Orders,
+    passphrase: &str,
+    options: &Options,
+    progress: &(dyn Fn(Progress<'_>) + Sync),
+) -> Outcome<Made> {
+    let (names, doubt) = chosen(orders, options).await?;
+    let keys = options.keys.as_deref().map(read_keys).transpose()?;
+    let open = if options.must_exist { Repository::open } else { Repository::create };
+    let repository =
+        open(&options.dir, passphrase).map_err(|error| super::unopened(error, passphrase))?;
+    let written = write(orders, &repository, options, (&names, doubt, keys), progress).await;
+    progress(Progress::Ended);
+    if let Err(Error::Full(_)) = written {
+        // The packs of this attempt would keep the disk full. The error of the backup says more than that of the prune.
+        let _ = repository.prune(Keep::default(), &[]);
+    }
+    let mut made = written?;
+    progress(Progress::Began("freeing space"));
+    let pruned = repository.prune(options.keep, &[]);
+    progress(Progress::Ended);
+    let left = match pruned {
+        Ok(pruned) => {
+            made.pruned = pruned;
+            made.pruned.postponed.clone()
+        }
+        Err(error) => Some(error.to_string()),
+    };
+    if let Some(why) = left {
+        let warning = format!("not all space was freed: {why}");
+        progress(Progress::Warning(&warning));
+        made.warnings.push(warning);
+    }
+    Ok(made)
+}
+
+impl Made {
+    /// Fails if the backup is incomplete.
+    pub(crate) fn outcome(&self) -> Outcome {
+        let line = |it: &Saved| match (&it.failure, &it.doubt) {
+            (Some(why), _) => Some(format!("\n  {}: {why}", it.service)),
+            (None, why) => {
+                Some(format!("\n  the newest writes of {}: {}", it.service, why.as_ref()?))
+            }
+        };
+        let others = self.doubt.iter().map(|why| format!("\n  perhaps other services: {why}"));
+        let lines: String = self.services.iter().filter_map(line).chain(others).collect();
+        match self.complete {
+            true => Ok(()),
+            false => {
+                let message = format!("the backup {} is incomplete. It lacks:{lines}", self.backup);
+                Err(Failure::new(Exit::Incomplete, "incomplete", message))
+            }
+        }
+    }
+}
+
+impl Saved {
+    pub(crate) fn of(service: &Service) -> Self {
+        let (bytes, failure) = (contents::bytes_of(&service.items), service.failure.clone());
+        Self { service: service.name.clone(), bytes, failure, doubt: service.doubt.clone() }
+    }
+}
+
+/// The services to save, and why some may be lacking.
+async fn chosen(orders: &Orders, options: &Options) -> Outcome<(BTreeSet<String>, Option<String>)> {
+    let (all, doubt) = orders.services_with_doubt().await?;
+    let mut all = BTreeSet::from_iter(all);
+    // A job that makes backups belongs to a board and its disk, so no other mesh could run it.
+    for name in all.clone() {
+        if orders.find(&name).await?.is_some_and(|it| it.job.is_some())
+            && let Ok(revision) = orders.present_revision(&name).await
+            && job::is_backup_job(&revision)
+        {
+            all.remove(&name);
+        }
+    }
+    // Such a service has no data and no signed order. Its repository brings it back.
+    for name in orders.released_everywhere().await {
+        if !options.services.contains(&name)
+            && orders.find(&name).await?.is_none_or(|it| it.epoch == 0)
+        {
+            all.remove(&name);
+        }
+    }
+    if let Some(name) = options.services.iter().find(|name| !all.contains(*name)) {
+        let message = format!("there is no service `{name}`. `hedgerow ps` lists the services");
+        return Err(Failure::new(Exit::NotFound, "not-found", message));
+    }
+    // In a new mesh, an empty backup would hide the one that the user wants back.
+    if all.is_empty() && options.keys.is_none() {
+        let message = match doubt {
+            Some(why) => format!("no service is known: {why}. Try again later"),
+            None => "the mesh has no service to back up".to_owned(),
+        };
+        return Err(Failure::new(Exit::NotFound, "no-services", message));
+    }
+    let named = BTreeSet::from_iter(options.services.iter().cloned());
+    Ok(if named.is_empty() { (all, doubt) } else { (named, None) })
+}
+
+fn read_keys(home: &Path) -> Outcome<Zeroizing<Vec<u8>>> {
+    let mut keys = Keys::new();
+    for name in KEY_FILES {
+        match fs::read(home.join(name)) {
+            Ok(bytes) => drop(keys.insert(name.to_owned(), bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(exit::fault("read", &home.join(name), &error)),
+        }
+    }
+    if keys.is_empty() {
+        let message = format!("{} has no keys to back up: leave out --keys", home.display());
+        return Err(Failure::new(Exit::Folder, "no-operator", message));
+    }
+    Ok(Zeroizing::new(serde_json::to_vec(&keys).expect("the names are texts")))
+}
+
+async fn write(
+    orders: &Orders,
+    repository: &Repository,
+    options: &Options,
+    (names, doubt, keys): (&BTreeSet<String>, Option<String>, Option<KeyBytes>),
+    progress: &(dyn Fn(Progress<'_>) + Sync),
+) -> Result<Made, Error> {
+    let (draft, mut backup) = (repository.begin()?, Backup::default());
+    (backup.time, backup.mesh) = (unix_now(), options.mesh.clone());
+    backup.is_whole_mesh = options.services.is_empty() && !names.is_empty() && doubt.is_none();
+    backup.doubt = doubt;
+    let (warnings, parts) = Default::default();
+    let mut maker =
+        Maker { orders, options, draft: &draft, progress, written_bytes: 0, warnings, parts };
+    draft.earlier().faults.iter().for_each(|fault| maker.warn(fault.to_string()));
+    for name in names {
+        let mut service = Service::new(name);
+        let saved = maker.service(&mut service).await;
+        note_failure(&mut service, saved)?;
+        backup.services.push(service);
+    }
+    backup.keys = keys.map(|keys| maker.small_item(KEYS, KEYS, &keys)).transpose()?;
+    let Maker { written_bytes, warnings, .. } = maker;
+    let written_bytes = written_bytes + draft.commit(&mut backup)?;
+    Ok(Made {
+        backup: backup.short_id().to_owned(),
+        at: backup.time,
+        complete: backup.is_complete(),
+        doubt: backup.doubt.clone(),
+        services: backup.services.iter().map(Saved::of).collect(),
+        keys: backup.keys.is_some(),
+        bytes: contents::bytes_of(backup.items().map(|(_, item)| item)),
+        written_bytes,
+        pruned: Pruned::default(),
+        warnings,
+    })
+}
+
+fn note_failure(service: &mut Service, saved: Result<(), Stop>) -> Result<(), Error> {
+    match saved {
+        Ok(()) => {}
+        Err(Stop::Service(why)) => _ = service.failure.get_or_insert(why),
+        Err(Stop::Backup(error)) => return Err(error),
+    }
+    Ok(())
+}
+
+impl Maker<'_> {
+    async fn service(&mut self, service: &mut Service) -> Result<(), Stop> {
+        let name = service.name.clone();
+        (self.progress)(Progress::Began(&format!("reading {name}")));
+        let views = self.orders.instances_of(&name).await?;
+        if views.iter().any(|it| it.state == UNKNOWN) {
+            service.doubt = Some("no master has told where it runs".to_owned());
+        }
+        let description = describe(self.orders.revisions(&name).await?, &views)?;
+        if let Some(why) = description.distrust {
+            self.warn(format!(
+                "{name} will be restored only with --trust, because {why}. Run its file again."
+            ));
+        }
+        let json = Zeroizing::new(
+            serde_json::to_vec(&description).map_err(|it| Stop::Service(it.to_string()))?,
+        );
+        service.items.push(self.small_item(&format!("service {name}"), DESCRIPTION, &json)?);
+        let Revision { spec, is_everywhere, .. } = &description.present;
+        if *is_everywhere && spec.state.is_some() {
+            self.warn(format!(
+                "{name} runs everywhere. The data that it has on each board is not in the backup."
+            ));
+        }
+        // Replicas have no data of their own.
+        let has_state = |it: &&InstanceView| it.ordinal == 0 || spec.later.placement.is_sharded;
+        for view in views.iter().filter(has_state).filter(|_| !is_everywhere) {
+            let saved = self.state(view, &mut service.doubt).await;
+            let saved = saved.map(|item| service.items.extend(item));
+            note_failure(service, saved)?;
+        }
+        self.parts_of(service, &description.present).await
+    }
+
+    fn small_item(&mut self, shelf: &str, name: &str, content: &[u8]) -> Result<Item, Error> {
+        let mut shelf = self.draft.shelf(shelf)?;
+        let item = shelf.item(name, content)?;
+        self.written_bytes += shelf.finish()?;
+        Ok(item)
+    }
+
+    async fn state(
+        &mut self,
+        view: &InstanceView,
+        doubt: &mut Option<String>,
+    ) -> Result<Option<Item>, Stop> {
+        let Some(mut reader) = self.orders.read_state(&view.instance, StateAt::Present).await?
+        else {
+            return Ok(None);
+        };
+        if let Some(why) = reader.doubt() {
+            let (instance, board) = (&view.instance, reader.board());
+            *doubt = Some(format!("{instance} is a stored state from {board}, because {why}"));
+        }
+        let mut shelf = self.draft.shelf(&format!("{STATE}{}", view.instance))?;
+        (self.progress)(Progress::Downloading(&view.instance));
+        let copied = self.copy_chunks(&mut reader, &mut shelf).await.and_then(|()| {
+            let manifest = reader.manifest();
+            let mut item = shelf.item(&format!("{STATE}{}", view.ordinal), manifest.bytes())?;
+            shelf.attach(&mut item, manifest.chunks().map(|(id, bytes)| (id.0, bytes)))?;
+            Ok(item)
+        });
+        self.finish(shelf, copied).map(Some)
+    }
+
+    async fn copy_chunks(
+        &self,
+        reader: &mut StateReader,
+        shelf: &mut ShelfWriter<'_>,
+    ) -> Result<(), Stop> {
+        let (mut lacking, mut of, mut seen) = (Vec::new(), 0, BTreeSet::new());
+        for (id, bytes) in reader.manifest().chunks() {
+            if !shelf.has_chunk(&id.0) && seen.insert(id) {
+                lacking.push(id);
+                of += u64::from(bytes);
+            }
+        }
+        drop(seen);
+        let (mut bytes, mut failure, progress) = (0, None, self.progress);
+        let read = reader.read_chunks(&lacking, |_, chunk| {
+            bytes += chunk.len() as u64;
+            progress(Progress::Bytes { bytes, of });
+            keep_error(shelf.put_chunk(&chunk), &mut failure)
+        });
+        let read = read.await;
+        failure.map_or(Ok(()), Err)?;
+        read.map_err(|error| orders::Error::Refused(error).into())
+    }
+
+    /// What a board has sent before it failed is kept for the next backup.
+    fn finish<T>(&mut self, shelf: ShelfWriter<'_>, copied: Result<T, Stop>) -> Result<T, Stop> {
+        if !matches!(copied, Err(Stop::Backup(_))) {
+            self.written_bytes += shelf.finish()?;
+        }
+        copied
+    }
+
+    /// The data can be restored without an image, and without the archive of a volume that is in a saved state.
+    async fn parts_of(&mut self, service: &mut Service, revision: &Revision) -> Result<(), Stop> {
+        let Some(all) = revision.spec.containers() else { return Ok(()) };
+        let images: BTreeSet<_> =
+            all.containers.iter().map(|it| (&it.image.name, &it.image.digest)).collect();
+        service.has_images = self.options.images;
+        for (name, digest) in images {
+            if self.options.images {
+                let saved = match self.orders.image_parts(&service.name, digest).await {
+                    Ok(parts) => self.parts(service, &parts).await,
+                    Err(error) => Err(error.into()),
+                };
+                if let Err(Stop::Service(why)) = saved {
+                    service.has_images = false;
+                    self.warn(format!(
+                        "the image {name} of {} is not in the backup: {why}",
+                        service.name
+                    ));
+                } else {
+                    saved?;
+                }
+            } else if name.starts_with(['.', '/']) || revision.written.local_images.contains(name) {
+                self.warn(format!(
+                    "the image {name} of {} comes from no registry, and is not in the backup: add --images",
+                    service.name
+                ));
+            }
+        }
+        let has_state = contents::states(service).any(|(ordinal, _)| ordinal == 0);
+        for (volume, seed) in &all.seeds {
+            match self.parts(service, &[Part::new(seed.digest.clone(), seed.bytes)]).await {
+                // Boards do not keep this archive: the volume has begun with it, and has changed since.
+                Err(Stop::Service(_)) if has_state && all.can_write(volume) => {}
+                Err(Stop::Service(why)) if has_state => self.warn(format!(
+                    "the backup has the volume {volume} of {}, but not the archive with which further instances begin. \
+                     Run its file again: {why}",
+                    service.name
+                )),
+                saved => saved?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn parts(&mut self, service: &mut Service, parts: &[Part]) -> Result<(), Stop> {
+        let mut shelf = self.draft.shelf(PARTS)?;
+        let copied = async {
+            for part in parts {
+                let item = self.part(&service.name, part, &mut shelf).await?;
+                if service.item(&item.name).is_none() {
+                    service.items.push(item);
+                }
+            }
+            Ok(())
+        };
+        let copied = copied.await;
+        self.finish(shelf, copied)
+    }
+
+    /// A part never changes, so one that the repository has is not read again.
+    async fn part(
+        &mut self,
+        service: &str,
+        part: &Part,
+        shelf: &mut ShelfWriter<'_>,
+    ) -> Result<Item, Stop> {
+        let name = format!("{PART}{}", part.digest);
+        let earlier = self.draft.earlier().backups.iter().rev().flat_map(Backup::items);
+        let known =
+            self.parts.iter().chain(earlier.map(|(_, item)| item)).find(|it| it.name == name);
+        if let Some(item) = known
+            && shelf.has_item(item)?
+        {
+            return Ok(item.clone());
+        }
+        (self.progress)(Progress::Downloading(service));
+        let (content, progress) = (shelf.content(), self.progress);
+        let mut out = PartWriter { content, progress, bytes: 0, of: part.bytes, failure: None };
+        let read = self.orders.read_part(service, &part.digest, &mut out).await;
+        out.failure.map_or(Ok(()), Err)?;
+        read?;
+        let item = out.content.finish(&name)?;
+        self.parts.push(item.clone());
+        Ok(item)
+    }
+
+    fn warn(&mut self, warning: String) {
+        (self.progress)(Progress::Ended);
+        (self.progress)(Progress::Warning(&warning));
+        self.warnings.push(warning);
+    }
+}
+
+fn describe(mut others: Vec<Revision>, views: &[InstanceView]) -> Result<Description, Stop> {
+    let unknown = || Stop::Service("no board that is up knows its present revision".to_owned());
+    let present = others.remove(others.iter().position(|it| it.is_present).ok_or_else(unknown)?);
+    // A restore signs the revisions again.
+    others.retain(|it| !it.is_revoked);
+    let is_stopped = |it: &&InstanceView| matches!(it.state, "stopped" | "stopping");
+    let stopped: Vec<_> = views.iter().filter(is_stopped).map(|it| it.ordinal).collect();
+    let count = views.iter().filter(|it| it.state != "removing").map(|it| it.ordinal + 1).max();
+    let mut jobs = views.iter().filter_map(|it| it.job.as_ref());
+    let awaits_first_run = jobs.any(|it| it.last.is_none() && it.running.is_none());
+    let unsigned = present.ended_by.is_empty().then_some(Distrust::Unsigned);
+    let distrust = present.is_revoked.then_some(Distrust::Revoked).or(unsigned);
+    let texts = |it: &Revision| it.ended_by.iter().map(ToString::to_string).collect();
+    let ended_by = [&present].into_iter().chain(&others).map(texts).collect();
+    let count = count.unwrap_or(1);
+    Ok(Description { present, others, count, stopped, awaits_first_run, distrust, ended_by })
+}
+
+fn keep_error(written: Result<(), Error>, failure: &mut Option<Error>) -> io::Result<()> {
+    written.map_err(|error| io::Error::other(failure.insert(error).to_string()))
+}
+
+impl io::Write for PartWriter<'_, '_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bytes += bytes.len() as u64;
+        (self.progress)(Progress::Bytes { bytes: self.bytes, of: self.of });
+        keep_error(self.content.write(bytes), &mut self.failure).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::TooLarge(_) => Self::Service(error.to_string()),
+            _ => Self::Backup(error),
+        }
+    }
+}
+
+impl From<orders::Error> for Stop {
+    fn from(error: orders::Error) -> Self {
+        Self::Service(error.to_string())
+    }
+}

@@ -1,0 +1,122 @@
+//! Brings the services of a backup into the mesh.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use hedgerow::orders::{Error, GivenState, OpenPart, Orders, Part, Restored};
+use hedgerow_backup::{Content, Repository};
+use hedgerow_core::trust::record::Name;
+
+use super::contents::{self, Description};
+use super::plan::{Chosen, Plan};
+use crate::base::context::Context;
+use crate::base::exit::Outcome;
+
+/// No order makes a job that is done or stopped, so such a job could run. If a description cannot be read, the verification
+/// says why.
+pub(crate) fn leave_out_jobs(context: &Context, repository: &Repository, plan: &mut Plan) {
+    plan.services.retain(|Chosen { name, copy, .. }| {
+        let Ok(saved) = Description::read(repository, copy) else { return true };
+        let Some(job) = &saved.present.spec.later.job else { return true };
+        let (what, then) = match (job.schedule.is_some(), saved.stopped.is_empty()) {
+            (true, true) => return true,
+            (false, true) if saved.awaits_first_run => return true,
+            (false, true) => ("a job that has had its one run", "It then runs again"),
+            (false, false) => ("a stopped job", "It then runs once"),
+            (true, false) => ("a stopped job", "It then runs only if it is due at that moment"),
+        };
+        let command =
+            context.command(&format!("restore --from {} {name}", repository.path().display()));
+        context
+            .note(&format!("{name} is {what}, and is left out. `{command}` restores it. {then}."));
+        false
+    });
+}
+
+/// A restore signs each order, so it leaves out those that no present operator stands behind. Returns why, by service.
+pub(crate) fn leave_out_untrusted(
+    context: &Context,
+    repository: &Repository,
+    plan: &mut Plan,
+    (revocations, trusts): (&[String], bool),
+) -> BTreeMap<String, String> {
+    let mut left = BTreeMap::new();
+    plan.services.retain(|Chosen { name, copy, backup, .. }| {
+        // If a description cannot be read, the verification says why.
+        let Ok(saved) = Description::read(repository, copy) else { return true };
+        let Some(why) = saved.judge(revocations).distrust else { return true };
+        if trusts {
+            context.note(&format!("warning: {name} gets your signature, although {why}."));
+        } else {
+            let from = repository.path().display();
+            let command = context.command(&format!("restore --from {from} {name} --at {backup}"));
+            let advice = format!(
+                "{why}. Read its revisions.json with `{command} --to FOLDER`. If it is right, give --trust in place of --to"
+            );
+            left.insert(name.clone(), advice);
+        }
+        trusts
+    });
+    left
+}
+
+pub(crate) async fn service(
+    context: &Context,
+    orders: &Orders,
+    repository: &Repository,
+    (chosen, is_new): (&Chosen, bool),
+    revocations: &[String],
+) -> Outcome {
+    let Description { present, mut others, count, stopped, .. } =
+        Description::read(repository, &chosen.copy)?.judge(revocations);
+    let mut with = Restored::default();
+    for (ordinal, item) in contents::states(&chosen.copy) {
+        let (manifest, chunks) = contents::state(repository, item)?;
+        with.states.push(GivenState::new(ordinal, manifest, Arc::new(chunks)));
+    }
+    with.parts = parts(repository, chosen);
+    let mut revision = present.clone();
+    if !revision.is_everywhere && revision.spec.later.placement.instances() != count {
+        revision.spec.later.placement.count = count;
+    }
+    let started = orders.restore_revision(&revision, &with).await;
+    // A service that does not start has its order all the same.
+    if started.is_err() && (!is_new || orders.instances_of(&chosen.name).await?.is_empty()) {
+        return Ok(started.map(drop)?);
+    }
+    // Each shard has got its state. Those that `scale` had taken away go in the same way, so that `start` leaves them stopped.
+    let shards = present.spec.later.placement.instances();
+    let is_scaled = present.spec.later.placement.is_sharded && shards < count;
+    if is_scaled && started.is_ok() && (shards..count).all(|it| stopped.contains(&it)) {
+        orders.scale(&Name::capped(&chosen.name), shards.into()).await?;
+    }
+    let is_stopped = stopped.len() >= count.into();
+    if is_stopped {
+        orders.stop(&Name::capped(&chosen.name)).await?;
+    } else {
+        for ordinal in stopped {
+            orders.stop(&Name::capped(&format!("{}.{ordinal}", chosen.name))).await?;
+        }
+    }
+    others.push(present);
+    if is_new && let Err(error) = orders.import_revisions(&others).await {
+        context.note(&format!("warning: {} has lost its history: {error}", chosen.name));
+    }
+    match started {
+        Err(Error::NotRunning { .. }) if is_stopped => Ok(()),
+        started => Ok(started.map(drop)?),
+    }
+}
+
+fn parts(repository: &Repository, chosen: &Chosen) -> Option<(Vec<Part>, OpenPart)> {
+    let items: BTreeMap<_, _> =
+        contents::parts(&chosen.copy).map(|(part, item)| (part, item.clone())).collect();
+    let (parts, repository) = (Vec::from_iter(items.keys().cloned()), repository.clone());
+    let open: OpenPart = Arc::new(move |part| {
+        let item = items.get(part).ok_or(io::ErrorKind::NotFound)?;
+        let content = repository.shelf(&item.shelf).and_then(|shelf| Content::new(shelf, item));
+        Ok(Box::new(content.map_err(io::Error::other)?))
+    });
+    (!parts.is_empty()).then_some((parts, open))
+}

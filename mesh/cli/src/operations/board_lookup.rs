@@ -1,0 +1,125 @@
+//! Finds the board that an operator names.
+
+use hedgerow::control::schema::NodeView;
+
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure, Outcome};
+
+/// How many matching boards a message lists.
+const LISTED_MAX: usize = 8;
+
+/// The board with that name, or else the board whose id begins with it.
+///
+/// # Errors
+/// No agent answers, or not exactly one board matches.
+pub(crate) async fn board(context: &Context, given: &str) -> Outcome<NodeView> {
+    one(context, given, meant(all(context).await?, given))
+}
+
+/// The same for an action that cannot be undone: boards that have left count, too.
+///
+/// # Errors
+/// As for [`board`].
+pub(crate) async fn board_for_good(context: &Context, given: &str) -> Outcome<NodeView> {
+    one(context, given, called(all(context).await?, given))
+}
+
+/// The same for a board that is gone: its successor may have its name, so boards that are up come last.
+///
+/// # Errors
+/// As for [`board`].
+pub(crate) async fn absent_board(context: &Context, given: &str) -> Outcome<NodeView> {
+    let is_there = |node: &NodeView| matches!(node.state, "up" | "suspect");
+    let (there, gone): (Vec<NodeView>, Vec<NodeView>) =
+        called(all(context).await?, given).into_iter().partition(is_there);
+    // The beginning of an id must fit one board only.
+    let is_name = gone.first().is_some_and(|node| node.name == given);
+    one(context, given, if is_name { gone } else { [there, gone].concat() })
+}
+
+async fn all(context: &Context) -> Outcome<Vec<NodeView>> {
+    context.client().get("/v1/nodes").await
+}
+
+fn one(context: &Context, given: &str, mut found: Vec<NodeView>) -> Outcome<NodeView> {
+    match found.len() {
+        0 => {
+            let message = format!(
+                "no board has the name `{given}` or an id that begins with it; `{}` lists the boards",
+                context.command("nodes")
+            );
+            Err(Failure::new(Exit::NotFound, "not-found", message))
+        }
+        1 => Ok(found.remove(0)),
+        _ => {
+            let ids = found.iter().map(|it| format!("{} ({})", it.node, it.state)).take(LISTED_MAX);
+            let message = format!(
+                "several boards match `{given}`: give the id of one, {}",
+                ids.collect::<Vec<_>>().join(" or ")
+            );
+            Err(Failure::new(Exit::NotFound, "ambiguous", message))
+        }
+    }
+}
+
+/// A name can look like the beginning of an id, so names come first.
+fn called(nodes: Vec<NodeView>, given: &str) -> Vec<NodeView> {
+    let (named, others): (Vec<NodeView>, Vec<NodeView>) =
+        nodes.into_iter().partition(|node| node.name == given);
+    let begins = |node: &NodeView| node.node.to_string().starts_with(given);
+    if named.is_empty() { others.into_iter().filter(begins).collect() } else { named }
+}
+
+/// Another board may have the name of a board that left, so boards that are present come first.
+fn meant(nodes: Vec<NodeView>, given: &str) -> Vec<NodeView> {
+    let (gone, there): (Vec<NodeView>, Vec<NodeView>) =
+        called(nodes, given).into_iter().partition(|node| node.state == "left");
+    if there.is_empty() { gone } else { there }
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::base::id::Keypair;
+    use hedgerow_core::trust::record::Class;
+
+    use super::*;
+
+    fn node(seed: u8, name: &str, state: &'static str) -> NodeView {
+        NodeView {
+            node: Keypair::from_seed(&[seed; 32]).public(),
+            name: name.to_owned(),
+            me: false,
+            state,
+            class: Class::Low,
+            incarnation: 1,
+            version: String::new(),
+            path: "-",
+            seen_ms: None,
+            rtt_us: None,
+            addresses: Vec::new(),
+            why: String::new(),
+            power: None,
+        }
+    }
+
+    #[test]
+    fn a_name_comes_before_an_id_and_a_board_that_is_there_before_one_that_left() {
+        let first = node(1, "barn", "up");
+        let id = first.node.to_string();
+        // This name is the beginning of the other board's id.
+        let nodes = vec![first, node(2, &id[..1], "up"), node(3, "barn", "left")];
+        let ids = |given: &str| -> Vec<String> {
+            meant(nodes.clone(), given)
+                .into_iter()
+                .map(|node| node.name + "/" + node.state)
+                .collect()
+        };
+        assert_eq!(ids(&id[..1]), [format!("{}/up", &id[..1])]);
+        assert_eq!(ids("barn"), ["barn/up"]);
+        assert_eq!(called(nodes.clone(), "barn").len(), 2, "whoever is revoked stays so");
+        assert_eq!(ids(&id[..12]), ["barn/up"]);
+        assert!(ids("nobody").is_empty());
+        let namesakes = [node(4, "shed", "left"), node(5, "shed", "left")];
+        assert_eq!(meant(namesakes.to_vec(), "shed").len(), 2, "no board is chosen by chance");
+    }
+}

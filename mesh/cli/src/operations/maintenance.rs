@@ -1,0 +1,163 @@
+//! Maintenance by an operator: `drain`, `undrain`, `forget`, `checkpoint` and `recover`.
+
+use hedgerow::control::schema::{NodeView, Status};
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::{Incarnation, NodeId};
+use hedgerow_core::service::order::Action;
+
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::base::names::ShortName;
+use crate::base::output::{Done, Said};
+use crate::operations::{backup, board_lookup};
+
+/// Drains a board, so that it hosts and decides nothing, or ends that.
+///
+/// # Errors
+/// There is no such board, this folder has no operator's key, or the master refuses.
+pub(crate) async fn drain(context: &Context, object: &str, drained: bool) -> Outcome<Said<Done>> {
+    let board = board_lookup::board(context, object).await?;
+    context.orders().order(Action::Drain { node: board.node, drained }).await?;
+    let done = if drained { "drained" } else { "undrained" };
+    let done = Done { done: done.to_owned(), object: board.name };
+    let sentence = match drained {
+        true => format!(
+            "{} is being drained: its services move to other boards, and it gets no new ones.{}",
+            done.object,
+            context.hint(" `{}` shows when that is done.", "status")
+        ),
+        false => format!("{} may run services and vote again.", done.object),
+    };
+    Ok(Said { value: done, sentence })
+}
+
+/// Takes a board that is gone permanently out of the mesh.
+///
+/// # Errors
+/// As for [`drain`].
+pub(crate) async fn forget(context: &Context, object: &str) -> Outcome<Said<Done>> {
+    let board = board_lookup::absent_board(context, object).await?;
+    let incarnation = Incarnation(board.incarnation);
+    let status: Status = context.client().get("/v1/status").await?;
+    if let Err(error) =
+        context.orders().order(Action::Forget { node: board.node, incarnation }).await
+    {
+        let mut failure = Failure::from(error);
+        if failure.code == "still-needed" {
+            failure.message = without_standby(context, &status, &board).unwrap_or(failure.message);
+        }
+        return Err(failure);
+    }
+    let is_successor = |it: &NodeView| it.name == board.name && it.state == "up";
+    let who = match status.nodes.iter().any(is_successor) {
+        true => {
+            format!("The new {0} stays. The old {0} ({1:.6})", board.name, board.node.to_string())
+        }
+        false => board.name.clone(),
+    };
+    let done = Done { done: "forgotten".to_owned(), object: board.name };
+    let sentence = format!(
+        "{who} is forgotten. If it ever starts again, it is a member again.{}",
+        context.hint(" To lock it out: `{}`", &format!("ticket revoke --node {}", board.node))
+    );
+    Ok(Said { value: done, sentence })
+}
+
+/// What to do about each instance that has only this board. No standby will take those over.
+fn without_standby(context: &Context, status: &Status, board: &NodeView) -> Option<String> {
+    let (hedgerow, mut lines) = (context.command(""), String::new());
+    for it in status.workloads.iter().filter(|it| it.boards == [board.node]) {
+        let name = &it.instance;
+        lines += &match backup::looks_like_backup_job(it) {
+            true => format!(
+                "\n  {name}: repeat `{hedgerow}backup DIR --schedule CRON` for another board, which replaces this job. \
+                 Or end the scheduled backups with `{hedgerow}rm {name} --force`"
+            ),
+            false => format!(
+                "\n  {name}: if `{hedgerow}states {name}` lists a state on another board, run \
+                 `{hedgerow}recover {name} --from BOARD --force`. If not, run `{hedgerow}rm {name} --force`, \
+                 and then restore a backup or run the file again"
+            ),
+        };
+    }
+    (!lines.is_empty()).then(|| {
+        format!(
+            "{} has services without a standby. Move or remove each, and repeat this command:{lines}",
+            board.name
+        )
+    })
+}
+
+/// Makes a checkpoint of a service now.
+///
+/// # Errors
+/// There is no such service, this folder has no operator's key, or the master refuses.
+pub(crate) async fn checkpoint(context: &Context, name: &ShortName) -> Outcome<Said<Done>> {
+    context.orders().order(Action::Checkpoint(name.to_name())).await?;
+    let done = Done { done: "asked".to_owned(), object: name.to_string() };
+    let sentence = format!(
+        "The board that runs {} was asked to make a checkpoint{}.",
+        done.object,
+        context
+            .hint("; `{}` lists the states that boards keep", &format!("states {}", done.object))
+    );
+    Ok(Said { value: done, sentence })
+}
+
+/// Continues after boards are gone permanently: with one service on the board `from`, or with the whole mesh on
+/// this board.
+///
+/// # Errors
+/// As for [`checkpoint`]; or there is nothing to recover.
+pub(crate) async fn recover(
+    context: &Context,
+    service: Option<&ShortName>,
+    from: Option<&str>,
+    dead: &[String],
+    force: bool,
+) -> Outcome<Said<Done>> {
+    if !force {
+        let message = "a recovery may lose changes that only the missing boards have, and if these \
+                       boards are still running, a service may run twice. If you are sure that they \
+                       are gone permanently, repeat the command with --force";
+        return Err(Failure::new(Exit::Usage, "not-forced", message.to_owned()));
+    }
+    let (action, object) = match (service, from) {
+        (Some(service), Some(from)) => {
+            let from = board_lookup::board(context, from).await?.node;
+            (Action::Recover { service: service.to_name(), from }, service.to_string())
+        }
+        (Some(service), None) => {
+            let message = format!(
+                "name the board that is to run {service} with --from; `{}` on each board lists the \
+                 states that it has",
+                context.command(&format!("why {service}"))
+            );
+            return Err(Failure::new(Exit::Usage, "no-source", message));
+        }
+        (None, _) => {
+            let mut gone: Vec<NodeId> = Vec::new();
+            for board in dead {
+                gone.push(board_lookup::board(context, board).await?.node);
+            }
+            let status: Status = context.client().get("/v1/status").await?;
+            if context.is_client() {
+                context.note(&format!("The entry board {} decides alone at first.", status.name));
+            }
+            let action = Action::RecoverMesh {
+                dead: List::capped(gone),
+                begins: status.recoveries + 1,
+                alone: Some(status.node),
+            };
+            (action, "the mesh".to_owned())
+        }
+    };
+    context.orders().order(action).await?;
+    let done = Done { done: "recovered".to_owned(), object };
+    let sentence = format!(
+        "{} is recovered by force. It may take ten seconds until everything runs again{}.",
+        done.object,
+        context.hint("; `{}` shows it", "status")
+    );
+    Ok(Said { value: done, sentence })
+}

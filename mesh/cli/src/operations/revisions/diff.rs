@@ -1,0 +1,163 @@
+//! Computes the differences between two revisions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use hedgerow::orders::{Hider, Revision};
+use similar::{ChangeTag, TextDiff};
+
+use crate::base::exit::{Exit, Failure, Outcome};
+
+/// The unchanged lines of a file that are shown around a change.
+const CONTEXT_LINES: usize = 3;
+/// After this time, the difference may be longer than it must be.
+const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
+/// The name under which the settings are compared.
+const SETTINGS: &str = "settings";
+/// The most changes that `history` names for one revision.
+const NAMED_MAX: usize = 3;
+/// The most mounted files that are named without their content.
+const FILES_MAX: usize = 20;
+/// `pull` sets this for its own order. If a user sets it, a file or an option shows that.
+const SET_BY_PULL: &str = "update_by_move";
+
+/// Each line as it is, and with its secrets hidden.
+type Lines = Vec<(String, String)>;
+
+/// The revision that `new` has replaced.
+///
+/// # Errors
+/// The mesh knows none.
+pub(crate) fn previous<'a>(all: &'a [Revision], new: &Revision) -> Outcome<&'a Revision> {
+    new.previous.and_then(|number| Revision::numbered(all, number)).ok_or_else(|| {
+        let message =
+            format!("the mesh knows no revision of {} before revision {}", new.service, new.number);
+        Failure::new(Exit::NotFound, "no-revision", message)
+    })
+}
+
+/// The difference in the unified format. `to` is the number of `new`, if it has one.
+pub(crate) fn between(
+    (old, new): (&Revision, &Revision),
+    to: Option<u32>,
+    secrets: bool,
+) -> String {
+    let sides = [
+        format!("revision {}", old.number),
+        to.map_or("here".to_owned(), |it| format!("revision {it}")),
+    ];
+    let of = |name: &str, [old, new]: [&[(String, String)]; 2], around: usize| {
+        let hunks = unified(old, new, around, secrets);
+        let head = format!("--- {name} ({})\n+++ {name} ({})\n", sides[0], sides[1]);
+        if hunks.is_empty() { hunks } else { head + &hunks }
+    };
+    let (before, after) = (texts(old), texts(new));
+    let mut text = String::new();
+    for name in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
+        let lines = [&before, &after].map(|all| all.get(name).map_or(&[][..], Vec::as_slice));
+        text += &of(name, lines, CONTEXT_LINES);
+    }
+    let mut others = Vec::new();
+    for change in new.mounted_changes(old) {
+        let name = Path::new(".").join(&change.path).display().to_string();
+        match &change.lines {
+            // Unchanged lines could only show further secrets.
+            Some([old, new]) => text += &of(&name, [old, new], 0),
+            None => others.push(format!("{name} differs\n")),
+        }
+    }
+    text.extend(others.iter().take(FILES_MAX).map(String::as_str));
+    if others.len() > FILES_MAX {
+        text += &format!("{} more files differ\n", others.len() - FILES_MAX);
+    }
+    text + &of(SETTINGS, [&settings(old), &settings(new)], 0)
+}
+
+/// The settings that no other part of a difference shows.
+fn settings(revision: &Revision) -> Lines {
+    let mut lines = revision.settings();
+    lines.retain(|(line, _)| {
+        let name = line.split(" = ").next().unwrap_or_default();
+        let is_mounted = |volume| revision.written.imports.contains_key(volume);
+        name != SET_BY_PULL && !filled_volume(name).is_some_and(is_mounted)
+    });
+    lines
+}
+
+/// Names the settings that differ, or else the files.
+pub(super) fn summary(old: &Revision, new: &Revision) -> String {
+    let [before, after] = [old, new]
+        .map(|it| it.settings().into_iter().map(|(line, _)| line).collect::<BTreeSet<_>>());
+    let name = |line: &String| {
+        let name = line.split(" = ").next().unwrap_or_default();
+        if let Some(volume) = filled_volume(name) {
+            return match [new, old].iter().find_map(|it| it.written.imports.get(volume)) {
+                Some(path) => format!("content of {}", path.display()),
+                None => format!("import into {volume}"),
+            };
+        }
+        let name = name.trim_start_matches("containers.");
+        let parts = name.trim_end_matches(".digest").trim_end_matches(".name").split('.');
+        parts.take_while(|part| part.parse::<u32>().is_err()).collect::<Vec<_>>().join(".")
+    };
+    let mut names: BTreeSet<String> = before.symmetric_difference(&after).map(name).collect();
+    names.remove(SET_BY_PULL);
+    let mut named: Vec<String> = names.iter().take(NAMED_MAX).cloned().collect();
+    named.extend((names.len() > NAMED_MAX).then(|| format!("{} more", names.len() - NAMED_MAX)));
+    if named.is_empty() { "the same settings".to_owned() } else { named.join(", ") }
+}
+
+/// The volume whose first content a setting describes: `seeds.VOLUME.bytes` or `files.VOLUME/PATH`.
+fn filled_volume(setting: &str) -> Option<&str> {
+    match setting.split_once('.')? {
+        ("seeds", rest) => Some(rest.rsplit_once('.')?.0),
+        ("files", rest) => rest.split('/').next(),
+        _ => None,
+    }
+}
+
+fn texts(revision: &Revision) -> BTreeMap<String, Lines> {
+    let (hider, written) = (Hider::of(revision), &revision.written);
+    let files = written.files.iter().map(|file| {
+        let hidden = hider.file(file);
+        let lines = file
+            .text
+            .lines()
+            .zip(hidden.lines())
+            .map(|(real, hidden)| (real.to_owned(), hidden.to_owned()));
+        (format!("./{}", file.path.display()), lines.collect())
+    });
+    let options = written.options.iter().map(|it| (it.clone(), hider.line(it))).collect();
+    files.chain([("options".to_owned(), options)]).collect()
+}
+
+/// Compares the lines as they are, so a changed secret shows although both of its values are hidden.
+fn unified(
+    old: &[(String, String)],
+    new: &[(String, String)],
+    around: usize,
+    secrets: bool,
+) -> String {
+    let [before, after] =
+        [old, new].map(|all| all.iter().map(|(real, _)| &**real).collect::<Vec<_>>());
+    let diff = TextDiff::configure().timeout(SEARCH_TIME_MAX).diff_slices(&before, &after);
+    let mut text = String::new();
+    for hunk in diff.unified_diff().context_radius(around).iter_hunks() {
+        text.extend((around > 0).then(|| format!("{}\n", hunk.header())));
+        for change in hunk.iter_changes() {
+            let sides =
+                [change.old_index().map(|at| &old[at]), change.new_index().map(|at| &new[at])];
+            // A line that both sides have may be a secret on only one of them.
+            let line = sides.into_iter().flatten().max_by_key(|(real, hidden)| real != hidden);
+            let Some((real, hidden)) = line else { continue };
+            let sign = match change.tag() {
+                ChangeTag::Delete => '-',
+                ChangeTag::Insert => '+',
+                ChangeTag::Equal => ' ',
+            };
+            text.push_str(&format!("{sign}{}\n", if secrets { real } else { hidden }));
+        }
+    }
+    text
+}

@@ -1,0 +1,154 @@
+//! Starts, stops, restarts or removes one service.
+
+use std::time::Duration;
+
+use hedgerow::net::remote::{Restart, service_task};
+use hedgerow::orders::Stopped;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::remote::Verb;
+use tokio::time::timeout;
+
+use super::job;
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::base::output::{Done, Said};
+use crate::operations::remote;
+use crate::operations::target::{self, Found, Known, Target};
+
+/// A board that restarts a service sends a byte each second.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+/// As [`start`], for one target and without output.
+pub(crate) async fn start_one(context: &Context, target: &Target) -> Outcome<Said<Done>> {
+    let name = whole(context, target, "start").await?;
+    if context.orders().find(&name).await?.is_some_and(|it| it.job.is_some()) {
+        let it = context.orders().start_job(&name).await?;
+        return Ok(Said::done("started", &name, job::sentence(&it)));
+    }
+    let all = context.orders().start(&name).await.map_err(|error| match Failure::from(error) {
+        failure if failure.code == "update-first" => {
+            let message = format!("{}. Until then, repeat its `run`", failure.message);
+            Failure { message, ..failure }
+        }
+        failure => failure,
+    })?;
+    let sentence = match &all[..] {
+        [one] if one.is_everywhere() => format!(
+            "{name} is ordered everywhere. It runs on the board that was asked; the others were not checked."
+        ),
+        [one] => format!("{name} runs on {}.", one.active),
+        all => format!("{name} runs with {} instances.", all.len()),
+    };
+    Ok(Said::done("started", &name, sentence))
+}
+
+/// As [`stop`], for one target and without output.
+pub(crate) async fn stop_one(context: &Context, target: &Target) -> Outcome<Said<Done>> {
+    let name = whole(context, target, "stop").await?;
+    let (word, is) = match context.orders().stop(&name).await? {
+        Stopped::Everywhere => return Ok(stops_everywhere("stopping", &name)),
+        Stopped::Done => ("stopped", "is stopped"),
+        _ => ("stopping", "is being stopped"),
+    };
+    let start = context.hint("; `{}` starts it", &format!("start {name}"));
+    Ok(Said::done(word, &name, format!("{name} {is}. Its state is kept{start}.")))
+}
+
+/// As [`restart`], for one target. `tell` gets each instance that runs again.
+pub(crate) async fn restart_target(
+    context: &Context,
+    target: &Target,
+    board: Option<&str>,
+    mut tell: impl FnMut(Said<Done>) -> Outcome,
+) -> Outcome {
+    if board.is_some() {
+        return tell(restart_one(context, target.resolve(context, board).await?).await?);
+    }
+    let Known { mut instances, container } = target.known(context).await?;
+    if let [it] = &instances[..]
+        && it.job.is_some()
+    {
+        let name = whole(context, target, "restart").await?;
+        let it = context.orders().restart_job(&name).await?;
+        return tell(Said::done("restarted", &name, job::sentence(&it)));
+    }
+    // Shards that `scale` has stopped stay so.
+    if instances.iter().any(|it| it.state != "stopped") {
+        instances.retain(|it| it.state != "stopped");
+    }
+    for it in instances {
+        // It may have moved while the others were restarted.
+        let it = context.orders().find(&it.instance).await?.unwrap_or(it);
+        let (board, container) = (target::running_board(context, &it).await?, container.clone());
+        tell(restart_one(context, Found { instance: it.instance, container, board }).await?)?;
+    }
+    Ok(())
+}
+
+async fn restart_one(
+    context: &Context,
+    Found { instance, container, board }: Found,
+) -> Outcome<Said<Done>> {
+    let mut details = Restart::default();
+    details.container.clone_from(&container);
+    let task = service_task(&instance, Verb::Restart, &details).map_err(remote::refusal)?;
+    let (name, channel) =
+        (Target { instance, container }, remote::begin(context, &board, task).await?);
+    let why = loop {
+        match timeout(SILENCE_MAX, channel.next_output()).await {
+            Ok(Ok(Some(_))) => {}
+            Ok(Ok(None)) => {
+                let sentence = format!("{name} runs again on {}.", board.name);
+                return Ok(Said::done("restarted", &name.to_string(), sentence));
+            }
+            Ok(Err(error)) if error.code != "closed" => break remote::refusal(error),
+            _ => {
+                let (ps, board) = (context.command("ps"), &board.name);
+                let message = format!(
+                    "{board} has stopped answering during the restart of {name}; `{ps}` shows its state"
+                );
+                return Err(Failure::new(Exit::Failed, "unknown", message));
+            }
+        }
+    };
+    Err(Failure { message: format!("{name} on {}: {}", board.name, why.message), ..why })
+}
+
+/// As [`remove`], for one target and without output.
+pub(crate) async fn remove_one(
+    context: &Context,
+    target: &Target,
+    force: bool,
+) -> Outcome<Said<Done>> {
+    let name = whole(context, target, "remove").await?;
+    if context.orders().remove(&name, force).await? == Stopped::Everywhere {
+        return Ok(stops_everywhere("removed", &name));
+    }
+    let sentence = format!(
+        "{name} is removed. A new service of this name begins empty. If it had data, that is set aside{}.",
+        context.hint(": `{}` lists it", &format!("prune --dry-run {name}"))
+    );
+    Ok(Said::done("removed", &name, sentence))
+}
+
+fn stops_everywhere(word: &str, name: &str) -> Said<Done> {
+    let sentence = format!(
+        "{name} stops on every board. `rollback`, `run` or a newer release starts it again."
+    );
+    Said::done(word, name, sentence)
+}
+
+/// The name for an order about a whole service or instance. The master judges a name that this board does not know.
+async fn whole(context: &Context, target: &Target, verb: &str) -> Outcome<Name> {
+    let (service, container) = match target.known(context).await {
+        Ok(Known { instances, container }) => (instances[0].service().to_owned(), container),
+        Err(_) => (target.instance.clone(), target.container.clone()),
+    };
+    let Some(container) = container else { return Ok(Name::capped(&target.instance)) };
+    let message = format!(
+        "cannot {verb} the container {container} alone: name its service, {service}. `{}` restarts one container; to drop it, \
+         take it out of the file and run that",
+        context.command(&format!("restart {service}/{container}"))
+    );
+    Err(Failure::new(Exit::Usage, "one-container", message))
+}

@@ -1,0 +1,370 @@
+//! Follows instances from board to board.
+//!
+//! A dead board ends no stream, so the table is watched beside the streams. When an instance has moved, its former board is read
+//! to the end: at once, or when it is back.
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use hedgerow::control::schema::{InstanceView, Status};
+use hedgerow::net::remote::logs::{Query, SIGN_OF_LIFE};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::Chosen;
+use super::print::{Origin, Printer};
+use super::reader::{Place, is_lasting};
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::operations::target;
+
+const LOOK_AGAIN: Duration = Duration::from_millis(400);
+/// How long a board may be silent while it sends what it has. That includes finding a path to it.
+const SILENCE_MAX: Duration = Duration::from_secs(45);
+/// The same while it is followed. The stream is then opened again.
+const FOLLOWED_SILENCE_MAX: Duration = SIGN_OF_LIFE.saturating_mul(4);
+/// The same for a former board, while the lines of the new one wait.
+const FORMER_SILENCE_MAX: Duration = Duration::from_secs(3);
+/// The time until a former board that was silent is asked again.
+const FORMER_AGAIN: Duration = Duration::from_secs(10);
+/// The time until a board that has too many followers is asked again.
+const CROWDED_AGAIN: Duration = Duration::from_secs(2);
+/// A remark tells of a board that is up and cannot be followed for so long. The table finds a dead board meanwhile.
+const CUT_OFF_MAX: Duration = Duration::from_secs(10);
+/// How long a board that is up is asked for the last lines of an instance that has ended.
+const LAST_LINES_MAX: Duration = Duration::from_secs(30);
+/// The last lines of a service reach the disk within this time after its end.
+const WRITTEN_AFTER: Duration = Duration::from_millis(300);
+/// A service may have begun on another board so long before the table tells it.
+const TABLE_LAG: Duration = Duration::from_secs(2);
+/// An agent that has just started does not list all services yet.
+const MISSING_MAX: Duration = Duration::from_secs(5);
+/// More than all log files of an instance.
+const PAST_BYTES_MAX: usize = 128 << 20;
+
+/// The mesh as the board behind the API saw it last.
+pub(super) struct Table<'a> {
+    context: &'a Context,
+    status: watch::Sender<Option<Status>>,
+}
+
+impl<'a> Table<'a> {
+    pub(super) fn new(context: &'a Context) -> Self {
+        Self { context, status: watch::Sender::new(None) }
+    }
+
+    /// Asks again and again, also while the daemon restarts.
+    pub(super) async fn keep_fresh(&self) -> Infallible {
+        loop {
+            sleep(LOOK_AGAIN).await;
+            if let Ok(status) = self.context.client().get("/v1/status").await {
+                self.status.send_replace(Some(status));
+            }
+        }
+    }
+
+    /// All lines that a board has, and why they are not all. It ends when that board is down.
+    pub(super) async fn read_all(&self, place: &mut Place) -> (Vec<String>, Outcome) {
+        let node = place.board.as_ref().map(|board| board.node);
+        let is_down = |status: &Status| {
+            status
+                .nodes
+                .iter()
+                .any(|it| Some(it.node) == node && matches!(it.state, "down" | "asleep"))
+        };
+        let (mut all, mut bytes) = (Vec::new(), 0);
+        let read = async {
+            while let Some(lines) = place.next(self.context, false, SILENCE_MAX).await? {
+                bytes += lines.iter().map(String::len).sum::<usize>() + lines.len() + 1;
+                if bytes > PAST_BYTES_MAX {
+                    return Err(Failure::failed("it sends more than a log can hold"));
+                }
+                all.extend(lines);
+            }
+            Ok(())
+        };
+        let done = tokio::select! {
+            done = read => done,
+            () = self.until(is_down) => Err(Failure::new(Exit::Failed, "unreachable", "it is down")),
+        };
+        place.close();
+        (all, done.map_err(|failure| place.explain(self.context, failure)))
+    }
+
+    async fn until(&self, mut is_so: impl FnMut(&Status) -> bool) {
+        let _ = self.status.subscribe().wait_for(|it| it.as_ref().is_some_and(&mut is_so)).await;
+    }
+
+    fn is_up(&self, place: &Place) -> bool {
+        self.status.borrow().as_ref().is_some_and(|status| is_up(status, place))
+    }
+}
+
+fn is_up(status: &Status, place: &Place) -> bool {
+    let node = place.board.as_ref().map(|board| board.node);
+    status.nodes.iter().any(|it| Some(it.node) == node && it.state == "up")
+}
+
+/// Follows one instance.
+pub(super) struct Follower {
+    /// Its number for the printer.
+    number: usize,
+    chosen: Chosen,
+    current: Place,
+    /// The boards that ran it before, each with the time at which it is asked for its last lines. None: it has sent them.
+    former: Vec<(Place, Option<Instant>)>,
+    missing_since: Option<Instant>,
+}
+
+/// What the table says about a followed instance.
+enum News {
+    Placed(Box<InstanceView>),
+    Ended(&'static str),
+    FormerIsBack,
+}
+
+/// A time in which a follower gets no answer.
+#[derive(Default)]
+struct Outage {
+    since: Option<Instant>,
+    is_told: bool,
+}
+
+impl Outage {
+    /// Call it after each failure. It is true once.
+    fn is_to_tell(&mut self, is_board_up: bool) -> bool {
+        self.since = is_board_up.then(|| self.since.unwrap_or_else(Instant::now));
+        let is_long = self.since.is_some_and(|since| since.elapsed() > CUT_OFF_MAX);
+        is_long && !std::mem::replace(&mut self.is_told, true)
+    }
+}
+
+/// What all followers share.
+#[derive(Clone, Copy)]
+struct Shared<'a> {
+    table: &'a Table<'a>,
+    printer: &'a Printer,
+    query: &'a Query,
+    /// Earlier lines on another board belong to an earlier run.
+    from: Instant,
+}
+
+/// Follows these instances, and those that their services get, until all are stopped.
+///
+/// # Errors
+/// The output is closed, or a board refuses.
+pub(super) async fn all(
+    followers: Vec<Follower>,
+    (table, printer): (&Table<'_>, &Printer),
+    query: &Query,
+    began: Instant,
+) -> Outcome {
+    let shared =
+        Shared { table, printer, query, from: began.checked_sub(TABLE_LAG).unwrap_or(began) };
+    let with_siblings = followers.iter().map(|it| &it.chosen).filter(|it| it.with_siblings);
+    let services: Vec<(String, Origin)> = with_siblings
+        .filter_map(|it| Some((it.view.as_ref()?.service().to_owned(), it.origin.clone())))
+        .collect();
+    let mut running: FuturesUnordered<_> = followers.into_iter().map(|it| it.run(shared)).collect();
+    let (mut changes, mut ended, mut result) = (table.status.subscribe(), Vec::new(), Ok(()));
+    loop {
+        tokio::select! {
+            done = running.next() => match done {
+                None => return result,
+                Some(Ok(follower)) => ended.push(follower),
+                Some(Err(failure)) if failure.exit == Exit::Ok => return Err(failure),
+                Some(Err(failure)) if running.is_empty() => return Err(failure),
+                Some(Err(failure)) => {
+                    table.context.note(&failure.message);
+                    result = Err(Failure { message: "not all logs could be followed".to_owned(), ..failure });
+                }
+            },
+            _ = changes.changed() => {
+                let status = changes.borrow().clone();
+                let started = status.iter().flat_map(|it| &it.workloads);
+                for view in started.filter(|it| matches!(it.state, "starting" | "running")) {
+                    let is_it = |it: &mut Follower| it.chosen.origin.instance == view.instance;
+                    running.extend(ended.extract_if(.., is_it).map(|it| it.run(shared)));
+                    for (_, sibling) in services.iter().filter(|it| it.0 == view.service()) {
+                        let new = Follower::of_new(shared, sibling, view).await;
+                        running.extend(new.map(|it| it.run(shared)));
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Follower {
+    pub(super) fn new(number: usize, chosen: Chosen, current: Place) -> Self {
+        Self { number, chosen, current, former: Vec::new(), missing_since: None }
+    }
+
+    /// None if the instance has a follower already.
+    async fn of_new(shared: Shared<'_>, sibling: &Origin, view: &InstanceView) -> Option<Self> {
+        let origin = Origin { instance: view.instance.clone(), ..sibling.clone() };
+        if shared.printer.has(&origin) {
+            return None;
+        }
+        let board = Some(target::board_of(shared.table.context, view).await.ok()?);
+        let mut place = Place::new(&origin, board.clone(), shared.query);
+        place.from = Some(shared.from);
+        let number = shared.printer.add(origin.clone());
+        Some(Self::new(
+            number,
+            Chosen { origin, view: Some(view.clone()), with_siblings: false, board },
+            place,
+        ))
+    }
+
+    /// Returns when the instance is stopped or removed.
+    async fn run(mut self, shared: Shared<'_>) -> Outcome<Self> {
+        let context = shared.table.context;
+        let mut outage = Outage::default();
+        loop {
+            let Self { chosen, current, former, missing_since, .. } = &mut self;
+            let mut news = None;
+            let has_news = |status: &Status| {
+                news =
+                    chosen.view.as_ref().and_then(|it| news_of(status, it, former, missing_since));
+                news.is_some()
+            };
+            let read = tokio::select! {
+                biased;
+                () = shared.table.until(has_news) => None,
+                read = current.next(context, true, FOLLOWED_SILENCE_MAX) => Some(read),
+            };
+            match read {
+                Some(Ok(Some(lines))) => {
+                    outage = Outage::default();
+                    shared.printer.print(lines.iter().map(|line| (self.number, &**line))).await?;
+                    continue;
+                }
+                Some(Err(failure)) if is_lasting(&failure) => {
+                    return Err(current.explain(context, failure));
+                }
+                Some(Err(failure)) => {
+                    if outage.is_to_tell(shared.table.is_up(current)) {
+                        let (name, board, why) =
+                            (&current.instance, current.name(), failure.message);
+                        context.note(&format!(
+                            "Cannot follow {name} on {board} ({why}). Trying again."
+                        ));
+                    }
+                    sleep(LOOK_AGAIN).await;
+                }
+                Some(Ok(None)) => {
+                    current.close();
+                    sleep(CROWDED_AGAIN).await;
+                }
+                None => {}
+            }
+            current.close();
+            match news {
+                Some(News::Placed(view)) => self.go_to(shared, *view).await?,
+                Some(News::FormerIsBack) => self.read_former(shared).await?,
+                Some(News::Ended(how)) => {
+                    self.read_last(shared).await?;
+                    context.note(&format!("{} is {how}.", self.current.instance));
+                    return Ok(self);
+                }
+                None => {}
+            }
+        }
+    }
+
+    /// Prints the last lines of an instance that has ended, or says that they are missing.
+    async fn read_last(&mut self, shared: Shared<'_>) -> Outcome {
+        let (began, place) = (Instant::now(), &mut self.current);
+        sleep(WRITTEN_AFTER).await;
+        while !read_rest(shared, self.number, place).await? {
+            if !shared.table.is_up(place) || began.elapsed() > LAST_LINES_MAX {
+                let (name, board) = (&place.instance, place.name());
+                let note =
+                    format!("The last lines of {name} may be missing: {board} does not answer.");
+                shared.table.context.note(&note);
+                break;
+            }
+            sleep(LOOK_AGAIN).await;
+        }
+        Ok(())
+    }
+
+    /// The instance has a new epoch, perhaps on another board.
+    async fn go_to(&mut self, shared: Shared<'_>, view: InstanceView) -> Outcome {
+        let context = shared.table.context;
+        sleep(WRITTEN_AFTER).await;
+        // Without an answer, the table tells the same news again.
+        let Ok(board) = target::board_of(context, &view).await else { return Ok(()) };
+        self.chosen.view = Some(view);
+        let is_there = |place: &Place| place.board.as_ref().is_some_and(|it| it.node == board.node);
+        if is_there(&self.current) {
+            return Ok(());
+        }
+        let known = self.former.iter().position(|(place, _)| is_there(place));
+        let next = known.map(|place| self.former.remove(place).0).unwrap_or_else(|| {
+            let mut place = Place::new(&self.chosen.origin, Some(board), shared.query);
+            place.from = Some(shared.from);
+            place
+        });
+        self.former.push((std::mem::replace(&mut self.current, next), Some(Instant::now())));
+        self.read_former(shared).await?;
+        context.note(&format!("{} has moved to {}.", self.current.instance, self.current.name()));
+        Ok(())
+    }
+
+    async fn read_former(&mut self, shared: Shared<'_>) -> Outcome {
+        for (place, due) in &mut self.former {
+            if due.is_some_and(|at| at <= Instant::now()) && shared.table.is_up(place) {
+                let is_read = read_rest(shared, self.number, place).await?;
+                *due = (!is_read).then(|| Instant::now() + FORMER_AGAIN);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn news_of(
+    status: &Status,
+    known: &InstanceView,
+    former: &[(Place, Option<Instant>)],
+    missing_since: &mut Option<Instant>,
+) -> Option<News> {
+    let is_told = status.master.is_some() || known.is_everywhere();
+    let Some(view) = status.workloads.iter().find(|it| it.instance == known.instance) else {
+        let is_gone =
+            is_told && missing_since.get_or_insert_with(Instant::now).elapsed() > MISSING_MAX;
+        return is_gone.then_some(News::Ended("removed"));
+    };
+    *missing_since = None;
+    let is_back = |(place, due): &(Place, Option<Instant>)| {
+        due.is_some_and(|at| at <= Instant::now()) && is_up(status, place)
+    };
+    if view.state != "unknown" && (&view.active, view.epoch) != (&known.active, known.epoch) {
+        Some(News::Placed(Box::new(view.clone())))
+    } else if former.iter().any(is_back) {
+        Some(News::FormerIsBack)
+    } else {
+        (view.state == "stopped").then_some(News::Ended("stopped"))
+    }
+}
+
+/// Prints what a board has beyond the lines so far. False: it is worth asking again.
+async fn read_rest(shared: Shared<'_>, number: usize, place: &mut Place) -> Outcome<bool> {
+    let is_read = loop {
+        // A board of release 0.3.0 sends everything at once.
+        let next = place.next(shared.table.context, false, FORMER_SILENCE_MAX);
+        match timeout(FOLLOWED_SILENCE_MAX, next).await {
+            Ok(Ok(Some(lines))) => {
+                shared.printer.print(lines.iter().map(|it| (number, &**it))).await?
+            }
+            Ok(Ok(None)) => break true,
+            Ok(Err(failure)) => break is_lasting(&failure),
+            Err(_) => break false,
+        }
+    };
+    place.close();
+    Ok(is_read)
+}

@@ -1,0 +1,215 @@
+//! `export`: writes a state to an archive.
+//!
+//! The state comes through the mesh. If that gives none, it comes from the store of this board, which needs no daemon and no key.
+
+#![warn(clippy::disallowed_methods)]
+
+use std::fs::File;
+use std::io::{self, BufWriter};
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use hedgerow::control::schema::Status;
+use hedgerow::net::Home;
+use hedgerow::orders::{StateAt, StateReader};
+use hedgerow_core::interface::io::StateView;
+use hedgerow_replication::chunk::ChunkSource;
+use hedgerow_replication::store::StoreError;
+use hedgerow_replication::{CkptId, SealedManifest, Store};
+use hedgerow_sys::beneath::Folder;
+
+use super::at::At;
+use super::restore::{choose as choose_anywhere, id_of, none_so_old};
+use super::tail::WithTail;
+use super::{archive, ask};
+use crate::base::context::Context;
+use crate::base::exit::{self, Exit, Failure, Outcome};
+use crate::base::names::ShortName;
+
+pub(crate) async fn from_mesh(
+    context: &Context,
+    name: &ShortName,
+    wanted: Option<At>,
+) -> Outcome<StateReader> {
+    let at = match wanted {
+        None => StateAt::Present,
+        Some(At::State(id)) => StateAt::Named(id),
+        Some(At::Time(time)) => {
+            let found = choose_anywhere(&ask(context, name).await?, time);
+            StateAt::Named(id_of(&found.map_err(|oldest| none_so_old(context, name, oldest))?)?)
+        }
+    };
+    let reader = match context.orders().read_state(&name.to_string(), at).await {
+        Err(error) if matches!(error.code(), "no-such-state" | "not-found") => {
+            return Err(Failure::new(Exit::NotFound, error.code().to_owned(), error.to_string()));
+        }
+        read => read?,
+    };
+    reader.ok_or_else(|| {
+        let message = format!("{name} has no state: it has no state folder, or it has never run");
+        Failure::new(Exit::NotFound, "no-such-state", message)
+    })
+}
+
+/// Whether the mesh gives this command no state at all.
+pub(crate) fn is_locked_out(failure: &Failure) -> bool {
+    failure.exit == Exit::NoDaemon
+        || matches!(&*failure.code, "no-operator" | "remote-off" | "refused")
+}
+
+/// Writes a state from the store of this board. Returns its name, and when it came here.
+pub(crate) async fn from_store(
+    context: &Context,
+    name: &ShortName,
+    wanted: Option<At>,
+    file: &Path,
+) -> Outcome<(CkptId, Option<u64>)> {
+    let place = Home::at(&context.home).store_of(&name.to_string());
+    let store = match Store::open_to_read(&place) {
+        Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+            return Err(elsewhere(context, name, wanted).await);
+        }
+        Err(StoreError::Io { source, .. }) => return Err(exit::fault("read", &place, &source)),
+        opened => opened.map_err(|error| unreadable(&error))?,
+    };
+    let Some(shelf) = store.instances().next().map(str::to_owned) else {
+        return Err(elsewhere(context, name, wanted).await);
+    };
+    let Some((ckpt, at)) = choose(&store, &shelf, wanted) else {
+        return Err(elsewhere(context, name, wanted).await);
+    };
+    let state = store.manifest(&shelf, ckpt).map_err(|error| unreadable(&error))?;
+    if wanted.is_none() {
+        has_newest(context, name).await?;
+        let (home, name) = (Home::at(&context.home), name.to_string());
+        if home.writes_log(&name) {
+            context.note(
+                "This board was the active one, and does not sync its own write log. After a crash the archive may lack the last \
+                 minute: export on the standby then, or use the operator's key.",
+            );
+        }
+        let log = home.write_log_behind(&name, ckpt);
+        match log.map(|log| WithTail::of(&state, &store.chunks(&shelf), &log)) {
+            Some(Ok(newer)) => return write(&newer.state, &newer.chunks(), file).map(|()| (ckpt, at)),
+            Some(Err(error)) => context.note(&format!(
+                "This state may lack the last minute of writes, because its write log cannot be applied: {error}."
+            )),
+            None => {}
+        }
+    }
+    write(&state, &store.chunks(&shelf), file).map(|()| (ckpt, at))
+}
+
+pub(crate) fn write(state: &SealedManifest, chunks: &dyn ChunkSource, file: &Path) -> Outcome {
+    if file == Path::new("-") {
+        let out = BufWriter::new(io::stdout().lock());
+        return archive::write(state, chunks, out).map_err(|error| match error.kind() {
+            io::ErrorKind::BrokenPipe => Failure::reader_gone(),
+            _ => exit::fault("write", Path::new("standard output"), &error),
+        });
+    }
+    into_file(file, |out| archive::write(state, chunks, out))
+        .map_err(|error| exit::fault("write", file, &error))
+}
+
+/// Refuses on a board that has no part in the service any more: its newest state is an old one. Without a daemon,
+/// nobody can tell.
+async fn has_newest(context: &Context, name: &ShortName) -> Outcome {
+    let (Ok(listed), Ok(status)) =
+        (ask(context, name).await, context.client().get::<Status>("/v1/status").await)
+    else {
+        return Ok(());
+    };
+    let here = |state: &&StateView| state.board == status.name;
+    let Some(other) = listed.states.iter().find(|state| !here(state) && state.role != "other")
+    else {
+        return Ok(());
+    };
+    if listed.states.iter().find(here).is_none_or(|state| state.role != "other") {
+        return Ok(());
+    }
+    let message = format!(
+        "this board has only older states of {name}: export on {}, or choose one of them with `--at`",
+        other.board
+    );
+    Err(Failure::new(Exit::Failed, "older-states", message))
+}
+
+/// The wanted state among the complete ones, and when it came here.
+fn choose(store: &Store, shelf: &str, wanted: Option<At>) -> Option<(CkptId, Option<u64>)> {
+    let states = store.states(shelf).into_iter().map(|state| {
+        let arrived = store.arrived(shelf, state.ckpt)?.duration_since(UNIX_EPOCH).ok();
+        Some((
+            state.ckpt,
+            arrived.map(|since| since.as_secs() + u64::from(since.subsec_nanos() > 0)),
+        ))
+    });
+    let states = states.flatten();
+    match wanted {
+        None => states.last(),
+        Some(At::State(id)) => {
+            let ckpt = CkptId { epoch: id.epoch.0, seq: id.seq };
+            states.into_iter().find(|state| state.0 == ckpt)
+        }
+        Some(At::Time(time)) => {
+            let old_enough = states.filter(|(_, at)| at.is_some_and(|at| at <= time));
+            old_enough.max_by_key(|(_, at)| *at)
+        }
+    }
+}
+
+/// Writes a file beside `path`, syncs it, and gives it that name. It may hold secrets, so only this user can read it.
+fn into_file(
+    path: &Path,
+    write: impl FnOnce(BufWriter<&File>) -> io::Result<()>,
+) -> io::Result<()> {
+    let name = path.file_name().ok_or(io::ErrorKind::IsADirectory)?;
+    let (folder, mut part) = (Folder::open(path.parent().unwrap_or(path))?, name.to_owned());
+    part.push(".part");
+    // An earlier export may have left it. In a folder such as `/tmp`, it may also be a link or a pipe of a service.
+    let _ = folder.remove_file(&part);
+    let file = folder.create(&part, 0o600)?;
+    let written = write(BufWriter::new(&file)).and_then(|()| file.sync_all());
+    let named = written.and_then(|()| folder.rename(&part, &folder, name));
+    if named.is_err() {
+        // The first error counts.
+        let _ = folder.remove_file(&part);
+    }
+    named
+}
+
+/// Says which boards have states, if the daemon knows.
+async fn elsewhere(context: &Context, name: &ShortName, wanted: Option<At>) -> Failure {
+    let what = if wanted.is_some() { "such a state" } else { "a state" };
+    let mut message = format!("this board does not have {what} of {name}");
+    match (ask(context, name).await, wanted) {
+        (Ok(listed), Some(At::Time(time)))
+            if !listed.states.is_empty()
+                && let Err(oldest) = choose_anywhere(&listed, time) =>
+        {
+            return none_so_old(context, name, oldest);
+        }
+        (Ok(listed), _) if !listed.states.is_empty() => {
+            let mut boards: Vec<&str> = listed.states.iter().map(|state| &*state.board).collect();
+            boards.sort_unstable();
+            boards.dedup();
+            message += &format!(
+                ". `{}` lists the states on {}: run this command on one of them",
+                context.command(&format!("states {name}")),
+                boards.join(", ")
+            );
+        }
+        (Ok(_), _) => {
+            message += ", and no other board does. Its active makes one when there is a standby";
+        }
+        (Err(error), _) if error.exit == Exit::NoDaemon => {
+            message += ". Start the board to see which one does, or look on the others";
+        }
+        (Err(error), _) => message = error.message,
+    }
+    Failure::new(Exit::NotFound, "no-such-state", message)
+}
+
+fn unreadable(error: &StoreError) -> Failure {
+    Failure::new(Exit::Folder, "unreadable", format!("the state cannot be read: {error}"))
+}

@@ -1,0 +1,85 @@
+//! Issues a ticket whose contacts are boards that are up now.
+
+use clap::ValueEnum;
+use hedgerow::control::schema::{NodeView, Status};
+use hedgerow::net::{Home, random_seed};
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::trust::effective_time::BUILD_UNIX;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::ticket::{BOOTSTRAP_NODES_MAX, Bootstrap, Role, Ticket, TicketRequest};
+
+use super::{log, root_key, same_mesh};
+use crate::base::clock::now;
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::base::names::Lifetime;
+use crate::base::output::NewTicket;
+use crate::base::text;
+
+/// What a holder of a ticket may do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum RoleArg {
+    /// Join as a board.
+    Member,
+    /// Give orders, as a board or as a client.
+    Operator,
+}
+
+/// Makes a ticket. Also returns the name of the mesh.
+pub(crate) async fn issue(
+    context: &Context,
+    role: RoleArg,
+    lifetime: Lifetime,
+) -> Outcome<(NewTicket, String)> {
+    let root = root_key(context)?;
+    let status: Status = context.client().get("/v1/status").await?;
+    same_mesh(&root, &status)?;
+    let issued = now();
+    refuse_to_expire_at_birth(issued, lifetime)?;
+    let request = TicketRequest {
+        mesh_name: Name::capped(&status.mesh_name),
+        role: match role {
+            RoleArg::Member => Role::Member,
+            RoleArg::Operator => Role::Operator,
+        },
+        issued,
+        expires: lifetime.end(issued),
+        bootstrap: first_contacts(&status)?,
+    };
+    let ticket = Ticket::issue(&root, request, random_seed())
+        .map_err(|error| Failure::failed(format!("cannot make the ticket: {error}")))?;
+    let entry = log::append(&Home::open(&context.home)?, &ticket)?;
+    Ok((NewTicket { ticket: ticket.to_string(), entry }, status.mesh_name.clone()))
+}
+
+/// A board without a clock battery may believe that it is 1970. Other boards judge its tickets by the real
+/// time, so a ticket that can expire would be invalid at once.
+fn refuse_to_expire_at_birth(now: u64, lifetime: Lifetime) -> Outcome {
+    if now >= BUILD_UNIX || lifetime == Lifetime::Never {
+        return Ok(());
+    }
+    let message = format!(
+        "the clock of this board is wrong: it says {} UTC. On every other board the ticket would \
+         have expired already. Set the clock, or make a ticket with --expires never and revoke it \
+         after use",
+        text::date(now)
+    );
+    Err(Failure::new(Exit::Failed, "clock", message))
+}
+
+/// This board, then those that accept connections from other networks, then others that are up. Only boards with an address.
+fn first_contacts(status: &Status) -> Outcome<List<Bootstrap, BOOTSTRAP_NODES_MAX>> {
+    let usable = |node: &&NodeView| node.state == "up" && !node.addresses.is_empty();
+    let mut nodes: Vec<&NodeView> = status.nodes.iter().filter(usable).collect();
+    let reachable = &status.network.reachable;
+    nodes.sort_by_key(|node| (!node.me, !reachable.contains(&node.node), node.path != "linked"));
+    if nodes.is_empty() {
+        let message = "this board has no address yet at which others could reach it; wait until \
+                       it listens, or check --listen and --announce of `hedgerow up`";
+        return Err(Failure::new(Exit::Failed, "no-address", message));
+    }
+    Ok(List::capped(nodes.iter().map(|node| Bootstrap {
+        node: node.node,
+        addresses: List::capped(node.addresses.iter().map(|address| Text::capped(address))),
+    })))
+}

@@ -1,0 +1,176 @@
+//! `hedgerow demo`: a whole mesh on one computer, with real processes and real sockets.
+//!
+//! The demo starts daemons of this program, each with its own data folder and a real ticket. It may kill
+//! processes, cut connections and count. It never tells a node anything that the node must find out by
+//! itself. It reads the knowledge of a board only from the API of that board.
+//!
+//! ```text
+//! script (what happens), acts (to the service) ─▶ play ─▶ stage (boards, watching) ─▶ board ─▶ `up`
+//! trial (one act, repeated) ─────────────┘    ├▶ caller (writes to the service by its name)
+//!                                             ├▶ events (of all boards)
+//!                                             └▶ report (what was measured)
+//! ```
+//!
+//! `stay` keeps the same boards running for a person.
+//!
+//! Nothing is left behind. When [`stage::Stage`] is dropped, also after an error, a panic or Ctrl-C, it kills
+//! its processes by their id and removes their folders. If the demo itself is killed, the kernel kills the
+//! boards, and their services end with their leases. Only in this case the folders stay, except with `--stay`.
+
+pub(crate) mod args;
+mod board;
+mod caller;
+mod deaths;
+mod events;
+mod oci;
+mod processes;
+mod report;
+mod rng;
+mod script;
+mod service;
+mod session;
+mod stay;
+mod steps;
+mod testbed;
+mod timeouts;
+mod trial;
+mod update;
+
+use std::time::Duration;
+
+use hedgerow::net::random_seed;
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::args::{DemoArgs, TrialArgs};
+use self::session::{Load, Play};
+pub(crate) use self::update::serve_page;
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::tools::kv::CommitArg;
+
+/// The writes of the demo's clients.
+const LOAD: Load = Load { connections: 8, every: Duration::from_millis(20) };
+
+/// Plays the demo.
+///
+/// # Errors
+/// A step did not hold, or could not be tried.
+pub(crate) async fn demo(context: &Context, args: DemoArgs) -> Outcome {
+    let DemoArgs { command, stay, port, oci, update, size, mesh: mut args } = args;
+    if let Some(command) = command {
+        // clap would refuse the options of every command, too.
+        if stay || oci || update {
+            let message = "`unplug` and `plug` act on a demo that runs already; leave out --stay, --oci and --update";
+            return Err(Failure::new(Exit::Usage, "usage", message));
+        }
+        return stay::command(context, command).await;
+    }
+    if oci {
+        oci::enter_own_network()?;
+        args.commit = CommitArg::Async;
+    }
+    let seed = args.seed.unwrap_or_else(random);
+    if stay {
+        return stay::stay(context, &args, seed, port).await;
+    }
+    let mut play = Play::new(&args, seed, LOAD, !context.json)?;
+    play.timeline.tell(&format!(
+        "This demo starts {} boards as processes on this computer (seed {seed}), causes faults, and checks \
+         the result. A summary follows at the end.",
+        args.nodes
+    ))?;
+    let recordings = play.stage.record()?.display().to_string();
+    if args.keep {
+        let folder = play.stage.folder().display().to_string();
+        play.timeline.tell(&format!("The folders of the boards are kept in {folder}."))?;
+    }
+    let script = async {
+        if oci {
+            oci::play(&mut play).await
+        } else if update {
+            update::play(&mut play, size).await
+        } else {
+            script::play(&mut play).await
+        }
+    };
+    let played = tokio::select! {
+        played = script => played,
+        interrupted = interrupted() => interrupted,
+    };
+    // Before the report, because the report says that nothing is left behind.
+    let keep = args.keep || !play.timeline.not_held().is_empty();
+    let (timeline, kept) = play.end(keep);
+    let report = timeline.finish(kept);
+    if played.is_ok() || !report.steps.is_empty() {
+        context.show(&report, report::verdict)?;
+    }
+    played?;
+    match report.held {
+        true => Ok(()),
+        false => Err(Failure::new(
+            Exit::Failed,
+            "not-held",
+            format!(
+                "a check has failed; on a slow or busy computer, try `--preset wan`. The recordings of the \
+                 boards are in {recordings}: `netsim replay FILE --timeline` shows one"
+            ),
+        )),
+    }
+}
+
+/// Repeats one act and measures it.
+///
+/// # Errors
+/// A run did not hold, or could not be tried.
+pub(crate) async fn trial(context: &Context, args: TrialArgs) -> Outcome {
+    let seed = args.mesh.seed.unwrap_or_else(random);
+    let mut play = Play::new(&args.mesh, seed, trial::load(args.kind), false)?;
+    play.size = args.size;
+    eprintln!("trial {:?}, {} runs, seed {seed}", args.kind, args.runs);
+    let played = tokio::select! {
+        played = trial::play(&mut play, args.kind, args.runs) => played,
+        interrupted = interrupted() => interrupted.map(|()| trial::Summary::default()),
+    };
+    let (timeline, kept) = play.end(args.mesh.keep);
+    if let Some(folder) = kept {
+        eprintln!("the boards' folders are in {folder}");
+    }
+    let failed = timeline.not_held();
+    let summary = played?.seal(seed, args.kind, &args.mesh, failed);
+    context.show(&summary, trial::for_people)?;
+    match summary.held {
+        true => Ok(()),
+        false => Err(not_held()),
+    }
+}
+
+fn not_held() -> Failure {
+    Failure::new(
+        Exit::Failed,
+        "not-held",
+        "a check has failed; run the trial again with --keep and the same --seed, and look at the \
+         boards' logs",
+    )
+}
+
+async fn interrupted() -> Outcome {
+    let listen = |kind| {
+        signal(kind).map_err(|error| Failure::failed(format!("cannot listen for signals: {error}")))
+    };
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut hangup = listen(SignalKind::hangup())?;
+    tokio::select! {
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+        _ = hangup.recv() => {}
+    }
+    Err(Failure::new(Exit::Failed, "interrupted", "interrupted; all boards are stopped"))
+}
+
+fn random() -> u64 {
+    let mut bytes = [0; 8];
+    bytes.copy_from_slice(&random_seed()[..8]);
+    // Short enough to type it again.
+    u64::from_le_bytes(bytes) % 1_000_000
+}

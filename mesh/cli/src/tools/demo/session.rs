@@ -1,0 +1,127 @@
+//! Everything that a script uses: the boards, their events, the client and the timeline.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::args::MeshArgs;
+use super::caller::ledger::Ack;
+use super::caller::{Audit, Caller, Plan};
+use super::events::EventLog;
+use super::report::Timeline;
+use super::rng::Dice;
+use super::service::NAME;
+use super::testbed::Stage;
+use crate::base::exit::Outcome;
+use crate::tools::kv::CommitArg;
+
+/// A mesh on this computer and everything around it.
+#[derive(Debug)]
+pub(super) struct Play {
+    // Fields are dropped in their order, so the client ends before the boards.
+    /// The client of the service.
+    pub(super) caller: Caller,
+    /// The events of the boards.
+    pub(super) events: EventLog,
+    /// The boards.
+    pub(super) stage: Stage,
+    /// The output and the figures.
+    pub(super) timeline: Timeline,
+    /// When the service acknowledges a write.
+    pub(super) commit: CommitArg,
+    /// The time between two copies of its state, as in its file.
+    pub(super) every: String,
+    /// The size of a large file in the state, MiB.
+    pub(super) size: u32,
+    /// The random choices.
+    pub(super) dice: Dice,
+    /// All boards that were ever killed.
+    pub(super) killed: Vec<usize>,
+    /// Acknowledged writes that are known to be lost: connection and count.
+    pub(super) lost: BTreeSet<(usize, u64)>,
+}
+
+/// How much the client writes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Load {
+    /// Connections that write at the same time.
+    pub(super) connections: usize,
+    /// The time between two writes of one connection.
+    pub(super) every: Duration,
+}
+
+impl Play {
+    /// Creates boards that do not run yet. With `aloud`, the timeline is printed.
+    ///
+    /// # Errors
+    /// The folder of the boards cannot be created.
+    pub(super) fn new(args: &MeshArgs, seed: u64, load: Load, aloud: bool) -> Outcome<Self> {
+        // A person sees what a browser would see. A trial measures the service itself.
+        Self::on(Stage::new(args, seed, aloud)?, args, seed, load, aloud)
+    }
+
+    /// The same with the boards of this stage.
+    ///
+    /// # Errors
+    /// The folder of the boards cannot be written.
+    pub(super) fn on(
+        stage: Stage,
+        args: &MeshArgs,
+        seed: u64,
+        load: Load,
+        aloud: bool,
+    ) -> Outcome<Self> {
+        let timeline = Timeline::new(aloud, args.nodes, seed, args.commit.name());
+        let caller = Caller::new(Plan {
+            name: NAME,
+            homes: stage.homes(),
+            fixed: stage.addresses(),
+            file: stage.folder().join("acknowledged.log"),
+            connections: load.connections,
+            every: load.every,
+            patience: stage.bounds.request(),
+            read_patience: stage.bounds.question(),
+        })?;
+        let events = EventLog::new(&stage.homes(), NAME);
+        Ok(Self {
+            caller,
+            events,
+            stage,
+            timeline,
+            commit: args.commit,
+            every: args.every.clone(),
+            size: 0,
+            dice: Dice::new(seed),
+            killed: Vec::new(),
+            lost: BTreeSet::new(),
+        })
+    }
+
+    /// Reads back the acknowledged writes from number `from` on, except those that are known to be lost. Adds
+    /// the new losses to the known ones.
+    ///
+    /// # Errors
+    /// The service does not return them in time.
+    pub(super) async fn audit(
+        &mut self,
+        from: usize,
+        wanted: impl Fn(&Ack) -> bool,
+    ) -> Outcome<Audit> {
+        let mut acks = self.caller.ledger().since(from);
+        acks.retain(|ack| wanted(ack) && !self.lost.contains(&(ack.connection, ack.count)));
+        let audit = self.caller.audit(acks, self.stage.bounds.fill()).await?;
+        self.lost.extend(audit.lost.iter().map(|ack| (ack.connection, ack.count)));
+        Ok(audit)
+    }
+
+    /// Ends every process and removes the folder. Returns the timeline, and the folder if it was kept.
+    pub(super) fn end(mut self, keep: bool) -> (Timeline, Option<String>) {
+        if keep {
+            self.stage.keep();
+        }
+        let kept = keep.then(|| self.stage.folder().display().to_string());
+        let Self { caller, events, stage, timeline, .. } = self;
+        drop((caller, events));
+        drop(stage);
+        (timeline, kept)
+    }
+}

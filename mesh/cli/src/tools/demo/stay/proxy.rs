@@ -1,0 +1,106 @@
+//! The published ports on 127.0.0.1. Each board answers on an address of its own, which dies with the board. So the demo
+//! passes each connection to the first board that accepts it. In a LAN, a floating address does that.
+
+use std::io;
+use std::net::{Ipv4Addr, TcpListener};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::copy_bidirectional;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure, Outcome};
+
+const USUAL_PORT: u16 = 8080;
+/// The most connections at once to one port. Further ones wait in the kernel.
+const CONNECTIONS_MAX: usize = 128;
+const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+
+/// The ports of the two services.
+pub(super) struct Front {
+    pub(super) kv: Port,
+    pub(super) web: Port,
+}
+
+pub(super) struct Port {
+    /// The boards publish the same number.
+    pub(super) number: u16,
+    listener: TcpListener,
+}
+
+impl Front {
+    /// Takes the port `given` for kv, and the next one for web. A port that the user has not chosen is replaced if it is in use.
+    ///
+    /// # Errors
+    /// The given port cannot be used.
+    pub(super) fn bind(context: &Context, given: Option<u16>) -> Outcome<Self> {
+        let or_free = |wish: u16, service: &str| {
+            Port::bind(wish).or_else(|_| {
+                let port = Port::bind(0)?;
+                context.note(&format!("Port {wish} is in use, so {service} gets {}.", port.number));
+                Ok(port)
+            })
+        };
+        let kv = given.map_or_else(|| or_free(USUAL_PORT, "kv"), Port::bind)?;
+        let next = if given == Some(0) { 0 } else { given.unwrap_or(USUAL_PORT).wrapping_add(1) };
+        Ok(Self { kv, web: or_free(next, "web")? })
+    }
+
+    /// Passes connections to these boards, until the result is dropped.
+    ///
+    /// # Errors
+    /// The system refuses to watch a socket.
+    pub(super) fn forward(self, boards: Arc<[Ipv4Addr]>) -> Outcome<JoinSet<()>> {
+        let mut tasks = JoinSet::new();
+        for Port { number, listener } in [self.kv, self.web] {
+            let listener = tokio::net::TcpListener::from_std(listener);
+            let listener = listener.map_err(|error| cannot_listen(number, &error))?;
+            tasks.spawn(accept(listener, boards.clone(), number));
+        }
+        Ok(tasks)
+    }
+}
+
+impl Port {
+    fn bind(wish: u16) -> Outcome<Self> {
+        let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, wish)).and_then(|listener| {
+            listener.set_nonblocking(true)?;
+            Ok(Self { number: listener.local_addr()?.port(), listener })
+        });
+        bound.map_err(|error| cannot_listen(wish, &error))
+    }
+}
+
+async fn accept(listener: tokio::net::TcpListener, boards: Arc<[Ipv4Addr]>, port: u16) {
+    let mut open = JoinSet::new();
+    loop {
+        while open.try_join_next().is_some() {}
+        if open.len() >= CONNECTIONS_MAX {
+            open.join_next().await;
+        }
+        match listener.accept().await {
+            Ok((client, _)) => drop(open.spawn(pass(client, boards.clone(), port))),
+            Err(_) => sleep(ACCEPT_AGAIN).await,
+        }
+    }
+}
+
+async fn pass(mut client: TcpStream, boards: Arc<[Ipv4Addr]>, port: u16) {
+    for host in boards.iter() {
+        let Ok(mut board) = TcpStream::connect((*host, port)).await else { continue };
+        let _ = (client.set_nodelay(true), board.set_nodelay(true));
+        // An error means that one side has disconnected.
+        let _ = copy_bidirectional(&mut client, &mut board).await;
+        return;
+    }
+}
+
+fn cannot_listen(port: u16, error: &io::Error) -> Failure {
+    let message = format!(
+        "the demo cannot listen on 127.0.0.1:{port}: {error}; choose another port with --port, or 0 for a free one"
+    );
+    Failure::new(Exit::Listen, "cannot-listen", message)
+}

@@ -1,0 +1,287 @@
+//! A temporary folder with all boards, and the functions that watch them.
+//!
+//! To watch a board means to ask its own `/v1/status` until it gives the wanted answer. So each time is exact
+//! to one round of questions ([`Stage::round`]).
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use hedgerow::control::schema::Status;
+use hedgerow::net::{Home, outlives_power_cut};
+use tokio::time::sleep;
+
+use super::args::MeshArgs;
+use super::board::Board;
+use super::processes;
+use super::timeouts::Bounds;
+use crate::base::exit::{Exit, Failure, Outcome};
+
+/// The pause between two rounds of questions, for each board. The questions must not disturb the boards.
+const ROUND_PER_BOARD: Duration = Duration::from_millis(5);
+
+/// All boards and their folder.
+#[derive(Debug)]
+pub(super) struct Stage {
+    /// The boards; the first one is the founder.
+    pub(super) boards: Vec<Board>,
+    /// The port that every board answers on for the service. None if the clients find the service itself.
+    pub(super) published: Option<u16>,
+    /// The time limits.
+    pub(super) bounds: Bounds,
+    // Fields are dropped in their order, so the boards end first.
+    folder: Folder,
+}
+
+/// The start and the time limit of a wait.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Since {
+    /// The start of the measurement.
+    pub(super) start: Instant,
+    /// The time limit.
+    pub(super) patience: Duration,
+}
+
+/// How long each board took.
+#[derive(Debug)]
+pub(super) struct Times {
+    /// The name of each board and its time. None if it took too long.
+    pub(super) all: Vec<(String, Option<Duration>)>,
+    /// The time limit.
+    pub(super) patience: Duration,
+}
+
+impl Since {
+    /// Starts now.
+    pub(super) fn now(patience: Duration) -> Self {
+        Self { start: Instant::now(), patience }
+    }
+}
+
+impl Times {
+    /// Whether every board was in time.
+    pub(super) fn held(&self) -> bool {
+        self.all.iter().all(|(_, time)| time.is_some())
+    }
+
+    /// The time of the slowest board, if every board was in time.
+    pub(super) fn last(&self) -> Option<Duration> {
+        self.all.iter().filter_map(|(_, time)| *time).max().filter(|_| self.held())
+    }
+}
+
+/// A temporary folder that is removed with everything in it.
+#[derive(Debug)]
+pub(super) struct Folder {
+    path: PathBuf,
+    keep: bool,
+}
+
+impl Stage {
+    /// Creates the folder for all boards. Starts none. `apart`: each board has an address of its own, so that all can answer on
+    /// one port.
+    ///
+    /// # Errors
+    /// The folder cannot be created.
+    pub(super) fn new(args: &MeshArgs, seed: u64, apart: bool) -> Outcome<Self> {
+        let prefix = format!("hedgerow-demo-{seed}-");
+        let private = Permissions::from_mode(0o700);
+        let made =
+            tempfile::Builder::new().prefix(&prefix).permissions(private).tempdir_in(base()?);
+        // `Folder` removes it, after the processes in it have ended.
+        let path = made.map(tempfile::TempDir::keep).map_err(|error| {
+            let message = format!(
+                "cannot create a folder for the boards: {error}; set TMPDIR to another folder"
+            );
+            Failure::new(Exit::Folder, "data-folder", message)
+        })?;
+        let names = (1..).map(|number| format!("pi-{number}"));
+        let mut stage = Self::in_folder(Folder { path, keep: args.keep }, args, names, apart);
+        // Free on all addresses, so that no client gets to another program.
+        stage.published = free_port(Ipv4Addr::UNSPECIFIED).filter(|_| apart);
+        Ok(stage)
+    }
+
+    /// The same in a given folder, with the first of these names, and without a published port.
+    pub(super) fn in_folder(
+        folder: Folder,
+        args: &MeshArgs,
+        names: impl Iterator<Item = String>,
+        apart: bool,
+    ) -> Self {
+        let preset = args.preset.preset().name;
+        // All of 127.0.0.0/8 leads to this computer, and no two demos have the same part of it.
+        let [.., a, b] = std::process::id().to_be_bytes();
+        let host = |number: u8| match apart {
+            true => Ipv4Addr::new(127, a, b, number + 1),
+            false => Ipv4Addr::LOCALHOST,
+        };
+        let board = |(number, name)| Board::new(&folder.path, name, host(number), preset);
+        let boards = (1..=args.nodes as u8).zip(names).map(board).collect();
+        Self { boards, published: None, bounds: Bounds(args.preset.preset()), folder }
+    }
+
+    /// Records every later start of every board. Returns the folder of the recordings.
+    ///
+    /// # Errors
+    /// The folder cannot be created.
+    pub(super) fn record(&mut self) -> Outcome<PathBuf> {
+        let folder = self.folder.path.join("recordings");
+        std::fs::create_dir(&folder).map_err(|error| {
+            Failure::failed(format!("cannot create {}: {error}", folder.display()))
+        })?;
+        self.boards.iter_mut().for_each(|board| board.record(&folder));
+        Ok(folder)
+    }
+
+    /// Keeps the folder when this value is dropped.
+    pub(super) fn keep(&mut self) {
+        self.folder.keep = true;
+    }
+
+    /// The folder of all boards.
+    pub(super) fn folder(&self) -> &Path {
+        &self.folder.path
+    }
+
+    /// Where the boards answer for the service, if they do.
+    pub(super) fn addresses(&self) -> Vec<String> {
+        let at = |port| self.boards.iter().map(move |board| format!("{}:{port}", board.host));
+        self.published.into_iter().flat_map(at).collect()
+    }
+
+    /// The boards' folders.
+    pub(super) fn homes(&self) -> Vec<PathBuf> {
+        self.boards.iter().map(|board| board.home.clone()).collect()
+    }
+
+    /// The board with that name.
+    pub(super) fn named(&self, name: &str) -> Option<usize> {
+        self.boards.iter().position(|board| board.name == name)
+    }
+
+    /// The time between two rounds of questions.
+    pub(super) fn round(&self) -> Duration {
+        ROUND_PER_BOARD * u32::try_from(self.boards.len()).unwrap_or(u32::MAX)
+    }
+
+    /// Asks every running board except `except` until its answer is as `awaited`. Measures each board from
+    /// its `start`.
+    ///
+    /// # Errors
+    /// The process of a board ended.
+    pub(super) async fn watch(
+        &mut self,
+        since: Since,
+        except: Option<usize>,
+        awaited: impl Fn(&Status) -> bool,
+    ) -> Outcome<Times> {
+        let watched: Vec<usize> = (0..self.boards.len())
+            .filter(|at| Some(*at) != except && self.boards[*at].runs())
+            .collect();
+        self.watch_these(since, &watched, awaited).await
+    }
+
+    /// As [`Stage::watch`], for one board.
+    ///
+    /// # Errors
+    /// Its process ended.
+    pub(super) async fn watch_one(
+        &mut self,
+        since: Since,
+        at: usize,
+        awaited: impl Fn(&Status) -> bool,
+    ) -> Outcome<Times> {
+        self.watch_these(since, &[at], awaited).await
+    }
+
+    async fn watch_these(
+        &mut self,
+        since: Since,
+        watched: &[usize],
+        awaited: impl Fn(&Status) -> bool,
+    ) -> Outcome<Times> {
+        let Since { start, patience } = since;
+        let mut times: Vec<Option<Duration>> = vec![None; self.boards.len()];
+        while start.elapsed() < patience && watched.iter().any(|at| times[*at].is_none()) {
+            for at in watched {
+                if let Some(status) = self.boards[*at].ended() {
+                    return Err(self.boards[*at].broken(&format!("ended unexpectedly, {status}")));
+                }
+            }
+            let pending = watched.iter().filter(|at| times[**at].is_none());
+            let asked = pending.map(|at| {
+                let board = &self.boards[*at];
+                async move { (*at, board.status().await, start.elapsed()) }
+            });
+            for (at, status, elapsed) in join_all(asked).await {
+                if status.is_some_and(|status| awaited(&status)) {
+                    times[at] = Some(elapsed);
+                }
+            }
+            sleep(self.round()).await;
+        }
+        let all = watched.iter().map(|at| (self.boards[*at].name.clone(), times[*at])).collect();
+        Ok(Times { all, patience })
+    }
+
+    /// Waits until the process of a board ends by itself. Returns whether it ended without an error.
+    pub(super) async fn ends_well(&mut self, at: usize) -> bool {
+        let start = Instant::now();
+        while start.elapsed() < self.bounds.work() {
+            if let Some(status) = self.boards[at].ended() {
+                return status.success();
+            }
+            sleep(self.round()).await;
+        }
+        false
+    }
+}
+
+/// The folder in which a demo makes its own. A board whose files are in memory cannot vote, and `/tmp` often is in memory.
+///
+/// # Errors
+/// Both usual folders are in memory.
+pub(super) fn base() -> Outcome<PathBuf> {
+    let folders = [std::env::temp_dir(), "/var/tmp".into()];
+    let found = folders.into_iter().find(|it| outlives_power_cut(it)).ok_or_else(|| {
+        let message = "the boards need a disk, but the temporary folders are in memory; set TMPDIR to a folder on a disk";
+        Failure::new(Exit::Folder, "data-folder", message)
+    })?;
+    Ok(std::path::absolute(&found).unwrap_or(found))
+}
+
+/// A TCP port that is free on this address.
+pub(super) fn free_port(host: Ipv4Addr) -> Option<u16> {
+    TcpListener::bind((host, 0)).and_then(|it| it.local_addr()).ok().map(|it| it.port())
+}
+
+impl Folder {
+    /// Takes over an existing folder.
+    pub(super) fn at(path: PathBuf) -> Self {
+        Self { path, keep: false }
+    }
+}
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        // The boards are gone by now. Processes that still run here are left from an error.
+        processes::end(&self.path);
+        for board in fs::read_dir(&self.path).into_iter().flatten().flatten() {
+            Home::at(&board.path()).release();
+        }
+        if self.keep {
+            return;
+        }
+        match fs::remove_dir_all(&self.path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                eprintln!("hedgerow: cannot remove {}: {error}", self.path.display());
+            }
+            _ => {}
+        }
+    }
+}
