@@ -61,6 +61,7 @@ fn main() -> ExitCode {
     if let Some(code) = hedgerow::workload::dispatch(std::env::args_os().skip(1)) {
         return code;
     }
+    hedgerow::net::set_build_commit(env!("HEDGEROW_BUILD_COMMIT"));
     completion::answer_shell();
     let parsed = help::command().try_get_matches().and_then(|it| Args::from_arg_matches(&it));
     let mut args = parsed.unwrap_or_else(|error| tips::exit(&error));

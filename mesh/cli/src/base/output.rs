@@ -8,7 +8,7 @@ mod service;
 use std::path::PathBuf;
 
 use clap::ValueEnum;
-use hedgerow::control::schema::Version;
+use hedgerow::control::schema::ExtendedVersion;
 use hedgerow::orders::TicketEntry;
 use hedgerow_core::base::id::{MeshId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -39,9 +39,9 @@ impl Said<Done> {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Versions {
     /// This program.
-    pub(crate) program: Version,
+    pub(crate) program: ExtendedVersion,
     /// The running board, if one answers.
-    pub(crate) daemon: Option<Version>,
+    pub(crate) daemon: Option<ExtendedVersion>,
 }
 
 /// `hedgerow init`, `hedgerow join`.

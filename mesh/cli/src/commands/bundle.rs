@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use hedgerow::control::schema::{InstanceView, Version};
+use hedgerow::control::schema::{ExtendedVersion, InstanceView};
 use hedgerow::orders::{FileKind, Hider};
 use hedgerow_sys::clock::unix_now;
 use serde::Serialize;
@@ -246,7 +246,7 @@ fn program(context: &Context) -> Value {
     let release = read(Path::new("/etc/os-release")).unwrap_or_default();
     let name = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
     serde_json::json!({
-        "program": Version::of_this(),
+        "program": ExtendedVersion::of_this(),
         "client": context.is_client(),
         "kernel": system.release().to_string_lossy(),
         "system": name.map(|it| it.trim_matches('"')),

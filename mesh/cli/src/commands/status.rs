@@ -6,7 +6,7 @@ mod ping;
 mod summary;
 mod tables;
 
-use hedgerow::control::schema::{NodeView, WhyView};
+use hedgerow::control::schema::{ExtendedNodeView, WhyView};
 
 pub(crate) use self::ping::ping;
 pub(crate) use self::summary::{StatusArgs, status};
@@ -22,7 +22,7 @@ use crate::commands::update;
 /// # Errors
 /// No agent answers.
 pub(crate) async fn nodes(context: &Context) -> Outcome {
-    let nodes: Vec<NodeView> = context.client().get("/v1/nodes").await?;
+    let nodes: Vec<ExtendedNodeView> = context.client().get("/v1/nodes").await?;
     context.show(&nodes, |nodes| tables::nodes(nodes))
 }
 

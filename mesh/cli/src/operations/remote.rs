@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 use std::time::Duration;
 
-use hedgerow::control::schema::{NodeView, Status};
+use hedgerow::control::schema::{ExtendedStatus, NodeView};
 use hedgerow::net::remote::{CHUNK_BYTES_MAX, Channel, Closed, Frame};
 use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::trust::remote::{REQUEST_BYTES_MAX, Task, WORDS_MAX};
@@ -21,7 +21,7 @@ use crate::operations::board_lookup;
 ///
 /// # Errors
 /// As for [`fetch`].
-pub(crate) async fn status(context: &Context, board: &str) -> Outcome<Status> {
+pub(crate) async fn status(context: &Context, board: &str) -> Outcome<ExtendedStatus> {
     let board = board_lookup::board(context, board).await?;
     if board.me {
         return context.client().get("/v1/status").await;

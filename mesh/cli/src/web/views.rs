@@ -15,8 +15,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use hedgerow::control::schema::{
-    Detail, EventLine, InstanceView, MoveView, NodeView, ResolvedView, RouteView, Status,
-    Telemetry, TelemetryHistory, Version, WhyView,
+    Detail, EventLine, ExtendedNodeView, ExtendedStatus, ExtendedVersion, InstanceView, MoveView,
+    ResolvedView, RouteView, Telemetry, TelemetryHistory, WhyView,
 };
 use hedgerow::federation::Cluster;
 use hedgerow_core::interface::io::StatesView;
@@ -94,12 +94,12 @@ struct Tail {
 
 pub(super) fn routes() -> ApiRouter<Context> {
     [
-        plain::<Status>("/v1/status", "The mesh: boards, services, and what is wrong"),
-        plain::<Vec<NodeView>>("/v1/nodes", "Every board"),
+        plain::<ExtendedStatus>("/v1/status", "The mesh: boards, services, and what is wrong"),
+        plain::<Vec<ExtendedNodeView>>("/v1/nodes", "Every board"),
         plain::<Vec<InstanceView>>("/v1/instances", "Every instance of every service"),
         plain::<Vec<MoveView>>("/v1/moves", "The moves that would spread the services better"),
         plain::<hedgerow_updates::Status>("/v1/updates", "The rollouts"),
-        plain::<Version>("/v1/version", "The version of the board"),
+        plain::<ExtendedVersion>("/v1/version", "The version of the board"),
         plain::<Telemetry>("/v1/telemetry", "The newest figures of all boards and services"),
         plain::<Vec<RouteView>>("/v1/routes", "The targets of each port, with their shares"),
     ]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hedgerow::control::schema::{InstanceView, MeshProblem, Status};
+use hedgerow::control::schema::{ExtendedStatus, InstanceView, MeshProblem, Status};
 
 use super::tables;
 use crate::base::context::Context;
@@ -38,7 +38,7 @@ pub(crate) struct StatusArgs {
 /// # Errors
 /// No agent answers. With `--check`: something is wrong, or the board is too old to tell.
 pub(crate) async fn status(context: &Context, args: StatusArgs) -> Outcome {
-    let status: Status = match &args.board {
+    let status: ExtendedStatus = match &args.board {
         Some(board) => remote::status(context, board).await?,
         None => context.client().get("/v1/status").await?,
     };

@@ -1,6 +1,6 @@
 //! The tables of `status` and `nodes`, 80 columns.
 
-use hedgerow::control::schema::{InstanceView, NodeView, Status, ViewState};
+use hedgerow::control::schema::{ExtendedNodeView, InstanceView, NodeView, Status, ViewState};
 
 use crate::base::output::{active, copy, wants_no_standby};
 use crate::base::text::{Table, WIDTH, ago, wrap};
@@ -119,9 +119,11 @@ fn workload(it: &InstanceView) -> String {
 }
 
 /// One line for each member, with its id and its addresses.
-pub(super) fn nodes(nodes: &[NodeView]) -> String {
+pub(super) fn nodes(nodes: &[ExtendedNodeView]) -> String {
     let mut table = Table::new(&["BOARD", "ID", "STATE", "CLASS", "VERSION", "ADDRESSES"]);
-    for node in sorted(nodes) {
+    let mut nodes: Vec<_> = nodes.iter().collect();
+    nodes.sort_by_key(|&it| (&it.name, it.node));
+    for node in nodes {
         table.row(vec![
             format!("{}{}", node.name, mark(node.me, " *")),
             node.node.short(),
@@ -130,6 +132,10 @@ pub(super) fn nodes(nodes: &[NodeView]) -> String {
             node.version.clone(),
             node.addresses.join("\n"),
         ]);
+        // A further column would leave too little width for the addresses.
+        if let Some(commit) = &node.commit {
+            table.below(&format!("commit {commit}"));
+        }
     }
     table.render()
 }
@@ -174,6 +180,22 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_commit_is_shown_below_the_board_that_reports_it() {
+        let old = json!({
+            "node": Keypair::from_seed(&[1; 32]).public(), "name": "old", "me": false, "state": "up",
+            "class": "Med", "incarnation": 1, "version": "0.3.0", "path": "-", "addresses": [], "why": "",
+        });
+        let mut new = old.clone();
+        (new["name"], new["commit"]) = (json!("new"), json!("0123456789ab"));
+        let text = nodes(&[old, new].map(|it| serde_json::from_value(it).unwrap()));
+        let lines: Vec<&str> = text.lines().map(str::trim).collect();
+        assert!(
+            matches!(lines[..], [_, new, "commit 0123456789ab", _] if new.starts_with("new")),
+            "{text}"
+        );
+    }
 
     #[test]
     fn members_with_the_same_name_are_told_apart() {
