@@ -13,7 +13,7 @@ use clap::{Arg, Command, CommandFactory as _, Parser as _};
 use clap_complete::engine::ValueCompleter as _;
 use clap_complete::env::{Bash, EnvCompleter, Fish, Zsh};
 use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate, PathCompleter};
-use hedgerow::control::schema::{Detail, InstanceView, NodeView};
+use hedgerow::control::schema::{BoardState, Detail, InstanceView, NodeView};
 use hedgerow_core::words::shell::quote;
 
 use crate::args::{Args, Shell};
@@ -130,7 +130,9 @@ impl Takes {
         }
         if self.boards {
             let all: Vec<NodeView> = client.get("/v1/nodes").await?;
-            names.extend(all.into_iter().filter(|it| it.state != "left").map(|it| it.name));
+            names.extend(
+                all.into_iter().filter(|it| it.board_state() != BoardState::Left).map(|it| it.name),
+            );
         }
         Ok(names)
     }

@@ -7,7 +7,7 @@ use std::future::pending;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use hedgerow::control::schema::NodeView;
+use hedgerow::control::schema::{BoardState, NodeView};
 use hedgerow::net::remote::{Channel, ExecDetails, Frame, service_task};
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::trust::remote::{Task, Verb};
@@ -108,7 +108,9 @@ enum Place {
 async fn place(context: &Context, args: &ExecArgs) -> Outcome<Place> {
     let given = &args.target;
     let nodes: Vec<NodeView> = context.client().get("/v1/nodes").await?;
-    if args.board.is_none() && nodes.iter().any(|it| it.name == *given && it.state != "left") {
+    if args.board.is_none()
+        && nodes.iter().any(|it| it.name == *given && it.board_state() != BoardState::Left)
+    {
         return board_lookup::board(context, given).await.map(Place::Board);
     }
     let target = given.strip_suffix('/').unwrap_or(given).parse::<Target>();

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use hedgerow::control::schema::Status;
+use hedgerow::control::schema::{BoardState, ServiceState, Status};
 use hedgerow_core::words::shell::quote;
 use tokio::time::timeout;
 
@@ -73,10 +73,9 @@ fn what_stays(before: &Status) -> Option<String> {
 
 /// The states that no other board has after this one has left by force.
 fn lost_states(before: &Status, home: &Path) -> Option<String> {
-    let lost = before
-        .workloads
-        .iter()
-        .filter(|it| it.active == before.name && !it.ready && it.state != "removing");
+    let lost = before.workloads.iter().filter(|it| {
+        it.active == before.name && !it.ready && it.service_state() != ServiceState::Removing
+    });
     let names: Vec<&str> = lost.map(|it| &*it.instance).collect();
     (!names.is_empty()).then(|| {
         format!(
@@ -91,7 +90,9 @@ fn lost_states(before: &Status, home: &Path) -> Option<String> {
 fn lost_vote(before: &Status) -> Option<String> {
     let (me, voters) = (&before.name, &before.master.as_ref()?.voters);
     let is_up = |name: &str| {
-        before.nodes.iter().any(|it| it.name == name && matches!(it.state, "up" | "suspect"))
+        before.nodes.iter().any(|it| {
+            it.name == name && matches!(it.board_state(), BoardState::Up | BoardState::Suspect)
+        })
     };
     let stays = |name: &&String| *name != me && is_up(name);
     let (staying, gone): (Vec<&String>, Vec<&String>) = voters.iter().partition(stays);
@@ -100,8 +101,9 @@ fn lost_vote(before: &Status) -> Option<String> {
     }
     // `recover` is refused unless it names every voter that is missing.
     let dead: Vec<String> = gone.iter().map(|name| format!("--dead {}", quote(name))).collect();
-    let is_down =
-        |name: &&str| before.nodes.iter().any(|it| it.name == *name && it.state == "down");
+    let is_down = |name: &&str| {
+        before.nodes.iter().any(|it| it.name == *name && it.board_state() == BoardState::Down)
+    };
     let down: Vec<&str> = gone.iter().map(|name| name.as_str()).filter(is_down).collect();
     let until = match down.is_empty() {
         true => ". On a board that stays".to_owned(),

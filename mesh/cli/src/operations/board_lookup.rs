@@ -1,6 +1,6 @@
 //! Finds the board that an operator names.
 
-use hedgerow::control::schema::NodeView;
+use hedgerow::control::schema::{BoardState, NodeView};
 
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
@@ -29,7 +29,8 @@ pub(crate) async fn board_for_good(context: &Context, given: &str) -> Outcome<No
 /// # Errors
 /// As for [`board`].
 pub(crate) async fn absent_board(context: &Context, given: &str) -> Outcome<NodeView> {
-    let is_there = |node: &NodeView| matches!(node.state, "up" | "suspect");
+    let is_there =
+        |node: &NodeView| matches!(node.board_state(), BoardState::Up | BoardState::Suspect);
     let (there, gone): (Vec<NodeView>, Vec<NodeView>) =
         called(all(context).await?, given).into_iter().partition(is_there);
     // The beginning of an id must fit one board only.
@@ -73,7 +74,7 @@ fn called(nodes: Vec<NodeView>, given: &str) -> Vec<NodeView> {
 /// Another board may have the name of a board that left, so boards that are present come first.
 fn meant(nodes: Vec<NodeView>, given: &str) -> Vec<NodeView> {
     let (gone, there): (Vec<NodeView>, Vec<NodeView>) =
-        called(nodes, given).into_iter().partition(|node| node.state == "left");
+        called(nodes, given).into_iter().partition(|node| node.board_state() == BoardState::Left);
     if there.is_empty() { gone } else { there }
 }
 

@@ -1,6 +1,6 @@
 //! Maintenance by an operator: `drain`, `undrain`, `forget`, `checkpoint` and `recover`.
 
-use hedgerow::control::schema::{NodeView, Status};
+use hedgerow::control::schema::{BoardState, NodeView, Status};
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Incarnation, NodeId};
 use hedgerow_core::service::order::Action;
@@ -48,7 +48,7 @@ pub(crate) async fn forget(context: &Context, object: &str) -> Outcome<Said<Done
         }
         return Err(failure);
     }
-    let is_successor = |it: &NodeView| it.name == board.name && it.state == "up";
+    let is_successor = |it: &NodeView| it.name == board.name && it.board_state() == BoardState::Up;
     let who = match status.nodes.iter().any(is_successor) {
         true => {
             format!("The new {0} stays. The old {0} ({1:.6})", board.name, board.node.to_string())

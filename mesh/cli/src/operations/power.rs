@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hedgerow::control::schema::NodeView;
+use hedgerow::control::schema::{BoardState, NodeView};
 use hedgerow_core::interface::power::PowerView;
 use hedgerow_core::service::order::Action;
 use hedgerow_core::state::power::{PowerPhase, PowerVerb};
@@ -86,7 +86,11 @@ async fn follow(context: &Context, before: &NodeView, verb: Verb) -> Outcome {
                 }
                 false
             }
-            (Verb::Wake | Verb::Cycle, PowerPhase::Awake) if board.state == "up" => return Ok(()),
+            (Verb::Wake | Verb::Cycle, PowerPhase::Awake)
+                if board.board_state() == BoardState::Up =>
+            {
+                return Ok(());
+            }
             (Verb::Sleep, PowerPhase::Awake | PowerPhase::Waking) | (_, PowerPhase::Lost) => {
                 is_news
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::{StreamExt as _, stream};
-use hedgerow::control::schema::NodeView;
+use hedgerow::control::schema::{BoardState, NodeView};
 use hedgerow::orders::{Leftover, Orders};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -120,9 +120,11 @@ async fn list(orders: &Orders, boards: &[NodeView], args: &PruneArgs) -> Outcome
         args.name.as_ref().is_none_or(|name| it.service == Some(name.to_string()))
             && args.older_than.is_none_or(is_old)
     };
-    let members = boards.iter().enumerate().filter(|(_, board)| board.state != "left");
+    let members =
+        boards.iter().enumerate().filter(|(_, board)| board.board_state() != BoardState::Left);
     let answers = stream::iter(members).map(async |(asked, board)| {
-        let is_asked = !matches!(board.state, "down" | "asleep") || args.board.is_some();
+        let is_asked = !matches!(board.board_state(), BoardState::Down | BoardState::Asleep)
+            || args.board.is_some();
         (asked, board, if is_asked { Some(orders.leftovers(board).await) } else { None })
     });
     let mut answers = answers.buffered(BOARDS_AT_ONCE);

@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 use std::time::Duration;
 
-use hedgerow::control::schema::{ExtendedStatus, NodeView};
+use hedgerow::control::schema::{BoardState, ExtendedStatus, NodeView};
 use hedgerow::net::remote::{CHUNK_BYTES_MAX, Channel, Closed, Frame};
 use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::trust::remote::{REQUEST_BYTES_MAX, Task, WORDS_MAX};
@@ -55,11 +55,11 @@ pub(crate) async fn fetch(context: &Context, board: &NodeView, task: Task) -> Ou
 /// # Errors
 /// This folder has no operator's key, or the board cannot be reached.
 pub(crate) async fn begin(context: &Context, board: &NodeView, task: Task) -> Outcome<Channel> {
-    if board.state == "left" {
+    if board.board_state() == BoardState::Left {
         let message = format!("{} has left the mesh, or was revoked", board.name);
         return Err(Failure::new(Exit::Failed, "unreachable", message));
     }
-    if board.state == "asleep" {
+    if board.board_state() == BoardState::Asleep {
         let wake = context.command(&format!("power {} wake", board.name));
         let message = format!("{} sleeps; `{wake}` wakes it", board.name);
         return Err(Failure::new(Exit::Failed, "unreachable", message));

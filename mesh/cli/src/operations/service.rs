@@ -9,7 +9,7 @@ pub(crate) mod placement;
 pub(crate) mod preview;
 pub(crate) mod route;
 
-use hedgerow::control::schema::InstanceView;
+use hedgerow::control::schema::{InstanceView, ServiceState};
 use hedgerow::orders::{Error, Pace, Started};
 
 pub(crate) use self::choices::{Choices, Lasting};
@@ -81,13 +81,13 @@ pub(crate) async fn failover(
 
 pub(crate) fn head(instance: &InstanceView) -> String {
     let InstanceView { instance: name, state, active, epoch, .. } = instance;
-    match *state {
+    match instance.service_state() {
         _ if instance.is_everywhere() && instance.is_up() => {
             format!("{name} runs here, and starts on every other board that fits.")
         }
         _ if instance.job.is_some() && instance.is_up() => job::sentence(instance),
-        "running" => format!("{name} runs on {active}, epoch {epoch}."),
-        state => format!("{name} was placed on {active}, epoch {epoch}; it is {state}."),
+        ServiceState::Running => format!("{name} runs on {active}, epoch {epoch}."),
+        _ => format!("{name} was placed on {active}, epoch {epoch}; it is {state}."),
     }
 }
 

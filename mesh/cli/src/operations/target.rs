@@ -6,7 +6,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use hedgerow::control::schema::{Detail, InstanceView, NodeView, ResolvedView};
+use hedgerow::control::schema::{
+    BoardState, Detail, InstanceView, NodeView, ResolvedView, ServiceState,
+};
 use hedgerow::orders::{ComposeFiles, nearest};
 use hedgerow_compose::{NAME_LABEL, Outline};
 use hedgerow_core::service::spec::ServiceSpec;
@@ -213,13 +215,13 @@ pub(crate) fn check_container(
 /// The instance is stopped, or its board is down.
 pub(crate) async fn running_board(context: &Context, it: &InstanceView) -> Outcome<NodeView> {
     let name = &it.instance;
-    if it.state == "stopped" {
+    if it.service_state() == ServiceState::Stopped {
         let start = context.command(&format!("start {name}"));
         let message = format!("{name} is stopped; `{start}` starts it");
         return Err(Failure::new(Exit::Failed, "stopped", message));
     }
     let board = board_of(context, it).await?;
-    if matches!(board.state, "down" | "left") {
+    if matches!(board.board_state(), BoardState::Down | BoardState::Left) {
         let why = context.command(&format!("why {name}"));
         let message = format!("{}, the board of {name}, is down; `{why}` says more", board.name);
         return Err(Failure::new(Exit::Failed, "unreachable", message));

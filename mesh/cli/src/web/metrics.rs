@@ -10,7 +10,8 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use hedgerow::control::schema::{
-    BoardTelemetry, InstanceView, LATENCY_BOUNDS_US, PortTraffic, Readings, Status, Telemetry,
+    BoardState, BoardTelemetry, InstanceView, LATENCY_BOUNDS_US, PortTraffic, Readings, Status,
+    Telemetry,
 };
 use hedgerow_core::base::id::NodeId;
 
@@ -79,11 +80,21 @@ fn of_mesh(all: &mut Families, status: &Status) {
     if let Some(survives) = status.survives {
         all.flag("mesh_survives", "Whether all services survive the next death.", &none, survives);
     }
-    for node in status.nodes.iter().filter(|it| it.state != "left") {
+    for node in status.nodes.iter().filter(|it| it.board_state() != BoardState::Left) {
         let board = board(&node.name, node.node);
         let is_master = status.master.as_ref().is_some_and(|it| it.node == node.node);
-        all.flag("board_up", "Whether the board is up.", &board, node.state == "up");
-        all.flag("board_asleep", "Whether the mesh lets it sleep.", &board, node.state == "asleep");
+        all.flag(
+            "board_up",
+            "Whether the board is up.",
+            &board,
+            node.board_state() == BoardState::Up,
+        );
+        all.flag(
+            "board_asleep",
+            "Whether the mesh lets it sleep.",
+            &board,
+            node.board_state() == BoardState::Asleep,
+        );
         all.flag("board_master", "Whether the board is the master.", &board, is_master);
         all.flag("board_info", "Its version.", &with(&board, "version", &node.version), true);
     }

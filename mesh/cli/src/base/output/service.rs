@@ -1,6 +1,6 @@
 //! The parts of the output about services.
 
-use hedgerow::control::schema::{InstanceView, MoveView};
+use hedgerow::control::schema::{FsyncState, InstanceView, MoveView, ServiceState};
 use hedgerow_core::service::drill::Drill;
 use serde::{Deserialize, Serialize};
 
@@ -96,7 +96,7 @@ pub(crate) fn copy(instance: &InstanceView) -> String {
         (false, false) => "standby not ready",
     };
     // Without a ready standby, a service with the write log has only the age of its last whole state, which promises nothing.
-    let age = instance.copy_age_ms.filter(|_| instance.ready || instance.fsync.is_empty());
+    let age = instance.copy_age_ms.filter(|_| instance.ready || instance.fsync_state().is_none());
     let age = age.map(|ms| format!(", {} old", text::age(ms)));
     let next = instance.fill.as_ref().map(|next| format!(", {next} is filling"));
     let parts = [age, instance.drill.as_ref().map(drill), next];
@@ -107,16 +107,18 @@ pub(crate) fn copy(instance: &InstanceView) -> String {
 pub(crate) fn loss(instance: &InstanceView) -> Option<String> {
     let age = instance.copy_age_ms.filter(|_| instance.ready).map(text::age);
     let behind = |unknown: &str| age.map_or(unknown.to_owned(), |age| format!("the last {age}"));
-    Some(match &*instance.fsync {
-        _ if instance.state != "running" => return None,
-        "protected" if instance.unable && !instance.ready => {
+    Some(match instance.fsync_state()? {
+        _ if instance.service_state() != ServiceState::Running => return None,
+        FsyncState::Protected if instance.unable && !instance.ready => {
             "its data is copied, but a death of its board stops it".to_owned()
         }
-        "protected" => "a death loses nothing that was synced".to_owned(),
-        "unprotected" => "unprotected: fsyncs reach only its own board".to_owned(),
-        "waiting" => "fsyncs wait for a standby".to_owned(),
-        "local" => format!("a death loses {}", behind("what the standby has not got yet")),
-        "off" => {
+        FsyncState::Protected => "a death loses nothing that was synced".to_owned(),
+        FsyncState::Unprotected => "unprotected: fsyncs reach only its own board".to_owned(),
+        FsyncState::Waiting => "fsyncs wait for a standby".to_owned(),
+        FsyncState::Local => {
+            format!("a death loses {}", behind("what the standby has not got yet"))
+        }
+        FsyncState::Off => {
             let behind = behind("all since the last copy");
             format!("the write log is off on its board: a death loses {behind}")
         }

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use hedgerow::control::schema::READER_TOKEN;
+use hedgerow::control::schema::{BoardState, READER_TOKEN};
 use hedgerow::orders::{Board as _, Orders, Revision, Run, Source, Started};
 use hedgerow_backup::Repository;
 use toml::Value;
@@ -183,9 +183,11 @@ async fn before(context: &Context, name: &str, target: Option<&str>) -> Outcome<
     let orders = context.orders();
     let Some(view) = orders.find(name).await? else { return Ok(Before::Nothing) };
     let nodes = context.client().status().await?.nodes;
-    let is_down = |id: &_| nodes.iter().any(|it| it.node == *id && it.state == "down");
-    let is_target_up = target
-        .is_none_or(|id| nodes.iter().any(|it| it.node.to_string() == id && it.state == "up"));
+    let is_down =
+        |id: &_| nodes.iter().any(|it| it.node == *id && it.board_state() == BoardState::Down);
+    let is_target_up = target.is_none_or(|id| {
+        nodes.iter().any(|it| it.node.to_string() == id && it.board_state() == BoardState::Up)
+    });
     let is_stranded = !view.boards.is_empty() && view.boards.iter().all(is_down);
     if is_stranded && is_target_up && looks_like_backup_job(&view) {
         return Ok(Before::Stranded(view.active));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hedgerow::client::Contact;
 use hedgerow::control::schema::{
-    ContainerState, ContainerView, Detail, InstanceView, ResolvedView, Status,
+    ContainerState, ContainerView, Detail, FsyncState, InstanceView, ResolvedView, Status,
 };
 use hedgerow_core::interface::io::PublishedView;
 use hedgerow_core::policy::paths::ip_in;
@@ -223,7 +223,7 @@ fn is_protected(it: &InstanceView) -> bool {
     it.ready
         && it.fill.is_none()
         && it.drill.as_ref().is_none_or(|drill| drill.fault.is_empty())
-        && matches!(&*it.fsync, "protected" | "")
+        && matches!(it.fsync_state(), Some(FsyncState::Protected) | None)
 }
 
 fn is_well(it: &ContainerView) -> bool {

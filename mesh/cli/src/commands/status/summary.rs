@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use hedgerow::control::schema::{ExtendedStatus, InstanceView, MeshProblem, Status};
+use hedgerow::control::schema::{
+    BoardState, ExtendedStatus, InstanceView, MeshProblem, ServiceState, Status,
+};
 
 use super::tables;
 use crate::base::context::Context;
@@ -19,6 +21,8 @@ const NOTICE_LINES_MAX: usize = 6;
 const NAMED_MAX: usize = 4;
 /// With more boards, only their numbers are shown.
 const BOARDS_NAMED_MAX: usize = 6;
+/// The advice for these problems is a command to run on the affected board, so it must not get the options of this computer.
+const FIXED_ON_THEIR_BOARD: [&str; 2] = ["disk", "settings"];
 
 const TOO_OLD: &str =
     "the board runs an older version of Hedgerow, which does not check what is wrong: update it";
@@ -117,10 +121,10 @@ impl Screen<'_> {
     }
 
     fn entry(&self, heading: &str, it: &Folded<'_>, named_max: usize) -> String {
-        let MeshProblem { text, next, .. } = it.first;
+        let MeshProblem { code, text, next, .. } = it.first;
         // A board inside an application names the option itself.
         let next = next.replace("`hedgerow --home DATA_DIR ", "`hedgerow ");
-        let next = match next.contains("on that board") {
+        let next = match FIXED_ON_THEIR_BOARD.contains(&code.as_str()) {
             true => next,
             false => next.replace("`hedgerow ", &format!("`{}", self.program)),
         };
@@ -157,8 +161,10 @@ fn fold(all: &[MeshProblem]) -> Vec<Folded<'_>> {
 
 /// `pi-1 * M up, pi-2 up, pi-3 down`.
 fn boards(status: &Status) -> String {
-    let present: Vec<_> =
-        tables::sorted(&status.nodes).into_iter().filter(|it| it.state != "left").collect();
+    let present: Vec<_> = tables::sorted(&status.nodes)
+        .into_iter()
+        .filter(|it| it.board_state() != BoardState::Left)
+        .collect();
     let text = match present.len() {
         0..=BOARDS_NAMED_MAX => {
             let each =
@@ -175,7 +181,8 @@ fn services(instances: &[InstanceView]) -> String {
     let mut by_state: BTreeMap<(bool, &str), Vec<&str>> = BTreeMap::new();
     for it in instances {
         let state = if it.failing { "failing" } else { it.state };
-        by_state.entry((state != "running", state)).or_default().push(&it.instance);
+        let is_well = !it.failing && it.service_state() == ServiceState::Running;
+        by_state.entry((!is_well, state)).or_default().push(&it.instance);
     }
     let parts = by_state.iter().map(|((_, state), names)| match names.len() {
         count if count <= NAMED_MAX && instances.len() <= NAMED_MAX || count == 1 => {
@@ -250,6 +257,20 @@ mod tests {
         let text = text(&failing(|_| "it ended".to_owned()), false);
         let second = text.lines().nth(1).unwrap();
         assert_eq!(second, "WRONG      app-0, app-1, app-2, app-3 and 20 more: it ended");
+    }
+
+    #[test]
+    fn a_command_for_another_board_gets_no_local_options() {
+        for (code, expected) in
+            [("disk", "`hedgerow prune`"), ("failing", "`hedgerow --mesh home prune`")]
+        {
+            let mut problem = MeshProblem::new(code, "pi-2", "it is full");
+            problem.next = "`hedgerow prune`".to_owned();
+            let status = status(&json!([problem]));
+            let text =
+                Screen { status: &status, program: "hedgerow --mesh home ".to_owned() }.text(false);
+            assert!(text.contains(expected), "{text}");
+        }
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! The tables of `status` and `nodes`, 80 columns.
 
-use hedgerow::control::schema::{ExtendedNodeView, InstanceView, NodeView, Status, ViewState};
+use hedgerow::control::schema::{
+    BoardState, ExtendedNodeView, InstanceView, NodeView, Status, ViewState,
+};
 
 use crate::base::output::{active, copy, wants_no_standby};
 use crate::base::text::{Table, WIDTH, ago, wrap};
@@ -146,16 +148,19 @@ fn mark(shown: bool, mark: &'static str) -> &'static str {
 
 pub(super) fn counts(status: &Status) -> String {
     let by_state = [
-        (status.up, "up"),
-        (status.suspect, "suspect"),
-        (status.down, "down"),
-        (status.nodes.iter().filter(|it| it.state == "asleep").count() as u32, "asleep"),
-        (status.left, "left"),
+        (status.up, BoardState::Up),
+        (status.suspect, BoardState::Suspect),
+        (status.down, BoardState::Down),
+        (
+            status.nodes.iter().filter(|it| it.board_state() == BoardState::Asleep).count() as u32,
+            BoardState::Asleep,
+        ),
+        (status.left, BoardState::Left),
     ];
     let parts: Vec<String> = by_state
         .iter()
-        .filter(|(count, state)| *count > 0 || *state == "up")
-        .map(|(count, state)| format!("{count} {state}"))
+        .filter(|(count, state)| *count > 0 || *state == BoardState::Up)
+        .map(|(count, state)| format!("{count} {}", state.name()))
         .collect();
     let all = status.nodes.len();
     format!("{all} board{}: {}", if all == 1 { "" } else { "s" }, parts.join(", "))

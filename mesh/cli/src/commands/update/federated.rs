@@ -9,7 +9,7 @@ use hedgerow::net::updates::Request;
 use hedgerow::net::{Home, KeyFile};
 use hedgerow_core::base::id::MeshId;
 use hedgerow_updates::federation::{Canary, ClusterRollout};
-use hedgerow_updates::{Release, Statement, Status};
+use hedgerow_updates::{Release, RolloutState, Statement, Status};
 use tokio::time::{Instant, sleep};
 
 use super::repository::Location;
@@ -170,11 +170,14 @@ async fn follow(context: &Context, followed: &Followed) -> Outcome {
         let up = || all.iter().filter(|it| it.is_up);
         let lines = up().flat_map(|it| followed.lines(it));
         lines.filter(|line| shown.insert(line.clone())).for_each(|line| context.note(&line));
-        let is_working =
-            up().flat_map(|it| followed.rollouts(it)).any(|it| it.state == "spreading");
+        let is_working = up()
+            .flat_map(|it| followed.rollouts(it))
+            .any(|it| it.rollout_state() == RolloutState::Spreading);
         worked = if is_working { Instant::now() } else { worked };
         let is_behind = up().any(|it| followed.is_awaited(it));
-        let has_halted = up().flat_map(|it| followed.rollouts(it)).any(|it| it.state == "halted");
+        let has_halted = up()
+            .flat_map(|it| followed.rollouts(it))
+            .any(|it| it.rollout_state() == RolloutState::Halted);
         if !is_working && (!is_behind || has_halted || worked.elapsed() >= IDLE_MAX) {
             break all;
         }
@@ -214,8 +217,10 @@ impl Followed {
     }
 
     fn outcome(&self, all: &[Cluster]) -> Outcome {
-        let has_failed =
-            |it: &ClusterRollout| !matches!(&*it.state, "done" | "no-board") || it.failed > 0;
+        let has_failed = |it: &ClusterRollout| {
+            !matches!(it.rollout_state(), RolloutState::Done | RolloutState::NoBoard)
+                || it.failed > 0
+        };
         let lacks =
             |it: &&Cluster| it.is_up && (self.is_awaited(it) || self.rollouts(it).any(has_failed));
         let names: Vec<_> = all.iter().filter(lacks).map(|it| clusters::label(all, it)).collect();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hedgerow::net::updates::Request;
 use hedgerow_tuf::date;
-use hedgerow_updates::{BoardStatus, Phase, Release, ReleaseStatus, Status};
+use hedgerow_updates::{BoardStatus, Phase, Release, ReleaseStatus, RolloutState, Status};
 
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
@@ -37,7 +37,11 @@ pub(super) async fn show(
     let is_followed = |it: &&ReleaseStatus| follows_all || is_new(it);
     let mut most = BTreeMap::new();
     loop {
-        let open = status.releases.iter().filter(is_followed).filter(|it| it.state == "spreading");
+        let open = status
+            .releases
+            .iter()
+            .filter(is_followed)
+            .filter(|it| it.rollout_state() == RolloutState::Spreading);
         let lines: Vec<String> =
             open.flat_map(|it| [progress(it)].into_iter().chain(delay(it))).collect();
         if lines.is_empty() {
@@ -60,7 +64,7 @@ pub(super) async fn show(
     let is_used =
         |name| followed().any(|it| it.release.name == name && count(it, Phase::Committed) > 0);
     match followed().find(|it| {
-        !matches!(&*it.state, "done" | "no-board")
+        !matches!(it.rollout_state(), RolloutState::Done | RolloutState::NoBoard)
             || count(it, Phase::Failed) > 0
             || !is_used(it.release.name.as_str())
     }) {

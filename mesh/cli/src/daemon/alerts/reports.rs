@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use hedgerow::control::schema::{MeshProblem, NodeView, Status, ViewState};
+use hedgerow::control::schema::{BoardState, MeshProblem, NodeView, Status, ViewState};
 use hedgerow_core::base::id::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -204,15 +204,18 @@ pub(super) fn failure(text: &str) -> String {
 }
 
 pub(super) fn members(status: &Status) -> impl Iterator<Item = &NodeView> {
-    status.nodes.iter().filter(|it| it.state != "left")
+    status.nodes.iter().filter(|it| it.board_state() != BoardState::Left)
 }
 
 /// Whether this board can count on that one.
 pub(super) fn answers(status: &Status, board: &NodeView) -> bool {
     match status.view {
         _ if board.me => true,
-        ViewState::Whole => matches!(board.state, "up" | "suspect"),
-        _ => board.state == "up" && board.seen_ms.is_some_and(|ms| ms < HEARD_MS_MAX),
+        ViewState::Whole => matches!(board.board_state(), BoardState::Up | BoardState::Suspect),
+        _ => {
+            board.board_state() == BoardState::Up
+                && board.seen_ms.is_some_and(|ms| ms < HEARD_MS_MAX)
+        }
     }
 }
 

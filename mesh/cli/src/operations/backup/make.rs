@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use hedgerow::control::schema::ServiceState;
 use hedgerow::orders::{self, Orders, Part, Progress, Revision, StateAt, StateReader};
 use hedgerow_backup::{
     Backup, ContentWriter, Draft, Error, Item, Keep, Pruned, Repository, Service, ShelfWriter,
 };
 use hedgerow_core::interface::io::InstanceView;
-use hedgerow_core::interface::views::UNKNOWN;
 use hedgerow_sys::clock::unix_now;
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -278,7 +278,7 @@ impl Maker<'_> {
         let name = service.name.clone();
         (self.progress)(Progress::Began(&format!("reading {name}")));
         let views = self.orders.instances_of(&name).await?;
-        if views.iter().any(|it| it.state == UNKNOWN) {
+        if views.iter().any(|it| it.service_state() == ServiceState::Unknown) {
             service.doubt = Some("no master has told where it runs".to_owned());
         }
         let description = describe(self.orders.revisions(&name).await?, &views)?;
@@ -468,9 +468,15 @@ fn describe(mut others: Vec<Revision>, views: &[InstanceView]) -> Result<Descrip
     let present = others.remove(others.iter().position(|it| it.is_present).ok_or_else(unknown)?);
     // A restore signs the revisions again.
     others.retain(|it| !it.is_revoked);
-    let is_stopped = |it: &&InstanceView| matches!(it.state, "stopped" | "stopping");
+    let is_stopped = |it: &&InstanceView| {
+        matches!(it.service_state(), ServiceState::Stopped | ServiceState::Stopping)
+    };
     let stopped: Vec<_> = views.iter().filter(is_stopped).map(|it| it.ordinal).collect();
-    let count = views.iter().filter(|it| it.state != "removing").map(|it| it.ordinal + 1).max();
+    let count = views
+        .iter()
+        .filter(|it| it.service_state() != ServiceState::Removing)
+        .map(|it| it.ordinal + 1)
+        .max();
     let mut jobs = views.iter().filter_map(|it| it.job.as_ref());
     let awaits_first_run = jobs.any(|it| it.last.is_none() && it.running.is_none());
     let unsigned = present.ended_by.is_empty().then_some(Distrust::Unsigned);

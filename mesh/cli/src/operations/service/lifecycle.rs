@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use hedgerow::control::schema::ServiceState;
 use hedgerow::net::remote::{Restart, service_task};
 use hedgerow::orders::Stopped;
 use hedgerow_core::trust::record::Name;
@@ -73,8 +74,8 @@ pub(crate) async fn restart_target(
         return tell(Said::done("restarted", &name, job::sentence(&it)));
     }
     // Shards that `scale` has stopped stay so.
-    if instances.iter().any(|it| it.state != "stopped") {
-        instances.retain(|it| it.state != "stopped");
+    if instances.iter().any(|it| it.service_state() != ServiceState::Stopped) {
+        instances.retain(|it| it.service_state() != ServiceState::Stopped);
     }
     for it in instances {
         // It may have moved while the others were restarted.

@@ -9,7 +9,7 @@ use std::io::{self, BufWriter};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use hedgerow::control::schema::Status;
+use hedgerow::control::schema::{BoardRole, Status};
 use hedgerow::net::Home;
 use hedgerow::orders::{StateAt, StateReader};
 use hedgerow_core::interface::io::StateView;
@@ -121,11 +121,12 @@ async fn has_newest(context: &Context, name: &ShortName) -> Outcome {
         return Ok(());
     };
     let here = |state: &&StateView| state.board == status.name;
-    let Some(other) = listed.states.iter().find(|state| !here(state) && state.role != "other")
+    let Some(other) =
+        listed.states.iter().find(|state| !here(state) && state.board_role() != BoardRole::Other)
     else {
         return Ok(());
     };
-    if listed.states.iter().find(here).is_none_or(|state| state.role != "other") {
+    if listed.states.iter().find(here).is_none_or(|state| state.board_role() != BoardRole::Other) {
         return Ok(());
     }
     let message = format!(

@@ -1,7 +1,7 @@
 //! Issues a ticket whose contacts are boards that are up now.
 
 use clap::ValueEnum;
-use hedgerow::control::schema::{NodeView, Status};
+use hedgerow::control::schema::{BoardState, LinkState, NodeView, Status};
 use hedgerow::net::{Home, random_seed};
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::trust::effective_time::BUILD_UNIX;
@@ -69,10 +69,13 @@ fn refuse_to_expire_at_birth(now: u64, lifetime: Lifetime) -> Outcome {
 
 /// This board, then those that accept connections from other networks, then others that are up. Only boards with an address.
 fn first_contacts(status: &Status) -> Outcome<List<Bootstrap, BOOTSTRAP_NODES_MAX>> {
-    let usable = |node: &&NodeView| node.state == "up" && !node.addresses.is_empty();
+    let usable =
+        |node: &&NodeView| node.board_state() == BoardState::Up && !node.addresses.is_empty();
     let mut nodes: Vec<&NodeView> = status.nodes.iter().filter(usable).collect();
     let reachable = &status.network.reachable;
-    nodes.sort_by_key(|node| (!node.me, !reachable.contains(&node.node), node.path != "linked"));
+    nodes.sort_by_key(|node| {
+        (!node.me, !reachable.contains(&node.node), node.link_state() != LinkState::Linked)
+    });
     if nodes.is_empty() {
         let message = "this board has no address yet at which others could reach it; wait until \
                        it listens, or check --listen and --announce of `hedgerow up`";

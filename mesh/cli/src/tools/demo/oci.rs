@@ -10,6 +10,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::Instant;
 
+use hedgerow::control::schema::BoardRole;
 use hedgerow_core::interface::io::{StateView, StatesView};
 use hyper::Method;
 use serde_json::Value;
@@ -147,7 +148,9 @@ async fn is_copied(play: &Play) -> Outcome<bool> {
             Some((epoch.parse::<u64>().ok()?, sequence.parse::<u64>().ok()?))
         };
         let made = states.iter().filter(|it| it.pinned).filter_map(number).max();
-        if made.is_some() && states.iter().any(|it| it.role == "standby" && number(it) >= made) {
+        if made.is_some()
+            && states.iter().any(|it| it.board_role() == BoardRole::Standby && number(it) >= made)
+        {
             return Ok(true);
         }
         sleep(play.stage.round()).await;

@@ -2,7 +2,7 @@
 //! first step that does not hold.
 
 use futures::future::try_join_all;
-use hedgerow::control::schema::{Status, ViewState};
+use hedgerow::control::schema::{BoardState, Status, ViewState};
 
 use super::board::Board;
 use super::session::Play;
@@ -88,7 +88,7 @@ async fn comeback(play: &mut Play) -> Outcome<bool> {
         play.timeline.now(&format!("{name} is started again"))?;
         let since = Since::now(play.stage.bounds.detection());
         play.stage.boards[at].start()?;
-        let times = watch_one(play, since, at, "up").await?;
+        let times = watch_one(play, since, at, BoardState::Up).await?;
         let what = format!("the {} other boards see that {name} is up again", times.all.len());
         if !play.timeline.step("return", Some(&name), &times, &what)? {
             return Ok(false);
@@ -142,7 +142,7 @@ async fn leave(play: &mut Play, leaver: usize) -> Outcome<bool> {
     play.timeline.now(&format!("{name} leaves"))?;
     let since = Since::now(play.stage.bounds.detection());
     play.stage.boards[leaver].command::<Done>(&["leave"], "").await?;
-    let times = watch_one(play, since, leaver, "left").await?;
+    let times = watch_one(play, since, leaver, BoardState::Left).await?;
     let what = format!("the {} other boards know that {name} left", times.all.len());
     if !play.timeline.step("leave", Some(&name), &times, &what)? {
         return Ok(false);
@@ -177,12 +177,12 @@ async fn watch_one(
     play: &mut Play,
     since: Since,
     whom: usize,
-    state: &'static str,
+    state: BoardState,
 ) -> Outcome<Times> {
     let board = &play.stage.boards[whom];
     let id = board.id.ok_or_else(|| Failure::failed(format!("{} has no id", board.name)))?;
     let sees = move |status: &Status| {
-        status.nodes.iter().any(|node| node.node == id && node.state == state)
+        status.nodes.iter().any(|node| node.node == id && node.board_state() == state)
     };
     play.stage.watch(since, Some(whom), sees).await
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Instant;
 
-use hedgerow::control::schema::{InstanceView, MasterView, Status};
+use hedgerow::control::schema::{BoardState, InstanceView, MasterView, ServiceState, Status};
 use hyper::Method;
 use hyper::body::Bytes;
 use serde_json::Value;
@@ -60,10 +60,12 @@ pub(super) fn three_voters(status: &Status, dead: &[String]) -> bool {
 
 /// Whether the service runs and has a living standby that could take over.
 pub(super) fn protected(status: &Status) -> bool {
-    let up = |name: &String| status.nodes.iter().any(|it| it.name == *name && it.state == "up");
+    let up = |name: &String| {
+        status.nodes.iter().any(|it| it.name == *name && it.board_state() == BoardState::Up)
+    };
     status.workloads.iter().any(|it| {
         it.instance == NAME
-            && it.state == "running"
+            && it.service_state() == ServiceState::Running
             && it.ready
             && it.fill.is_none()
             && up(&it.active)
@@ -119,7 +121,10 @@ pub(super) async fn run_file(play: &mut Play, text: &str) -> Outcome<bool> {
     // `run` has its own limit, which includes the time for an image.
     let since = Since { patience: since.start.elapsed() + since.patience, ..since };
     let runs = |status: &Status| {
-        status.workloads.iter().any(|it| it.state == "running" && !it.endpoints.is_empty())
+        status
+            .workloads
+            .iter()
+            .any(|it| it.service_state() == ServiceState::Running && !it.endpoints.is_empty())
     };
     let times = play.stage.watch(since, None, runs).await?;
     let active = match seen(&play.stage).await {
@@ -177,7 +182,9 @@ pub(super) async fn remove(play: &mut Play) -> Outcome<bool> {
     let Play { stage, timeline, .. } = play;
     let since = Since::now(stage.bounds.work());
     let _: Done = operator(stage)?.command(&["stop", NAME], "").await?;
-    let stopped = |status: &Status| status.workloads.iter().all(|it| it.state == "stopped");
+    let stopped = |status: &Status| {
+        status.workloads.iter().all(|it| it.service_state() == ServiceState::Stopped)
+    };
     let times = stage.watch(since, None, stopped).await?;
     if !timeline.step("remove", None, &times, "`stop kv`: kv is stopped")? {
         return Ok(false);

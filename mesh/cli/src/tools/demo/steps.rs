@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use hedgerow::control::schema::Status;
+use hedgerow::control::schema::{BoardState, Status};
 use tokio::time::sleep;
 
 use super::caller::ledger::unix_us;
@@ -215,7 +215,10 @@ async fn detection(play: &mut Play, death: &Death) -> Outcome<bool> {
     let (name, id) = (board.name.clone(), board.id);
     let since = Since { start: death.at, patience: play.stage.bounds.detection() };
     let down = move |status: &Status| {
-        status.nodes.iter().any(|node| Some(node.node) == id && node.state == "down")
+        status
+            .nodes
+            .iter()
+            .any(|node| Some(node.node) == id && node.board_state() == BoardState::Down)
     };
     let times = play.stage.watch(since, Some(death.board), down).await?;
     play.timeline.figures().detection_ms = times.last().map(ms);

@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use hedgerow_updates::{Phase, ReleaseStatus, Status};
+use hedgerow_updates::{Phase, ReleaseStatus, RolloutState, Status};
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -59,7 +59,7 @@ async fn story(play: &mut Play) -> Outcome<bool> {
     let first = release(play, port, Some("version 1"), &["--soak", "0s"]).await?;
     let visitors =
         Visitors::start(play.stage.boards.iter().map(|board| (board.host, port).into()).collect());
-    let held = first.state == "done" && visitors.all_show("version 1").await;
+    let held = first.rollout_state() == RolloutState::Done && visitors.all_show("version 1").await;
     if !play.timeline.fact("everywhere", None, held, "every board serves version 1")? {
         return Ok(false);
     }
@@ -67,7 +67,7 @@ async fn story(play: &mut Play) -> Outcome<bool> {
     let canary = play.stage.boards[CANARY].name.clone();
     play.timeline.now(&format!("version 2: first the canary {canary}, then 60%, then all"))?;
     let second = release(play, port, Some("version 2"), &WAVES).await?;
-    let held = second.state == "done"
+    let held = second.rollout_state() == RolloutState::Done
         && visitors.all_show("version 2").await
         && visitors.first_with("version 2") == Some(CANARY);
     play.timeline.fact(
@@ -86,7 +86,7 @@ async fn story(play: &mut Play) -> Outcome<bool> {
     play.timeline.fact(
         "rollback",
         Some(&canary),
-        third.state == "halted",
+        third.rollout_state() == RolloutState::Halted,
         &format!("{canary} rolls version 3 back: {why}"),
     )?;
     play.timeline
@@ -150,7 +150,7 @@ async fn program(play: &mut Play) -> Outcome<bool> {
     add(play, &next, &["--program", "--soak", "4s"]).await?;
     let before = processes::with_services(play.stage.folder());
     update(play, &["push"]).await?;
-    let is_done = follow(play, "hedgerow").await?.0.state == "done";
+    let is_done = follow(play, "hedgerow").await?.0.rollout_state() == RolloutState::Done;
     let is_new = play
         .stage
         .boards
@@ -182,7 +182,12 @@ async fn spread(play: &mut Play, bytes: u64) -> Outcome<bool> {
         play.stage.boards.len() - 1
     );
     play.timeline.sum_up("Released a large file", &format!("All boards had it after {all}."));
-    play.timeline.fact("spread", None, last.state == "done" && sent <= 3 * bytes, &what)
+    play.timeline.fact(
+        "spread",
+        None,
+        last.rollout_state() == RolloutState::Done && sent <= 3 * bytes,
+        &what,
+    )
 }
 
 /// Shows a rollout until it ends. Returns its end, and when half of the boards had committed.
@@ -201,7 +206,7 @@ async fn follow(play: &mut Play, name: &str) -> Outcome<(ReleaseStatus, Instant)
             {
                 half.get_or_insert_with(Instant::now);
             }
-            if it.state != "spreading" {
+            if it.rollout_state() != RolloutState::Spreading {
                 return Ok((it, half.unwrap_or_else(Instant::now)));
             }
         }

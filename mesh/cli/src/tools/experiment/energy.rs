@@ -87,6 +87,7 @@ pub(super) const GAP_SECONDS: f64 = 10.0;
 
 #[cfg(test)]
 mod tests {
+    use hedgerow::control::schema::BoardState;
     use hedgerow_core::base::id::Keypair;
 
     use super::*;
@@ -101,11 +102,11 @@ mod tests {
         record.models.own.insert(node(5), Model { idle: 10.0, busy: 20.0, asleep: None });
         for second in [0.0, 4.0, 9.0, 60.0] {
             let boards = vec![
-                board(1, "up", Some(1.0), Some(8.0)),
-                board(2, "up", Some(0.5), None),
-                board(3, "asleep", None, None),
-                board(4, "down", None, None),
-                board(5, "up", Some(0.1), None),
+                board(1, BoardState::Up, Some(1.0), Some(8.0)),
+                board(2, BoardState::Up, Some(0.5), None),
+                board(3, BoardState::Asleep, None, None),
+                board(4, BoardState::Down, None, None),
+                board(5, BoardState::Up, Some(0.1), None),
             ];
             record.samples.push(Sample { second, boards, services: Vec::new() });
         }

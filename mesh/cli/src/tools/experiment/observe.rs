@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use hedgerow::control::schema::{BoardTelemetry, EventLine, PortTraffic, Status, Telemetry};
+use hedgerow::control::schema::{
+    BoardState, BoardTelemetry, EventLine, PortTraffic, ServiceState, Status, Telemetry,
+};
 use hedgerow_core::base::id::NodeId;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
@@ -49,11 +51,16 @@ impl Sampler {
         let fresh = || all.boards.iter().filter(|it| it.stale.is_none());
         let mut balanced = BTreeMap::new();
         fresh().for_each(|board| self.count_traffic(board, &mut balanced));
-        let members = || status.nodes.iter().filter(|it| it.state != "left");
+        let members = || status.nodes.iter().filter(|it| it.board_state() != BoardState::Left);
         let boards = members().map(|it| {
             let values = fresh().find(|board| board.node == it.node).map(|it| &it.readings.values);
             let value = |metric: &str| values?.get(metric).copied();
-            BoardSample { node: it.node, state: it.state, cpu: value("cpu"), watts: value("power") }
+            BoardSample {
+                node: it.node,
+                state: it.board_state(),
+                cpu: value("cpu"),
+                watts: value("power"),
+            }
         });
         let mut record = self.record.lock();
         record.boards.extend(members().map(|it| (it.node, it.name.clone())));
@@ -61,7 +68,7 @@ impl Sampler {
             let own = status.workloads.iter().filter(|it| it.service() == name);
             ServiceSample {
                 name: name.clone(),
-                instances: own.filter(|it| it.state == "running").count(),
+                instances: own.filter(|it| it.service_state() == ServiceState::Running).count(),
                 cpu: all.services.get(name).and_then(|it| it.values.get("cpu").copied()),
                 balanced: balanced.get(name).copied().unwrap_or_default(),
             }

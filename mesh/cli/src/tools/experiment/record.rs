@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use hedgerow::control::schema::BoardState;
 use hedgerow_core::base::id::NodeId;
 
 use super::energy::Models;
@@ -50,7 +51,7 @@ pub(super) struct Sample {
 #[derive(Debug)]
 pub(super) struct BoardSample {
     pub(super) node: NodeId,
-    pub(super) state: &'static str,
+    pub(super) state: BoardState,
     /// From 0 to 1.
     pub(super) cpu: Option<f64>,
     /// From a sensor.
@@ -86,6 +87,8 @@ pub(super) struct Note {
 pub(super) enum Kind {
     /// A line of the script has begun.
     Step,
+    /// A line with the verb `sleep` has begun.
+    Sleep,
     /// The text of `mark`.
     Mark,
     /// An order is carried out.
@@ -98,7 +101,7 @@ pub(super) enum Kind {
 impl Kind {
     pub(super) fn name(self) -> &'static str {
         match self {
-            Self::Step => "step",
+            Self::Step | Self::Sleep => "step",
             Self::Mark => "mark",
             Self::Done => "done",
             Self::Mesh => "mesh",
@@ -109,11 +112,11 @@ impl Kind {
 
 impl BoardSample {
     pub(super) fn is_awake(&self) -> bool {
-        matches!(self.state, "up" | "suspect")
+        matches!(self.state, BoardState::Up | BoardState::Suspect)
     }
 
     pub(super) fn is_asleep(&self) -> bool {
-        self.state == "asleep"
+        self.state == BoardState::Asleep
     }
 }
 

@@ -99,7 +99,8 @@ impl Session {
     pub(super) async fn run(&mut self, line: &Line) -> Outcome {
         let (context, record) = (&self.context, &self.record);
         if !line.verb.is_remark() {
-            record.note(Kind::Step, &line.text);
+            let kind = if matches!(line.verb, Verb::Sleep(_)) { Kind::Sleep } else { Kind::Step };
+            record.note(kind, &line.text);
         }
         match &line.verb {
             Verb::Clients(group) => {

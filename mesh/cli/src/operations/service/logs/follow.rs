@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use hedgerow::control::schema::{InstanceView, Status};
+use hedgerow::control::schema::{BoardState, InstanceView, ServiceState, Status};
 use hedgerow::net::remote::logs::{Query, SIGN_OF_LIFE};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -69,10 +69,10 @@ impl<'a> Table<'a> {
     pub(super) async fn read_all(&self, place: &mut Place) -> (Vec<String>, Outcome) {
         let node = place.board.as_ref().map(|board| board.node);
         let is_down = |status: &Status| {
-            status
-                .nodes
-                .iter()
-                .any(|it| Some(it.node) == node && matches!(it.state, "down" | "asleep"))
+            status.nodes.iter().any(|it| {
+                Some(it.node) == node
+                    && matches!(it.board_state(), BoardState::Down | BoardState::Asleep)
+            })
         };
         let (mut all, mut bytes) = (Vec::new(), 0);
         let read = async {
@@ -104,7 +104,7 @@ impl<'a> Table<'a> {
 
 fn is_up(status: &Status, place: &Place) -> bool {
     let node = place.board.as_ref().map(|board| board.node);
-    status.nodes.iter().any(|it| Some(it.node) == node && it.state == "up")
+    status.nodes.iter().any(|it| Some(it.node) == node && it.board_state() == BoardState::Up)
 }
 
 /// Follows one instance.
@@ -184,7 +184,7 @@ pub(super) async fn all(
             _ = changes.changed() => {
                 let status = changes.borrow().clone();
                 let started = status.iter().flat_map(|it| &it.workloads);
-                for view in started.filter(|it| matches!(it.state, "starting" | "running")) {
+                for view in started.filter(|it| matches!(it.service_state(), ServiceState::Starting | ServiceState::Running)) {
                     let is_it = |it: &mut Follower| it.chosen.origin.instance == view.instance;
                     running.extend(ended.extract_if(.., is_it).map(|it| it.run(shared)));
                     for (_, sibling) in services.iter().filter(|it| it.0 == view.service()) {
@@ -342,12 +342,14 @@ fn news_of(
     let is_back = |(place, due): &(Place, Option<Instant>)| {
         due.is_some_and(|at| at <= Instant::now()) && is_up(status, place)
     };
-    if view.state != "unknown" && (&view.active, view.epoch) != (&known.active, known.epoch) {
+    if view.service_state() != ServiceState::Unknown
+        && (&view.active, view.epoch) != (&known.active, known.epoch)
+    {
         Some(News::Placed(Box::new(view.clone())))
     } else if former.iter().any(is_back) {
         Some(News::FormerIsBack)
     } else {
-        (view.state == "stopped").then_some(News::Ended("stopped"))
+        (view.service_state() == ServiceState::Stopped).then_some(News::Ended("stopped"))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use hedgerow::control::schema::{InstanceView, Status};
+use hedgerow::control::schema::{BoardState, InstanceView, ServiceState, Status};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -23,7 +23,7 @@ pub(super) struct Narrator {
     /// The last answer.
     status: Option<Status>,
     /// `up`, `down` or `left` for each board.
-    boards: BTreeMap<String, String>,
+    boards: BTreeMap<String, BoardState>,
     master: Option<String>,
     /// The board and the epoch of each instance, when it last ran.
     places: BTreeMap<String, (String, u64)>,
@@ -133,19 +133,21 @@ impl Narrator {
 
     fn about_boards(&mut self, play: &Play, status: &Status) -> Vec<News> {
         let mut news = Vec::new();
-        for node in status.nodes.iter().filter(|it| it.state != "suspect") {
-            let (name, state) = (&node.name, node.state.to_string());
+        for node in status.nodes.iter().filter(|it| it.board_state() != BoardState::Suspect) {
+            let (name, state) = (&node.name, node.board_state());
             // A board that has just started may not know yet who is off.
-            if state == "up" && is_off(play, name).is_some() {
+            if state == BoardState::Up && is_off(play, name).is_some() {
                 continue;
             }
-            if self.boards.insert(name.clone(), state.clone()).as_ref() == Some(&state) {
+            if self.boards.insert(name.clone(), state) == Some(state) {
                 continue;
             }
-            news.push(match state.as_str() {
-                "up" => ("up", format!("{name} is up again.")),
-                "down" => ("down", format!("{name} is declared down{}.", self.after(play, name))),
-                _ => ("left", format!("{name} is no longer in use: {state}.")),
+            news.push(match state {
+                BoardState::Up => ("up", format!("{name} is up again.")),
+                BoardState::Down => {
+                    ("down", format!("{name} is declared down{}.", self.after(play, name)))
+                }
+                _ => ("left", format!("{name} is no longer in use: {}.", state.name())),
             });
         }
         if let Some(master) = &status.master
@@ -157,10 +159,11 @@ impl Narrator {
     }
 
     fn about_instance(&mut self, play: &Play, instance: &InstanceView) -> Vec<News> {
-        let InstanceView { instance: name, active, epoch, state, .. } = instance;
+        let InstanceView { instance: name, active, epoch, .. } = instance;
+        let is_up = matches!(instance.service_state(), ServiceState::Running | ServiceState::Idle);
         let mut news = Vec::new();
         let is_older = self.places.get(name).is_some_and(|(_, known)| known > epoch);
-        if !["running", "idle"].contains(state) || is_off(play, active).is_some() || is_older {
+        if !is_up || is_off(play, active).is_some() || is_older {
             return news;
         }
         let before = self.places.insert(name.clone(), (active.clone(), *epoch));

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use hedgerow::control::schema::Status;
+use hedgerow::control::schema::{ServiceState, Status};
 use hyper::Method;
 use hyper::body::Bytes;
 use tokio::time::{Instant, sleep};
@@ -36,7 +36,8 @@ pub(super) async fn run(play: &mut Play, web_port: u16) -> Outcome<bool> {
     service::order_run(&play.stage, "report", &report).await?;
     let all_run = |status: &Status| {
         let is_web = |name: &str| name.starts_with("web");
-        let running = status.workloads.iter().filter(|it| it.state == "running");
+        let running =
+            status.workloads.iter().filter(|it| it.service_state() == ServiceState::Running);
         running.filter(|it| is_web(&it.instance)).count() == REPLICAS
     };
     let since = Since { patience: since.start.elapsed() + since.patience, ..since };

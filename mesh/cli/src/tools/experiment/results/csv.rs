@@ -50,7 +50,7 @@ pub(super) fn boards(record: &Record, to: &mut dyn Write) -> io::Result<()> {
                 Watts::Unknown => (None, ""),
             };
             let name = record.boards.get(&it.node).map_or("", |it| it);
-            let head = [number(Some(sample.second)), text(name), text(it.state)];
+            let head = [number(Some(sample.second)), text(name), text(it.state.name())];
             row(to, head.into_iter().chain([number(it.cpu), number(watts), text(source)]))?;
         }
     }

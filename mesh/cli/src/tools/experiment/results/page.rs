@@ -52,7 +52,7 @@ fn clients(summary: &Summary) -> String {
 
 /// The plots show these as lines. A `sleep` changes nothing.
 fn is_numbered(note: &Note) -> bool {
-    note.kind == Kind::Mark || note.kind == Kind::Step && !note.text.starts_with("sleep")
+    matches!(note.kind, Kind::Mark | Kind::Step)
 }
 
 fn notes(record: &Record) -> String {

@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use hedgerow::control::schema::BoardState;
 use hedgerow_core::base::id::Keypair;
 
 use super::*;
@@ -23,7 +24,7 @@ fn record(seconds: u32) -> Record {
     for second in (0..seconds).step_by(2) {
         let tally = group.seconds.entry(second).or_default();
         tally.count(Ending::Ok, Duration::from_millis(20), Duration::ZERO);
-        let boards = vec![BoardSample { node, state: "up", cpu: Some(0.5), watts: None }];
+        let boards = vec![BoardSample { node, state: BoardState::Up, cpu: Some(0.5), watts: None }];
         record.samples.push(Sample { second: second.into(), boards, services: Vec::new() });
     }
     record
