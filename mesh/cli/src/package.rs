@@ -12,10 +12,9 @@ use crate::completion;
 
 #[test]
 fn it_has_a_page_for_every_command_completions_and_settings() {
-    let wanted = env::var_os("HEDGEROW_PACKAGE_FILES").map(PathBuf::from);
-    let place = wanted.clone().unwrap_or_else(|| {
-        env::temp_dir().join(format!("hedgerow-package-{}", std::process::id()))
-    });
+    let temp = hedgerow_testkit::temp_dir();
+    let place =
+        env::var_os("HEDGEROW_PACKAGE_FILES").map_or_else(|| temp.path().to_owned(), PathBuf::from);
     fs::create_dir_all(&place).unwrap();
     clap_mangen::generate_to(Args::command(), &place).unwrap();
     for (shell, name) in
@@ -31,8 +30,5 @@ fn it_has_a_page_for_every_command_completions_and_settings() {
     assert!(!place.join("hedgerow-trial.1").exists(), "hidden commands have no page");
     for completion in ["hedgerow.bash", "_hedgerow", "hedgerow.fish"] {
         assert!(read(completion).contains("HEDGEROW_COMPLETE"), "{completion}");
-    }
-    if wanted.is_none() {
-        fs::remove_dir_all(&place).unwrap();
     }
 }

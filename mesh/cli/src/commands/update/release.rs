@@ -10,6 +10,7 @@ use hedgerow_tuf::Target;
 use hedgerow_updates::federation::{CANARIES_KEY, Canary};
 use hedgerow_updates::steps::pack_below;
 use hedgerow_updates::{Hooks, Index, Kind, Release, Rollout};
+use tempfile::TempPath;
 
 use super::plan::Plan;
 use super::repository::{Draft, Location};
@@ -99,18 +100,18 @@ pub(super) fn add(context: &Context, add: &Add, canaries: &[Canary]) -> Outcome 
             release.name, release.version
         )));
     }
-    let archive = Scratch(add.location.repo.join("adding.tar"));
-    let content = match release.kind {
+    let archive = temp_content(&add.location)?;
+    let content: &Path = match release.kind {
         Kind::File | Kind::Program => &source,
         _ => {
             let is_service = matches!(release.kind, Kind::Everywhere | Kind::Service);
             let top = Path::new(&release.path).parent().filter(|_| is_service);
-            File::create(&archive.0)
+            File::create(&archive)
                 .and_then(|to| {
                     pack_below(&source, top.unwrap_or(Path::new("")), BufWriter::new(to))
                 })
                 .map_err(fault("pack", &source))?;
-            &archive.0
+            &archive
         }
     };
     let index = File::open(content).and_then(Index::of).map_err(fault("read", content))?;
@@ -203,11 +204,11 @@ pub(super) fn remove(context: &Context, location: &Location, name: &str, channel
         ..Release::default()
     };
     // Each target has a content.
-    let content = Scratch(location.repo.join("adding.tar"));
-    let index = fs::write(&content.0, release.target()).and_then(|()| File::open(&content.0));
-    let index = index.and_then(Index::of).map_err(fault("write", &content.0))?;
+    let content = temp_content(location)?;
+    let index = fs::write(&content, release.target()).and_then(|()| File::open(&content));
+    let index = index.and_then(Index::of).map_err(fault("write", &content))?;
     (release.content, release.bytes) = (index.id(), index.len_bytes());
-    draft.add(&release.target(), &content.0, release.custom())?;
+    draft.add(&release.target(), &content, release.custom())?;
     finish(draft, context, &format!("Added {}, which removes {name}", release.target()))
 }
 
@@ -421,11 +422,8 @@ fn wrong(message: String) -> Failure {
     Failure::new(Exit::Config, "release", message)
 }
 
-/// A file that is removed at the end, unless it was renamed.
-pub(super) struct Scratch(pub(super) PathBuf);
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
-    }
+/// The temporary file in which the content of a new target is built.
+fn temp_content(location: &Location) -> Outcome<TempPath> {
+    let path = location.repo.join("adding.tar");
+    TempPath::try_from_path(&path).map_err(fault("write", &path))
 }

@@ -16,8 +16,8 @@ use hedgerow_updates::federation::Canary;
 use hedgerow_updates::{
     Id, METADATA_BYTES_MAX, Release, Statement, Status, read_content, read_metadata,
 };
+use tempfile::TempPath;
 
-use super::release::Scratch;
 use super::repository::Location;
 use super::store::fault;
 use crate::base::context::Context;
@@ -104,8 +104,9 @@ pub(super) fn export(context: &Context, location: Option<&Location>, file: &Path
             format!("{} exists: choose another name", file.display()),
         ));
     }
-    let draft = Scratch(file.with_extension(format!("{}.part", std::process::id())));
-    let mut archive = tar::Builder::new(File::create_new(&draft.0).map_err(fault("write", file))?);
+    let draft = file.with_extension(format!("{}.part", std::process::id()));
+    let draft = TempPath::try_from_path(draft).map_err(fault("write", file))?;
+    let mut archive = tar::Builder::new(File::create_new(&draft).map_err(fault("write", file))?);
     let mut append = |name: String, write: &dyn Fn(&mut dyn Write) -> io::Result<()>| {
         let mut header = tar::Header::new_gnu();
         header.set_mode(0o644);
@@ -145,7 +146,7 @@ pub(super) fn export(context: &Context, location: Option<&Location>, file: &Path
     archive
         .into_inner()
         .and_then(|it| it.sync_all())
-        .and_then(|()| fs::rename(&draft.0, file))
+        .and_then(|()| draft.persist(file).map_err(io::Error::from))
         .map_err(fault("write", file))?;
     let done = Done { done: "exported".to_owned(), object: file.display().to_string() };
     context.show(&done, |_| {

@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn a_torn_tail_is_cut_wherever_it_is_torn_and_nothing_before_it_is_lost() {
-        let place = tempfile::tempdir().unwrap();
+        let place = hedgerow_testkit::temp_dir();
         let (mut log, _) = Log::open(place.path()).unwrap();
         log.append(&[put("a", "1"), put("b", "2")]).unwrap();
         log.append(&[Change::Delete("a".to_owned())]).unwrap();
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn damage_before_acknowledged_changes_is_told_and_not_cut() {
-        let place = tempfile::tempdir().unwrap();
+        let place = hedgerow_testkit::temp_dir();
         let (mut log, _) = Log::open(place.path()).unwrap();
         log.append(&[put("a", "1")]).unwrap();
         log.append(&[put("b", "2")]).unwrap();
@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn what_is_too_long_changes_nothing() {
-        let place = tempfile::tempdir().unwrap();
+        let place = hedgerow_testkit::temp_dir();
         let (mut log, _) = Log::open(place.path()).unwrap();
         let (key, value) = ("k".repeat(KEY_BYTES_MAX), "v".repeat(VALUE_BYTES_MAX));
         assert!(log.append(&[put(&format!("{key}k"), "")]).is_err());

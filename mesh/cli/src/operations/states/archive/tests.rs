@@ -44,18 +44,18 @@ fn fill(folder: &Path) {
     File::open(folder.join("empty")).unwrap().set_modified(time).unwrap();
     let (name, value) = ("user.note", b"with = and\nline".as_slice());
     let flags = rustix::fs::XattrFlags::empty();
-    if let Err(error) = rustix::fs::setxattr(folder.join("small"), name, value, flags) {
-        eprintln!("SKIPPED: {} keeps no extended attributes: {error}", folder.display());
+    if rustix::fs::setxattr(folder.join("small"), name, value, flags).is_err() {
+        hedgerow_testkit::skip("the temporary folder has no extended attributes");
     }
     fs::set_permissions(folder.join(&long), fs::Permissions::from_mode(0o750)).unwrap();
 }
 
 #[test]
 fn gnu_tar_unpacks_exactly_the_state() {
-    if Command::new("tar").arg("--version").output().is_err() {
-        return eprintln!("SKIPPED: there is no `tar` on this computer");
+    if !hedgerow_testkit::has_programs(&["tar"]) {
+        return;
     }
-    let folder = tempfile::tempdir().unwrap();
+    let folder = hedgerow_testkit::temp_dir();
     let home = folder.path();
     let [from, to] = ["from", "to"].map(|name| home.join(name));
     fs::create_dir_all(&to).unwrap();

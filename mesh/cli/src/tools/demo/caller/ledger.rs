@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn the_file_says_what_was_acknowledged_and_pauses_are_counted_to_the_end() {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = hedgerow_testkit::temp_dir();
         let ledger = Ledger::new(folder.path().join("ledger")).unwrap();
         let from = unix_us();
         for count in 1..=100 {

@@ -31,7 +31,7 @@ fn record(seconds: u32) -> Record {
 }
 
 fn written(record: &Record) -> impl Fn(&str) -> String + use<> {
-    let place = tempfile::tempdir().unwrap();
+    let place = hedgerow_testkit::temp_dir();
     Folder::make(Some(place.path().join("new")), "").unwrap().write(record).unwrap();
     move |name| fs::read_to_string(place.path().join("new").join(name)).unwrap()
 }
@@ -63,7 +63,7 @@ fn a_page_is_small_and_has_only_numbers_however_long_the_experiment_was() {
 
 #[test]
 fn earlier_results_are_not_overwritten() {
-    let place = tempfile::tempdir().unwrap();
+    let place = hedgerow_testkit::temp_dir();
     let make = || Folder::make(Some(place.path().into()), "");
     make().unwrap().write(&Record::default()).unwrap();
     assert_eq!(make().err().unwrap().code, "exists");

@@ -82,7 +82,7 @@ fn a_wrong_line_is_named_with_advice() {
 
 #[test]
 fn files_are_read_as_editors_and_spreadsheets_save_them() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = hedgerow_testkit::temp_dir();
     let (script, trace) = (folder.path().join("script"), folder.path().join("my day.csv"));
     let text = "\u{feff}clients a web on pi-1\r\nrps a trace my day.csv\r\n";
     let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
