@@ -47,7 +47,7 @@ use crate::tools::experiment::ExperimentArgs;
 use crate::tools::kv::CommitArg;
 
 /// The options of `run` that say nothing about the service, or that count only once.
-const NOT_LASTING: [&str; 7] =
+const NOT_RECORDED: [&str; 7] =
     ["detach", "file", "build", "set-aside", "dry-run", "json", "import"];
 
 /// Keeps services running on small computers without a central server.
@@ -419,7 +419,7 @@ pub(crate) enum Shell {
 }
 
 /// The options with which this process was given `run`, as far as another `run` needs them to order the same.
-pub(crate) fn lasting_options() -> Vec<String> {
+pub(crate) fn recorded_options() -> Vec<String> {
     let command = Args::command();
     let matches = command.clone().get_matches();
     let (Some(run), Some(("run", given))) = (command.find_subcommand("run"), matches.subcommand())
@@ -434,7 +434,7 @@ pub(crate) fn lasting_options() -> Vec<String> {
         }
         let values =
             given.get_raw(id).into_iter().flatten().map(|it| it.to_string_lossy().into_owned());
-        match arg.get_long().filter(|long| !NOT_LASTING.contains(long)) {
+        match arg.get_long().filter(|long| !NOT_RECORDED.contains(long)) {
             Some(long) if arg.get_action().takes_values() => {
                 words.extend(values.map(|value| format!("--{long}={value}")));
             }

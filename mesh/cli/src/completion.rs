@@ -25,14 +25,14 @@ use crate::base::runtime;
 /// The script sets this variable to the name of its shell.
 const VARIABLE: &str = "HEDGEROW_COMPLETE";
 /// After this time the shell gets no names.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// zsh loads an installed script as the function `_hedgerow` at the first completion, and expects the answer from that call.
 const ZSH_FIRST_CALL: &str =
     "if [[ $funcstack[1] == _hedgerow ]]; then _clap_dynamic_completer_hedgerow \"$@\"; fi\n";
 
 /// The names that an argument takes.
 #[derive(Clone, Copy, Debug)]
-struct Takes {
+struct NameKinds {
     services: bool,
     containers: bool,
     boards: bool,
@@ -71,14 +71,14 @@ pub(crate) fn script(shell: Shell) -> Outcome<String> {
 }
 
 fn with_names(command: Command) -> Command {
-    let with_completer = |arg: Arg| match Takes::of(&arg) {
+    let with_completer = |arg: Arg| match NameKinds::of(&arg) {
         Some(takes) => arg.add(ArgValueCompleter::new(move |typed: &OsStr| takes.complete(typed))),
         None => arg,
     };
     command.mut_args(with_completer).mut_subcommands(with_names)
 }
 
-impl Takes {
+impl NameKinds {
     fn of(arg: &Arg) -> Option<Self> {
         let names = arg.get_value_names().unwrap_or_default();
         let has = |word: &str| names.iter().any(|name| name.contains(word));
@@ -97,14 +97,14 @@ impl Takes {
         let begun = typed.clone();
         // On a thread of its own, nothing can make the shell wait: not even a data folder on a disk that hangs.
         let ask = move || {
-            runtime::client(async {
+            runtime::block_on(async {
                 let context = context_of(env::args_os().collect())?;
                 found.send(self.names(&context, &begun).await?).map_err(|_| Failure::reader_gone())
             })
         };
         // Without the thread, or after any failure in it, there are no names.
         let _ = thread::Builder::new().spawn(ask);
-        let names = names.recv_timeout(PATIENCE).unwrap_or_default().into_iter();
+        let names = names.recv_timeout(TIMEOUT).unwrap_or_default().into_iter();
         // Other boards choose their names, and bash puts them into the command line as they are.
         let names = names.filter(|name| name.starts_with(&typed) && quote(name) == *name);
         let files = self.files.then(|| PathCompleter::any().complete(typed.as_ref()));
@@ -143,7 +143,7 @@ fn context_of(words: Vec<OsString>) -> Outcome<Context> {
     let root = Args::command();
     // The name after `--via` may be the word that is not complete yet.
     let takes_value = |arg: &&Arg| {
-        arg.is_global_set() && arg.get_action().takes_values() && Takes::of(arg).is_none()
+        arg.is_global_set() && arg.get_action().takes_values() && NameKinds::of(arg).is_none()
     };
     let flags: Vec<String> = root
         .get_arguments()

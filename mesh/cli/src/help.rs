@@ -5,7 +5,7 @@ use clap::{Command, CommandFactory as _};
 use crate::args::Args;
 use crate::base::text;
 
-/// Every command that is not hidden stands in one group.
+/// Every command that is not hidden belongs to one group.
 const GROUPS: [(&str, &[&str]); 9] = [
     (
         "Every day",

@@ -42,7 +42,7 @@ use crate::args::{Args, Command};
 use crate::base::context::Context;
 use crate::base::exit::Outcome;
 use crate::base::output::{self, Output};
-use crate::base::runtime::{client, no_runtime};
+use crate::base::runtime::{block_on, runtime_failure};
 use crate::base::settings::flags::UpArgs;
 use crate::commands::starter::{self, Starter};
 use crate::commands::{
@@ -79,11 +79,11 @@ fn main() -> ExitCode {
 fn run(context: &Context, command: Command) -> Outcome {
     match command {
         Command::Join { ticket, client: true, flags, .. } => {
-            client(join::client::join(context, &ticket, &flags))
+            block_on(join::client::join(context, &ticket, &flags))
         }
         Command::Mesh(command) => mesh::run(context, command),
-        Command::Federation(command) => client(federation::run(context, command)),
-        Command::Clusters => client(federation::clusters::show(context)),
+        Command::Federation(command) => block_on(federation::run(context, command)),
+        Command::Clusters => block_on(federation::clusters::show(context)),
         Command::Init { flags, .. } | Command::Join { flags, .. } if launcher::is_repeated() => {
             daemon(context, flags)
         }
@@ -98,24 +98,24 @@ fn run(context: &Context, command: Command) -> Outcome {
             start(context, starter, flags)
         }
         Command::Up(flags) => daemon(context, flags),
-        Command::Demo(args) => client(demo::demo(context, args)),
-        Command::DemoPage { port } => client(demo::serve_page(port)),
-        Command::Trial(args) => client(demo::trial(context, args)),
-        Command::Status(args) => client(status::status(context, args)),
-        Command::Dashboard(args) => client(dashboard::dashboard(context, args)),
-        Command::Nodes => client(status::nodes(context)),
-        Command::Doctor { .. } => client(doctor::doctor(context)),
-        Command::Bundle(args) => client(bundle::bundle(context, args)),
-        Command::Alert(command) => client(alert::run(context, command)),
-        Command::Why { object } => client(status::why(context, &object)),
+        Command::Demo(args) => block_on(demo::demo(context, args)),
+        Command::DemoPage { port } => block_on(demo::serve_page(port)),
+        Command::Trial(args) => block_on(demo::trial(context, args)),
+        Command::Status(args) => block_on(status::status(context, args)),
+        Command::Dashboard(args) => block_on(dashboard::dashboard(context, args)),
+        Command::Nodes => block_on(status::nodes(context)),
+        Command::Doctor { .. } => block_on(doctor::doctor(context)),
+        Command::Bundle(args) => block_on(bundle::bundle(context, args)),
+        Command::Alert(command) => block_on(alert::run(context, command)),
+        Command::Why { object } => block_on(status::why(context, &object)),
         Command::Ping { node, count, interval } => {
-            client(status::ping(context, &node, count, interval.0))
+            block_on(status::ping(context, &node, count, interval.0))
         }
-        Command::Events(args) => client(events::events(context, args)),
+        Command::Events(args) => block_on(events::events(context, args)),
         Command::Run { files, state, local, set_aside, dry_run, json: _, choices, image } => {
             let options = service::Options { state, local };
-            let recorded = args::lasting_options();
-            client(service::run(
+            let recorded = args::recorded_options();
+            block_on(service::run(
                 context,
                 files,
                 (options, choices, set_aside),
@@ -124,58 +124,62 @@ fn run(context: &Context, command: Command) -> Outcome {
                 *image,
             ))
         }
-        Command::Start(names) => client(service::lifecycle::start(context, names)),
-        Command::Stop(names) => client(service::lifecycle::stop(context, names)),
-        Command::Restart(args) => client(service::lifecycle::restart(context, args)),
-        Command::Rm(args) => client(service::lifecycle::remove(context, args)),
-        Command::Down(names) => client(service::lifecycle::down(context, names)),
-        Command::Show(args) => client(revisions::show(context, args)),
-        Command::History(args) => client(revisions::history(context, args)),
-        Command::Diff(args) => client(revisions::diff(context, args)),
-        Command::Rollback(args) => client(revisions::rollback(context, args)),
-        Command::Pull(args) => client(revisions::pull(context, args)),
-        Command::Prune(args) => client(prune::prune(context, args)),
+        Command::Start(names) => block_on(service::lifecycle::start(context, names)),
+        Command::Stop(names) => block_on(service::lifecycle::stop(context, names)),
+        Command::Restart(args) => block_on(service::lifecycle::restart(context, args)),
+        Command::Rm(args) => block_on(service::lifecycle::remove(context, args)),
+        Command::Down(names) => block_on(service::lifecycle::down(context, names)),
+        Command::Show(args) => block_on(revisions::show(context, args)),
+        Command::History(args) => block_on(revisions::history(context, args)),
+        Command::Diff(args) => block_on(revisions::diff(context, args)),
+        Command::Rollback(args) => block_on(revisions::rollback(context, args)),
+        Command::Pull(args) => block_on(revisions::pull(context, args)),
+        Command::Prune(args) => block_on(prune::prune(context, args)),
         Command::Failover { name, to, fast } => {
-            say(context, operations::service::failover(context, &name, to.as_deref(), fast))
+            show_result(context, operations::service::failover(context, &name, to.as_deref(), fast))
         }
         Command::Scale { name, count, policy } => {
-            client(service::placement::scale(context, &name, count.as_deref(), policy.as_deref()))
+            block_on(service::placement::scale(context, &name, count.as_deref(), policy.as_deref()))
         }
-        Command::Route(args) => client(service::route::route(context, args)),
-        Command::Rebalance { dry_run } => client(service::placement::rebalance(context, dry_run)),
-        Command::Checkpoint { name } => say(context, maintenance::checkpoint(context, &name)),
-        Command::States { name } => client(states::states(context, &name)),
-        Command::Restore(args) => client(backup::restore(context, args)),
-        Command::Backup(args) => client(backup::backup(context, args)),
-        Command::Export { name, at, file } => client(states::export(context, &name, at, file)),
+        Command::Route(args) => block_on(service::route::route(context, args)),
+        Command::Rebalance { dry_run } => block_on(service::placement::rebalance(context, dry_run)),
+        Command::Checkpoint { name } => {
+            show_result(context, maintenance::checkpoint(context, &name))
+        }
+        Command::States { name } => block_on(states::states(context, &name)),
+        Command::Restore(args) => block_on(backup::restore(context, args)),
+        Command::Backup(args) => block_on(backup::backup(context, args)),
+        Command::Export { name, at, file } => block_on(states::export(context, &name, at, file)),
         Command::Delta(command) => delta::run(context, command),
-        Command::Drain { board } => say(context, maintenance::drain(context, &board, true)),
-        Command::Undrain { board } => say(context, maintenance::drain(context, &board, false)),
-        Command::Power(args) => say(context, power::order(context, &args)),
-        Command::Forget { board } => say(context, maintenance::forget(context, &board)),
+        Command::Drain { board } => show_result(context, maintenance::drain(context, &board, true)),
+        Command::Undrain { board } => {
+            show_result(context, maintenance::drain(context, &board, false))
+        }
+        Command::Power(args) => show_result(context, power::order(context, &args)),
+        Command::Forget { board } => show_result(context, maintenance::forget(context, &board)),
         Command::Recover { service, from, dead, force } => {
             let (service, from) = (service.as_ref(), from.as_deref());
-            say(context, maintenance::recover(context, service, from, &dead, force))
+            show_result(context, maintenance::recover(context, service, from, &dead, force))
         }
-        Command::Ps(args) => client(service::ps::ps(context, args)),
-        Command::Stats(args) => client(stats::stats(context, args)),
+        Command::Ps(args) => block_on(service::ps::ps(context, args)),
+        Command::Stats(args) => block_on(stats::stats(context, args)),
         Command::Resolve { name, port } => {
-            client(service::ps::resolve(context, &name, port.as_deref()))
+            block_on(service::ps::resolve(context, &name, port.as_deref()))
         }
-        Command::Logs(args) => client(operations::service::logs::logs(context, args)),
-        Command::Exec(args) => client(exec::exec(context, args)),
-        Command::Cp(args) => client(cp::cp(context, args)),
-        Command::Experiment(args) => client(experiment::experiment(context, args)),
-        Command::ExperimentClients => client(experiment::worker::serve()),
-        Command::Ticket(command) => client(ticket::run(context, command)),
+        Command::Logs(args) => block_on(operations::service::logs::logs(context, args)),
+        Command::Exec(args) => block_on(exec::exec(context, args)),
+        Command::Cp(args) => block_on(cp::cp(context, args)),
+        Command::Experiment(args) => block_on(experiment::experiment(context, args)),
+        Command::ExperimentClients => block_on(experiment::worker::serve()),
+        Command::Ticket(command) => block_on(ticket::run(context, command)),
         Command::Token(command) => token::run(context, command),
         Command::Update(command) => update::run(context, command),
         Command::Kv { data, port, listen, commit } => {
-            client(kv::serve(&data, (listen, port), commit))
+            block_on(kv::serve(&data, (listen, port), commit))
         }
-        Command::Leave { force } => client(leave::leave(context, force)),
+        Command::Leave { force } => block_on(leave::leave(context, force)),
         Command::Completion { shell } => completion::print_script(shell),
-        Command::Version => client(version::version(context)),
+        Command::Version => block_on(version::version(context)),
     }
 }
 
@@ -184,19 +188,19 @@ fn start(context: &Context, starter: Starter, flags: UpArgs) -> Outcome {
     match starter {
         Starter::User => Ok(()),
         Starter::Command => daemon(context, flags),
-        Starter::Agent => client(starter::see_start(context)),
+        Starter::Agent => block_on(starter::wait_for_start(context)),
     }
 }
 
 fn daemon(context: &Context, flags: UpArgs) -> Outcome {
     let runtime = Builder::new_multi_thread().worker_threads(DAEMON_THREADS).enable_all().build();
-    runtime.map_err(|error| no_runtime(&error))?.block_on(up::up(context, flags))
+    runtime.map_err(|error| runtime_failure(&error))?.block_on(up::up(context, flags))
 }
 
 /// Gives an order, and prints its result.
-fn say<T: serde::Serialize>(
+fn show_result<T: serde::Serialize>(
     context: &Context,
-    order: impl Future<Output = Outcome<output::Said<T>>>,
+    order: impl Future<Output = Outcome<output::OrderResult<T>>>,
 ) -> Outcome {
-    client(async { context.say(&order.await?) })
+    block_on(async { context.show_result(&order.await?) })
 }

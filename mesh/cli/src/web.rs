@@ -111,7 +111,7 @@ impl Server {
     /// # Errors
     /// The system gives no thread.
     pub(crate) fn spawn(self, context: Context) -> Outcome<Background> {
-        let refused = |error| runtime::no_runtime(&error);
+        let refused = |error| runtime::runtime_failure(&error);
         let Served { url, certificate, fingerprint } = &self.served;
         let certificate = certificate.as_ref().map(|path| path.display().to_string());
         tracing::info!(url, certificate, fingerprint, "the API listens");
@@ -140,7 +140,7 @@ impl Server {
 
     async fn serve(self, context: Context, access: Arc<Access>) -> Outcome {
         let listener = tokio::net::TcpListener::from_std(self.listener);
-        let listener = listener.map_err(|error| runtime::no_runtime(&error))?;
+        let listener = listener.map_err(|error| runtime::runtime_failure(&error))?;
         connections::accept(listener, self.tls, router(context, self.hosts, access)).await;
         Ok(())
     }

@@ -40,7 +40,7 @@ impl Args {
     }
 }
 
-/// The folder of the client that a command means. None: it means the data folder itself.
+/// The folder of the client that a command uses. None: the command uses the data folder itself.
 ///
 /// # Errors
 /// The choice is not clear, or the command is not for clients.
@@ -56,7 +56,7 @@ fn client_for(meshes: &Meshes, command: &Command) -> Outcome<Option<PathBuf>> {
         Command::Clusters if meshes.federation().is_some() => Ok(None),
         Command::Clusters if meshes.chosen().is_none() => Ok(meshes.client().unwrap_or_default()),
         Command::Update(it) if !it.means_one_mesh() => Ok(meshes.client().unwrap_or_default()),
-        // The variable counts, too: its user does not expect that the board here leaves.
+        // `HEDGEROW_MESH` counts too: a user who has set it does not expect the local board to leave.
         Command::Leave { .. } => only_for_boards(meshes, !matches!(meshes.client(), Ok(None))),
         Command::Version => Ok(meshes.client().unwrap_or_default()),
         Command::Status(_) | Command::Nodes | Command::Why { .. } | Command::Ping { .. } => {

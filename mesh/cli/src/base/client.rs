@@ -27,24 +27,24 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::{self, sleep};
 
 use self::follow::Follow;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::folder;
 
 /// The longest time from the connection to the end of the answer.
-const PATIENCE: Duration = Duration::from_secs(15);
-/// How often a command that waits for long asks whether the daemon still answers.
-const ALIVE_AGAIN: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// How often a long request checks that the daemon still answers.
+const LIVENESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Longer than the daemon tries to reach another board.
-const UPGRADE_PATIENCE: Duration = Duration::from_secs(45);
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(45);
 /// The largest answer, bytes. The largest mesh with the longest names fits.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// The longest line of a stream, bytes.
 const LINE_BYTES_MAX: usize = 1 << 20;
 
-/// A client sends these to another board if its entry board dies, like every `GET`. Each has its effect only once.
+/// A client retries these requests on another board if its entry board dies, like every `GET`. They are idempotent.
 const REPEATABLE: [&str; 4] = ["/v1/order", "/v1/revoke", "/v1/updates", "/v1/secrets-key/"];
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -56,7 +56,7 @@ pub(crate) struct Client {
     /// The command that starts the daemon, for messages.
     start: String,
     gateway: Option<Arc<Gateway>>,
-    /// The header by which a job proves itself.
+    /// The header that authenticates a job.
     authorization: Option<String>,
 }
 
@@ -74,12 +74,12 @@ impl Client {
         Self { home, start, gateway: None, authorization: None }
     }
 
-    /// The same, but through an entry board if there is one.
+    /// Connects through an entry board, if there is one.
     pub(crate) fn through(self, gateway: Option<Arc<Gateway>>) -> Self {
         Self { gateway, ..self }
     }
 
-    /// The same, for a job that may read all services.
+    /// Authenticates as a job that may read all services.
     pub(crate) fn of_job(self, name: &str, token: &str) -> Self {
         Self { authorization: Some(format!("Job {name} {token}")), ..self }
     }
@@ -89,7 +89,7 @@ impl Client {
     /// # Errors
     /// No agent answers, or the daemon reports a problem.
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Outcome<T> {
-        parse(&self.within(self.whole(Method::GET, path, Vec::new())).await?)
+        parse(&self.with_default_timeout(self.fetch_body(Method::GET, path, Vec::new())).await?)
     }
 
     /// Posts `body` to `path`.
@@ -97,18 +97,22 @@ impl Client {
     /// # Errors
     /// As for [`Client::get`].
     pub(crate) async fn post(&self, path: &str, body: Vec<u8>) -> Outcome {
-        self.within(self.whole(Method::POST, path, body)).await.map(drop)
+        self.with_default_timeout(self.fetch_body(Method::POST, path, body)).await.map(drop)
     }
 
-    /// Posts `body` to `path`, and waits for as long as the daemon answers other questions. The daemon limits that time.
+    /// Posts `body` to `path`, and waits for as long as the daemon answers other requests. The daemon limits that time.
     ///
     /// # Errors
     /// As for [`Client::get`].
     pub(crate) async fn post_long(&self, path: &str, body: Vec<u8>) -> Outcome {
         let hangs = async {
             loop {
-                sleep(ALIVE_AGAIN).await;
-                let status = self.within(self.whole(Method::GET, "/v1/status", Vec::new()));
+                sleep(LIVENESS_INTERVAL).await;
+                let status = self.with_default_timeout(self.fetch_body(
+                    Method::GET,
+                    "/v1/status",
+                    Vec::new(),
+                ));
                 if let Err(failure) = status.await {
                     return failure;
                 }
@@ -116,22 +120,22 @@ impl Client {
         };
         tokio::select! {
             biased;
-            answer = self.whole(Method::POST, path, body) => answer.map(drop),
+            answer = self.fetch_body(Method::POST, path, body) => answer.map(drop),
             failure = hangs => Err(failure),
         }
     }
 
-    /// Posts `body` to `path`, waits up to `patience` for the answer, and reads it.
+    /// Posts `body` to `path`, waits up to `timeout` for the answer, and reads it.
     ///
     /// # Errors
     /// As for [`Client::get`].
-    pub(crate) async fn ask_long<T: DeserializeOwned>(
+    pub(crate) async fn post_with_timeout<T: DeserializeOwned>(
         &self,
         path: &str,
         body: Vec<u8>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Outcome<T> {
-        parse(&self.within_time(patience, self.whole(Method::POST, path, body)).await?)
+        parse(&self.with_timeout(timeout, self.fetch_body(Method::POST, path, body)).await?)
     }
 
     /// Asks for a stream of lines.
@@ -140,7 +144,7 @@ impl Client {
     /// As for [`Client::get`].
     pub(crate) async fn stream(&self, path: &str) -> Outcome<Lines> {
         let open = || self.open(Method::GET, path, Vec::new());
-        let response = self.within(self.again(open)).await?;
+        let response = self.with_default_timeout(self.retry_once(open)).await?;
         let goes_on = self.gateway.is_some() && path == follow::EVENTS;
         let follow = goes_on.then(|| Box::new(Follow::new(self.clone())));
         Ok(Lines { body: response.into_body(), kept: Vec::new(), follow })
@@ -151,7 +155,7 @@ impl Client {
     /// # Errors
     /// As for [`Client::get`].
     pub(crate) async fn post_for_stream(&self, path: &str, body: Vec<u8>) -> Outcome<Lines> {
-        let response = self.within(self.open(Method::POST, path, body)).await?;
+        let response = self.with_default_timeout(self.open(Method::POST, path, body)).await?;
         Ok(Lines { body: response.into_body(), kept: Vec::new(), follow: None })
     }
 
@@ -166,20 +170,20 @@ impl Client {
             self.authorization.iter().fold(head, |head, value| head.header("authorization", value))
         };
         let open = || self.send(head(), full(Vec::new()));
-        let response = self.within_time(UPGRADE_PATIENCE, self.again(open)).await?;
+        let response = self.with_timeout(UPGRADE_TIMEOUT, self.retry_once(open)).await?;
         hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|error| broken(&error))
     }
 
-    async fn within<T>(&self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-        self.within_time(PATIENCE, work).await
+    async fn with_default_timeout<T>(&self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+        self.with_timeout(TIMEOUT, work).await
     }
 
-    async fn within_time<T>(
+    async fn with_timeout<T>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         work: impl Future<Output = Outcome<T>>,
     ) -> Outcome<T> {
-        timeout(patience, work).await.unwrap_or_else(|_| {
+        time::timeout(timeout, work).await.unwrap_or_else(|_| {
             let daemon = match self.gateway {
                 Some(_) => "the entry board".to_owned(),
                 None => format!("the agent in {}", self.home.display()),
@@ -187,23 +191,26 @@ impl Client {
             let message = format!(
                 "{daemon} accepted the connection but has not answered for {} s: it hangs or its \
                  board is overloaded; look at its log",
-                patience.as_secs()
+                timeout.as_secs()
             );
             Err(Failure::new(Exit::NoDaemon, "no-answer", message))
         })
     }
 
-    async fn whole(&self, method: Method, path: &str, body: Vec<u8>) -> Outcome<Bytes> {
+    async fn fetch_body(&self, method: Method, path: &str, body: Vec<u8>) -> Outcome<Bytes> {
         let once =
             || async { read_all(self.open(method.clone(), path, body.clone()).await?).await };
         match method == Method::GET || REPEATABLE.iter().any(|it| path.starts_with(it)) {
-            true => self.again(once).await,
+            true => self.retry_once(once).await,
             false => once().await,
         }
     }
 
     /// Repeats a request once if the entry board has gone meanwhile.
-    async fn again<T, F: Future<Output = Outcome<T>>>(&self, once: impl Fn() -> F) -> Outcome<T> {
+    async fn retry_once<T, F: Future<Output = Outcome<T>>>(
+        &self,
+        once: impl Fn() -> F,
+    ) -> Outcome<T> {
         match once().await {
             Err(failure) if self.gateway.is_some() && failure.code == "hung-up" => {}
             done => return done,
@@ -284,7 +291,7 @@ impl Lines {
         line.map(Some)
     }
 
-    /// The same on the present connection.
+    /// The next line of the present connection, without reconnecting.
     async fn next_here(&mut self) -> Outcome<Option<String>> {
         loop {
             while let Some(end) = self.kept.iter().position(|byte| *byte == b'\n') {

@@ -17,7 +17,7 @@ use serde::Serialize;
 use crate::base::client::{Client, detour};
 use crate::base::exit::{Failure, Outcome};
 use crate::base::meshes::{self, Meshes};
-use crate::base::output::Said;
+use crate::base::output::OrderResult;
 use crate::base::text::{self, print_stderr};
 
 /// The data folder of a board that runs as root.
@@ -30,9 +30,9 @@ pub(crate) struct Context {
     pub(crate) home: PathBuf,
     /// The meshes of this computer.
     pub(crate) meshes: Meshes,
-    /// The way to the mesh, if `home` is the folder of a client.
+    /// The connection to the mesh, if `home` is the folder of a client.
     pub(crate) gateway: Option<Arc<Gateway>>,
-    /// The way to the federation, if this computer is a client of one.
+    /// The connection to the federation, if this computer is a client of one.
     to_federation: Arc<Gateway>,
     /// Whether to print JSON.
     pub(crate) json: bool,
@@ -60,7 +60,8 @@ impl Context {
         let (home, via) = (meshes.base.clone(), meshes.via());
         let from_env = env::var_os("HEDGEROW_HOME").is_some_and(|given| Path::new(&given) == home);
         let suggest_home = !from_env && default_home().as_ref() != Some(&home);
-        let to_federation = Gateway::new(home.join(hedgerow::federation::FOLDER), meshes::wishes());
+        let to_federation =
+            Gateway::new(home.join(hedgerow::federation::FOLDER), meshes::connect_options());
         let to_federation = Arc::new(to_federation);
         let (gateway, caller) = (None, None);
         let own =
@@ -71,7 +72,7 @@ impl Context {
         }
     }
 
-    /// The same for another folder of this computer: that of a client, of a board, or of the federation.
+    /// The context for another folder of this computer: that of a client, of a board, or of the federation.
     pub(crate) fn in_folder(&self, folder: PathBuf) -> Self {
         self.with_folder(folder, None)
     }
@@ -82,45 +83,49 @@ impl Context {
             if is_federation && via.is_none() {
                 return self.to_federation.clone();
             }
-            let mut wishes = if is_federation { meshes::wishes() } else { self.wishes() };
-            wishes.via = via;
-            Arc::new(Gateway::new(home.clone(), wishes))
+            let mut connect_options =
+                if is_federation { meshes::connect_options() } else { self.connect_options() };
+            connect_options.via = via;
+            Arc::new(Gateway::new(home.clone(), connect_options))
         });
         Self { home, gateway, ..self.clone() }
     }
 
-    /// The same for commands to the federation itself. None: this computer is in none.
+    /// The context for commands to the federation itself. None: this computer is in no federation.
     pub(crate) fn federation(&self) -> Option<Self> {
         self.meshes.federation().map(|folder| self.in_folder(folder))
     }
 
     /// How a client of this computer looks for the boards of a mesh.
-    pub(crate) fn wishes(&self) -> Wishes {
-        let mut wishes = meshes::wishes();
-        wishes.detour = self.federation().map(|it| detour::detour(it.client()));
-        wishes
+    pub(crate) fn connect_options(&self) -> Wishes {
+        let mut connect_options = meshes::connect_options();
+        connect_options.detour = self.federation().map(|it| detour::detour(it.client()));
+        connect_options
     }
 
-    /// The same for a request from the network. Progress and remarks go to `tell`.
-    pub(crate) fn for_caller(&self, tell: impl Fn(Progress<'_>) + Send + Sync + 'static) -> Self {
-        Self { json: true, caller: Some(Caller(Arc::new(tell))), ..self.clone() }
+    /// The context for a request from the network. Progress and notes go to `on_progress`.
+    pub(crate) fn for_caller(
+        &self,
+        on_progress: impl Fn(Progress<'_>) + Send + Sync + 'static,
+    ) -> Self {
+        Self { json: true, caller: Some(Caller(Arc::new(on_progress))), ..self.clone() }
     }
 
     /// Whether a user has typed a command, so that the current folder has a meaning.
-    pub(crate) fn is_typed(&self) -> bool {
+    pub(crate) fn is_command_line(&self) -> bool {
         self.caller.is_none()
     }
 
-    /// Whether this computer is no board, so that [`Context::client`] leads to a board elsewhere.
+    /// Whether this computer is not a board, so that [`Context::client`] connects to a remote board.
     pub(crate) fn is_client(&self) -> bool {
         self.gateway.is_some()
     }
 
-    /// On a client, ends an answer with the board whose view it is.
+    /// On a client, prints the name of the board that has answered.
     ///
     /// # Errors
     /// Standard output cannot be written.
-    pub(crate) async fn name_gateway(&self) -> Outcome {
+    pub(crate) async fn show_gateway(&self) -> Outcome {
         let Some(gateway) = self.gateway.as_ref().filter(|_| !self.json) else { return Ok(()) };
         print(&format!(
             "This client is connected through the board {}.",
@@ -133,9 +138,9 @@ impl Context {
         format!("{} {what}", self.program())
     }
 
-    /// The end of a sentence, with the command `what` in the place of `{}`. Empty for a caller of the API, who types no commands.
+    /// The end of a sentence, with the command `what` instead of `{}`. Empty for a caller of the API, who types no commands.
     pub(crate) fn hint(&self, text: &str, what: &str) -> String {
-        if self.is_typed() { text.replace("{}", &self.command(what)) } else { String::new() }
+        if self.is_command_line() { text.replace("{}", &self.command(what)) } else { String::new() }
     }
 
     fn program(&self) -> String {
@@ -153,7 +158,9 @@ impl Context {
     pub(crate) fn orders(&self) -> Orders {
         let (home, board) = (self.home.clone(), Arc::new(self.client()));
         let orders = match self.caller.clone() {
-            Some(Caller(tell)) => Orders::new(home, board, move |progress| tell(progress)),
+            Some(Caller(on_progress)) => {
+                Orders::new(home, board, move |progress| on_progress(progress))
+            }
             None => Orders::new(home, board, progress::printer(self.clone())),
         };
         orders.suggesting(self.program())
@@ -164,17 +171,17 @@ impl Context {
         Client::new(self.home.clone(), self.command("up")).through(self.gateway.clone())
     }
 
-    /// Prints an answer: `value` as JSON, or the text that `for_people` makes of it.
+    /// Prints an answer: `value` as JSON, or the text that `to_text` makes of it.
     ///
     /// # Errors
     /// Standard output cannot be written.
     pub(crate) fn show<T: Serialize>(
         &self,
         value: &T,
-        for_people: impl FnOnce(&T) -> String,
+        to_text: impl FnOnce(&T) -> String,
     ) -> Outcome {
         if !self.json {
-            return print(&for_people(value));
+            return print(&to_text(value));
         }
         let text = serde_json::to_string_pretty(value)
             .map_err(|error| Failure::failed(format!("cannot print as JSON: {error}")))?;
@@ -185,19 +192,19 @@ impl Context {
     ///
     /// # Errors
     /// Standard output cannot be written.
-    pub(crate) fn say<T: Serialize>(&self, said: &Said<T>) -> Outcome {
-        self.show(&said.value, |_| text::wrap(&said.sentence, 2))
+    pub(crate) fn show_result<T: Serialize>(&self, result: &OrderResult<T>) -> Outcome {
+        self.show(&result.value, |_| text::wrap(&result.sentence, 2))
     }
 
     /// Tells the caller of the API that something may not work as expected.
     pub(crate) fn warn(&self, warning: &str) {
-        self.caller.iter().for_each(|Caller(tell)| tell(Progress::Warning(warning)));
+        self.caller.iter().for_each(|Caller(on_progress)| on_progress(Progress::Warning(warning)));
     }
 
     /// Prints a remark for people to standard error. Not with JSON output.
     pub(crate) fn note(&self, sentence: &str) {
-        if let Some(Caller(tell)) = &self.caller {
-            tell(Progress::Note(sentence));
+        if let Some(Caller(on_progress)) = &self.caller {
+            on_progress(Progress::Note(sentence));
         } else if !self.json {
             print_stderr(&text::wrap(sentence, 2));
         }

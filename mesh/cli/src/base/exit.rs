@@ -45,8 +45,8 @@ pub(crate) enum Exit {
     Unfit = 10,
     /// A backup or a restore lacks some services.
     Incomplete = 11,
-    /// `status --check` found that something is wrong.
-    Unwell = 12,
+    /// `status --check` found a problem.
+    Unhealthy = 12,
 }
 
 /// Code and meaning, in order, as `--help` shows them.
@@ -63,7 +63,7 @@ const TABLE: [(Exit, &str); 13] = [
     (Exit::Halted, "the board stopped by itself: its disk failed, or it was revoked"),
     (Exit::Unfit, "`doctor` found that this board lacks something needed"),
     (Exit::Incomplete, "a backup or a restore is done, but lacks some services"),
-    (Exit::Unwell, "`status --check` found that something is wrong"),
+    (Exit::Unhealthy, "`status --check` found that something is wrong"),
 ];
 
 /// Why a command failed.
@@ -115,7 +115,7 @@ impl Failure {
         Self::new(Exit::Failed, "failed", message)
     }
 
-    /// The reader of the output has gone away, as `head` does. That is no error.
+    /// The reader of the output has gone away, as `head` does. That is not an error.
     pub(crate) fn reader_gone() -> Self {
         Self::new(Exit::Ok, "reader-gone", "")
     }
@@ -123,20 +123,20 @@ impl Failure {
     /// Prints the failure to standard error and returns the exit code.
     pub(crate) fn report(&self, json: bool) -> ExitCode {
         if self.exit != Exit::Ok {
-            let told = match json {
+            let message = match json {
                 true => serde_json::json!({
                     "code": self.code, "message": self.message, "exit": self.exit as u8,
                 })
                 .to_string(),
                 false => text::wrap(&format!("hedgerow: {}", self.message), 2),
             };
-            text::print_stderr(&told);
+            text::print_stderr(&message);
         }
         ExitCode::from(self.exit as u8)
     }
 }
 
-/// The message of an error, and the flag of this program that carries out the advice at its end.
+/// The message of an error ends with advice. This appends the flag that the advice needs.
 fn with_flag(error: &impl Display, flag: Option<&str>) -> String {
     flag.map_or_else(|| error.to_string(), |flag| format!("{error} with {flag}"))
 }

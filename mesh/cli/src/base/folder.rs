@@ -23,7 +23,7 @@ const AWAITED: &str = "awaited";
 
 /// What the journal says about the mesh of this board.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Belonging {
+pub(crate) struct Membership {
     /// The mesh.
     pub(crate) mesh: MeshId,
     /// Whether the board has left that mesh on purpose.
@@ -36,7 +36,7 @@ pub(crate) struct Belonging {
 ///
 /// # Errors
 /// The journal cannot be read.
-pub(crate) fn belonging(home: &Home) -> Outcome<Option<Belonging>> {
+pub(crate) fn membership(home: &Home) -> Outcome<Option<Membership>> {
     let path = home.journal();
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
@@ -47,8 +47,8 @@ pub(crate) fn belonging(home: &Home) -> Outcome<Option<Belonging>> {
         Failure::new(Exit::Folder, "journal", format!("{}: {error}", path.display()))
     })?;
     let durable = scan.durable;
-    Ok(durable.belonging.map(|belonging| Belonging {
-        mesh: belonging.mesh,
+    Ok(durable.belonging.map(|membership| Membership {
+        mesh: membership.mesh,
         left: durable.left,
         admitted: durable.admission.is_some(),
     }))
@@ -57,7 +57,7 @@ pub(crate) fn belonging(home: &Home) -> Outcome<Option<Belonging>> {
 /// Why `up` cannot start a board in this folder, as a code and a sentence. Creates no files.
 pub(crate) fn not_ready(path: &Path) -> Option<(&'static str, String)> {
     let home = Home::at(path);
-    let place = path.display();
+    let folder = path.display();
     let starts = match is_awaited(path) {
         true => "the board then starts by itself",
         false => "then `hedgerow up` starts the board",
@@ -65,18 +65,18 @@ pub(crate) fn not_ready(path: &Path) -> Option<(&'static str, String)> {
     if ticket_path(&home).exists() {
         return None;
     }
-    match belonging(&home) {
+    match membership(&home) {
         Ok(None) => {
             let text = format!(
-                "there is no board in {place} yet. Create a mesh with `hedgerow init NAME`, or join one \
+                "there is no board in {folder} yet. Create a mesh with `hedgerow init NAME`, or join one \
                  with `hedgerow join TICKET`; {starts}. To only give orders from this computer, use \
                  `hedgerow join --client TICKET`. If the board is in another folder, name it with --home"
             );
             Some(("no-mesh", text))
         }
-        Ok(Some(Belonging { left: true, .. })) => {
+        Ok(Some(Membership { left: true, .. })) => {
             let text = format!(
-                "the board in {place} has left its mesh. To come back it needs a new ticket: run \
+                "the board in {folder} has left its mesh. To come back it needs a new ticket: run \
                  `hedgerow ticket new` on the board with the root key, and `hedgerow join TICKET` here; {starts}"
             );
             Some(("has-left", text))

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::base::child::Running;
 
-/// See the module.
+/// A shell command line.
 #[derive(Clone, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) struct Line(String);
@@ -45,7 +45,7 @@ impl Line {
 }
 
 impl HookError {
-    /// The sentence about the hook with that key.
+    /// The error message for the hook that has this key in the settings.
     pub(crate) fn of(&self, key: &str) -> String {
         format!("the hook `{key}` {self}")
     }
@@ -55,10 +55,10 @@ impl TryFrom<String> for Line {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        // The shell would take an empty line for a success.
+        // The shell would report success for an empty line.
         match text.trim().is_empty() || text.contains('\0') {
             true => Err("a hook is a command for the shell, such as \"systemctl suspend\""),
-            // The shell takes the line end of Windows for a part of the last word.
+            // The shell would treat a carriage return as part of the last word.
             false => Ok(Self(text.replace("\r\n", "\n"))),
         }
     }

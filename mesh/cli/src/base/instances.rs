@@ -26,7 +26,7 @@ pub(crate) async fn shown(context: &Context, name: &ShortName) -> ShortName {
     if is_service { name.clone() } else { first }
 }
 
-/// Whether `name` has the form of a further instance of `service`.
-pub(crate) fn is_further(name: &str, service: &str) -> bool {
+/// Whether `name` has the form `SERVICE.NUMBER`.
+pub(crate) fn is_numbered_instance(name: &str, service: &str) -> bool {
     Instance::with_ordinal(name).is_some_and(|it| *it.service == *service && it.ordinal > 0)
 }

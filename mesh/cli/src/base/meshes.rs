@@ -1,4 +1,4 @@
-//! The meshes of which this computer is a client, and the one that a command means.
+//! The meshes of which this computer is a client, and the choice between them.
 //!
 //! Each has a folder below the data folder, where no service of a board there can see it. A data folder that `--home` names may
 //! itself be the folder of a client.
@@ -80,7 +80,7 @@ impl Meshes {
     ///
     /// # Errors
     /// The name after `--mesh` is none for a folder.
-    pub(crate) fn place_for(&self, mesh_name: &str) -> Outcome<(String, PathBuf)> {
+    pub(crate) fn folder_for(&self, mesh_name: &str) -> Outcome<(String, PathBuf)> {
         let name = self.chosen().unwrap_or_else(|| name_of(mesh_name));
         if name.starts_with('.') {
             return Err(usage("bad-name", "the name of a mesh does not begin with a dot"));
@@ -98,7 +98,7 @@ impl Meshes {
     ///
     /// # Errors
     /// There are several meshes, and none is the default.
-    pub(crate) fn usual(&self) -> Outcome<Option<PathBuf>> {
+    pub(crate) fn default_folder(&self) -> Outcome<Option<PathBuf>> {
         // Scripts and remote commands name the folder of a board, and mean that board.
         if self.is_given && self.has_board() {
             return Ok(None);
@@ -135,7 +135,7 @@ impl Meshes {
     pub(crate) fn client(&self) -> Outcome<Option<PathBuf>> {
         let folder = match self.chosen() {
             Some(name) => Some(self.folder_of(&name)?),
-            None => self.usual()?,
+            None => self.default_folder()?,
         };
         if folder.is_none() && self.choice.via.is_some() {
             return Err(usage("no-client", "--via is for clients: see `hedgerow join --client`"));
@@ -166,16 +166,16 @@ impl Meshes {
     }
 }
 
-/// What the environment says about the choice of a gateway.
-pub(crate) fn wishes() -> Wishes {
-    let mut wishes = Wishes::default();
-    wishes.no_mdns = env::var("HEDGEROW_NO_MDNS").is_ok_and(|it| it == "true");
-    wishes
+/// The connection options from the environment.
+pub(crate) fn connect_options() -> Wishes {
+    let mut connect_options = Wishes::default();
+    connect_options.no_mdns = env::var("HEDGEROW_NO_MDNS").is_ok_and(|it| it == "true");
+    connect_options
 }
 
 /// A ticket may have any text as the name of its mesh.
 fn name_of(mesh_name: &str) -> String {
-    let name = ShortName::salvage(mesh_name).to_string();
+    let name = ShortName::sanitize(mesh_name).to_string();
     if name.starts_with('.') { format!("mesh{name}") } else { name }
 }
 

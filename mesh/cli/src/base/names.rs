@@ -83,7 +83,7 @@ impl PresetName {
 
 impl ShortName {
     /// A name from the allowed characters of `text`. If there are none: `board`.
-    pub(crate) fn salvage(text: &str) -> Self {
+    pub(crate) fn sanitize(text: &str) -> Self {
         let usable: String = text.chars().filter(|c| is_usable(*c)).take(NAME_BYTES_MAX).collect();
         if usable.is_empty() { Self("board".to_owned()) } else { Self(usable) }
     }
@@ -196,7 +196,7 @@ mod tests {
         for wrong in ["", "a b", "ä", "a\u{1b}", &"x".repeat(64)] {
             assert!(wrong.parse::<ShortName>().is_err(), "{wrong:?}");
         }
-        assert_eq!(ShortName::salvage("mein pi\n").to_string(), "meinpi");
-        assert_eq!(ShortName::salvage("ö").to_string(), "board");
+        assert_eq!(ShortName::sanitize("mein pi\n").to_string(), "meinpi");
+        assert_eq!(ShortName::sanitize("ö").to_string(), "board");
     }
 }

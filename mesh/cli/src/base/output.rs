@@ -18,18 +18,18 @@ pub(crate) use self::service::{
 };
 
 /// The result of an order, for programs and for people.
-pub(crate) struct Said<T> {
+pub(crate) struct OrderResult<T> {
     pub(crate) value: T,
     pub(crate) sentence: String,
 }
 
-impl<T> Said<T> {
-    pub(crate) fn map<U>(self, change: impl FnOnce(T) -> U) -> Said<U> {
-        Said { value: change(self.value), sentence: self.sentence }
+impl<T> OrderResult<T> {
+    pub(crate) fn map<U>(self, change: impl FnOnce(T) -> U) -> OrderResult<U> {
+        OrderResult { value: change(self.value), sentence: self.sentence }
     }
 }
 
-impl Said<Done> {
+impl OrderResult<Done> {
     pub(crate) fn done(word: &str, object: &str, sentence: String) -> Self {
         Self { value: Done { done: word.to_owned(), object: object.to_owned() }, sentence }
     }

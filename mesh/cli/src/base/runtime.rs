@@ -5,11 +5,11 @@ use tokio::runtime::Builder;
 use crate::base::exit::{Failure, Outcome};
 
 /// One thread: the processes that `demo` starts must be children of the main thread.
-pub(crate) fn client(work: impl Future<Output = Outcome>) -> Outcome {
+pub(crate) fn block_on(work: impl Future<Output = Outcome>) -> Outcome {
     let runtime = Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| no_runtime(&error))?.block_on(work)
+    runtime.map_err(|error| runtime_failure(&error))?.block_on(work)
 }
 
-pub(crate) fn no_runtime(error: &std::io::Error) -> Failure {
+pub(crate) fn runtime_failure(error: &std::io::Error) -> Failure {
     Failure::failed(format!("the operating system refused a thread or a timer: {error}"))
 }

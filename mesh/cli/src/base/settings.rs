@@ -177,7 +177,7 @@ struct File {
     thresholds: Limits,
     #[serde(default)]
     power: Power,
-    /// The library reads this table at each download. A mistake in it shall show at the start.
+    /// The library reads this table at each download. It is parsed here so that a mistake is reported at the start.
     #[serde(rename = "registries")]
     _registries: Option<Registries>,
 }
@@ -315,7 +315,7 @@ pub(crate) fn write_template(home: &Home) -> Outcome {
 }
 
 fn host_name() -> ShortName {
-    ShortName::salvage(&rustix::system::uname().nodename().to_string_lossy())
+    ShortName::sanitize(&rustix::system::uname().nodename().to_string_lossy())
 }
 
 fn given(list: Vec<String>) -> Option<Vec<String>> {
@@ -350,7 +350,7 @@ fn read(path: &Path) -> Outcome<File> {
 mod tests {
     use super::*;
 
-    fn complaint(text: &str) -> String {
+    fn error_of(text: &str) -> String {
         Mistake::of(text, toml::from_str::<File>(text).unwrap_err()).to_string()
     }
 
@@ -368,19 +368,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_line_column_and_key() {
-        let unknown = complaint("mdns = true\n\nnmae = \"x\"\n");
+    fn an_error_names_line_column_and_key() {
+        let unknown = error_of("mdns = true\n\nnmae = \"x\"\n");
         assert!(unknown.starts_with("3:1: unknown field `nmae`"), "{unknown}");
         assert!(unknown.ends_with("did you mean `name`?"), "{unknown}");
-        let wrong_type = complaint("name = \"a\"\nlisten = [\"/ip4\", 7]\n");
+        let wrong_type = error_of("name = \"a\"\nlisten = [\"/ip4\", 7]\n");
         assert!(wrong_type.starts_with("2:19: "), "{wrong_type}");
         assert!(wrong_type.contains("in `listen"), "{wrong_type}");
-        let bad_name = complaint("name = \"a b\"\n");
+        let bad_name = error_of("name = \"a b\"\n");
         assert!(bad_name.starts_with("1:8: ' ' cannot be part"), "{bad_name}");
         assert!(bad_name.contains("in `name`"), "{bad_name}");
-        let label = complaint("[labels]\nsite = \"barn\"\n\"a b\" = \"c\"\n");
+        let label = error_of("[labels]\nsite = \"barn\"\n\"a b\" = \"c\"\n");
         assert!(label.starts_with("3:"), "{label}");
-        let syntax = complaint("name = \n");
+        let syntax = error_of("name = \n");
         assert!(syntax.starts_with("1:"), "{syntax}");
     }
 }

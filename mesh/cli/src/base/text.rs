@@ -12,7 +12,7 @@ pub(crate) const WIDTH: usize = 80;
 const GAP: &str = "  ";
 /// The last column of a table needs this width, unless all its words are shorter. An endpoint fits.
 const LAST_WIDTH_MIN: usize = 26;
-/// The indentation of a last column that stands below its row.
+/// The indentation of a last column that is printed below its row.
 const BELOW_INDENT: usize = 4;
 
 /// The width of the terminal, or `COLUMNS`. At least [`WIDTH`].
@@ -34,8 +34,8 @@ fn joined(text: &str, width: usize) -> String {
     lines.join("\n")
 }
 
-/// Removes from a text of several lines what a terminal would obey, but not its line breaks. Every text that this program prints
-/// passes here, so nothing can control the terminal.
+/// Removes control characters other than line breaks. All output of this program passes through here, so no text can
+/// control the terminal.
 pub(crate) fn for_terminal(text: &str) -> String {
     text.split('\n').map(clean).collect::<Vec<_>>().join("\n")
 }
@@ -88,8 +88,8 @@ fn words(text: &str, width: usize) -> Vec<&str> {
     words
 }
 
-/// A table with headings. No cell is cut: users copy names. The last column takes the rest of the line and is wrapped. If long
-/// names leave it no room, it stands below its row.
+/// A table with headings. No cell is cut, because users copy names. The last column is wrapped in the rest of the line.
+/// If long names leave too little width, that column is printed below its row.
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
     /// Lines without columns, each with the number of the row above it.
@@ -120,7 +120,7 @@ impl Table {
         self.render_with(WIDTH, |cell, _| cell.to_owned())
     }
 
-    /// The same for a screen of this width. Short lines of the last column share a line.
+    /// Renders the table for a screen of this width. Short lines of the last column are joined.
     pub(crate) fn render_dense(&self, screen: usize) -> String {
         self.render_with(screen, joined)
     }
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_terminal_would_obey_is_gone() {
+    fn control_characters_are_removed() {
         assert_eq!(for_terminal("a\u{1b}[1m\r\n  b\n"), "a[1m\n  b\n");
     }
 

@@ -53,7 +53,7 @@ pub(crate) struct AddArgs {
     after: Option<String>,
 }
 
-/// Carries out a command about alerts.
+/// Runs a command about alerts.
 ///
 /// # Errors
 /// No board answers, the settings cannot be changed, or a test message has not arrived.
@@ -70,8 +70,11 @@ pub(crate) async fn run(context: &Context, command: AlertCommand) -> Outcome {
 
 async fn test(context: &Context, all: bool) -> Outcome {
     let path = format!("/v1/alerts/test?all={all}");
-    let targets: Vec<TargetView> =
-        context.client().ask_long(&path, Vec::new(), TEST_WAIT).await.map_err(update_first)?;
+    let targets: Vec<TargetView> = context
+        .client()
+        .post_with_timeout(&path, Vec::new(), TEST_WAIT)
+        .await
+        .map_err(update_first)?;
     if targets.is_empty() {
         return Err(Failure::new(Exit::NotFound, "no-target", no_target(context)));
     }
@@ -186,7 +189,7 @@ async fn add(context: &Context, args: AddArgs) -> Outcome {
         let test = context.command("alert test");
         text::wrap(&format!("{} {what}. `{test}` sends a message.", done.object), 2)
     })?;
-    // The question also lets a running board read the file at once.
+    // This request also makes a running board reload the file.
     match context.client().get::<Vec<TargetView>>("/v1/alerts").await {
         Ok(targets) if !context.json => show(context, targets),
         _ => Ok(()),

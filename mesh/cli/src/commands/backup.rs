@@ -1,4 +1,4 @@
-//! `backup` and `restore --from`: the services of a mesh in a folder. The crate `hedgerow-backup` has the repository.
+//! `backup` and `restore --from`: save the services of a mesh in a folder, and bring them back.
 
 mod copy;
 mod maintenance;
@@ -21,7 +21,7 @@ use crate::base::names::ShortName;
 use crate::base::passphrase::{self, Passphrase};
 use crate::base::text;
 use crate::operations::backup::make::{Made, Options, make};
-use crate::operations::backup::{counted, unopened};
+use crate::operations::backup::{counted, open_failure};
 
 /// The file, in the data folder or in the state of the job, with the folders that have had a backup, one in each line.
 const KNOWN_FOLDERS: &str = "backup-folders";
@@ -153,7 +153,7 @@ pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
         );
     }
     remember(notes, &dir);
-    context.show(&made, |made| for_people(made, &dir))?;
+    context.show(&made, |made| to_text(made, &dir))?;
     let has_content = made.keys || made.services.iter().any(|it| it.failure.is_none());
     if let Some(cluster) = args.copy_to.as_ref().filter(|_| has_content) {
         // Nothing is pruned while a backup of the folder is missing or damaged.
@@ -163,7 +163,7 @@ pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
     made.outcome()
 }
 
-/// A folder without backups may be the place of a disk that is not mounted.
+/// A folder without backups may be the mount point of a disk that is not mounted.
 fn check_new(
     context: &Context,
     (dir, notes): (&Path, &Path),
@@ -203,7 +203,7 @@ fn remember(notes: &Path, dir: &Path) {
     }
 }
 
-fn for_people(made: &Made, dir: &Path) -> String {
+fn to_text(made: &Made, dir: &Path) -> String {
     let saved = made.services.iter().filter(|it| it.failure.is_none()).count();
     let mut text = format!(
         "Backup {} in {} has {}{}, {}. It added {}.",
@@ -226,24 +226,29 @@ fn open(dir: &Path, file: Option<&Path>) -> Outcome<Repository> {
         return Err(Error::NoRepository(dir.to_owned()).into());
     }
     let passphrase = old_passphrase(file, dir)?;
-    Repository::open(dir, &passphrase).map_err(|error| unopened(error, &passphrase))
+    Repository::open(dir, &passphrase).map_err(|error| open_failure(error, &passphrase))
 }
 
 fn old_passphrase(file: Option<&Path>, dir: &Path) -> Outcome<Passphrase> {
-    file.map_or_else(|| passphrase::ask(&format!("Passphrase for {dir:?}")).map_err(unasked), read)
+    file.map_or_else(
+        || passphrase::ask(&format!("Passphrase for {dir:?}")).map_err(no_terminal),
+        read,
+    )
 }
 
 fn new_passphrase(file: Option<&Path>, question: &str) -> Outcome<Passphrase> {
-    file.map_or_else(|| passphrase::ask_new(question).map_err(unasked), read)
+    file.map_or_else(|| passphrase::ask_new(question).map_err(no_terminal), read)
 }
 
 fn read(file: &Path) -> Outcome<Passphrase> {
     match passphrase::read(file) {
-        Ok(line) if line.is_empty() => Err(unasked(passphrase::missing_in(file))),
-        read => read.map_err(|error| unasked(format!("cannot read {}: {error}", file.display()))),
+        Ok(line) if line.is_empty() => Err(no_terminal(passphrase::missing_in(file))),
+        read => {
+            read.map_err(|error| no_terminal(format!("cannot read {}: {error}", file.display())))
+        }
     }
 }
 
-fn unasked(why: String) -> Failure {
+fn no_terminal(why: String) -> Failure {
     Failure::new(Exit::Failed, "passphrase", why)
 }

@@ -1,7 +1,7 @@
 //! `hedgerow bundle`: one archive for support.
 //!
-//! It has only the parts that are named here, and never copies a folder. All parts are collected first, because each may tell a
-//! secret that another one has to lose. A part that fails is named in `README.txt`, and stops nothing.
+//! The archive has only the parts that are named here; no folder is copied. All parts are collected first, because one
+//! part may reveal a secret that must be removed from another. A part that fails is named in `README.txt` and skipped.
 
 mod secrets;
 
@@ -95,7 +95,7 @@ pub(crate) async fn bundle(context: &Context, args: BundleArgs) -> Outcome {
     let mut bundle = Bundle::default();
     bundle.add("program.json", json(&program(context)));
     let services = bundle.ask_board(context).await;
-    bundle.add("doctor.json", doctor::look(context).await.and_then(|lines| json(&lines)));
+    bundle.add("doctor.json", doctor::run_checks(context).await.and_then(|lines| json(&lines)));
     if !context.is_client() {
         let settings = read(&context.home.join(settings::FILE));
         let shown = settings.and_then(|text| bundle.secrets.of_settings(&text));
@@ -136,7 +136,7 @@ impl Bundle {
     async fn ask_board(&mut self, context: &Context) -> BTreeSet<String> {
         let (client, mut services, mut silence) = (context.client(), None, None::<String>);
         for route in ROUTES {
-            // Each question to a board that hangs would take long.
+            // Each request to a board that hangs would take long.
             let answer: Outcome<Value> = match &silence {
                 Some(why) => Err(Failure::failed(why)),
                 None => client.get(&format!("/v1/{route}")).await,

@@ -152,8 +152,8 @@ async fn receive(channel: &Channel, board: &NodeView, mut to: impl AsyncWrite + 
         let mut next = Some(channel.receive().await);
         while let Some(Ok(Frame::Output(bytes))) = &next {
             gathered.extend_from_slice(bytes);
-            let has_room = gathered.len() < GATHERED_BYTES_MAX;
-            next = has_room.then(|| channel.receive().now_or_never()).flatten();
+            let has_capacity = gathered.len() < GATHERED_BYTES_MAX;
+            next = has_capacity.then(|| channel.receive().now_or_never()).flatten();
         }
         if !gathered.is_empty() {
             remote::write(&mut to, &gathered).await?;
@@ -162,7 +162,7 @@ async fn receive(channel: &Channel, board: &NodeView, mut to: impl AsyncWrite + 
         let Some(last) = next else { continue };
         match last {
             Ok(Frame::Exit(0)) => return to.shutdown().await.map_err(no_pipe),
-            other => return Err(remote::broken_off(board, other)),
+            other => return Err(remote::connection_lost(board, other)),
         }
     }
 }
@@ -176,7 +176,7 @@ async fn put(channel: &Channel, board: &NodeView, input: impl Future<Output = Ou
     }
 }
 
-/// Sends local files. After a failure the input has no end, so the board does not take it for complete.
+/// Sends local files. After a failure, no end marker is sent, so the board discards the incomplete input.
 async fn send(channel: &Channel, (path, name): (String, String), follow: bool) -> Outcome {
     let (from, to) = io::pipe().map_err(no_pipe)?;
     let packed = on_thread(move |root| {

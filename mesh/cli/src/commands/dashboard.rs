@@ -14,8 +14,8 @@ use crate::web::access::CODE_LIFE;
 use crate::web::dashboard::Dashboard;
 use crate::web::tokens::Role;
 
-/// How often a job in the background looks whether it has the terminal.
-const TERMINAL_AGAIN: Duration = Duration::from_secs(1);
+/// How often a background job checks whether it is in the foreground again.
+const FOREGROUND_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The arguments of `dashboard`.
 #[derive(clap::Args, Debug)]
@@ -76,7 +76,7 @@ pub(crate) fn on_enter(print_link: impl Fn() -> Outcome + Send + 'static) -> Out
     std::thread::Builder::new()
         .spawn(keyboard)
         .map(drop)
-        .map_err(|error| runtime::no_runtime(&error))
+        .map_err(|error| runtime::runtime_failure(&error))
 }
 
 /// Waits for a line of input. False at the end of the input.
@@ -87,7 +87,7 @@ fn has_line() -> bool {
         stdin().is_terminal() && front.is_ok_and(|it| it != rustix::process::getpgrp())
     };
     while is_behind() {
-        std::thread::sleep(TERMINAL_AGAIN);
+        std::thread::sleep(FOREGROUND_POLL_INTERVAL);
     }
     std::io::BufRead::skip_until(&mut stdin().lock(), b'\n').is_ok_and(|bytes| bytes > 0)
 }

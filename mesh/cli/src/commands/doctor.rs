@@ -23,10 +23,10 @@ use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::settings::flags::UpArgs;
 use crate::base::{settings, text};
 
-/// Looks at one thing. No result: it does not matter on this board.
-type Check = fn(&Board) -> Vec<Found>;
+/// One check. It returns nothing if it does not apply to this board.
+type Check = fn(&Board) -> Vec<Finding>;
 
-/// Everything that is looked at, in this order. The name stands before each line of the result.
+/// All checks, in the order of the output. The name is printed before each result.
 const CHECKS: [(&str, Check); 13] = [
     ("board", board::agent),
     ("clock", board::clock),
@@ -57,15 +57,15 @@ struct Board {
     members: Vec<String>,
     /// The settings with which `up` would start.
     settings: Outcome<Settings>,
-    /// How the processes of services would be held together; or why that is unknown.
+    /// How the processes of services would be contained, or why that is unknown.
     containment: Result<hedgerow::workload::wire::Containment, String>,
 }
 
 /// One result of a check.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-struct Found {
+struct Finding {
     /// How bad it is.
-    result: Grade,
+    result: Severity,
     /// A sentence for people.
     text: String,
     /// The command that fixes it, if there is one.
@@ -75,7 +75,7 @@ struct Found {
 /// How bad a result is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Grade {
+enum Severity {
     /// As it should be.
     Ok,
     /// Hedgerow works, but not everything does.
@@ -90,42 +90,42 @@ pub(crate) struct Line {
     /// The name of the check.
     check: &'static str,
     #[serde(flatten)]
-    found: Found,
+    found: Finding,
 }
 
-impl Found {
+impl Finding {
     fn ok(text: impl Into<String>) -> Self {
-        Self { result: Grade::Ok, text: text.into(), fix: None }
+        Self { result: Severity::Ok, text: text.into(), fix: None }
     }
 
     fn weak(text: impl Into<String>) -> Self {
-        Self { result: Grade::Weak, text: text.into(), fix: None }
+        Self { result: Severity::Weak, text: text.into(), fix: None }
     }
 
     fn missing(text: impl Into<String>) -> Self {
-        Self { result: Grade::Missing, text: text.into(), fix: None }
+        Self { result: Severity::Missing, text: text.into(), fix: None }
     }
 
     fn fault(fault: Fault) -> Self {
-        let result = if fault.is_fatal { Grade::Missing } else { Grade::Weak };
+        let result = if fault.is_fatal { Severity::Missing } else { Severity::Weak };
         Self { result, text: fault.text, fix: fault.fix }
     }
 
-    /// The same with the command that fixes it.
-    fn mend(self, command: impl Into<String>) -> Self {
+    /// Adds the command that fixes the problem.
+    fn with_fix(self, command: impl Into<String>) -> Self {
         Self { fix: Some(command.into()), ..self }
     }
 }
 
-/// Looks at this board.
+/// Runs all checks, and prints the results.
 ///
 /// # Errors
 /// Something that Hedgerow needs is missing.
 pub(crate) async fn doctor(context: &Context) -> Outcome {
     let (lines, what) =
-        (look(context).await?, if context.is_client() { "client" } else { "board" });
-    context.show(&lines, |lines| for_people(lines))?;
-    let missing = lines.iter().filter(|line| line.found.result == Grade::Missing);
+        (run_checks(context).await?, if context.is_client() { "client" } else { "board" });
+    context.show(&lines, |lines| to_text(lines))?;
+    let missing = lines.iter().filter(|line| line.found.result == Severity::Missing);
     match missing.map(|line| line.check).collect::<Vec<_>>() {
         missing if missing.is_empty() => Ok(()),
         missing => {
@@ -139,10 +139,10 @@ pub(crate) async fn doctor(context: &Context) -> Outcome {
 ///
 /// # Errors
 /// The folder of a client cannot be read.
-pub(crate) async fn look(context: &Context) -> Outcome<Vec<Line>> {
+pub(crate) async fn run_checks(context: &Context) -> Outcome<Vec<Line>> {
     match &context.gateway {
-        Some(gateway) => client::look(context, gateway).await,
-        None => Ok(Board::read(context).await.look()),
+        Some(gateway) => client::run_checks(context, gateway).await,
+        None => Ok(Board::read(context).await.run_checks()),
     }
 }
 
@@ -162,10 +162,12 @@ impl Board {
         }
     }
 
-    fn look(&self) -> Vec<Line> {
+    fn run_checks(&self) -> Vec<Line> {
         CHECKS
             .iter()
-            .flat_map(|(check, look)| look(self).into_iter().map(|found| Line { check, found }))
+            .flat_map(|(check, run_checks)| {
+                run_checks(self).into_iter().map(|found| Line { check, found })
+            })
             .collect()
     }
 
@@ -177,12 +179,12 @@ impl Board {
 }
 
 /// Commands have a line of their own, which is never broken, so that they can be copied.
-fn for_people(lines: &[Line]) -> String {
+fn to_text(lines: &[Line]) -> String {
     lines.iter().fold(String::new(), |mut all, Line { check, found }| {
         let mark = match found.result {
-            Grade::Ok => "ok",
-            Grade::Weak => "weak",
-            Grade::Missing => "MISSING",
+            Severity::Ok => "ok",
+            Severity::Weak => "weak",
+            Severity::Missing => "MISSING",
         };
         let text = text::wrap(&format!("{:INDENT$}{check}: {}", "", found.text), INDENT);
         all += &format!("{mark:<INDENT$}{}\n", text.trim_start());
@@ -198,10 +200,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_that_mends_something_is_never_broken() {
+    fn a_suggested_command_is_never_wrapped() {
         let fix = "sudo sed -i 's/a  b/c/' ".repeat(6);
-        let found = Found::weak("word ".repeat(30)).mend(&fix);
-        let text = for_people(&[Line { check: "disk", found }]);
+        let found = Finding::weak("word ".repeat(30)).with_fix(&fix);
+        let text = to_text(&[Line { check: "disk", found }]);
         assert!(text.starts_with("weak    disk: word"), "{text}");
         assert!(text.ends_with(&format!("→ {fix}\n")), "{text}");
     }

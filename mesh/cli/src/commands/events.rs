@@ -47,7 +47,8 @@ struct Filter {
 /// No agent answers, or it stopped meanwhile.
 pub(crate) async fn events(context: &Context, args: EventsArgs) -> Outcome {
     let (client, filter) = (context.client(), Filter::new(context, &args).await?);
-    // The stream does not mark the end of the past. It is opened first, so that nothing is missed between the two answers.
+    // The stream does not mark where past events end. It is opened first, so that no event is missed between the two
+    // requests.
     let live = match args.follow {
         true => Some(client.stream("/v1/events?follow=true").await?),
         false => None,
@@ -108,7 +109,7 @@ impl Filter {
         NAME_FIELDS
             .iter()
             .filter_map(field)
-            .any(|it| it == wanted || instances::is_further(it, wanted))
+            .any(|it| it == wanted || instances::is_numbered_instance(it, wanted))
             || ID_FIELDS.iter().filter_map(field).any(|it| self.ids.iter().any(|id| id == it))
     }
 }

@@ -13,12 +13,12 @@ use hedgerow_core::base::bounded::Text;
 use hedgerow_core::trust::remote::{Task, Verb};
 use tokio::time::timeout;
 
-use self::terminal::Raw;
+use self::terminal::RawMode;
 pub(crate) use self::terminal::Signals;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::operations::board_lookup;
-use crate::operations::remote::{self, begin, broken_off, too_long};
+use crate::operations::remote::{self, begin, connection_lost, too_long};
 use crate::operations::target::Target;
 
 /// The time in which a program may end by itself after a signal to this command.
@@ -64,11 +64,11 @@ pub(crate) struct ExecArgs {
 /// # Errors
 /// The program did not start, or its end is unknown.
 pub(crate) async fn exec(context: &Context, args: ExecArgs) -> Outcome {
-    let place = place(context, &args).await?;
-    let mut details = args.details(matches!(place, Place::Service(_)))?;
-    let (board, service) = match place {
-        Place::Board(board) => (board, None),
-        Place::Service(target) => {
+    let destination = destination(context, &args).await?;
+    let mut details = args.details(matches!(destination, Destination::Service(_)))?;
+    let (board, service) = match destination {
+        Destination::Board(board) => (board, None),
+        Destination::Service(target) => {
             let found = target.resolve(context, args.board.as_deref()).await?;
             details.container = found.container;
             (found.board, Some(found.instance))
@@ -80,11 +80,11 @@ pub(crate) async fn exec(context: &Context, args: ExecArgs) -> Outcome {
         let words: Result<Vec<_>, _> =
             args.command.iter().map(|it| Text::try_from(&**it)).collect();
         let task = Task::Exec(words.and_then(TryInto::try_into).map_err(|_| too_long())?);
-        Ok(attend(&begin(context, &board, task).await?, &board, args.stdin).await?)
+        Ok(forward_io(&begin(context, &board, task).await?, &board, args.stdin).await?)
     } else {
         let name = service.as_deref().unwrap_or("board");
         let task = service_task(name, Verb::Exec, &details).map_err(|_| too_long())?;
-        attend_with_signals(&begin(context, &board, task).await?, &board, &details).await
+        forward_io_and_signals(&begin(context, &board, task).await?, &board, &details).await
     };
     let code = ended.or_else(|failure: Failure| {
         let code = match &*failure.code {
@@ -99,27 +99,27 @@ pub(crate) async fn exec(context: &Context, args: ExecArgs) -> Outcome {
     std::process::exit(code.into())
 }
 
-enum Place {
+enum Destination {
     Board(NodeView),
     Service(Target),
 }
 
 /// The name of a board comes first, then that of a service, then the beginning of a board's id.
-async fn place(context: &Context, args: &ExecArgs) -> Outcome<Place> {
+async fn destination(context: &Context, args: &ExecArgs) -> Outcome<Destination> {
     let given = &args.target;
     let nodes: Vec<NodeView> = context.client().get("/v1/nodes").await?;
     if args.board.is_none()
         && nodes.iter().any(|it| it.name == *given && it.board_state() != BoardState::Left)
     {
-        return board_lookup::board(context, given).await.map(Place::Board);
+        return board_lookup::board(context, given).await.map(Destination::Board);
     }
     let target = given.strip_suffix('/').unwrap_or(given).parse::<Target>();
     let unknown = match target {
         Ok(target) if args.board.is_some() || given.contains('/') => {
-            return Ok(Place::Service(target));
+            return Ok(Destination::Service(target));
         }
         Ok(target) => match target.known(context).await {
-            Ok(_) => return Ok(Place::Service(target)),
+            Ok(_) => return Ok(Destination::Service(target)),
             Err(failure) => Some(failure),
         },
         Err(_) => None,
@@ -130,7 +130,7 @@ async fn place(context: &Context, args: &ExecArgs) -> Outcome<Place> {
                 unknown.message.replacen("no service has", "no service and no board has", 1);
             Err(unknown)
         }
-        (board, _) => board.map(Place::Board),
+        (board, _) => board.map(Destination::Board),
     }
 }
 
@@ -171,15 +171,15 @@ fn is_plain(details: &ExecDetails) -> bool {
     terminal.is_none() && user.is_none() && folder.is_none() && env.is_empty() && !detach
 }
 
-/// Passes input and output on. Returns the exit code.
-async fn attend(channel: &Channel, board: &NodeView, has_input: bool) -> Outcome<u8> {
+/// Forwards input and output. Returns the exit code.
+async fn forward_io(channel: &Channel, board: &NodeView, has_input: bool) -> Outcome<u8> {
     let output = async {
         loop {
             match channel.receive().await {
                 Ok(Frame::Output(bytes)) => remote::write(tokio::io::stdout(), &bytes).await?,
                 Ok(Frame::Errors(bytes)) => remote::write(tokio::io::stderr(), &bytes).await?,
                 Ok(Frame::Exit(code)) => return Ok(code),
-                other => return Err(broken_off(board, other)),
+                other => return Err(connection_lost(board, other)),
             }
         }
     };
@@ -189,8 +189,8 @@ async fn attend(channel: &Channel, board: &NodeView, has_input: bool) -> Outcome
     }
 }
 
-/// The same with signals and with the terminal, which is as before when this returns.
-async fn attend_with_signals(
+/// Also forwards signals and the terminal. The terminal is restored before this function returns.
+async fn forward_io_and_signals(
     channel: &Channel,
     board: &NodeView,
     details: &ExecDetails,
@@ -198,7 +198,7 @@ async fn attend_with_signals(
     let mut signals = Signals::catch()?;
     let has_terminal = details.terminal.is_some();
     let has_keys = has_terminal && details.has_input && io::stdin().is_terminal();
-    let _raw = has_keys.then(Raw::begin).transpose()?;
+    let _raw = has_keys.then(RawMode::begin).transpose()?;
     let interrupted = async {
         let number = signals.next().await;
         let passed_on = async {
@@ -212,7 +212,7 @@ async fn attend_with_signals(
         128 + number
     };
     tokio::select! {
-        ended = attend(channel, board, details.has_input) => ended,
+        ended = forward_io(channel, board, details.has_input) => ended,
         code = interrupted => Ok(code),
         Err(failure) = terminal::send_sizes(channel), if has_terminal => Err(failure),
     }

@@ -1,7 +1,7 @@
 //! `hedgerow federation`: makes a board a gateway, or this computer a client of a federation.
 //!
-//! The federation has a folder of its own below the data folder. The commands for a mesh work on that folder, so this module only
-//! prepares it. [`agent`] runs the second node while the folder has one.
+//! The federation has its own folder below the data folder. The commands for a mesh work on that folder, so this module
+//! only prepares it. [`crate::daemon::gateway`] runs the node of the federation, as a second node in the agent.
 
 pub(crate) mod clusters;
 mod keep;
@@ -54,7 +54,7 @@ pub(crate) enum FederationCommand {
     Keep(keep::KeepArgs),
 }
 
-/// Carries out one of the commands.
+/// Runs one of the commands.
 ///
 /// # Errors
 /// See each command.

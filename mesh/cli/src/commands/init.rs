@@ -18,7 +18,7 @@ use crate::base::{folder, settings, text};
 use crate::commands::starter::Starter;
 use crate::operations::ticket::log;
 
-/// Founds the mesh `name`. The output suggests `up` if the user starts the board.
+/// Creates the mesh `name`. The output suggests `up` if the user starts the board.
 ///
 /// # Errors
 /// The folder already belongs to a mesh, or cannot be written.
@@ -29,7 +29,7 @@ pub(crate) fn init(context: &Context, name: &ShortName, starter: Starter) -> Out
     folder::refuse_if_unfit(&home)?;
     let node = home.node_id()?;
     let old_root = home.key_path(KeyFile::Root).exists();
-    let mesh = found(&home, name)?;
+    let mesh = create_mesh(&home, name)?;
     let mut warnings = Vec::new();
     if old_root {
         warnings.push("There was a root key already: the mesh was made with that one.".to_owned());
@@ -42,14 +42,14 @@ pub(crate) fn init(context: &Context, name: &ShortName, starter: Starter) -> Out
         root_key: Some(home.key_path(KeyFile::Root).display().to_string()),
         warnings,
     };
-    context.show(&prepared, |prepared| for_people(context, prepared, starter))
+    context.show(&prepared, |prepared| to_text(context, prepared, starter))
 }
 
 /// Writes the keys of a new mesh, and the ticket of its first node.
 ///
 /// # Errors
 /// The folder cannot be written.
-pub(crate) fn found(home: &Home, name: &ShortName) -> Outcome<MeshId> {
+pub(crate) fn create_mesh(home: &Home, name: &ShortName) -> Outcome<MeshId> {
     home.make_key(KeyFile::Operator)?;
     // An `init` that was interrupted left its root key here. Tickets and credentials made with that key must
     // stay valid.
@@ -73,8 +73,8 @@ pub(crate) fn found(home: &Home, name: &ShortName) -> Outcome<MeshId> {
 }
 
 fn refuse_if_taken(context: &Context, home: &Home) -> Outcome {
-    let (mesh, next) = if let Some(belonging) = folder::belonging(home)? {
-        (belonging.mesh, "up")
+    let (mesh, next) = if let Some(membership) = folder::membership(home)? {
+        (membership.mesh, "up")
     } else if let Some(ticket) = folder::pending_ticket(home)? {
         (ticket.body().mesh, "up")
     } else {
@@ -89,7 +89,7 @@ fn refuse_if_taken(context: &Context, home: &Home) -> Outcome {
     Err(Failure::new(Exit::Folder, "belongs-already", message))
 }
 
-fn for_people(context: &Context, prepared: &Prepared, starter: Starter) -> String {
+fn to_text(context: &Context, prepared: &Prepared, starter: Starter) -> String {
     let root_key = prepared.root_key.as_deref().unwrap_or_default();
     let mut lines = vec![
         format!("Mesh {} ({}), first board {}.", prepared.mesh_name, prepared.mesh, {

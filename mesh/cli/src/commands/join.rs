@@ -44,7 +44,7 @@ pub(crate) fn join(context: &Context, given: &str, starter: Starter) -> Outcome 
         failure
     })?;
     keep(&home, &ticket)?;
-    let known = folder::belonging(&home)?.is_some_and(|known| known.admitted && !known.left);
+    let known = folder::membership(&home)?.is_some_and(|known| known.admitted && !known.left);
     let node = home.node_id()?;
     let prepared = Prepared {
         mesh: body.mesh,
@@ -131,7 +131,7 @@ fn read_stdin() -> Outcome<String> {
     let mut text = String::new();
     input.read_to_string(&mut text).map_err(failed)?;
     let from = text.lines().position(is_ticket).unwrap_or_default();
-    // The ticket of an operator stands there twice, for a board and for a client.
+    // The ticket of an operator is printed twice: for a board and for a client.
     let mut lines = text.lines().skip(from);
     let first = lines.next();
     let rest = lines.take_while(|line| !is_ticket(line));

@@ -14,7 +14,7 @@ use crate::base::output::Done;
 use crate::base::text;
 
 /// After this time the command explains what it waits for.
-const LEAVE_IS_LONG: Duration = Duration::from_secs(2);
+const EXPLAIN_AFTER: Duration = Duration::from_secs(2);
 
 /// Leaves the mesh.
 ///
@@ -25,7 +25,7 @@ pub(crate) async fn leave(context: &Context, force: bool) -> Outcome {
     let status: Status = client.get("/v1/status").await?;
     let path = if force { "/v1/leave?force=true" } else { "/v1/leave" };
     let mut left = pin!(client.post_long(path, Vec::new()));
-    match timeout(LEAVE_IS_LONG, &mut left).await {
+    match timeout(EXPLAIN_AFTER, &mut left).await {
         Ok(left) => left?,
         Err(_) => {
             context.note(match force {
@@ -50,25 +50,25 @@ pub(crate) async fn leave(context: &Context, force: bool) -> Outcome {
                       root key."
                 .to_owned(),
         };
-        let mut said =
+        let mut lines =
             vec![format!("{} has left the mesh {} and stops.", done.object, status.mesh_name)];
-        said.extend(force.then(|| lost_states(&status, &context.home)).flatten());
-        said.push(next);
-        said.extend(force.then(|| lost_vote(&status)).flatten().or_else(|| what_stays(&status)));
-        said.iter().map(|it| text::wrap(it, 2)).collect::<Vec<_>>().join("\n")
+        lines.extend(force.then(|| lost_states(&status, &context.home)).flatten());
+        lines.push(next);
+        lines.extend(force.then(|| lost_vote(&status)).flatten().or_else(|| few_boards_warning(&status)));
+        lines.iter().map(|it| text::wrap(it, 2)).collect::<Vec<_>>().join("\n")
     })
 }
 
 /// A warning if few boards remain.
-fn what_stays(before: &Status) -> Option<String> {
-    let told = match before.up.saturating_sub(1) {
+fn few_boards_warning(before: &Status) -> Option<String> {
+    let message = match before.up.saturating_sub(1) {
         1 => "Only one board stays, so its services have no standby.",
         2 => {
             "Two boards stay: until a third one joins, nothing can be changed if one of the voters dies."
         }
         _ => return None,
     };
-    Some(told.to_owned())
+    Some(message.to_owned())
 }
 
 /// The states that no other board has after this one has left by force.
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_leaves_by_force_is_told_what_that_cost() {
+    fn a_forced_leave_reports_what_is_lost() {
         let root = hedgerow_core::base::id::Keypair::from_seed(&[1; 32]).public();
         let board = |name: &str, state: &str| {
             serde_json::json!({

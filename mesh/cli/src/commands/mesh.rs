@@ -49,7 +49,7 @@ struct Listed {
     root_key: RootKey,
 }
 
-/// Carries out one of the commands.
+/// Runs one of the commands.
 ///
 /// # Errors
 /// There is no such mesh, or the folder cannot be used.
@@ -62,14 +62,15 @@ pub(crate) fn run(context: &Context, command: MeshCommand) -> Outcome {
 }
 
 fn list(context: &Context) -> Outcome {
-    let (mut listed, usual) = (Vec::new(), context.meshes.usual().unwrap_or_default());
+    let (mut listed, default_folder) =
+        (Vec::new(), context.meshes.default_folder().unwrap_or_default());
     for (name, home) in context.meshes.all() {
         let profile = Profile::read(&home)?;
         let operator = profile.operator().ok();
         listed.push(Listed {
             name,
             mesh: profile.mesh(),
-            default: usual.as_ref() == Some(&home),
+            default: default_folder.as_ref() == Some(&home),
             home,
             operator: operator.as_ref().map(|it| it.key.public()),
             expires: operator.map(|it| it.credential.expires()),
@@ -145,15 +146,15 @@ fn remove(context: &Context, name: String, force: bool) -> Outcome {
         remove_file(&meshes.default_file())?;
     }
     context.show(&Done { done: "removed".to_owned(), object: name }, |done| {
-        let mut said = format!("This computer is no longer a client of {}.", done.object);
+        let mut sentence = format!("This computer is no longer a client of {}.", done.object);
         if let Some(key) = operator {
-            said += " If its key has a copy, revoke it where the root key is:";
+            sentence += " If its key has a copy, revoke it where the root key is:";
             return format!(
                 "{}\n  hedgerow ticket revoke --operator \\\n    {key}",
-                text::wrap(&said, 0)
+                text::wrap(&sentence, 0)
             );
         }
-        said
+        sentence
     })
 }
 

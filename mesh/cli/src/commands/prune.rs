@@ -9,7 +9,7 @@ use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::text;
 use crate::operations::prune::{Item, PruneArgs, Pruned, find, remove};
 
-const UNASKED: &str =
+const NO_TERMINAL: &str =
     "nothing was removed: add --yes to remove it without confirmation, or --dry-run to list it";
 
 /// Lists the leftovers, and removes them if the user agrees.
@@ -20,12 +20,12 @@ pub(crate) async fn prune(context: &Context, mut args: PruneArgs) -> Outcome {
     let (boards, mut found) = find(context, &mut args).await?;
     if args.dry_run || found.items.is_empty() {
         found.done = if args.dry_run { "listed" } else { "pruned" };
-        return context.show(&found, for_people);
+        return context.show(&found, to_text);
     }
     if !context.json {
-        print(&for_people(&found))?;
+        print(&to_text(&found))?;
     }
-    if !args.yes && !agrees(context, "Remove this permanently?", UNASKED)? {
+    if !args.yes && !confirm(context, "Remove this permanently?", NO_TERMINAL)? {
         return print("Nothing was removed.");
     }
     let removed = remove(context, &boards, &mut found).await;
@@ -33,11 +33,11 @@ pub(crate) async fn prune(context: &Context, mut args: PruneArgs) -> Outcome {
     removed
 }
 
-/// Asks a question. If nobody can answer, it fails with the sentence `unasked`.
-pub(crate) fn agrees(context: &Context, question: &str, unasked: &str) -> Outcome<bool> {
-    let unasked = || Failure::new(Exit::Usage, "not-confirmed", unasked);
+/// Asks a question. If nobody can answer, it fails with the sentence `no_terminal`.
+pub(crate) fn confirm(context: &Context, question: &str, no_terminal: &str) -> Outcome<bool> {
+    let no_terminal = || Failure::new(Exit::Usage, "not-confirmed", no_terminal);
     if context.json {
-        return Err(unasked());
+        return Err(no_terminal());
     }
     eprint!("{question} [y/N] ");
     let mut line = String::new();
@@ -46,12 +46,12 @@ pub(crate) fn agrees(context: &Context, question: &str, unasked: &str) -> Outcom
         eprintln!();
     }
     match read {
-        0 => Err(unasked()),
+        0 => Err(no_terminal()),
         _ => Ok(matches!(&*line.trim().to_lowercase(), "y" | "yes")),
     }
 }
 
-fn for_people(found: &Pruned) -> String {
+fn to_text(found: &Pruned) -> String {
     let mut lines = Vec::new();
     for Item { board, left, .. } in &found.items {
         let of = left.service.as_ref().map(|name| format!("{name} ")).unwrap_or_default();

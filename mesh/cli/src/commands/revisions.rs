@@ -72,7 +72,7 @@ pub(crate) async fn show(context: &Context, args: ShowArgs) -> Outcome {
     if let Some(folder) = &args.to {
         return folder::write(context, revision, folder).await;
     }
-    context.show(&Shown::of(revision, args.secrets), |shown| shown.for_people(args.settings))
+    context.show(&Shown::of(revision, args.secrets), |shown| shown.to_text(args.settings))
 }
 
 /// Lists the revisions of a service.

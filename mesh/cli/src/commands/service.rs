@@ -1,6 +1,6 @@
-//! Services: `run`, `stop`, `rm`, `failover`, `ps`, `resolve` and `logs`.
+//! The commands for services. This file has `run`.
 //!
-//! A change is an order, which [`hedgerow::orders`] gives. This module prints the results. Questions go only to the local
+//! A change is an order, which [`hedgerow::orders`] gives. This module prints the results. Requests go only to the local
 //! daemon, so they also work on an isolated board.
 
 mod files;
@@ -24,7 +24,7 @@ use crate::base::exit::Outcome;
 use crate::base::output::Ran;
 use crate::base::text;
 use crate::operations::service::choices::Choices;
-use crate::operations::service::{addresses, for_people, head, said, show_stuck};
+use crate::operations::service::{addresses, head, show_stuck, started_result, to_text};
 use crate::operations::target;
 
 /// Runs the service of a file or an image, and prints its board. `recorded_options` are stored with the revision.
@@ -71,7 +71,7 @@ pub(crate) async fn run(
     }
     let started = show_stuck(context, started)?;
     // A service that has a port or an address needs no hint on how to reach it.
-    let without_way = match &started {
+    let without_address = match &started {
         Started::Running(it)
             if !context.json && !it.is_everywhere() && addresses::reach(it).is_empty() =>
         {
@@ -80,7 +80,7 @@ pub(crate) async fn run(
         _ => None,
     };
     show_started(context, started).await?;
-    if let Some(service) = without_way
+    if let Some(service) = without_address
         && let Some(spec) = target::ordered(context, &service).await
         && let Some(hint) = requirements::host_network(&spec)
     {
@@ -102,10 +102,10 @@ pub(crate) async fn show_started(context: &Context, started: Started) -> Outcome
             let all = context.orders().instances_of(&first.instance).await?;
             let instances = if all.len() > 1 { all } else { Vec::new() };
             context.show(&Ran { first: *first, instances }, |ran| match ran.instances.is_empty() {
-                true => for_people(&ran.first),
+                true => to_text(&ran.first),
                 false => ps::table(&ran.instances),
             })
         }
-        other => context.say(&said(context, &other)),
+        other => context.show_result(&started_result(context, &other)),
     }
 }

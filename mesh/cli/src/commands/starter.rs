@@ -11,8 +11,8 @@ use crate::base::folder;
 use crate::base::settings::flags::UpArgs;
 
 /// The longest time from `init` or `join` until the waiting agent runs the board.
-const START_PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Who starts the board after `init` or `join`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,7 +26,7 @@ pub(crate) enum Starter {
 }
 
 impl Starter {
-    /// Before `init` or `join` writes anything.
+    /// Call this before `init` or `join` writes anything.
     ///
     /// # Errors
     /// The user typed a flag that would have no effect.
@@ -46,15 +46,15 @@ impl Starter {
 ///
 /// # Errors
 /// The agent did not start the board in time.
-pub(crate) async fn see_start(context: &Context) -> Outcome {
+pub(crate) async fn wait_for_start(context: &Context) -> Outcome {
     let client = context.client();
     let listens = |status: &Status| status.nodes.iter().any(|n| n.me && !n.addresses.is_empty());
     let started = async {
         while !client.get::<Status>("/v1/status").await.is_ok_and(|status| listens(&status)) {
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    timeout(START_PATIENCE, started).await.map_err(|_| {
+    timeout(START_TIMEOUT, started).await.map_err(|_| {
         let message = "the agent that waited for this board has not started it yet; its log says why: \
                        `journalctl -u hedgerow`";
         Failure::new(Exit::NoDaemon, "not-started", message)

@@ -21,10 +21,10 @@ use crate::operations::states::{At, ask, at};
 /// No agent answers, or there is no such service.
 pub(crate) async fn states(context: &Context, name: &ShortName) -> Outcome {
     let listed = ask(context, name).await?;
-    context.show(&listed, for_people)
+    context.show(&listed, to_text)
 }
 
-fn for_people(listed: &StatesView) -> String {
+fn to_text(listed: &StatesView) -> String {
     let mut rows: BTreeMap<usize, (&StateView, Vec<String>)> = BTreeMap::new();
     for (place, state) in listed.states.iter().enumerate() {
         let board = match &*state.role {
@@ -98,7 +98,7 @@ pub(crate) async fn export(
         }
         Err(failure) if context.is_client() => return Err(failure),
         Err(failure) => match from_store(context, name, wanted, &file).await {
-            // Without a daemon or a key, the store of this board is the only way.
+            // Without a daemon or a key, only the store of this board can be read.
             Err(local) if local.exit == Exit::NotFound && !is_locked_out(&failure) => {
                 return Err(failure);
             }
@@ -143,7 +143,7 @@ mod tests {
             ],
             silent: vec!["pi-3".to_owned()],
         };
-        let text = for_people(&listed);
+        let text = to_text(&listed);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 4, "{text}");
         assert!(

@@ -38,7 +38,7 @@ struct Wanted {
     targets: Vec<Target>,
 }
 
-/// Shows the newest values, again and again unless `--no-stream` is given.
+/// Shows the newest values, repeatedly unless `--no-stream` is given.
 ///
 /// # Errors
 /// No agent answers, or a name is unknown.
@@ -57,7 +57,7 @@ pub(crate) async fn stats(context: &Context, args: StatsArgs) -> Outcome {
         let text = match context.json {
             true => serde_json::to_string(&all).map_err(|it| Failure::failed(it.to_string()))?,
             false if io::stdout().is_terminal() => {
-                // This stays in the buffer until the first line follows, which also meets any error.
+                // This text stays buffered until the first line is printed. That write reports any error.
                 let _ = io::stdout().write_all(CLEAR.as_bytes());
                 table(&all)
             }
@@ -126,7 +126,7 @@ impl Wanted {
     }
 }
 
-/// Only the board of an instance knows its containers, so one that does not run has any name.
+/// Only the board of an instance knows its containers. So any name is accepted for an instance that does not run.
 fn check_container(target: &Target, all: &Telemetry) -> Outcome {
     let Some(container) = &target.container else { return Ok(()) };
     let mut instances = all.boards.iter().flat_map(|board| &board.instances);

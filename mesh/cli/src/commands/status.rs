@@ -50,5 +50,5 @@ pub(crate) async fn why(context: &Context, object: &str) -> Outcome {
         );
         lines.join("\n")
     })?;
-    context.name_gateway().await
+    context.show_gateway().await
 }

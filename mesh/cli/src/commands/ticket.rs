@@ -13,7 +13,7 @@ use crate::operations::ticket::issue::RoleArg;
 use crate::operations::ticket::listed;
 use crate::operations::ticket::revoke::{RevokeArgs, revoke};
 
-/// Carries out one of the ticket commands.
+/// Runs one of the ticket commands.
 ///
 /// # Errors
 /// See each command.
@@ -21,7 +21,7 @@ pub(crate) async fn run(context: &Context, command: TicketCommand) -> Outcome {
     match command {
         TicketCommand::New { role, expires } => make::make(context, role, expires).await,
         TicketCommand::Ls => list(context).await,
-        TicketCommand::Revoke(what) => context.say(&revoke(context, what).await?),
+        TicketCommand::Revoke(what) => context.show_result(&revoke(context, what).await?),
     }
 }
 

@@ -15,7 +15,7 @@ use crate::base::output::Done;
 use crate::base::text::{Table, date, wrap};
 use crate::web::tokens::{Entry, Hash, Role, Store, make_folder, new_token};
 
-/// The id of a token is so many characters of its hash.
+/// The id of a token is this many characters of its hash.
 const ID_LENGTH: usize = 10;
 
 /// The token commands.

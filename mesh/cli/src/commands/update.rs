@@ -36,6 +36,6 @@ impl Command {
 pub(crate) fn run(context: &Context, command: Command) -> Outcome {
     match command {
         Command::Author(command) => author::run(context, command),
-        Command::Fleet(command) => runtime::client(fleet::run(context, command)),
+        Command::Fleet(command) => runtime::block_on(fleet::run(context, command)),
     }
 }

@@ -1,15 +1,16 @@
-//! Alerts: a webhook or a command is told once what `status --check` calls wrong, and again when it is well.
+//! Alerts: notifies a webhook or a command once when `status --check` finds a problem, and again when the problem ends.
 //!
 //! ```text
 //! hedgerow.toml ─▶ settings ─┐                 ┌─▶ message ─▶ deliver ─▶ webhook, command
-//! status of this board ──────┼─▶ task, outlet ─┼─▶ the status: faults of other boards, failed deliveries
+//! status of this board ──────┼─▶ task, notifier┼─▶ the status: faults of other boards, failed deliveries
 //! other boards ◀─▶ reports ──┘        ▲        └─▶ overview ─▶ `GET /v1/alerts` ─▶ commands
 //!                                  ledger
 //! ```
 //!
-//! No master takes part, since the master may be the board that has died. Each board that has a target follows all
-//! problems, and the first of those boards that is up sends. What it has told goes into a [`ledger`] that these boards share
-//! and store. A message is entered after its delivery, so it may come twice if the sender dies in between, and is never lost.
+//! The master takes no part, because it may be the board that has died. Each board that has a target tracks all
+//! problems, and the first of those boards that is up sends. Sent messages go into a [`ledger`] that these boards share
+//! and store. A message is recorded after its delivery. So it is never lost, but may arrive twice if the sender dies in
+//! between.
 
 mod deliver;
 mod ledger;

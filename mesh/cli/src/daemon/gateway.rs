@@ -22,10 +22,10 @@ use crate::base::{folder, settings};
 
 /// Users filter the log by this name.
 const LOG_TARGET: &str = "hedgerow::federation::agent";
-/// The time between two looks at the folder, and the pause after a fault.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// The interval for polling the folder, and the pause after a fault.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(5);
-const GOODBYE_WAIT: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The board whose gateway this is.
 #[derive(Clone)]
@@ -47,7 +47,7 @@ pub(crate) fn start(board: Board) -> JoinSet<()> {
             if is_there && let Err(error) = on_thread(board.clone(), folder.clone()).await {
                 tracing::error!(target: LOG_TARGET, %error, "cannot start a thread for the gateway of the federation");
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     });
     task
@@ -59,13 +59,13 @@ async fn on_thread(board: Board, folder: PathBuf) -> io::Result<()> {
     std::thread::Builder::new().name("hedgerow-gateway".to_owned()).spawn(move || {
         // The lines of both nodes go into one log.
         let _span = tracing::error_span!("federation").entered();
-        let result = attend(&board, &folder, &mut ended);
+        let result = supervise(&board, &folder, &mut ended);
         let _ = ended.send(result);
     })?;
     wait.await.unwrap_or(Ok(()))
 }
 
-fn attend(
+fn supervise(
     board: &Board,
     folder: &Path,
     ended: &mut oneshot::Sender<io::Result<()>>,
@@ -93,13 +93,13 @@ async fn attempt(board: &Board, folder: &Path, last_fault: &mut String) {
     };
     let fault = result.err().map(|it| it.message).unwrap_or_default();
     if !fault.is_empty() {
-        // `federation join` shows it. The log has it, too.
+        // `federation join` shows the fault from this file. The log has it, too.
         let _ = fs::write(folder.join(FAULT), &fault);
         if fault != *last_fault {
             tracing::error!(target: LOG_TARGET, "the gateway does not run: {fault}");
         }
     }
-    sleep(if fault.is_empty() { LOOK_AGAIN } else { RETRY }).await;
+    sleep(if fault.is_empty() { POLL_INTERVAL } else { RETRY }).await;
     *last_fault = fault;
 }
 
@@ -116,8 +116,8 @@ async fn serve(board: &Board, folder: &Path) -> Outcome {
     let _ = fs::remove_file(folder.join(FAULT));
     let ended = watch(&mut gateway, &home).await;
     control.stop().await;
-    // Without a goodbye, the others take this gateway for dead.
-    let _ = timeout(GOODBYE_WAIT, gateway.stop()).await;
+    // Without a clean shutdown, the other gateways consider this one dead.
+    let _ = timeout(SHUTDOWN_TIMEOUT, gateway.stop()).await;
     ended
 }
 
@@ -137,7 +137,7 @@ async fn watch(gateway: &mut Gateway, home: &Home) -> Outcome {
         }
         tokio::select! {
             stopped = gateway.node.stopped() => return Ok(stopped?),
-            () = sleep(LOOK_AGAIN) => {}
+            () = sleep(POLL_INTERVAL) => {}
         }
     }
 }

@@ -23,13 +23,13 @@ const LOG_TARGET: &str = "hedgerow::launcher";
 /// The process id of the launcher, and its file.
 const PID: &str = "HEDGEROW_LAUNCHER_PID";
 const FILE: &str = "HEDGEROW_LAUNCHER";
-/// The exit code by which an agent asks for the program that is due.
-const AGAIN: i32 = 75;
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// The exit code by which an agent asks the launcher to start the next version.
+const RESTART_CODE: i32 = 75;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const STOP_WAIT: Duration = Duration::from_secs(20);
 /// At a shutdown, the agent waits for the grace periods of its services, and limits that time itself.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(3600);
-/// A committed version is broken if it fails so many times in a row, each time so soon after its start.
+/// A committed version is broken if it fails this many times in a row, each time within [`EARLY`] of its start.
 const FAILURES_MAX: u32 = 3;
 const EARLY: Duration = Duration::from_secs(60);
 
@@ -60,20 +60,20 @@ pub(crate) fn is_needed(home: &Path) -> bool {
     parent().is_none() && (programs.due().program != installed() || programs.broken().is_some())
 }
 
-/// Makes way for the program that is due. It returns only if that fails.
+/// Ends this agent so that the next version starts. Returns only if that fails.
 pub(crate) fn restart() -> Failure {
     if parent().is_some() {
-        process::exit(AGAIN);
+        process::exit(RESTART_CODE);
     }
     let error = command(&installed()).exec();
     Failure::failed(format!("cannot start {} again: {error}", installed().display()))
 }
 
-/// Runs agents until one ends for good, and ends as that one did.
+/// Runs agents until one exits without asking for a restart, and exits with the same result.
 pub(crate) async fn run(home: &Path, signals: &mut Signals) -> Outcome {
     let programs = Programs::new(home, installed());
     let fault = |error| exit::fault("launch the program in", home, &error);
-    // A second launcher would take the refusal of its agent for a failed trial.
+    // A second launcher would treat the refusal of its agent as a failed trial.
     let lock = std::fs::File::open(home.join("program")).map_err(fault)?;
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive)
         .map_err(|_| hedgerow::net::HomeError::Locked(home.to_owned()))?;
@@ -87,7 +87,7 @@ pub(crate) async fn run(home: &Path, signals: &mut Signals) -> Outcome {
         tracing::info!(target: LOG_TARGET, trial = launch.trial.is_some(), "launching {}", launch.program.display());
         let (code, how) = match watch(&programs, &launch, signals).await {
             Ok(None) => return Ok(()),
-            Ok(Some(status)) if status.code() == Some(AGAIN) && programs.due() != launch => {
+            Ok(Some(status)) if status.code() == Some(RESTART_CODE) && programs.due() != launch => {
                 failures = 0;
                 continue;
             }
@@ -129,7 +129,7 @@ async fn watch(
                 return true;
             }
             systemd::alive("a new version is on trial");
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
         false
     };

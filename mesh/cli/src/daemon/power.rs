@@ -1,4 +1,4 @@
-//! Power: the settings under `[power]`, the hooks that the agent runs, and `hedgerow power`.
+//! Runs the hooks and feeds the watchdog that the settings under `[power]` name.
 //!
 //! The core decides which board sleeps, wakes or is cycled. This module only runs programs and reports their failures.
 
@@ -22,14 +22,14 @@ use crate::base::settings::power::Power;
 /// Users filter the log by this name.
 const LOG_TARGET: &str = "hedgerow::power";
 /// The time between two measurements of the processors.
-const MEASURE_AGAIN: Duration = Duration::from_secs(2);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
 /// The network of this board may come late, or change.
-const TELL_AGAIN: Duration = Duration::from_secs(30);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(30);
 /// The pause before the hook `shutdown_notice` is run again.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const NOTICE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The work for `[power]` beside a running node. It ends when this is dropped.
-pub(crate) struct Attendant {
+/// The background tasks for `[power]`. They end when this value is dropped.
+pub(crate) struct PowerTasks {
     settings: Arc<Power>,
     watchdog: Option<Arc<Watchdog>>,
     /// Each hook that switches another board shares this lock while it runs.
@@ -37,7 +37,7 @@ pub(crate) struct Attendant {
     _tasks: JoinSet<()>,
 }
 
-impl Attendant {
+impl PowerTasks {
     pub(crate) fn start(settings: Power, node: &Client) -> Self {
         let (settings, mut tasks) = (Arc::new(settings), JoinSet::new());
         let switching = Arc::new(RwLock::new(()));
@@ -48,7 +48,7 @@ impl Attendant {
             tasks.spawn(measure(node.clone()));
         }
         let (every, asked) = (settings.heartbeat_every.0, node.clone());
-        // A node that hangs never returns from this question.
+        // A node that hangs never returns from this request.
         let answers = move || {
             let node = asked.clone();
             async move { node.ask(Command::Revocations).await.is_ok() }
@@ -74,16 +74,14 @@ impl Attendant {
         let Some(line) = &self.settings.shutdown_notice else {
             return std::future::pending().await;
         };
-        let mut complaints = heartbeat::Complaints::default();
+        let mut failures = heartbeat::FailureLog::default();
         loop {
             match line.run(None, None).await {
                 Ok(()) => return,
-                Err(HookError::Failed(status)) if status.code() == Some(1) => {
-                    complaints.note(Ok(()))
-                }
-                Err(error) => complaints.note(Err(error.of("shutdown_notice"))),
+                Err(HookError::Failed(status)) if status.code() == Some(1) => failures.note(Ok(())),
+                Err(error) => failures.note(Err(error.of("shutdown_notice"))),
             }
-            sleep(ASK_AGAIN).await;
+            sleep(NOTICE_POLL_INTERVAL).await;
         }
     }
 
@@ -110,7 +108,7 @@ impl Attendant {
 
 async fn run_hooks(settings: Arc<Power>, node: Client, switching: Arc<RwLock<()>>) {
     let (mut switches, mut running) = (node.switches(), JoinSet::new());
-    let (abilities, mut ticks) = (settings.abilities(), interval(TELL_AGAIN));
+    let (abilities, mut ticks) = (settings.abilities(), interval(ANNOUNCE_INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
@@ -155,7 +153,7 @@ async fn measure(node: Client) {
     let read = || ticks(&std::fs::read_to_string("/proc/stat").ok()?);
     let mut before = read();
     loop {
-        sleep(MEASURE_AGAIN).await;
+        sleep(MEASURE_INTERVAL).await;
         let now = read();
         let percent = before.zip(now).and_then(|((busy, all), (busy_now, all_now))| {
             (busy_now.saturating_sub(busy) * 100).checked_div(all_now.saturating_sub(all))

@@ -1,4 +1,4 @@
-//! What systemd is told, if it started this board: ready, one line for `systemctl status`, and signs of life.
+//! Notifies systemd, if it started this board: readiness, one line for `systemctl status`, and watchdog heartbeats.
 
 use std::env;
 use std::process::Stdio;
@@ -11,10 +11,10 @@ use tokio::time::{sleep, timeout};
 /// Users filter the log by this name.
 const LOG_TARGET: &str = "hedgerow::systemd";
 /// How long systemd may take to answer. It is busy during a shutdown.
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
-/// The further time that a stop gets again and again, microseconds, and how often.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// By how many microseconds the stop timeout is extended, and how often.
 const EXTENSION_US: u32 = 30_000_000;
-const EXTEND_AGAIN: Duration = Duration::from_secs(5);
+const EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Whether systemd listens.
 pub(crate) fn listens() -> bool {
@@ -23,17 +23,17 @@ pub(crate) fn listens() -> bool {
 
 /// The start is over, and this process works. `status` is the line for `systemctl status`.
 pub(crate) fn ready(status: &str) {
-    tell(&[NotifyState::Ready, NotifyState::Watchdog, NotifyState::Status(&line(status))]);
+    notify(&[NotifyState::Ready, NotifyState::Watchdog, NotifyState::Status(&line(status))]);
 }
 
 /// The board works. Without this message, systemd restarts the board after `WatchdogSec`.
 pub(crate) fn alive(status: &str) {
-    tell(&[NotifyState::Watchdog, NotifyState::Status(&line(status))]);
+    notify(&[NotifyState::Watchdog, NotifyState::Status(&line(status))]);
 }
 
 /// The board stops on purpose.
 pub(crate) fn stopping() {
-    tell(&[NotifyState::Stopping]);
+    notify(&[NotifyState::Stopping]);
 }
 
 /// Whether systemd stops this board because the computer shuts down or reboots.
@@ -43,7 +43,7 @@ pub(crate) async fn is_shutting_down() -> bool {
     }
     let mut ask = Command::new("systemctl");
     ask.arg("is-system-running").env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
-    let answer = timeout(ANSWER_WAIT, ask.kill_on_drop(true).output()).await;
+    let answer = timeout(ANSWER_TIMEOUT, ask.kill_on_drop(true).output()).await;
     let Ok(Ok(answer)) = answer else {
         tracing::warn!(
             target: LOG_TARGET,
@@ -59,8 +59,8 @@ pub(crate) async fn wait_for(status: &str, work: impl Future<Output = ()>) {
     let extend = async {
         loop {
             alive(status);
-            tell(&[NotifyState::ExtendTimeoutUsec(EXTENSION_US)]);
-            sleep(EXTEND_AGAIN).await;
+            notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION_US)]);
+            sleep(EXTENSION_INTERVAL).await;
         }
     };
     tokio::select! {
@@ -74,9 +74,9 @@ fn line(status: &str) -> String {
     status.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn tell(messages: &[NotifyState<'_>]) {
+fn notify(messages: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(messages) {
-        // systemd restarts the board if this goes on.
+        // systemd restarts the board if this continues.
         tracing::warn!(target: LOG_TARGET, %error, "systemd does not take a message");
     }
 }

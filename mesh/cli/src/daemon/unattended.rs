@@ -1,4 +1,4 @@
-//! Boards that nobody types on: `up --ticket-file FILE`.
+//! Boards that join without a user: `up --ticket-file FILE`.
 //!
 //! Such a board waits until it belongs to a mesh. Either somebody runs `init` or `join`, or a ticket lies in one
 //! of the files. The file is removed when a member has let the board in, unless a reboot deletes the data folder.
@@ -22,10 +22,10 @@ use crate::operations::join;
 
 /// Users filter the log by this name.
 const LOG_TARGET: &str = "hedgerow::unattended";
-/// The pause between two looks for a mesh or a ticket.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// The pause between two signs of life.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
+/// The interval for checking whether there is a mesh or a ticket.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between two heartbeats to systemd.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// The most bytes of a ticket file that are read. Text in UTF-16 with an explanation fits.
 const FILE_BYTES_MAX: u64 = 4 * TICKET_TEXT_BYTES_MAX as u64;
 
@@ -63,7 +63,7 @@ impl TicketFiles {
         tracing::info!(target: LOG_TARGET, "{}", folder::not_ready(home.path()).map_or(why, |(_, why)| why));
         while let Some((_, why)) = folder::not_ready(home.path()) {
             systemd::ready(self.faults.values().next().unwrap_or(&why));
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
             self.take(home);
         }
         Ok(())
@@ -88,7 +88,7 @@ impl TicketFiles {
                     );
                 }
             }
-            Err(failure) => self.complain(path, &failure.message),
+            Err(failure) => self.log_fault(path, &failure.message),
         }
     }
 
@@ -107,13 +107,13 @@ impl TicketFiles {
             };
             match ticket {
                 Ok(ticket) => return Some((path, ticket)),
-                Err(why) => self.complain(path, &why),
+                Err(why) => self.log_fault(path, &why),
             }
         }
         None
     }
 
-    fn complain(&mut self, path: PathBuf, why: &str) {
+    fn log_fault(&mut self, path: PathBuf, why: &str) {
         let fault = format!("cannot join with the ticket in {}: {why}", path.display());
         if self.faults.get(&path) != Some(&fault) {
             tracing::warn!(target: LOG_TARGET, "{fault}. This board reads the file again when it changes");
@@ -143,19 +143,19 @@ impl TicketFiles {
     }
 }
 
-/// Tells systemd how the board does, and removes the ticket file when the board is in the mesh. Ends when the
-/// board must start again with another ticket.
-pub(crate) async fn attend(node: &Client, files: &mut TicketFiles) {
+/// Reports the status to systemd, and removes the ticket file when the board is in the mesh. Returns when the board
+/// must restart with another ticket.
+pub(crate) async fn monitor(node: &Client, files: &mut TicketFiles) {
     if !systemd::listens() && !files.can_wait() {
         return std::future::pending().await;
     }
-    let mut every = interval(SIGN_OF_LIFE);
+    let mut every = interval(HEARTBEAT_INTERVAL);
     every.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         every.tick().await;
         // A node that hangs does not answer. Then systemd hears nothing and restarts the board.
         let Ok(Reply::Status(status)) = node.ask(Command::Status).await else { continue };
-        systemd::alive(&in_a_line(&status));
+        systemd::alive(&status_line(&status));
         match status.view {
             ViewState::Starting => {}
             ViewState::Joining if files.has_another() => return,
@@ -165,7 +165,7 @@ pub(crate) async fn attend(node: &Client, files: &mut TicketFiles) {
     }
 }
 
-fn in_a_line(status: &StatusView) -> String {
+fn status_line(status: &StatusView) -> String {
     let StatusView { name, mesh_name, view, up, view_why, .. } = status;
     format!("{name} in the mesh {mesh_name}. View: {view}, boards up: {up}. {view_why}")
 }
@@ -185,7 +185,7 @@ fn read(path: &Path) -> io::Result<Option<String>> {
 
 /// The text from the ticket on. People also save the whole text that `ticket new` prints.
 fn ticket_in(text: &str) -> &str {
-    // The code behind it has no digit 1, so the last match is the beginning.
+    // The encoding after the prefix has no digit 1, so the last match is the beginning.
     let begin = text.to_ascii_lowercase().rfind("hedge1");
     text.get(begin.unwrap_or_default()..).unwrap_or_default().trim()
 }

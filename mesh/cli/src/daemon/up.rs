@@ -23,17 +23,17 @@ use crate::base::exit::{self, Exit, Failure, Outcome};
 use crate::base::output::{self, Running};
 use crate::base::settings::flags::UpArgs;
 use crate::base::{folder, settings, text};
-use crate::daemon::power::Attendant;
+use crate::daemon::power::PowerTasks;
 use crate::daemon::signals::{Signals, is_shutdown};
-use crate::daemon::unattended::{TicketFiles, attend};
+use crate::daemon::unattended::{TicketFiles, monitor};
 use crate::daemon::{alerts, gateway, launcher, systemd};
 use crate::web;
 
 /// Users filter the log by this name.
 const LOG_TARGET: &str = "hedgerow::up";
 /// How long the network may take to close its connections.
-const GOODBYE_WAIT: Duration = Duration::from_secs(5);
-/// How often a board that has left looks whether its services have ended, and the pause between.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a board that has left checks whether its services have ended, and the pause between two checks.
 const RELEASE_TRIES: u32 = 40;
 const RELEASE_PAUSE: Duration = Duration::from_millis(500);
 
@@ -52,10 +52,10 @@ pub(crate) async fn up(context: &Context, mut flags: UpArgs) -> Outcome {
         return launcher::run(&context.home, &mut signals).await;
     }
     if launcher::parent().is_some() {
-        // `top` and the journal would show the name of the slot.
+        // Otherwise `top` and the journal would show the file name of the update slot.
         let _ = std::fs::write("/proc/self/comm", "hedgerow");
     }
-    // A recording holds one life, and an earlier agent has used the file.
+    // A recording holds one run of the agent, and an earlier agent has used the file.
     flags.record.take_if(|file| launcher::is_repeated() && file.exists());
     let mut files = TicketFiles::new(flags.ticket_files.clone());
     loop {
@@ -75,7 +75,7 @@ pub(crate) async fn up(context: &Context, mut flags: UpArgs) -> Outcome {
     }
 }
 
-/// Runs the board once. Returns whether it shall start again.
+/// Runs the board once. Returns whether it should start again.
 async fn serve(
     context: &Context,
     flags: UpArgs,
@@ -107,24 +107,24 @@ async fn serve(
     let alerts = alerts::start(&home, node.client());
     let (path, client) = (home.path().to_owned(), node.client());
     let gateway = gateway::start(gateway::Board { home: path, client, announce, federation });
-    let power = Attendant::start(power, &node.client());
+    let power = PowerTasks::start(power, &node.client());
     let end = run(context, &home, (&mut node, &power), signals, files, served).await;
     if !matches!(end, Ok(End::Halted(_))) {
         power.disarm();
     }
     drop((alerts, gateway));
     power.finish().await;
-    if !matches!(end, Ok(End::Again | End::Left { waits: true })) {
+    if !matches!(end, Ok(End::Restart | End::Left { waits: true })) {
         systemd::stopping();
     }
     control.stop().await;
     let (again, left) = match end? {
         End::Halted(failure) => return Err(failure),
-        End::Again => (true, false),
+        End::Restart => (true, false),
         End::Left { waits } => (waits, true),
         End::Stop => (false, false),
     };
-    match timeout(GOODBYE_WAIT, node.shutdown()).await {
+    match timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await {
         Ok(stopped) => stopped?,
         Err(_) => {
             tracing::warn!(target: LOG_TARGET, "the network did not close in time; stopping anyway")
@@ -164,7 +164,7 @@ enum End {
     /// The board has left its mesh. It may wait for another one.
     Left { waits: bool },
     /// There is another ticket to join with.
-    Again,
+    Restart,
     /// The node stopped by itself.
     Halted(Failure),
 }
@@ -172,7 +172,7 @@ enum End {
 async fn run(
     context: &Context,
     home: &Home,
-    (node, power): (&mut Node, &Attendant),
+    (node, power): (&mut Node, &PowerTasks),
     signals: &mut Signals,
     files: &mut TicketFiles,
     api: Option<output::Served>,
@@ -180,7 +180,7 @@ async fn run(
     let client = node.client();
     let (past, mut live) = client.events_so_far();
     let waits = files.can_wait();
-    let mut attended = pin!(attend(&client, files));
+    let mut monitored = pin!(monitor(&client, files));
     let mut notice = pin!(power.notice());
     let mut past = past.into_iter();
     loop {
@@ -205,14 +205,14 @@ async fn run(
                     }).await;
                     return Ok(End::Stop);
                 }
-                () = &mut attended => {
+                () = &mut monitored => {
                     tracing::info!(target: LOG_TARGET, "there is another ticket to join with: starting again");
                     client.prepare_restart().await;
-                    return Ok(End::Again);
+                    return Ok(End::Restart);
                 }
                 () = client.updates().wants_restart() => {
                     client.prepare_restart().await;
-                    // No goodbye to the peers: the next agent must renew the leases in time.
+                    // No clean shutdown: the next agent must start in time to renew the leases.
                     return Err(launcher::restart());
                 }
                 stopped = node.stopped() => return Ok(End::Halted(match stopped {

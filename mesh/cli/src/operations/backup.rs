@@ -18,7 +18,7 @@ pub(crate) fn counted(count: usize, noun: &str) -> String {
 }
 
 /// Why a repository does not open with this passphrase.
-pub(crate) fn unopened(error: Error, given: &str) -> Failure {
+pub(crate) fn open_failure(error: Error, given: &str) -> Failure {
     let is_wrong = matches!(error, Error::WrongPassphrase(_));
     let mut failure = Failure::from(error);
     failure.message.extend(is_wrong.then(|| passphrase::remark(given)));
@@ -35,7 +35,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// The failure that names each file.
+/// The failure that names each damaged file.
 pub(crate) fn damage(repository: &Repository, faults: &[Fault], advice: &str) -> Failure {
     let lines: String = faults.iter().map(|fault| format!("\n  {fault}")).collect();
     let message =

@@ -13,18 +13,18 @@ const LISTED_MAX: usize = 8;
 /// # Errors
 /// No agent answers, or not exactly one board matches.
 pub(crate) async fn board(context: &Context, given: &str) -> Outcome<NodeView> {
-    one(context, given, meant(all(context).await?, given))
+    one(context, given, best_matches(all(context).await?, given))
 }
 
-/// The same for an action that cannot be undone: boards that have left count, too.
+/// As [`board`], for an action that cannot be undone: boards that have left count, too.
 ///
 /// # Errors
 /// As for [`board`].
-pub(crate) async fn board_for_good(context: &Context, given: &str) -> Outcome<NodeView> {
-    one(context, given, called(all(context).await?, given))
+pub(crate) async fn board_including_left(context: &Context, given: &str) -> Outcome<NodeView> {
+    one(context, given, matching(all(context).await?, given))
 }
 
-/// The same for a board that is gone: its successor may have its name, so boards that are up come last.
+/// As [`board`], for a board that is gone. Its successor may have the same name, so boards that are up come last.
 ///
 /// # Errors
 /// As for [`board`].
@@ -32,7 +32,7 @@ pub(crate) async fn absent_board(context: &Context, given: &str) -> Outcome<Node
     let is_there =
         |node: &NodeView| matches!(node.board_state(), BoardState::Up | BoardState::Suspect);
     let (there, gone): (Vec<NodeView>, Vec<NodeView>) =
-        called(all(context).await?, given).into_iter().partition(is_there);
+        matching(all(context).await?, given).into_iter().partition(is_there);
     // The beginning of an id must fit one board only.
     let is_name = gone.first().is_some_and(|node| node.name == given);
     one(context, given, if is_name { gone } else { [there, gone].concat() })
@@ -64,7 +64,7 @@ fn one(context: &Context, given: &str, mut found: Vec<NodeView>) -> Outcome<Node
 }
 
 /// A name can look like the beginning of an id, so names come first.
-fn called(nodes: Vec<NodeView>, given: &str) -> Vec<NodeView> {
+fn matching(nodes: Vec<NodeView>, given: &str) -> Vec<NodeView> {
     let (named, others): (Vec<NodeView>, Vec<NodeView>) =
         nodes.into_iter().partition(|node| node.name == given);
     let begins = |node: &NodeView| node.node.to_string().starts_with(given);
@@ -72,9 +72,9 @@ fn called(nodes: Vec<NodeView>, given: &str) -> Vec<NodeView> {
 }
 
 /// Another board may have the name of a board that left, so boards that are present come first.
-fn meant(nodes: Vec<NodeView>, given: &str) -> Vec<NodeView> {
+fn best_matches(nodes: Vec<NodeView>, given: &str) -> Vec<NodeView> {
     let (gone, there): (Vec<NodeView>, Vec<NodeView>) =
-        called(nodes, given).into_iter().partition(|node| node.board_state() == BoardState::Left);
+        matching(nodes, given).into_iter().partition(|node| node.board_state() == BoardState::Left);
     if there.is_empty() { gone } else { there }
 }
 
@@ -110,17 +110,21 @@ mod tests {
         // This name is the beginning of the other board's id.
         let nodes = vec![first, node(2, &id[..1], "up"), node(3, "barn", "left")];
         let ids = |given: &str| -> Vec<String> {
-            meant(nodes.clone(), given)
+            best_matches(nodes.clone(), given)
                 .into_iter()
                 .map(|node| node.name + "/" + node.state)
                 .collect()
         };
         assert_eq!(ids(&id[..1]), [format!("{}/up", &id[..1])]);
         assert_eq!(ids("barn"), ["barn/up"]);
-        assert_eq!(called(nodes.clone(), "barn").len(), 2, "whoever is revoked stays so");
+        assert_eq!(matching(nodes.clone(), "barn").len(), 2, "whoever is revoked stays so");
         assert_eq!(ids(&id[..12]), ["barn/up"]);
         assert!(ids("nobody").is_empty());
         let namesakes = [node(4, "shed", "left"), node(5, "shed", "left")];
-        assert_eq!(meant(namesakes.to_vec(), "shed").len(), 2, "no board is chosen by chance");
+        assert_eq!(
+            best_matches(namesakes.to_vec(), "shed").len(),
+            2,
+            "no board is chosen by chance"
+        );
     }
 }

@@ -24,7 +24,7 @@ pub(crate) fn keep(home: &Home, ticket: &Ticket) -> Outcome {
 
 fn refuse_if_taken(home: &Home, body: &TicketBody) -> Outcome {
     let place = home.path().display();
-    if let Some(known) = folder::belonging(home)? {
+    if let Some(known) = folder::membership(home)? {
         if known.mesh != body.mesh {
             let message = format!(
                 "{place} belongs to the mesh {}, this ticket is for {} ({}), and a board never \

@@ -8,14 +8,18 @@ use hedgerow_core::service::order::Action;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
-use crate::base::output::{Done, Said};
+use crate::base::output::{Done, OrderResult};
 use crate::operations::{backup, board_lookup};
 
 /// Drains a board, so that it hosts and decides nothing, or ends that.
 ///
 /// # Errors
 /// There is no such board, this folder has no operator's key, or the master refuses.
-pub(crate) async fn drain(context: &Context, object: &str, drained: bool) -> Outcome<Said<Done>> {
+pub(crate) async fn drain(
+    context: &Context,
+    object: &str,
+    drained: bool,
+) -> Outcome<OrderResult<Done>> {
     let board = board_lookup::board(context, object).await?;
     context.orders().order(Action::Drain { node: board.node, drained }).await?;
     let done = if drained { "drained" } else { "undrained" };
@@ -28,14 +32,14 @@ pub(crate) async fn drain(context: &Context, object: &str, drained: bool) -> Out
         ),
         false => format!("{} may run services and vote again.", done.object),
     };
-    Ok(Said { value: done, sentence })
+    Ok(OrderResult { value: done, sentence })
 }
 
 /// Takes a board that is gone permanently out of the mesh.
 ///
 /// # Errors
 /// As for [`drain`].
-pub(crate) async fn forget(context: &Context, object: &str) -> Outcome<Said<Done>> {
+pub(crate) async fn forget(context: &Context, object: &str) -> Outcome<OrderResult<Done>> {
     let board = board_lookup::absent_board(context, object).await?;
     let incarnation = Incarnation(board.incarnation);
     let status: Status = context.client().get("/v1/status").await?;
@@ -60,7 +64,7 @@ pub(crate) async fn forget(context: &Context, object: &str) -> Outcome<Said<Done
         "{who} is forgotten. If it ever starts again, it is a member again.{}",
         context.hint(" To lock it out: `{}`", &format!("ticket revoke --node {}", board.node))
     );
-    Ok(Said { value: done, sentence })
+    Ok(OrderResult { value: done, sentence })
 }
 
 /// What to do about each instance that has only this board. No standby will take those over.
@@ -92,7 +96,7 @@ fn without_standby(context: &Context, status: &Status, board: &NodeView) -> Opti
 ///
 /// # Errors
 /// There is no such service, this folder has no operator's key, or the master refuses.
-pub(crate) async fn checkpoint(context: &Context, name: &ShortName) -> Outcome<Said<Done>> {
+pub(crate) async fn checkpoint(context: &Context, name: &ShortName) -> Outcome<OrderResult<Done>> {
     context.orders().order(Action::Checkpoint(name.to_name())).await?;
     let done = Done { done: "asked".to_owned(), object: name.to_string() };
     let sentence = format!(
@@ -101,7 +105,7 @@ pub(crate) async fn checkpoint(context: &Context, name: &ShortName) -> Outcome<S
         context
             .hint("; `{}` lists the states that boards keep", &format!("states {}", done.object))
     );
-    Ok(Said { value: done, sentence })
+    Ok(OrderResult { value: done, sentence })
 }
 
 /// Continues after boards are gone permanently: with one service on the board `from`, or with the whole mesh on
@@ -115,7 +119,7 @@ pub(crate) async fn recover(
     from: Option<&str>,
     dead: &[String],
     force: bool,
-) -> Outcome<Said<Done>> {
+) -> Outcome<OrderResult<Done>> {
     if !force {
         let message = "a recovery may lose changes that only the missing boards have, and if these \
                        boards are still running, a service may run twice. If you are sure that they \
@@ -159,5 +163,5 @@ pub(crate) async fn recover(
         done.object,
         context.hint("; `{}` shows it", "status")
     );
-    Ok(Said { value: done, sentence })
+    Ok(OrderResult { value: done, sentence })
 }

@@ -10,16 +10,16 @@ use tokio::time::{Instant, sleep};
 
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
-use crate::base::output::{Done, Said};
+use crate::base::output::{Done, OrderResult};
 use crate::operations::board_lookup;
 
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the table with the order may take to reach this board.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(5);
 /// A board says that it sleeps before it runs its hook. Most hooks that fail do so within this time.
 const HOOK_AWAITED: Duration = Duration::from_secs(3);
-/// Each step of the master has a shorter limit.
-const PATIENCE: Duration = Duration::from_secs(660);
+/// Longer than the timeout of each step of the master.
+const TIMEOUT: Duration = Duration::from_secs(660);
 
 /// The arguments of `power`.
 #[derive(clap::Args, Debug)]
@@ -47,7 +47,7 @@ pub(crate) enum Verb {
 ///
 /// # Errors
 /// There is no such board, this folder has no operator's key, the master refuses, or the board does not get there.
-pub(crate) async fn order(context: &Context, args: &PowerArgs) -> Outcome<Said<Done>> {
+pub(crate) async fn order(context: &Context, args: &PowerArgs) -> Outcome<OrderResult<Done>> {
     let board = board_lookup::board(context, &args.board).await?;
     let (verb, done, state) = match args.action {
         Verb::Sleep => (PowerVerb::Sleep, "asleep", "sleeps"),
@@ -69,11 +69,11 @@ pub(crate) async fn order(context: &Context, args: &PowerArgs) -> Outcome<Said<D
         follow(context, &board, args.action).await?;
         (done, format!("{} {state}.", board.name))
     };
-    Ok(Said { value: Done { done: done.to_owned(), object: board.name }, sentence })
+    Ok(OrderResult { value: Done { done: done.to_owned(), object: board.name }, sentence })
 }
 
 async fn follow(context: &Context, before: &NodeView, verb: Verb) -> Outcome {
-    let (began, mut told) = (Instant::now(), before.power.clone());
+    let (began, mut reported) = (Instant::now(), before.power.clone());
     let mut asleep_at = None;
     loop {
         let board = board_lookup::board(context, &before.node.to_string()).await?;
@@ -96,16 +96,18 @@ async fn follow(context: &Context, before: &NodeView, verb: Verb) -> Outcome {
             }
             _ => false,
         };
-        let say = |it: &PowerView| format!("{} {}", board.name, it.why);
-        if has_failed || began.elapsed() >= PATIENCE {
-            let message =
-                board.power.as_ref().map_or(format!("{} is {}", board.name, board.state), say);
+        let show_result = |it: &PowerView| format!("{} {}", board.name, it.why);
+        if has_failed || began.elapsed() >= TIMEOUT {
+            let message = board
+                .power
+                .as_ref()
+                .map_or(format!("{} is {}", board.name, board.state), show_result);
             return Err(Failure::new(Exit::Failed, "not-carried-out", message));
         }
-        if board.power != told && asleep_at.is_none() {
-            board.power.iter().for_each(|it| context.note(&say(it)));
+        if board.power != reported && asleep_at.is_none() {
+            board.power.iter().for_each(|it| context.note(&show_result(it)));
         }
-        told = board.power;
-        sleep(LOOK_AGAIN).await;
+        reported = board.power;
+        sleep(POLL_INTERVAL).await;
     }
 }

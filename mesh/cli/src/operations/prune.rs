@@ -129,13 +129,17 @@ async fn list(orders: &Orders, boards: &[NodeView], args: &PruneArgs) -> Outcome
     });
     let mut answers = answers.buffered(BOARDS_AT_ONCE);
     let (mut items, mut skipped, mut further) = (Vec::new(), Vec::new(), BTreeSet::new());
-    let is_further = |name: &String| {
-        args.name.as_ref().is_some_and(|service| instances::is_further(name, &service.to_string()))
+    let is_numbered_instance = |name: &String| {
+        args.name
+            .as_ref()
+            .is_some_and(|service| instances::is_numbered_instance(name, &service.to_string()))
     };
     while let Some((asked, NodeView { name, me, .. }, answer)) = answers.next().await {
         let why = match answer {
             Some(Ok(all)) => {
-                further.extend(all.iter().filter_map(|it| it.service.clone()).filter(is_further));
+                further.extend(
+                    all.iter().filter_map(|it| it.service.clone()).filter(is_numbered_instance),
+                );
                 let chosen = all.into_iter().filter(is_chosen);
                 items.extend(chosen.map(|left| Item { board: name.clone(), left, asked }));
                 continue;

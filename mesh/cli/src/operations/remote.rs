@@ -1,4 +1,4 @@
-//! Commands that another board carries out: `exec`, `status BOARD`, and `logs` of a service there.
+//! Commands that another board runs: `exec`, `status BOARD`, and `logs` of a service there.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -44,13 +44,13 @@ pub(crate) async fn fetch(context: &Context, board: &NodeView, task: Task) -> Ou
         match receive_soon(&channel).await {
             Ok(Frame::Output(bytes)) => all.extend_from_slice(&bytes),
             Ok(Frame::Exit(_)) => return Ok(all),
-            other => return Err(broken_off(board, other)),
+            other => return Err(connection_lost(board, other)),
         }
     }
     Err(Failure::failed(format!("{} sent more than {ANSWER_BYTES_MAX} bytes", board.name)))
 }
 
-/// Gives a board a task in the name of the operator.
+/// Starts a task on a board, signed by the operator.
 ///
 /// # Errors
 /// This folder has no operator's key, or the board cannot be reached.
@@ -88,7 +88,7 @@ async fn receive_soon(channel: &Channel) -> Result<Frame, Closed> {
     timeout(SILENCE_MAX, channel.receive()).await.unwrap_or(Err(Closed))
 }
 
-/// Sends the input of a task, and its end. A closed channel is no error here: the reader of the output reports it.
+/// Sends the input of a task, and its end. A closed channel is not an error here: the reader of the output reports it.
 pub(crate) async fn send_input(
     channel: &Channel,
     input: Option<impl Read + Send + 'static>,
@@ -139,7 +139,7 @@ pub(crate) async fn write(mut to: impl AsyncWrite + Unpin, bytes: &[u8]) -> Outc
     })
 }
 
-pub(crate) fn broken_off(board: &NodeView, last: Result<Frame, Closed>) -> Failure {
+pub(crate) fn connection_lost(board: &NodeView, last: Result<Frame, Closed>) -> Failure {
     let name = &board.name;
     match last {
         Ok(Frame::Failed { code, message }) => Failure::new(
@@ -167,7 +167,7 @@ pub(crate) fn too_long() -> Failure {
     Failure::new(Exit::Usage, "too-long", message)
 }
 
-/// Removes the characters that a terminal would obey.
+/// Removes control characters from all strings.
 fn clean(value: Value) -> Value {
     match value {
         Value::String(it) => text::clean(&it).into(),
@@ -179,7 +179,7 @@ fn clean(value: Value) -> Value {
     }
 }
 
-/// The input that is read before the channel has room for it.
+/// The most chunks of input that are read ahead of the channel.
 const CHUNKS_AHEAD_MAX: usize = 8;
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// More than the largest status, and more than all log files of a service.

@@ -14,7 +14,7 @@ use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::operations::states::local;
 
-/// The characters of a key or a digest that tell it from others.
+/// How many characters of a key or a digest are shown.
 const SHORT: usize = 12;
 
 /// A line of `history`.
@@ -130,7 +130,7 @@ impl Listed {
 /// A revision as `show` prints it, with its files and with its settings.
 pub(crate) fn without_secrets(revision: &Revision) -> String {
     let shown = Shown::of(revision, false);
-    format!("{}\n\n{}\n", shown.for_people(false), shown.for_people(true))
+    format!("{}\n\n{}\n", shown.to_text(false), shown.to_text(true))
 }
 
 impl Shown {
@@ -152,7 +152,7 @@ impl Shown {
     }
 
     /// The remarks are comments, so a single file without secrets can be run as it is printed.
-    pub(crate) fn for_people(&self, as_settings: bool) -> String {
+    pub(crate) fn to_text(&self, as_settings: bool) -> String {
         let Listed { service, revision, present, at, cause, images, .. } = &self.listed;
         let (which, at) = (if *present { "" } else { ", not the present one" }, at.map(local));
         let at = at.map(|at| format!(", {at}")).unwrap_or_default();

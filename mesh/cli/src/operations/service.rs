@@ -12,16 +12,16 @@ pub(crate) mod route;
 use hedgerow::control::schema::{InstanceView, ServiceState};
 use hedgerow::orders::{Error, Pace, Started};
 
-pub(crate) use self::choices::{Choices, Lasting};
+pub(crate) use self::choices::{Choices, RecordedOptions};
 use crate::base::context::Context;
 use crate::base::exit::Outcome;
 use crate::base::names::ShortName;
-use crate::base::output::{Done, Moved, Said};
+use crate::base::output::{Done, Moved, OrderResult};
 use crate::base::text;
 use crate::operations::board_lookup;
 
 /// The result of an order to run a service, in one sentence.
-pub(crate) fn said(context: &Context, started: &Started) -> Said<Done> {
+pub(crate) fn started_result(context: &Context, started: &Started) -> OrderResult<Done> {
     let (name, sentence) = match started {
         Started::Running(it) => (it.service(), head(it)),
         Started::OnOtherBoards(name) => {
@@ -38,15 +38,15 @@ pub(crate) fn said(context: &Context, started: &Started) -> Said<Done> {
         }
         _ => ("", "The order was accepted.".to_owned()),
     };
-    Said::done("ordered", name, sentence)
+    OrderResult::done("ordered", name, sentence)
 }
 
 /// Prints the instance that has made an order fail.
 pub(crate) fn show_stuck<T>(context: &Context, result: Result<T, Error>) -> Outcome<T> {
     if let Err(Error::NotRunning { instance: Some(instance), .. }) = &result
-        && context.is_typed()
+        && context.is_command_line()
     {
-        context.show(&**instance, for_people)?;
+        context.show(&**instance, to_text)?;
     }
     Ok(result?)
 }
@@ -54,13 +54,13 @@ pub(crate) fn show_stuck<T>(context: &Context, result: Result<T, Error>) -> Outc
 /// Moves a service to its standby, or to the board `to`. Returns when that board has become the active.
 ///
 /// # Errors
-/// As for [`lifecycle::stop`]; or no standby is ready to take over.
+/// There is no such service, this folder has no operator's key, or no standby is ready to take over.
 pub(crate) async fn failover(
     context: &Context,
     name: &ShortName,
     to: Option<&str>,
     fast: bool,
-) -> Outcome<Said<Moved>> {
+) -> Outcome<OrderResult<Moved>> {
     let pace = if fast { Pace::Fast } else { Pace::Graceful };
     let to = match to {
         Some(board) => {
@@ -76,7 +76,7 @@ pub(crate) async fn failover(
         moved.to.as_deref().unwrap_or("its standby"),
         context.hint("; `{}` shows its new standby", "ps")
     );
-    Ok(Said { value: moved, sentence })
+    Ok(OrderResult { value: moved, sentence })
 }
 
 pub(crate) fn head(instance: &InstanceView) -> String {
@@ -91,12 +91,12 @@ pub(crate) fn head(instance: &InstanceView) -> String {
     }
 }
 
-pub(crate) fn for_people(instance: &InstanceView) -> String {
+pub(crate) fn to_text(instance: &InstanceView) -> String {
     let mut lines = vec![text::wrap(&head(instance), 2)];
-    // A port of its own changes with each start, so it is no address for clients.
+    // An endpoint changes with each start, so published addresses are shown if there are any.
     let reach = addresses::reach(instance);
-    let lasting = if reach.is_empty() { &instance.endpoints } else { &reach };
-    lines.extend(lasting.iter().map(|endpoint| format!("  {endpoint}")));
+    let shown = if reach.is_empty() { &instance.endpoints } else { &reach };
+    lines.extend(shown.iter().map(|endpoint| format!("  {endpoint}")));
     if !instance.why.is_empty() {
         lines.push(text::wrap(&format!("  {}", instance.why), 2));
     }

@@ -1,4 +1,4 @@
-//! What a command about a service means: `shop`, `web.2`, `shop/db` or `web.2/app`, and the board that runs it.
+//! The target of a command (`shop`, `web.2`, `shop/db` or `web.2/app`), and the board that runs it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -89,7 +89,7 @@ impl Target {
         if !instances.is_empty() {
             return Ok(Known { instances, container: self.container.clone() });
         }
-        if self.container.is_some() || !context.is_typed() {
+        if self.container.is_some() || !context.is_command_line() {
             return Err(unknown(context, &self.instance).await);
         }
         let project = project().ok().flatten();
@@ -127,7 +127,7 @@ impl Target {
     }
 }
 
-/// The present order of a service. None: no board tells it in time, or this folder has no operator's key.
+/// The present order of a service. None: no board answers in time, or this folder has no operator's key.
 pub(crate) async fn ordered(context: &Context, service: &str) -> Option<ServiceSpec> {
     let revision = timeout(ORDER_WAIT, context.orders().present_revision(service)).await;
     Some(revision.ok()?.ok()?.spec)
@@ -176,14 +176,14 @@ pub(crate) fn or_project(targets: Vec<Target>) -> Outcome<Vec<Target>> {
     Ok(vec![Target { instance: project.name, container: None }])
 }
 
-/// What the boards tell about the instances of one service, or of all. A board that is silent or too old tells nothing.
+/// The details of the instances of one service, or of all. They are missing for a board that is silent or too old.
 pub(crate) async fn details(context: &Context, service: Option<&str>) -> BTreeMap<String, Detail> {
     let query = service.map(|name| format!("?service={}", segment(name))).unwrap_or_default();
     context.client().get(&format!("/v1/details{query}")).await.unwrap_or_default()
 }
 
-/// The names of the containers of a service. It waits for a slow board, because the form of `logs` depends on them.
-/// None: no board tells them.
+/// The names of the containers of a service. Waits for a slow board, because the format of `logs` depends on the names.
+/// None: no board reports them.
 pub(crate) async fn containers(context: &Context, service: &str) -> Option<Vec<String>> {
     let path = format!("/v1/details?service={}&first=true", segment(service));
     let mut all: BTreeMap<String, Detail> = context.client().get(&path).await.ok()?;
@@ -246,7 +246,7 @@ pub(crate) async fn board_of(context: &Context, it: &InstanceView) -> Outcome<No
     if let [only] = nodes.iter().filter(is_meant).collect::<Vec<_>>()[..] {
         return Ok(only.clone());
     }
-    // Boards may have the same name. Only a service that runs tells the id of its board.
+    // Boards may have the same name. Only the view of a running service has the id of its board.
     let path = format!("/v1/resolve/{}", segment(&it.instance));
     let board = match context.client().get::<ResolvedView>(&path).await {
         Ok(resolved) if resolved.ordinal == it.ordinal => resolved.node.to_string(),

@@ -5,15 +5,15 @@
 //! itself. It reads the knowledge of a board only from the API of that board.
 //!
 //! ```text
-//! script (what happens), acts (to the service) ─▶ play ─▶ stage (boards, watching) ─▶ board ─▶ `up`
-//! trial (one act, repeated) ─────────────┘    ├▶ caller (writes to the service by its name)
-//!                                             ├▶ events (of all boards)
-//!                                             └▶ report (what was measured)
+//! script, steps, trial ─▶ session ─┬▶ testbed ─▶ board ─▶ `hedgerow up`
+//!                                  ├▶ caller (writes to the service by its name)
+//!                                  ├▶ events (of all boards)
+//!                                  └▶ report (what was measured)
 //! ```
 //!
 //! `stay` keeps the same boards running for a person.
 //!
-//! Nothing is left behind. When [`stage::Stage`] is dropped, also after an error, a panic or Ctrl-C, it kills
+//! Nothing is left behind. When [`testbed::Testbed`] is dropped, also after an error, a panic or Ctrl-C, it kills
 //! its processes by their id and removes their folders. If the demo itself is killed, the kernel kills the
 //! boards, and their services end with their leases. Only in this case the folders stay, except with `--stay`.
 
@@ -42,7 +42,7 @@ use hedgerow::net::random_seed;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::args::{DemoArgs, TrialArgs};
-use self::session::{Load, Play};
+use self::session::{Load, Session};
 pub(crate) use self::update::serve_page;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
@@ -51,7 +51,7 @@ use crate::tools::kv::CommitArg;
 /// The writes of the demo's clients.
 const LOAD: Load = Load { connections: 8, every: Duration::from_millis(20) };
 
-/// Plays the demo.
+/// Runs the demo.
 ///
 /// # Errors
 /// A step did not hold, or could not be tried.
@@ -73,24 +73,24 @@ pub(crate) async fn demo(context: &Context, args: DemoArgs) -> Outcome {
     if stay {
         return stay::stay(context, &args, seed, port).await;
     }
-    let mut play = Play::new(&args, seed, LOAD, !context.json)?;
-    play.timeline.tell(&format!(
+    let mut session = Session::new(&args, seed, LOAD, !context.json)?;
+    session.timeline.announce(&format!(
         "This demo starts {} boards as processes on this computer (seed {seed}), causes faults, and checks \
          the result. A summary follows at the end.",
         args.nodes
     ))?;
-    let recordings = play.stage.record()?.display().to_string();
+    let recordings = session.testbed.record()?.display().to_string();
     if args.keep {
-        let folder = play.stage.folder().display().to_string();
-        play.timeline.tell(&format!("The folders of the boards are kept in {folder}."))?;
+        let folder = session.testbed.folder().display().to_string();
+        session.timeline.announce(&format!("The folders of the boards are kept in {folder}."))?;
     }
     let script = async {
         if oci {
-            oci::play(&mut play).await
+            oci::run_steps(&mut session).await
         } else if update {
-            update::play(&mut play, size).await
+            update::run_steps(&mut session, size).await
         } else {
-            script::play(&mut play).await
+            script::run_steps(&mut session).await
         }
     };
     let played = tokio::select! {
@@ -98,8 +98,8 @@ pub(crate) async fn demo(context: &Context, args: DemoArgs) -> Outcome {
         interrupted = interrupted() => interrupted,
     };
     // Before the report, because the report says that nothing is left behind.
-    let keep = args.keep || !play.timeline.not_held().is_empty();
-    let (timeline, kept) = play.end(keep);
+    let keep = args.keep || !session.timeline.not_held().is_empty();
+    let (timeline, kept) = session.end(keep);
     let report = timeline.finish(kept);
     if played.is_ok() || !report.steps.is_empty() {
         context.show(&report, report::verdict)?;
@@ -118,26 +118,26 @@ pub(crate) async fn demo(context: &Context, args: DemoArgs) -> Outcome {
     }
 }
 
-/// Repeats one act and measures it.
+/// Repeats one step of the demo, and measures it.
 ///
 /// # Errors
 /// A run did not hold, or could not be tried.
 pub(crate) async fn trial(context: &Context, args: TrialArgs) -> Outcome {
     let seed = args.mesh.seed.unwrap_or_else(random);
-    let mut play = Play::new(&args.mesh, seed, trial::load(args.kind), false)?;
-    play.size = args.size;
+    let mut session = Session::new(&args.mesh, seed, trial::load(args.kind), false)?;
+    session.size = args.size;
     eprintln!("trial {:?}, {} runs, seed {seed}", args.kind, args.runs);
     let played = tokio::select! {
-        played = trial::play(&mut play, args.kind, args.runs) => played,
+        played = trial::run_steps(&mut session, args.kind, args.runs) => played,
         interrupted = interrupted() => interrupted.map(|()| trial::Summary::default()),
     };
-    let (timeline, kept) = play.end(args.mesh.keep);
+    let (timeline, kept) = session.end(args.mesh.keep);
     if let Some(folder) = kept {
         eprintln!("the boards' folders are in {folder}");
     }
     let failed = timeline.not_held();
     let summary = played?.seal(seed, args.kind, &args.mesh, failed);
-    context.show(&summary, trial::for_people)?;
+    context.show(&summary, trial::to_text)?;
     match summary.held {
         true => Ok(()),
         false => Err(not_held()),

@@ -34,7 +34,7 @@ use self::script::{DURATION_MAX, Line, Verb};
 use self::session::Session;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
-use crate::base::output::{Done, Said};
+use crate::base::output::{Done, OrderResult};
 use crate::commands::exec::Signals;
 
 /// The arguments of `experiment`.
@@ -70,7 +70,7 @@ pub(crate) async fn experiment(context: &Context, args: ExperimentArgs) -> Outco
         None => None,
     };
     if let Some(script) = script.as_ref().filter(|_| args.dry_run) {
-        return context.say(&script.verdict());
+        return context.show_result(&script.verdict());
     }
     let seen_ms = observe::newest_event_ms(&context.client()).await?;
     let mut signals = Signals::catch()?;
@@ -79,13 +79,13 @@ pub(crate) async fn experiment(context: &Context, args: ExperimentArgs) -> Outco
     let session = Session::begin(context, std::mem::take(&mut declared.lock()));
     let (client, recorder) = (context.client(), session.record.clone());
     let ended = tokio::select! {
-        ended = conduct(session, script.as_ref(), &mut signals) => ended,
+        ended = run_session(session, script.as_ref(), &mut signals) => ended,
         never = observe::follow_events(&client, &recorder, seen_ms) => match never {},
     };
 
     let record = std::mem::take(&mut *recorder.lock());
     let summary = folder.write(&record)?;
-    let shown = context.show(&summary, summary::for_people);
+    let shown = context.show(&summary, summary::to_text);
     ended?;
     match record.flaws.first() {
         Some(flaw) => Err(Failure::new(Exit::Failed, "incomplete", flaw)),
@@ -94,11 +94,15 @@ pub(crate) async fn experiment(context: &Context, args: ExperimentArgs) -> Outco
 }
 
 /// Runs the lines, and then stops the clients. None of them is left when this returns.
-async fn conduct(mut session: Session, script: Option<&Script>, signals: &mut Signals) -> Outcome {
+async fn run_session(
+    mut session: Session,
+    script: Option<&Script>,
+    signals: &mut Signals,
+) -> Outcome {
     let record = session.record.clone();
     let mut sampler = Sampler::new(session.context.client(), record.clone());
     // The counters of the boards must be known before the first request.
-    let _ = timeout(LAST_WORDS, sampler.sample()).await;
+    let _ = timeout(FINAL_REPORT_TIMEOUT, sampler.sample()).await;
     let mut stopped_at = None;
     let whole = async {
         let lines = async {
@@ -120,11 +124,11 @@ async fn conduct(mut session: Session, script: Option<&Script>, signals: &mut Si
         }
     };
     record.lock().seconds = stopped_at.unwrap_or_else(|| record.now()).as_secs_f64();
-    if timeout(LAST_WORDS, session.stop(Clients::cut)).await.is_err() {
-        record.lose("some clients have not reported their last requests");
+    if timeout(FINAL_REPORT_TIMEOUT, session.stop(Clients::cut)).await.is_err() {
+        record.note_flaw("some clients have not reported their last requests");
     }
-    let _ = timeout(LAST_WORDS, sampler.sample()).await;
-    ended.inspect_err(|failure| record.lose(&failure.message))
+    let _ = timeout(FINAL_REPORT_TIMEOUT, sampler.sample()).await;
+    ended.inspect_err(|failure| record.note_flaw(&failure.message))
 }
 
 /// Returns when the experiment has become too long or too large.
@@ -165,14 +169,14 @@ impl Script {
         Ok(())
     }
 
-    fn verdict(&self) -> Said<Done> {
+    fn verdict(&self) -> OrderResult<Done> {
         let sleeps = self.lines.iter().filter_map(|it| match it.verb {
             Verb::Sleep(time) => Some(time),
             _ => None,
         });
         let (shown, seconds) = (&self.shown, sleeps.sum::<Duration>().as_secs());
         let sentence = format!("{shown} has no error, and takes at least {seconds} s.");
-        Said::done("checked", shown, sentence)
+        OrderResult::done("checked", shown, sentence)
     }
 }
 
@@ -185,4 +189,4 @@ fn at_line(shown: &str, number: usize) -> impl FnOnce(Failure) -> Failure {
 }
 
 /// The time for a last report or a last sample.
-const LAST_WORDS: Duration = Duration::from_secs(3);
+const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(3);

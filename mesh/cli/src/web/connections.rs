@@ -21,8 +21,8 @@ use super::tls::Tls;
 
 /// The most connections at once. Further ones wait in the kernel.
 const CONNECTIONS_MAX: usize = 256;
-/// If all places are taken, a connection that has shown no token within this time gives up its place.
-const STRANGER_WAIT: Duration = Duration::from_secs(1);
+/// At the connection limit, a connection that has shown no token within this time is closed.
+const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest time for the handshake of TLS, and from there or from the last answer to the end of the next header.
 const HEADER_WAIT: Duration = Duration::from_secs(10);
 /// The longest request line with header, bytes. Cookies of other programs on the same host count, too.
@@ -33,7 +33,7 @@ const STALL_MS_MAX: u32 = 30_000;
 /// client could lose the answer.
 const LINGER_WAIT: Duration = Duration::from_secs(2);
 const LINGER_BYTES_MAX: u64 = 64 << 20;
-/// The pause after an error of `accept`, and between two looks for a place.
+/// The pause after an error of `accept`, and between two checks for a free slot.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The first byte of a handshake of TLS.
 const HANDSHAKE: u8 = 0x16;
@@ -65,28 +65,28 @@ pub(super) async fn accept(listener: TcpListener, mut tls: Option<Tls>, router: 
             continue;
         };
         while tasks.try_join_next().is_some() {}
-        while !make_room(&mut open) {
+        while !free_slot(&mut open) {
             let _ = timeout(PAUSE, tasks.join_next()).await;
         }
         let (acceptor, known) = (tls.as_mut().map(Tls::acceptor), Known::default());
-        let task = tasks.spawn(greet(stream, acceptor, router.clone(), known.clone()));
+        let task = tasks.spawn(accept_tls(stream, acceptor, router.clone(), known.clone()));
         open.push_back(Open { since: Instant::now(), known, task });
     }
 }
 
-/// Whether there is a place for one more connection. Strangers must not keep out those who have a token.
-fn make_room(open: &mut VecDeque<Open>) -> bool {
+/// Whether there is a slot for one more connection. Callers without a token must not keep out those who have one.
+fn free_slot(open: &mut VecDeque<Open>) -> bool {
     open.retain(|it| !it.task.is_finished());
     if open.len() < CONNECTIONS_MAX {
         return true;
     }
     let is_stranger =
-        |it: &Open| !it.known.0.load(Ordering::Relaxed) && it.since.elapsed() >= STRANGER_WAIT;
+        |it: &Open| !it.known.0.load(Ordering::Relaxed) && it.since.elapsed() >= ANONYMOUS_TIMEOUT;
     let oldest = open.iter().position(is_stranger).and_then(|place| open.remove(place));
     oldest.inspect(|it| it.task.abort()).is_some()
 }
 
-async fn greet(mut stream: TcpStream, tls: Option<TlsAcceptor>, router: Router, known: Known) {
+async fn accept_tls(mut stream: TcpStream, tls: Option<TlsAcceptor>, router: Router, known: Known) {
     let _ = stream.set_nodelay(true);
     let _ = set_tcp_user_timeout(&stream, STALL_MS_MAX);
     let Some(tls) = tls else { return serve(stream, router, known).await };

@@ -42,7 +42,7 @@ impl Dashboard {
         move || format!("{url}/#login={}", access.new_code())
     }
 
-    /// Answers without end.
+    /// Answers forever.
     ///
     /// # Errors
     /// The system refuses to watch the socket.

@@ -1,7 +1,7 @@
 //! The pollers behind the event streams.
 //!
-//! All streams share one poller for each topic, so the board has the same work for one page as for many. A poller starts with its
-//! first listener and ends with its last one: nothing is asked while nobody looks.
+//! All streams share one poller for each topic, so many pages cost the board no more than one. A poller starts with its
+//! first listener and ends with its last one.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -26,15 +26,15 @@ use crate::base::client::Client;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::operations::events;
 
-/// The pause between two questions for the status. It grows up to [`AGAIN`] if the board answers slowly.
+/// The pause between two requests for the status. It grows up to [`AGAIN`] if the board answers slowly.
 const STATUS_PAUSE: Duration = Duration::from_millis(300);
 /// An unchanged status is sent after this time, and so is an error if the board takes that long.
 const HEARTBEAT: Duration = Duration::from_secs(4);
-/// The time between two questions for telemetry, and between two tries to follow the events.
+/// The time between two requests for telemetry, and between two tries to follow the events.
 const AGAIN: Duration = Duration::from_secs(2);
 /// The most events that wait for a slow listener.
 const EVENTS_LAG_MAX: usize = 256;
-/// So many events are known again when a board repeats its past. A board keeps fewer.
+/// This many events are recognized when a board replays its past events. A board keeps fewer.
 const EVENTS_KNOWN_MAX: usize = 4096;
 
 /// What a poller has found. `Err` is an event `error`, ready to send.
@@ -43,12 +43,12 @@ pub(super) type Polled<T> = Result<T, Bytes>;
 pub(super) struct Feed {
     client: Client,
     status: Shared<watch::Receiver<Option<Polled<Bytes>>>>,
-    telemetry: Shared<watch::Receiver<Option<Polled<Arc<Figures>>>>>,
+    telemetry: Shared<watch::Receiver<Option<Polled<Arc<TelemetryUpdate>>>>>,
     events: Shared<broadcast::Sender<Polled<Bytes>>>,
 }
 
 /// One answer about telemetry.
-pub(super) struct Figures {
+pub(super) struct TelemetryUpdate {
     pub(super) telemetry: Telemetry,
     /// The event with all of it.
     pub(super) frame: Bytes,
@@ -85,7 +85,7 @@ impl Feed {
         }))
     }
 
-    pub(super) fn telemetry(&self) -> BoxStream<'static, Polled<Arc<Figures>>> {
+    pub(super) fn telemetry(&self) -> BoxStream<'static, Polled<Arc<TelemetryUpdate>>> {
         newest(self.telemetry.join(|| {
             let (sender, receiver) = watch::channel(None);
             (receiver, poll_telemetry(self.client.clone(), sender))
@@ -163,14 +163,17 @@ async fn poll_status(client: Client, sender: watch::Sender<Option<Polled<Bytes>>
     }
 }
 
-async fn poll_telemetry(client: Client, sender: watch::Sender<Option<Polled<Arc<Figures>>>>) {
+async fn poll_telemetry(
+    client: Client,
+    sender: watch::Sender<Option<Polled<Arc<TelemetryUpdate>>>>,
+) {
     loop {
         let began = Instant::now();
-        let figures = ask(&client, "/v1/telemetry", &sender).await.map(|all| Figures {
+        let update = ask(&client, "/v1/telemetry", &sender).await.map(|all| TelemetryUpdate {
             frame: frame("telemetry", &all),
             telemetry: serde_json::from_value(all).unwrap_or_default(),
         });
-        sender.send_replace(Some(figures.map(Arc::new)));
+        sender.send_replace(Some(update.map(Arc::new)));
         sleep_until((began + AGAIN).max(Instant::now() + STATUS_PAUSE)).await;
     }
 }
@@ -192,7 +195,7 @@ async fn ask<T>(
     }
 }
 
-/// Takes out what differs in each answer: ages, round trips, and the figures of copies.
+/// Removes what differs in each answer: ages, round trips, and the metrics of copies.
 fn without_times(mut value: Value) -> Value {
     fn strip(value: &mut Value) {
         match value {

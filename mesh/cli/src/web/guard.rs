@@ -1,4 +1,4 @@
-//! What every request passes: its site, its token, its size, and the limits of the work that it causes.
+//! The checks for every request: its origin, its token, its size, and the limits of the work that it causes.
 //!
 //! A route needs a token unless [`is_open`] names it, so a new route is closed.
 
@@ -26,15 +26,15 @@ use super::{assets, feed};
 const STREAMS_MAX: usize = 64;
 /// The most callers of orders at once, with their bodies and their streams of progress.
 const ORDERS_MAX: usize = 16;
-/// The most questions that are put to the board at once. Further ones wait.
-const QUESTIONS_MAX: usize = 8;
+/// The most read requests that are sent to the board at once. Further ones wait.
+const READS_MAX: usize = 8;
 /// The largest body of an order, and of a request without a token, bytes.
 const BODY_BYTES_MAX: usize = 1 << 20;
 const OPEN_BODY_BYTES_MAX: usize = 1024;
-/// The longest time for a body, and for the wait of a question.
+/// The timeout for reading a body, and for a read request to get a slot.
 const WAIT: Duration = Duration::from_secs(20);
-/// How often a stream looks whether its token is still valid.
-const TOKEN_AGAIN: Duration = Duration::from_millis(500);
+/// How often a stream checks that its token is still valid.
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) const EVENT_STREAM: &str = "text/event-stream";
 const HEADERS: [(&str, &str); 6] = [
@@ -88,7 +88,7 @@ impl Guard {
             access,
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             orders: Arc::new(Semaphore::new(ORDERS_MAX)),
-            questions: Semaphore::new(QUESTIONS_MAX),
+            questions: Semaphore::new(READS_MAX),
         }
     }
 
@@ -109,7 +109,7 @@ impl Guard {
             let message = "this token may only read; orders need the role `operate`";
             return Err(Problem::new(StatusCode::FORBIDDEN, "read-only", message));
         }
-        // The place comes first: an order that has begun cannot be refused.
+        // The slot is taken first: an order that has begun cannot be refused.
         let place = self.orders.clone().try_acquire_owned();
         let place =
             place.map_err(|_| busy("too-many-orders", ORDERS_MAX, "orders are under way"))?;
@@ -119,7 +119,7 @@ impl Guard {
 
     async fn ask(&self, request: Request, next: Next, token: Hash) -> Result<Response, Problem> {
         let turn = timeout(WAIT, self.questions.acquire()).await;
-        let _turn = turn.map_err(|_| busy("busy", QUESTIONS_MAX, "requests wait for the board"))?;
+        let _turn = turn.map_err(|_| busy("busy", READS_MAX, "requests wait for the board"))?;
         let response = next.run(request).await;
         if !is_stream(&response) {
             return Ok(response);
@@ -129,13 +129,13 @@ impl Guard {
         Ok(self.watched(response, token, place))
     }
 
-    /// Lets a stream keep its place for as long as it lasts, and ends it with its token.
+    /// Holds the slot of a stream while it lasts, and ends the stream when its token becomes invalid.
     fn watched(&self, response: Response, token: Hash, place: OwnedSemaphorePermit) -> Response {
         let access = self.access.clone();
         let removed = Box::pin(async move {
             let _place = place;
             while access.role(&token).is_some() {
-                sleep(TOKEN_AGAIN).await;
+                sleep(TOKEN_CHECK_INTERVAL).await;
             }
         });
         response.map(|body| {

@@ -17,7 +17,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::feed::{Feed, Figures, frame};
+use super::feed::{Feed, TelemetryUpdate, frame};
 use super::guard::EVENT_STREAM;
 use super::openapi::answers_with;
 use super::problem::{Problem, Query};
@@ -31,7 +31,7 @@ const EVENTS: &str = "Server-sent events with JSON as data. `status`: as `/v1/st
     `telemetry:BOARD:METRIC`: `{value}` or `{missing}`. `error`: `{code, message}` while the board does not answer.";
 
 #[derive(Deserialize, JsonSchema)]
-struct Wish {
+struct StreamQuery {
     /// With commas: `status`, `events`, `telemetry`, or `telemetry:BOARD:METRIC`, where `*` means all. Default: `status,events`.
     #[schemars(regex(
         pattern = r"^(status|events|telemetry(:[^:,]+:[^:,]+)?)(,(status|events|telemetry(:[^:,]+:[^:,]+)?)){0,63}$"
@@ -61,9 +61,9 @@ pub(super) fn routes() -> ApiRouter<Context> {
 
 async fn open(
     Extension(feed): Extension<Arc<Feed>>,
-    Query(wish): Query<Wish>,
+    Query(query): Query<StreamQuery>,
 ) -> Result<Response, Problem> {
-    let topics = Topics::parse(wish.topics.as_deref().unwrap_or("status,events"))?;
+    let topics = Topics::parse(query.topics.as_deref().unwrap_or("status,events"))?;
     let mut sources = Vec::new();
     sources.extend(topics.status.then(|| feed.status()));
     sources.extend(topics.events.then(|| feed.events()));
@@ -111,16 +111,16 @@ impl Topics {
     }
 
     /// The events for one answer about telemetry.
-    fn choose(&self, figures: &Figures) -> Bytes {
+    fn choose(&self, update: &TelemetryUpdate) -> Bytes {
         if self.metrics.is_empty() {
-            return figures.frame.clone();
+            return update.frame.clone();
         }
-        let whole = self.telemetry.then(|| figures.frame.clone());
-        let boards = figures.telemetry.boards.iter().flat_map(|it| {
+        let whole = self.telemetry.then(|| update.frame.clone());
+        let boards = update.telemetry.boards.iter().flat_map(|it| {
             self.of_board(&it.name, &it.node.to_string(), it.stale.as_ref(), || it.topics())
         });
         let services =
-            self.of_board(Telemetry::MESH, "", None, || figures.telemetry.service_topics());
+            self.of_board(Telemetry::MESH, "", None, || update.telemetry.service_topics());
         whole.into_iter().chain(boards).chain(services).collect::<Vec<_>>().concat().into()
     }
 

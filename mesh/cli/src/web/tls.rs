@@ -118,11 +118,11 @@ fn make(certificate: &Path, key: &Path, board: &str, mut names: BTreeSet<String>
     let failed = |error| Failure::failed(format!("cannot make a certificate: {error}"));
     // Clients may refuse the whole certificate for one name that is none in DNS.
     names.retain(|name| ServerName::try_from(name.as_str()).is_ok());
-    let mut wishes = CertificateParams::new(Vec::from_iter(names)).map_err(failed)?;
-    wishes.distinguished_name.push(DnType::CommonName, format!("Hedgerow on {board}"));
-    wishes.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+    let mut params = CertificateParams::new(Vec::from_iter(names)).map_err(failed)?;
+    params.distinguished_name.push(DnType::CommonName, format!("Hedgerow on {board}"));
+    params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     let pair = KeyPair::generate().map_err(failed)?;
-    let signed = wishes.self_signed(&pair).map_err(failed)?;
+    let signed = params.self_signed(&pair).map_err(failed)?;
     // The certificate comes last: it says that both files are complete.
     [(key, pair.serialize_pem()), (certificate, signed.pem())].iter().try_for_each(
         |(path, text)| {

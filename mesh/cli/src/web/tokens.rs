@@ -37,7 +37,8 @@ pub(crate) enum Role {
     Operate,
 }
 
-/// The hash of a secret. Secrets are random and long, so a fast hash is enough, and the time of a comparison tells nothing.
+/// The hash of a secret. Secrets are random and long, so a fast hash is enough, and the time of a comparison reveals
+/// nothing.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Hash(pub(crate) String);
 

@@ -34,7 +34,7 @@ use crate::base::context::Context;
 use crate::operations::clusters;
 
 /// `/healthz` needs no token, so it asks the board at most once in this time.
-const HEALTH_AGAIN: Duration = Duration::from_secs(1);
+const HEALTH_CACHE_TIME: Duration = Duration::from_secs(1);
 const HEALTH_WAIT: Duration = Duration::from_secs(5);
 const EVENTS_TAIL: u32 = 200;
 
@@ -188,11 +188,11 @@ async fn health(
     Extension(health): Extension<Arc<Health>>,
 ) -> Answer<Healthy> {
     let mut last = health.0.lock().await;
-    if last.is_none_or(|(at, _)| at.elapsed() >= HEALTH_AGAIN) {
+    if last.is_none_or(|(at, _)| at.elapsed() >= HEALTH_CACHE_TIME) {
         let answer = timeout(HEALTH_WAIT, context.client().get::<IgnoredAny>("/v1/nodes")).await;
         *last = Some((Instant::now(), matches!(answer, Ok(Ok(_)))));
     }
-    // A stranger does not get the reason, which names paths.
+    // A caller without a token does not get the reason, which names paths.
     let silent =
         || Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no-answer", "the board does not answer");
     last.is_some_and(|(_, answers)| answers)

@@ -17,10 +17,10 @@ use hedgerow_core::trust::remote::DataTask;
 use hedgerow_core::trust::secrets::SecretsKey;
 use serde::de::DeserializeOwned;
 
-use super::{Client, PATIENCE, segment};
+use super::{Client, TIMEOUT, segment};
 use crate::base::exit::{Exit, Failure, Outcome};
 
-/// The longest time in which the board takes in an image or files.
+/// The timeout for the import of an image or of files.
 const IMPORT_WAIT: Duration = Duration::from_secs(3600);
 /// The board may be busy with a large release on a slow disk.
 const UPDATER_WAIT: Duration = Duration::from_secs(900);
@@ -38,13 +38,17 @@ impl Client {
         }
         let body =
             serde_json::to_vec(request).map_err(|error| Failure::failed(error.to_string()))?;
-        self.ask_long("/v1/updates", body, UPDATER_WAIT).await
+        self.post_with_timeout("/v1/updates", body, UPDATER_WAIT).await
     }
 
     /// Lets the board read a file or folder.
-    async fn hand_in<T: DeserializeOwned>(&self, route: &str, path: PathBuf) -> Result<T, Error> {
+    async fn import_path<T: DeserializeOwned>(
+        &self,
+        route: &str,
+        path: PathBuf,
+    ) -> Result<T, Error> {
         let body = path.into_os_string().into_encoded_bytes();
-        self.ask_long(route, body, IMPORT_WAIT).await.map_err(update_first)
+        self.post_with_timeout(route, body, IMPORT_WAIT).await.map_err(update_first)
     }
 }
 
@@ -85,14 +89,14 @@ impl Board for Client {
         if self.is_gateway() {
             return async { Ok(self.upload_image(path).await?) }.boxed();
         }
-        async { Ok(self.hand_in::<Imported>("/v1/image", path).await?.digest) }.boxed()
+        async { Ok(self.import_path::<Imported>("/v1/image", path).await?.digest) }.boxed()
     }
 
     fn import_files(&self, path: PathBuf) -> Answer<'_, Seed> {
         if self.is_gateway() {
             return async { Ok(self.upload_files(path).await?) }.boxed();
         }
-        self.hand_in("/v1/files", path).boxed()
+        self.import_path("/v1/files", path).boxed()
     }
 
     fn pull_image(
@@ -126,7 +130,7 @@ impl Board for Client {
     fn secrets_key(&self, service: String, id: Digest16) -> Answer<'_, (NodeId, SecretsKey)> {
         Box::pin(async move {
             let path = format!("/v1/secrets-key/{}/{id}", segment(&service));
-            let derived: DerivedKey = self.ask_long(&path, Vec::new(), PATIENCE).await?;
+            let derived: DerivedKey = self.post_with_timeout(&path, Vec::new(), TIMEOUT).await?;
             Ok((derived.origin, derived.key))
         })
     }
@@ -135,7 +139,7 @@ impl Board for Client {
         Box::pin(async move {
             let garbled = |error: serde_json::Error| Error::Failed(error.to_string());
             let body = serde_json::to_vec(&task).map_err(garbled)?;
-            match self.ask_long::<serde_json::Value>("/v1/data", body, IMPORT_WAIT).await {
+            match self.post_with_timeout::<serde_json::Value>("/v1/data", body, IMPORT_WAIT).await {
                 Err(failure) if failure.code == "no-such-path" => {
                     Err(Error::UpdateFirst { cannot: "list data that is set aside" })
                 }

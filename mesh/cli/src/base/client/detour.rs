@@ -10,16 +10,16 @@ use hedgerow_core::base::id::{MeshId, NodeId};
 
 use super::Client;
 
-/// The way of a client to boards that it cannot dial.
+/// Opens streams to boards through the API of the federation.
 #[derive(Debug)]
-struct Through(Client);
+struct FederationDetour(Client);
 
 /// A detour over the API of the federation.
 pub(crate) fn detour(federation: Client) -> Arc<dyn Detour> {
-    Arc::new(Through(federation))
+    Arc::new(FederationDetour(federation))
 }
 
-impl Detour for Through {
+impl Detour for FederationDetour {
     fn open(&self, mesh: MeshId, board: NodeId) -> BoxFuture<'_, Result<Box<dyn Stream>, String>> {
         let open = async move {
             let mesh = hedgerow::federation::whole_id(mesh);

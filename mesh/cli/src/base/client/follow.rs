@@ -1,20 +1,20 @@
-//! A client that follows the events goes on with another board when its gateway has gone.
+//! A client that follows the events continues with another board when its gateway has gone.
 
 use hedgerow::control::schema::EventLine;
 
 use super::{Client, Lines};
 use crate::base::exit::Outcome;
 
-/// The stream that goes on.
+/// The only stream that is resumed.
 pub(super) const EVENTS: &str = "/v1/events?follow=true";
 
-/// What the next gateway must not repeat.
+/// The position in the event stream, so that no event is shown twice.
 #[derive(Debug)]
 pub(super) struct Follow {
     client: Client,
     /// The time of the newest event so far, unix milliseconds.
     newest_ms: u64,
-    /// Each board begins with its past. That is skipped up to this time.
+    /// Each board first replays its past events. Those up to this time are skipped.
     shown_ms: Option<u64>,
 }
 

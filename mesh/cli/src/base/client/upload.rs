@@ -31,8 +31,8 @@ impl Client {
     pub(super) async fn upload_image(&self, path: PathBuf) -> Outcome<String> {
         let shown = path.display().to_string();
         let file = match path.is_dir() {
-            true => self.pack(move |to| archive(&path, to).map_err(unread(&path))).await?,
-            false => File::open(&path).map_err(unread(&path))?,
+            true => self.pack(move |to| archive(&path, to).map_err(read_failure(&path))).await?,
+            false => File::open(&path).map_err(read_failure(&path))?,
         };
         match self.upload::<Imported>("image", file).await {
             Ok(imported) => Ok(imported.digest),
@@ -59,7 +59,7 @@ impl Client {
                 *offset += *match starts.entry(std::mem::take(path)) {
                     Entry::Occupied(known) => known.into_mut(),
                     Entry::Vacant(new) => {
-                        let bytes = new.key().metadata().map_err(unread(new.key()))?.len();
+                        let bytes = new.key().metadata().map_err(read_failure(new.key()))?.len();
                         sources.push(new.key().clone());
                         end += bytes;
                         new.insert(end - bytes)
@@ -67,16 +67,17 @@ impl Client {
                 };
             }
             let line = serde_json::json!(updates::Request::Import { files, contents });
-            to.write_all(format!("{line}\n").as_bytes()).map_err(unread(Path::new("metadata")))?;
+            to.write_all(format!("{line}\n").as_bytes())
+                .map_err(read_failure(Path::new("metadata")))?;
             sources.iter().try_for_each(|path| {
                 let copied = File::open(path).and_then(|mut from| io::copy(&mut from, &mut to));
-                copied.map(drop).map_err(unread(path))
+                copied.map(drop).map_err(read_failure(path))
             })
         };
         self.upload("update", self.pack(write).await?).await
     }
 
-    /// Fills a file without a name. The board needs the length before the first byte.
+    /// Fills an anonymous temporary file, because the board needs the length before the first byte.
     async fn pack(&self, write: impl FnOnce(&File) -> Outcome + Send + 'static) -> Outcome<File> {
         let home = self.home.clone();
         let packed = spawn_blocking(move || {
@@ -89,7 +90,7 @@ impl Client {
         packed.await.map_err(|error| Failure::failed(error.to_string()))?
     }
 
-    /// This has no limit of time: the gateway ends an upload that stalls, and a gateway that is silent is left.
+    /// Needs no timeout: the gateway ends a stalled upload, and the client drops a silent gateway.
     async fn upload<T: DeserializeOwned>(&self, kind: &str, file: File) -> Outcome<T> {
         let bytes = file.metadata().map_err(|error| Failure::failed(error.to_string()))?.len();
         let source = tokio::fs::File::from_std(file).take(bytes);
@@ -111,6 +112,6 @@ fn archive(folder: &Path, to: &File) -> io::Result<()> {
     archive.finish()
 }
 
-fn unread(path: &Path) -> impl Fn(io::Error) -> Failure {
+fn read_failure(path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::failed(format!("cannot pack {} for the upload: {error}", path.display()))
 }

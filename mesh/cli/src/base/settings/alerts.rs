@@ -14,7 +14,7 @@ use crate::base::names::ShortName;
 
 /// The targets of one board.
 pub(crate) const TARGETS_MAX: usize = 8;
-/// A restart of a service or of an agent takes less.
+/// How long a problem must last by default. A restart of a service or of an agent takes less.
 const AFTER: Duration = Duration::from_secs(30);
 const AFTER_MIN: Duration = Duration::from_secs(1);
 
@@ -23,7 +23,7 @@ const AFTER_MIN: Duration = Duration::from_secs(1);
 #[serde(try_from = "Vec<Target>")]
 pub(crate) struct Targets(pub(crate) Vec<Target>);
 
-/// Somebody to tell.
+/// A webhook or a command that gets alerts.
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(try_from = "Entry")]
 pub(crate) struct Target {
@@ -97,7 +97,7 @@ impl Target {
         blake3::hash(what.to_string().as_bytes()).to_hex()[..12].to_owned()
     }
 
-    /// The name for people. It tells nothing of the address.
+    /// The display name. It reveals nothing of the address.
     pub(crate) fn name(&self, id: &str) -> String {
         let kind = match &self.receiver {
             Receiver::Webhook { format: Format::Json, .. } => "webhook",

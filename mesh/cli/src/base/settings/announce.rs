@@ -14,7 +14,7 @@ pub(super) fn addresses(entry: &str) -> Result<Vec<String>, String> {
     on_port(entry, DEFAULT_PORT)
 }
 
-/// The same with another default port.
+/// As [`addresses`], with another default port.
 ///
 /// # Errors
 /// What to write instead.

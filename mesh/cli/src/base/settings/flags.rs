@@ -92,7 +92,7 @@ impl UpArgs {
     /// at the next start.
     ///
     /// # Errors
-    /// A flag was typed. The message has `advice` before the way that always works.
+    /// A flag was typed. The message begins its suggestions with `advice`.
     pub(crate) fn none_typed(&self, advice: &str) -> Outcome {
         let typed = |given: bool, variable: &str| given && std::env::var_os(variable).is_none();
         let flags = [

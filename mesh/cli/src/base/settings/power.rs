@@ -21,7 +21,7 @@ const HOOK_TIMEOUT_MAX: Duration = Duration::from_secs(35);
 const CYCLE_AFTER_MIN_S: u32 = 5;
 const SPAN_MIN: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// The hooks, devices and timers of the table `[power]`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Power {
@@ -88,7 +88,7 @@ impl Default for Power {
 }
 
 impl Power {
-    /// Checks what no single key shows.
+    /// Checks the rules that involve several keys.
     ///
     /// # Errors
     /// What to change.
@@ -113,8 +113,9 @@ impl Power {
         })
     }
 
-    /// What these settings name, but this board or its mesh lacks. Without `members`, no name is checked.
-    pub(crate) fn doubts(&self, members: &[String]) -> Vec<String> {
+    /// Warnings about devices and boards that these settings name, but that do not exist. Without `members`, boards are
+    /// not checked.
+    pub(crate) fn warnings(&self, members: &[String]) -> Vec<String> {
         let card = self.wake_on_lan.as_ref().and_then(|it| it.address().err());
         // Opening the device would start its timer.
         let watchdog = self.watchdog.as_ref().and_then(|path| {
@@ -131,7 +132,7 @@ impl Power {
         card.into_iter().chain(watchdog).chain(unknown).collect()
     }
 
-    /// What the mesh learns of these settings.
+    /// The power features that this board announces to the mesh.
     pub(crate) fn abilities(&self) -> PowerAbilities {
         let switched = |(name, it): (&ShortName, &Other)| {
             Switched::new(&name.to_string(), it.on.is_some(), it.cycle.is_some())
@@ -139,7 +140,7 @@ impl Power {
         let mut all = PowerAbilities::default();
         (all.can_sleep, all.sleep_after_s) = (self.suspend.is_some(), self.sleep_after.0);
         (all.idle_percent, all.cycle_after_s) = (self.idle_cpu.0, self.cycle_after.0);
-        // Without its card, the board must still join its mesh.
+        // The board must join its mesh even if the network card is missing.
         let address = |card: &Card| {
             card.address().inspect_err(|why| tracing::error!(target: LOG_TARGET, "{why}")).ok()
         };
@@ -162,7 +163,7 @@ impl Card {
     }
 }
 
-/// A number in the place of a text gets the same advice as a wrong text.
+/// A number instead of a text gets the same advice as a wrong text.
 fn text_of(value: Value) -> String {
     match value {
         Value::String(text) => text,
@@ -232,8 +233,8 @@ mod tests {
     }
 
     #[test]
-    fn each_mistake_is_told_with_what_to_write() {
-        for (text, told) in [
+    fn each_error_says_what_to_write() {
+        for (text, message) in [
             ("suspend = ' '", "a command for the shell"),
             ("sleep_after = '0s'", "at least \"1s\""),
             ("sleep_after = 'never'", "or \"off\""),
@@ -250,18 +251,18 @@ mod tests {
             ("[of.pi-3]", "needs `on`"),
         ] {
             let error = read(text).unwrap_err();
-            assert!(error.contains(told), "{text}: {error}");
+            assert!(error.contains(message), "{text}: {error}");
         }
     }
 
     #[test]
-    fn a_device_or_a_board_that_does_not_exist_is_doubted() {
+    fn a_missing_device_or_board_causes_a_warning() {
         let text =
             "wake_on_lan = 'eht0'\nwatchdog = '/no/dog'\nof.pi3.on = 'true'\nof.pi-4.on = 'true'";
-        let doubts = read(text).unwrap().doubts(&["pi-3".to_owned(), "pi-4".to_owned()]);
-        assert_eq!(doubts.len(), 3, "{doubts:?}");
-        for (doubt, named) in doubts.iter().zip(["eht0", "/no/dog", "pi3"]) {
-            assert!(doubt.contains(named), "{doubt}");
+        let warnings = read(text).unwrap().warnings(&["pi-3".to_owned(), "pi-4".to_owned()]);
+        assert_eq!(warnings.len(), 3, "{warnings:?}");
+        for (warning, named) in warnings.iter().zip(["eht0", "/no/dog", "pi3"]) {
+            assert!(warning.contains(named), "{warning}");
         }
     }
 

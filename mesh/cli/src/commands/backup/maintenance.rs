@@ -89,7 +89,7 @@ pub(super) async fn run(context: &Context, command: Command, file: Option<&Path>
             let listing = repository.list()?;
             let lost = listing.faults.iter().filter_map(Fault::backup);
             let all: Vec<_> = listing.backups.iter().map(|it| &*it.id).chain(lost).collect();
-            let ids = remove.iter().map(|id| Ok(all[plan::place_of(&all, id)?].to_owned()));
+            let ids = remove.iter().map(|id| Ok(all[plan::index_of(&all, id)?].to_owned()));
             let pruned = repository.prune(keep.rule(), &ids.collect::<Outcome<Vec<_>>>()?)?;
             context.show(&pruned, removed)?;
             let postponed = |why| {

@@ -17,11 +17,11 @@ use crate::base::text;
 use crate::commands::prune;
 use crate::operations::backup::contents::{self, Description};
 use crate::operations::backup::plan::{Chosen, Plan, time_of};
-use crate::operations::backup::restore::{leave_out_jobs, leave_out_untrusted, service};
+use crate::operations::backup::restore::{service, skip_jobs, skip_untrusted};
 use crate::operations::backup::{counted, extract};
 use crate::operations::states;
 
-/// The file in the data folder that lets an interrupted restore go on.
+/// The file in the data folder that lets an interrupted restore continue.
 const UNFINISHED: &str = "restoring.json";
 
 /// The arguments of `restore`.
@@ -62,7 +62,7 @@ struct Done {
     failed: BTreeMap<String, String>,
 }
 
-/// How far a restore has come. The same restore leaves out what is done, because those services have written since.
+/// The progress of a restore. A repeated restore skips the finished services, because they may have written new data.
 #[derive(Default, Serialize, Deserialize)]
 struct Unfinished {
     asked: Asked,
@@ -73,7 +73,7 @@ struct Unfinished {
     done: BTreeSet<String>,
 }
 
-/// What makes two restores the same one.
+/// The arguments that identify a restore.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Asked {
     mesh: String,
@@ -92,7 +92,8 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
         let ([name], Some(at)) = (&args.names[..], &args.at) else {
             return Err(usage("name one service, or a folder with backups with --from".to_owned()));
         };
-        return context.say(&states::restore(context, name, at.parse().map_err(usage)?).await?);
+        return context
+            .show_result(&states::restore(context, name, at.parse().map_err(usage)?).await?);
     };
     let progress = progress::printer(context.clone());
     // A wrong time is refused before the question for the passphrase.
@@ -122,7 +123,7 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
         }
         None => {
             if names.is_empty() {
-                leave_out_jobs(context, &repository, &mut plan);
+                skip_jobs(context, &repository, &mut plan);
             }
             into_mesh(context, &repository, (plan, unfinished), &args, &mut done).await?;
             String::new()
@@ -172,19 +173,14 @@ async fn into_mesh(
         ));
     }
     let revocations: Vec<String> = context.client().get("/v1/revocations").await?;
-    done.failed.extend(leave_out_untrusted(
-        context,
-        repository,
-        &mut plan,
-        (&revocations, args.trust),
-    ));
+    done.failed.extend(skip_untrusted(context, repository, &mut plan, (&revocations, args.trust)));
     let replaced = names(plan.services.iter().filter(|it| existing.contains(&it.name)));
     if !replaced.is_empty() && !args.yes {
-        let unasked = format!("nothing was changed. To replace {replaced}, add --yes");
+        let no_terminal = format!("nothing was changed. To replace {replaced}, add --yes");
         context.note(&format!(
             "The mesh has {replaced} already. The present files will be set aside."
         ));
-        if !prune::agrees(context, "Replace with the backup?", &unasked)? {
+        if !prune::confirm(context, "Replace with the backup?", &no_terminal)? {
             return Err(Failure::new(Exit::Failed, "not-confirmed", "nothing was changed"));
         }
     }
@@ -217,7 +213,7 @@ async fn into_mesh(
         }
     }
     if done.failed.is_empty() {
-        // It is not there if there was nothing to do.
+        // The file does not exist if there was nothing to do.
         let _ = fs::remove_file(context.home.join(UNFINISHED));
     }
     Ok(())
@@ -250,13 +246,13 @@ impl Unfinished {
         at: Option<&str>,
     ) -> Outcome<Plan> {
         let Some(id) = &self.backup else { return Plan::new(repository, names, at) };
-        let told = format!(
+        let note = format!(
             "This command continues its unfinished restore from the backup {id:.8}. To begin again, name a backup with --at."
         );
         let plan = Plan::new(repository, names, Some(id));
         let plan =
-            plan.map_err(|it| Failure { message: format!("{}\n{told}", it.message), ..it })?;
-        context.note(&told);
+            plan.map_err(|it| Failure { message: format!("{}\n{note}", it.message), ..it })?;
+        context.note(&note);
         Ok(plan)
     }
 

@@ -19,7 +19,7 @@ use crate::base::names::ShortName;
 use crate::base::passphrase::Passphrase;
 use crate::commands::service::show_started;
 use crate::operations::backup::job::{ABOUT, AS_JOB, is_backup_job, looks_like_backup_job};
-use crate::operations::backup::unopened;
+use crate::operations::backup::open_failure;
 use crate::operations::service::show_stuck;
 use crate::operations::{board_lookup, clusters};
 
@@ -61,7 +61,7 @@ impl ScheduleArgs {
         self.schedule.is_some()
     }
 
-    /// The way to the board, with the proof of the job if this process is that job.
+    /// A client for the board. It has the job's credential if this process is the job.
     pub(super) fn client(&self, context: &Context) -> Outcome<Client> {
         Ok(match self.as_job {
             true => {
@@ -71,7 +71,7 @@ impl ScheduleArgs {
         })
     }
 
-    /// If this process is the job: its way to the boards, and its passphrase.
+    /// If this process is the job: its access to the boards, and its passphrase.
     pub(super) fn job(&self, context: &Context) -> Outcome<Option<(Orders, Passphrase)>> {
         if !self.as_job {
             return Ok(None);
@@ -89,7 +89,7 @@ fn variable(name: &str) -> Outcome<String> {
     })
 }
 
-/// Orders the job, and lets it run once, so that a wrong folder shows now and not in the night.
+/// Orders the job and runs it once, so that a wrong folder is reported at once.
 ///
 /// # Errors
 /// The job cannot be ordered, or its first backup fails.
@@ -105,11 +105,11 @@ pub(super) async fn order(
     let schedule = hedgerow::orders::schedule(cron, given.time_zone.as_deref())?;
     let board = board(context, given).await?;
     let seed = blake3::derive_key("hedgerow/reader-token/1", &*orders.operator().await?.key.seed());
-    let before = before(context, &name, board.as_deref()).await?;
+    let existing = existing(context, &name, board.as_deref()).await?;
     let is_here = !context.is_client() && given.board.is_none();
     let passphrase = if is_here && Repository::exists(dir) {
         let passphrase = old_passphrase(file, dir)?;
-        Repository::open(dir, &passphrase).map_err(|error| unopened(error, &passphrase))?;
+        Repository::open(dir, &passphrase).map_err(|error| open_failure(error, &passphrase))?;
         passphrase
     } else {
         if is_here {
@@ -143,7 +143,7 @@ pub(super) async fn order(
             (Some(0), vec![format!("node.id == {board}")]);
         run.options = vec!["--spare=0".to_owned(), format!("--constraint=node.id == {board}")];
     }
-    if let Before::Stranded(board) = &before {
+    if let Existing::Stranded(board) = &existing {
         orders.remove(&name, true).await?;
         context.note(&format!(
             "The job {name} was on {board}, which is down. It is removed: until this command succeeds, the mesh makes no backups."
@@ -151,10 +151,10 @@ pub(super) async fn order(
     }
     show_stuck(context, orders.run(&run).await)?;
     let done = orders.run_job(&name).await;
-    match (&done, before) {
+    match (&done, existing) {
         (Ok(_), _) => {}
-        (Err(_), Before::Job(before)) => {
-            orders.rollback(&name, Some(before.number), false).await?;
+        (Err(_), Existing::Job(existing)) => {
+            orders.rollback(&name, Some(existing.number), false).await?;
             context.note(&format!("The job {name} is as it was before this command."));
         }
         (Err(_), _) => context.note(&format!(
@@ -170,8 +170,8 @@ pub(super) async fn order(
     show_started(context, Started::Running(Box::new(done))).await
 }
 
-/// What has the name of the job before the order.
-enum Before {
+/// The existing service that has the name of the job, if any.
+enum Existing {
     Nothing,
     Job(Box<Revision>),
     /// A job on this board, which is down. Only that board could hand it over, so it has to be removed.
@@ -179,9 +179,9 @@ enum Before {
 }
 
 /// `target` is the id of the board that is to make the backups.
-async fn before(context: &Context, name: &str, target: Option<&str>) -> Outcome<Before> {
+async fn existing(context: &Context, name: &str, target: Option<&str>) -> Outcome<Existing> {
     let orders = context.orders();
-    let Some(view) = orders.find(name).await? else { return Ok(Before::Nothing) };
+    let Some(view) = orders.find(name).await? else { return Ok(Existing::Nothing) };
     let nodes = context.client().status().await?.nodes;
     let is_down =
         |id: &_| nodes.iter().any(|it| it.node == *id && it.board_state() == BoardState::Down);
@@ -190,7 +190,7 @@ async fn before(context: &Context, name: &str, target: Option<&str>) -> Outcome<
     });
     let is_stranded = !view.boards.is_empty() && view.boards.iter().all(is_down);
     if is_stranded && is_target_up && looks_like_backup_job(&view) {
-        return Ok(Before::Stranded(view.active));
+        return Ok(Existing::Stranded(view.active));
     }
     let revision = orders.present_revision(name).await.map_err(|error| {
         let mut failure = Failure::from(error);
@@ -209,7 +209,7 @@ async fn before(context: &Context, name: &str, target: Option<&str>) -> Outcome<
         );
         return Err(Failure::new(Exit::Failed, "conflict", message));
     }
-    Ok(Before::Job(Box::new(revision)))
+    Ok(Existing::Job(Box::new(revision)))
 }
 
 /// The id of the board that makes the backups. None: any.

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::base::exit::{Failure, Outcome};
 
 const HIDDEN: &str = "<hidden>";
-/// A shorter secret is hidden only beside its name. Elsewhere it is mostly something else.
+/// A shorter secret is hidden only beside its name. Elsewhere, a match is usually a coincidence.
 const SECRET_BYTES_MIN: usize = 6;
 /// Only these settings keep their texts, so that a new key with a secret is hidden without a change here.
 const HARMLESS: [&str; 16] = [
@@ -29,7 +29,7 @@ const HARMLESS: [&str; 16] = [
     "no_proxy",
 ];
 
-/// The secrets that the parts have told.
+/// The secrets that were found in the parts of the bundle.
 #[derive(Default)]
 pub(super) struct Secrets(BTreeSet<String>);
 
@@ -49,7 +49,7 @@ impl Secrets {
     /// Learns the secrets of `hedgerow.toml`, and returns the file without them and without its comments.
     pub(super) fn of_settings(&mut self, text: &str) -> Outcome<String> {
         let Ok(mut table) = text.trim_start_matches('\u{feff}').parse::<toml::Table>() else {
-            // `doctor` may quote the wrong place.
+            // `doctor` may quote the invalid line.
             let lines = text.lines().filter(|line| !line.starts_with('#'));
             let values = lines.map(|line| line.split_once('=').map_or(line, |(_, value)| value));
             self.add(values.flat_map(|it| it.split(['"', '\'', ' ', ',', '[', ']'])));
@@ -101,7 +101,7 @@ impl Secrets {
     }
 }
 
-/// Hides the rest of each word behind `mark`, if that has at least so many bytes.
+/// Hides the rest of each word behind `mark`, if that has at least this many bytes.
 fn without_words(text: &str, mark: &str, bytes_min: usize) -> String {
     let (mut shown, mut rest) = (String::new(), text);
     while let Some((before, after)) = rest.split_once(mark) {

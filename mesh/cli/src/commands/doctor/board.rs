@@ -9,13 +9,13 @@ use hedgerow::net::faults::{self, as_root};
 use hedgerow_core::words::shell::quoted;
 use rustix::process::geteuid;
 
-use super::{Board, Found};
+use super::{Board, Finding};
 use crate::base::clock::now;
 use crate::base::context::SYSTEM_HOME;
 use crate::base::{folder, text};
 
 /// Whether a board runs in this data folder, or could be started.
-pub(super) fn agent(board: &Board) -> Vec<Found> {
+pub(super) fn agent(board: &Board) -> Vec<Finding> {
     let (home, context) = (&board.context.home, &board.context);
     if let Some(owner) =
         owner(home).filter(|owner| !geteuid().is_root() && *owner != geteuid().as_raw())
@@ -26,24 +26,24 @@ pub(super) fn agent(board: &Board) -> Vec<Found> {
             home.display()
         );
         let fix = format!("sudo -u '#{owner}' hedgerow --home {} doctor", quoted(home));
-        return vec![Found::missing(text).mend(fix)];
+        return vec![Finding::missing(text).with_fix(fix)];
     }
     let mut found = Vec::new();
     match &board.agent {
         Ok(version) if *version == Version::of_this() => {
-            found.push(Found::ok(format!("the board in {} runs", home.display())));
+            found.push(Finding::ok(format!("the board in {} runs", home.display())));
         }
-        Ok(version) => found.push(Found::weak(format!(
+        Ok(version) => found.push(Finding::weak(format!(
             "the board that runs here is still version {}, this program is {}: restart `hedgerow up`",
             version.version,
             Version::of_this().version
         ))),
-        Err(_) => match (folder::not_ready(home), folder::belonging(&Home::at(home))) {
-            (Some((_, why)), _) => found.push(Found::ok(why)),
-            (None, Err(failure)) => found.push(Found::missing(failure.message)),
+        Err(_) => match (folder::not_ready(home), folder::membership(&Home::at(home))) {
+            (Some((_, why)), _) => found.push(Finding::ok(why)),
+            (None, Err(failure)) => found.push(Finding::missing(failure.message)),
             (None, Ok(_)) => {
                 let text = format!("the board in {} does not run", home.display());
-                found.push(Found::weak(text).mend(context.command("up")));
+                found.push(Finding::weak(text).with_fix(context.command("up")));
             }
         },
     }
@@ -51,10 +51,12 @@ pub(super) fn agent(board: &Board) -> Vec<Found> {
     if home != system && !home.exists() && system.exists() {
         let text =
             format!("there is another data folder, {SYSTEM_HOME}: this command did not look there");
-        found.push(Found::ok(text).mend(as_root(&format!("hedgerow --home {SYSTEM_HOME} doctor"))));
+        found.push(
+            Finding::ok(text).with_fix(as_root(&format!("hedgerow --home {SYSTEM_HOME} doctor"))),
+        );
     }
     if let Err(failure) = &board.settings {
-        found.push(Found::missing(failure.message.clone()));
+        found.push(Finding::missing(failure.message.clone()));
     }
     found
 }
@@ -64,8 +66,8 @@ fn owner(path: &Path) -> Option<u32> {
 }
 
 /// Whether the clock can be right.
-pub(super) fn clock(_: &Board) -> Vec<Found> {
+pub(super) fn clock(_: &Board) -> Vec<Finding> {
     let now = now();
-    let right = || Found::ok(format!("it is {} UTC", text::date(now)));
-    vec![faults::clock(now).map_or_else(right, Found::fault)]
+    let right = || Finding::ok(format!("it is {} UTC", text::date(now)));
+    vec![faults::clock(now).map_or_else(right, Finding::fault)]
 }

@@ -9,7 +9,7 @@ use hedgerow::net::faults::{self, as_root};
 use hedgerow_replication::btrfs::{Unsupported, support};
 use rustix::fs::{Mode, OFlags};
 
-use super::{Board, Found};
+use super::{Board, Finding};
 use crate::base::folder::unfit;
 
 /// How often a block is written and synced.
@@ -18,18 +18,18 @@ const WRITES: usize = 20;
 const BLOCK: usize = 4096;
 
 /// Writes to the data folder, or to the folder in which it would be made.
-pub(super) fn folder(board: &Board) -> Vec<Found> {
+pub(super) fn folder(board: &Board) -> Vec<Finding> {
     let place = board.place();
     let shown = place.display();
     let mut times = match write(&place) {
         Ok(times) => times,
         Err(error) if error.kind() == ErrorKind::Unsupported => {
             return vec![match unfit(&place) {
-                Some(why) => Found::missing(format!("{why}: choose another folder with --home")),
-                None => Found::ok(format!("the speed of {shown} cannot be measured: {error}")),
+                Some(why) => Finding::missing(format!("{why}: choose another folder with --home")),
+                None => Finding::ok(format!("the speed of {shown} cannot be measured: {error}")),
             }];
         }
-        Err(error) => return vec![Found::fault(faults::unwritable(&place, &error))],
+        Err(error) => return vec![Finding::fault(faults::unwritable(&place, &error))],
     };
     times.sort_unstable();
     let (usual, worst) = (times[WRITES / 2], times[WRITES - 1]);
@@ -40,38 +40,38 @@ pub(super) fn folder(board: &Board) -> Vec<Found> {
     );
     let preset = board.settings.as_ref().ok().map(|settings| settings.preset);
     let mut found = vec![match preset.filter(|preset| preset.stall_max() < worst) {
-        Some(preset) => Found::weak(format!(
+        Some(preset) => Finding::weak(format!(
             "{speed}. That is longer than the preset `{}` allows ({} ms): choose one with longer leases \
              in hedgerow.toml (`sd`, `wan`), or use a better card",
             preset.name,
             preset.stall_max().as_millis()
         )),
-        None => Found::ok(speed),
+        None => Finding::ok(speed),
     }];
-    found.extend(faults::volatile(&place).map(Found::fault));
+    found.extend(faults::volatile(&place).map(Finding::fault));
     found.push(match (faults::room(&place), faults::free(&place)) {
-        (Some(fault), _) => Found::fault(fault),
-        (None, Some(free)) => Found::ok(format!("{} MiB are free in {shown}", free >> 20)),
-        (None, None) => Found::ok(format!("the free space in {shown} is unknown")),
+        (Some(fault), _) => Finding::fault(fault),
+        (None, Some(free)) => Finding::ok(format!("{} MiB are free in {shown}", free >> 20)),
+        (None, None) => Finding::ok(format!("the free space in {shown} is unknown")),
     });
     found
 }
 
 /// Whether large states can be held as snapshots.
-pub(super) fn snapshots(board: &Board) -> Vec<Found> {
+pub(super) fn snapshots(board: &Board) -> Vec<Finding> {
     let without = "without snapshots, a service with a large state is paused longer for each copy";
     vec![match support(&board.place()) {
-        Ok(_) => Found::ok("this board can hold large states as snapshots"),
-        // They write more, so the operator decides.
-        Err(Unsupported::NoMkfs) => Found::ok(format!("{without}: btrfs-progs is not installed"))
-            .mend(as_root("apt install btrfs-progs")),
-        Err(why) => Found::ok(format!("{without}: {why}")),
+        Ok(_) => Finding::ok("this board can hold large states as snapshots"),
+        // Snapshots cause more writes, so the operator decides.
+        Err(Unsupported::NoMkfs) => Finding::ok(format!("{without}: btrfs-progs is not installed"))
+            .with_fix(as_root("apt install btrfs-progs")),
+        Err(why) => Finding::ok(format!("{without}: {why}")),
     }]
 }
 
 /// Whether services with the write log get their file server here.
-pub(super) fn write_log(_: &Board) -> Vec<Found> {
-    vec![Found::ok(match hedgerow_files::check() {
+pub(super) fn write_log(_: &Board) -> Vec<Finding> {
+    vec![Finding::ok(match hedgerow_files::check() {
         Ok(()) => "this board can log the writes of services".to_owned(),
         Err(why) => format!("a service with the write log runs here without it: {why}"),
     })]

@@ -8,56 +8,58 @@ use hedgerow::net::faults::{as_root, examine_forwarding};
 use rustix::process::geteuid;
 
 use super::services::has;
-use super::{Board, Found};
+use super::{Board, Finding};
 
-/// The beginnings of the names of interfaces that lead only to containers and virtual machines here.
-const INSIDE: [&str; 6] = ["docker", "br-", "veth", "virbr", "lxc", "hedge-"];
+/// The name prefixes of interfaces that lead only to local containers and virtual machines.
+const VIRTUAL_INTERFACES: [&str; 6] = ["docker", "br-", "veth", "virbr", "lxc", "hedge-"];
 
 /// Whether other boards can reach this one.
-pub(super) fn addresses(board: &Board) -> Vec<Found> {
+pub(super) fn addresses(board: &Board) -> Vec<Finding> {
     let is_inside = |address: &String| ["/127.", "/::1/"].iter().any(|own| address.contains(own));
     if !board.listens.is_empty() && board.listens.iter().all(is_inside) {
         let text = "the board listens only for this computer, so boards elsewhere cannot reach it";
-        return vec![Found::weak(text)];
+        return vec![Finding::weak(text)];
     }
     let all = match if_addrs::get_if_addrs() {
         Ok(all) => all,
         Err(error) => {
-            return vec![Found::weak(format!("the system does not report them: {error}"))];
+            return vec![Finding::weak(format!("the system does not report them: {error}"))];
         }
     };
     let leads_out = |it: &&if_addrs::Interface| {
         !it.is_loopback()
             && !it.is_link_local()
-            && !INSIDE.iter().any(|name| it.name.starts_with(name))
+            && !VIRTUAL_INTERFACES.iter().any(|name| it.name.starts_with(name))
     };
     let out: Vec<String> =
         all.iter().filter(leads_out).map(|it| format!("{} ({})", it.ip(), it.name)).collect();
     vec![match out.is_empty() {
-        false => Found::ok(format!("other boards can try {}", out.join(", "))),
-        true => Found::missing("this board has none for other boards: it is in no network")
-            .mend("ip address"),
+        false => Finding::ok(format!("other boards can try {}", out.join(", "))),
+        true => Finding::missing("this board has none for other boards: it is in no network")
+            .with_fix("ip address"),
     }]
 }
 
 /// Whether the board can listen where its settings say. A running board holds these ports itself.
-pub(super) fn ports(board: &Board) -> Vec<Found> {
+pub(super) fn ports(board: &Board) -> Vec<Finding> {
     if board.agent.is_ok() {
         return vec![match board.listens.is_empty() {
-            false => Found::ok(format!("the board listens on {}", board.listens.join(", "))),
-            true => Found::missing("the board listens nowhere: look at its log"),
+            false => Finding::ok(format!("the board listens on {}", board.listens.join(", "))),
+            true => Finding::missing("the board listens nowhere: look at its log"),
         }];
     }
     let Ok(settings) = &board.settings else { return Vec::new() };
-    let tried: Vec<Found> = settings.listen.iter().filter_map(|address| busy(address)).collect();
+    let tried: Vec<Finding> = settings.listen.iter().filter_map(|address| busy(address)).collect();
     match tried.is_empty() {
         false => tried,
-        true => vec![Found::ok(format!("the board can listen on {}", settings.listen.join(", ")))],
+        true => {
+            vec![Finding::ok(format!("the board can listen on {}", settings.listen.join(", ")))]
+        }
     }
 }
 
 /// What is wrong with an address to listen on. An address of another form is left to `up`.
-fn busy(address: &str) -> Option<Found> {
+fn busy(address: &str) -> Option<Finding> {
     let mut parts = address.split('/').skip(2);
     let (ip, kind, port) = (parts.next()?, parts.next()?, parts.next()?);
     let at: (IpAddr, u16) = (ip.parse().ok()?, port.parse().ok()?);
@@ -74,16 +76,16 @@ fn busy(address: &str) -> Option<Found> {
             let text = format!(
                 "{text}. End the program that this command names, or change `listen` in hedgerow.toml"
             );
-            Found::missing(text).mend(as_root(&format!("ss {flags} 'sport = :{port}'")))
+            Finding::missing(text).with_fix(as_root(&format!("ss {flags} 'sport = :{port}'")))
         }
         // A board without IPv6 listens on IPv4 alone.
-        _ if at.0.is_ipv6() => Found::ok(text),
-        _ => Found::missing(text),
+        _ if at.0.is_ipv6() => Finding::ok(text),
+        _ => Finding::missing(text),
     })
 }
 
 /// Ubuntu comes with `ufw`. Its rules can be read only by root.
-pub(super) fn firewall(board: &Board) -> Vec<Found> {
+pub(super) fn firewall(board: &Board) -> Vec<Finding> {
     let on = fs::read_to_string("/etc/ufw/ufw.conf")
         .is_ok_and(|text| text.lines().any(|line| line.trim() == "ENABLED=yes"));
     let port = board
@@ -94,20 +96,20 @@ pub(super) fn firewall(board: &Board) -> Vec<Found> {
     let Some(port) = port.filter(|_| on) else { return Vec::new() };
     match fs::read_to_string("/etc/ufw/user.rules") {
         Ok(rules) if rules.contains(&format!("--dport {port} ")) => {
-            vec![Found::ok(format!("ufw lets port {port} through"))]
+            vec![Finding::ok(format!("ufw lets port {port} through"))]
         }
         known => {
             let may = if known.is_ok() { "blocks" } else { "may block" };
             let text = format!("ufw {may} port {port}, on which other boards reach this one");
-            vec![Found::weak(text).mend(as_root(&format!("ufw allow {port}")))]
+            vec![Finding::weak(text).with_fix(as_root(&format!("ufw allow {port}")))]
         }
     }
 }
 
 /// Whether containers reach other computers. Only root can read the rules, and make networks for a test.
-pub(super) fn forwarding(_: &Board) -> Vec<Found> {
+pub(super) fn forwarding(_: &Board) -> Vec<Finding> {
     if !geteuid().is_root() || !has("runc") || !has("nft") {
         return Vec::new();
     }
-    vec![examine_forwarding().map_or_else(Found::fault, Found::ok)]
+    vec![examine_forwarding().map_or_else(Finding::fault, Finding::ok)]
 }

@@ -2,14 +2,14 @@
 
 use hedgerow::net::Home;
 
-use super::{Board, Found};
+use super::{Board, Finding};
 use crate::base::settings;
 
-pub(super) fn settings(board: &Board) -> Vec<Found> {
+pub(super) fn settings(board: &Board) -> Vec<Finding> {
     match settings::power(&Home::at(&board.context.home)) {
-        Ok(power) => power.doubts(&board.members).into_iter().map(Found::weak).collect(),
-        // The check `board` tells about a file that cannot be read.
+        Ok(power) => power.warnings(&board.members).into_iter().map(Finding::weak).collect(),
+        // The check `board` reports a file that cannot be read.
         Err(_) if board.settings.is_err() => Vec::new(),
-        Err(failure) => vec![Found::missing(failure.message)],
+        Err(failure) => vec![Finding::missing(failure.message)],
     }
 }

@@ -1,4 +1,4 @@
-//! What the board can do for services: hold their processes together, and limit them.
+//! Whether this board can contain and limit the processes of services.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use hedgerow::workload::process::{ProcessRuntime, Runtime as _};
 use hedgerow::workload::wire::Containment;
 use rustix::process::geteuid;
 
-use super::{Board, Found};
+use super::{Board, Finding};
 
 /// The settings of kernels that forbid namespaces to users, and the value that allows them.
 const SWITCHES: [(&str, &str); 3] = [
@@ -17,12 +17,12 @@ const SWITCHES: [(&str, &str); 3] = [
     ("kernel.unprivileged_userns_clone", "1"),
     ("user.max_user_namespaces", "10000"),
 ];
-/// Where the kernel's command line stands on a Raspberry Pi, newest first.
+/// The files with the kernel's command line on a Raspberry Pi, newest location first.
 const COMMAND_LINES: [&str; 2] = ["/boot/firmware/cmdline.txt", "/boot/cmdline.txt"];
 /// All cgroups.
 const CGROUPS: &str = "/sys/fs/cgroup";
 
-/// Tries in a process of its own what services would get.
+/// Finds out in a child process which containment services would get.
 pub(super) fn probe() -> Result<Containment, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     // The runtime wants a folder that exists, and does not use it for this.
@@ -31,47 +31,47 @@ pub(super) fn probe() -> Result<Containment, String> {
 }
 
 /// Whether all processes of a service end with it, and whether it sees the keys of the board.
-pub(super) fn containment(board: &Board) -> Vec<Found> {
+pub(super) fn containment(board: &Board) -> Vec<Finding> {
     let can = match &board.containment {
         Ok(can) => can,
-        Err(why) => return vec![Found::missing(format!("no service can be started: {why}"))],
+        Err(why) => return vec![Finding::missing(format!("no service can be started: {why}"))],
     };
     let held = match can.holds_descendants() {
-        true => Found::ok("all processes of a service end together with it"),
-        false => allow_namespaces(Found::weak(
+        true => Finding::ok("all processes of a service end together with it"),
+        false => allow_namespaces(Finding::weak(
             "a process that a service leaves behind can survive the end of the service",
         )),
     };
     let hidden = match can.exposure() {
-        None => Found::ok("services cannot see the keys of this board"),
-        Some(why) => allow_namespaces(Found::weak(format!("about every service: {why}"))),
+        None => Finding::ok("services cannot see the keys of this board"),
+        Some(why) => allow_namespaces(Finding::weak(format!("about every service: {why}"))),
     };
     vec![held, hidden]
 }
 
-fn allow_namespaces(found: Found) -> Found {
+fn allow_namespaces(found: Finding) -> Finding {
     let value = |name: &str| fs::read_to_string(format!("/proc/sys/{}", name.replace('.', "/")));
     let forbids = |(name, allowed): &&(&str, &str)| {
         let forbidden = if *allowed == "0" { "1" } else { "0" };
         value(name).is_ok_and(|value| value.trim() == forbidden)
     };
     match SWITCHES.iter().find(forbids) {
-        Some((name, allowed)) if !geteuid().is_root() => found.mend(format!(
+        Some((name, allowed)) if !geteuid().is_root() => found.with_fix(format!(
             "echo '{name} = {allowed}' | sudo tee /etc/sysctl.d/60-hedgerow.conf && sudo sysctl --system"
         )),
-        _ if geteuid().is_root() => Found {
+        _ if geteuid().is_root() => Finding {
             text: found.text + ". Inside a container: start it with the capability SYS_ADMIN",
             ..found
         },
-        _ => Found { text: found.text + ". Root needs no permission for that", ..found },
+        _ => Finding { text: found.text + ". Root needs no permission for that", ..found },
     }
 }
 
 /// Whether `[limits]` in a service file has an effect.
-pub(super) fn limits(board: &Board) -> Vec<Found> {
+pub(super) fn limits(board: &Board) -> Vec<Finding> {
     let can = match &board.containment {
         Ok(can) if can.memory_limited && can.pids_limited => {
-            return vec![Found::ok("limits of memory and processes are enforced")];
+            return vec![Finding::ok("limits of memory and processes are enforced")];
         }
         Ok(can) => can,
         Err(_) => return Vec::new(),
@@ -81,15 +81,15 @@ pub(super) fn limits(board: &Board) -> Vec<Found> {
         (true, false) => "processes",
         _ => "memory and processes",
     };
-    let found = Found::weak(format!("limits of {what} in service files have no effect"));
+    let found = Finding::weak(format!("limits of {what} in service files have no effect"));
     let controllers = fs::read_to_string(format!("{CGROUPS}/cgroup.controllers"));
     vec![match controllers {
         Err(_) => add_to_command_line(found, "systemd.unified_cgroup_hierarchy=1"),
-        // Raspberry Pi OS switches it off.
+        // Raspberry Pi OS disables the memory controller.
         Ok(known) if !known.split_whitespace().any(|known| known == "memory") => {
             add_to_command_line(found, "cgroup_enable=memory")
         }
-        Ok(_) => Found {
+        Ok(_) => Finding {
             text: found.text
                 + " for a board that is started from here. A board that systemd starts as root enforces \
                    them",
@@ -99,7 +99,7 @@ pub(super) fn limits(board: &Board) -> Vec<Found> {
 }
 
 /// The kernel reads its command line at the next start.
-fn add_to_command_line(found: Found, word: &str) -> Found {
+fn add_to_command_line(found: Finding, word: &str) -> Finding {
     let text = format!("{}: the kernel needs `{word}` on its command line", found.text);
     let fix = match COMMAND_LINES.iter().find(|path| Path::new(path).exists()) {
         Some(path) => format!(
@@ -113,27 +113,27 @@ fn add_to_command_line(found: Found, word: &str) -> Found {
             as_root("update-grub"),
             as_root("reboot")
         ),
-        None => return Found { text, ..found },
+        None => return Finding { text, ..found },
     };
-    Found { text, ..found }.mend(fix)
+    Finding { text, ..found }.with_fix(fix)
 }
 
 /// Whether this board can run containers.
-pub(super) fn containers(_: &Board) -> Vec<Found> {
+pub(super) fn containers(_: &Board) -> Vec<Finding> {
     let missing: Vec<&str> = [("runc", "runc"), ("nft", "nftables")]
         .into_iter()
         .filter_map(|(program, package)| (!has(program)).then_some(package))
         .collect();
     vec![match (missing.is_empty(), geteuid().is_root()) {
         (true, true) if criu_version() >= Some((4, 1)) => {
-            Found::ok("this board can run containers")
+            Finding::ok("this board can run containers")
         }
-        (true, true) => Found::ok(
+        (true, true) => Finding::ok(
             "this board can run containers; to keep their memory, install criu 4.1 or newer and restart the agent",
         ),
-        (true, false) => Found::ok("only an agent that runs as root can run containers"),
-        // Most boards need none.
-        (false, _) => Found::ok(format!("for containers, install {}", missing.join(" and "))),
+        (true, false) => Finding::ok("only an agent that runs as root can run containers"),
+        // Most boards need no containers.
+        (false, _) => Finding::ok(format!("for containers, install {}", missing.join(" and "))),
     }]
 }
 

@@ -10,12 +10,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::base::exit::{Failure, Outcome};
 
 /// Rows and columns if there is no terminal.
-const USUAL_SIZE: (u16, u16) = (24, 80);
+const DEFAULT_SIZE: (u16, u16) = (24, 80);
 
 /// While this lives, each key goes to the program unchanged, also Ctrl-C.
-pub(super) struct Raw(());
+pub(super) struct RawMode(());
 
-impl Raw {
+impl RawMode {
     pub(super) fn begin() -> Outcome<Self> {
         terminal::enable_raw_mode().map_err(cannot("use the terminal"))?;
         // A program that aborts at a panic drops nothing.
@@ -28,7 +28,7 @@ impl Raw {
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawMode {
     fn drop(&mut self) {
         // The terminal may be gone.
         let _ = terminal::disable_raw_mode();
@@ -45,7 +45,7 @@ impl Signals {
         all.into_iter().collect::<io::Result<_>>().map(Self).map_err(cannot("get signals"))
     }
 
-    /// The number of the next one.
+    /// Waits for a signal, and returns its number.
     pub(crate) async fn next(&mut self) -> u8 {
         let (_, index, _) = select_all(self.0.iter_mut().map(|(_, it)| Box::pin(it.recv()))).await;
         self.0[index].0
@@ -55,10 +55,10 @@ impl Signals {
 /// Rows and columns.
 pub(super) fn size() -> (u16, u16) {
     let size = terminal::window_size().ok().map(|it| (it.rows, it.columns));
-    size.filter(|(rows, columns)| *rows > 0 && *columns > 0).unwrap_or(USUAL_SIZE)
+    size.filter(|(rows, columns)| *rows > 0 && *columns > 0).unwrap_or(DEFAULT_SIZE)
 }
 
-/// Tells the size, and each new one, until the channel closes.
+/// Sends the size of the terminal, and each change of it, until the channel closes.
 pub(super) async fn send_sizes(channel: &Channel) -> Outcome {
     let mut changes = signal(SignalKind::window_change()).map_err(cannot("get signals"))?;
     loop {

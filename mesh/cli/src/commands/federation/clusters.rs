@@ -14,10 +14,10 @@ use crate::operations::clusters::{all, label};
 /// # Errors
 /// As for [`all`].
 pub(crate) async fn show(context: &Context) -> Outcome {
-    context.show(&all(context).await?, |all| for_people(all))
+    context.show(&all(context).await?, |all| to_text(all))
 }
 
-pub(crate) fn for_people(all: &[Cluster]) -> String {
+pub(crate) fn to_text(all: &[Cluster]) -> String {
     let mut table = Table::new(&["CLUSTER", "BOARDS", "SERVICES", "GATEWAYS", "STATE"]);
     for cluster in all {
         let summary = &cluster.summary;

@@ -28,7 +28,7 @@ use crate::operations::join;
 const PORT: u16 = 4713;
 /// How long a command waits until the second node has met the federation.
 const JOIN_WAIT: Duration = Duration::from_secs(30);
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Where the second node listens.
 #[derive(clap::Args, Debug)]
@@ -58,7 +58,7 @@ pub(super) async fn init(context: &Context, name: &ShortName, addresses: &Addres
         return Err(belongs_already());
     }
     let home = prepare(folder, settings)?;
-    let mesh = init::found(&home, name)?;
+    let mesh = init::create_mesh(&home, name)?;
     let warnings = await_node(context, 1).await?;
     let joined = Joined { federation: name.to_string(), mesh, home: home.path().into(), warnings };
     context.show(&joined, |it| {
@@ -68,7 +68,7 @@ pub(super) async fn init(context: &Context, name: &ShortName, addresses: &Addres
         );
         let root_key = format!("Root key: {}\n  Back it up now.", it.home.join("root.key").display());
         let next = format!("Next:\n  {}", context.command("federation ticket"));
-        it.for_people([text::wrap(&founded, 0), root_key].join("\n"), next)
+        it.to_text([text::wrap(&founded, 0), root_key].join("\n"), next)
     })
 }
 
@@ -94,8 +94,8 @@ pub(super) async fn join(context: &Context, given: &str, addresses: &Addresses) 
     let joined = Joined::of(&ticket, &home, warnings);
     context.show(&joined, |it| {
         let (cluster, name) = (&board.mesh_name, &it.federation);
-        let said = format!("This board is a gateway of {cluster} in the federation {name}.");
-        it.for_people(text::wrap(&said, 0), format!("Next:\n  {}", context.command("clusters")))
+        let sentence = format!("This board is a gateway of {cluster} in the federation {name}.");
+        it.to_text(text::wrap(&sentence, 0), format!("Next:\n  {}", context.command("clusters")))
     })
 }
 
@@ -108,7 +108,7 @@ pub(super) async fn join_as_client(context: &Context, given: &str) -> Outcome {
     }
     refuse_if_unfit(context, &ticket, true)?;
     let home = Home::at(&context.meshes.base.join(FOLDER));
-    let joined = match client::join(home.path(), &ticket, &meshes::wishes()).await {
+    let joined = match client::join(home.path(), &ticket, &meshes::connect_options()).await {
         Err(error @ client::Error::Refused { .. }) => {
             return Err(Failure::new(Exit::Ticket, "refused", error.to_string()));
         }
@@ -121,12 +121,12 @@ pub(super) async fn join_as_client(context: &Context, given: &str) -> Outcome {
         format!("its ticket expires on {date} UTC. Then repeat this command with a new one")
     }));
     context.show(&Joined::of(&ticket, &home, warnings), |it| {
-        let said = format!(
+        let sentence = format!(
             "This computer is a client of the federation {}. To give orders to a cluster, it also needs the \
              ticket of an operator of that cluster: `hedgerow join --client TICKET`.",
             it.federation
         );
-        it.for_people(text::wrap(&said, 0), format!("Next:\n  {}", context.command("clusters")))
+        it.to_text(text::wrap(&sentence, 0), format!("Next:\n  {}", context.command("clusters")))
     })
 }
 
@@ -157,12 +157,12 @@ pub(super) async fn leave(context: &Context, force: bool) -> Outcome {
                     async || context.client().get::<IgnoredAny>("/v1/clusters").await.is_ok();
                 let until = Instant::now() + JOIN_WAIT;
                 while runs().await && Instant::now() < until {
-                    sleep(LOOK_AGAIN).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             }
         }
     }
-    // The second node may still write, so the folder first loses its name.
+    // The second node may still write, so the folder is renamed first.
     let gone = folder.with_extension("left");
     let _ = fs::remove_dir_all(&gone);
     fs::rename(folder, &gone).map_err(|error| fault("remove", folder, &error))?;
@@ -197,7 +197,7 @@ impl Joined {
         Self { federation, mesh: body.mesh, home: home.path().into(), warnings }
     }
 
-    fn for_people(&self, first: String, last: String) -> String {
+    fn to_text(&self, first: String, last: String) -> String {
         let warnings = self.warnings.iter().map(|it| text::wrap(&format!("Warning: {it}"), 2));
         [first].into_iter().chain(warnings).chain([last]).collect::<Vec<_>>().join("\n")
     }
@@ -229,14 +229,14 @@ fn prepare(folder: PathBuf, (settings, is_given): (String, bool)) -> Outcome<Hom
 fn mesh_in(home: &Home) -> Outcome<Option<MeshId>> {
     let of_client = Profile::read(home.path()).ok().map(|it| it.mesh());
     let pending = folder::pending_ticket(home)?.map(|it| it.body().mesh);
-    Ok(folder::belonging(home)?.map(|it| it.mesh).or(pending).or(of_client))
+    Ok(folder::membership(home)?.map(|it| it.mesh).or(pending).or(of_client))
 }
 
 fn refuse_if_unfit(context: &Context, ticket: &Ticket, as_client: bool) -> Outcome {
     let (base, mesh) = (&context.meshes.base, ticket.body().mesh);
     let home = Home::at(&base.join(FOLDER));
     let of_clients = context.meshes.all().into_iter().filter_map(|it| Profile::read(&it.1).ok());
-    let own = folder::belonging(&Home::at(base))?.map(|it| it.mesh);
+    let own = folder::membership(&Home::at(base))?.map(|it| it.mesh);
     if of_clients.map(|it| it.mesh()).chain(own).any(|it| it == mesh) {
         let message = "this is the ticket of a cluster: `hedgerow federation ticket` makes one of the federation";
         return Err(Failure::new(Exit::Ticket, "other-mesh", message));
@@ -254,11 +254,11 @@ fn belongs_already() -> Failure {
     Failure::new(Exit::Folder, "belongs-already", message)
 }
 
-/// Waits until the agent has started the second node, and that node has the reports of so many gateways. Returns warnings.
+/// Waits until the agent has started the second node, and that node has the reports of this many gateways. Returns warnings.
 async fn await_node(context: &Context, gateways: usize) -> Outcome<Vec<String>> {
     let (federation, until) = (required(context)?, Instant::now() + JOIN_WAIT);
     loop {
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
         if let Ok(why) = fs::read_to_string(federation.home.join(FAULT)) {
             let file = federation.home.join(settings::FILE);
             let message = format!(
@@ -284,7 +284,7 @@ async fn await_node(context: &Context, gateways: usize) -> Outcome<Vec<String>> 
                 let message = format!(
                     "the federation has not let this gateway in: {}. The board keeps trying. Repeat this command \
                      with a new ticket, or end that with `hedgerow federation leave --force`",
-                    // Its further sentences advise the commands of a cluster.
+                    // The rest of the text suggests commands that apply only to a cluster.
                     status.view_why.split(". ").next().unwrap_or_default()
                 );
                 return Err(Failure::new(Exit::Ticket, "not-admitted", message));

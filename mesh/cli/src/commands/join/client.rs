@@ -36,9 +36,9 @@ pub(crate) async fn join(context: &Context, given: &str, flags: &UpArgs) -> Outc
     flags.none_typed("a client is not a board. Leave the flag out. For a board,")?;
     let ticket = super::read(given)?;
     let mesh_name = text::clean(&ticket.body().mesh_name);
-    let (name, home) = context.meshes.place_for(&mesh_name)?;
+    let (name, home) = context.meshes.folder_for(&mesh_name)?;
     refuse_if_unfit(&ticket, &name, Profile::read(&home).ok())?;
-    let joined = match client::join(&home, &ticket, &context.wishes()).await {
+    let joined = match client::join(&home, &ticket, &context.connect_options()).await {
         Err(error @ client::Error::Refused { .. }) => {
             return Err(Failure::new(Exit::Ticket, "refused", error.to_string()));
         }
@@ -56,8 +56,9 @@ pub(crate) async fn join(context: &Context, given: &str, flags: &UpArgs) -> Outc
         warnings: unchecked.iter().map(|why| format!("Warning: at present {why}")).collect(),
         gateway: joined.gateway.ok().map(|board| board.name.to_string()),
     };
-    let is_usual = context.meshes.usual().is_ok_and(|usual| usual == Some(home));
-    context.show(&answer, |answer| for_people(context, answer, is_usual))
+    let is_usual =
+        context.meshes.default_folder().is_ok_and(|default_folder| default_folder == Some(home));
+    context.show(&answer, |answer| to_text(context, answer, is_usual))
 }
 
 fn refuse_if_unfit(ticket: &Ticket, name: &str, earlier: Option<Profile>) -> Outcome {
@@ -78,7 +79,7 @@ fn refuse_if_unfit(ticket: &Ticket, name: &str, earlier: Option<Profile>) -> Out
     Err(Failure::new(Exit::Ticket, code, message))
 }
 
-fn for_people(context: &Context, joined: &Joined, is_usual: bool) -> String {
+fn to_text(context: &Context, joined: &Joined, is_usual: bool) -> String {
     let Joined { name, mesh, home, .. } = joined;
     let mut lines = vec![
         text::wrap(&format!("This computer is a client of the mesh {name} ({mesh})."), 2),

@@ -14,7 +14,7 @@ use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::text;
 use crate::operations::revisions::{for_shell, variable_lines};
 
-/// The folder for the files that lay elsewhere on the computer of the order.
+/// The folder for files that were outside the project when the service was ordered.
 const OUTSIDE: &str = "outside";
 /// The file with the variables of the shell that a service file uses.
 const VARIABLES: &str = "variables.sh";

@@ -1,8 +1,8 @@
-//! `start`, `stop`, `restart`, `rm` and `down`. As with Docker, each takes several names, and goes on after one that fails.
+//! `start`, `stop`, `restart`, `rm` and `down`. As with Docker, each takes several names, and continues after one that fails.
 
 use crate::base::context::Context;
 use crate::base::exit::{Failure, Outcome};
-use crate::base::output::Said;
+use crate::base::output::OrderResult;
 use crate::operations::service::lifecycle::{remove_one, restart_target, start_one, stop_one};
 use crate::operations::target::{self, Known, Target};
 
@@ -38,7 +38,7 @@ pub(crate) struct RestartArgs {
 /// # Errors
 /// As for [`stop`]; or a service does not run in time.
 pub(crate) async fn start(context: &Context, names: Names) -> Outcome {
-    let start = async |target: &Target| context.say(&start_one(context, target).await?);
+    let start = async |target: &Target| context.show_result(&start_one(context, target).await?);
     each(context, target::or_project(names.targets)?, start).await
 }
 
@@ -47,7 +47,7 @@ pub(crate) async fn start(context: &Context, names: Names) -> Outcome {
 /// # Errors
 /// There is no such service, this folder has no operator's key, or the master refuses.
 pub(crate) async fn stop(context: &Context, names: Names) -> Outcome {
-    let stop = async |target: &Target| context.say(&stop_one(context, target).await?);
+    let stop = async |target: &Target| context.show_result(&stop_one(context, target).await?);
     each(context, target::or_project(names.targets)?, stop).await
 }
 
@@ -56,12 +56,13 @@ pub(crate) async fn stop(context: &Context, names: Names) -> Outcome {
 /// # Errors
 /// As for [`stop`]; or a service is not gone after some seconds, with the reason.
 pub(crate) async fn remove(context: &Context, args: RmArgs) -> Outcome {
-    let remove =
-        async |target: &Target| context.say(&remove_one(context, target, args.force).await?);
+    let remove = async |target: &Target| {
+        context.show_result(&remove_one(context, target, args.force).await?)
+    };
     each(context, args.targets, remove).await
 }
 
-/// As [`remove`], but a service that is gone already is no error.
+/// As [`remove`], but a service that is gone already is not an error.
 ///
 /// # Errors
 /// As for [`remove`].
@@ -69,12 +70,14 @@ pub(crate) async fn down(context: &Context, names: Names) -> Outcome {
     let is_named = !names.targets.is_empty();
     each(context, target::or_project(names.targets)?, async |target| {
         match remove_one(context, target, false).await {
-            Err(failure) if failure.code == "not-found" && !is_named => context.say(&Said::done(
-                "removed",
-                &target.instance,
-                format!("{target} is not in the mesh."),
-            )),
-            removed => context.say(&removed?),
+            Err(failure) if failure.code == "not-found" && !is_named => {
+                context.show_result(&OrderResult::done(
+                    "removed",
+                    &target.instance,
+                    format!("{target} is not in the mesh."),
+                ))
+            }
+            removed => context.show_result(&removed?),
         }
     })
     .await
@@ -86,7 +89,10 @@ pub(crate) async fn down(context: &Context, names: Names) -> Outcome {
 /// There is no such service, it is stopped, its board cannot be reached, or it does not run again.
 pub(crate) async fn restart(context: &Context, args: RestartArgs) -> Outcome {
     each(context, target::or_project(args.targets)?, async |target| {
-        restart_target(context, target, args.board.as_deref(), |said| context.say(&said)).await?;
+        restart_target(context, target, args.board.as_deref(), |result| {
+            context.show_result(&result)
+        })
+        .await?;
         warn_of_edits(context, target).await;
         Ok(())
     })

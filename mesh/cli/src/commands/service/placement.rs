@@ -6,11 +6,11 @@ use super::ps;
 use crate::base::context::{self, Context};
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
-use crate::base::output::Said;
+use crate::base::output::OrderResult;
 use crate::base::text::{Table, wrap};
-use crate::operations::service::placement::{all_moved, carry_out, plan, scale_by, scale_to};
+use crate::operations::service::placement::{all_moved, execute, plan, scale_by, scale_to};
 
-/// Gives a service so many instances, another policy, or both. `name` may be `NAME=COUNT`.
+/// Gives a service this many instances, another policy, or both. `name` may be `NAME=COUNT`.
 ///
 /// # Errors
 /// The count is wrong, the master refuses, or an instance does not run.
@@ -23,14 +23,14 @@ pub(crate) async fn scale(
     let usage = |why| Failure::new(Exit::Usage, "usage", why);
     if let Some(policy) = policy.filter(|_| count.is_none() && !name.contains('=')) {
         let name = name.parse().map_err(usage)?;
-        let Said { value, sentence } = scale_by(context, &name, policy).await?;
+        let OrderResult { value, sentence } = scale_by(context, &name, policy).await?;
         return context.show(&value, |_| wrap(&sentence, 2));
     }
     let (name, count) = name_and_count(name, count).map_err(usage)?;
     if let Some(policy) = policy {
         context.note(&scale_by(context, &name, policy).await?.sentence);
     }
-    let Said { value, sentence } = scale_to(context, &name, count).await?;
+    let OrderResult { value, sentence } = scale_to(context, &name, count).await?;
     context.show(&value, |it| format!("{}\n{}", wrap(&sentence, 2), ps::table(&it.instances)))
 }
 
@@ -58,7 +58,7 @@ pub(crate) async fn rebalance(context: &Context, dry_run: bool) -> Outcome {
     if !dry_run && !plan.is_empty() && !context.json {
         context::print(&table(&plan))?;
     }
-    let Said { value, sentence } = carry_out(context, &plan, dry_run).await;
+    let OrderResult { value, sentence } = execute(context, &plan, dry_run).await;
     let listed = if dry_run && !plan.is_empty() { table(&plan) } else { String::new() };
     context.show(&value, |_| listed + &wrap(&sentence, 2))?;
     all_moved(context, &value)

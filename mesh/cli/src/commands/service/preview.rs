@@ -18,11 +18,11 @@ use crate::operations::service::preview::head;
 /// The error with which `run` would end before its order.
 pub(super) async fn show(context: &Context, run: &Run) -> Outcome {
     let preview = context.orders().preview(run).await?;
-    context.show(&preview, for_people)?;
+    context.show(&preview, to_text)?;
     preview.refused.into_iter().next().map_or(Ok(()), |error| Err(error.into()))
 }
 
-fn for_people(it: &Preview) -> String {
+fn to_text(it: &Preview) -> String {
     let mut lines = vec![wrap(&head(it), 0)];
     let mut section = |title: &str, rows: Vec<String>| {
         lines.extend((!rows.is_empty()).then(|| format!("{title}:")));

@@ -157,14 +157,15 @@ async fn for_client(context: &Context, gateway: &Contact, resolved: &mut Resolve
 }
 
 const EPOCH_WIDTH: usize = 5;
-/// `ps` without names leaves out what is well if there are more instances.
+/// With more instances than this, `ps` without names omits the details of healthy ones.
 const IN_FULL_MAX: usize = 5;
 
 pub(super) fn table(instances: &[InstanceView]) -> String {
     detailed(instances, &[], &BTreeMap::new(), false).render_dense(text::screen_width())
 }
 
-/// Endpoints and reasons can be long. So they share the last column, which is wrapped. `is_brief` leaves out what is well.
+/// Endpoints and reasons can be long, so they share the last column, which is wrapped. `is_brief` omits healthy
+/// details.
 fn detailed(
     instances: &[InstanceView],
     published: &[PublishedView],
@@ -212,7 +213,7 @@ fn detailed(
     table
 }
 
-/// Whether clients have a lasting port in place of this endpoint, which changes with each start.
+/// Whether clients have a stable port instead of this endpoint, which changes with each start.
 fn is_published(instance: &InstanceView, endpoint: &str) -> bool {
     let mut ports = instance.published.iter().chain(&instance.bound);
     ports.any(|port| port.split('=').next() == endpoint.split('=').next())
@@ -304,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_healthy_service_takes_one_line_and_one_with_a_fault_tells_it() {
+    fn a_healthy_service_takes_one_line_and_a_faulty_one_shows_its_fault() {
         let well = InstanceView {
             instance: "shop".to_owned(),
             state: "running",

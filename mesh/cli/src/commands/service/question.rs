@@ -1,4 +1,4 @@
-//! The one question of `run`: which of the doubtful paths are state.
+//! Asks the user of `run` which of the ambiguous paths hold state.
 
 use std::io::{self, IsTerminal as _};
 

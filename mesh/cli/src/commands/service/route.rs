@@ -1,11 +1,11 @@
-//! `route`.
+//! `route`: shows or sets how clients are spread over the instances of a service.
 
 use hedgerow::control::schema::RouteView;
 
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
-use crate::base::output::Said;
+use crate::base::output::OrderResult;
 use crate::base::text::{Table, wrap};
 use crate::operations::service::route::{routes, steer, steering};
 
@@ -35,7 +35,8 @@ pub(crate) async fn route(context: &Context, args: RouteArgs) -> Outcome {
         }
         return context.show(&all, |all| table(all));
     }
-    let Said { value, sentence } = steer(context, &name, steering(&name, &args.setting)?).await?;
+    let OrderResult { value, sentence } =
+        steer(context, &name, steering(&name, &args.setting)?).await?;
     context.show(&value, |it| format!("{}\n{}", wrap(&sentence, 2), table(&it.routes)))
 }
 

@@ -1,4 +1,4 @@
-//! The tables of `hedgerow stats`. A value that is missing is a dash, and its reason stands below the table.
+//! The tables of `hedgerow stats`. A value that is missing is a dash, and its reason is printed below the table.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::base::text::{self, Table, wrap};
 /// The most names in one reason below a table.
 const NAMED_MAX: usize = 4;
 
-/// For each reason, the metrics that lack for it, and whose they are.
+/// For each reason: the metrics that are missing, and their boards or instances.
 #[derive(Default)]
 struct Reasons(BTreeMap<String, [Vec<String>; 2]>);
 

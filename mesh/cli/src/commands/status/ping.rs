@@ -43,5 +43,5 @@ pub(crate) async fn ping(context: &Context, board: &str, count: u32, pause_ms: u
     context.show(&all, |all| {
         format!("{count} sent, {} lost; min {least}, median {median}, max {most}", all.lost)
     })?;
-    context.name_gateway().await
+    context.show_gateway().await
 }

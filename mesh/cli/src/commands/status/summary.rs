@@ -15,9 +15,9 @@ use crate::operations::remote;
 
 /// A screen has 24 lines. The prompt needs one, and a client adds one about its gateway.
 const LINES_MAX: usize = 22;
-/// Without `--verbose`, notices get so many lines at most.
+/// Without `--verbose`, notices get this many lines at most.
 const NOTICE_LINES_MAX: usize = 6;
-/// A list names so many boards or instances, and counts the others.
+/// A list names this many boards or instances, and counts the others.
 const NAMED_MAX: usize = 4;
 /// With more boards, only their numbers are shown.
 const BOARDS_NAMED_MAX: usize = 6;
@@ -48,7 +48,7 @@ pub(crate) async fn status(context: &Context, args: StatusArgs) -> Outcome {
     };
     let screen = Screen { status: &status, program: context.command("") };
     let shown = context.show(&status, |_| screen.text(context.verbose > 0));
-    context.name_gateway().await?;
+    context.show_gateway().await?;
     // The verdict counts also if the reader of the output has gone away.
     if args.check { check(&status).and(shown) } else { shown }
 }
@@ -57,7 +57,7 @@ fn check(status: &Status) -> Outcome {
     match status.problems.as_deref() {
         None => Err(Failure::new(Exit::Failed, "update-first", TOO_OLD)),
         Some([]) => Ok(()),
-        Some(_) => Err(Failure::new(Exit::Unwell, "unwell", "something is wrong in the mesh")),
+        Some(_) => Err(Failure::new(Exit::Unhealthy, "unwell", "something is wrong in the mesh")),
     }
 }
 
@@ -92,14 +92,15 @@ impl Screen<'_> {
             return format!("{}\n\n{}", top.join("\n"), tables::details(status));
         }
         let sums = [boards(status), services(&status.workloads)].join("\n");
-        let room = |top: &[String]| LINES_MAX.saturating_sub(height(top) + sums.lines().count());
-        top.extend(self.fitting("WRONG", &problems, room(&top)));
-        top.extend(self.fitting("note", &notices, room(&top).min(NOTICE_LINES_MAX)));
+        let free_lines =
+            |top: &[String]| LINES_MAX.saturating_sub(height(top) + sums.lines().count());
+        top.extend(self.fitting("WRONG", &problems, free_lines(&top)));
+        top.extend(self.fitting("note", &notices, free_lines(&top).min(NOTICE_LINES_MAX)));
         top.push(sums);
         top.join("\n")
     }
 
-    /// As many entries as fit into so many lines, and a line that counts the others.
+    /// As many entries as fit into this many lines, and a line that counts the others.
     fn fitting(&self, heading: &str, all: &[Folded<'_>], lines: usize) -> Vec<String> {
         let mut shown: Vec<String> =
             all.iter().map(|it| self.entry(heading, it, NAMED_MAX)).collect();
@@ -145,8 +146,9 @@ fn fold(all: &[MeshProblem]) -> Vec<Folded<'_>> {
     let mut folded: Vec<Folded<'_>> = Vec::new();
     for it in all {
         // The entry of a service names the replicas that it is about.
-        let is_own =
-            |name: &String| *name == it.subject || instances::is_further(name, &it.subject);
+        let is_own = |name: &String| {
+            *name == it.subject || instances::is_numbered_instance(name, &it.subject)
+        };
         let names = match !it.instances.is_empty() && it.instances.iter().all(is_own) {
             true => it.instances.iter().map(String::as_str).collect(),
             false => vec![&*it.subject],

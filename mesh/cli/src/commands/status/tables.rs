@@ -35,7 +35,7 @@ pub(super) fn details(status: &Status) -> String {
     let notes = notes
         .chain([&status.waits_for, &status.view_why, &status.outdated])
         .chain(&status.warnings);
-    // A board that has no list of problems tells them in these fields.
+    // An older board has no list of problems, and reports them in these fields.
     for note in notes.filter(|note| !note.is_empty() && status.problems.is_none()) {
         text.push_str(&wrap(note, 2));
         text.push('\n');
@@ -65,7 +65,7 @@ pub(super) fn details(status: &Status) -> String {
 /// The name of a member, with `*` for the board that answers and `M` for the master.
 pub(super) fn marked(node: &NodeView, status: &Status) -> String {
     let is_master = status.master.as_ref().is_some_and(|master| master.node == node.node);
-    told_apart(node, &status.nodes) + mark(node.me, " *") + mark(is_master, " M")
+    unique_name(node, &status.nodes) + mark(node.me, " *") + mark(is_master, " M")
 }
 
 /// Whether the mesh survives the next death.
@@ -86,7 +86,7 @@ pub(super) fn section(mut heading: &str, lines: impl IntoIterator<Item = String>
     })
 }
 
-/// The effort for each copy that this board feeds, and its reason.
+/// The effort of delta encoding for each copy that this board sends, and the reason for it.
 fn deltas(status: &Status) -> String {
     let lines = status.deltas.iter().map(|view| {
         format!("{} to {}: effort {}; {}", view.instance, view.to, view.effort, view.why)
@@ -96,7 +96,7 @@ fn deltas(status: &Status) -> String {
 
 /// The name of a member. If another one has the same name: also the beginning of its id, which every command
 /// takes instead of the name.
-fn told_apart(node: &NodeView, all: &[NodeView]) -> String {
+fn unique_name(node: &NodeView, all: &[NodeView]) -> String {
     if all.iter().all(|other| other.node == node.node || other.name != node.name) {
         return node.name.clone();
     }
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn members_with_the_same_name_are_told_apart() {
+    fn members_with_the_same_name_are_distinguished() {
         let ids = [1, 2, 3].map(|seed| Keypair::from_seed(&[seed; 32]).public());
         let node = |id, name: &str| {
             json!({
@@ -214,13 +214,13 @@ mod tests {
         };
         let twin = "raspberrypi-of-the-image";
         let nodes = [node(ids[0], twin), node(ids[1], twin), node(ids[2], "barn")];
-        let told: Status = serde_json::from_value(json!({
+        let status: Status = serde_json::from_value(json!({
             "node": ids[0], "name": twin, "mesh": MeshId::of_root(&ids[0]), "mesh_name": "home",
             "incarnation": 1, "view": "whole", "view_why": "", "up": 3, "suspect": 0, "down": 0,
             "left": 0, "master": null, "nodes": nodes,
         }))
         .unwrap();
-        let text = details(&told);
+        let text = details(&status);
         for id in &ids[..2] {
             assert!(text.contains(&format!("{twin} {}", &id.to_string()[..ID_SHOWN])), "{text}");
         }

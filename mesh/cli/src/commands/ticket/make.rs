@@ -13,11 +13,11 @@ use crate::operations::ticket::issue::{RoleArg, issue};
 /// The root key is not here, no daemon answers, or no board has an address.
 pub(super) async fn make(context: &Context, role: RoleArg, lifetime: Lifetime) -> Outcome {
     let (new, mesh_name) = issue(context, role, lifetime).await?;
-    context.show(&new, |new| for_people(&mesh_name, new))
+    context.show(&new, |new| to_text(&mesh_name, new))
 }
 
 /// The command with the ticket may be longer than the screen, because users must paste it whole.
-fn for_people(mesh_name: &str, new: &NewTicket) -> String {
+fn to_text(mesh_name: &str, new: &NewTicket) -> String {
     let until = match new.entry.expires {
         0 => "It never expires".to_owned(),
         expires => format!("It lets boards in until {} UTC", text::date(expires)),

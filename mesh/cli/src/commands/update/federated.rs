@@ -21,12 +21,12 @@ use crate::commands::federation;
 use crate::operations::clusters;
 use crate::operations::rollout::ask;
 
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A gateway stores releases once it has seen that its cluster trusts their repository.
 const TRUST_WAIT: Duration = Duration::from_secs(3);
-/// A cluster that is behind may just not have heard of the canary's success. After so long without any work, it has.
+/// A cluster that is behind may not know yet that the canary has succeeded. After this idle time, it must know.
 const IDLE_MAX: Duration = Duration::from_secs(20);
-/// So many looks in a row may fail, since the program of a gateway restarts when it is updated.
+/// This many polls in a row may fail, because the program of a gateway restarts when it is updated.
 const MISSES_MAX: u32 = 200;
 
 /// The rollouts that a command waits for.
@@ -116,7 +116,7 @@ fn refuse_other_canaries(releases: &[(Release, Vec<Canary>)], all: &[Cluster]) -
                 .flat_map(|it| &it.summary.releases)
                 .any(|it| it.target == target && it.has_passed())
         };
-        // Another cluster has it only if it has passed.
+        // A cluster that is not a canary has the release only if the canaries have passed.
         let is_other =
             |it: &&Cluster| canaries.iter().all(|canary| canary.mesh != whole_id(it.mesh));
         !canaries.iter().all(has_passed)
@@ -138,7 +138,7 @@ fn refuse_other_canaries(releases: &[(Release, Vec<Canary>)], all: &[Cluster]) -
 /// Lets a cluster without a repository trust this one, if this computer has the key of its operator. Returns whether it did.
 async fn trust(context: &Context, cluster: &Cluster, root: &str) -> Outcome<bool> {
     let base = &context.meshes.base;
-    let is_own = folder::belonging(&Home::at(base))?.is_some_and(|it| it.mesh == cluster.mesh)
+    let is_own = folder::membership(&Home::at(base))?.is_some_and(|it| it.mesh == cluster.mesh)
         && Home::at(base).key_path(KeyFile::Operator).exists();
     let mut of_clients = context.meshes.all().into_iter().map(|(_, folder)| folder);
     let folder = is_own.then(|| base.clone()).or_else(|| {
@@ -162,7 +162,7 @@ async fn follow(context: &Context, followed: &Followed) -> Outcome {
             Err(failure) if misses >= MISSES_MAX => return Err(failure),
             _ => {
                 misses += 1;
-                sleep(LOOK_AGAIN).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
         };
@@ -181,9 +181,9 @@ async fn follow(context: &Context, followed: &Followed) -> Outcome {
         if !is_working && (!is_behind || has_halted || worked.elapsed() >= IDLE_MAX) {
             break all;
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     };
-    context.show(&all, |all| federation::clusters::for_people(all))?;
+    context.show(&all, |all| federation::clusters::to_text(all))?;
     followed.outcome(&all)
 }
 
@@ -205,7 +205,7 @@ impl Followed {
         })
     }
 
-    /// A cluster that has never taken a release, such as a hub, and says why, has chosen so.
+    /// A cluster that has never taken a release and gives a reason, such as a hub, has opted out.
     fn is_awaited(&self, Cluster { summary, .. }: &Cluster) -> bool {
         summary.timestamp < self.timestamp && summary.why_behind != NO_REPOSITORY
     }

@@ -24,7 +24,8 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn rollout(&self, kind: Kind) -> Rollout {
-        // A service loses its lease if all its grantors restart together. And one order for a service is enough at a time.
+        // A service loses its lease if all boards that grant it restart together. Also, a service needs only one order
+        // at a time.
         let one_by_one = matches!(kind, Kind::Program | Kind::Service);
         let at_once = self.at_once.unwrap_or(one_by_one.into());
         Rollout {

@@ -220,7 +220,7 @@ fn finish(draft: Draft, context: &Context, change: &str) -> Outcome {
     Ok(())
 }
 
-/// Boards leave a version for `safe`. With 0, the boards that have it keep it.
+/// Boards return from the revoked version to the version `safe`. With 0, the boards that have the version keep it.
 pub(super) fn revoke(
     context: &Context,
     location: &Location,
@@ -316,7 +316,7 @@ impl Add {
         };
         release.arch = match &self.arch {
             None if self.program => arch_of(source).map_err(fault("read", source))?.to_owned(),
-            // Debian and Docker have other names for them.
+            // Debian and Docker use other names for the architectures.
             given => match given.as_deref().unwrap_or_default() {
                 "amd64" => "x86_64",
                 "arm64" => "aarch64",

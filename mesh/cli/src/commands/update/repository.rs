@@ -216,12 +216,12 @@ impl Draft {
         }
         let role = self.repository.role("timestamp");
         let (timestamp, expires) = role.map_or((0, 0), |role| (role.version, role.expires));
-        context.show(&Signed { published, timestamp, expires, waiting }, Signed::for_people)
+        context.show(&Signed { published, timestamp, expires, waiting }, Signed::to_text)
     }
 }
 
 impl Signed {
-    fn for_people(&self) -> String {
+    fn to_text(&self) -> String {
         if self.published {
             return format!(
                 "Signed: timestamp {}, valid until {}.",

@@ -13,8 +13,8 @@ use crate::base::text::{Table, wrap};
 use crate::operations::rollout::{ask, found};
 
 const BAR_WIDTH: usize = 20;
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
-/// So many looks in a row may fail, since the program of this board restarts when it is updated.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// This many polls in a row may fail, because the program of this board restarts when it is updated.
 const MISSES_MAX: u32 = 400;
 
 /// With `wait`, it follows the rollouts that are not in that list. If there are none, it follows all.
@@ -51,14 +51,14 @@ pub(super) async fn show(
             lines.iter().filter(|line| !shown.contains(*line)).for_each(|line| context.note(line));
             shown = lines;
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         match ask(context, &Request::Status).await.map(narrow) {
             Ok(next) => (status, misses) = (next, 0),
             Err(_) if misses < MISSES_MAX => misses += 1,
             Err(failure) => return Err(failure),
         }
     }
-    context.show(&status, for_people)?;
+    context.show(&status, to_text)?;
     let followed = || status.releases.iter().filter(is_followed);
     // The release for a second processor may fit no board.
     let is_used =
@@ -122,7 +122,7 @@ pub(crate) async fn findings(context: &Context, name: &str) -> Vec<String> {
     findings
 }
 
-fn for_people(status: &Status) -> String {
+fn to_text(status: &Status) -> String {
     let mut lines = Vec::new();
     for it in &status.releases {
         lines.extend([progress(it)].into_iter().chain(reasons(it)).map(|line| wrap(&line, 2)));
@@ -166,7 +166,7 @@ pub(crate) fn progress(it: &ReleaseStatus) -> String {
     )
 }
 
-/// The reason of the next board, while no board works.
+/// Why the next board waits, if no board is installing.
 fn delay(it: &ReleaseStatus) -> Option<String> {
     let next = it.boards.iter().find(|it| !matches!(it.phase, Phase::Committed | Phase::Failed))?;
     let is_idle = count(it, Phase::Installing) + count(it, Phase::Fetching) == 0;

@@ -1,4 +1,4 @@
-//! `update push`, `export` and `import`: a repository on its way to a first board.
+//! `update push`, `export` and `import`: transfer a repository to a first board.
 //!
 //! An exported file is a tar archive with `metadata/NAME` and `content/ID`. The board verifies all of it.
 
@@ -54,7 +54,7 @@ pub(super) async fn push(
             context.note(&format!("New boards may not learn of this repository: {failure}"));
         }
     }
-    let status = give(context, files, contents).await?;
+    let status = send_to_board(context, files, contents).await?;
     Ok((before.releases.into_iter().map(|it| it.release).collect(), status))
 }
 
@@ -92,7 +92,7 @@ fn root_in(files: &Files) -> String {
 
 pub(super) async fn import(context: &Context, file: &Path) -> Outcome<Status> {
     let (files, contents) = read_archive(file).map_err(fault("import", file))?;
-    give(context, files, contents).await
+    send_to_board(context, files, contents).await
 }
 
 /// Without a `location`, it exports the releases of this board.
@@ -154,7 +154,7 @@ pub(super) fn export(context: &Context, location: Option<&Location>, file: &Path
     })
 }
 
-async fn give(context: &Context, files: Files, contents: Contents) -> Outcome<Status> {
+async fn send_to_board(context: &Context, files: Files, contents: Contents) -> Outcome<Status> {
     let files = files
         .into_iter()
         .map(|(name, bytes)| (name, String::from_utf8_lossy(&bytes).into_owned()))
@@ -180,7 +180,7 @@ fn read_repository(location: &Location) -> Outcome<(Files, Contents)> {
 fn read_archive(file: &Path) -> io::Result<(Files, Contents)> {
     let file = file.canonicalize()?;
     let wrong = || io::Error::other("it is damaged, or `hedgerow update export` did not write it");
-    let (mut files, mut contents, mut room) =
+    let (mut files, mut contents, mut bytes_left) =
         (Files::new(), Contents::new(), METADATA_BYTES_MAX as u64);
     for entry in tar::Archive::new(File::open(&file)?).entries_with_seek()?.take(ENTRIES_MAX) {
         let mut entry = entry.map_err(|_| wrong())?;
@@ -188,7 +188,7 @@ fn read_archive(file: &Path) -> io::Result<(Files, Contents)> {
         if let Some(id) = name.strip_prefix("content/").and_then(Id::parse) {
             contents.insert(id, (file.clone(), entry.raw_file_position()));
         } else if let Some(name) = name.strip_prefix("metadata/") {
-            room = room.checked_sub(entry.size()).ok_or_else(wrong)?;
+            bytes_left = bytes_left.checked_sub(entry.size()).ok_or_else(wrong)?;
             entry.read_to_end(files.entry(name.to_owned()).or_default())?;
         }
     }

@@ -1,6 +1,7 @@
-//! Brings one message to a webhook or a command, in limited time.
+//! Delivers one message to a webhook or a command, with a timeout.
 //!
-//! The reason for a failure travels to other boards. So it has no address, no command and no words of the receiver.
+//! The reason for a failure is sent to other boards. So it contains no address, no command and no text from the
+//! receiver.
 
 use std::error::Error;
 use std::io;
@@ -25,7 +26,7 @@ pub(super) const DELIVERY_MAX: Duration = Duration::from_secs(15);
 
 /// Why a message has not arrived.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Undelivered {
+pub(super) enum DeliveryError {
     #[error("the webhook has not answered within {} s", DELIVERY_MAX.as_secs())]
     Silent,
     #[error("the webhook cannot be reached: {0}")]
@@ -40,7 +41,7 @@ pub(super) enum Undelivered {
     Hangs,
 }
 
-pub(super) async fn deliver(receiver: Receiver, message: Message) -> Result<(), Undelivered> {
+pub(super) async fn deliver(receiver: Receiver, message: Message) -> Result<(), DeliveryError> {
     match receiver {
         Receiver::Webhook { url, format, header } => {
             let Request { headers, body } = message.request(format);
@@ -49,22 +50,22 @@ pub(super) async fn deliver(receiver: Receiver, message: Message) -> Result<(), 
                 for (name, value) in headers {
                     request = request.header(name, value);
                 }
-                // It replaces a header of the form that has the same name.
+                // The user's header replaces a default header with the same name.
                 let request = request.headers(header.into_iter().collect());
                 let status = request.send().await.map_err(|it| unreachable(&it, &url))?.status();
-                if status.is_success() { Ok(()) } else { Err(Undelivered::Refused(status)) }
+                if status.is_success() { Ok(()) } else { Err(DeliveryError::Refused(status)) }
             };
-            timeout(DELIVERY_MAX, post).await.unwrap_or(Err(Undelivered::Silent))
+            timeout(DELIVERY_MAX, post).await.unwrap_or(Err(DeliveryError::Silent))
         }
         Receiver::Command { program, arguments } => {
             let run = run(&program, &arguments, &message);
-            timeout(DELIVERY_MAX, run).await.unwrap_or(Err(Undelivered::Hangs))
+            timeout(DELIVERY_MAX, run).await.unwrap_or(Err(DeliveryError::Hangs))
         }
     }
 }
 
 /// Messages are rare, so no client and no certificates stay in memory.
-async fn client(url: &Url) -> Result<reqwest::Client, Undelivered> {
+async fn client(url: &Url) -> Result<reqwest::Client, DeliveryError> {
     let mut roots = RootCertStore::empty();
     if url.scheme() == "https" {
         let found = spawn_blocking(|| rustls_native_certs::load_native_certs().certs).await;
@@ -87,14 +88,14 @@ async fn client(url: &Url) -> Result<reqwest::Client, Undelivered> {
     builder.build().map_err(|error| unreachable(&error, url))
 }
 
-/// The innermost cause says most. Only an error of TLS has the host in it.
-fn unreachable(error: &(dyn Error + 'static), url: &Url) -> Undelivered {
+/// The innermost cause is the most specific. Only an error of TLS has the host in it.
+fn unreachable(error: &(dyn Error + 'static), url: &Url) -> DeliveryError {
     let cause = std::iter::successors(Some(error), |it| (*it).source()).last().unwrap_or(error);
     let text = cause.to_string().replace(url.as_str(), "its address");
-    Undelivered::Unreachable(text.replace(url.host_str().unwrap_or(url.as_str()), "its host"))
+    DeliveryError::Unreachable(text.replace(url.host_str().unwrap_or(url.as_str()), "its host"))
 }
 
-async fn run(program: &str, arguments: &[String], message: &Message) -> Result<(), Undelivered> {
+async fn run(program: &str, arguments: &[String], message: &Message) -> Result<(), DeliveryError> {
     let mut command = Running::command(program);
     command.args(arguments);
     command.envs([
@@ -118,5 +119,5 @@ async fn run(program: &str, arguments: &[String], message: &Message) -> Result<(
         status = running.0.wait() => status?,
         never = feed => never,
     };
-    if status.success() { Ok(()) } else { Err(Undelivered::Failed(status)) }
+    if status.success() { Ok(()) } else { Err(DeliveryError::Failed(status)) }
 }

@@ -1,28 +1,28 @@
-//! What one target has been told, and what is due. Nothing here does input or output.
+//! The messages that one target has received, and those that are due. This module does no input or output.
 //!
-//! Two ledgers merge entry by entry, and the later entry wins. So boards agree in whatever order they hear of each other, and
-//! what two parts of a split mesh have told both gets its "well again".
+//! Two ledgers merge entry by entry, and the later entry wins. So boards agree, in whatever order they merge. After a
+//! network partition, the problems that either side has reported are reported as resolved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-/// The problems that a target knows at a time. Further ones are told when there is room.
-const WRONG_MAX: usize = 512;
+/// The most open problems of a target. Further ones are reported when others end.
+const OPEN_MAX: usize = 512;
 /// The problems that are remembered after their end.
-const OVER_MAX: usize = 64;
+const RESOLVED_MAX: usize = 64;
 /// The longest code or subject, bytes.
 pub(super) const WORD_BYTES_MAX: usize = 96;
 /// A problem that comes back within this time flaps.
 const FLAP_SECONDS: u64 = 3600;
-/// Each flap doubles the time for which a problem must be over, so many times at most.
+/// Each flap doubles the time for which a problem must be over, this many times at most.
 const FLAPS_MAX: u8 = 6;
 
 /// The code and the subject of a problem.
 pub(super) type Key = (String, String);
 
-/// The last word about a problem. The order of the fields decides which of two entries wins.
+/// The last message about a problem. The order of the fields decides which of two entries wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(super) struct Entry {
     /// The number of the message. It is higher than all that its sender knew.
@@ -42,7 +42,7 @@ pub(super) struct Ledger(BTreeMap<Key, Entry>);
 pub(super) struct Timers {
     /// The first and the last time at which each problem was there.
     seen: BTreeMap<Key, (Instant, Instant)>,
-    /// Since when each problem that was told is gone.
+    /// Since when each reported problem has been absent.
     gone: BTreeMap<Key, Instant>,
 }
 
@@ -52,7 +52,7 @@ impl Ledger {
         for (key, new) in entries.into_iter().filter(|(key, _)| fits(key)) {
             self.0.entry(key).and_modify(|old| *old = new.max(*old)).or_insert(new);
         }
-        for (is_wrong, most) in [(true, WRONG_MAX), (false, OVER_MAX)] {
+        for (is_wrong, most) in [(true, OPEN_MAX), (false, RESOLVED_MAX)] {
             let alike = self.0.iter().filter(|(_, it)| it.is_wrong == is_wrong);
             let mut alike: Vec<(Entry, Key)> = alike.map(|(key, it)| (*it, key.clone())).collect();
             alike.sort();
@@ -62,18 +62,18 @@ impl Ledger {
         }
     }
 
-    /// The problems that the target takes for present.
+    /// The problems that the target considers open.
     pub(super) fn wrong(&self) -> impl Iterator<Item = &Key> {
         self.0.iter().filter(|(_, it)| it.is_wrong).map(|(key, _)| key)
     }
 
-    /// Equal ledgers have the same one.
+    /// Equal ledgers have the same digest.
     pub(super) fn digest(&self) -> String {
         blake3::hash(&serde_json::to_vec(self).unwrap_or_default()).to_hex()[..12].to_owned()
     }
 
-    /// The entries that say that these problems have begun or ended, whichever is news.
-    pub(super) fn turned(&self, keys: Vec<Key>, unix: u64) -> Vec<(Key, Entry)> {
+    /// The entries that switch each of these problems from open to resolved, or the reverse.
+    pub(super) fn toggled(&self, keys: Vec<Key>, unix: u64) -> Vec<(Key, Entry)> {
         let number = self.0.values().map(|it| it.number).max().unwrap_or(0).saturating_add(1);
         let turn = |key: Key| {
             let (is_wrong, flaps) = match self.0.get(&key) {
@@ -122,7 +122,7 @@ impl Timers {
         self.gone = gone.map(|key| (key.clone(), *self.gone.get(key).unwrap_or(&now))).collect();
 
         let begun = present.iter().filter(|key| ledger.0.get(*key).is_none_or(|it| !it.is_wrong));
-        let begun = begun.take(WRONG_MAX.saturating_sub(ledger.wrong().count()));
+        let begun = begun.take(OPEN_MAX.saturating_sub(ledger.wrong().count()));
         let begun = begun.map(|key| (key, now - self.seen[key].0, after));
         let over = self.gone.iter().map(|(key, since)| {
             (key, now - *since, after * (1 << ledger.0[key].flaps.min(FLAPS_MAX)))
@@ -146,14 +146,14 @@ mod tests {
     }
 
     /// The messages of an hour in which `present` gives the problems of each second.
-    fn told(present: impl Fn(u64) -> Vec<&'static str>) -> Vec<String> {
+    fn sent_messages(present: impl Fn(u64) -> Vec<&'static str>) -> Vec<String> {
         let (begun, mut ledger, mut timers) =
             (Instant::now(), Ledger::default(), Timers::default());
         let mut all = Vec::new();
         for second in 0..3600 {
             let present = present(second).into_iter().map(key).collect();
             let time = (begun + Duration::from_secs(second), Duration::from_secs(30));
-            let entries = ledger.turned(timers.due(&ledger, &present, |_| false, time), second);
+            let entries = ledger.toggled(timers.due(&ledger, &present, |_| false, time), second);
             let word = |(key, it): &(Key, Entry)| {
                 format!(" {}{}", if it.is_wrong { '+' } else { '-' }, key.1)
             };
@@ -165,8 +165,8 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_not_told_and_problems_with_one_cause_are_told_together() {
-        let messages = told(|second| match second {
+    fn a_brief_problem_is_ignored_and_related_problems_share_a_message() {
+        let messages = sent_messages(|second| match second {
             0..20 => vec!["crash"],
             100..110 => vec!["a"],
             110..500 => vec!["a", "b"],
@@ -176,18 +176,18 @@ mod tests {
     }
 
     #[test]
-    fn a_problem_that_flaps_stays_wrong() {
-        let messages = told(|second| if second % 200 < 100 { vec!["a"] } else { vec![] });
+    fn a_problem_that_flaps_stays_open() {
+        let messages = sent_messages(|second| if second % 200 < 100 { vec!["a"] } else { vec![] });
         assert_eq!(messages, ["30 +a", "130 -a", "230 +a", "360 -a", "430 +a"]);
     }
 
     #[test]
     fn the_parts_of_a_split_mesh_agree_afterwards() {
         let mut left = Ledger::default();
-        left.merge(left.turned(vec![key("old")], 0));
+        left.merge(left.toggled(vec![key("old")], 0));
         let mut right = left.clone();
-        left.merge(left.turned(vec![key("old"), key("b")], 1));
-        right.merge(right.turned(vec![key("a")], 1));
+        left.merge(left.toggled(vec![key("old"), key("b")], 1));
+        right.merge(right.toggled(vec![key("a")], 1));
         let before = left.clone();
         left.merge(Vec::from(right.clone()));
         right.merge(Vec::from(before));
@@ -199,8 +199,8 @@ mod tests {
     fn a_peer_cannot_fill_the_ledger() {
         let mut ledger = Ledger::default();
         let many = (0..2000).map(|it| key(&it.to_string())).chain([key(&"x".repeat(999))]);
-        ledger.merge(ledger.turned(many.collect(), 0));
-        assert_eq!(ledger.0.len(), WRONG_MAX);
+        ledger.merge(ledger.toggled(many.collect(), 0));
+        assert_eq!(ledger.0.len(), OPEN_MAX);
         assert!(ledger.wrong().all(|key| key.1.len() <= WORD_BYTES_MAX));
     }
 }

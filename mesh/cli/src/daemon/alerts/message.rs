@@ -1,4 +1,5 @@
-//! One message to a target, and its forms. The texts come from other boards and from services, so each form keeps them text.
+//! One message to a target, and its formats. The texts come from other boards and from services, so each format escapes
+//! them.
 
 use hedgerow::control::schema::{MeshProblem, Status};
 use hedgerow_core::words::plain::clean;
@@ -27,13 +28,13 @@ pub(super) struct Message {
     pub(super) title: String,
     pub(super) text: String,
     wrong: Vec<MeshProblem>,
-    well: Vec<Over>,
+    well: Vec<Resolved>,
     /// The number of problems that the target knows after this message.
     open: usize,
 }
 
 #[derive(Clone, Debug, Serialize)]
-struct Over {
+struct Resolved {
     code: String,
     subject: String,
 }
@@ -51,8 +52,8 @@ impl Message {
         (wrong, well): (Vec<MeshProblem>, Vec<Key>),
         open: usize,
     ) -> Self {
-        let over = |(code, subject): Key| Over { code: clean(&code), subject: clean(&subject) };
-        let well: Vec<Over> = well.into_iter().map(over).collect();
+        let over = |(code, subject): Key| Resolved { code: clean(&code), subject: clean(&subject) };
+        let well: Vec<Resolved> = well.into_iter().map(over).collect();
         let headline = match (&wrong[..], open) {
             ([one], _) => format!("{} {}", one.subject, one.code),
             ([], 0) => "all is well again".to_owned(),
@@ -119,7 +120,7 @@ impl Message {
     }
 }
 
-/// One line of at most so many bytes, without control characters.
+/// One line of at most this many bytes, without control characters.
 pub(super) fn cut(text: &str, bytes: usize) -> String {
     let mut text = clean(text);
     if text.len() > bytes {

@@ -1,4 +1,4 @@
-//! One target on one board: decides when a message goes out, and notes how that went.
+//! The notifier of one target on one board: decides when to send a message, and records the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -12,23 +12,24 @@ use super::overview::FAILED;
 use super::reports::{self, Offer, Reports, key};
 use crate::base::settings::alerts::Target;
 
-/// A board that has become the sender waits so long for the ledgers of the others.
+/// A board that has become the sender waits this long for the ledgers of the others.
 const SETTLE: Duration = Duration::from_secs(2);
-/// A board is new for so many times `after`. So the board that has told of its death also tells of its return.
+/// A board counts as new for this multiple of `after`. So the board that has reported its death also reports its
+/// return.
 const NEW_FOR: u32 = 3;
-/// After so many failed tries, the next board has its turn.
+/// After this many failed tries, the next board has its turn.
 const ROUND: u32 = 3;
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
-pub(super) struct Outlet {
+pub(super) struct Notifier {
     pub(super) target: Target,
     pub(super) ledger: Ledger,
     timers: Timers,
     begun: Instant,
     due: Vec<Key>,
-    /// Since when this board is the sender, without the arrival of a board.
+    /// Since when this board has been the sender. The arrival of another board resets this time.
     sends_since: Option<Instant>,
     is_delivering: bool,
     next_try: Instant,
@@ -37,14 +38,14 @@ pub(super) struct Outlet {
 }
 
 /// The problems of the mesh at one moment.
-pub(super) struct Scene<'a> {
+pub(super) struct Snapshot<'a> {
     status: &'a Status,
     present: BTreeMap<Key, MeshProblem>,
     /// The last faults of the boards that do not answer. Those of their services have moved on with the services.
     unconfirmed: BTreeSet<Key>,
 }
 
-impl<'a> Scene<'a> {
+impl<'a> Snapshot<'a> {
     pub(super) fn new(status: &'a Status, reports: &Reports) -> Self {
         let present = status.problems.iter().flatten().map(|it| {
             let mut it = match reports::is_local(status, it) {
@@ -85,7 +86,7 @@ impl<'a> Scene<'a> {
     }
 }
 
-impl Outlet {
+impl Notifier {
     pub(super) fn new(target: Target, ledger: Ledger, now: Instant) -> Self {
         Self {
             target,
@@ -112,17 +113,17 @@ impl Outlet {
         }
     }
 
-    /// A board has arrived, and may know more.
+    /// Delays the next message, because a board has arrived whose ledger may be newer.
     pub(super) fn settle(&mut self) {
         self.sends_since = None;
     }
 
     /// Follows the problems. Every board with the target does that, so that it can take over at once.
-    pub(super) fn follow(&mut self, id: &str, scene: &Scene<'_>, now: Instant) {
+    pub(super) fn follow(&mut self, id: &str, snapshot: &Snapshot<'_>, now: Instant) {
         let own = (FAILED.to_owned(), self.target.name(id));
-        let present = scene.present.keys().filter(|key| **key != own).cloned().collect();
+        let present = snapshot.present.keys().filter(|key| **key != own).cloned().collect();
         let time = (now, self.target.after);
-        self.due = self.timers.due(&self.ledger, &present, |key| scene.is_unknown(key), time);
+        self.due = self.timers.due(&self.ledger, &present, |key| snapshot.is_unknown(key), time);
         // The failures of a past outage must not decide who sends the next message.
         if self.due.is_empty() && !self.is_delivering {
             self.failures = 0;
@@ -130,10 +131,10 @@ impl Outlet {
         }
     }
 
-    /// The message to deliver now, and the entries for the ledger afterwards. Call it right after [`Outlet::follow`].
+    /// The message to deliver now, and the entries for the ledger afterwards. Call it right after [`Notifier::follow`].
     pub(super) fn begin(
         &mut self,
-        scene: &Scene<'_>,
+        snapshot: &Snapshot<'_>,
         is_sender: bool,
         now: Instant,
     ) -> Option<(Message, Vec<(Key, Entry)>)> {
@@ -143,18 +144,19 @@ impl Outlet {
             return None;
         }
         self.is_delivering = true;
-        let entries = self.ledger.turned(self.due.clone(), unix_now());
+        let entries = self.ledger.toggled(self.due.clone(), unix_now());
         let keys =
             |is_wrong| entries.iter().filter(move |it| it.1.is_wrong == is_wrong).map(|it| &it.0);
-        let wrong: Vec<_> = keys(true).filter_map(|key| scene.present.get(key).cloned()).collect();
+        let wrong: Vec<_> =
+            keys(true).filter_map(|key| snapshot.present.get(key).cloned()).collect();
         let well: Vec<Key> = keys(false).cloned().collect();
         let open = self.ledger.wrong().count() + wrong.len() - well.len();
-        let news = format!("{} {} {:?}", scene.status.mesh, self.ledger.digest(), self.due);
+        let news = format!("{} {} {:?}", snapshot.status.mesh, self.ledger.digest(), self.due);
         let id = blake3::hash(news.as_bytes()).to_hex()[..16].to_owned();
-        Some((Message::new(scene.status, id, (wrong, well), open), entries))
+        Some((Message::new(snapshot.status, id, (wrong, well), open), entries))
     }
 
-    /// The end of a delivery that [`Outlet::begin`] has begun.
+    /// The end of a delivery that [`Notifier::begin`] has begun.
     pub(super) fn end(
         &mut self,
         entries: Vec<(Key, Entry)>,

@@ -1,7 +1,7 @@
-//! What boards tell each other on the topic for alerts, and who sends as a result.
+//! The reports that boards exchange on the topic for alerts, and the choice of the sender.
 //!
-//! A topic stores nothing and repairs nothing. So a board repeats each change a few times, and tells its report again when a
-//! board arrives. Otherwise the topic is silent.
+//! A topic neither stores nor retransmits messages. So a board repeats each change a few times, and publishes its
+//! report again when a board arrives. Otherwise the topic is silent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ const LOCAL: [&str; 24] = [
     "state-folder",
     "state-emptied",
 ];
-/// The faults in a report, as JSON. With the offers and the questions, a report fits one publication.
+/// The largest size of the faults in a report, as JSON. A whole report must fit into one publication.
 const FAULTS_BYTES_MAX: usize = 9 << 10;
 const TEXT_BYTES_MAX: usize = 400;
 const FAILURE_BYTES_MAX: usize = 200;
@@ -59,18 +59,19 @@ const HEARD_MS_MAX: u64 = 5000;
 /// One publication. A board skips kinds that it does not know.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Said {
-    /// The report of its author. The boards in `asks` shall tell theirs.
+pub(super) enum Publication {
+    /// The report of its author. The boards in `asks` are asked for their reports.
     Report { report: Report, asks: Vec<NodeId> },
     /// A part of the ledger of a target.
-    Told { target: String, entries: Vec<(Key, Entry)> },
-    /// These boards shall send a test message to the target.
+    #[serde(rename = "told")]
+    Entries { target: String, entries: Vec<(Key, Entry)> },
+    /// These boards should send a test message to the target.
     Test { call: u64, target: String, boards: Vec<NodeId> },
-    /// The result of that.
+    /// The result of a test message.
     Tested { call: u64, target: String, failure: Option<String> },
 }
 
-/// All that one board has to say.
+/// The local faults and the targets of one board.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Report {
@@ -81,12 +82,12 @@ pub(super) struct Report {
     pub(super) offers: BTreeMap<String, Offer>,
 }
 
-/// A board has a target.
+/// The state of one target on one board.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Offer {
     pub(super) name: String,
-    /// It has just started. A board that starts again and again would never see a problem for long enough.
+    /// The board has just started. A board in a restart loop would never see a problem for long enough.
     pub(super) is_new: bool,
     /// How many rounds of tries have failed since its last success.
     pub(super) rounds: u32,
@@ -114,12 +115,12 @@ impl Report {
         self.faults.is_empty() && self.offers.is_empty()
     }
 
-    /// Whether more differs than the figures in the texts.
+    /// Whether the reports differ in more than the numbers in their texts.
     pub(super) fn differs(&self, other: &Self) -> bool {
         self.offers != other.offers || !self.faults.iter().map(key).eq(other.faults.iter().map(key))
     }
 
-    /// The same within all limits, and without control characters.
+    /// Truncates the report to all limits, and removes control characters.
     pub(super) fn bounded(mut self) -> Self {
         let mut bytes = 0;
         self.faults.iter_mut().for_each(bound);
@@ -207,7 +208,7 @@ pub(super) fn members(status: &Status) -> impl Iterator<Item = &NodeView> {
     status.nodes.iter().filter(|it| it.board_state() != BoardState::Left)
 }
 
-/// Whether this board can count on that one.
+/// Whether `board` is known to be alive.
 pub(super) fn answers(status: &Status, board: &NodeView) -> bool {
     match status.view {
         _ if board.me => true,
@@ -265,8 +266,8 @@ mod tests {
             offers: (0..99).map(|id| (format!("{id:12}"), offer.clone())).collect(),
         };
         let asks = vec![Keypair::from_seed(&[1; 32]).public(); ASKED_MAX];
-        let said = Said::Report { report: report.bounded(), asks };
-        assert!(serde_json::to_vec(&said).unwrap().len() <= PUBLICATION_BYTES_MAX);
+        let publication = Publication::Report { report: report.bounded(), asks };
+        assert!(serde_json::to_vec(&publication).unwrap().len() <= PUBLICATION_BYTES_MAX);
     }
 
     #[test]

@@ -18,28 +18,29 @@ use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::{sleep_until, timeout};
 
 use self::store::{Store, Stored};
-use self::test_message::Trial;
+use self::test_message::PendingTest;
 use super::deliver::deliver;
 use super::ledger::{Entry, Key, Ledger};
-use super::notifier::{Outlet, Scene};
+use super::notifier::{Notifier, Snapshot};
 use super::overview;
-use super::reports::{self, ENTRIES_MAX, Report, Reports, Said, Schedule, answers, members};
+use super::reports::{self, ENTRIES_MAX, Publication, Report, Reports, Schedule, answers, members};
 use crate::base::exit::Outcome;
 use crate::base::settings;
 use crate::base::settings::alerts::{Limits, Targets};
 
 /// Users filter the log by this name.
 const LOG_TARGET: &str = "hedgerow::alerts::task";
-/// The time between two looks at the status and the settings: at least, with a target at most, and without one.
-const LOOK_MIN: Duration = Duration::from_millis(250);
-const LOOK_MAX: Duration = Duration::from_secs(5);
-const LOOK_IDLE: Duration = Duration::from_secs(10);
-/// The looks within the time `after` of a target.
-const LOOKS: u32 = 6;
-/// A disk that stalls must not keep the board from telling of it.
+/// The interval for polling the status and the settings: the minimum, the maximum with a target, and the value without
+/// one.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(250);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
+const POLL_INTERVAL_IDLE: Duration = Duration::from_secs(10);
+/// The number of polls within the time `after` of a target.
+const POLLS_PER_DELAY: u32 = 6;
+/// A stalled disk must not keep the board from sending an alert about that disk.
 const READ_WAIT: Duration = Duration::from_secs(5);
-/// A report in which only figures have changed is published again after this time.
-const FIGURES_AGE_MAX: Duration = Duration::from_secs(300);
+/// A report in which only numbers have changed is published again after this time.
+const NUMBERS_AGE_MAX: Duration = Duration::from_secs(300);
 
 struct Alerts {
     client: Client,
@@ -52,15 +53,15 @@ struct Alerts {
     reading: Option<JoinHandle<Outcome<(Targets, Limits)>>>,
     /// The ledgers of an earlier run, until their targets are read.
     stored_ledgers: BTreeMap<String, Ledger>,
-    outlets: BTreeMap<String, Outlet>,
+    notifiers: BTreeMap<String, Notifier>,
     reports: Reports,
     reported: Instant,
     schedule: Schedule,
-    /// The boards that answered at the last look, with their incarnations.
+    /// The boards that answered at the last poll, with their incarnations.
     present: BTreeSet<(NodeId, u64)>,
-    next_look: Instant,
+    next_poll: Instant,
     deliveries: JoinSet<Delivered>,
-    trials: Vec<Trial>,
+    pending_tests: Vec<PendingTest>,
     store: Store,
 }
 
@@ -91,12 +92,12 @@ async fn run(
     let mut events = client.events();
     let mut alerts = Alerts::new(home, client).await?;
     loop {
-        let wake = alerts.schedule.next().map_or(alerts.next_look, |at| at.min(alerts.next_look));
+        let wake = alerts.schedule.next().map_or(alerts.next_poll, |at| at.min(alerts.next_poll));
         tokio::select! {
-            () = sleep_until(wake.into()) => alerts.look().await?,
+            () = sleep_until(wake.into()) => alerts.poll().await?,
             Some(Ok(delivered)) = alerts.deliveries.join_next() => alerts.delivered(delivered).await?,
             Some(call) = calls.recv() => {
-                alerts.look().await?;
+                alerts.poll().await?;
                 alerts.answer(call).await?;
             }
             observed = events.next() => match observed {
@@ -121,41 +122,41 @@ impl Alerts {
             mistake: None,
             reading: None,
             stored_ledgers: ledgers,
-            outlets: BTreeMap::new(),
+            notifiers: BTreeMap::new(),
             reports,
             reported: now,
             schedule: Schedule::default(),
             present: BTreeSet::new(),
-            next_look: now,
+            next_poll: now,
             deliveries: JoinSet::new(),
-            trials: Vec::new(),
+            pending_tests: Vec::new(),
             store,
         };
         alerts.read_settings().await?;
         Ok(alerts)
     }
 
-    async fn look(&mut self) -> Result<(), AskError> {
+    async fn poll(&mut self) -> Result<(), AskError> {
         self.read_settings().await?;
         self.status = self.client.status().await?;
         let now = Instant::now();
-        self.greet(now);
-        let scene = Scene::new(&self.status, &self.reports);
-        self.outlets.iter_mut().for_each(|(id, outlet)| outlet.follow(id, &scene, now));
+        self.handle_arrivals(now);
+        let snapshot = Snapshot::new(&self.status, &self.reports);
+        self.notifiers.iter_mut().for_each(|(id, notifier)| notifier.follow(id, &snapshot, now));
         let report = self.report(now);
         let known = self.reports.0.entry(self.status.node).or_default();
-        let is_stale = known.faults != report.faults && now - self.reported >= FIGURES_AGE_MAX;
+        let is_stale = known.faults != report.faults && now - self.reported >= NUMBERS_AGE_MAX;
         if report.differs(known) || is_stale {
             *known = Report { stamp: known.stamp, ..report };
             self.reported = now;
             self.schedule.repeat(now);
         }
-        for (id, outlet) in &mut self.outlets {
+        for (id, notifier) in &mut self.notifiers {
             let is_sender =
                 self.reports.senders(&self.status, id).first().is_some_and(|it| it.0.me);
-            if let Some((message, entries)) = outlet.begin(&scene, is_sender, now) {
+            if let Some((message, entries)) = notifier.begin(&snapshot, is_sender, now) {
                 let (target, delivery) =
-                    (id.clone(), deliver(outlet.target.receiver.clone(), message));
+                    (id.clone(), deliver(notifier.target.receiver.clone(), message));
                 self.deliveries.spawn(async move {
                     let failure = delivery.await.err().map(|it| it.to_string());
                     Delivered { target, purpose: Purpose::Alert(entries), failure }
@@ -164,21 +165,22 @@ impl Alerts {
         }
         self.announce(now).await?;
         self.show();
-        self.end_trials(now);
-        self.store.keep(&self.reports, &self.outlets);
-        self.next_look = now + self.interval();
+        self.finish_tests(now);
+        self.store.keep(&self.reports, &self.notifiers);
+        self.next_poll = now + self.interval();
         Ok(())
     }
 
     fn interval(&self) -> Duration {
-        let afters =
-            self.outlets.values().map(|it| (it.target.after / LOOKS).clamp(LOOK_MIN, LOOK_MAX));
+        let afters = self.notifiers.values().map(|it| {
+            (it.target.after / POLLS_PER_DELAY).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)
+        });
         let has_targets = self.reports.0.values().any(|it| !it.offers.is_empty());
-        afters.min().unwrap_or(if has_targets { LOOK_MAX } else { LOOK_IDLE })
+        afters.min().unwrap_or(if has_targets { POLL_INTERVAL_MAX } else { POLL_INTERVAL_IDLE })
     }
 
-    fn look_soon(&mut self) {
-        self.next_look = self.next_look.min(Instant::now() + LOOK_MIN);
+    fn poll_soon(&mut self) {
+        self.next_poll = self.next_poll.min(Instant::now() + POLL_INTERVAL_MIN);
     }
 
     /// A file with a mistake changes nothing.
@@ -197,20 +199,20 @@ impl Alerts {
         }
         self.mistake = mistake;
         let Ok((Targets(targets), limits)) = read else { return Ok(()) };
-        let mut before = std::mem::take(&mut self.outlets);
+        let mut before = std::mem::take(&mut self.notifiers);
         for target in targets {
             let id = target.id(&self.status.mesh);
-            let outlet = match before.remove(&id) {
-                Some(mut outlet) => {
-                    outlet.target = target;
-                    outlet
+            let notifier = match before.remove(&id) {
+                Some(mut notifier) => {
+                    notifier.target = target;
+                    notifier
                 }
                 None => {
                     let ledger = self.stored_ledgers.remove(&id).unwrap_or_default();
-                    Outlet::new(target, ledger, Instant::now())
+                    Notifier::new(target, ledger, Instant::now())
                 }
             };
-            self.outlets.insert(id, outlet);
+            self.notifiers.insert(id, notifier);
         }
         if self.thresholds != limits.into() {
             self.thresholds = limits.into();
@@ -220,12 +222,12 @@ impl Alerts {
     }
 
     /// Boards that arrive have missed the reports, and this board may have missed theirs.
-    fn greet(&mut self, now: Instant) {
+    fn handle_arrivals(&mut self, now: Instant) {
         let status = &self.status;
         let present = members(status).filter(|it| answers(status, it));
         let present: BTreeSet<_> = present.map(|it| (it.node, it.incarnation)).collect();
         let before = std::mem::replace(&mut self.present, present);
-        // The incarnation of this board rises when it returns from the dead.
+        // The incarnation of this board rises when it returns after it was declared down.
         let is_back = !before.contains(&(status.node, status.incarnation));
         let arrived = self.present.iter().filter(|it| is_back || !before.contains(it));
         let arrived: Vec<NodeId> = arrived.map(|it| it.0).filter(|it| *it != status.node).collect();
@@ -233,18 +235,19 @@ impl Alerts {
         if !arrived.is_empty() && (has_news(&status.node) || arrived.iter().any(has_news)) {
             self.schedule.asks.extend(arrived.into_iter().filter(has_news));
             self.schedule.repeat(now);
-            self.outlets.values_mut().for_each(Outlet::settle);
+            self.notifiers.values_mut().for_each(Notifier::settle);
         }
         if status.view == ViewState::Whole {
             self.reports.0.retain(|node, _| members(status).any(|it| it.node == *node));
         }
     }
 
-    /// What this board has to say.
+    /// Updates the report of this board.
     fn report(&self, now: Instant) -> Report {
         let found = self.status.problems.iter().flatten();
         let faults = found.filter(|it| reports::is_local(&self.status, it)).cloned().collect();
-        let offers = self.outlets.iter().map(|(id, it)| (id.clone(), it.offer(id, now))).collect();
+        let offers =
+            self.notifiers.iter().map(|(id, it)| (id.clone(), it.offer(id, now))).collect();
         Report { stamp: (0, 0), faults, offers }.bounded()
     }
 
@@ -262,23 +265,26 @@ impl Alerts {
         own.stamp = (self.status.incarnation, own.stamp.1.saturating_add(1));
         let report = own.clone();
         // The ledgers go first: a board that becomes the sender by this report needs them.
-        for (id, outlet) in &self.outlets {
+        for (id, notifier) in &self.notifiers {
             let (digest, senders) =
-                (outlet.ledger.digest(), self.reports.senders(&self.status, id));
+                (notifier.ledger.digest(), self.reports.senders(&self.status, id));
             if senders.iter().any(|(it, offer)| answers(&self.status, it) && offer.digest != digest)
             {
-                for entries in Vec::from(outlet.ledger.clone()).chunks(ENTRIES_MAX) {
-                    self.publish(&Said::Told { target: id.clone(), entries: entries.to_vec() })
-                        .await?;
+                for entries in Vec::from(notifier.ledger.clone()).chunks(ENTRIES_MAX) {
+                    self.publish(&Publication::Entries {
+                        target: id.clone(),
+                        entries: entries.to_vec(),
+                    })
+                    .await?;
                 }
             }
         }
-        self.publish(&Said::Report { report, asks }).await
+        self.publish(&Publication::Report { report, asks }).await
     }
 
     /// A node that does not take part refuses. Its report follows when boards arrive.
-    async fn publish(&self, said: &Said) -> Result<(), AskError> {
-        let Ok(body) = serde_json::to_vec(said).unwrap_or_default().try_into() else {
+    async fn publish(&self, publication: &Publication) -> Result<(), AskError> {
+        let Ok(body) = serde_json::to_vec(publication).unwrap_or_default().try_into() else {
             tracing::warn!(target: LOG_TARGET, "a publication about alerts is too long");
             return Ok(());
         };
@@ -286,7 +292,7 @@ impl Alerts {
         Ok(())
     }
 
-    /// Gives the status what the node does not know.
+    /// Adds the problems and notices about alerts to the status of the node.
     fn show(&self) {
         let (mut problems, notices) = overview::entries(&self.status, &self.reports);
         problems.extend(self.reports.faults(&self.status, true));
@@ -303,27 +309,27 @@ impl Alerts {
     async fn observe(&mut self, event: Event) -> Result<(), AskError> {
         match event {
             Event::Topic { topic, from, body } if topic == ALERTS_TOPIC => {
-                if let Ok(said) = serde_json::from_slice(&body) {
-                    self.hear(from, said).await?;
+                if let Ok(publication) = serde_json::from_slice(&body) {
+                    self.receive(from, publication).await?;
                 }
             }
             Event::Started { .. } | Event::MemberUp { .. } | Event::MemberDown { .. } => {
-                self.look_soon()
+                self.poll_soon()
             }
             _ => {}
         }
         Ok(())
     }
 
-    async fn hear(&mut self, from: NodeId, said: Said) -> Result<(), AskError> {
-        match said {
-            Said::Report { report, asks } => {
+    async fn receive(&mut self, from: NodeId, publication: Publication) -> Result<(), AskError> {
+        match publication {
+            Publication::Report { report, asks } => {
                 let (report, known) = (report.bounded(), self.reports.0.entry(from).or_default());
                 if from == self.status.node || report.stamp <= known.stamp {
                     return Ok(());
                 }
                 let is_behind = |(id, offer): (&String, &reports::Offer)| {
-                    self.outlets.get(id).is_some_and(|it| it.ledger.digest() != offer.digest)
+                    self.notifiers.get(id).is_some_and(|it| it.ledger.digest() != offer.digest)
                 };
                 let has_changed = report.faults != known.faults || report.offers != known.offers;
                 if asks.contains(&self.status.node)
@@ -335,42 +341,44 @@ impl Alerts {
                 self.schedule.asks.remove(&from);
                 if has_changed {
                     self.show();
-                    self.look_soon();
+                    self.poll_soon();
                 }
             }
-            Said::Told { target, entries } => {
-                if let Some(outlet) = self.outlets.get_mut(&target) {
-                    outlet.ledger.merge(entries);
-                    self.look_soon();
+            Publication::Entries { target, entries } => {
+                if let Some(notifier) = self.notifiers.get_mut(&target) {
+                    notifier.ledger.merge(entries);
+                    self.poll_soon();
                 }
             }
-            Said::Test { call, target, boards } if boards.contains(&self.status.node) => {
+            Publication::Test { call, target, boards } if boards.contains(&self.status.node) => {
                 self.read_settings().await?;
                 self.send_test(call, target);
             }
-            Said::Test { .. } => {}
-            Said::Tested { call, target, failure } => self.note_test(call, &target, from, failure),
+            Publication::Test { .. } => {}
+            Publication::Tested { call, target, failure } => {
+                self.note_test(call, &target, from, failure)
+            }
         }
         Ok(())
     }
 
     async fn delivered(&mut self, delivered: Delivered) -> Result<(), AskError> {
         let Delivered { target, purpose, failure } = delivered;
-        let Some(outlet) = self.outlets.get_mut(&target) else { return Ok(()) };
-        match (&failure, outlet.target.name(&target)) {
+        let Some(notifier) = self.notifiers.get_mut(&target) else { return Ok(()) };
+        match (&failure, notifier.target.name(&target)) {
             (Some(why), name) => {
                 tracing::warn!(target: LOG_TARGET, "a message to {name} has not arrived: {why}")
             }
             (None, name) => tracing::info!(target: LOG_TARGET, "a message to {name} has arrived"),
         }
         match purpose {
-            Purpose::Alert(entries) => outlet.end(entries, failure, Instant::now()),
+            Purpose::Alert(entries) => notifier.end(entries, failure, Instant::now()),
             Purpose::Test { call } => {
-                outlet.tested(failure.clone(), Instant::now());
+                notifier.tested(failure.clone(), Instant::now());
                 self.note_test(call, &target, self.status.node, failure.clone());
-                self.publish(&Said::Tested { call, target, failure }).await?;
+                self.publish(&Publication::Tested { call, target, failure }).await?;
             }
         }
-        self.look().await
+        self.poll().await
     }
 }

@@ -1,4 +1,4 @@
-//! Signs of life for hardware that resets a board: a watchdog device, or a hook that toggles a pin.
+//! Heartbeats for hardware that resets a board: a watchdog device, or a hook that toggles a pin.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -27,20 +27,20 @@ enum Device {
 
 /// Logs a failure once, and not at each repetition.
 #[derive(Default)]
-pub(super) struct Complaints(Option<String>);
+pub(super) struct FailureLog(Option<String>);
 
-/// Gives a sign of life each time the node has answered.
+/// Sends a heartbeat each time the node has answered.
 pub(super) async fn beat<A: Future<Output = bool>, S: Future<Output = Result<(), String>>>(
     every: Duration,
     answers: impl Fn() -> A,
     sign: impl Fn() -> S,
 ) {
-    let (mut ticks, mut complaints) = (interval(every), Complaints::default());
+    let (mut ticks, mut failures) = (interval(every), FailureLog::default());
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         if answers().await {
-            complaints.note(sign().await);
+            failures.note(sign().await);
         }
     }
 }
@@ -77,7 +77,7 @@ impl Watchdog {
     }
 }
 
-impl Complaints {
+impl FailureLog {
     pub(super) fn note(&mut self, result: Result<(), String>) {
         let before = replace(&mut self.0, result.err());
         if let Some(fault) = self.0.as_ref().filter(|it| before.as_ref() != Some(it)) {

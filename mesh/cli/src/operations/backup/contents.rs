@@ -1,10 +1,10 @@
 //! The items of a service in a backup, and how they are read.
 //!
-//! | item | shelf | content |
+//! | item | pack set | content |
 //! |---|---|---|
 //! | `service` | `service NAME` | a [`Description`] as JSON |
 //! | `state N` | `state INSTANCE` | the manifest of instance N, with its chunks |
-//! | `part DIGEST` | `parts` | a part of an image, or the archive of an import |
+//! | `part DIGEST` | `parts` | a blob of an image, or the archive of an import |
 //! | `keys` | `keys` | the names of the key files and their bytes, as JSON |
 
 use std::collections::BTreeMap;
@@ -112,17 +112,17 @@ pub(crate) fn states(service: &Service) -> impl Iterator<Item = (u16, &Item)> {
     service.items.iter().filter_map(|it| Some((it.name.strip_prefix(STATE)?.parse().ok()?, it)))
 }
 
-/// The parts of the images and imports of a service.
+/// The blobs of the images and imports of a service.
 pub(super) fn parts(service: &Service) -> impl Iterator<Item = (Part, &Item)> {
     let part = |it: &Item| Some(Part::new(it.name.strip_prefix(PART)?.to_owned(), it.bytes));
     service.items.iter().filter_map(move |it| Some((part(it)?, it)))
 }
 
 pub(crate) fn state(repository: &Repository, item: &Item) -> Outcome<(SealedManifest, Chunks)> {
-    let mut shelf = repository.shelf(&item.shelf)?;
-    let manifest = SealedManifest::open(shelf.content(item, MANIFEST_BYTES_MAX)?);
+    let mut packs = repository.shelf(&item.shelf)?;
+    let manifest = SealedManifest::open(packs.content(item, MANIFEST_BYTES_MAX)?);
     let manifest = manifest.map_err(|error| newer(item, &error))?;
-    Ok((manifest, Chunks(Mutex::new(shelf))))
+    Ok((manifest, Chunks(Mutex::new(packs))))
 }
 
 pub(super) fn json<T: DeserializeOwned>(repository: &Repository, item: &Item) -> Outcome<T> {
@@ -142,7 +142,7 @@ pub(super) fn instance(service: &str, ordinal: u16) -> String {
     if ordinal == 0 { service.to_owned() } else { format!("{service}.{ordinal}") }
 }
 
-/// The bytes are as they were written, so another release has written them.
+/// The bytes are intact but cannot be parsed, so another release has written them.
 fn newer(item: &Item, why: &dyn fmt::Display) -> Failure {
     unreadable(format!(
         "this release cannot read `{}` of the backup ({why}). Update hedgerow",

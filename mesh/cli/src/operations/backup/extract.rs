@@ -5,7 +5,7 @@
 //! services/NAME/files/           the service file or compose files, with their secrets
 //! services/NAME/revisions.json   everything that was ordered
 //! services/NAME/state/           the state folder; state.N for further shards
-//! services/NAME/parts/           the archives of imports and the parts of images, by their digests
+//! services/NAME/parts/           the archives of imports and the blobs of images, by their digests
 //! ```
 
 use std::fs::{self, DirBuilder, File};
@@ -44,7 +44,7 @@ pub(crate) fn write(
     progress: &dyn Fn(Progress<'_>),
 ) -> Outcome {
     let draft = to.join(UNFINISHED);
-    // It is there only after an interruption.
+    // This folder exists only after an interruption.
     let _ = fs::remove_dir_all(&draft);
     let written = write_all(repository, plan, &draft, progress);
     progress(Progress::Ended);

@@ -11,7 +11,7 @@ pub(crate) fn looks_like_backup_job(view: &InstanceView) -> bool {
     view.job.is_some() && view.about == ABOUT
 }
 
-/// Whether this command has ordered a revision.
+/// Whether `backup --schedule` has ordered this revision.
 pub(crate) fn is_backup_job(revision: &Revision) -> bool {
     let mut words = revision.spec.command.iter();
     revision.spec.later.job.as_ref().is_some_and(|job| job.reads_all)

@@ -84,19 +84,19 @@ struct Maker<'a> {
     progress: &'a (dyn Fn(Progress<'_>) + Sync),
     written_bytes: u64,
     warnings: Vec<String>,
-    /// The parts that this backup has saved.
+    /// The blobs that this backup has saved.
     parts: Vec<Item>,
 }
 
 /// Why an item was not saved.
 enum Stop {
-    /// The other services go on.
+    /// The other services continue.
     Service(String),
     Backup(Error),
 }
 
-/// Gives a part to the repository, and keeps the error that `io::Write` cannot carry.
-struct PartWriter<'a, 'b> {
+/// Writes a blob into the repository, and keeps the error that `io::Write` cannot carry.
+struct BlobWriter<'a, 'b> {
     content: ContentWriter<'a, 'b>,
     progress: &'b (dyn Fn(Progress<'_>) + Sync),
     bytes: u64,
@@ -104,7 +104,7 @@ struct PartWriter<'a, 'b> {
     failure: Option<Error>,
 }
 
-/// Makes a backup, and applies the retention. It blocks while it writes. An incomplete backup is no error: see
+/// Makes a backup, and applies the retention. It blocks while it writes. An incomplete backup is not an error: see
 /// [`Made::outcome`].
 ///
 /// # Errors
@@ -119,7 +119,7 @@ pub(crate) async fn make(
     let keys = options.keys.as_deref().map(read_keys).transpose()?;
     let open = if options.must_exist { Repository::open } else { Repository::create };
     let repository =
-        open(&options.dir, passphrase).map_err(|error| super::unopened(error, passphrase))?;
+        open(&options.dir, passphrase).map_err(|error| super::open_failure(error, passphrase))?;
     let written = write(orders, &repository, options, (&names, doubt, keys), progress).await;
     progress(Progress::Ended);
     if let Err(Error::Full(_)) = written {
@@ -307,10 +307,10 @@ impl Maker<'_> {
         self.parts_of(service, &description.present).await
     }
 
-    fn small_item(&mut self, shelf: &str, name: &str, content: &[u8]) -> Result<Item, Error> {
-        let mut shelf = self.draft.shelf(shelf)?;
-        let item = shelf.item(name, content)?;
-        self.written_bytes += shelf.finish()?;
+    fn small_item(&mut self, packs: &str, name: &str, content: &[u8]) -> Result<Item, Error> {
+        let mut packs = self.draft.shelf(packs)?;
+        let item = packs.item(name, content)?;
+        self.written_bytes += packs.finish()?;
         Ok(item)
     }
 
@@ -327,25 +327,25 @@ impl Maker<'_> {
             let (instance, board) = (&view.instance, reader.board());
             *doubt = Some(format!("{instance} is a stored state from {board}, because {why}"));
         }
-        let mut shelf = self.draft.shelf(&format!("{STATE}{}", view.instance))?;
+        let mut packs = self.draft.shelf(&format!("{STATE}{}", view.instance))?;
         (self.progress)(Progress::Downloading(&view.instance));
-        let copied = self.copy_chunks(&mut reader, &mut shelf).await.and_then(|()| {
+        let copied = self.copy_chunks(&mut reader, &mut packs).await.and_then(|()| {
             let manifest = reader.manifest();
-            let mut item = shelf.item(&format!("{STATE}{}", view.ordinal), manifest.bytes())?;
-            shelf.attach(&mut item, manifest.chunks().map(|(id, bytes)| (id.0, bytes)))?;
+            let mut item = packs.item(&format!("{STATE}{}", view.ordinal), manifest.bytes())?;
+            packs.attach(&mut item, manifest.chunks().map(|(id, bytes)| (id.0, bytes)))?;
             Ok(item)
         });
-        self.finish(shelf, copied).map(Some)
+        self.finish(packs, copied).map(Some)
     }
 
     async fn copy_chunks(
         &self,
         reader: &mut StateReader,
-        shelf: &mut ShelfWriter<'_>,
+        packs: &mut ShelfWriter<'_>,
     ) -> Result<(), Stop> {
         let (mut lacking, mut of, mut seen) = (Vec::new(), 0, BTreeSet::new());
         for (id, bytes) in reader.manifest().chunks() {
-            if !shelf.has_chunk(&id.0) && seen.insert(id) {
+            if !packs.has_chunk(&id.0) && seen.insert(id) {
                 lacking.push(id);
                 of += u64::from(bytes);
             }
@@ -355,7 +355,7 @@ impl Maker<'_> {
         let read = reader.read_chunks(&lacking, |_, chunk| {
             bytes += chunk.len() as u64;
             progress(Progress::Bytes { bytes, of });
-            keep_error(shelf.put_chunk(&chunk), &mut failure)
+            keep_error(packs.put_chunk(&chunk), &mut failure)
         });
         let read = read.await;
         failure.map_or(Ok(()), Err)?;
@@ -363,9 +363,9 @@ impl Maker<'_> {
     }
 
     /// What a board has sent before it failed is kept for the next backup.
-    fn finish<T>(&mut self, shelf: ShelfWriter<'_>, copied: Result<T, Stop>) -> Result<T, Stop> {
+    fn finish<T>(&mut self, packs: ShelfWriter<'_>, copied: Result<T, Stop>) -> Result<T, Stop> {
         if !matches!(copied, Err(Stop::Backup(_))) {
-            self.written_bytes += shelf.finish()?;
+            self.written_bytes += packs.finish()?;
         }
         copied
     }
@@ -415,10 +415,10 @@ impl Maker<'_> {
     }
 
     async fn parts(&mut self, service: &mut Service, parts: &[Part]) -> Result<(), Stop> {
-        let mut shelf = self.draft.shelf(PARTS)?;
+        let mut packs = self.draft.shelf(PARTS)?;
         let copied = async {
             for part in parts {
-                let item = self.part(&service.name, part, &mut shelf).await?;
+                let item = self.part(&service.name, part, &mut packs).await?;
                 if service.item(&item.name).is_none() {
                     service.items.push(item);
                 }
@@ -426,28 +426,28 @@ impl Maker<'_> {
             Ok(())
         };
         let copied = copied.await;
-        self.finish(shelf, copied)
+        self.finish(packs, copied)
     }
 
-    /// A part never changes, so one that the repository has is not read again.
+    /// A blob never changes, so one that the repository has is not read again.
     async fn part(
         &mut self,
         service: &str,
         part: &Part,
-        shelf: &mut ShelfWriter<'_>,
+        packs: &mut ShelfWriter<'_>,
     ) -> Result<Item, Stop> {
         let name = format!("{PART}{}", part.digest);
         let earlier = self.draft.earlier().backups.iter().rev().flat_map(Backup::items);
         let known =
             self.parts.iter().chain(earlier.map(|(_, item)| item)).find(|it| it.name == name);
         if let Some(item) = known
-            && shelf.has_item(item)?
+            && packs.has_item(item)?
         {
             return Ok(item.clone());
         }
         (self.progress)(Progress::Downloading(service));
-        let (content, progress) = (shelf.content(), self.progress);
-        let mut out = PartWriter { content, progress, bytes: 0, of: part.bytes, failure: None };
+        let (content, progress) = (packs.content(), self.progress);
+        let mut out = BlobWriter { content, progress, bytes: 0, of: part.bytes, failure: None };
         let read = self.orders.read_part(service, &part.digest, &mut out).await;
         out.failure.map_or(Ok(()), Err)?;
         read?;
@@ -491,7 +491,7 @@ fn keep_error(written: Result<(), Error>, failure: &mut Option<Error>) -> io::Re
     written.map_err(|error| io::Error::other(failure.insert(error).to_string()))
 }
 
-impl io::Write for PartWriter<'_, '_> {
+impl io::Write for BlobWriter<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.bytes += bytes.len() as u64;
         (self.progress)(Progress::Bytes { bytes: self.bytes, of: self.of });

@@ -57,13 +57,14 @@ impl Plan {
             return Err(damage(repository, &faults, advice));
         }
         if let Some(id) = id {
-            let place = place_of(&Vec::from_iter(backups.iter().map(|it| &*it.id)), id)?;
+            let place = index_of(&Vec::from_iter(backups.iter().map(|it| &*it.id)), id)?;
             backups.truncate(place + 1);
         } else if let Some(time) = time_of(at)? {
             backups.retain(|it| it.time <= time);
         }
-        let newest =
-            backups.last().ok_or_else(|| not_found(format!("there is no backup{}", so_old(at))))?;
+        let newest = backups
+            .last()
+            .ok_or_else(|| not_found(format!("there is no backup{}", old_enough(at))))?;
         let mut plan = Self {
             newest: newest.id.clone(),
             services: Vec::new(),
@@ -75,7 +76,7 @@ impl Plan {
         if names.is_empty() {
             let since = backups.iter().rposition(|it| it.is_whole_mesh).unwrap_or(0);
             wanted.extend(backups[since..].iter().flat_map(|it| &it.services).map(|it| &it.name));
-            // Without an earlier backup of the whole mesh, nothing makes up for a list that was not sure.
+            // If the list of services may be incomplete, only an earlier backup of the whole mesh can fill the gaps.
             if let Some(why) = newest.doubt.as_ref().filter(|_| !backups[since].is_whole_mesh) {
                 let id = newest.short_id();
                 plan.warnings.push(format!("the backup {id} may lack services: {why}."));
@@ -106,7 +107,7 @@ impl Plan {
             };
             return Err(not_found(format!(
                 "no backup{} has a service `{name}`{others}",
-                so_old(at)
+                old_enough(at)
             )));
         };
         let Some((backup, copy)) = copies.clone().find(|(_, it)| it.failure.is_none()) else {
@@ -136,7 +137,7 @@ impl Plan {
             ));
         }
         let mut copy = copy.clone();
-        // Images may be saved less often than states. A part is named by its content, so one that does not fit is not used.
+        // Images may be saved less often than states. A blob is named by its content, so a wrong one is never used.
         if let Some((_, older)) = copies
             .filter(|_| !copy.has_images)
             .find(|(_, it)| it.has_images && it.failure.is_none())
@@ -159,22 +160,22 @@ impl Plan {
         repository: &Repository,
         progress: &dyn Fn(Progress<'_>),
     ) -> Outcome {
-        let mut shelves: BTreeMap<&str, BTreeMap<&str, &Item>> = BTreeMap::new();
+        let mut by_pack_set: BTreeMap<&str, BTreeMap<&str, &Item>> = BTreeMap::new();
         for item in self.services.iter().flat_map(|it| &it.copy.items).chain(&self.keys) {
-            shelves.entry(&item.shelf).or_default().insert(&item.name, item);
+            by_pack_set.entry(&item.shelf).or_default().insert(&item.name, item);
         }
-        let of = contents::bytes_of(shelves.values().flat_map(|items| items.values().copied()));
+        let of = contents::bytes_of(by_pack_set.values().flat_map(|items| items.values().copied()));
         let (mut bytes, mut faults, mut failure) = (0, Vec::new(), None);
         progress(Progress::Downloading("verifying"));
-        for (name, items) in shelves {
-            let mut shelf = repository.shelf(name)?;
+        for (name, items) in by_pack_set {
+            let mut packs = repository.shelf(name)?;
             let mut count = |more| {
                 bytes += more;
                 progress(Progress::Bytes { bytes, of });
             };
-            match items.values().try_for_each(|item| shelf.verify(item, &mut count)) {
+            match items.values().try_for_each(|item| packs.verify(item, &mut count)) {
                 Err(error @ (Error::Damaged(_) | Error::Missing(_))) => {
-                    drop(shelf);
+                    drop(packs);
                     faults.extend(repository.check_shelf(name)?);
                     failure = Some(error);
                 }
@@ -192,8 +193,8 @@ impl Plan {
     }
 }
 
-/// The place of the one id that begins so.
-pub(crate) fn place_of(ids: &[&str], id: &str) -> Outcome<usize> {
+/// The index of the only id with this prefix.
+pub(crate) fn index_of(ids: &[&str], id: &str) -> Outcome<usize> {
     let mut fitting =
         (0..ids.len()).filter(|at| id.len() >= ID_DIGITS_MIN && ids[*at].starts_with(id));
     match (fitting.next(), fitting.next()) {
@@ -202,7 +203,7 @@ pub(crate) fn place_of(ids: &[&str], id: &str) -> Outcome<usize> {
     }
 }
 
-fn so_old(at: Option<&str>) -> String {
+fn old_enough(at: Option<&str>) -> String {
     at.map(|at| format!(" up to {at}")).unwrap_or_default()
 }
 

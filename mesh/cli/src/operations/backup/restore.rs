@@ -13,9 +13,9 @@ use super::plan::{Chosen, Plan};
 use crate::base::context::Context;
 use crate::base::exit::Outcome;
 
-/// No order makes a job that is done or stopped, so such a job could run. If a description cannot be read, the verification
-/// says why.
-pub(crate) fn leave_out_jobs(context: &Context, repository: &Repository, plan: &mut Plan) {
+/// An order cannot create a job as finished or stopped, so a restore could run such a job again. The verification
+/// reports descriptions that cannot be read.
+pub(crate) fn skip_jobs(context: &Context, repository: &Repository, plan: &mut Plan) {
     plan.services.retain(|Chosen { name, copy, .. }| {
         let Ok(saved) = Description::read(repository, copy) else { return true };
         let Some(job) = &saved.present.spec.later.job else { return true };
@@ -34,8 +34,9 @@ pub(crate) fn leave_out_jobs(context: &Context, repository: &Repository, plan: &
     });
 }
 
-/// A restore signs each order, so it leaves out those that no present operator stands behind. Returns why, by service.
-pub(crate) fn leave_out_untrusted(
+/// A restore signs each order, so it skips orders that no valid operator has signed. Returns the reason for each
+/// service.
+pub(crate) fn skip_untrusted(
     context: &Context,
     repository: &Repository,
     plan: &mut Plan,
@@ -81,11 +82,12 @@ pub(crate) async fn service(
         revision.spec.later.placement.count = count;
     }
     let started = orders.restore_revision(&revision, &with).await;
-    // A service that does not start has its order all the same.
+    // The order is stored even if the service does not start.
     if started.is_err() && (!is_new || orders.instances_of(&chosen.name).await?.is_empty()) {
         return Ok(started.map(drop)?);
     }
-    // Each shard has got its state. Those that `scale` had taken away go in the same way, so that `start` leaves them stopped.
+    // Each shard now has its state. Shards that `scale` had removed are scaled away again, so that `start` leaves them
+    // stopped.
     let shards = present.spec.later.placement.instances();
     let is_scaled = present.spec.later.placement.is_sharded && shards < count;
     if is_scaled && started.is_ok() && (shards..count).all(|it| stopped.contains(&it)) {
@@ -115,7 +117,7 @@ fn parts(repository: &Repository, chosen: &Chosen) -> Option<(Vec<Part>, OpenPar
     let (parts, repository) = (Vec::from_iter(items.keys().cloned()), repository.clone());
     let open: OpenPart = Arc::new(move |part| {
         let item = items.get(part).ok_or(io::ErrorKind::NotFound)?;
-        let content = repository.shelf(&item.shelf).and_then(|shelf| Content::new(shelf, item));
+        let content = repository.shelf(&item.shelf).and_then(|packs| Content::new(packs, item));
         Ok(Box::new(content.map_err(io::Error::other)?))
     });
     (!parts.is_empty()).then_some((parts, open))

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use hedgerow::control::schema::InstanceView;
 use hedgerow_core::interface::io::PublishedView;
 
-/// How clients reach a service that do not know which board runs it.
+/// The addresses for clients that do not know which board runs the service.
 pub(crate) fn reach(instance: &InstanceView) -> Vec<String> {
     reach_with(instance, &[])
 }
 
-/// The same with the protocol of each port that has only one. `published` are the ports of all services.
+/// As [`reach`], with the protocol of each port that has only one. `published` are the ports of all services.
 pub(crate) fn reach_with(instance: &InstanceView, published: &[PublishedView]) -> Vec<String> {
     let places = |name: &str, port: &str| -> Vec<&PublishedView> {
         let number = port.rsplit(':').next().and_then(|number| number.parse().ok());

@@ -10,7 +10,7 @@ use crate::base::exit::{Exit, Failure, Outcome};
 /// The options of `run` that a revision keeps beside its files.
 #[derive(clap::Parser, Debug)]
 #[command(no_binary_name = true, disable_help_flag = true)]
-pub(crate) struct Lasting {
+pub(crate) struct RecordedOptions {
     #[arg(long)]
     state: Vec<PathBuf>,
     #[arg(long)]
@@ -19,8 +19,8 @@ pub(crate) struct Lasting {
     choices: Choices,
 }
 
-impl Lasting {
-    /// Those among the options of a revision. The others describe the container of `run --image`.
+impl RecordedOptions {
+    /// Picks these options from those of a revision. The others describe the container of `run --image`.
     pub(crate) fn among(words: &[String]) -> Vec<String> {
         let command = Self::command();
         let is_known = |word: &&String| {

@@ -12,19 +12,19 @@ use tokio::time::timeout;
 use super::job;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
-use crate::base::output::{Done, Said};
+use crate::base::output::{Done, OrderResult};
 use crate::operations::remote;
 use crate::operations::target::{self, Found, Known, Target};
 
 /// A board that restarts a service sends a byte each second.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 
-/// As [`start`], for one target and without output.
-pub(crate) async fn start_one(context: &Context, target: &Target) -> Outcome<Said<Done>> {
+/// Starts a stopped service, and waits until it runs. A job that is not stopped runs now.
+pub(crate) async fn start_one(context: &Context, target: &Target) -> Outcome<OrderResult<Done>> {
     let name = whole(context, target, "start").await?;
     if context.orders().find(&name).await?.is_some_and(|it| it.job.is_some()) {
         let it = context.orders().start_job(&name).await?;
-        return Ok(Said::done("started", &name, job::sentence(&it)));
+        return Ok(OrderResult::done("started", &name, job::sentence(&it)));
     }
     let all = context.orders().start(&name).await.map_err(|error| match Failure::from(error) {
         failure if failure.code == "update-first" => {
@@ -40,11 +40,11 @@ pub(crate) async fn start_one(context: &Context, target: &Target) -> Outcome<Sai
         [one] => format!("{name} runs on {}.", one.active),
         all => format!("{name} runs with {} instances.", all.len()),
     };
-    Ok(Said::done("started", &name, sentence))
+    Ok(OrderResult::done("started", &name, sentence))
 }
 
-/// As [`stop`], for one target and without output.
-pub(crate) async fn stop_one(context: &Context, target: &Target) -> Outcome<Said<Done>> {
+/// Stops a service or an instance.
+pub(crate) async fn stop_one(context: &Context, target: &Target) -> Outcome<OrderResult<Done>> {
     let name = whole(context, target, "stop").await?;
     let (word, is) = match context.orders().stop(&name).await? {
         Stopped::Everywhere => return Ok(stops_everywhere("stopping", &name)),
@@ -52,18 +52,18 @@ pub(crate) async fn stop_one(context: &Context, target: &Target) -> Outcome<Said
         _ => ("stopping", "is being stopped"),
     };
     let start = context.hint("; `{}` starts it", &format!("start {name}"));
-    Ok(Said::done(word, &name, format!("{name} {is}. Its state is kept{start}.")))
+    Ok(OrderResult::done(word, &name, format!("{name} {is}. Its state is kept{start}.")))
 }
 
-/// As [`restart`], for one target. `tell` gets each instance that runs again.
+/// Restarts the instances of a target, one after the other. `on_restarted` gets each instance that runs again.
 pub(crate) async fn restart_target(
     context: &Context,
     target: &Target,
     board: Option<&str>,
-    mut tell: impl FnMut(Said<Done>) -> Outcome,
+    mut on_restarted: impl FnMut(OrderResult<Done>) -> Outcome,
 ) -> Outcome {
     if board.is_some() {
-        return tell(restart_one(context, target.resolve(context, board).await?).await?);
+        return on_restarted(restart_one(context, target.resolve(context, board).await?).await?);
     }
     let Known { mut instances, container } = target.known(context).await?;
     if let [it] = &instances[..]
@@ -71,7 +71,7 @@ pub(crate) async fn restart_target(
     {
         let name = whole(context, target, "restart").await?;
         let it = context.orders().restart_job(&name).await?;
-        return tell(Said::done("restarted", &name, job::sentence(&it)));
+        return on_restarted(OrderResult::done("restarted", &name, job::sentence(&it)));
     }
     // Shards that `scale` has stopped stay so.
     if instances.iter().any(|it| it.service_state() != ServiceState::Stopped) {
@@ -81,7 +81,9 @@ pub(crate) async fn restart_target(
         // It may have moved while the others were restarted.
         let it = context.orders().find(&it.instance).await?.unwrap_or(it);
         let (board, container) = (target::running_board(context, &it).await?, container.clone());
-        tell(restart_one(context, Found { instance: it.instance, container, board }).await?)?;
+        on_restarted(
+            restart_one(context, Found { instance: it.instance, container, board }).await?,
+        )?;
     }
     Ok(())
 }
@@ -89,7 +91,7 @@ pub(crate) async fn restart_target(
 async fn restart_one(
     context: &Context,
     Found { instance, container, board }: Found,
-) -> Outcome<Said<Done>> {
+) -> Outcome<OrderResult<Done>> {
     let mut details = Restart::default();
     details.container.clone_from(&container);
     let task = service_task(&instance, Verb::Restart, &details).map_err(remote::refusal)?;
@@ -100,7 +102,7 @@ async fn restart_one(
             Ok(Ok(Some(_))) => {}
             Ok(Ok(None)) => {
                 let sentence = format!("{name} runs again on {}.", board.name);
-                return Ok(Said::done("restarted", &name.to_string(), sentence));
+                return Ok(OrderResult::done("restarted", &name.to_string(), sentence));
             }
             Ok(Err(error)) if error.code != "closed" => break remote::refusal(error),
             _ => {
@@ -115,12 +117,12 @@ async fn restart_one(
     Err(Failure { message: format!("{name} on {}: {}", board.name, why.message), ..why })
 }
 
-/// As [`remove`], for one target and without output.
+/// Stops a service, and removes it from the mesh.
 pub(crate) async fn remove_one(
     context: &Context,
     target: &Target,
     force: bool,
-) -> Outcome<Said<Done>> {
+) -> Outcome<OrderResult<Done>> {
     let name = whole(context, target, "remove").await?;
     if context.orders().remove(&name, force).await? == Stopped::Everywhere {
         return Ok(stops_everywhere("removed", &name));
@@ -129,14 +131,14 @@ pub(crate) async fn remove_one(
         "{name} is removed. A new service of this name begins empty. If it had data, that is set aside{}.",
         context.hint(": `{}` lists it", &format!("prune --dry-run {name}"))
     );
-    Ok(Said::done("removed", &name, sentence))
+    Ok(OrderResult::done("removed", &name, sentence))
 }
 
-fn stops_everywhere(word: &str, name: &str) -> Said<Done> {
+fn stops_everywhere(word: &str, name: &str) -> OrderResult<Done> {
     let sentence = format!(
         "{name} stops on every board. `rollback`, `run` or a newer release starts it again."
     );
-    Said::done(word, name, sentence)
+    OrderResult::done(word, name, sentence)
 }
 
 /// The name for an order about a whole service or instance. The master judges a name that this board does not know.

@@ -17,10 +17,10 @@ use hedgerow_core::service::order::Instance;
 use jiff::{SignedDuration, Timestamp};
 use tokio::sync::mpsc;
 
-use self::follow::{Follower, Table};
+use self::follow::{Follower, MeshView};
 pub(crate) use self::print::Sent;
-use self::print::{Form, Origin, Printer};
-use self::reader::Place;
+use self::print::{Format, Origin, Printer};
+use self::reader::LogReader;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::instances;
@@ -99,30 +99,30 @@ pub(crate) async fn read(
         }
     }
     let form = args.form(context, all.iter().any(|it| it.origin.container.is_some()));
-    if form == Form::Object {
+    if form == Format::Object {
         all.truncate(1);
     }
     let query = args.query(form);
-    let mut places: Vec<_> =
-        all.iter().map(|it| Place::new(&it.origin, it.board.clone(), &query)).collect();
-    let table = Table::new(context);
+    let mut logs: Vec<_> =
+        all.iter().map(|it| LogReader::new(&it.origin, it.board.clone(), &query)).collect();
+    let table = MeshView::new(context);
     let printer = Printer::new(form, all.iter().map(|it| it.origin.clone()).collect()).to(reader);
     let work = async {
-        let past = join_all(places.iter_mut().map(|place| table.read_all(place))).await;
+        let past = join_all(logs.iter_mut().map(|log| table.read_all(log))).await;
         let (lines, mut failures) = merged(past);
-        if form == Form::Object {
-            return failures.pop().map_or_else(|| show_object(context, &places[0], lines), Err);
+        if form == Format::Object {
+            return failures.pop().map_or_else(|| show_object(context, &logs[0], lines), Err);
         }
         printer.print(lines.iter().map(|(origin, line)| (*origin, &**line))).await?;
         if !args.follow {
-            if let ([], [], [place]) = (&lines[..], &failures[..], &places[..])
+            if let ([], [], [log]) = (&lines[..], &failures[..], &logs[..])
                 && args.since.or(args.until).is_none()
                 && args.tail.is_none()
             {
                 context.note(&format!(
                     "{} has written nothing on {} yet.",
                     all[0].origin,
-                    place.name()
+                    log.name()
                 ));
             }
             let last = failures.pop();
@@ -133,8 +133,8 @@ pub(crate) async fn read(
             .iter()
             .filter(|it| it.code == "unreachable")
             .for_each(|it| context.note(&it.message));
-        let followers = all.into_iter().zip(places).enumerate();
-        let followers = followers.map(|(origin, (it, place))| Follower::new(origin, it, place));
+        let followers = all.into_iter().zip(logs).enumerate();
+        let followers = followers.map(|(origin, (it, log))| Follower::new(origin, it, log));
         let following = follow::all(followers.collect(), (&table, &printer), &query, began);
         let Some(until) = args.until else { return following.await };
         let left = Duration::try_from(until.duration_since(Timestamp::now())).unwrap_or_default();
@@ -156,13 +156,13 @@ pub(crate) async fn last_lines(
     target: &Target,
     count: usize,
 ) -> Outcome<Vec<String>> {
-    let (all, mut query) = (choose(context, target, None, Form::Stored).await?, Query::default());
+    let (all, mut query) = (choose(context, target, None, Format::Stored).await?, Query::default());
     query.tail = Some(count);
-    let mut places: Vec<_> =
-        all.iter().map(|it| Place::new(&it.origin, it.board.clone(), &query)).collect();
-    let table = Table::new(context);
+    let mut logs: Vec<_> =
+        all.iter().map(|it| LogReader::new(&it.origin, it.board.clone(), &query)).collect();
+    let table = MeshView::new(context);
     let (lines, mut failures) =
-        merged(join_all(places.iter_mut().map(|it| table.read_all(it))).await);
+        merged(join_all(logs.iter_mut().map(|it| table.read_all(it))).await);
     let named = |(origin, line): &(usize, String)| format!("{} {line}", all[*origin].origin);
     match failures.pop() {
         Some(failure) if lines.is_empty() => Err(failure),
@@ -172,24 +172,26 @@ pub(crate) async fn last_lines(
 
 impl LogsArgs {
     /// Scripts read what release 0.3.0 printed for its command lines.
-    fn form(&self, context: &Context, has_container: bool) -> Form {
+    fn form(&self, context: &Context, has_container: bool) -> Format {
         let has_time = self.timestamps || self.since.or(self.until).is_some();
         let has_flag = has_time || self.follow || self.tail.is_some() || self.no_log_prefix;
         let is_old = !has_flag && !has_container && self.targets.len() == 1;
         match (context.json, is_old) {
-            (true, true) => Form::Object,
-            (true, false) => Form::JsonLines,
-            (false, true) if !std::io::IsTerminal::is_terminal(&std::io::stdout()) => Form::Stored,
-            (false, _) => Form::Docker { times: self.timestamps, names: !self.no_log_prefix },
+            (true, true) => Format::Object,
+            (true, false) => Format::JsonLines,
+            (false, true) if !std::io::IsTerminal::is_terminal(&std::io::stdout()) => {
+                Format::Stored
+            }
+            (false, _) => Format::Docker { times: self.timestamps, names: !self.no_log_prefix },
         }
     }
 
-    fn query(&self, form: Form) -> Query {
+    fn query(&self, form: Format) -> Query {
         let text = |time: Timestamp| utc(time.as_millisecond().try_into().unwrap_or(0));
         let mut query = Query::default();
         (query.since, query.until) = (self.since.map(text), self.until.map(text));
         query.tail = self.tail.filter(|count| *count != usize::MAX);
-        query.joins = !matches!(form, Form::Object | Form::Stored);
+        query.joins = !matches!(form, Format::Object | Format::Stored);
         query
     }
 }
@@ -199,7 +201,7 @@ async fn choose(
     context: &Context,
     target: &Target,
     board: Option<&str>,
-    form: Form,
+    form: Format,
 ) -> Outcome<Vec<Chosen>> {
     let board = match board {
         Some(board) => Some(board_lookup::board(context, board).await?),
@@ -211,7 +213,7 @@ async fn choose(
         }
         known => known?,
     };
-    let is_stored = matches!(form, Form::Object | Form::Stored) && container.is_none();
+    let is_stored = matches!(form, Format::Object | Format::Stored) && container.is_none();
     let service = instances[0].service().to_owned();
     let containers = if is_stored { None } else { target::containers(context, &service).await };
     target::check_container(&service, container.as_deref(), containers.as_deref())?;
@@ -267,19 +269,20 @@ fn merged(all: Vec<(Vec<String>, Outcome)>) -> (Vec<(usize, String)>, Vec<Failur
         failures.extend(done.err());
     }
     let next = || {
-        let firsts = rests.iter().enumerate().filter_map(|(place, (_, rest))| {
-            Some((Line::of(rest.as_slice().first()?).time, place))
-        });
-        let (_, place) = firsts.min()?;
-        let (origin, rest) = &mut rests[place];
+        let firsts = rests
+            .iter()
+            .enumerate()
+            .filter_map(|(log, (_, rest))| Some((Line::of(rest.as_slice().first()?).time, log)));
+        let (_, log) = firsts.min()?;
+        let (origin, rest) = &mut rests[log];
         Some((*origin, rest.next()?))
     };
     (std::iter::from_fn(next).collect(), failures)
 }
 
-fn show_object(context: &Context, place: &Place, lines: Vec<(usize, String)>) -> Outcome {
+fn show_object(context: &Context, log: &LogReader, lines: Vec<(usize, String)>) -> Outcome {
     let lines = lines.iter().map(|(_, line)| print::as_stored(line)).collect();
-    let logs = Logs { instance: place.instance.clone(), file: place.file(context), lines };
+    let logs = Logs { instance: log.instance.clone(), file: log.file(context), lines };
     context.show(&logs, |_| String::new())
 }
 

@@ -10,14 +10,14 @@ use super::preview;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
-use crate::base::output::{Done, PlannedMove, Rebalanced, Said, Scaled};
+use crate::base::output::{Done, OrderResult, PlannedMove, Rebalanced, Scaled};
 
-/// As [`scale`] with a policy, without output.
+/// Sets the scaling policy of a service.
 pub(crate) async fn scale_by(
     context: &Context,
     name: &ShortName,
     policy: &str,
-) -> Outcome<Said<Done>> {
+) -> Outcome<OrderResult<Done>> {
     context.orders().scale_by(&name.to_name(), policy).await?;
     let sentence = match policy {
         AUTO => format!("{name} has the policy of its file."),
@@ -27,15 +27,15 @@ pub(crate) async fn scale_by(
             "{name} has the policy {policy}. Hedgerow has none of that name, so the count stays unless the program of the master has it."
         ),
     };
-    Ok(Said::done("policy-chosen", &name.to_string(), sentence))
+    Ok(OrderResult::done("policy-chosen", &name.to_string(), sentence))
 }
 
-/// As [`scale`] with a count, without output.
+/// Sets the number of instances of a service.
 pub(crate) async fn scale_to(
     context: &Context,
     name: &ShortName,
     count: u64,
-) -> Outcome<Said<Scaled>> {
+) -> Outcome<OrderResult<Scaled>> {
     let instances = context.orders().scale(&name.to_name(), count).await;
     let instances = super::show_stuck(context, instances)?;
     let has = if count == 1 { "1 instance".to_owned() } else { format!("{count} instances") };
@@ -50,7 +50,7 @@ pub(crate) async fn scale_to(
     };
     let sentence = format!("{name} runs with {has}{until}.{kept}");
     let value = Scaled { done: "scaled".to_owned(), object: name.to_string(), count, instances };
-    Ok(Said { value, sentence })
+    Ok(OrderResult { value, sentence })
 }
 
 /// The moves that would spread the services better.
@@ -66,11 +66,11 @@ pub(crate) async fn plan(context: &Context, dry_run: bool) -> Outcome<Vec<MoveVi
 }
 
 /// Tries each move of the plan.
-pub(crate) async fn carry_out(
+pub(crate) async fn execute(
     context: &Context,
     plan: &[MoveView],
     dry_run: bool,
-) -> Said<Rebalanced> {
+) -> OrderResult<Rebalanced> {
     let (orders, mut moves) = (context.orders(), Vec::new());
     for (number, planned) in plan.iter().enumerate() {
         let mut step = PlannedMove { planned: planned.clone(), moved: false, error: None };
@@ -87,8 +87,8 @@ pub(crate) async fn carry_out(
             {
                 *error += &format!(". A possible cause: {needs}");
             }
-            let told = step.error.clone().unwrap_or_else(|| format!("{instance} runs on {to}"));
-            context.note(&format!("{} of {}: {told}.", number + 1, plan.len()));
+            let message = step.error.clone().unwrap_or_else(|| format!("{instance} runs on {to}"));
+            context.note(&format!("{} of {}: {message}.", number + 1, plan.len()));
         }
         moves.push(step);
     }
@@ -99,7 +99,7 @@ pub(crate) async fn carry_out(
         }
         all => format!("Moved: {} of {all}.", moves.iter().filter(|it| it.moved).count()),
     };
-    Said { value: Rebalanced { dry_run, moves }, sentence }
+    OrderResult { value: Rebalanced { dry_run, moves }, sentence }
 }
 
 /// # Errors

@@ -10,11 +10,11 @@ use tokio::time::sleep;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
-use crate::base::output::Said;
+use crate::base::output::OrderResult;
 
-/// The answer of the master may overtake its new table. The command waits so long for that table.
+/// The answer of the master may overtake its new table. The command waits this long for that table.
 const TABLE_WAIT: Duration = Duration::from_secs(2);
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// `hedgerow route` with a policy or weights.
 #[derive(Serialize)]
@@ -30,11 +30,11 @@ pub(crate) async fn steer(
     context: &Context,
     name: &ShortName,
     steering: Steering,
-) -> Outcome<Said<Routed>> {
+) -> Outcome<OrderResult<Routed>> {
     context.orders().route(&name.to_name(), steering.clone()).await?;
     let (begun, mut all) = (Instant::now(), routes(context, Some(name)).await?);
     while !all.iter().all(|it| shows(it, &steering)) && begun.elapsed() < TABLE_WAIT {
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
         all = routes(context, Some(name)).await?;
     }
     let sentence = match steering {
@@ -42,7 +42,10 @@ pub(crate) async fn steer(
         Steering::Policy(policy) => format!("{name} has the policy `{policy}`."),
         _ => format!("{name} has manual weights."),
     };
-    Ok(Said { value: Routed { done: "routed", object: name.to_string(), routes: all }, sentence })
+    Ok(OrderResult {
+        value: Routed { done: "routed", object: name.to_string(), routes: all },
+        sentence,
+    })
 }
 
 /// The order for `equal`, `cpu`, `latency` or `auto`.

@@ -48,7 +48,7 @@ pub(super) fn write(
                 put(&mut archive, header, name, more, io::empty())?;
             }
             Kind::HardLink(target) => {
-                // Its own metadata is empty. The target's counts.
+                // A hard link has no metadata of its own. That of its target counts.
                 let target_meta = state.entry(target).map_or(meta, |entry| &entry.meta);
                 let (mut header, mut more) = (header(EntryType::Link, target_meta), Vec::new());
                 link(&mut header, &mut more, target.as_bytes());
@@ -126,7 +126,7 @@ fn header(kind: EntryType, meta: &Meta) -> Header {
     header
 }
 
-/// What the header of an entry has no room for: the exact time and the extended attributes.
+/// The values that do not fit into the header of an entry: the exact time and the extended attributes.
 fn extensions(meta: &Meta) -> Extensions {
     let (sign, ns) = (if meta.mtime_ns < 0 { "-" } else { "" }, meta.mtime_ns.unsigned_abs());
     let time = format!("{sign}{}.{:09}", ns / 1_000_000_000, ns % 1_000_000_000);

@@ -19,7 +19,7 @@ use hedgerow_replication::{CkptId, SealedManifest, Store};
 use hedgerow_sys::beneath::Folder;
 
 use super::at::At;
-use super::restore::{choose as choose_anywhere, id_of, none_so_old};
+use super::restore::{choose as choose_anywhere, id_of, no_state_old_enough};
 use super::tail::WithTail;
 use super::{archive, ask};
 use crate::base::context::Context;
@@ -36,7 +36,9 @@ pub(crate) async fn from_mesh(
         Some(At::State(id)) => StateAt::Named(id),
         Some(At::Time(time)) => {
             let found = choose_anywhere(&ask(context, name).await?, time);
-            StateAt::Named(id_of(&found.map_err(|oldest| none_so_old(context, name, oldest))?)?)
+            StateAt::Named(id_of(
+                &found.map_err(|oldest| no_state_old_enough(context, name, oldest))?,
+            )?)
         }
     };
     let reader = match context.orders().read_state(&name.to_string(), at).await {
@@ -72,13 +74,13 @@ pub(crate) async fn from_store(
         Err(StoreError::Io { source, .. }) => return Err(exit::fault("read", &place, &source)),
         opened => opened.map_err(|error| unreadable(&error))?,
     };
-    let Some(shelf) = store.instances().next().map(str::to_owned) else {
+    let Some(instance) = store.instances().next().map(str::to_owned) else {
         return Err(elsewhere(context, name, wanted).await);
     };
-    let Some((ckpt, at)) = choose(&store, &shelf, wanted) else {
+    let Some((ckpt, at)) = choose(&store, &instance, wanted) else {
         return Err(elsewhere(context, name, wanted).await);
     };
-    let state = store.manifest(&shelf, ckpt).map_err(|error| unreadable(&error))?;
+    let state = store.manifest(&instance, ckpt).map_err(|error| unreadable(&error))?;
     if wanted.is_none() {
         has_newest(context, name).await?;
         let (home, name) = (Home::at(&context.home), name.to_string());
@@ -89,7 +91,7 @@ pub(crate) async fn from_store(
             );
         }
         let log = home.write_log_behind(&name, ckpt);
-        match log.map(|log| WithTail::of(&state, &store.chunks(&shelf), &log)) {
+        match log.map(|log| WithTail::of(&state, &store.chunks(&instance), &log)) {
             Some(Ok(newer)) => return write(&newer.state, &newer.chunks(), file).map(|()| (ckpt, at)),
             Some(Err(error)) => context.note(&format!(
                 "This state may lack the last minute of writes, because its write log cannot be applied: {error}."
@@ -97,7 +99,7 @@ pub(crate) async fn from_store(
             None => {}
         }
     }
-    write(&state, &store.chunks(&shelf), file).map(|()| (ckpt, at))
+    write(&state, &store.chunks(&instance), file).map(|()| (ckpt, at))
 }
 
 pub(crate) fn write(state: &SealedManifest, chunks: &dyn ChunkSource, file: &Path) -> Outcome {
@@ -112,8 +114,8 @@ pub(crate) fn write(state: &SealedManifest, chunks: &dyn ChunkSource, file: &Pat
         .map_err(|error| exit::fault("write", file, &error))
 }
 
-/// Refuses on a board that has no part in the service any more: its newest state is an old one. Without a daemon,
-/// nobody can tell.
+/// Refuses on a board that is neither active nor standby, because its newest state is outdated. This check needs the
+/// daemon.
 async fn has_newest(context: &Context, name: &ShortName) -> Outcome {
     let (Ok(listed), Ok(status)) =
         (ask(context, name).await, context.client().get::<Status>("/v1/status").await)
@@ -137,9 +139,9 @@ async fn has_newest(context: &Context, name: &ShortName) -> Outcome {
 }
 
 /// The wanted state among the complete ones, and when it came here.
-fn choose(store: &Store, shelf: &str, wanted: Option<At>) -> Option<(CkptId, Option<u64>)> {
-    let states = store.states(shelf).into_iter().map(|state| {
-        let arrived = store.arrived(shelf, state.ckpt)?.duration_since(UNIX_EPOCH).ok();
+fn choose(store: &Store, instance: &str, wanted: Option<At>) -> Option<(CkptId, Option<u64>)> {
+    let states = store.states(instance).into_iter().map(|state| {
+        let arrived = store.arrived(instance, state.ckpt)?.duration_since(UNIX_EPOCH).ok();
         Some((
             state.ckpt,
             arrived.map(|since| since.as_secs() + u64::from(since.subsec_nanos() > 0)),
@@ -188,7 +190,7 @@ async fn elsewhere(context: &Context, name: &ShortName, wanted: Option<At>) -> F
             if !listed.states.is_empty()
                 && let Err(oldest) = choose_anywhere(&listed, time) =>
         {
-            return none_so_old(context, name, oldest);
+            return no_state_old_enough(context, name, oldest);
         }
         (Ok(listed), _) if !listed.states.is_empty() => {
             let mut boards: Vec<&str> = listed.states.iter().map(|state| &*state.board).collect();

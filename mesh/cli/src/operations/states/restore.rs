@@ -14,9 +14,9 @@ use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::instances;
 use crate::base::names::ShortName;
-use crate::base::output::Said;
+use crate::base::output::OrderResult;
 
-/// The service does not move for a state that is newer by so many seconds only.
+/// The service is not moved for a state that is newer by only this many seconds.
 const NOT_WORTH_A_MOVE: u64 = 60;
 
 /// `hedgerow restore`.
@@ -40,7 +40,7 @@ pub(crate) async fn restore(
     context: &Context,
     name: &ShortName,
     wanted: At,
-) -> Outcome<Said<Restored>> {
+) -> Outcome<OrderResult<Restored>> {
     let name = &instances::shown(context, name).await;
     let listed = ask(context, name).await;
     let (id, found) = match wanted {
@@ -57,8 +57,8 @@ pub(crate) async fn restore(
                 let silent = listed.silent.join(", ");
                 context.note(&format!("Without the states of {silent}, which did not answer."));
             }
-            let found =
-                choose(&listed, time).map_err(|oldest| none_so_old(context, name, oldest))?;
+            let found = choose(&listed, time)
+                .map_err(|oldest| no_state_old_enough(context, name, oldest))?;
             (id_of(&found)?, Some(found))
         }
     };
@@ -99,7 +99,7 @@ pub(crate) async fn restore(
         done.state,
         context.hint(": `{}` lists them", &format!("prune --dry-run {}", done.object))
     );
-    Ok(Said { value: done, sentence })
+    Ok(OrderResult { value: done, sentence })
 }
 
 /// The newest state that is not from after `time`, if possible on the board that runs the service. The error is the
@@ -119,7 +119,11 @@ pub(super) fn choose(listed: &StatesView, time: u64) -> Result<StateView, Option
     best.map(|(_, state)| state.clone()).ok_or_else(|| dated().map(|(at, _)| at).min())
 }
 
-pub(super) fn none_so_old(context: &Context, name: &ShortName, oldest: Option<u64>) -> Failure {
+pub(super) fn no_state_old_enough(
+    context: &Context,
+    name: &ShortName,
+    oldest: Option<u64>,
+) -> Failure {
     let list = context.command(&format!("states {name}"));
     let message = match oldest {
         Some(oldest) => {

@@ -17,7 +17,7 @@ use rustix::fs::statvfs;
 use rustix::process::geteuid;
 use tempfile::{Builder, TempDir};
 
-const SHELF: &str = "state";
+const INSTANCE: &str = "state";
 
 /// A state with the changes of its log. Dropping it removes its chunks.
 pub(super) struct WithTail {
@@ -51,7 +51,7 @@ impl WithTail {
         replay(log, state.ckpt, &folder, options)?;
 
         let mut store = Store::open(Arc::new(OsVfs::new(packs)?), StoreConfig::default())?;
-        let mut draft = store.begin(SHELF)?;
+        let mut draft = store.begin(INSTANCE)?;
         let (ckpt, layer, page_bytes) = (state.ckpt, state.layer, state.page_bytes);
         let all = CaptureOptions { ckpt, layer, page_bytes, now_ns: 0, previous: None, full: true };
         let state = capture(&folder, &all, &mut draft)?.manifest;
@@ -60,7 +60,7 @@ impl WithTail {
     }
 
     pub(super) fn chunks(&self) -> impl ChunkSource {
-        self.store.chunks(SHELF)
+        self.store.chunks(INSTANCE)
     }
 }
 

@@ -35,7 +35,7 @@ pub(crate) async fn issue(
     let status: Status = context.client().get("/v1/status").await?;
     same_mesh(&root, &status)?;
     let issued = now();
-    refuse_to_expire_at_birth(issued, lifetime)?;
+    refuse_if_already_expired(issued, lifetime)?;
     let request = TicketRequest {
         mesh_name: Name::capped(&status.mesh_name),
         role: match role {
@@ -54,7 +54,7 @@ pub(crate) async fn issue(
 
 /// A board without a clock battery may believe that it is 1970. Other boards judge its tickets by the real
 /// time, so a ticket that can expire would be invalid at once.
-fn refuse_to_expire_at_birth(now: u64, lifetime: Lifetime) -> Outcome {
+fn refuse_if_already_expired(now: u64, lifetime: Lifetime) -> Outcome {
     if now >= BUILD_UNIX || lifetime == Lifetime::Never {
         return Ok(());
     }

@@ -13,14 +13,14 @@ use super::{log, root_key, same_mesh};
 use crate::base::clock::now;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
-use crate::base::output::{Done, Said};
+use crate::base::output::{Done, OrderResult};
 use crate::operations::board_lookup;
 
 /// Revokes a ticket or a key.
 ///
 /// # Errors
 /// The root key is not here, no daemon answers, or nothing matches.
-pub(crate) async fn revoke(context: &Context, what: RevokeArgs) -> Outcome<Said<Done>> {
+pub(crate) async fn revoke(context: &Context, what: RevokeArgs) -> Outcome<OrderResult<Done>> {
     let root = root_key(context)?;
     let client = context.client();
     let status: Status = client.get("/v1/status").await?;
@@ -69,7 +69,7 @@ pub(crate) async fn revoke(context: &Context, what: RevokeArgs) -> Outcome<Said<
     }
     let done = Done { done: "revoked".to_owned(), object: target.to_string() };
     let object = operator.as_ref().unwrap_or(&done.object);
-    Ok(Said { sentence: format!("Revoked: {object}. {effect}"), value: done })
+    Ok(OrderResult { sentence: format!("Revoked: {object}. {effect}"), value: done })
 }
 
 fn which_ticket(context: &Context, given: &str) -> Outcome<Digest16> {
@@ -102,13 +102,13 @@ async fn which_node(context: &Context, given: &str) -> Outcome<NodeId> {
     if let Some(id) = NodeId::parse(given) {
         return Ok(id);
     }
-    let id = board_lookup::board_for_good(context, given).await?.node;
+    let id = board_lookup::board_including_left(context, given).await?.node;
     let Some(gateway) = &context.gateway else { return Ok(id) };
     // The gateway may be the stolen board, and give the id of another one. So a second board confirms the id, if there is one.
     let first = gateway.board().await?.node;
     gateway.avoid(&[first, id]).await;
     if gateway.board().await.is_ok()
-        && board_lookup::board_for_good(context, given).await?.node != id
+        && board_lookup::board_including_left(context, given).await?.node != id
     {
         let message = format!(
             "two boards give different ids for `{given}`, so nothing is revoked. Take the id from `{}` with `--via` and a board \

@@ -28,7 +28,7 @@ use crate::base::text;
 /// How many lines of a board's log are shown if it ends unexpectedly.
 const LOG_LINES_SHOWN: usize = 5;
 /// A board that does not answer within this time is asked again in the next round.
-const ANSWER_WAIT: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One board.
 #[derive(Debug)]
@@ -54,9 +54,9 @@ pub(super) struct Board {
 }
 
 impl Board {
-    /// A board that does not run yet, with its data folder in `stage`.
-    pub(super) fn new(stage: &Path, name: String, host: Ipv4Addr, preset: &'static str) -> Self {
-        let home = stage.join(&name);
+    /// A board that does not run yet, with its data folder in `testbed`.
+    pub(super) fn new(testbed: &Path, name: String, host: Ipv4Addr, preset: &'static str) -> Self {
+        let home = testbed.join(&name);
         Self {
             home,
             host,
@@ -101,7 +101,7 @@ impl Board {
         result.map_err(|failure| Failure::failed(failure.message))
     }
 
-    /// The same, but a failure also has the code of the command. The demo's own code is always `failed`.
+    /// As [`Board::command`], but a failure also has the code of the command. The demo's own code is always `failed`.
     pub(super) async fn command_with_code<T: DeserializeOwned>(
         &self,
         words: &[&str],
@@ -117,12 +117,12 @@ impl Board {
         }
         let output = child.wait_with_output().await.map_err(fault)?;
         if !output.status.success() {
-            let said = String::from_utf8_lossy(&output.stderr);
+            let printed = String::from_utf8_lossy(&output.stderr);
             // Warnings come before the problem.
-            let problem = said.lines().rev().find_map(|line| serde_json::from_str(line).ok());
-            let said = text::clean(said.trim());
+            let problem = printed.lines().rev().find_map(|line| serde_json::from_str(line).ok());
+            let printed = text::clean(printed.trim());
             let mut failure =
-                self.broken(&format!("`hedgerow {}` failed: {said}", words.join(" ")));
+                self.broken(&format!("`hedgerow {}` failed: {printed}", words.join(" ")));
             if let Some(Problem { code, .. }) = problem {
                 failure.code = code.into();
             }
@@ -166,7 +166,7 @@ impl Board {
 
     /// The status of the board. None if it does not answer.
     pub(super) async fn status(&self) -> Option<Status> {
-        timeout(ANSWER_WAIT, self.client().get("/v1/status")).await.ok()?.ok()
+        timeout(ANSWER_TIMEOUT, self.client().get("/v1/status")).await.ok()?.ok()
     }
 
     /// A client for its API.
@@ -245,7 +245,7 @@ impl Board {
 /// # Errors
 /// The system does not tell it.
 pub(super) fn this_program() -> Outcome<PathBuf> {
-    // Once a build has replaced the file, the system tells a name that does not exist.
+    // After a build has replaced the file, the system returns a name that does not exist.
     static FIRST: OnceLock<io::Result<PathBuf>> = OnceLock::new();
     let found = FIRST.get_or_init(std::env::current_exe).as_ref().cloned();
     found.map_err(|error| Failure::failed(format!("cannot find the file of this program: {error}")))

@@ -17,15 +17,15 @@ use std::time::{Duration, Instant};
 use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{self, MissedTickBehavior, interval, sleep};
 
-use self::call::{Connection, Guide};
-use self::ledger::{Ack, Figures, Ledger};
-use super::rng::Dice;
+use self::call::{Connection, Resolver};
+use self::ledger::{Ack, Ledger, Metrics};
+use super::rng::Rng;
 use crate::base::exit::{Failure, Outcome};
 
 /// The pause before a request is repeated.
-const AGAIN: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// How many connections read back.
 const READERS: usize = 8;
 /// The number of the connection for the first writes, which only make a state to copy.
@@ -48,18 +48,18 @@ pub(super) struct Plan {
     /// The time between two writes of one connection, if the answer comes earlier.
     pub(super) every: Duration,
     /// The time limit of one write.
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
     /// The time limit of one read.
-    pub(super) read_patience: Duration,
+    pub(super) read_timeout: Duration,
 }
 
 /// The client and its writers.
 #[derive(Debug)]
 pub(super) struct Caller {
     plan: Plan,
-    guide: Arc<Guide>,
+    resolver: Arc<Resolver>,
     ledger: Arc<Ledger>,
-    // Dropping this ends them.
+    // Dropping the set ends its tasks.
     writers: JoinSet<()>,
 }
 
@@ -79,13 +79,13 @@ impl Caller {
     /// The file cannot be made.
     pub(super) fn new(plan: Plan) -> Outcome<Self> {
         let ledger = Ledger::new(plan.file.clone()).map_err(|error| account(&error))?;
-        let guide = Arc::new(Guide::new(plan.name, plan.homes.clone(), plan.fixed.clone()));
-        Ok(Self { plan, guide, ledger: Arc::new(ledger), writers: JoinSet::new() })
+        let resolver = Arc::new(Resolver::new(plan.name, plan.homes.clone(), plan.fixed.clone()));
+        Ok(Self { plan, resolver, ledger: Arc::new(ledger), writers: JoinSet::new() })
     }
 
     /// Finds the service by asking boards.
-    pub(super) fn guide(&self) -> &Arc<Guide> {
-        &self.guide
+    pub(super) fn resolver(&self) -> &Arc<Resolver> {
+        &self.resolver
     }
 
     /// The record of acknowledged writes.
@@ -95,78 +95,79 @@ impl Caller {
 
     /// Writes this many different values of 4 KiB, so that there is a state to copy. Returns false if that
     /// takes too long.
-    pub(super) async fn load(&mut self, values: u64, patience: Duration) -> bool {
+    pub(super) async fn load(&mut self, values: u64, timeout: Duration) -> bool {
         let mut work = JoinSet::new();
         for part in 0..READERS as u64 {
-            let (guide, ledger, wait) =
-                (self.guide.clone(), self.ledger.clone(), self.plan.patience);
+            let (resolver, ledger, wait) =
+                (self.resolver.clone(), self.ledger.clone(), self.plan.timeout);
             let counts = (1..=values).filter(move |count| count % READERS as u64 == part);
             work.spawn(async move {
                 let mut connection = None;
                 for count in counts {
-                    while !write_one(&guide, &ledger, &mut connection, (LOAD, count), wait).await {
-                        sleep(AGAIN).await;
+                    while !write_one(&resolver, &ledger, &mut connection, (LOAD, count), wait).await
+                    {
+                        sleep(RETRY_DELAY).await;
                     }
                 }
             });
         }
-        timeout(patience, work.join_all()).await.is_ok()
+        time::timeout(timeout, work.join_all()).await.is_ok()
     }
 
-    /// Starts to write and to read without end.
+    /// Starts to write and to read forever.
     pub(super) fn start(&mut self) {
         self.start_writers();
-        let (guide, ledger) = (self.guide.clone(), self.ledger.clone());
-        self.writers.spawn(read_on(guide, ledger, self.plan.read_patience));
+        let (resolver, ledger) = (self.resolver.clone(), self.ledger.clone());
+        self.writers.spawn(read_loop(resolver, ledger, self.plan.read_timeout));
     }
 
-    /// Starts to write without end.
+    /// Starts to write forever.
     pub(super) fn start_writers(&mut self) {
         for number in 0..self.plan.connections {
-            let (guide, ledger) = (self.guide.clone(), self.ledger.clone());
-            self.writers.spawn(write_on(guide, ledger, number, self.plan.clone()));
+            let (resolver, ledger) = (self.resolver.clone(), self.ledger.clone());
+            self.writers.spawn(write_loop(resolver, ledger, number, self.plan.clone()));
         }
     }
 
-    /// The figures since `from_us`.
-    pub(super) fn figures(&self, from_us: u64) -> Figures {
-        self.ledger.figures(from_us)
+    /// The metrics since `from_us`.
+    pub(super) fn metrics(&self, from_us: u64) -> Metrics {
+        self.ledger.metrics(from_us)
     }
 
     /// Waits until each connection has another acknowledged write. Returns false if that takes too long.
-    pub(super) async fn goes_on(&self, patience: Duration) -> bool {
+    pub(super) async fn makes_progress(&self, timeout: Duration) -> bool {
         let (begun, from) = (Instant::now(), self.ledger.len());
-        while begun.elapsed() < patience {
+        while begun.elapsed() < timeout {
             let since = self.ledger.since(from);
             if (0..self.plan.connections).all(|it| since.iter().any(|ack| ack.connection == it)) {
                 return true;
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
         false
     }
 
     /// Waits for the first acknowledged write under a later epoch than `epoch`.
-    pub(super) async fn answered_after(&self, epoch: u64, patience: Duration) -> Option<Ack> {
+    pub(super) async fn answered_after(&self, epoch: u64, timeout: Duration) -> Option<Ack> {
         let begun = Instant::now();
         loop {
             let first = self.ledger.first_after(epoch);
-            if first.is_some() || begun.elapsed() > patience {
+            if first.is_some() || begun.elapsed() > timeout {
                 return first;
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     /// Waits for the first answer under a later epoch than `epoch`; Unix microseconds.
-    pub(super) async fn read_after(&self, epoch: u64, patience: Duration) -> Option<u64> {
+    pub(super) async fn read_after(&self, epoch: u64, timeout: Duration) -> Option<u64> {
         let begun = Instant::now();
         loop {
             let first = self.ledger.first_read_after(epoch);
-            if first.is_some() || begun.elapsed() > patience {
+            if first.is_some() || begun.elapsed() > timeout {
                 return first;
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -177,17 +178,17 @@ impl Caller {
     pub(super) fn audit(
         &self,
         acks: Vec<Ack>,
-        patience: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Outcome<Audit>> + use<> {
         let all = acks.len();
         let mut readers = JoinSet::new();
         for part in acks.chunks(all.div_ceil(READERS).max(1)) {
-            let (guide, part, wait) = (self.guide.clone(), part.to_vec(), self.plan.patience);
-            readers.spawn(async move { missing(&guide, part, wait).await });
+            let (resolver, part, wait) = (self.resolver.clone(), part.to_vec(), self.plan.timeout);
+            readers.spawn(async move { missing(&resolver, part, wait).await });
         }
         async move {
             let late = |_| Failure::failed("timeout while the demo read its writes back");
-            let parts = timeout(patience, readers.join_all()).await.map_err(late)?;
+            let parts = time::timeout(timeout, readers.join_all()).await.map_err(late)?;
             let mut lost: Vec<Ack> = parts.into_iter().flatten().collect();
             lost.sort_by_key(|ack| ack.at_us);
             Ok(Audit { all, lost })
@@ -198,7 +199,7 @@ impl Caller {
     ///
     /// # Errors
     /// The service cannot be asked, or the file is incomplete.
-    pub(super) async fn finish(&mut self, patience: Duration) -> Outcome<Audit> {
+    pub(super) async fn finish(&mut self, timeout: Duration) -> Outcome<Audit> {
         self.writers.shutdown().await;
         let empty = self.plan.file.with_extension("end");
         let fresh = Ledger::new(empty).map_err(|error| account(&error))?;
@@ -206,35 +207,35 @@ impl Caller {
         let ledger = Arc::try_unwrap(ledger)
             .map_err(|_| Failure::failed("a writer still runs; this is a bug in the demo"))?;
         let acks = ledger.close().map_err(|error| account(&error))?;
-        self.audit(acks, patience).await
+        self.audit(acks, timeout).await
     }
 }
 
-async fn write_on(guide: Arc<Guide>, ledger: Arc<Ledger>, number: usize, plan: Plan) {
+async fn write_loop(resolver: Arc<Resolver>, ledger: Arc<Ledger>, number: usize, plan: Plan) {
     let (mut connection, mut count) = (None, 1);
     let mut tick = interval(plan.every);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
-        while !write_one(&guide, &ledger, &mut connection, (number, count), plan.patience).await {
-            sleep(AGAIN).await;
+        while !write_one(&resolver, &ledger, &mut connection, (number, count), plan.timeout).await {
+            sleep(RETRY_DELAY).await;
         }
         count += 1;
     }
 }
 
-/// Reads without end. Only the board of the service is needed for an answer.
-async fn read_on(guide: Arc<Guide>, ledger: Arc<Ledger>, patience: Duration) {
+/// Reads forever. Only the board of the service is needed for an answer.
+async fn read_loop(resolver: Arc<Resolver>, ledger: Arc<Ledger>, timeout: Duration) {
     let mut connection: Option<Connection> = None;
-    let mut tick = interval(AGAIN);
+    let mut tick = interval(RETRY_DELAY);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
         if connection.is_none() {
-            connection = guide.connect().await;
+            connection = resolver.connect().await;
         }
         let answer = match &mut connection {
-            Some(open) => open.call(Method::GET, &key_of(0, 1), Bytes::new(), patience).await,
+            Some(open) => open.call(Method::GET, &key_of(0, 1), Bytes::new(), timeout).await,
             None => None,
         };
         match answer {
@@ -243,7 +244,7 @@ async fn read_on(guide: Arc<Guide>, ledger: Arc<Ledger>, patience: Duration) {
             }
             _ => {
                 connection = None;
-                guide.doubt().await;
+                resolver.invalidate().await;
             }
         }
     }
@@ -251,22 +252,22 @@ async fn read_on(guide: Arc<Guide>, ledger: Arc<Ledger>, patience: Duration) {
 
 /// Makes one write. Returns false if it was not acknowledged.
 async fn write_one(
-    guide: &Guide,
+    resolver: &Resolver,
     ledger: &Ledger,
     connection: &mut Option<Connection>,
     (number, count): (usize, u64),
-    patience: Duration,
+    timeout: Duration,
 ) -> bool {
     if connection.is_none() {
-        *connection = guide.connect().await;
+        *connection = resolver.connect().await;
     }
     let Some(open) = connection else {
         // Nobody answers at this address any more, but another board may know the new one.
-        guide.doubt().await;
+        resolver.invalidate().await;
         return false;
     };
     let (path, body) = (key_of(number, count), value_of(number, count));
-    let answer = open.call(Method::PUT, &path, body, patience).await;
+    let answer = open.call(Method::PUT, &path, body, timeout).await;
     match answer {
         Some(answer) if answer.status == StatusCode::NO_CONTENT => {
             ledger.acknowledged(number, count, answer.epoch);
@@ -275,31 +276,31 @@ async fn write_one(
         _ => {
             ledger.failed();
             *connection = None;
-            guide.doubt().await;
+            resolver.invalidate().await;
             false
         }
     }
 }
 
 /// The writes that cannot be read back unchanged.
-async fn missing(guide: &Guide, acks: Vec<Ack>, patience: Duration) -> Vec<Ack> {
+async fn missing(resolver: &Resolver, acks: Vec<Ack>, timeout: Duration) -> Vec<Ack> {
     let mut connection: Option<Connection> = None;
     let mut missing = Vec::new();
     for ack in acks {
         let found = loop {
             if connection.is_none() {
-                connection = guide.connect().await;
+                connection = resolver.connect().await;
             }
             if let Some(open) = &mut connection {
                 let path = key_of(ack.connection, ack.count);
-                match open.call(Method::GET, &path, Bytes::new(), patience).await {
+                match open.call(Method::GET, &path, Bytes::new(), timeout).await {
                     Some(answer) if answer.status == StatusCode::OK => break answer.body,
                     Some(answer) if answer.status == StatusCode::NOT_FOUND => break Bytes::new(),
                     _ => connection = None,
                 }
             }
-            guide.doubt().await;
-            sleep(AGAIN).await;
+            resolver.invalidate().await;
+            sleep(RETRY_DELAY).await;
         };
         if found != value_of(ack.connection, ack.count) {
             missing.push(ack);
@@ -316,8 +317,8 @@ fn value_of(number: usize, count: u64) -> Bytes {
     if number != LOAD {
         return format!("write {count} of connection {number}").into();
     }
-    let mut dice = Dice::new(count);
-    let numbers = std::iter::repeat_with(|| dice.next().to_le_bytes());
+    let mut rng = Rng::new(count);
+    let numbers = std::iter::repeat_with(|| rng.next().to_le_bytes());
     numbers.flatten().take(LOAD_BYTES).collect()
 }
 

@@ -10,7 +10,7 @@ use super::caller::Audit;
 use super::caller::ledger::unix_us;
 use super::report::{Copies, Takeover};
 use super::service;
-use super::session::Play;
+use super::session::Session;
 use super::testbed::Since;
 use crate::base::exit::{Failure, Outcome};
 use crate::tools::kv::CommitArg;
@@ -38,7 +38,7 @@ pub(super) struct Death {
 #[derive(Clone, Debug)]
 pub(super) struct Loss {
     /// How many acknowledged writes were read back.
-    pub(super) looked: usize,
+    pub(super) checked: usize,
     /// How many are lost.
     pub(super) lost: usize,
     /// The age of the oldest lost write at the death, milliseconds.
@@ -53,30 +53,30 @@ pub(super) struct Loss {
 ///
 /// # Errors
 /// No board knows where the service is.
-pub(super) async fn cut(play: &mut Play, board: usize) -> Outcome<Death> {
-    let seen = service::seen(&play.stage).await;
+pub(super) async fn cut(session: &mut Session, board: usize) -> Outcome<Death> {
+    let seen = service::seen(&session.testbed).await;
     let seen = seen.ok_or_else(|| Failure::failed("no board knows where the service is"))?;
-    let status = play.stage.boards[board].status().await;
+    let status = session.testbed.boards[board].status().await;
     let with_master = status.and_then(|status| status.seen.master).is_some_and(|it| it.reigns);
     let (at, at_us) = (Instant::now(), unix_us());
-    let processes = play.stage.boards[board].cut();
-    play.killed.push(board);
+    let processes = session.testbed.boards[board].cut();
+    session.killed.push(board);
     let (epoch, ran) = (seen.epoch, seen.active == board);
     Ok(Death { board, at_us, at, epoch, ran, with_master, processes })
 }
 
 /// Waits for the first answer of the standby and for the first write that it acknowledges. None if that takes
 /// too long. With `commit = "standby"`, a write first needs a new standby.
-pub(super) async fn taken_over(play: &Play, death: &Death) -> Option<Takeover> {
-    let bounds = play.stage.bounds;
-    let answered = play.caller.read_after(death.epoch, bounds.takeover()).await?;
-    let first = play.caller.answered_after(death.epoch, bounds.fill()).await?;
+pub(super) async fn taken_over(session: &Session, death: &Death) -> Option<Takeover> {
+    let timeouts = session.testbed.timeouts;
+    let answered = session.caller.read_after(death.epoch, timeouts.takeover()).await?;
+    let first = session.caller.answered_after(death.epoch, timeouts.fill()).await?;
     let from_ms = death.at_us / 1000;
     Some(Takeover {
         // This event names the epoch that ends.
-        asked_ms: play.events.until_first(from_ms, "takes", death.epoch.saturating_sub(1)),
-        appointed_ms: play.events.until_first(from_ms, "appointed", death.epoch),
-        runs_ms: play.events.until_first(from_ms, "runs", death.epoch),
+        asked_ms: session.events.until_first(from_ms, "takes", death.epoch.saturating_sub(1)),
+        appointed_ms: session.events.until_first(from_ms, "appointed", death.epoch),
+        runs_ms: session.events.until_first(from_ms, "runs", death.epoch),
         first_answer_ms: answered.saturating_sub(death.at_us) / 1000,
         first_write_ms: first.at_us.saturating_sub(death.at_us) / 1000,
         epoch: first.epoch,
@@ -84,16 +84,16 @@ pub(super) async fn taken_over(play: &Play, death: &Death) -> Option<Takeover> {
     })
 }
 
-/// Reads back the acknowledged writes from number `from` on, until the death.
+/// Reads back the acknowledged writes from number `from` until the death.
 ///
 /// # Errors
 /// The service does not return them in time.
-pub(super) async fn loss(play: &mut Play, death: &Death, from: usize) -> Outcome<Loss> {
+pub(super) async fn loss(session: &mut Session, death: &Death, from: usize) -> Outcome<Loss> {
     let epoch = death.epoch;
-    let Audit { all, lost } = play.audit(from, |ack| ack.epoch <= epoch).await?;
-    let captured = play.events.captured_us(epoch);
+    let Audit { all, lost } = session.audit(from, |ack| ack.epoch <= epoch).await?;
+    let captured = session.events.captured_us(epoch);
     let before_death = |at_us: u64| death.at_us.saturating_sub(at_us) / 1000;
-    let held = match play.commit {
+    let held = match session.commit {
         // A write that was acknowledged earlier than the capture is part of the captured state.
         CommitArg::Async if death.ran => {
             lost.iter().all(|ack| captured.is_some_and(|at| ack.at_us >= at))
@@ -101,7 +101,7 @@ pub(super) async fn loss(play: &mut Play, death: &Death, from: usize) -> Outcome
         CommitArg::Async | CommitArg::Standby => lost.is_empty(),
     };
     Ok(Loss {
-        looked: all,
+        checked: all,
         lost: lost.len(),
         age_ms: lost.first().map(|ack| before_death(ack.at_us)),
         bound_ms: captured.map(before_death),
@@ -114,14 +114,14 @@ pub(super) async fn loss(play: &mut Play, death: &Death, from: usize) -> Outcome
 ///
 /// # Errors
 /// A board ended by itself. Returns false if it took too long.
-pub(super) async fn heal(play: &mut Play, board: usize) -> Outcome<bool> {
-    if !play.stage.boards[board].runs() {
-        play.stage.boards[board].start()?;
+pub(super) async fn heal(session: &mut Session, board: usize) -> Outcome<bool> {
+    if !session.testbed.boards[board].runs() {
+        session.testbed.boards[board].start()?;
     }
     // A restarted voter first stays silent, because of promises that it may have forgotten. If another voter
     // died in this time, there would be no master, which is another fault than the one to measure.
-    let has_a_voice = Instant::now() + promised(play.stage.bounds.0.lease);
-    let well = healthy(play).await?;
+    let has_a_voice = Instant::now() + promised(session.testbed.timeouts.0.lease);
+    let well = healthy(session).await?;
     sleep_until(has_a_voice.into()).await;
     Ok(well)
 }
@@ -130,19 +130,19 @@ pub(super) async fn heal(play: &mut Play, board: usize) -> Outcome<bool> {
 ///
 /// # Errors
 /// A board ended by itself. Returns false if it took too long.
-pub(super) async fn healthy(play: &mut Play) -> Outcome<bool> {
-    let bounds = play.stage.bounds;
-    let all = u32::try_from(play.stage.boards.len()).unwrap_or(u32::MAX);
+pub(super) async fn healthy(session: &mut Session) -> Outcome<bool> {
+    let timeouts = session.testbed.timeouts;
+    let all = u32::try_from(session.testbed.boards.len()).unwrap_or(u32::MAX);
     let well = |status: &Status| {
         status.up == all && service::three_voters(status, &[]) && service::protected(status)
     };
-    let since = Since::now(bounds.voters() + bounds.fill());
-    Ok(play.stage.watch(since, None, well).await?.held())
+    let since = Since::now(timeouts.voters() + timeouts.fill());
+    Ok(session.testbed.watch(since, None, well).await?.held())
 }
 
 /// The copies so far, from the events of the boards that fetched them.
-pub(super) fn copies(play: &Play) -> Copies {
-    let fetched = play.events.since(0, "fetched");
+pub(super) fn copies(session: &Session) -> Copies {
+    let fetched = session.events.since(0, "fetched");
     let mut copies = Copies::default();
     let mut deltas = Vec::new();
     for event in fetched {

@@ -18,8 +18,8 @@ use crate::base::client::Client;
 use crate::base::exit::Outcome;
 
 /// The pause before a board that does not answer is asked again.
-const AGAIN: Duration = Duration::from_millis(50);
-/// The time between two questions for the age of the state.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The time between two requests for the age of the state.
 const AGE_EVERY: Duration = Duration::from_millis(100);
 /// More events than a board repeats for a new listener.
 const REPEATED_MAX: usize = 512;
@@ -27,20 +27,20 @@ const REPEATED_MAX: usize = 512;
 /// The event streams of all boards.
 #[derive(Debug)]
 pub(super) struct EventLog {
-    heard: Arc<Mutex<Vec<Heard>>>,
+    heard: Arc<Mutex<Vec<BoardEvent>>>,
     captured: Arc<Mutex<BTreeMap<u64, u64>>>,
-    // Dropping this ends them.
+    // Dropping the set ends its tasks.
     _tasks: JoinSet<()>,
 }
 
 /// One event of one board.
 #[derive(Clone, Debug)]
-pub(super) struct Heard {
+pub(super) struct BoardEvent {
     /// The event.
     pub(super) line: EventLine,
 }
 
-impl Heard {
+impl BoardEvent {
     /// A field that is a number.
     pub(super) fn number(&self, field: &str) -> Option<u64> {
         self.line.fields.get(field)?.as_u64()
@@ -72,29 +72,29 @@ impl EventLog {
     }
 
     /// All events of that kind from that Unix millisecond on, in order of time.
-    pub(super) fn since(&self, from_ms: u64, event: &str) -> Vec<Heard> {
+    pub(super) fn since(&self, from_ms: u64, event: &str) -> Vec<BoardEvent> {
         let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        let wanted = |it: &&Heard| it.line.event == event && it.line.at_ms >= from_ms;
-        let mut found: Vec<Heard> = heard.iter().filter(wanted).cloned().collect();
+        let wanted = |it: &&BoardEvent| it.line.event == event && it.line.at_ms >= from_ms;
+        let mut found: Vec<BoardEvent> = heard.iter().filter(wanted).cloned().collect();
         found.sort_by_key(|it| it.line.at_ms);
         found
     }
 
     /// Milliseconds from then to the first event of that kind about a later epoch than `epoch`.
     pub(super) fn until_first(&self, from_ms: u64, event: &str, epoch: u64) -> Option<u64> {
-        let later = |it: &Heard| it.number("epoch").is_some_and(|told| told > epoch);
+        let later = |it: &BoardEvent| it.number("epoch").is_some_and(|reported| reported > epoch);
         let first = self.since(from_ms, event).into_iter().find(later)?;
         Some(first.line.at_ms - from_ms)
     }
 }
 
-async fn listen(home: PathBuf, heard: Arc<Mutex<Vec<Heard>>>) {
+async fn listen(home: PathBuf, heard: Arc<Mutex<Vec<BoardEvent>>>) {
     let client = Client::new(home, String::new());
     let mut lately = VecDeque::new();
     loop {
         // An error means that the board does not run now.
         let _ = follow(&client, &heard, &mut lately).await;
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -103,7 +103,7 @@ async fn ask_for_age(home: PathBuf, name: &'static str, captured: Arc<Mutex<BTre
     let client = Client::new(home, String::new());
     loop {
         sleep(AGE_EVERY).await;
-        // Taken before the question, so that the state never looks newer than it is.
+        // Taken before the request, so that the state never looks newer than it is.
         let asked = unix_us();
         let Ok(all) = client.get::<Vec<InstanceView>>("/v1/instances").await else { continue };
         let Some(instance) = all.into_iter().find(|it| it.instance == name) else { continue };
@@ -116,7 +116,7 @@ async fn ask_for_age(home: PathBuf, name: &'static str, captured: Arc<Mutex<BTre
 
 async fn follow(
     client: &Client,
-    heard: &Mutex<Vec<Heard>>,
+    heard: &Mutex<Vec<BoardEvent>>,
     lately: &mut VecDeque<String>,
 ) -> Outcome {
     let mut lines = client.stream("/v1/events?follow=true").await?;
@@ -130,7 +130,7 @@ async fn follow(
             lately.pop_front();
         }
         let mut heard = heard.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.push(Heard { line: event });
+        heard.push(BoardEvent { line: event });
     }
     Ok(())
 }

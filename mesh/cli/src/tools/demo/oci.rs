@@ -1,7 +1,7 @@
 //! `hedgerow demo --oci`: the service runs in a container, moves, and survives the death of its board.
 //!
 //! With CRIU, the memory of the container is kept, too. The service knows its start time only in its memory, so an unchanged start
-//! time proves that the same process goes on.
+//! time proves that the same process continues.
 
 mod image;
 
@@ -18,12 +18,12 @@ use tokio::time::sleep;
 
 use super::report::{ms, seconds};
 use super::service::{self, NAME, ask, started};
-use super::session::Play;
+use super::session::Session;
 use super::{script, steps};
 use crate::base::exit::{Exit, Failure, Outcome};
 
-/// Set once the demo has its own network.
-const APART: &str = "HEDGEROW_DEMO_APART";
+/// This variable is set once the demo has its own network namespace.
+const OWN_NETWORK: &str = "HEDGEROW_DEMO_APART";
 /// The programs that the demo needs, and their packages.
 const NEEDED: [(&str, &str); 4] =
     [("runc", "runc"), ("nft", "nftables"), ("ip", "iproute2"), ("unshare", "util-linux")];
@@ -36,7 +36,7 @@ const VALUES: usize = 100;
 /// This computer cannot run containers.
 pub(super) fn enter_own_network() -> Outcome {
     let cannot = |why: String| Err(Failure::new(Exit::Failed, "no-containers", why));
-    if env::var_os(APART).is_some() {
+    if env::var_os(OWN_NETWORK).is_some() {
         return Ok(());
     }
     if !rustix::process::geteuid().is_root() {
@@ -54,94 +54,98 @@ pub(super) fn enter_own_network() -> Outcome {
     again
         .args(["--net", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"])
         .args(env::args_os());
-    cannot(format!("cannot create a network for the demo: {}", again.env(APART, "1").exec()))
+    cannot(format!("cannot create a network for the demo: {}", again.env(OWN_NETWORK, "1").exec()))
 }
 
 /// Runs all steps.
 ///
 /// # Errors
 /// A step could not be tried. Steps that did not hold are in the timeline.
-pub(super) async fn play(play: &mut Play) -> Outcome {
+pub(super) async fn run_steps(session: &mut Session) -> Outcome {
     let memory = has_criu();
     if !memory {
-        play.timeline.tell("CRIU 4.1 or newer is not installed, so only the volume is kept.")?;
+        session
+            .timeline
+            .announce("CRIU 4.1 or newer is not installed, so only the volume is kept.")?;
     }
-    let held = script::gather(play).await?
-        && steps::voters_again(play).await?
-        && run(play, memory).await?
-        && steps::standby(play, "ready").await?
-        && planned_move(play, memory).await?
-        && steps::standby(play, "move").await?
-        && active_dies(play, memory).await?
-        && steps::voters_again(play).await?
-        && steps::standby(play, "standby").await?
-        && service::remove(play).await?;
+    let held = script::gather(session).await?
+        && steps::voters_again(session).await?
+        && run(session, memory).await?
+        && steps::standby(session, "ready").await?
+        && planned_move(session, memory).await?
+        && steps::standby(session, "move").await?
+        && active_dies(session, memory).await?
+        && steps::voters_again(session).await?
+        && steps::standby(session, "standby").await?
+        && service::remove(session).await?;
     if held {
-        play.timeline.complete(play.stage.round());
+        session.timeline.complete(session.testbed.round());
     }
     Ok(())
 }
 
-async fn run(play: &mut Play, memory: bool) -> Outcome<bool> {
-    image::write(&play.stage.folder().join("image")).map_err(|error| {
+async fn run(session: &mut Session, memory: bool) -> Outcome<bool> {
+    image::write(&session.testbed.folder().join("image")).map_err(|error| {
         Failure::failed(format!("cannot create an image of this program: {error}"))
     })?;
     // The demo measures what a death loses without the write log.
     let (keep, engine) = if memory { ("memory", "") } else { ("volumes", ", engine = \"folder\"") };
-    play.timeline.now(&format!("kv gets an image of this program, and `keep = \"{keep}\"`"))?;
+    session.timeline.now(&format!("kv gets an image of this program, and `keep = \"{keep}\"`"))?;
     let text = format!(
         "name = \"{NAME}\"\nimage = \"./image\"\nkeep = \"{keep}\"\nvolumes = [\"data:/data\"]\n\
          command = [\"kv\", \"--data\", \"/data\", \"--port\", \"80\", \"--listen\", \"0.0.0.0\", \"--commit\", \"async\"]\n\
          port = [{{ name = \"http\", port = 80{} }}]\nreplicate = {{ every = {:?}{engine} }}\n",
-        service::published(&play.stage),
-        play.every
+        service::published(&session.testbed),
+        session.every
     );
-    service::run_file(play, &text).await
+    service::run_file(session, &text).await
 }
 
-async fn planned_move(play: &mut Play, memory: bool) -> Outcome<bool> {
-    let before = write(play, "move").await?;
-    play.timeline.now("the operator orders `failover kv`")?;
+async fn planned_move(session: &mut Session, memory: bool) -> Outcome<bool> {
+    let before = write(session, "move").await?;
+    session.timeline.now("the operator orders `failover kv`")?;
     let ordered = Instant::now();
-    let to = service::order_move(&play.stage).await?.to;
-    ask(play, Method::GET, "/healthz").await?;
+    let to = service::order_move(&session.testbed).await?.to;
+    ask(session, Method::GET, "/healthz").await?;
     let to = to.as_deref().unwrap_or("its standby");
-    play.timeline
+    session
+        .timeline
         .now(&format!("kv answers from {to}, {} ms after the order", ms(ordered.elapsed())))?;
     let result = format!("kv answered from {to} after {}.", seconds(ordered.elapsed()));
-    play.timeline.sum_up("Moved the container of kv", &result);
-    check(play, "move", memory.then_some(before)).await
+    session.timeline.sum_up("Moved the container of kv", &result);
+    check(session, "move", memory.then_some(before)).await
 }
 
-async fn active_dies(play: &mut Play, memory: bool) -> Outcome<bool> {
-    let before = write(play, "takeover").await?;
-    if !play.timeline.fact(
+async fn active_dies(session: &mut Session, memory: bool) -> Outcome<bool> {
+    let before = write(session, "takeover").await?;
+    if !session.timeline.fact(
         "takeover",
         None,
-        is_copied(play).await?,
+        is_copied(session).await?,
         "the standby has a copy of them",
     )? {
         return Ok(false);
     }
-    let active = service::seen(&play.stage).await.ok_or_else(steps::nowhere)?.active;
-    let (died, board) = (Instant::now(), &mut play.stage.boards[active]);
+    let active = service::seen(&session.testbed).await.ok_or_else(steps::nowhere)?.active;
+    let (died, board) = (Instant::now(), &mut session.testbed.boards[active]);
     let processes = board.cut();
-    play.timeline
+    session
+        .timeline
         .now(&format!("{} runs kv and dies: kill -9 of its {processes} processes", board.name))?;
-    ask(play, Method::GET, "/healthz").await?;
-    play.timeline.now(&format!("kv answers again after {} ms", ms(died.elapsed())))?;
+    ask(session, Method::GET, "/healthz").await?;
+    session.timeline.now(&format!("kv answers again after {} ms", ms(died.elapsed())))?;
     let result = format!("kv answered from its standby after {}.", seconds(died.elapsed()));
-    play.timeline.sum_up("Killed the board that ran kv", &result);
+    session.timeline.sum_up("Killed the board that ran kv", &result);
     let kept = if memory { "All were kept, and so was the memory." } else { "All were kept." };
-    play.timeline.sum_up("Wrote values before each fault", kept);
-    check(play, "takeover", memory.then_some(before)).await
+    session.timeline.sum_up("Wrote values before each fault", kept);
+    check(session, "takeover", memory.then_some(before)).await
 }
 
 /// Orders a checkpoint, and waits until the standby has it.
-async fn is_copied(play: &Play) -> Outcome<bool> {
-    let (operator, begun) = (service::operator(&play.stage)?, Instant::now());
+async fn is_copied(session: &Session) -> Outcome<bool> {
+    let (operator, begun) = (service::operator(&session.testbed)?, Instant::now());
     operator.command::<Value>(&["checkpoint", NAME], "").await?;
-    while begun.elapsed() < play.stage.bounds.fill() {
+    while begun.elapsed() < session.testbed.timeouts.fill() {
         let StatesView { states, .. } = operator.command(&["states", NAME], "").await?;
         let number = |it: &StateView| {
             let (epoch, sequence) = it.state.split_once('.')?;
@@ -153,35 +157,35 @@ async fn is_copied(play: &Play) -> Outcome<bool> {
         {
             return Ok(true);
         }
-        sleep(play.stage.round()).await;
+        sleep(session.testbed.round()).await;
     }
     Ok(false)
 }
 
 /// Writes the values of a step. Returns the start time of the service.
-async fn write(play: &Play, step: &str) -> Outcome<u64> {
+async fn write(session: &Session, step: &str) -> Outcome<u64> {
     for path in paths(step) {
-        ask(play, Method::PUT, &path).await?;
+        ask(session, Method::PUT, &path).await?;
     }
-    play.timeline.now(&format!("a client has written {VALUES} values"))?;
-    started(play).await
+    session.timeline.now(&format!("a client has written {VALUES} values"))?;
+    started(session).await
 }
 
 /// All values of the step must be there. With `start`, the process must be the one that started at that time.
-async fn check(play: &mut Play, step: &'static str, start: Option<u64>) -> Outcome<bool> {
+async fn check(session: &mut Session, step: &'static str, start: Option<u64>) -> Outcome<bool> {
     let mut lost = 0;
     for path in paths(step) {
-        lost += usize::from(ask(play, Method::GET, &path).await? != path);
+        lost += usize::from(ask(session, Method::GET, &path).await? != path);
     }
-    let kept = play.timeline.fact(
+    let kept = session.timeline.fact(
         step,
         None,
         lost == 0,
         &format!("{lost} of {VALUES} values are lost"),
     )?;
     let Some(start) = start else { return Ok(kept) };
-    let is_same = started(play).await? == start;
-    Ok(play.timeline.fact("memory", None, is_same, "kv is the same process, with its memory")?
+    let is_same = started(session).await? == start;
+    Ok(session.timeline.fact("memory", None, is_same, "kv is the same process, with its memory")?
         && kept)
 }
 
@@ -191,12 +195,13 @@ fn paths(step: &str) -> impl Iterator<Item = String> {
 
 /// What a program says about its version. None: it is not installed.
 fn version(program: &str) -> Option<String> {
-    let said = Command::new(program).arg("--version").output().ok()?;
-    Some(String::from_utf8_lossy(&said.stdout).into_owned())
+    let output = Command::new(program).arg("--version").output().ok()?;
+    Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 fn has_criu() -> bool {
-    let said = version("criu").unwrap_or_default();
-    let numbers = said.split(|c: char| !c.is_ascii_digit()).filter_map(|it| it.parse::<u32>().ok());
+    let output = version("criu").unwrap_or_default();
+    let numbers =
+        output.split(|c: char| !c.is_ascii_digit()).filter_map(|it| it.parse::<u32>().ok());
     numbers.take(2).ge([4, 1])
 }

@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// How long the service of a killed shim may take to end. Normally it takes milliseconds.
 const GONE_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The shims of the board with this data folder, or of all boards in this folder. Their sockets are there, or where the
 /// link `run/live` of a data folder leads.
@@ -85,7 +85,7 @@ pub(super) fn end(folder: &Path) {
             return;
         }
         signal(&left, Signal::KILL);
-        std::thread::sleep(LOOK_AGAIN);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

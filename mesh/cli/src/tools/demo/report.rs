@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use super::caller::ledger::Figures;
+use super::caller::ledger::Metrics;
 use super::stay;
 use super::testbed::Times;
 use crate::base::context::print;
@@ -25,8 +25,9 @@ pub(crate) struct Report {
     pub(crate) held: bool,
     /// When writes are acknowledged: `async` or `standby`.
     pub(crate) commit: &'static str,
-    /// Figures that belong to no single step.
-    pub(crate) figures: Measured,
+    /// Metrics that belong to no single step.
+    #[serde(rename = "figures")]
+    pub(crate) metrics: Measured,
     /// The times of the boards are exact to this many milliseconds.
     pub(crate) resolution_ms: u64,
     /// The folder of the boards, if it was kept.
@@ -38,7 +39,7 @@ pub(crate) struct Report {
     summary: Vec<[String; 2]>,
 }
 
-/// Figures that belong to no single step. Null if the script ended earlier.
+/// Metrics that belong to no single step. Null if the script ended earlier.
 #[derive(Clone, Default, Debug, Serialize)]
 pub(crate) struct Measured {
     /// From the death of the active's board until every other board had declared it down, milliseconds.
@@ -112,15 +113,15 @@ pub(crate) struct Step {
     pub(crate) last_ms: Option<u64>,
     /// The time limit, milliseconds. 0 if the step takes no time.
     pub(crate) limit_ms: u64,
-    /// What the client saw since the last step with such figures.
-    pub(crate) caller: Option<Called>,
+    /// What the client saw since the last step with such metrics.
+    pub(crate) caller: Option<ClientMetrics>,
     /// A sentence.
     pub(crate) text: String,
 }
 
 /// What the client saw.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Called {
+pub(crate) struct ClientMetrics {
     /// Writes that were acknowledged.
     pub(crate) acknowledged: u64,
     /// Requests without an answer or with an error. Each was repeated.
@@ -129,50 +130,50 @@ pub(crate) struct Called {
     pub(crate) longest_ms: u64,
 }
 
-impl From<Figures> for Called {
-    fn from(figures: Figures) -> Self {
-        let Figures { acknowledged, failed, longest } = figures;
+impl From<Metrics> for ClientMetrics {
+    fn from(metrics: Metrics) -> Self {
+        let Metrics { acknowledged, failed, longest } = metrics;
         Self { acknowledged, failed, longest_ms: ms(longest) }
     }
 }
 
-/// Prints what happens, and keeps the figures.
+/// Prints what happens, and keeps the metrics.
 #[derive(Debug)]
 pub(super) struct Timeline {
     begun: Instant,
-    aloud: bool,
+    prints: bool,
     complete: bool,
     report: Report,
 }
 
 impl Timeline {
-    /// Starts now. With `aloud`, it prints the timeline.
-    pub(super) fn new(aloud: bool, nodes: u16, seed: u64, commit: &'static str) -> Self {
+    /// Starts the clock. With `prints`, each event is printed.
+    pub(super) fn new(prints: bool, nodes: u16, seed: u64, commit: &'static str) -> Self {
         let report = Report {
             nodes,
             seed,
             held: false,
             commit,
-            figures: Measured::default(),
+            metrics: Measured::default(),
             resolution_ms: 0,
             folder: None,
             steps: Vec::new(),
             summary: Vec::new(),
         };
-        Self { begun: Instant::now(), aloud, complete: false, report }
+        Self { begun: Instant::now(), prints, complete: false, report }
     }
 
-    /// The figures, to fill in.
-    pub(super) fn figures(&mut self) -> &mut Measured {
-        &mut self.report.figures
+    /// The metrics, to fill in.
+    pub(super) fn metrics(&mut self) -> &mut Measured {
+        &mut self.report.metrics
     }
 
     /// Prints a sentence without a time.
     ///
     /// # Errors
     /// Standard output cannot be written.
-    pub(super) fn tell(&self, sentence: &str) -> Outcome {
-        if self.aloud { print(&wrap(sentence, 2)) } else { Ok(()) }
+    pub(super) fn announce(&self, sentence: &str) -> Outcome {
+        if self.prints { print(&wrap(sentence, 2)) } else { Ok(()) }
     }
 
     /// Prints an event with the present time.
@@ -182,7 +183,7 @@ impl Timeline {
     pub(super) fn now(&self, sentence: &str) -> Outcome {
         let at = self.begun.elapsed().as_secs_f64();
         let line = format!("{at:>7.2} s {sentence}");
-        if self.aloud { print(&wrap(&line, TIME_WIDTH)) } else { Ok(()) }
+        if self.prints { print(&wrap(&line, TIME_WIDTH)) } else { Ok(()) }
     }
 
     /// Adds a row to the summary, which is shown only if every step has held.
@@ -208,8 +209,8 @@ impl Timeline {
             None => {
                 let late = times.all.iter().filter(|(_, time)| time.is_none());
                 let late: Vec<&str> = late.map(|(name, _)| name.as_str()).collect();
-                let patience = seconds(times.patience);
-                format!("FAILED: {what}; timeout after {patience} on {}", late.join(", "))
+                let timeout = seconds(times.timeout);
+                format!("FAILED: {what}; timeout after {timeout} on {}", late.join(", "))
             }
         };
         self.keep(Step {
@@ -218,7 +219,7 @@ impl Timeline {
             held,
             first_ms: first.map(ms),
             last_ms: times.last().map(ms),
-            limit_ms: ms(times.patience),
+            limit_ms: ms(times.timeout),
             caller: None,
             text,
         })
@@ -235,7 +236,7 @@ impl Timeline {
         held: bool,
         what: &str,
     ) -> Outcome<bool> {
-        self.told(step, board, held, None, what)
+        self.record_fact(step, board, held, None, what)
     }
 
     /// As [`Timeline::fact`], with what the client saw meanwhile.
@@ -246,23 +247,23 @@ impl Timeline {
         &mut self,
         step: &'static str,
         held: bool,
-        figures: Figures,
+        metrics: Metrics,
         what: &str,
     ) -> Outcome<bool> {
-        let called = Called::from(figures);
+        let called = ClientMetrics::from(metrics);
         let what = format!(
             "{what}: {} writes acknowledged, {} requests retried, longest pause {} ms",
             called.acknowledged, called.failed, called.longest_ms
         );
-        self.told(step, None, held, Some(called), &what)
+        self.record_fact(step, None, held, Some(called), &what)
     }
 
-    fn told(
+    fn record_fact(
         &mut self,
         step: &'static str,
         board: Option<&str>,
         held: bool,
-        caller: Option<Called>,
+        caller: Option<ClientMetrics>,
         what: &str,
     ) -> Outcome<bool> {
         let text = if held { what.to_owned() } else { format!("FAILED: {what}") };
@@ -271,7 +272,7 @@ impl Timeline {
         self.keep(Step { step, board, held, first_ms, last_ms, limit_ms, caller, text })
     }
 
-    /// The script came to its end; figures are known to within `resolution`.
+    /// Marks the script as complete. All times are exact to within `resolution`.
     pub(super) fn complete(&mut self, resolution: Duration) {
         self.complete = true;
         self.report.resolution_ms = ms(resolution);
@@ -316,7 +317,7 @@ pub(super) fn verdict(report: &Report) -> String {
     }
     let mut table = Table::new(&["WHAT THE DEMO DID", "WHAT HAPPENED"]);
     report.summary.iter().for_each(|row| table.row(row.to_vec()));
-    let result = format!("{}All {all} checks passed. {left}", losses(&report.figures));
+    let result = format!("{}All {all} checks passed. {left}", losses(&report.metrics));
     format!(
         "\nSummary for {} boards\n\n{}\n{}\n\nNext, unplug a board yourself and watch the dashboard:\n  {} demo --stay",
         report.nodes,
@@ -327,8 +328,8 @@ pub(super) fn verdict(report: &Report) -> String {
 }
 
 /// A line about lost writes. Empty if none were counted.
-fn losses(figures: &Measured) -> String {
-    match (figures.acknowledged, figures.lost) {
+fn losses(metrics: &Measured) -> String {
+    match (metrics.acknowledged, metrics.lost) {
         (Some(all), Some(0)) => {
             format!("Nothing was lost: kv kept all {all} writes that it had acknowledged.\n")
         }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 /// splitmix64 (Steele, Lea and Flood, OOPSLA 2014).
 #[derive(Clone, Debug)]
-pub(super) struct Dice(u64);
+pub(super) struct Rng(u64);
 
-impl Dice {
+impl Rng {
     /// The same seed gives the same numbers.
     pub(super) fn new(seed: u64) -> Self {
         Self(seed)
@@ -38,8 +38,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn throws_stay_in_their_range_and_repeat() {
-        let (mut one, mut two) = (Dice::new(7), Dice::new(7));
+    fn values_stay_in_their_range_and_repeat() {
+        let (mut one, mut two) = (Rng::new(7), Rng::new(7));
         let (from, to) = (Duration::from_millis(5), Duration::from_millis(9));
         for _ in 0..1000 {
             assert!((from..=to).contains(&one.between(from, to)));

@@ -11,8 +11,8 @@ use tokio::time::sleep;
 
 use super::board::{self, this_program};
 use super::processes;
-use super::session::Play;
-use super::testbed::{Since, Stage};
+use super::session::Session;
+use super::testbed::{Since, Testbed};
 use crate::base::exit::{Failure, Outcome};
 use crate::base::output::{Done, Moved};
 
@@ -25,7 +25,7 @@ const OPERATOR: [&str; 2] = ["operator.key", "operator.credential"];
 
 /// Where the service is, from the board that knows the latest epoch.
 #[derive(Clone, Debug)]
-pub(super) struct Seen {
+pub(super) struct Placement {
     /// The board that runs it.
     pub(super) active: usize,
     /// Its standby.
@@ -38,10 +38,10 @@ pub(super) struct Seen {
 ///
 /// # Errors
 /// A file cannot be copied.
-pub(super) fn share_operator(stage: &Stage) -> Outcome {
-    for board in &stage.boards[1..] {
+pub(super) fn share_operator(testbed: &Testbed) -> Outcome {
+    for board in &testbed.boards[1..] {
         for file in OPERATOR {
-            let copied = fs::copy(stage.boards[0].home.join(file), board.home.join(file));
+            let copied = fs::copy(testbed.boards[0].home.join(file), board.home.join(file));
             copied.map_err(|error| board.broken(&format!("cannot copy {file}: {error}")))?;
         }
     }
@@ -77,11 +77,11 @@ pub(super) fn protected(status: &Status) -> bool {
 ///
 /// # Errors
 /// The step could not be tried.
-pub(super) async fn run(play: &mut Play) -> Outcome<bool> {
+pub(super) async fn run(session: &mut Session) -> Outcome<bool> {
     let program = this_program()?;
-    let commit = play.commit.name();
-    let published = published(&play.stage);
-    let before = match play.size {
+    let commit = session.commit.name();
+    let published = published(&session.testbed);
+    let before = match session.size {
         0 => String::new(),
         mib => {
             let fill = format!(
@@ -91,7 +91,7 @@ pub(super) async fn run(play: &mut Play) -> Outcome<bool> {
         }
     };
     // The demo measures what a death loses without the write log.
-    let engine = match (commit, play.size) {
+    let engine = match (commit, session.size) {
         ("async", ..64) => ", engine = \"folder\"",
         ("async", _) => ", engine = \"snapshots\"",
         _ => "",
@@ -101,55 +101,56 @@ pub(super) async fn run(play: &mut Play) -> Outcome<bool> {
          \"${{PORT_HTTP}}\", \"--commit\", \"{commit}\"]\nstate = \"state\"\nport = [{{ name = \
          \"http\"{published} }}]\nreplicate = {{ every = {:?}, commit = \"{commit}\"{engine} }}\n",
         program.display().to_string(),
-        play.every,
+        session.every,
     );
-    run_file(play, &text).await
+    run_file(session, &text).await
 }
 
 /// The key of the service's port that makes every board answer, if they do.
-pub(super) fn published(stage: &Stage) -> String {
-    stage.published.map(|port| format!(", publish = {port}")).unwrap_or_default()
+pub(super) fn published(testbed: &Testbed) -> String {
+    testbed.published.map(|port| format!(", publish = {port}")).unwrap_or_default()
 }
 
 /// As [`run`], with this service file.
 ///
 /// # Errors
 /// The step could not be tried.
-pub(super) async fn run_file(play: &mut Play, text: &str) -> Outcome<bool> {
-    let since = Since::now(play.stage.bounds.work());
-    order_run(&play.stage, NAME, text).await?;
+pub(super) async fn run_file(session: &mut Session, text: &str) -> Outcome<bool> {
+    let since = Since::now(session.testbed.timeouts.work());
+    order_run(&session.testbed, NAME, text).await?;
     // `run` has its own limit, which includes the time for an image.
-    let since = Since { patience: since.start.elapsed() + since.patience, ..since };
+    let since = Since { timeout: since.start.elapsed() + since.timeout, ..since };
     let runs = |status: &Status| {
         status
             .workloads
             .iter()
             .any(|it| it.service_state() == ServiceState::Running && !it.endpoints.is_empty())
     };
-    let times = play.stage.watch(since, None, runs).await?;
-    let active = match seen(&play.stage).await {
-        Some(seen) => play.stage.boards[seen.active].name.clone(),
+    let times = session.testbed.watch(since, None, runs).await?;
+    let active = match seen(&session.testbed).await {
+        Some(seen) => session.testbed.boards[seen.active].name.clone(),
         None => "no board".to_owned(),
     };
     let what = format!("`run kv.toml`: the key-value store kv runs on {active}");
-    play.timeline.step("run", Some(&active), &times, &what)
+    session.timeline.step("run", Some(&active), &times, &what)
 }
 
 /// Writes the file of a service into the folder of the boards, and runs it.
 ///
 /// # Errors
 /// The order is refused.
-pub(super) async fn order_run(stage: &Stage, name: &str, text: &str) -> Outcome {
-    let file = stage.folder().join(format!("{name}.toml"));
+pub(super) async fn order_run(testbed: &Testbed, name: &str, text: &str) -> Outcome {
+    let file = testbed.folder().join(format!("{name}.toml"));
     fs::write(&file, text)
         .map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))?;
     let (begun, path) = (Instant::now(), file.display().to_string());
     // On a busy computer, the master may change meanwhile, or the service starts later than `run` waits. An order
     // that was carried out may be repeated.
-    while let Err(failure) = operator(stage)?.command_with_code::<Value>(&["run", &path], "").await
+    while let Err(failure) =
+        operator(testbed)?.command_with_code::<Value>(&["run", &path], "").await
     {
         if !matches!(&*failure.code, "unknown" | "not-running")
-            || begun.elapsed() > stage.bounds.work()
+            || begun.elapsed() > testbed.timeouts.work()
         {
             return Err(Failure::failed(failure.message));
         }
@@ -161,16 +162,16 @@ pub(super) async fn order_run(stage: &Stage, name: &str, text: &str) -> Outcome 
 ///
 /// # Errors
 /// The order is refused, or its result is unknown.
-pub(super) async fn order_move(stage: &Stage) -> Outcome<Moved> {
+pub(super) async fn order_move(testbed: &Testbed) -> Outcome<Moved> {
     let begun = Instant::now();
     loop {
-        let moved = operator(stage)?.command_with_code(&["failover", NAME], "").await;
+        let moved = operator(testbed)?.command_with_code(&["failover", NAME], "").await;
         // The master may choose a better standby at any time, and refuses a move until that board has the state.
         let is_early = |failure: &Failure| failure.code == "not-ready";
-        if !moved.as_ref().is_err_and(is_early) || begun.elapsed() > stage.bounds.fill() {
+        if !moved.as_ref().is_err_and(is_early) || begun.elapsed() > testbed.timeouts.fill() {
             return moved.map_err(|failure| Failure::failed(failure.message));
         }
-        sleep(stage.round()).await;
+        sleep(testbed.round()).await;
     }
 }
 
@@ -178,34 +179,34 @@ pub(super) async fn order_move(stage: &Stage) -> Outcome<Moved> {
 ///
 /// # Errors
 /// The step could not be tried.
-pub(super) async fn remove(play: &mut Play) -> Outcome<bool> {
-    let Play { stage, timeline, .. } = play;
-    let since = Since::now(stage.bounds.work());
-    let _: Done = operator(stage)?.command(&["stop", NAME], "").await?;
+pub(super) async fn remove(session: &mut Session) -> Outcome<bool> {
+    let Session { testbed, timeline, .. } = session;
+    let since = Since::now(testbed.timeouts.work());
+    let _: Done = operator(testbed)?.command(&["stop", NAME], "").await?;
     let stopped = |status: &Status| {
         status.workloads.iter().all(|it| it.service_state() == ServiceState::Stopped)
     };
-    let times = stage.watch(since, None, stopped).await?;
+    let times = testbed.watch(since, None, stopped).await?;
     if !timeline.step("remove", None, &times, "`stop kv`: kv is stopped")? {
         return Ok(false);
     }
-    let _: Done = operator(stage)?.command(&["rm", NAME], "").await?;
-    let times = stage.watch(since, None, |status| status.workloads.is_empty()).await?;
+    let _: Done = operator(testbed)?.command(&["rm", NAME], "").await?;
+    let times = testbed.watch(since, None, |status| status.workloads.is_empty()).await?;
     if !timeline.step("remove", None, &times, "`rm kv`: no board lists kv any more")? {
         return Ok(false);
     }
-    let waits = Since::now(stage.bounds.work());
-    while !processes::shims(stage.folder()).is_empty() && waits.start.elapsed() < waits.patience {
-        sleep(stage.round()).await;
+    let waits = Since::now(testbed.timeouts.work());
+    while !processes::shims(testbed.folder()).is_empty() && waits.start.elapsed() < waits.timeout {
+        sleep(testbed.round()).await;
     }
-    let gone = processes::shims(stage.folder()).is_empty();
+    let gone = processes::shims(testbed.folder()).is_empty();
     timeline.fact("remove", None, gone, "no process of kv is left")
 }
 
 /// Where the service is now.
-pub(super) async fn seen(stage: &Stage) -> Option<Seen> {
+pub(super) async fn seen(testbed: &Testbed) -> Option<Placement> {
     let mut newest: Option<InstanceView> = None;
-    for board in stage.boards.iter().filter(|board| board.runs()) {
+    for board in testbed.boards.iter().filter(|board| board.runs()) {
         let Some(status) = board.status().await else { continue };
         for instance in status.workloads.into_iter().filter(|it| it.instance == NAME) {
             if newest.as_ref().is_none_or(|known| known.epoch < instance.epoch) {
@@ -214,24 +215,24 @@ pub(super) async fn seen(stage: &Stage) -> Option<Seen> {
         }
     }
     let instance = newest?;
-    Some(Seen {
-        active: stage.named(&instance.active)?,
-        standby: instance.standby.and_then(|standby| stage.named(&standby)),
+    Some(Placement {
+        active: testbed.named(&instance.active)?,
+        standby: instance.standby.and_then(|standby| testbed.named(&standby)),
         epoch: instance.epoch,
     })
 }
 
 /// The board of the master.
-pub(super) async fn reigning(stage: &Stage) -> Option<usize> {
+pub(super) async fn master_board(testbed: &Testbed) -> Option<usize> {
     let begun = Instant::now();
-    while begun.elapsed() < stage.bounds.election() {
-        for (at, board) in stage.boards.iter().enumerate().filter(|(_, board)| board.runs()) {
+    while begun.elapsed() < testbed.timeouts.election() {
+        for (at, board) in testbed.boards.iter().enumerate().filter(|(_, board)| board.runs()) {
             let status = board.status().await;
             if status.and_then(|status| status.seen.master).is_some_and(|master| master.reigns) {
                 return Some(at);
             }
         }
-        sleep(stage.round()).await;
+        sleep(testbed.round()).await;
     }
     None
 }
@@ -240,29 +241,32 @@ pub(super) async fn reigning(stage: &Stage) -> Option<usize> {
 ///
 /// # Errors
 /// The service does not answer in time.
-pub(super) async fn started(play: &Play) -> Outcome<u64> {
-    let told: Value =
-        serde_json::from_slice(&ask(play, Method::GET, "/epoch").await?).unwrap_or_default();
-    told["started_ms"].as_u64().ok_or_else(|| Failure::failed("kv does not report its start time"))
+pub(super) async fn started(session: &Session) -> Outcome<u64> {
+    let reported: Value =
+        serde_json::from_slice(&ask(session, Method::GET, "/epoch").await?).unwrap_or_default();
+    reported["started_ms"]
+        .as_u64()
+        .ok_or_else(|| Failure::failed("kv does not report its start time"))
 }
 
 /// Repeats a request until the service answers. The value of each key is its path.
 ///
 /// # Errors
 /// The service does not answer in time.
-pub(super) async fn ask(play: &Play, method: Method, path: &str) -> Outcome<Bytes> {
-    let (guide, bounds, begun) = (play.caller.guide(), play.stage.bounds, Instant::now());
+pub(super) async fn ask(session: &Session, method: Method, path: &str) -> Outcome<Bytes> {
+    let (resolver, timeouts, begun) =
+        (session.caller.resolver(), session.testbed.timeouts, Instant::now());
     let body = if method == Method::PUT { Bytes::from(path.to_owned()) } else { Bytes::new() };
-    while begun.elapsed() < bounds.takeover() {
-        if let Some(mut connection) = guide.connect().await
+    while begun.elapsed() < timeouts.takeover() {
+        if let Some(mut connection) = resolver.connect().await
             && let Some(answer) =
-                connection.call(method.clone(), path, body.clone(), bounds.request()).await
+                connection.call(method.clone(), path, body.clone(), timeouts.request()).await
             && !answer.status.is_server_error()
         {
             return Ok(answer.body);
         }
-        guide.doubt().await;
-        sleep(play.stage.round()).await;
+        resolver.invalidate().await;
+        sleep(session.testbed.round()).await;
     }
     Err(Failure::failed(
         "kv does not answer; run the demo again with --keep, and look at the boards' logs",
@@ -270,8 +274,8 @@ pub(super) async fn ask(play: &Play, method: Method, path: &str) -> Outcome<Byte
 }
 
 /// Any living board, because all of them have the operator's key.
-pub(super) fn operator(stage: &Stage) -> Outcome<&board::Board> {
-    stage
+pub(super) fn operator(testbed: &Testbed) -> Outcome<&board::Board> {
+    testbed
         .boards
         .iter()
         .find(|board| board.runs())

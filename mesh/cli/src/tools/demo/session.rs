@@ -8,23 +8,23 @@ use super::caller::ledger::Ack;
 use super::caller::{Audit, Caller, Plan};
 use super::events::EventLog;
 use super::report::Timeline;
-use super::rng::Dice;
+use super::rng::Rng;
 use super::service::NAME;
-use super::testbed::Stage;
+use super::testbed::Testbed;
 use crate::base::exit::Outcome;
 use crate::tools::kv::CommitArg;
 
 /// A mesh on this computer and everything around it.
 #[derive(Debug)]
-pub(super) struct Play {
+pub(super) struct Session {
     // Fields are dropped in their order, so the client ends before the boards.
     /// The client of the service.
     pub(super) caller: Caller,
     /// The events of the boards.
     pub(super) events: EventLog,
     /// The boards.
-    pub(super) stage: Stage,
-    /// The output and the figures.
+    pub(super) testbed: Testbed,
+    /// The output and the metrics.
     pub(super) timeline: Timeline,
     /// When the service acknowledges a write.
     pub(super) commit: CommitArg,
@@ -33,7 +33,7 @@ pub(super) struct Play {
     /// The size of a large file in the state, MiB.
     pub(super) size: u32,
     /// The random choices.
-    pub(super) dice: Dice,
+    pub(super) rng: Rng,
     /// All boards that were ever killed.
     pub(super) killed: Vec<usize>,
     /// Acknowledged writes that are known to be lost: connection and count.
@@ -49,48 +49,48 @@ pub(super) struct Load {
     pub(super) every: Duration,
 }
 
-impl Play {
-    /// Creates boards that do not run yet. With `aloud`, the timeline is printed.
+impl Session {
+    /// Creates boards that do not run yet. With `prints`, the timeline is printed.
     ///
     /// # Errors
     /// The folder of the boards cannot be created.
-    pub(super) fn new(args: &MeshArgs, seed: u64, load: Load, aloud: bool) -> Outcome<Self> {
+    pub(super) fn new(args: &MeshArgs, seed: u64, load: Load, prints: bool) -> Outcome<Self> {
         // A person sees what a browser would see. A trial measures the service itself.
-        Self::on(Stage::new(args, seed, aloud)?, args, seed, load, aloud)
+        Self::on(Testbed::new(args, seed, prints)?, args, seed, load, prints)
     }
 
-    /// The same with the boards of this stage.
+    /// A session with the boards of an existing testbed.
     ///
     /// # Errors
     /// The folder of the boards cannot be written.
     pub(super) fn on(
-        stage: Stage,
+        testbed: Testbed,
         args: &MeshArgs,
         seed: u64,
         load: Load,
-        aloud: bool,
+        prints: bool,
     ) -> Outcome<Self> {
-        let timeline = Timeline::new(aloud, args.nodes, seed, args.commit.name());
+        let timeline = Timeline::new(prints, args.nodes, seed, args.commit.name());
         let caller = Caller::new(Plan {
             name: NAME,
-            homes: stage.homes(),
-            fixed: stage.addresses(),
-            file: stage.folder().join("acknowledged.log"),
+            homes: testbed.homes(),
+            fixed: testbed.addresses(),
+            file: testbed.folder().join("acknowledged.log"),
             connections: load.connections,
             every: load.every,
-            patience: stage.bounds.request(),
-            read_patience: stage.bounds.question(),
+            timeout: testbed.timeouts.request(),
+            read_timeout: testbed.timeouts.question(),
         })?;
-        let events = EventLog::new(&stage.homes(), NAME);
+        let events = EventLog::new(&testbed.homes(), NAME);
         Ok(Self {
             caller,
             events,
-            stage,
+            testbed,
             timeline,
             commit: args.commit,
             every: args.every.clone(),
             size: 0,
-            dice: Dice::new(seed),
+            rng: Rng::new(seed),
             killed: Vec::new(),
             lost: BTreeSet::new(),
         })
@@ -108,7 +108,7 @@ impl Play {
     ) -> Outcome<Audit> {
         let mut acks = self.caller.ledger().since(from);
         acks.retain(|ack| wanted(ack) && !self.lost.contains(&(ack.connection, ack.count)));
-        let audit = self.caller.audit(acks, self.stage.bounds.fill()).await?;
+        let audit = self.caller.audit(acks, self.testbed.timeouts.fill()).await?;
         self.lost.extend(audit.lost.iter().map(|ack| (ack.connection, ack.count)));
         Ok(audit)
     }
@@ -116,12 +116,12 @@ impl Play {
     /// Ends every process and removes the folder. Returns the timeline, and the folder if it was kept.
     pub(super) fn end(mut self, keep: bool) -> (Timeline, Option<String>) {
         if keep {
-            self.stage.keep();
+            self.testbed.keep();
         }
-        let kept = keep.then(|| self.stage.folder().display().to_string());
-        let Self { caller, events, stage, timeline, .. } = self;
+        let kept = keep.then(|| self.testbed.folder().display().to_string());
+        let Self { caller, events, testbed, timeline, .. } = self;
         drop((caller, events));
-        drop(stage);
+        drop(testbed);
         (timeline, kept)
     }
 }

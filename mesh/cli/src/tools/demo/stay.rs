@@ -3,8 +3,8 @@
 //! The person and the dashboard use a client of the mesh, so both work whichever board is unplugged.
 //!
 //! ```text
-//! `demo unplug`, `demo plug` ─▶ control ─▶ stage ◀─ narrator (tells what the boards report)
-//! curl, a browser ─▶ front (127.0.0.1) ─▶ the published port of any board ─▶ services
+//! `demo unplug`, `demo plug` ─▶ control ─▶ testbed ◀─ narrator (prints what the boards report)
+//! curl, a browser ─▶ proxy (127.0.0.1) ─▶ the published port of any board ─▶ services
 //! ```
 
 mod control;
@@ -25,14 +25,14 @@ use tokio::time::{MissedTickBehavior, interval};
 use self::control::Request;
 use self::folder::Claim;
 use self::narrator::Narrator;
-use self::proxy::Front;
-use self::welcome::Card;
+use self::proxy::Proxy;
+use self::welcome::Welcome;
 pub(super) use self::welcome::program_to_type;
 use super::args::{DemoCommand, MeshArgs};
 use super::board::Board;
 use super::events::EventLog;
-use super::session::{Load, Play};
-use super::testbed::{Stage, free_port};
+use super::session::{Load, Session};
+use super::testbed::{Testbed, free_port};
 use super::{interrupted, script, service, steps};
 use crate::base::context::{Context, print};
 use crate::base::exit::{Exit, Failure, Outcome};
@@ -47,8 +47,8 @@ const NAMES: [&str; 20] = [
 ];
 /// Few writes, because the demo may run for days.
 const LOAD: Load = Load { connections: 1, every: Duration::from_millis(500) };
-/// The time between two questions to a board.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// The time between two requests to a board.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a mesh until a signal ends it.
 ///
@@ -61,22 +61,22 @@ pub(super) async fn stay(
     port: Option<u16>,
 ) -> Outcome {
     let Claim { folder, control, guard } = folder::claim().await?;
-    let front = Front::bind(context, port)?;
+    let proxy = Proxy::bind(context, port)?;
     let names = NAMES.map(str::to_owned).into_iter();
-    let mut stage = Stage::in_folder(folder, args, names, true);
-    stage.published = Some(front.kv.number);
+    let mut testbed = Testbed::in_folder(folder, args, names, true);
+    testbed.published = Some(proxy.kv.number);
     let board_port = free_port(Ipv4Addr::LOCALHOST);
-    stage.boards.iter_mut().for_each(|board| board.fixed_port = board_port);
-    let mut play = Play::on(stage, args, seed, LOAD, !context.json)?;
-    // The record of events would grow without end.
-    play.events = EventLog::new(&[], service::NAME);
+    testbed.boards.iter_mut().for_each(|board| board.fixed_port = board_port);
+    let mut session = Session::on(testbed, args, seed, LOAD, !context.json)?;
+    // The record of events would grow forever.
+    session.events = EventLog::new(&[], service::NAME);
     let ran = tokio::select! {
-        // Ctrl-C also ends the commands that set the mesh up, and their failure is no news.
+        // Ctrl-C also ends the commands that set the mesh up. Their failure is not reported.
         biased;
         _ = interrupted() => Ok(()),
-        ran = run(context, &mut play, front, &control) => ran,
+        ran = run(context, &mut session, proxy, &control) => ran,
     };
-    play.end(false);
+    session.end(false);
     drop(guard);
     if ran.is_ok() && !context.json {
         // The terminal may be closed.
@@ -85,7 +85,7 @@ pub(super) async fn stay(
     ran
 }
 
-/// Carries out a command for the demo that runs.
+/// Runs a command for the demo that runs.
 ///
 /// # Errors
 /// No demo runs, or it has no such board.
@@ -97,54 +97,65 @@ pub(super) async fn command(context: &Context, command: DemoCommand) -> Outcome 
     }
 }
 
-async fn run(context: &Context, play: &mut Play, front: Front, control: &UnixListener) -> Outcome {
-    play.timeline
-        .tell(&format!("Starting {} boards on this computer.", play.stage.boards.len()))?;
-    let (kv, web) = (front.kv.number, front.web.number);
-    let has_started = script::gather(play).await?
-        && steps::voters_again(play).await?
-        && services::run(play, web).await?;
+async fn run(
+    context: &Context,
+    session: &mut Session,
+    proxy: Proxy,
+    control: &UnixListener,
+) -> Outcome {
+    session
+        .timeline
+        .announce(&format!("Starting {} boards on this computer.", session.testbed.boards.len()))?;
+    let (kv, web) = (proxy.kv.number, proxy.web.number);
+    let has_started = script::gather(session).await?
+        && steps::voters_again(session).await?
+        && services::run(session, web).await?;
     if !has_started {
         return Err(Failure::failed(format!(
             "the mesh did not start ({}); on a slow or busy computer, add `--preset wan --nodes 3`",
-            play.timeline.not_held().join("; ")
+            session.timeline.not_held().join("; ")
         )));
     }
-    let home = join_client(&play.stage).await?;
+    let home = join_client(&session.testbed).await?;
     let client = context.in_folder(home.clone());
     let dashboard = Dashboard::open(&client, (Ipv4Addr::LOCALHOST, 0).into(), false).await?;
     let link = dashboard.links();
-    let _forwarding = front.forward(play.stage.boards.iter().map(|board| board.host).collect())?;
-    play.caller.start_writers();
-    let mut narrator = Narrator::new(play, context.json).await;
-    Card::new(play, link(), home, (kv, web)).await.print(context.json)?;
+    let _forwarding =
+        proxy.forward(session.testbed.boards.iter().map(|board| board.host).collect())?;
+    session.caller.start_writers();
+    let mut narrator = Narrator::new(session, context.json).await;
+    Welcome::new(session, link(), home, (kv, web)).await.print(context.json)?;
     let is_json = context.json;
     dashboard::on_enter(move || welcome::print_link(&link(), is_json))?;
     tokio::select! {
         served = dashboard.serve(client) => served,
         never = services::visit(web) => match never {},
-        ended = attend(play, &mut narrator, control) => ended,
+        ended = serve_requests(session, &mut narrator, control) => ended,
     }
 }
 
-/// Unplugs and plugs boards on request, and tells what happens.
-async fn attend(play: &mut Play, narrator: &mut Narrator, control: &UnixListener) -> Outcome {
-    let mut tick = interval(LOOK_AGAIN);
+/// Unplugs and plugs boards on request, and prints what happens.
+async fn serve_requests(
+    session: &mut Session,
+    narrator: &mut Narrator,
+    control: &UnixListener,
+) -> Outcome {
+    let mut tick = interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            _ = tick.tick() => narrator.look(play).await?,
-            Ok((stream, _)) = control.accept() => control::answer(stream, play, narrator).await?,
+            _ = tick.tick() => narrator.poll(session).await?,
+            Ok((stream, _)) = control.accept() => control::answer(stream, session, narrator).await?,
         }
     }
 }
 
 /// Makes the data folder of a client that may give orders.
-async fn join_client(stage: &Stage) -> Outcome<PathBuf> {
+async fn join_client(testbed: &Testbed) -> Outcome<PathBuf> {
     let words = ["ticket", "new", "--role", "operator", "--expires", "never"];
-    let new: NewTicket = stage.boards[0].command(&words, "").await?;
+    let new: NewTicket = testbed.boards[0].command(&words, "").await?;
     // Only its folder and its commands are used: it is never started.
-    let client = Board::new(stage.folder(), "client".to_owned(), Ipv4Addr::LOCALHOST, "");
+    let client = Board::new(testbed.folder(), "client".to_owned(), Ipv4Addr::LOCALHOST, "");
     client.command::<Value>(&["join", "--client", "-"], &new.ticket).await?;
     Ok(client.home.clone())
 }

@@ -1,7 +1,7 @@
 //! A temporary folder with all boards, and the functions that watch them.
 //!
 //! To watch a board means to ask its own `/v1/status` until it gives the wanted answer. So each time is exact
-//! to one round of questions ([`Stage::round`]).
+//! to one round of requests ([`Testbed::round`]).
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -18,21 +18,21 @@ use tokio::time::sleep;
 use super::args::MeshArgs;
 use super::board::Board;
 use super::processes;
-use super::timeouts::Bounds;
+use super::timeouts::Timeouts;
 use crate::base::exit::{Exit, Failure, Outcome};
 
-/// The pause between two rounds of questions, for each board. The questions must not disturb the boards.
+/// The pause between two rounds of requests, for each board. The requests must not disturb the boards.
 const ROUND_PER_BOARD: Duration = Duration::from_millis(5);
 
 /// All boards and their folder.
 #[derive(Debug)]
-pub(super) struct Stage {
+pub(super) struct Testbed {
     /// The boards; the first one is the founder.
     pub(super) boards: Vec<Board>,
     /// The port that every board answers on for the service. None if the clients find the service itself.
     pub(super) published: Option<u16>,
     /// The time limits.
-    pub(super) bounds: Bounds,
+    pub(super) timeouts: Timeouts,
     // Fields are dropped in their order, so the boards end first.
     folder: Folder,
 }
@@ -43,7 +43,7 @@ pub(super) struct Since {
     /// The start of the measurement.
     pub(super) start: Instant,
     /// The time limit.
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
 }
 
 /// How long each board took.
@@ -52,13 +52,13 @@ pub(super) struct Times {
     /// The name of each board and its time. None if it took too long.
     pub(super) all: Vec<(String, Option<Duration>)>,
     /// The time limit.
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
 }
 
 impl Since {
     /// Starts now.
-    pub(super) fn now(patience: Duration) -> Self {
-        Self { start: Instant::now(), patience }
+    pub(super) fn now(timeout: Duration) -> Self {
+        Self { start: Instant::now(), timeout }
     }
 }
 
@@ -81,7 +81,7 @@ pub(super) struct Folder {
     keep: bool,
 }
 
-impl Stage {
+impl Testbed {
     /// Creates the folder for all boards. Starts none. `apart`: each board has an address of its own, so that all can answer on
     /// one port.
     ///
@@ -100,13 +100,13 @@ impl Stage {
             Failure::new(Exit::Folder, "data-folder", message)
         })?;
         let names = (1..).map(|number| format!("pi-{number}"));
-        let mut stage = Self::in_folder(Folder { path, keep: args.keep }, args, names, apart);
+        let mut testbed = Self::in_folder(Folder { path, keep: args.keep }, args, names, apart);
         // Free on all addresses, so that no client gets to another program.
-        stage.published = free_port(Ipv4Addr::UNSPECIFIED).filter(|_| apart);
-        Ok(stage)
+        testbed.published = free_port(Ipv4Addr::UNSPECIFIED).filter(|_| apart);
+        Ok(testbed)
     }
 
-    /// The same in a given folder, with the first of these names, and without a published port.
+    /// A testbed in a given folder, with the first of these names, and without a published port.
     pub(super) fn in_folder(
         folder: Folder,
         args: &MeshArgs,
@@ -122,7 +122,7 @@ impl Stage {
         };
         let board = |(number, name)| Board::new(&folder.path, name, host(number), preset);
         let boards = (1..=args.nodes as u8).zip(names).map(board).collect();
-        Self { boards, published: None, bounds: Bounds(args.preset.preset()), folder }
+        Self { boards, published: None, timeouts: Timeouts(args.preset.preset()), folder }
     }
 
     /// Records every later start of every board. Returns the folder of the recordings.
@@ -164,7 +164,7 @@ impl Stage {
         self.boards.iter().position(|board| board.name == name)
     }
 
-    /// The time between two rounds of questions.
+    /// The time between two rounds of requests.
     pub(super) fn round(&self) -> Duration {
         ROUND_PER_BOARD * u32::try_from(self.boards.len()).unwrap_or(u32::MAX)
     }
@@ -186,7 +186,7 @@ impl Stage {
         self.watch_these(since, &watched, awaited).await
     }
 
-    /// As [`Stage::watch`], for one board.
+    /// As [`Testbed::watch`], for one board.
     ///
     /// # Errors
     /// Its process ended.
@@ -205,9 +205,9 @@ impl Stage {
         watched: &[usize],
         awaited: impl Fn(&Status) -> bool,
     ) -> Outcome<Times> {
-        let Since { start, patience } = since;
+        let Since { start, timeout } = since;
         let mut times: Vec<Option<Duration>> = vec![None; self.boards.len()];
-        while start.elapsed() < patience && watched.iter().any(|at| times[*at].is_none()) {
+        while start.elapsed() < timeout && watched.iter().any(|at| times[*at].is_none()) {
             for at in watched {
                 if let Some(status) = self.boards[*at].ended() {
                     return Err(self.boards[*at].broken(&format!("ended unexpectedly, {status}")));
@@ -226,13 +226,13 @@ impl Stage {
             sleep(self.round()).await;
         }
         let all = watched.iter().map(|at| (self.boards[*at].name.clone(), times[*at])).collect();
-        Ok(Times { all, patience })
+        Ok(Times { all, timeout })
     }
 
     /// Waits until the process of a board ends by itself. Returns whether it ended without an error.
-    pub(super) async fn ends_well(&mut self, at: usize) -> bool {
+    pub(super) async fn exits_cleanly(&mut self, at: usize) -> bool {
         let start = Instant::now();
-        while start.elapsed() < self.bounds.work() {
+        while start.elapsed() < self.timeouts.work() {
             if let Some(status) = self.boards[at].ended() {
                 return status.success();
             }

@@ -10,16 +10,16 @@ use hedgerow_core::base::promises::{Preset, promised};
 
 /// The reserve for a debug build on a busy computer.
 const SLACK: u32 = 6;
-/// Probes, the question to the other observers, and the wait for refutation.
+/// Probes, the request to the other observers, and the wait for refutation.
 const DETECTION: Duration = Duration::from_secs(8);
 /// Starting a process, a few fsyncs, a few round trips.
 const WORK: Duration = Duration::from_secs(2);
 
-/// The bounds for one preset.
+/// The timeouts for one preset.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Bounds(pub(super) Preset);
+pub(super) struct Timeouts(pub(super) Preset);
 
-impl Bounds {
+impl Timeouts {
     /// Joining, leaving, or an order: some round trips.
     pub(super) fn work(self) -> Duration {
         (WORK * 2 + self.0.lease) * SLACK

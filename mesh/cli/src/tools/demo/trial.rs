@@ -1,4 +1,4 @@
-//! `hedgerow trial`: repeats one act of the script to measure it.
+//! `hedgerow trial`: repeats one step of the demo to measure it.
 //!
 //! The mesh and the service are started once. After each run the dead board is started again, and the next
 //! run begins when the mesh is complete. All choices follow from the printed seed. Each run prints one line
@@ -15,13 +15,13 @@ use serde::Serialize;
 
 use super::args::{MeshArgs, TrialKind};
 use super::caller::ledger::Ack;
-use super::session::{Load, Play};
+use super::session::{Load, Session};
 use super::{script, steps};
 use crate::base::exit::{Failure, Outcome};
 use crate::base::text;
 use crate::tools::demo;
 
-/// Enough connections to have several writes under way at any moment: some hundred writes a second.
+/// Enough connections to have several writes in progress at any moment: some hundred writes a second.
 const LOAD: Load = Load { connections: 16, every: Duration::from_millis(40) };
 /// With fewer writes, a trial of losses says little.
 const WRITES_PER_SECOND_MIN: u64 = 200;
@@ -45,13 +45,14 @@ pub(crate) struct Summary {
     pub(crate) held: bool,
     /// The conditions that did not hold.
     pub(crate) not_held: Vec<String>,
-    /// The figures, by name.
-    pub(crate) figures: Vec<Figure>,
+    /// The metrics, by name.
+    #[serde(rename = "figures")]
+    pub(crate) metrics: Vec<Metric>,
 }
 
-/// One figure over all runs.
+/// One metric over all runs.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Figure {
+pub(crate) struct Metric {
     /// The name, with the unit at its end.
     pub(crate) name: &'static str,
     /// How many values there are.
@@ -68,8 +69,8 @@ pub(crate) struct Figure {
     pub(crate) sum: u64,
 }
 
-impl Figure {
-    /// The figure of these values.
+impl Metric {
+    /// The metric of these values.
     fn new(name: &'static str, mut values: Vec<u64>) -> Self {
         values.sort_unstable();
         let at = |percent: usize| {
@@ -83,10 +84,10 @@ impl Figure {
 }
 
 impl Summary {
-    /// Adds a figure, unless there are no values.
-    fn figure(&mut self, name: &'static str, values: Vec<u64>) {
+    /// Adds a metric, unless there are no values.
+    fn metric(&mut self, name: &'static str, values: Vec<u64>) {
         if !values.is_empty() {
-            self.figures.push(Figure::new(name, values));
+            self.metrics.push(Metric::new(name, values));
         }
     }
 
@@ -129,35 +130,39 @@ pub(super) fn load(kind: TrialKind) -> Load {
 ///
 /// # Errors
 /// A run could not be tried.
-pub(super) async fn play(play: &mut Play, kind: TrialKind, runs: u32) -> Outcome<Summary> {
-    let begun = script::gather(play).await?
-        && steps::voters_again(play).await?
-        && steps::begin(play).await?
-        && demo::deaths::healthy(play).await?;
+pub(super) async fn run_steps(
+    session: &mut Session,
+    kind: TrialKind,
+    runs: u32,
+) -> Outcome<Summary> {
+    let begun = script::gather(session).await?
+        && steps::voters_again(session).await?
+        && steps::begin(session).await?
+        && demo::deaths::healthy(session).await?;
     if !begun {
         return Err(Failure::failed("the mesh did not start, so nothing was measured"));
     }
     let mut summary = Summary::default();
     match kind {
-        TrialKind::Takeover => deaths::takeover(play, runs, &mut summary).await?,
-        TrialKind::Commit => deaths::commit(play, runs, &mut summary).await?,
-        TrialKind::Move => moves::moves(play, runs, &mut summary).await?,
-        TrialKind::Pause => pauses::pauses(play, runs, &mut summary).await?,
-        TrialKind::Restarts => restarts::restarts(play, runs, &mut summary).await?,
+        TrialKind::Takeover => deaths::takeover(session, runs, &mut summary).await?,
+        TrialKind::Commit => deaths::commit(session, runs, &mut summary).await?,
+        TrialKind::Move => moves::moves(session, runs, &mut summary).await?,
+        TrialKind::Pause => pauses::pauses(session, runs, &mut summary).await?,
+        TrialKind::Restarts => restarts::restarts(session, runs, &mut summary).await?,
     }
     Ok(summary)
 }
 
 /// The summary as a table.
-pub(super) fn for_people(summary: &Summary) -> String {
+pub(super) fn to_text(summary: &Summary) -> String {
     let Summary { trial, preset, commit, nodes, seed, runs, .. } = summary;
     let mut text = format!(
         "trial {trial}: {runs} runs, {nodes} boards, preset {preset}, commit {commit}, seed {seed}\n\
          {:<28} {:>6} {:>8} {:>8} {:>8} {:>8}\n",
         "", "count", "median", "p95", "p99", "max"
     );
-    for figure in &summary.figures {
-        let Figure { name, count, median, p95, p99, max, .. } = figure;
+    for metric in &summary.metrics {
+        let Metric { name, count, median, p95, p99, max, .. } = metric;
         text.push_str(&format!("{name:<28} {count:>6} {median:>8} {p95:>8} {p99:>8} {max:>8}\n"));
     }
     for what in &summary.not_held {
@@ -168,12 +173,12 @@ pub(super) fn for_people(summary: &Summary) -> String {
 }
 
 /// The end of every trial with writes: reads back every acknowledged write.
-async fn audit(play: &mut Play, summary: &mut Summary) -> Outcome {
-    let patience = play.stage.bounds.voters();
-    let audit = play.caller.finish(patience).await?;
-    summary.figure("acknowledged_writes", vec![audit.all as u64]);
-    summary.figure("lost_writes", vec![audit.lost.len() as u64]);
-    let known = |ack: &&Ack| play.lost.contains(&(ack.connection, ack.count));
+async fn audit(session: &mut Session, summary: &mut Summary) -> Outcome {
+    let timeout = session.testbed.timeouts.voters();
+    let audit = session.caller.finish(timeout).await?;
+    summary.metric("acknowledged_writes", vec![audit.all as u64]);
+    summary.metric("lost_writes", vec![audit.lost.len() as u64]);
+    let known = |ack: &&Ack| session.lost.contains(&(ack.connection, ack.count));
     let unknown = audit.lost.len() - audit.lost.iter().filter(known).count();
     if unknown > 0 {
         let all = audit.all;
@@ -181,9 +186,9 @@ async fn audit(play: &mut Play, summary: &mut Summary) -> Outcome {
             "{unknown} of {all} acknowledged writes were there earlier and are lost now"
         ));
     }
-    let copies = demo::deaths::copies(play);
-    summary.figure("full_copy_bytes", vec![copies.full_bytes]);
-    summary.figure("delta_bytes_median", vec![copies.delta_bytes_median]);
+    let copies = demo::deaths::copies(session);
+    summary.metric("full_copy_bytes", vec![copies.full_bytes]);
+    summary.metric("delta_bytes_median", vec![copies.delta_bytes_median]);
     Ok(())
 }
 
@@ -193,8 +198,8 @@ mod tests {
 
     #[test]
     fn percentiles_are_values_that_were_measured() {
-        let figure = Figure::new("x_ms", (1..=30).rev().collect());
-        assert_eq!((figure.median, figure.p95, figure.p99, figure.max), (15, 29, 30, 30));
-        assert_eq!(Figure::new("x_ms", vec![7]).p95, 7);
+        let metric = Metric::new("x_ms", (1..=30).rev().collect());
+        assert_eq!((metric.median, metric.p95, metric.p99, metric.max), (15, 29, 30, 30));
+        assert_eq!(Metric::new("x_ms", vec![7]).p95, 7);
     }
 }

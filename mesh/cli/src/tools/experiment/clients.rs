@@ -63,7 +63,7 @@ impl Clients {
         let links = try_join_all(links).await?;
         record.lock().groups.entry(name.clone()).or_default().service = group.service.to_string();
         for link in links {
-            tasks.spawn(link.attend(name.clone(), orders.subscribe(), record.clone()));
+            tasks.spawn(link.supervise(name.clone(), orders.subscribe(), record.clone()));
         }
         Ok(Self { orders, links: tasks })
     }
@@ -142,14 +142,14 @@ struct Reader {
     board: NodeView,
     output: Vec<u8>,
     /// The beginning of standard error.
-    complaint: Vec<u8>,
+    stderr: Vec<u8>,
 }
 
 impl Link {
     async fn open(context: &Context, board: NodeView, job: Job) -> Outcome<Self> {
         let task = Task::Exec(List::capped(COMMAND.map(Text::capped)));
         let channel = remote::begin(context, &board, task).await?;
-        let mut reader = Reader { board, output: Vec::new(), complaint: Vec::new() };
+        let mut reader = Reader { board, output: Vec::new(), stderr: Vec::new() };
         // If the board has refused, its reason is still to be read.
         let _ = send(&channel, &Order::Prepare(job)).await;
         match reader.next(&channel).await? {
@@ -158,10 +158,15 @@ impl Link {
         }
     }
 
-    async fn attend(self, name: String, orders: watch::Receiver<Option<Order>>, record: Recorder) {
+    async fn supervise(
+        self,
+        name: String,
+        orders: watch::Receiver<Option<Order>>,
+        record: Recorder,
+    ) {
         let Self { channel, mut reader } = self;
         let talk = async {
-            let _ = pass_on(&channel, record.now(), orders).await;
+            let _ = forward(&channel, record.now(), orders).await;
             pending().await
         };
         let listen = async {
@@ -180,12 +185,12 @@ impl Link {
         };
         let ended: Outcome = tokio::select! { ended = talk => ended, ended = listen => ended };
         if let Err(failure) = ended {
-            record.lose(&format!("clients of {name} are lost: {}", failure.message));
+            record.note_flaw(&format!("clients of {name} are lost: {}", failure.message));
         }
     }
 }
 
-async fn pass_on(
+async fn forward(
     channel: &Channel,
     now: Duration,
     mut orders: watch::Receiver<Option<Order>>,
@@ -226,8 +231,8 @@ impl Reader {
                     self.output.extend_from_slice(&bytes);
                 }
                 Ok(Frame::Errors(bytes)) => {
-                    self.complaint.extend_from_slice(&bytes);
-                    self.complaint.truncate(COMPLAINT_BYTES_MAX);
+                    self.stderr.extend_from_slice(&bytes);
+                    self.stderr.truncate(STDERR_BYTES_MAX);
                 }
                 Ok(Frame::Exit(0)) => return Ok(None),
                 Ok(Frame::Exit(code)) if code != Exit::Usage as u8 => return Err(self.died(code)),
@@ -235,14 +240,14 @@ impl Reader {
                 Err(Closed) => {
                     return Err(Failure::failed(format!("{name} has closed the connection")));
                 }
-                other => return Err(remote::broken_off(&self.board, other)),
+                other => return Err(remote::connection_lost(&self.board, other)),
             }
         }
     }
 
     fn died(&self, code: u8) -> Failure {
-        let complaint = String::from_utf8_lossy(&self.complaint);
-        let words = complaint.trim_start_matches("hedgerow:").split_whitespace();
+        let stderr = String::from_utf8_lossy(&self.stderr);
+        let words = stderr.trim_start_matches("hedgerow:").split_whitespace();
         let why = match Vec::from_iter(words).join(" ") {
             none if none.is_empty() => format!("the clients have ended with exit code {code}"),
             why => why,
@@ -259,4 +264,4 @@ impl Reader {
 
 /// The program of the agent, also if it is in no search path, or an update has replaced its file.
 const COMMAND: [&str; 2] = ["/proc/self/exe", "experiment-clients"];
-const COMPLAINT_BYTES_MAX: usize = 512;
+const STDERR_BYTES_MAX: usize = 512;

@@ -1,4 +1,5 @@
-//! Watts and watt-hours: from the sensor of a board, or else from the model of the script. The two are never added in silence.
+//! Watts and watt-hours: from the sensor of a board, or else from the model of the script. The results keep the two
+//! sources apart.
 
 use std::collections::BTreeMap;
 

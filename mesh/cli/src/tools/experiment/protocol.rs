@@ -10,9 +10,9 @@ use tokio::sync::mpsc;
 use super::rate::{Rate, Share, Spacing};
 use super::tally::Tally;
 
-/// Each side speaks at least this often.
+/// Each side sends a line at least this often.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
-/// Each side gives the other one up after this silence.
+/// Each side closes the connection after this time without a line.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// More than a rate with the longest trace.
 pub(super) const ORDER_BYTES_MAX: usize = 2 << 20;
@@ -54,7 +54,7 @@ pub(super) struct Job {
     pub(super) requests: Requests,
 }
 
-/// How clients ask.
+/// The settings of the clients' requests.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Requests {
     /// Begins with `/`.

@@ -60,7 +60,7 @@ pub(super) struct Arrivals {
     rate: Rate,
     boards: f64,
     /// None: the spacing is even.
-    chance: Option<blake3::OutputReader>,
+    rng: Option<blake3::OutputReader>,
     second: f64,
     /// The area below the rate from `second` to the next request.
     lacking: f64,
@@ -79,11 +79,11 @@ impl Arrivals {
     pub(super) fn new(rate: Rate, spacing: Spacing, share: Share, seed: &str) -> Self {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&share.index.to_le_bytes()).update(seed.as_bytes());
-        let chance = (spacing == Spacing::Poisson).then(|| hasher.finalize_xof());
+        let rng = (spacing == Spacing::Poisson).then(|| hasher.finalize_xof());
         let boards = f64::from(share.of.max(1));
         // With even spacing, the boards take turns.
         let lacking = (f64::from(share.index) + 0.5) / boards;
-        let mut arrivals = Self { rate, boards, chance, second: 0.0, lacking };
+        let mut arrivals = Self { rate, boards, rng, second: 0.0, lacking };
         if spacing == Spacing::Poisson {
             arrivals.lacking = arrivals.gap();
         }
@@ -106,9 +106,9 @@ impl Arrivals {
 
     /// The area between two requests. Its mean is 1.
     fn gap(&mut self) -> f64 {
-        let Some(chance) = &mut self.chance else { return 1.0 };
+        let Some(rng) = &mut self.rng else { return 1.0 };
         let mut bytes = [0; 4];
-        chance.fill(&mut bytes);
+        rng.fill(&mut bytes);
         -((f64::from(u32::from_le_bytes(bytes)) + 0.5) / 2f64.powi(32)).ln()
     }
 }

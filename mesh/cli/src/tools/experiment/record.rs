@@ -27,9 +27,9 @@ pub(super) struct Record {
     pub(super) notes: Vec<Note>,
     /// Why the results lack something, or the load was not that of the script.
     pub(super) flaws: Vec<String>,
-    /// When the clients were told to stop.
+    /// When the clients were stopped.
     pub(super) seconds: f64,
-    /// The numbers in `groups` and `samples`.
+    /// The size of `groups` and `samples`, in the units of [`SIZE_MAX`].
     size: usize,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Requests {
     pub(super) seconds: BTreeMap<u32, Tally>,
 }
 
-/// One look at the mesh. Rates and means are those since the look before.
+/// One sample of the mesh. Rates and means cover the time since the previous sample.
 #[derive(Debug)]
 pub(super) struct Sample {
     pub(super) second: f64,
@@ -191,7 +191,7 @@ impl Recorder {
         let second = self.now().as_secs_f64();
         if !self.is_quiet {
             let word = if kind == Kind::Warning { "warning: " } else { "" };
-            tell(&text::wrap(&format!("{second:7.1} s  {word}{text}"), 11));
+            print_note(&text::wrap(&format!("{second:7.1} s  {word}{text}"), 11));
         }
         let mut record = self.lock();
         record.size += NOTE_SIZE + text.len() / 16;
@@ -200,15 +200,15 @@ impl Recorder {
         }
     }
 
-    /// Notes something after which the experiment is not that of its script.
-    pub(super) fn lose(&self, why: &str) {
+    /// Records a deviation from the script.
+    pub(super) fn note_flaw(&self, why: &str) {
         self.note(Kind::Warning, why);
         self.lock().flaws.push(text::clean(why));
     }
 }
 
 /// Prints to standard error. The results must be written also if the terminal is gone, and `eprintln` would panic then.
-pub(super) fn tell(text: &str) {
+pub(super) fn print_note(text: &str) {
     let _ = writeln!(io::stderr(), "{}", text::for_terminal(text));
 }
 

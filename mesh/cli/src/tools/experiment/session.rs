@@ -95,7 +95,7 @@ impl Session {
         Self { context, record, groups: BTreeMap::new() }
     }
 
-    /// Carries out a line that has passed [`check`].
+    /// Runs a line that has passed [`check`].
     pub(super) async fn run(&mut self, line: &Line) -> Outcome {
         let (context, record) = (&self.context, &self.record);
         if !line.verb.is_remark() {
@@ -112,20 +112,20 @@ impl Session {
             }
             Verb::Sleep(time) => sleep(*time).await,
             Verb::Scale(service, count) => {
-                let said = placement::scale_to(context, service, *count).await?;
-                record.note(Kind::Done, &said.sentence);
+                let result = placement::scale_to(context, service, *count).await?;
+                record.note(Kind::Done, &result.sentence);
             }
             Verb::Policy(service, policy) => {
-                let said = placement::scale_by(context, service, policy).await?;
-                record.note(Kind::Done, &said.sentence);
+                let result = placement::scale_by(context, service, policy).await?;
+                record.note(Kind::Done, &result.sentence);
             }
             Verb::Power(board, action) => {
                 let args = PowerArgs { board: board.clone(), action: *action, no_wait: false };
                 record.note(Kind::Done, &power::order(context, &args).await?.sentence);
             }
             Verb::Route(service, steering) => {
-                let said = route::steer(context, service, steering.clone()).await?;
-                record.note(Kind::Done, &said.sentence);
+                let result = route::steer(context, service, steering.clone()).await?;
+                record.note(Kind::Done, &result.sentence);
             }
             Verb::Mark(text) => record.note(Kind::Mark, text),
             Verb::Title(_) | Verb::Target(_) | Verb::Watts(..) => {}
@@ -133,7 +133,7 @@ impl Session {
         Ok(())
     }
 
-    /// Stops all clients in this way, and waits for their last reports.
+    /// Stops all clients with the given function, and waits for their last reports.
     pub(super) async fn stop(&mut self, how: fn(&Clients)) {
         self.groups.values().for_each(how);
         for clients in self.groups.values_mut() {

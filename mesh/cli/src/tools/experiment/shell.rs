@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use hedgerow::orders::decode;
 
 use super::protocol::input_lines;
-use super::record::{Kind, Recorder, tell};
+use super::record::{Kind, Recorder, print_note};
 use super::results::summary::{Row, table};
 use super::script::{FORMS, LINE_BYTES_MAX, Parser};
 use super::session::{Session, check};
@@ -20,12 +20,12 @@ use crate::base::text;
 /// A line fails, and the input is no terminal: a program would go on as if the line had worked.
 pub(super) async fn run(session: &mut Session) -> Outcome {
     let (mut lines, mut parser) = (input_lines(LINE_BYTES_MAX), Parser::default());
-    let is_typed = io::stdin().is_terminal();
-    if is_typed {
-        tell("`help` lists the verbs. `quit` or Ctrl-D writes the results.");
+    let is_command_line = io::stdin().is_terminal();
+    if is_command_line {
+        print_note("`help` lists the verbs. `quit` or Ctrl-D writes the results.");
     }
     for number in 1.. {
-        if is_typed {
+        if is_command_line {
             let _ = write!(io::stderr(), "experiment> ");
         }
         let Some(line) = lines.recv().await else { break };
@@ -33,30 +33,28 @@ pub(super) async fn run(session: &mut Session) -> Outcome {
         let done = match decode("input", &line).as_deref().map(str::trim) {
             Ok("quit" | "exit") => break,
             Ok(text) if text.split_whitespace().next() == Some("help") => {
-                FORMS.iter().chain(&["status", "quit"]).for_each(|it| tell(&text::wrap(it, 4)));
+                FORMS
+                    .iter()
+                    .chain(&["status", "quit"])
+                    .for_each(|it| print_note(&text::wrap(it, 4)));
                 continue;
             }
             Ok("status") => {
-                tell(&status(&session.record));
+                print_note(&status(&session.record));
                 continue;
             }
-            Ok(text) => carry_out(session, &mut parser, number, text).await,
+            Ok(text) => execute(session, &mut parser, number, text).await,
             Err(_) => Err(wrong("the line is not in UTF-8")),
         };
         match done {
-            Err(failure) if is_typed => tell(&text::wrap(&failure.message, 2)),
+            Err(failure) if is_command_line => print_note(&text::wrap(&failure.message, 2)),
             done => done.map_err(at_line("input", number))?,
         }
     }
     Ok(())
 }
 
-async fn carry_out(
-    session: &mut Session,
-    parser: &mut Parser,
-    number: usize,
-    text: &str,
-) -> Outcome {
+async fn execute(session: &mut Session, parser: &mut Parser, number: usize, text: &str) -> Outcome {
     // A line that fails leaves no trace, so the name of its clients is free again.
     let mut after = parser.clone();
     let Some(line) = after.line(number, text).map_err(wrong)? else { return Ok(()) };

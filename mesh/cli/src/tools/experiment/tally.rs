@@ -1,4 +1,5 @@
-//! What has become of some requests. Tallies of boards and of seconds can be added, which percentiles cannot.
+//! The outcomes and latencies of some requests. Unlike percentiles, the tallies of several boards or seconds can be
+//! added.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

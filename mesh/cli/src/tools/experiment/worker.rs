@@ -25,7 +25,7 @@ use super::rate::{Arrivals, Rate, Tick};
 use super::tally::{Ending, Tally};
 use crate::base::exit::{Failure, Outcome};
 
-/// Carries out the orders on standard input.
+/// Runs the orders on standard input.
 ///
 /// # Errors
 /// The port does not answer, or the experiment is gone.
@@ -96,7 +96,7 @@ struct Load {
     open: JoinSet<Done>,
     seconds: BTreeMap<u32, Tally>,
     troubles: Vec<String>,
-    told: BTreeSet<Ending>,
+    reported: BTreeSet<Ending>,
 }
 
 struct Done {
@@ -121,7 +121,7 @@ impl Load {
             open: JoinSet::new(),
             seconds: BTreeMap::new(),
             troubles: Vec::new(),
-            told: BTreeSet::new(),
+            reported: BTreeSet::new(),
         }
     }
 
@@ -159,7 +159,7 @@ impl Load {
         let latency = if ending.is_failure() { self.job.requests.timeout } else { latency };
         let second = (self.clock.1 + (due - self.clock.0)).as_secs() as u32;
         self.seconds.entry(second).or_default().count(ending, latency, waited);
-        self.troubles.extend(why.filter(|_| self.told.insert(ending)));
+        self.troubles.extend(why.filter(|_| self.reported.insert(ending)));
     }
 
     fn report(&mut self) -> Outcome {
@@ -250,7 +250,7 @@ fn report(report: &Report) -> Outcome {
     io::stdout().write_all(&protocol::encode(report)).map_err(|_| Failure::reader_gone())
 }
 
-/// The innermost cause says most.
+/// The innermost cause is the most specific.
 fn cause(error: &(dyn Error + 'static)) -> String {
     std::iter::successors(Some(error), |it| (*it).source()).last().unwrap_or(error).to_string()
 }

@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_before_acknowledged_changes_is_told_and_not_cut() {
+    fn damage_before_acknowledged_changes_is_reported_and_not_cut() {
         let place = hedgerow_testkit::temp_dir();
         let (mut log, _) = Log::open(place.path()).unwrap();
         log.append(&[put("a", "1")]).unwrap();

@@ -25,10 +25,10 @@ const COMMITS: usize = 4;
 /// The most waiting changes. Further ones wait before the queue.
 const QUEUE_MAX: usize = 256;
 
-/// The way in.
+/// The handle through which requests read and change the store.
 #[derive(Clone, Debug)]
 pub(super) struct Writer {
-    queue: mpsc::Sender<Wanted>,
+    queue: mpsc::Sender<PendingChange>,
     shared: Arc<Mutex<Shared>>,
 }
 
@@ -46,7 +46,7 @@ pub(super) enum Outcome {
 }
 
 #[derive(Debug)]
-struct Wanted {
+struct PendingChange {
     change: Change,
     answer: oneshot::Sender<Outcome>,
 }
@@ -98,7 +98,7 @@ impl Writer {
     pub(super) async fn make(&self, change: Change) -> Outcome {
         let (answer, answered) = oneshot::channel();
         // An error means that the disk failed, so it is unknown what is on it.
-        if self.queue.send(Wanted { change, answer }).await.is_err() {
+        if self.queue.send(PendingChange { change, answer }).await.is_err() {
             return Outcome::Unknown;
         }
         answered.await.unwrap_or(Outcome::Unknown)
@@ -139,7 +139,7 @@ fn next(turns: &Mutex<Turns<u64>>) -> Option<u64> {
 /// Writes until all senders are gone or the disk fails.
 fn write_all(
     mut log: Log,
-    mut wanted: mpsc::Receiver<Wanted>,
+    mut wanted: mpsc::Receiver<PendingChange>,
     shared: &Mutex<Shared>,
     commits: Option<&SyncSender<u64>>,
 ) -> io::Result<()> {
@@ -167,13 +167,17 @@ fn write_all(
 
 impl Shared {
     /// Collects all waiting changes that fit into one batch, and the first one that does not fit.
-    fn batch(&self, first: Wanted, wanted: &mut mpsc::Receiver<Wanted>) -> (Batch, Option<Wanted>) {
+    fn batch(
+        &self,
+        first: PendingChange,
+        wanted: &mut mpsc::Receiver<PendingChange>,
+    ) -> (Batch, Option<PendingChange>) {
         let (mut batch, mut bytes) = (Batch::default(), 0);
         let mut next = Some(first);
-        while let Some(Wanted { change, answer }) = next {
+        while let Some(PendingChange { change, answer }) = next {
             bytes += change.bytes();
             if bytes > BATCH_BYTES_MAX {
-                return (batch, Some(Wanted { change, answer }));
+                return (batch, Some(PendingChange { change, answer }));
             }
             let nothing = matches!(change, Change::Delete(_)) && !self.has(change.key(), &batch);
             if nothing {
@@ -264,7 +268,7 @@ mod tests {
         let (queue, mut wanted) = mpsc::channel(8);
         let ask = |change| {
             let (answer, answered) = oneshot::channel();
-            queue.try_send(Wanted { change, answer }).unwrap();
+            queue.try_send(PendingChange { change, answer }).unwrap();
             answered
         };
         let mut nothing = ask(Change::Delete("a".to_owned()));

@@ -10,7 +10,7 @@ use super::about;
 use super::work::{Optional, Order, Ordered, plain};
 use crate::base::context::Context;
 use crate::base::names::{Lifetime, ShortName};
-use crate::base::output::{PlannedMove, Said};
+use crate::base::output::{OrderResult, PlannedMove};
 use crate::operations::power::{self, PowerArgs, Verb};
 use crate::operations::prune::{self, Item, PruneArgs, Skipped};
 use crate::operations::service::placement;
@@ -153,9 +153,9 @@ async fn switch(order: Order, Path(Board { board }): Path<Board>, action: Verb) 
 async fn rebalance(order: Order, Optional(how): Optional<RebalanceOrder>) -> Ordered<Moves> {
     let rebalance = async move |context: &Context| {
         let plan = placement::plan(context, how.dry_run).await?;
-        let said = placement::carry_out(context, &plan, how.dry_run).await;
-        placement::all_moved(context, &said.value)?;
-        Ok(said.map(|it| Moves { moves: it.moves }))
+        let result = placement::execute(context, &plan, how.dry_run).await;
+        placement::all_moved(context, &result.value)?;
+        Ok(result.map(|it| Moves { moves: it.moves }))
     };
     order.give(rebalance).await
 }
@@ -171,7 +171,7 @@ async fn prune(order: Order, Body(how): Body<PruneOrder>) -> Ordered<Leftovers> 
         }
         let verb = if how.dry_run { "This would remove" } else { "Removed" };
         let value = Leftovers { items: found.items, bytes: found.bytes, skipped: found.skipped };
-        Ok(Said { sentence: format!("{verb} {}.", HumanBytes(value.bytes)), value })
+        Ok(OrderResult { sentence: format!("{verb} {}.", HumanBytes(value.bytes)), value })
     };
     order.give(prune).await
 }

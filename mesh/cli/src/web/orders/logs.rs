@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::{Semaphore, mpsc};
 
-use super::work::{EVENTS_MAX, Reply, apart, ask, each, event};
+use super::work::{EVENTS_MAX, Reply, ask, each, event, on_own_thread};
 use super::{Service, about};
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure};
@@ -90,7 +90,7 @@ async fn follow(context: &Context, args: LogsArgs) -> Result<Reply<Vec<Sent>>, P
     if args.board.is_none() {
         args.targets[0].known(&context).await?;
     }
-    let result = apart(permit, async move || {
+    let result = on_own_thread(permit, async move || {
         tokio::select! {
             done = logs::read(&context, args, Some(reader.clone())) => done,
             () = reader.closed() => Ok(()),

@@ -19,7 +19,7 @@ use crate::base::names::ShortName;
 use crate::operations::revisions::{
     Listed, Shown, between, changes, choose, previous, variable_lines,
 };
-use crate::operations::service::Lasting;
+use crate::operations::service::RecordedOptions;
 use crate::web::problem::{Answer, Path, Query};
 
 #[derive(Deserialize, JsonSchema)]
@@ -172,7 +172,7 @@ async fn source(
 ) -> Answer<EditableText> {
     of_all(&context, path.service, move |context, all| {
         let revision = choose(context, all, which.revision)?;
-        let (files, options) = (&revision.written.files, Lasting::among(&revision.written.options));
+        let (files, options) = (&revision.written.files, RecordedOptions::among(&revision.written.options));
         let Some(kind) = kind_of(revision) else {
             let message = format!(
                 "revision {} of {} has no file to edit: it came from `run --image`, an application or an older release",

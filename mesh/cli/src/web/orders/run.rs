@@ -1,4 +1,4 @@
-//! Runs a pasted file, as a new service or in the place of the first file of a revision.
+//! Runs a pasted file, as a new service or instead of the first file of a revision.
 
 use aide::axum::ApiRouter;
 use aide::axum::routing::{post_with, put_with};
@@ -12,9 +12,9 @@ use super::{Service, about};
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
-use crate::base::output::Said;
+use crate::base::output::OrderResult;
 use crate::operations::revisions::choose;
-use crate::operations::service::{self, Lasting, preview};
+use crate::operations::service::{self, RecordedOptions, preview};
 use crate::web::problem::{Body, Path};
 
 /// The kind of a file.
@@ -102,8 +102,12 @@ async fn edit(
     order.give(edit).await
 }
 
-async fn run(context: &Context, given: Description, base: Option<Revision>) -> Outcome<Said<Ran>> {
-    let kept = || base.as_ref().map(|it| Lasting::among(&it.written.options));
+async fn run(
+    context: &Context,
+    given: Description,
+    base: Option<Revision>,
+) -> Outcome<OrderResult<Ran>> {
+    let kept = || base.as_ref().map(|it| RecordedOptions::among(&it.written.options));
     let options = given.options.map(joined).or_else(kept).unwrap_or_default();
     let mut pasted = Pasted::default();
     (pasted.name, pasted.base) = (given.name.map(|it| it.to_string()), base);
@@ -111,7 +115,7 @@ async fn run(context: &Context, given: Description, base: Option<Revision>) -> O
         (given.kind == Kind::Compose, given.file, given.env);
     let mut run = Run::new(Source::Pasted(Box::new(pasted)));
     run.set_aside = given.set_aside;
-    Lasting::apply(options, &mut run)?;
+    RecordedOptions::apply(options, &mut run)?;
     if !given.dry_run {
         return Ok(ran(context, context.orders().run(&run).await?));
     }
@@ -122,7 +126,7 @@ async fn run(context: &Context, given: Description, base: Option<Revision>) -> O
     preview.warnings.iter().for_each(|warning| context.warn(warning));
     let sentence = format!("{} This was a dry run.", preview::head(&preview));
     let (service, preview) = (preview.service.clone(), serde_json::to_value(&preview).ok());
-    Ok(Said { value: Ran { service, instance: None, preview }, sentence })
+    Ok(OrderResult { value: Ran { service, instance: None, preview }, sentence })
 }
 
 /// Makes `--local=/srv` of `--local /srv`, in one word or two. A revision keeps each option with its value.
@@ -141,8 +145,8 @@ fn joined(words: Vec<String>) -> Vec<String> {
     all
 }
 
-pub(super) fn ran(context: &Context, started: Started) -> Said<Ran> {
-    let Said { value, sentence } = service::said(context, &started);
+pub(super) fn ran(context: &Context, started: Started) -> OrderResult<Ran> {
+    let OrderResult { value, sentence } = service::started_result(context, &started);
     let instance = if let Started::Running(it) = started { Some(*it) } else { None };
-    Said { value: Ran { service: value.object, instance, preview: None }, sentence }
+    OrderResult { value: Ran { service: value.object, instance, preview: None }, sentence }
 }

@@ -15,7 +15,7 @@ use super::{Service, about};
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure};
 use crate::base::names::ShortName;
-use crate::base::output::Said;
+use crate::base::output::OrderResult;
 use crate::operations::service::{self, lifecycle, placement, route};
 use crate::operations::{maintenance, revisions, states};
 use crate::web::problem::{Body, Path, Query};
@@ -165,12 +165,12 @@ async fn restart(
     let (target, board) = (path.target(how.container), how.board.map(|it| it.to_string()));
     let restart = async move |context: &Context| {
         let mut sentences = Vec::new();
-        let tell = |said: Said<_>| {
-            context.note(&said.sentence);
-            sentences.push(said.sentence);
+        let on_restarted = |result: OrderResult<_>| {
+            context.note(&result.sentence);
+            sentences.push(result.sentence);
             Ok(())
         };
-        lifecycle::restart_target(context, &target, board.as_deref(), tell).await?;
+        lifecycle::restart_target(context, &target, board.as_deref(), on_restarted).await?;
         Ok(plain(sentences.join(" ")))
     };
     order.give(restart).await
@@ -183,8 +183,8 @@ async fn move_to(
 ) -> Ordered<Moved> {
     let to = how.to.map(|it| it.to_string());
     let work = async move |context: &Context| {
-        let said = service::failover(context, &path.service, to.as_deref(), how.fast).await?;
-        Ok(said.map(|it| Moved { to: it.to }))
+        let result = service::failover(context, &path.service, to.as_deref(), how.fast).await?;
+        Ok(result.map(|it| Moved { to: it.to }))
     };
     order.give(work).await
 }
@@ -195,8 +195,8 @@ async fn scale(
     Body(how): Body<ScaleOrder>,
 ) -> Ordered<Scaled> {
     let scale = async move |context: &Context| {
-        let said = placement::scale_to(context, &path.service, how.count.into()).await?;
-        Ok(said.map(|it| Scaled { instances: it.instances }))
+        let result = placement::scale_to(context, &path.service, how.count.into()).await?;
+        Ok(result.map(|it| Scaled { instances: it.instances }))
     };
     order.give(scale).await
 }
@@ -221,8 +221,8 @@ async fn steer(
                 ));
             }
         };
-        let said = route::steer(context, &path.service, steering).await?;
-        Ok(said.map(|it| Routed { routes: it.routes }))
+        let result = route::steer(context, &path.service, steering).await?;
+        Ok(result.map(|it| Routed { routes: it.routes }))
     };
     order.give(steer).await
 }
@@ -237,7 +237,7 @@ async fn rollback(
         let (revision, started) =
             context.orders().rollback(&name, how.revision, how.set_aside).await?;
         let value = RolledBack { revision, ran: ran(context, started).value };
-        Ok(Said { value, sentence: revisions::rolled_back(&name, revision) })
+        Ok(OrderResult { value, sentence: revisions::rolled_back(&name, revision) })
     };
     order.give(rollback).await
 }
@@ -246,7 +246,7 @@ async fn pull(order: Order, Path(path): Path<Service>) -> Ordered<NewImages> {
     let name = path.service.to_name();
     let pull = async move |context: &Context| {
         let images = context.orders().pull(&name).await?.images;
-        Ok(Said { sentence: revisions::pulled(&name, &images), value: NewImages { images } })
+        Ok(OrderResult { sentence: revisions::pulled(&name, &images), value: NewImages { images } })
     };
     order.give(pull).await
 }

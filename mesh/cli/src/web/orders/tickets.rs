@@ -12,7 +12,7 @@ use super::work::{Optional, Order, Ordered, ask};
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure};
 use crate::base::names::{LIFETIME_MAX_SECONDS, Lifetime};
-use crate::base::output::{ListedTicket, Said};
+use crate::base::output::{ListedTicket, OrderResult};
 use crate::operations::ticket;
 use crate::operations::ticket::issue::RoleArg;
 use crate::operations::ticket::revoke::RevokeArgs;
@@ -107,7 +107,7 @@ async fn make(order: Order, Optional(how): Optional<TicketOrder>) -> Ordered<New
         );
         let (id, command) = (new.entry.id.to_string(), format!("hedgerow join {}", new.ticket));
         let value = NewTicket { ticket: new.ticket, id, expires: new.entry.expires, command };
-        Ok(Said { value, sentence })
+        Ok(OrderResult { value, sentence })
     };
     order.give(make).await
 }

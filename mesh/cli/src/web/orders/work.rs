@@ -27,27 +27,27 @@ use tokio::time::timeout;
 
 use crate::base::context::Context;
 use crate::base::exit::Outcome;
-use crate::base::output::Said;
+use crate::base::output::OrderResult;
 use crate::web::guard::{EVENT_STREAM, busy};
 use crate::web::problem::{Problem, object};
 
 /// The most orders that are worked on at a time. Unlike the guard, this also counts those whose callers have left.
 const ORDERS_MAX: usize = 8;
-/// Further places for [urgent](Order::urgent) orders.
+/// Further slots for [urgent](Order::urgent) orders.
 const URGENT_MAX: usize = 4;
-/// The most questions about revisions and logs that are worked on at a time. Further ones wait.
-const QUESTIONS_MAX: usize = 4;
-const QUESTION_WAIT: Duration = Duration::from_secs(10);
+/// The most requests about revisions and logs that are worked on at a time. Further ones wait.
+const READS_MAX: usize = 4;
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most events that wait for a slow caller. Further progress is dropped; the result never is.
 pub(super) const EVENTS_MAX: usize = 256;
 /// The most warnings in one answer.
 const WARNINGS_MAX: usize = 100;
 /// The least time between two events about a download.
-const BYTES_AGAIN: Duration = Duration::from_millis(200);
+const DOWNLOAD_EVENT_INTERVAL: Duration = Duration::from_millis(200);
 
 static ORDERS: Semaphore = Semaphore::const_new(ORDERS_MAX);
 static URGENT: Semaphore = Semaphore::const_new(URGENT_MAX);
-static QUESTIONS: Semaphore = Semaphore::const_new(QUESTIONS_MAX);
+static QUESTIONS: Semaphore = Semaphore::const_new(READS_MAX);
 
 /// A request that gives an order.
 pub(super) struct Order {
@@ -95,9 +95,9 @@ struct Step {
     of: Option<u64>,
 }
 
-/// What the progress of an order has told so far.
+/// The progress that an order has reported so far.
 #[derive(Default)]
-struct Heard {
+struct ProgressLog {
     warnings: Vec<String>,
     state: String,
     image: String,
@@ -110,25 +110,26 @@ impl Order {
         Self { is_urgent: true, ..self }
     }
 
-    /// Carries out an order. It goes on if its caller leaves.
+    /// Runs an order. It continues if its caller leaves.
     pub(super) async fn give<T: Serialize + Send + 'static>(
         self,
-        work: impl AsyncFnOnce(&Context) -> Outcome<Said<T>> + Send + 'static,
+        work: impl AsyncFnOnce(&Context) -> Outcome<OrderResult<T>> + Send + 'static,
     ) -> Ordered<T> {
         let permit = ORDERS
             .try_acquire()
             .or_else(|full| if self.is_urgent { URGENT.try_acquire() } else { Err(full) })
             .map_err(|_| busy("too-many-orders", ORDERS_MAX, "orders are under way"))?;
         let (sender, steps) = mpsc::channel(EVENTS_MAX);
-        let heard = Arc::new(Mutex::new(Heard::default()));
-        let hearing = Arc::clone(&heard);
+        let progress_log = Arc::new(Mutex::new(ProgressLog::default()));
+        let hearing = Arc::clone(&progress_log);
         let context = self.context.for_caller(move |progress| {
             let step = hearing.lock().unwrap_or_else(PoisonError::into_inner).step(progress);
             drop(step.map(|step| sender.try_send(step)));
         });
-        let result = apart(permit, async move || {
-            let Said { value, sentence } = work(&context).await?;
-            let warnings = heard.lock().unwrap_or_else(PoisonError::into_inner).warnings.clone();
+        let result = on_own_thread(permit, async move || {
+            let OrderResult { value, sentence } = work(&context).await?;
+            let warnings =
+                progress_log.lock().unwrap_or_else(PoisonError::into_inner).warnings.clone();
             Ok(Done { done: sentence, warnings, rest: value })
         });
         if !self.wants_events {
@@ -146,29 +147,29 @@ impl Order {
     /// As [`Order::give`], for an order that answers only with its sentence.
     pub(super) async fn give_plain<T>(
         self,
-        work: impl AsyncFnOnce(&Context) -> Outcome<Said<T>> + Send + 'static,
+        work: impl AsyncFnOnce(&Context) -> Outcome<OrderResult<T>> + Send + 'static,
     ) -> Ordered {
         self.give(async |context| Ok(plain(work(context).await?.sentence))).await
     }
 }
 
-pub(super) fn plain(sentence: String) -> Said<Plain> {
-    Said { value: Plain {}, sentence }
+pub(super) fn plain(sentence: String) -> OrderResult<Plain> {
+    OrderResult { value: Plain {}, sentence }
 }
 
-/// Answers a question that changes nothing.
+/// Answers a request that changes nothing.
 pub(super) async fn ask<T: Send + 'static>(
     context: &Context,
     work: impl AsyncFnOnce(&Context) -> Outcome<T> + Send + 'static,
 ) -> Result<T, Problem> {
-    let permit = timeout(QUESTION_WAIT, QUESTIONS.acquire()).await.ok().and_then(Result::ok);
-    let permit = permit.ok_or_else(|| busy("busy", QUESTIONS_MAX, "requests wait for boards"))?;
+    let permit = timeout(READ_TIMEOUT, QUESTIONS.acquire()).await.ok().and_then(Result::ok);
+    let permit = permit.ok_or_else(|| busy("busy", READS_MAX, "requests wait for boards"))?;
     let context = context.for_caller(|_| {});
-    apart(permit, async move || work(&context).await).await
+    on_own_thread(permit, async move || work(&context).await).await
 }
 
 /// Begins the work at once. It ends early only with the runtime.
-pub(super) fn apart<T: Send + 'static, W: AsyncFnOnce() -> Outcome<T> + Send + 'static>(
+pub(super) fn on_own_thread<T: Send + 'static, W: AsyncFnOnce() -> Outcome<T> + Send + 'static>(
     permit: SemaphorePermit<'static>,
     work: W,
 ) -> impl Future<Output = Result<T, Problem>> + Send + use<T, W> {
@@ -203,8 +204,8 @@ pub(super) fn each<T: Send>(mut all: mpsc::Receiver<T>) -> impl Stream<Item = T>
     stream::poll_fn(move |task| all.poll_recv(task))
 }
 
-impl Heard {
-    /// None: it tells nothing new.
+impl ProgressLog {
+    /// None: the progress adds nothing new.
     fn step(&mut self, progress: Progress<'_>) -> Option<Step> {
         let step = |kind, text: &str| Step { kind, text: text.to_owned(), bytes: None, of: None };
         match progress {
@@ -224,7 +225,9 @@ impl Heard {
                 Some(step("step", &format!("downloading {image}")))
             }
             Progress::Bytes { bytes, of } => {
-                if bytes < of && self.bytes_at.is_some_and(|at| at.elapsed() < BYTES_AGAIN) {
+                if bytes < of
+                    && self.bytes_at.is_some_and(|at| at.elapsed() < DOWNLOAD_EVENT_INTERVAL)
+                {
                     return None;
                 }
                 self.bytes_at = Some(Instant::now());

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::daemon::alerts::ledger::{Key, Ledger};
-use crate::daemon::alerts::notifier::Outlet;
+use crate::daemon::alerts::notifier::Notifier;
 use crate::daemon::alerts::reports::{Reports, key};
 
 /// Its name begins with [`hedgerow_sys::files::RESERVED`], so services do not see it.
@@ -34,7 +34,8 @@ pub(super) struct Store {
 }
 
 impl Stored {
-    /// Figures and failures change often, and boards tell them again after a restart. They are worth no write to the card.
+    /// Numbers and failures change often, and boards report them again after a restart. They are not worth a write to
+    /// an SD card.
     fn means_the_same(&self, other: &Self) -> bool {
         fn essence(stored: &Stored) -> Vec<(&NodeId, Vec<Key>, Vec<&String>)> {
             let reports = stored.reports.0.iter();
@@ -57,8 +58,8 @@ impl Store {
         (Self { path, written: Some(stored.clone()), writing: None }, stored)
     }
 
-    /// Writes the file if it differs. While a write is under way, a later call does that.
-    pub(super) fn keep(&mut self, reports: &Reports, outlets: &BTreeMap<String, Outlet>) {
+    /// Writes the file if it differs. While a write is in progress, a later call does that.
+    pub(super) fn keep(&mut self, reports: &Reports, notifiers: &BTreeMap<String, Notifier>) {
         match self.writing.as_mut().map(|it| it.now_or_never()) {
             Some(None) => return,
             Some(Some(Ok(true))) | None => {}
@@ -69,14 +70,14 @@ impl Store {
         let has_targets = reports.0.values().any(|it| !it.offers.is_empty());
         reports.0.retain(|_, it| has_targets && !it.is_empty());
         reports.0.values_mut().for_each(|it| it.stamp = (0, 0));
-        let ledgers = outlets.iter().map(|(id, it)| (id.clone(), it.ledger.clone())).collect();
+        let ledgers = notifiers.iter().map(|(id, it)| (id.clone(), it.ledger.clone())).collect();
         let stored = Stored { reports, ledgers };
         if self.written.as_ref().is_some_and(|it| it.means_the_same(&stored)) {
             return;
         }
         let (path, bytes) = (self.path.clone(), serde_json::to_vec(&stored).unwrap_or_default());
         self.written = Some(stored);
-        // The status tells of a disk that is full or read-only.
+        // The status already reports a disk that is full or read-only.
         self.writing = Some(spawn_blocking(move || write_durably(&path, &bytes).is_ok()));
     }
 }

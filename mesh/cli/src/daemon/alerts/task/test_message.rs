@@ -11,16 +11,16 @@ use crate::base::settings::alerts::TARGETS_MAX;
 use crate::daemon::alerts::deliver::{DELIVERY_MAX, deliver};
 use crate::daemon::alerts::message::Message;
 use crate::daemon::alerts::overview::{self, TargetView};
-use crate::daemon::alerts::reports::{self, Said};
+use crate::daemon::alerts::reports::{self, Publication};
 
-/// The calls that wait for test messages. A further one gets the place of the oldest.
-const TRIALS_MAX: usize = 8;
-/// With so many deliveries under way, a board sends no test message.
+/// The most calls that wait for test messages. A further call replaces the oldest.
+const PENDING_TESTS_MAX: usize = 8;
+/// With this many deliveries in progress, a board sends no test message.
 const DELIVERIES_MAX: usize = 3 * TARGETS_MAX;
-const ANSWER_WAIT: Duration = DELIVERY_MAX.saturating_add(Duration::from_secs(3));
+const ANSWER_TIMEOUT: Duration = DELIVERY_MAX.saturating_add(Duration::from_secs(3));
 
 /// A call that waits for the results of its test messages.
-pub(super) struct Trial {
+pub(super) struct PendingTest {
     number: u64,
     call: AlertCall,
     targets: Vec<TargetView>,
@@ -46,20 +46,28 @@ impl Alerts {
             if boards.contains(&self.status.node) {
                 self.send_test(number, target.id.clone());
             }
-            self.publish(&Said::Test { call: number, target: target.id.clone(), boards }).await?;
+            self.publish(&Publication::Test { call: number, target: target.id.clone(), boards })
+                .await?;
         }
         let now = Instant::now();
-        self.trials.push(Trial { number, call, targets, open, until: now + ANSWER_WAIT });
-        self.end_trials(now);
+        self.pending_tests.push(PendingTest {
+            number,
+            call,
+            targets,
+            open,
+            until: now + ANSWER_TIMEOUT,
+        });
+        self.finish_tests(now);
         Ok(())
     }
 
     pub(super) fn send_test(&mut self, call: u64, target: String) {
-        let outlet = self.outlets.get(&target).filter(|_| self.deliveries.len() < DELIVERIES_MAX);
-        let Some(outlet) = outlet else { return };
+        let notifier =
+            self.notifiers.get(&target).filter(|_| self.deliveries.len() < DELIVERIES_MAX);
+        let Some(notifier) = notifier else { return };
         let message =
             Message::test(&self.status, format!("{call:016x}-{}", self.status.node.short()));
-        let delivery = deliver(outlet.target.receiver.clone(), message);
+        let delivery = deliver(notifier.target.receiver.clone(), message);
         self.deliveries.spawn(async move {
             let failure = delivery.await.err().map(|it| it.to_string());
             Delivered { target, purpose: Purpose::Test { call }, failure }
@@ -73,26 +81,36 @@ impl Alerts {
         by: NodeId,
         failure: Option<String>,
     ) {
-        let Some(trial) = self.trials.iter_mut().find(|it| it.number == call) else { return };
-        if trial.open.remove(&(target.to_owned(), by)) {
-            let boards =
-                trial.targets.iter_mut().filter(|it| it.id == target).flat_map(|it| &mut it.boards);
+        let Some(pending_test) = self.pending_tests.iter_mut().find(|it| it.number == call) else {
+            return;
+        };
+        if pending_test.open.remove(&(target.to_owned(), by)) {
+            let boards = pending_test
+                .targets
+                .iter_mut()
+                .filter(|it| it.id == target)
+                .flat_map(|it| &mut it.boards);
             for board in boards.filter(|it| it.node == by) {
                 board.failure = failure.as_deref().map(reports::failure);
             }
-            self.look_soon();
+            self.poll_soon();
         }
     }
 
     /// Answers the calls that have all results, or have waited long enough.
-    pub(super) fn end_trials(&mut self, now: Instant) {
-        for trial in std::mem::take(&mut self.trials).into_iter().rev() {
-            if !trial.open.is_empty() && now < trial.until && self.trials.len() < TRIALS_MAX {
-                self.trials.insert(0, trial);
+    pub(super) fn finish_tests(&mut self, now: Instant) {
+        for pending_test in std::mem::take(&mut self.pending_tests).into_iter().rev() {
+            if !pending_test.open.is_empty()
+                && now < pending_test.until
+                && self.pending_tests.len() < PENDING_TESTS_MAX
+            {
+                self.pending_tests.insert(0, pending_test);
             } else {
                 // An error means that the caller has gone.
-                let _ =
-                    trial.call.answer.send(serde_json::to_value(trial.targets).unwrap_or_default());
+                let _ = pending_test
+                    .call
+                    .answer
+                    .send(serde_json::to_value(pending_test.targets).unwrap_or_default());
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Follows instances from board to board.
 //!
-//! A dead board ends no stream, so the table is watched beside the streams. When an instance has moved, its former board is read
-//! to the end: at once, or when it is back.
+//! The stream of a dead board never ends, so the status of the mesh is polled, too. When an instance has moved, the log
+//! of its former board is read to the end: at once, or when that board is back.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -15,29 +15,29 @@ use tokio::time::{sleep, timeout};
 
 use super::Chosen;
 use super::print::{Origin, Printer};
-use super::reader::{Place, is_lasting};
+use super::reader::{LogReader, is_permanent};
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::operations::target;
 
-const LOOK_AGAIN: Duration = Duration::from_millis(400);
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// How long a board may be silent while it sends what it has. That includes finding a path to it.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
-/// The same while it is followed. The stream is then opened again.
+/// How long a followed board may be silent. The stream is then opened again.
 const FOLLOWED_SILENCE_MAX: Duration = SIGN_OF_LIFE.saturating_mul(4);
-/// The same for a former board, while the lines of the new one wait.
+/// How long a former board may be silent, while the lines of the new board wait.
 const FORMER_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// The time until a former board that was silent is asked again.
-const FORMER_AGAIN: Duration = Duration::from_secs(10);
+const FORMER_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The time until a board that has too many followers is asked again.
-const CROWDED_AGAIN: Duration = Duration::from_secs(2);
-/// A remark tells of a board that is up and cannot be followed for so long. The table finds a dead board meanwhile.
+const BUSY_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// A note is printed if a board is up, but cannot be followed for this time. A dead board is detected sooner.
 const CUT_OFF_MAX: Duration = Duration::from_secs(10);
 /// How long a board that is up is asked for the last lines of an instance that has ended.
 const LAST_LINES_MAX: Duration = Duration::from_secs(30);
 /// The last lines of a service reach the disk within this time after its end.
 const WRITTEN_AFTER: Duration = Duration::from_millis(300);
-/// A service may have begun on another board so long before the table tells it.
+/// A service may have started on another board this long before the status shows it.
 const TABLE_LAG: Duration = Duration::from_secs(2);
 /// An agent that has just started does not list all services yet.
 const MISSING_MAX: Duration = Duration::from_secs(5);
@@ -45,29 +45,29 @@ const MISSING_MAX: Duration = Duration::from_secs(5);
 const PAST_BYTES_MAX: usize = 128 << 20;
 
 /// The mesh as the board behind the API saw it last.
-pub(super) struct Table<'a> {
+pub(super) struct MeshView<'a> {
     context: &'a Context,
     status: watch::Sender<Option<Status>>,
 }
 
-impl<'a> Table<'a> {
+impl<'a> MeshView<'a> {
     pub(super) fn new(context: &'a Context) -> Self {
         Self { context, status: watch::Sender::new(None) }
     }
 
-    /// Asks again and again, also while the daemon restarts.
+    /// Polls the status, also while the daemon restarts.
     pub(super) async fn keep_fresh(&self) -> Infallible {
         loop {
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
             if let Ok(status) = self.context.client().get("/v1/status").await {
                 self.status.send_replace(Some(status));
             }
         }
     }
 
-    /// All lines that a board has, and why they are not all. It ends when that board is down.
-    pub(super) async fn read_all(&self, place: &mut Place) -> (Vec<String>, Outcome) {
-        let node = place.board.as_ref().map(|board| board.node);
+    /// All lines that a board has, and the failure if some are missing. Returns early if that board is down.
+    pub(super) async fn read_all(&self, log: &mut LogReader) -> (Vec<String>, Outcome) {
+        let node = log.board.as_ref().map(|board| board.node);
         let is_down = |status: &Status| {
             status.nodes.iter().any(|it| {
                 Some(it.node) == node
@@ -76,7 +76,7 @@ impl<'a> Table<'a> {
         };
         let (mut all, mut bytes) = (Vec::new(), 0);
         let read = async {
-            while let Some(lines) = place.next(self.context, false, SILENCE_MAX).await? {
+            while let Some(lines) = log.next(self.context, false, SILENCE_MAX).await? {
                 bytes += lines.iter().map(String::len).sum::<usize>() + lines.len() + 1;
                 if bytes > PAST_BYTES_MAX {
                     return Err(Failure::failed("it sends more than a log can hold"));
@@ -89,21 +89,21 @@ impl<'a> Table<'a> {
             done = read => done,
             () = self.until(is_down) => Err(Failure::new(Exit::Failed, "unreachable", "it is down")),
         };
-        place.close();
-        (all, done.map_err(|failure| place.explain(self.context, failure)))
+        log.close();
+        (all, done.map_err(|failure| log.explain(self.context, failure)))
     }
 
     async fn until(&self, mut is_so: impl FnMut(&Status) -> bool) {
         let _ = self.status.subscribe().wait_for(|it| it.as_ref().is_some_and(&mut is_so)).await;
     }
 
-    fn is_up(&self, place: &Place) -> bool {
-        self.status.borrow().as_ref().is_some_and(|status| is_up(status, place))
+    fn is_up(&self, log: &LogReader) -> bool {
+        self.status.borrow().as_ref().is_some_and(|status| is_up(status, log))
     }
 }
 
-fn is_up(status: &Status, place: &Place) -> bool {
-    let node = place.board.as_ref().map(|board| board.node);
+fn is_up(status: &Status, log: &LogReader) -> bool {
+    let node = log.board.as_ref().map(|board| board.node);
     status.nodes.iter().any(|it| Some(it.node) == node && it.board_state() == BoardState::Up)
 }
 
@@ -112,14 +112,14 @@ pub(super) struct Follower {
     /// Its number for the printer.
     number: usize,
     chosen: Chosen,
-    current: Place,
+    current: LogReader,
     /// The boards that ran it before, each with the time at which it is asked for its last lines. None: it has sent them.
-    former: Vec<(Place, Option<Instant>)>,
+    former: Vec<(LogReader, Option<Instant>)>,
     missing_since: Option<Instant>,
 }
 
-/// What the table says about a followed instance.
-enum News {
+/// What has happened to a followed instance.
+enum Change {
     Placed(Box<InstanceView>),
     Ended(&'static str),
     FormerIsBack,
@@ -129,22 +129,22 @@ enum News {
 #[derive(Default)]
 struct Outage {
     since: Option<Instant>,
-    is_told: bool,
+    is_reported: bool,
 }
 
 impl Outage {
-    /// Call it after each failure. It is true once.
-    fn is_to_tell(&mut self, is_board_up: bool) -> bool {
+    /// Call this after each failure. Returns true once for each outage.
+    fn should_report(&mut self, is_board_up: bool) -> bool {
         self.since = is_board_up.then(|| self.since.unwrap_or_else(Instant::now));
         let is_long = self.since.is_some_and(|since| since.elapsed() > CUT_OFF_MAX);
-        is_long && !std::mem::replace(&mut self.is_told, true)
+        is_long && !std::mem::replace(&mut self.is_reported, true)
     }
 }
 
 /// What all followers share.
 #[derive(Clone, Copy)]
 struct Shared<'a> {
-    table: &'a Table<'a>,
+    table: &'a MeshView<'a>,
     printer: &'a Printer,
     query: &'a Query,
     /// Earlier lines on another board belong to an earlier run.
@@ -157,7 +157,7 @@ struct Shared<'a> {
 /// The output is closed, or a board refuses.
 pub(super) async fn all(
     followers: Vec<Follower>,
-    (table, printer): (&Table<'_>, &Printer),
+    (table, printer): (&MeshView<'_>, &Printer),
     query: &Query,
     began: Instant,
 ) -> Outcome {
@@ -198,7 +198,7 @@ pub(super) async fn all(
 }
 
 impl Follower {
-    pub(super) fn new(number: usize, chosen: Chosen, current: Place) -> Self {
+    pub(super) fn new(number: usize, chosen: Chosen, current: LogReader) -> Self {
         Self { number, chosen, current, former: Vec::new(), missing_since: None }
     }
 
@@ -209,13 +209,13 @@ impl Follower {
             return None;
         }
         let board = Some(target::board_of(shared.table.context, view).await.ok()?);
-        let mut place = Place::new(&origin, board.clone(), shared.query);
-        place.from = Some(shared.from);
+        let mut log = LogReader::new(&origin, board.clone(), shared.query);
+        log.from = Some(shared.from);
         let number = shared.printer.add(origin.clone());
         Some(Self::new(
             number,
             Chosen { origin, view: Some(view.clone()), with_siblings: false, board },
-            place,
+            log,
         ))
     }
 
@@ -225,11 +225,13 @@ impl Follower {
         let mut outage = Outage::default();
         loop {
             let Self { chosen, current, former, missing_since, .. } = &mut self;
-            let mut news = None;
+            let mut change = None;
             let has_news = |status: &Status| {
-                news =
-                    chosen.view.as_ref().and_then(|it| news_of(status, it, former, missing_since));
-                news.is_some()
+                change = chosen
+                    .view
+                    .as_ref()
+                    .and_then(|it| change_of(status, it, former, missing_since));
+                change.is_some()
             };
             let read = tokio::select! {
                 biased;
@@ -242,30 +244,30 @@ impl Follower {
                     shared.printer.print(lines.iter().map(|line| (self.number, &**line))).await?;
                     continue;
                 }
-                Some(Err(failure)) if is_lasting(&failure) => {
+                Some(Err(failure)) if is_permanent(&failure) => {
                     return Err(current.explain(context, failure));
                 }
                 Some(Err(failure)) => {
-                    if outage.is_to_tell(shared.table.is_up(current)) {
+                    if outage.should_report(shared.table.is_up(current)) {
                         let (name, board, why) =
                             (&current.instance, current.name(), failure.message);
                         context.note(&format!(
                             "Cannot follow {name} on {board} ({why}). Trying again."
                         ));
                     }
-                    sleep(LOOK_AGAIN).await;
+                    sleep(POLL_INTERVAL).await;
                 }
                 Some(Ok(None)) => {
                     current.close();
-                    sleep(CROWDED_AGAIN).await;
+                    sleep(BUSY_RETRY_DELAY).await;
                 }
                 None => {}
             }
             current.close();
-            match news {
-                Some(News::Placed(view)) => self.go_to(shared, *view).await?,
-                Some(News::FormerIsBack) => self.read_former(shared).await?,
-                Some(News::Ended(how)) => {
+            match change {
+                Some(Change::Placed(view)) => self.go_to(shared, *view).await?,
+                Some(Change::FormerIsBack) => self.read_former(shared).await?,
+                Some(Change::Ended(how)) => {
                     self.read_last(shared).await?;
                     context.note(&format!("{} is {how}.", self.current.instance));
                     return Ok(self);
@@ -277,17 +279,17 @@ impl Follower {
 
     /// Prints the last lines of an instance that has ended, or says that they are missing.
     async fn read_last(&mut self, shared: Shared<'_>) -> Outcome {
-        let (began, place) = (Instant::now(), &mut self.current);
+        let (began, log) = (Instant::now(), &mut self.current);
         sleep(WRITTEN_AFTER).await;
-        while !read_rest(shared, self.number, place).await? {
-            if !shared.table.is_up(place) || began.elapsed() > LAST_LINES_MAX {
-                let (name, board) = (&place.instance, place.name());
+        while !read_rest(shared, self.number, log).await? {
+            if !shared.table.is_up(log) || began.elapsed() > LAST_LINES_MAX {
+                let (name, board) = (&log.instance, log.name());
                 let note =
                     format!("The last lines of {name} may be missing: {board} does not answer.");
                 shared.table.context.note(&note);
                 break;
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -296,18 +298,18 @@ impl Follower {
     async fn go_to(&mut self, shared: Shared<'_>, view: InstanceView) -> Outcome {
         let context = shared.table.context;
         sleep(WRITTEN_AFTER).await;
-        // Without an answer, the table tells the same news again.
+        // Without an answer, the next poll reports the same change again.
         let Ok(board) = target::board_of(context, &view).await else { return Ok(()) };
         self.chosen.view = Some(view);
-        let is_there = |place: &Place| place.board.as_ref().is_some_and(|it| it.node == board.node);
+        let is_there = |log: &LogReader| log.board.as_ref().is_some_and(|it| it.node == board.node);
         if is_there(&self.current) {
             return Ok(());
         }
-        let known = self.former.iter().position(|(place, _)| is_there(place));
-        let next = known.map(|place| self.former.remove(place).0).unwrap_or_else(|| {
-            let mut place = Place::new(&self.chosen.origin, Some(board), shared.query);
-            place.from = Some(shared.from);
-            place
+        let known = self.former.iter().position(|(log, _)| is_there(log));
+        let next = known.map(|log| self.former.remove(log).0).unwrap_or_else(|| {
+            let mut log = LogReader::new(&self.chosen.origin, Some(board), shared.query);
+            log.from = Some(shared.from);
+            log
         });
         self.former.push((std::mem::replace(&mut self.current, next), Some(Instant::now())));
         self.read_former(shared).await?;
@@ -316,57 +318,57 @@ impl Follower {
     }
 
     async fn read_former(&mut self, shared: Shared<'_>) -> Outcome {
-        for (place, due) in &mut self.former {
-            if due.is_some_and(|at| at <= Instant::now()) && shared.table.is_up(place) {
-                let is_read = read_rest(shared, self.number, place).await?;
-                *due = (!is_read).then(|| Instant::now() + FORMER_AGAIN);
+        for (log, due) in &mut self.former {
+            if due.is_some_and(|at| at <= Instant::now()) && shared.table.is_up(log) {
+                let is_read = read_rest(shared, self.number, log).await?;
+                *due = (!is_read).then(|| Instant::now() + FORMER_RETRY_DELAY);
             }
         }
         Ok(())
     }
 }
 
-fn news_of(
+fn change_of(
     status: &Status,
     known: &InstanceView,
-    former: &[(Place, Option<Instant>)],
+    former: &[(LogReader, Option<Instant>)],
     missing_since: &mut Option<Instant>,
-) -> Option<News> {
-    let is_told = status.master.is_some() || known.is_everywhere();
+) -> Option<Change> {
+    let is_reported = status.master.is_some() || known.is_everywhere();
     let Some(view) = status.workloads.iter().find(|it| it.instance == known.instance) else {
         let is_gone =
-            is_told && missing_since.get_or_insert_with(Instant::now).elapsed() > MISSING_MAX;
-        return is_gone.then_some(News::Ended("removed"));
+            is_reported && missing_since.get_or_insert_with(Instant::now).elapsed() > MISSING_MAX;
+        return is_gone.then_some(Change::Ended("removed"));
     };
     *missing_since = None;
-    let is_back = |(place, due): &(Place, Option<Instant>)| {
-        due.is_some_and(|at| at <= Instant::now()) && is_up(status, place)
+    let is_back = |(log, due): &(LogReader, Option<Instant>)| {
+        due.is_some_and(|at| at <= Instant::now()) && is_up(status, log)
     };
     if view.service_state() != ServiceState::Unknown
         && (&view.active, view.epoch) != (&known.active, known.epoch)
     {
-        Some(News::Placed(Box::new(view.clone())))
+        Some(Change::Placed(Box::new(view.clone())))
     } else if former.iter().any(is_back) {
-        Some(News::FormerIsBack)
+        Some(Change::FormerIsBack)
     } else {
-        (view.service_state() == ServiceState::Stopped).then_some(News::Ended("stopped"))
+        (view.service_state() == ServiceState::Stopped).then_some(Change::Ended("stopped"))
     }
 }
 
 /// Prints what a board has beyond the lines so far. False: it is worth asking again.
-async fn read_rest(shared: Shared<'_>, number: usize, place: &mut Place) -> Outcome<bool> {
+async fn read_rest(shared: Shared<'_>, number: usize, log: &mut LogReader) -> Outcome<bool> {
     let is_read = loop {
         // A board of release 0.3.0 sends everything at once.
-        let next = place.next(shared.table.context, false, FORMER_SILENCE_MAX);
+        let next = log.next(shared.table.context, false, FORMER_SILENCE_MAX);
         match timeout(FOLLOWED_SILENCE_MAX, next).await {
             Ok(Ok(Some(lines))) => {
                 shared.printer.print(lines.iter().map(|it| (number, &**it))).await?
             }
             Ok(Ok(None)) => break true,
-            Ok(Err(failure)) => break is_lasting(&failure),
+            Ok(Err(failure)) => break is_permanent(&failure),
             Err(_) => break false,
         }
     };
-    place.close();
+    log.close();
     Ok(is_read)
 }

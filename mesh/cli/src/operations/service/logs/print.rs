@@ -15,10 +15,10 @@ use crate::operations::remote;
 
 /// How lines are printed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Form {
+pub(super) enum Format {
     /// As the files have them, with the time and the stream.
     Stored,
-    /// The same in one JSON object.
+    /// The stored lines in one JSON object.
     Object,
     /// As Docker prints them.
     Docker { times: bool, names: bool },
@@ -32,7 +32,7 @@ pub(super) struct Origin {
     pub(super) instance: String,
     /// None: all of them.
     pub(super) container: Option<String>,
-    /// All containers of the instance, if its board has told them.
+    /// All containers of the instance, if its board has reported them.
     pub(super) containers: Vec<String>,
 }
 
@@ -64,14 +64,14 @@ pub(crate) struct Sent {
 pub(super) struct Printer {
     /// None: standard output.
     reader: Option<mpsc::Sender<Sent>>,
-    form: Form,
+    form: Format,
     origins: RefCell<Vec<Origin>>,
     /// Keeps the lines of two instances apart.
     turn: Mutex<()>,
 }
 
 impl Printer {
-    pub(super) fn new(form: Form, origins: Vec<Origin>) -> Self {
+    pub(super) fn new(form: Format, origins: Vec<Origin>) -> Self {
         Self { reader: None, form, origins: RefCell::new(origins), turn: Mutex::new(()) }
     }
 
@@ -123,17 +123,17 @@ impl Printer {
             let (container, text) = origin.split(&line);
             let (time, stream) = (line.time, line.stream.trim_end_matches('+'));
             let shown = match self.form {
-                Form::Stored | Form::Object if !with_instance => as_stored(stored),
-                Form::Stored | Form::Object => as_stored(&format!(
+                Format::Stored | Format::Object if !with_instance => as_stored(stored),
+                Format::Stored | Format::Object => as_stored(&format!(
                     "{time} {} {} | {}",
                     line.stream, origin.instance, line.text
                 )),
-                Form::JsonLines => {
+                Format::JsonLines => {
                     let (instance, time, text) =
                         (&*origin.instance, &*text::clean(time), &*plain(text));
                     serde_json::json!(Entry { instance, container, time, stream, text }).to_string()
                 }
-                Form::Docker { times, names } => {
+                Format::Docker { times, names } => {
                     let name = (names && !is_one)
                         .then(|| format!("{:width$} | ", origin.name(container, with_instance)));
                     let time = times.then(|| format!("{time} "));
@@ -141,7 +141,7 @@ impl Printer {
                 }
             };
             // `docker logs` keeps the streams apart, and `docker compose logs` does not.
-            let is_error = matches!(self.form, Form::Docker { .. }) && is_one && stream == "err";
+            let is_error = matches!(self.form, Format::Docker { .. }) && is_one && stream == "err";
             match all.last_mut().filter(|(last, _)| *last == is_error) {
                 Some((_, text)) => text.extend([&*shown, "\n"]),
                 None => all.push((is_error, shown + "\n")),
@@ -206,12 +206,12 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A line of a file, without what a terminal would obey.
+/// A line of a file, without control characters.
 pub(super) fn as_stored(line: &str) -> String {
     text::clean(&line.replace('\t', " "))
 }
 
-/// The same, but tabs stay, and nothing is left of a colour.
+/// As [`as_stored`], but keeps tabs, and removes whole colour sequences.
 fn plain(text: &str) -> String {
     let mut parts = text.split("\u{1b}[");
     let first = parts.next().unwrap_or_default();
@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn lines_look_like_those_of_docker_and_cannot_control_the_terminal() {
         let render = |origins, times, line| {
-            let printer = Printer::new(Form::Docker { times, names: true }, origins);
+            let printer = Printer::new(Format::Docker { times, names: true }, origins);
             printer.render([(0, line)].into_iter()).remove(0)
         };
         let (shop, line) = (["db", "web"], "T err db | \u{1b}[1;31ma\tb\u{1b}]0;x\u{7}");

@@ -11,7 +11,7 @@ use hedgerow::net::remote::{Channel, log_files, service_task};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::{Task, Verb};
 use jiff::Timestamp;
-use tokio::time::{sleep, timeout};
+use tokio::time::{self, sleep};
 
 use super::print::Origin;
 use crate::base::context::Context;
@@ -21,9 +21,9 @@ use crate::operations::remote;
 /// The longest batch as JSON, in which a byte may take six.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// How often a board of release 0.3.0 is asked for new lines.
-const OLD_BOARD_AGAIN: Duration = Duration::from_secs(2);
+const OLD_BOARD_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(super) struct Place {
+pub(super) struct LogReader {
     pub(super) instance: String,
     /// None: the files of the data folder.
     pub(super) board: Option<NodeView>,
@@ -43,7 +43,7 @@ enum Source {
     Old,
 }
 
-impl Place {
+impl LogReader {
     pub(super) fn new(origin: &Origin, board: Option<NodeView>, query: &Query) -> Self {
         let (instance, mut query) = (origin.instance.clone(), query.clone());
         // A single container writes no name before its lines.
@@ -68,20 +68,20 @@ impl Place {
         }
     }
 
-    /// Ends the stream. The next call of [`Place::next`] goes on behind the last line that it has returned.
+    /// Ends the stream. The next call of [`LogReader::next`] continues behind the last line that it has returned.
     pub(super) fn close(&mut self) {
         self.source = None;
     }
 
-    /// The next lines. None at the end, unless it `follows`. Call [`Place::close`] after an error, or if the future is dropped.
+    /// The next lines. None at the end, unless it `follows`. Call [`LogReader::close`] after an error, or if the future is dropped.
     ///
     /// # Errors
-    /// The files cannot be read, or the board refuses, or is silent for longer than `patience`.
+    /// The files cannot be read, or the board refuses, or is silent for longer than `timeout`.
     pub(super) async fn next(
         &mut self,
         context: &Context,
         follows: bool,
-        patience: Duration,
+        timeout: Duration,
     ) -> Outcome<Option<Vec<String>>> {
         self.query.follows = follows;
         if let Some(from) = self.from {
@@ -91,7 +91,7 @@ impl Place {
         let batch = match self.remote(context).cloned() {
             None => self.next_of_files(context).await?,
             Some(board) if self.old.is_some() => return self.next_of_old(context, &board).await,
-            Some(board) => match self.next_of_board(context, &board, patience).await {
+            Some(board) => match self.next_of_board(context, &board, timeout).await {
                 Err(failure) if failure.code == "refused" && self.query.marks.is_none() => {
                     self.close();
                     return self.next_of_old(context, &board).await;
@@ -101,7 +101,7 @@ impl Place {
         };
         let Some(Batch { lines, marks, has_gap, .. }) = batch else { return Ok(None) };
         if has_gap {
-            self.tell_gap(context);
+            self.report_gap(context);
         }
         self.query.marks = Some(marks);
         Ok(Some(lines))
@@ -115,7 +115,7 @@ impl Place {
             "no-operator" => "only an operator's board can fetch it",
             _ => &failure.message,
         };
-        let (code, advice) = match is_lasting(&failure) {
+        let (code, advice) = match is_permanent(&failure) {
             true => ("elsewhere", format!(": use `hedgerow logs {name}` on that board")),
             false => ("unreachable", String::new()),
         };
@@ -144,13 +144,13 @@ impl Place {
         &mut self,
         context: &Context,
         board: &NodeView,
-        patience: Duration,
+        timeout: Duration,
     ) -> Outcome<Option<Batch>> {
         let silent = |_| Failure::new(Exit::Failed, "unreachable", "it does not answer");
         if self.source.is_none() {
             let task =
                 service_task(&self.instance, Verb::Logs, &self.query).map_err(remote::refusal)?;
-            let channel = timeout(patience, remote::begin(context, board, task)).await;
+            let channel = time::timeout(timeout, remote::begin(context, board, task)).await;
             self.source = Some(Source::Board(channel.map_err(silent)??, Vec::new()));
         }
         let Some(Source::Board(channel, json)) = &mut self.source else { return Ok(None) };
@@ -159,7 +159,7 @@ impl Place {
         };
         // A board begins a new frame for each batch.
         while json.last() != Some(&b'\n') {
-            let piece = timeout(patience, channel.next_output()).await.map_err(silent)?;
+            let piece = time::timeout(timeout, channel.next_output()).await.map_err(silent)?;
             let Some(piece) = piece.map_err(remote::refusal)? else { return Ok(None) };
             json.extend(piece);
             if json.len() > BATCH_BYTES_MAX {
@@ -176,7 +176,7 @@ impl Place {
     ) -> Outcome<Option<Vec<String>>> {
         match self.source {
             Some(Source::Old) if !self.query.follows => return Ok(None),
-            Some(Source::Old) => sleep(OLD_BOARD_AGAIN).await,
+            Some(Source::Old) => sleep(OLD_BOARD_POLL_INTERVAL).await,
             _ => {}
         }
         let bytes = remote::fetch(context, board, Task::Logs(Name::capped(&self.instance))).await?;
@@ -192,7 +192,7 @@ impl Place {
             Some((line, count @ 1..)) => {
                 let found = (1..).zip(&all).filter(|(_, it)| *it == line).take(*count).last();
                 if found.is_none() {
-                    self.tell_gap(context);
+                    self.report_gap(context);
                 }
                 found.map_or(0, |(behind, _)| behind)
             }
@@ -212,7 +212,7 @@ impl Place {
         Ok(Some(lines))
     }
 
-    fn tell_gap(&self, context: &Context) {
+    fn report_gap(&self, context: &Context) {
         let (name, board) = (&self.instance, self.name());
         context.note(&format!(
             "Lines of {name} may be missing: {board} has removed them by log rotation."
@@ -220,8 +220,8 @@ impl Place {
     }
 }
 
-/// Whether it is of no use to ask again.
-pub(super) fn is_lasting(failure: &Failure) -> bool {
+/// Whether a retry cannot succeed.
+pub(super) fn is_permanent(failure: &Failure) -> bool {
     !matches!(&*failure.code, "unreachable" | "closed" | "unknown" | "busy" | "timeout" | "stopped")
         && failure.exit != Exit::NoDaemon
 }

@@ -70,7 +70,7 @@ fn gnu_tar_unpacks_exactly_the_state() {
     tar.args(["--xattrs", "--xattrs-include=*", "-xpf"]).arg(&archive).arg("-C").arg(&to);
     let done = tar.output().unwrap();
     assert!(done.status.success() && done.stderr.is_empty(), "{done:?}");
-    // A state is equal if its list is: content, names, links, owners, modes, times and attributes.
+    // Two states are equal if their entries are: content, names, links, owners, modes, times and attributes.
     assert_eq!(captured(&to, &mut chunks).entries, state.entries);
     assert_eq!(captured(&to, &mut chunks).hash(), state.hash());
 }

@@ -16,7 +16,7 @@ use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time;
 
 use crate::base::client::Client;
 use crate::tools::kv::EPOCH_HEADER;
@@ -28,7 +28,7 @@ const FRESH: Duration = Duration::from_millis(10);
 
 /// Finds the service by asking boards.
 #[derive(Debug)]
-pub(in crate::tools::demo) struct Guide {
+pub(in crate::tools::demo) struct Resolver {
     name: &'static str,
     homes: Vec<PathBuf>,
     /// The addresses of the boards, if these clients know nothing else.
@@ -40,7 +40,7 @@ pub(in crate::tools::demo) struct Guide {
 #[derive(Default, Debug)]
 struct Last {
     board: usize,
-    told: Option<(Instant, Option<String>)>,
+    cached: Option<(Instant, Option<String>)>,
 }
 
 /// An open connection to a service.
@@ -60,7 +60,7 @@ pub(in crate::tools::demo) struct Answer {
     pub(in crate::tools::demo) body: Bytes,
 }
 
-impl Guide {
+impl Resolver {
     /// Asks the boards with these folders for the service `name`, unless there are fixed addresses.
     pub(in crate::tools::demo) fn new(
         name: &'static str,
@@ -78,10 +78,10 @@ impl Guide {
     /// The address of the service, from the first board that answers.
     pub(in crate::tools::demo) async fn locate(&self) -> Option<String> {
         let mut last = self.last.lock().await;
-        if let Some((at, told)) = &last.told
+        if let Some((at, cached)) = &last.cached
             && at.elapsed() < FRESH
         {
-            return told.clone();
+            return cached.clone();
         }
         let mut found = None;
         for _ in 0..self.homes.len() {
@@ -95,17 +95,18 @@ impl Guide {
             let mut learnt = self.learnt.lock().unwrap_or_else(PoisonError::into_inner);
             learnt.insert(address.clone());
         }
-        last.told = Some((Instant::now(), found.clone()));
+        last.cached = Some((Instant::now(), found.clone()));
         found
     }
 
-    /// The last answer did not help: the next question goes to another board.
-    pub(in crate::tools::demo) async fn doubt(&self) {
+    /// Discards the last address, so that the next request goes to another board.
+    pub(in crate::tools::demo) async fn invalidate(&self) {
         let mut last = self.last.lock().await;
-        if !self.fixed.is_empty() || last.told.as_ref().is_some_and(|(at, _)| at.elapsed() >= FRESH)
+        if !self.fixed.is_empty()
+            || last.cached.as_ref().is_some_and(|(at, _)| at.elapsed() >= FRESH)
         {
             last.board = (last.board + 1) % self.homes.len();
-            last.told = None;
+            last.cached = None;
         }
     }
 
@@ -121,7 +122,8 @@ impl Guide {
     async fn ask(&self, home: &std::path::Path) -> Option<String> {
         let client = Client::new(home.to_owned(), String::new());
         let path = format!("/v1/resolve/{}", self.name);
-        let resolved = timeout(BOARD_WAIT, client.get::<ResolvedView>(&path)).await.ok()?.ok()?;
+        let resolved =
+            time::timeout(BOARD_WAIT, client.get::<ResolvedView>(&path)).await.ok()?.ok()?;
         resolved.endpoints.into_values().next()
     }
 }
@@ -129,7 +131,7 @@ impl Guide {
 impl Connection {
     /// A connection to `address`.
     pub(in crate::tools::demo) async fn open(address: String) -> Option<Self> {
-        let stream = timeout(BOARD_WAIT, TcpStream::connect(&address)).await.ok()?.ok()?;
+        let stream = time::timeout(BOARD_WAIT, TcpStream::connect(&address)).await.ok()?.ok()?;
         let _ = stream.set_nodelay(true);
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
         // The task ends with the connection, and its errors also reach the request.
@@ -143,7 +145,7 @@ impl Connection {
         method: Method,
         path: &str,
         body: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<Answer> {
         let work = async {
             self.sender.ready().await.ok()?;
@@ -156,6 +158,6 @@ impl Connection {
             let body = response.into_body().collect().await.ok()?.to_bytes();
             Some(Answer { status, epoch, body })
         };
-        timeout(patience, work).await.ok()?
+        time::timeout(timeout, work).await.ok()?
     }
 }

@@ -1,4 +1,4 @@
-//! The acknowledged writes: in memory for the figures, and in a file that survives the client.
+//! The acknowledged writes: in memory for the metrics, and in a file that survives the client.
 //!
 //! The file has one line for each acknowledged write: `unix-microseconds connection count epoch`. A thread
 //! writes and syncs many lines at a time. At the end, the writes in the file are read back.
@@ -43,9 +43,9 @@ struct Kept {
     lines: Option<Sender<Ack>>,
 }
 
-/// The figures of some time.
+/// The metrics of one period.
 #[derive(Clone, Copy, Default, Debug)]
-pub(in crate::tools::demo) struct Figures {
+pub(in crate::tools::demo) struct Metrics {
     /// Writes that were acknowledged.
     pub(in crate::tools::demo) acknowledged: u64,
     /// Requests without an answer or with an error. Each was repeated.
@@ -124,8 +124,8 @@ impl Ledger {
         self.kept().acks.iter().rev().find(|ack| ack.epoch <= epoch).copied()
     }
 
-    /// The figures from then until now.
-    pub(in crate::tools::demo) fn figures(&self, from_us: u64) -> Figures {
+    /// The metrics from then until now.
+    pub(in crate::tools::demo) fn metrics(&self, from_us: u64) -> Metrics {
         let kept = self.kept();
         let first = kept.acks.partition_point(|ack| ack.at_us < from_us);
         let within = &kept.acks[first..];
@@ -133,7 +133,7 @@ impl Ledger {
         let times = std::iter::once(from_us).chain(within.iter().map(|ack| ack.at_us));
         let ends = within.iter().map(|ack| ack.at_us).chain([unix_us()]);
         let longest = times.zip(ends).map(|(from, to)| to.saturating_sub(from)).max();
-        Figures {
+        Metrics {
             acknowledged: within.len() as u64,
             failed: kept.failed.iter().filter(|at| **at >= from_us).count() as u64,
             longest: Duration::from_micros(longest.unwrap_or(0)),
@@ -206,9 +206,9 @@ mod tests {
         }
         ledger.failed();
         thread::sleep(Duration::from_millis(5));
-        let figures = ledger.figures(from);
-        assert_eq!((figures.acknowledged, figures.failed), (100, 1));
-        assert!(figures.longest >= Duration::from_millis(5));
+        let metrics = ledger.metrics(from);
+        assert_eq!((metrics.acknowledged, metrics.failed), (100, 1));
+        assert!(metrics.longest >= Duration::from_millis(5));
         assert_eq!(ledger.first_after(1).unwrap().count, 50);
         assert_eq!(ledger.last_of(2).unwrap().count, 99);
         let acks = ledger.since(0);

@@ -7,17 +7,17 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
-use tokio::time::timeout;
+use tokio::time;
 
 use super::folder;
 use super::narrator::Narrator;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
-use crate::base::output::Said;
-use crate::tools::demo::session::Play;
+use crate::base::output::OrderResult;
+use crate::tools::demo::session::Session;
 
 /// A demo answers once its mesh has started.
-const ANSWER_WAIT: Duration = Duration::from_secs(120);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 const REQUEST_WAIT: Duration = Duration::from_secs(5);
 const LINE_BYTES_MAX: u64 = 1 << 20;
 
@@ -52,8 +52,10 @@ pub(super) async fn send(context: &Context, request: &Request) -> Outcome {
         Request::Unplug(board) => ("unplugged", board),
         Request::Plug(board) => ("plugged", board),
     };
-    match read(&mut stream, ANSWER_WAIT).await {
-        Some(Reply::Done(sentence)) => context.say(&Said::done(done, board, sentence)),
+    match read(&mut stream, ANSWER_TIMEOUT).await {
+        Some(Reply::Done(sentence)) => {
+            context.show_result(&OrderResult::done(done, board, sentence))
+        }
         Some(Reply::NoSuchBoard(all)) => {
             let message =
                 format!("the demo has no board `{board}`; its boards are {}", all.join(", "));
@@ -67,30 +69,30 @@ pub(super) async fn send(context: &Context, request: &Request) -> Outcome {
     }
 }
 
-/// Carries out the request of one connection.
+/// Runs the request of one connection.
 ///
 /// # Errors
 /// Standard output cannot be written.
 pub(super) async fn answer(
     mut stream: UnixStream,
-    play: &mut Play,
+    session: &mut Session,
     narrator: &mut Narrator,
 ) -> Outcome {
     // A second demo connects only to see whether this one runs.
     let Some(request) = read(&mut stream, REQUEST_WAIT).await else { return Ok(()) };
     let (Request::Unplug(name) | Request::Plug(name)) = &request;
-    let Some(at) = play.stage.named(name) else {
-        let all = play.stage.boards.iter().map(|board| board.name.clone()).collect();
+    let Some(at) = session.testbed.named(name) else {
+        let all = session.testbed.boards.iter().map(|board| board.name.clone()).collect();
         write(&mut stream, &Reply::NoSuchBoard(all)).await;
         return Ok(());
     };
-    let reply = match (&request, play.stage.boards[at].runs()) {
+    let reply = match (&request, session.testbed.boards[at].runs()) {
         (Request::Unplug(_), true) => {
-            play.stage.boards[at].cut();
-            Reply::Done(narrator.unplugged(play, at)?)
+            session.testbed.boards[at].cut();
+            Reply::Done(narrator.unplugged(session, at)?)
         }
-        (Request::Plug(_), false) => match play.stage.boards[at].start() {
-            Ok(()) => Reply::Done(narrator.plugged(play, at)?),
+        (Request::Plug(_), false) => match session.testbed.boards[at].start() {
+            Ok(()) => Reply::Done(narrator.plugged(session, at)?),
             Err(failure) => Reply::Failed(failure.message),
         },
         (Request::Unplug(_), false) => Reply::Done(format!("{name} is unplugged already.")),
@@ -106,8 +108,8 @@ async fn write(stream: &mut UnixStream, value: &impl Serialize) {
     let _ = stream.write_all(line.as_bytes()).await;
 }
 
-async fn read<T: DeserializeOwned>(stream: &mut UnixStream, patience: Duration) -> Option<T> {
+async fn read<T: DeserializeOwned>(stream: &mut UnixStream, timeout: Duration) -> Option<T> {
     let (mut reader, mut line) = (BufReader::new(stream.take(LINE_BYTES_MAX)), String::new());
-    timeout(patience, reader.read_line(&mut line)).await.ok()?.ok()?;
+    time::timeout(timeout, reader.read_line(&mut line)).await.ok()?.ok()?;
     serde_json::from_str(&line).ok()
 }

@@ -24,7 +24,7 @@ const SOCKET: &str = "demo.sock";
 const LEFT_OVER: &str = "it has other files, which you may remove";
 /// How long the files of an earlier demo may take to be removed.
 const REMOVED_WITHIN: Duration = Duration::from_secs(30);
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The folder, for one demo.
 pub(super) struct Claim {
@@ -81,7 +81,7 @@ pub(super) async fn claim() -> Outcome<Claim> {
 pub(super) async fn clean_up() -> Outcome {
     let _ = io::copy(&mut io::stdin(), &mut io::sink());
     // The kernel kills the agents meanwhile.
-    sleep(LOOK_AGAIN).await;
+    sleep(POLL_INTERVAL).await;
     let path = path()?;
     let _lock = lock_empty(&path).await?;
     fs::remove_dir(&path).map_err(|error| cannot("remove", &path, error))
@@ -108,7 +108,7 @@ async fn lock_empty(path: &Path) -> Outcome<File> {
                 return Ok(lock);
             }
             Some(_) => return Err(cannot("use the folder", path, LEFT_OVER)),
-            None => sleep(LOOK_AGAIN).await,
+            None => sleep(POLL_INTERVAL).await,
         }
     }
     let message = format!(

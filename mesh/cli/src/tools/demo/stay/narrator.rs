@@ -1,4 +1,4 @@
-//! Tells what happens in the mesh. It asks the board that has run longest, and reports what has changed in the answer.
+//! Prints what happens in the mesh. It polls the board that has run longest, and reports what has changed.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -11,10 +11,10 @@ use crate::base::context::print;
 use crate::base::exit::Outcome;
 use crate::tools::demo::caller::Audit;
 use crate::tools::demo::service::NAME;
-use crate::tools::demo::session::Play;
+use crate::tools::demo::session::Session;
 
 /// How many of the newest writes are read back after a power cut.
-const LOOK_BACK: usize = 1000;
+const WRITES_CHECKED: usize = 1000;
 
 pub(super) struct Narrator {
     is_json: bool,
@@ -22,7 +22,7 @@ pub(super) struct Narrator {
     switched: Vec<Instant>,
     /// The last answer.
     status: Option<Status>,
-    /// `up`, `down` or `left` for each board.
+    /// The last known state of each board.
     boards: BTreeMap<String, BoardState>,
     master: Option<String>,
     /// The board and the epoch of each instance, when it last ran.
@@ -35,14 +35,14 @@ pub(super) struct Narrator {
 }
 
 /// A kind of event for programs, and a sentence.
-type News = (&'static str, String);
+type Announcement = (&'static str, String);
 
 impl Narrator {
     /// Starts with what the boards report now.
-    pub(super) async fn new(play: &Play, is_json: bool) -> Self {
+    pub(super) async fn new(session: &Session, is_json: bool) -> Self {
         let mut new = Self {
             is_json,
-            switched: vec![Instant::now(); play.stage.boards.len()],
+            switched: vec![Instant::now(); session.testbed.boards.len()],
             status: None,
             boards: BTreeMap::new(),
             master: None,
@@ -51,20 +51,20 @@ impl Narrator {
             audit_at: None,
             audit: JoinSet::new(),
         };
-        new.ask(play).await;
+        new.ask(session).await;
         new
     }
 
-    /// Tells that a board was unplugged, and returns the text.
+    /// Prints that a board was unplugged, and returns the text.
     ///
     /// # Errors
     /// Standard output cannot be written.
-    pub(super) fn unplugged(&mut self, play: &Play, at: usize) -> Outcome<String> {
+    pub(super) fn unplugged(&mut self, session: &Session, at: usize) -> Outcome<String> {
         self.switched[at] = Instant::now();
-        // The answer to one write may be on its way.
-        self.audit_at = Some(play.caller.ledger().len() + 2);
+        // The answer to one write may be in flight.
+        self.audit_at = Some(session.caller.ledger().len() + 2);
         self.audit = JoinSet::new();
-        let name = &play.stage.boards[at].name;
+        let name = &session.testbed.boards[at].name;
         let mut text = format!("{name} is unplugged: all its processes are killed.");
         let here = self.places.iter().filter(|(_, (board, _))| board == name);
         let here: Vec<&str> = here.map(|(instance, _)| instance.as_str()).collect();
@@ -76,7 +76,7 @@ impl Narrator {
         }
         let master = self.status.as_ref().and_then(|status| status.master.as_ref());
         let voters = master.map_or(&[][..], |master| &master.voters);
-        let off = voters.iter().filter(|voter| is_off(play, voter).is_some());
+        let off = voters.iter().filter(|voter| is_off(session, voter).is_some());
         let off: Vec<&str> = off.map(String::as_str).collect();
         if 2 * off.len() > voters.len() {
             text += &format!(
@@ -84,28 +84,28 @@ impl Narrator {
                 off.join(", ")
             );
         }
-        self.tell(play, ("unplugged", text.clone()))?;
+        self.announce(session, ("unplugged", text.clone()))?;
         Ok(text)
     }
 
-    /// The same for a board that was plugged in.
+    /// Prints that a board was plugged in, and returns the text.
     ///
     /// # Errors
     /// Standard output cannot be written.
-    pub(super) fn plugged(&mut self, play: &Play, at: usize) -> Outcome<String> {
+    pub(super) fn plugged(&mut self, session: &Session, at: usize) -> Outcome<String> {
         self.switched[at] = Instant::now();
-        let text = format!("{} is plugged in and starts.", play.stage.boards[at].name);
-        self.tell(play, ("plugged", text.clone()))?;
+        let text = format!("{} is plugged in and starts.", session.testbed.boards[at].name);
+        self.announce(session, ("plugged", text.clone()))?;
         Ok(text)
     }
 
-    /// Tells what has changed since the last call.
+    /// Prints what has changed since the last call.
     ///
     /// # Errors
     /// Standard output cannot be written.
-    pub(super) async fn look(&mut self, play: &mut Play) -> Outcome {
+    pub(super) async fn poll(&mut self, session: &mut Session) -> Outcome {
         let mut news = Vec::new();
-        for (board, switched) in play.stage.boards.iter_mut().zip(&mut self.switched) {
+        for (board, switched) in session.testbed.boards.iter_mut().zip(&mut self.switched) {
             if let Some(status) = board.ended() {
                 *switched = Instant::now();
                 let again = format!("`hedgerow demo plug {}` starts it again", board.name);
@@ -113,30 +113,30 @@ impl Narrator {
                 news.push(("ended", board.broken(&what).message));
             }
         }
-        news.extend(self.ask(play).await);
-        news.extend(self.check_writes(play));
-        news.into_iter().try_for_each(|news| self.tell(play, news))
+        news.extend(self.ask(session).await);
+        news.extend(self.check_writes(session));
+        news.into_iter().try_for_each(|news| self.announce(session, news))
     }
 
-    async fn ask(&mut self, play: &Play) -> Vec<News> {
-        let running = play.stage.boards.iter().zip(&self.switched).filter(|(it, _)| it.runs());
+    async fn ask(&mut self, session: &Session) -> Vec<Announcement> {
+        let running = session.testbed.boards.iter().zip(&self.switched).filter(|(it, _)| it.runs());
         let Some((oldest, _)) = running.min_by_key(|(_, since)| **since) else { return Vec::new() };
         let Some(status) = oldest.status().await else { return Vec::new() };
-        let mut news = self.about_boards(play, &status);
+        let mut news = self.about_boards(session, &status);
         self.places.retain(|name, _| status.workloads.iter().any(|it| it.instance == *name));
         for instance in &status.workloads {
-            news.extend(self.about_instance(play, instance));
+            news.extend(self.about_instance(session, instance));
         }
         self.status = Some(status);
         news
     }
 
-    fn about_boards(&mut self, play: &Play, status: &Status) -> Vec<News> {
+    fn about_boards(&mut self, session: &Session, status: &Status) -> Vec<Announcement> {
         let mut news = Vec::new();
         for node in status.nodes.iter().filter(|it| it.board_state() != BoardState::Suspect) {
             let (name, state) = (&node.name, node.board_state());
             // A board that has just started may not know yet who is off.
-            if state == BoardState::Up && is_off(play, name).is_some() {
+            if state == BoardState::Up && is_off(session, name).is_some() {
                 continue;
             }
             if self.boards.insert(name.clone(), state) == Some(state) {
@@ -145,7 +145,7 @@ impl Narrator {
             news.push(match state {
                 BoardState::Up => ("up", format!("{name} is up again.")),
                 BoardState::Down => {
-                    ("down", format!("{name} is declared down{}.", self.after(play, name)))
+                    ("down", format!("{name} is declared down{}.", self.after(session, name)))
                 }
                 _ => ("left", format!("{name} is no longer in use: {}.", state.name())),
             });
@@ -158,24 +158,26 @@ impl Narrator {
         news
     }
 
-    fn about_instance(&mut self, play: &Play, instance: &InstanceView) -> Vec<News> {
+    fn about_instance(&mut self, session: &Session, instance: &InstanceView) -> Vec<Announcement> {
         let InstanceView { instance: name, active, epoch, .. } = instance;
         let is_up = matches!(instance.service_state(), ServiceState::Running | ServiceState::Idle);
         let mut news = Vec::new();
         let is_older = self.places.get(name).is_some_and(|(_, known)| known > epoch);
-        if !is_up || is_off(play, active).is_some() || is_older {
+        if !is_up || is_off(session, active).is_some() || is_older {
             return news;
         }
         let before = self.places.insert(name.clone(), (active.clone(), *epoch));
         if let Some((old, _)) = before.filter(|(old, _)| old != active) {
             news.push((
                 "moved",
-                format!("{name} continues on {active}{}.", self.after(play, &old)),
+                format!("{name} continues on {active}{}.", self.after(session, &old)),
             ));
         }
         if name == NAME {
-            let standby =
-                instance.standby.clone().filter(|it| instance.ready && is_off(play, it).is_none());
+            let standby = instance
+                .standby
+                .clone()
+                .filter(|it| instance.ready && is_off(session, it).is_none());
             if let Some(new) = standby.as_ref().filter(|_| standby != self.standby) {
                 news.push((
                     "protected",
@@ -188,18 +190,18 @@ impl Narrator {
     }
 
     /// Reads the newest writes back, once kv works again after a power cut.
-    fn check_writes(&mut self, play: &mut Play) -> Option<News> {
-        let written = play.caller.ledger().len();
+    fn check_writes(&mut self, session: &mut Session) -> Option<Announcement> {
+        let written = session.caller.ledger().len();
         if self.audit_at.take_if(|at| written >= *at).is_some() {
-            let mut acks = play.caller.ledger().since(written.saturating_sub(LOOK_BACK));
-            acks.retain(|ack| !play.lost.contains(&(ack.connection, ack.count)));
-            self.audit.spawn(play.caller.audit(acks, play.stage.bounds.fill()));
+            let mut acks = session.caller.ledger().since(written.saturating_sub(WRITES_CHECKED));
+            acks.retain(|ack| !session.lost.contains(&(ack.connection, ack.count)));
+            self.audit.spawn(session.caller.audit(acks, session.testbed.timeouts.fill()));
         }
         let Audit { all, lost } = match self.audit.try_join_next()?.ok()? {
             Ok(audit) => audit,
             Err(failure) => return Some(("unchecked", format!("{NAME}: {}.", failure.message))),
         };
-        play.lost.extend(lost.iter().map(|ack| (ack.connection, ack.count)));
+        session.lost.extend(lost.iter().map(|ack| (ack.connection, ack.count)));
         Some(match lost.len() {
             0 => (
                 "kept",
@@ -210,20 +212,20 @@ impl Narrator {
     }
 
     /// The time since the power cut of a board, as the end of a sentence. Empty if the board runs.
-    fn after(&self, play: &Play, board: &str) -> String {
-        let seconds = is_off(play, board).map(|at| self.switched[at].elapsed().as_secs_f64());
+    fn after(&self, session: &Session, board: &str) -> String {
+        let seconds = is_off(session, board).map(|at| self.switched[at].elapsed().as_secs_f64());
         seconds.map(|seconds| format!(" after {seconds:.1} s")).unwrap_or_default()
     }
 
-    fn tell(&self, play: &Play, (event, text): News) -> Outcome {
+    fn announce(&self, session: &Session, (event, text): Announcement) -> Outcome {
         match self.is_json {
             true => print(&json!({ "event": event, "text": text }).to_string()),
-            false => play.timeline.now(&text),
+            false => session.timeline.now(&text),
         }
     }
 }
 
 /// The number of the board with this name, if it does not run.
-fn is_off(play: &Play, name: &str) -> Option<usize> {
-    play.stage.named(name).filter(|at| !play.stage.boards[*at].runs())
+fn is_off(session: &Session, name: &str) -> Option<usize> {
+    session.testbed.named(name).filter(|at| !session.testbed.boards[*at].runs())
 }

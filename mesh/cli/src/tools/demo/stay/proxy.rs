@@ -14,13 +14,13 @@ use tokio::time::sleep;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 
-const USUAL_PORT: u16 = 8080;
+const DEFAULT_PORT: u16 = 8080;
 /// The most connections at once to one port. Further ones wait in the kernel.
 const CONNECTIONS_MAX: usize = 128;
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The ports of the two services.
-pub(super) struct Front {
+pub(super) struct Proxy {
     pub(super) kv: Port,
     pub(super) web: Port,
 }
@@ -31,21 +31,24 @@ pub(super) struct Port {
     listener: TcpListener,
 }
 
-impl Front {
+impl Proxy {
     /// Takes the port `given` for kv, and the next one for web. A port that the user has not chosen is replaced if it is in use.
     ///
     /// # Errors
     /// The given port cannot be used.
     pub(super) fn bind(context: &Context, given: Option<u16>) -> Outcome<Self> {
-        let or_free = |wish: u16, service: &str| {
-            Port::bind(wish).or_else(|_| {
+        let or_free = |preferred: u16, service: &str| {
+            Port::bind(preferred).or_else(|_| {
                 let port = Port::bind(0)?;
-                context.note(&format!("Port {wish} is in use, so {service} gets {}.", port.number));
+                context.note(&format!(
+                    "Port {preferred} is in use, so {service} gets {}.",
+                    port.number
+                ));
                 Ok(port)
             })
         };
-        let kv = given.map_or_else(|| or_free(USUAL_PORT, "kv"), Port::bind)?;
-        let next = if given == Some(0) { 0 } else { given.unwrap_or(USUAL_PORT).wrapping_add(1) };
+        let kv = given.map_or_else(|| or_free(DEFAULT_PORT, "kv"), Port::bind)?;
+        let next = if given == Some(0) { 0 } else { given.unwrap_or(DEFAULT_PORT).wrapping_add(1) };
         Ok(Self { kv, web: or_free(next, "web")? })
     }
 
@@ -65,12 +68,12 @@ impl Front {
 }
 
 impl Port {
-    fn bind(wish: u16) -> Outcome<Self> {
-        let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, wish)).and_then(|listener| {
+    fn bind(preferred: u16) -> Outcome<Self> {
+        let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, preferred)).and_then(|listener| {
             listener.set_nonblocking(true)?;
             Ok(Self { number: listener.local_addr()?.port(), listener })
         });
-        bound.map_err(|error| cannot_listen(wish, &error))
+        bound.map_err(|error| cannot_listen(preferred, &error))
     }
 }
 
@@ -83,7 +86,7 @@ async fn accept(listener: tokio::net::TcpListener, boards: Arc<[Ipv4Addr]>, port
         }
         match listener.accept().await {
             Ok((client, _)) => drop(open.spawn(pass(client, boards.clone(), port))),
-            Err(_) => sleep(ACCEPT_AGAIN).await,
+            Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
         }
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::base::exit::Outcome;
 use crate::tools::demo::board::this_program;
 use crate::tools::demo::caller::call::Connection;
-use crate::tools::demo::session::Play;
+use crate::tools::demo::session::Session;
 use crate::tools::demo::testbed::Since;
 use crate::tools::demo::{service, steps};
 
@@ -26,24 +26,24 @@ const VISIT_WAIT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// An order was refused.
-pub(super) async fn run(play: &mut Play, web_port: u16) -> Outcome<bool> {
-    if !service::run(play).await? {
+pub(super) async fn run(session: &mut Session, web_port: u16) -> Outcome<bool> {
+    if !service::run(session).await? {
         return Ok(false);
     }
     let (web, report) = (web(web_port)?, report());
-    let since = Since::now(play.stage.bounds.work());
-    service::order_run(&play.stage, "web", &web).await?;
-    service::order_run(&play.stage, "report", &report).await?;
+    let since = Since::now(session.testbed.timeouts.work());
+    service::order_run(&session.testbed, "web", &web).await?;
+    service::order_run(&session.testbed, "report", &report).await?;
     let all_run = |status: &Status| {
         let is_web = |name: &str| name.starts_with("web");
         let running =
             status.workloads.iter().filter(|it| it.service_state() == ServiceState::Running);
         running.filter(|it| is_web(&it.instance)).count() == REPLICAS
     };
-    let since = Since { patience: since.start.elapsed() + since.patience, ..since };
-    let times = play.stage.watch(since, None, all_run).await?;
-    Ok(play.timeline.step("run", None, &times, "web and report are started")?
-        && steps::standby(play, "ready").await?)
+    let since = Since { timeout: since.start.elapsed() + since.timeout, ..since };
+    let times = session.testbed.watch(since, None, all_run).await?;
+    Ok(session.timeline.step("run", None, &times, "web and report are started")?
+        && steps::standby(session, "ready").await?)
 }
 
 fn web(port: u16) -> Outcome<String> {

@@ -11,11 +11,11 @@ use crate::base::exit::Outcome;
 use crate::base::text::wrap;
 use crate::tools::demo::board::this_program;
 use crate::tools::demo::service;
-use crate::tools::demo::session::Play;
+use crate::tools::demo::session::Session;
 
 const PROGRAM: &str = "hedgerow";
 
-pub(super) struct Card {
+pub(super) struct Welcome {
     boards: Vec<String>,
     /// The board that runs kv.
     active: String,
@@ -26,15 +26,16 @@ pub(super) struct Card {
     web: String,
 }
 
-impl Card {
+impl Welcome {
     pub(super) async fn new(
-        play: &Play,
+        session: &Session,
         dashboard: String,
         home: PathBuf,
         (kv, web): (u16, u16),
     ) -> Self {
-        let boards: Vec<String> = play.stage.boards.iter().map(|it| it.name.clone()).collect();
-        let active = boards[service::seen(&play.stage).await.map_or(0, |it| it.active)].clone();
+        let boards: Vec<String> = session.testbed.boards.iter().map(|it| it.name.clone()).collect();
+        let active =
+            boards[service::seen(&session.testbed).await.map_or(0, |it| it.active)].clone();
         let url = |port| format!("http://127.0.0.1:{port}");
         Self { boards, active, dashboard, home, kv: url(kv), web: url(web) }
     }

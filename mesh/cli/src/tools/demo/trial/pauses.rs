@@ -17,20 +17,20 @@ use tokio::time::sleep;
 
 use super::{Summary, audit};
 use crate::base::exit::Outcome;
-use crate::tools::demo::caller::call::{Connection, Guide};
+use crate::tools::demo::caller::call::{Connection, Resolver};
 use crate::tools::demo::caller::ledger::unix_us;
-use crate::tools::demo::session::Play;
+use crate::tools::demo::session::Session;
 use crate::tools::demo::{deaths, processes, service};
 
-/// The time between two questions to one address.
+/// The time between two requests to one address.
 const ASK_EVERY: Duration = Duration::from_millis(10);
-const LOOK_AGAIN: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Asks every known address of the service all the time.
 #[derive(Debug)]
 struct Poll {
     answers: Arc<Mutex<Vec<Answered>>>,
-    // Dropping this ends them.
+    // Dropping the set ends its tasks.
     _tasks: JoinSet<()>,
 }
 
@@ -43,34 +43,34 @@ struct Answered {
 }
 
 /// Runs the trial.
-pub(super) async fn pauses(play: &mut Play, runs: u32, summary: &mut Summary) -> Outcome {
-    let poll = Poll::start(play.caller.guide().clone(), play.stage.bounds.0.lease);
+pub(super) async fn pauses(session: &mut Session, runs: u32, summary: &mut Summary) -> Outcome {
+    let poll = Poll::start(session.caller.resolver().clone(), session.testbed.timeouts.0.lease);
     let (mut deaths_ms, mut answers) = (Vec::new(), Vec::new());
     eprintln!("run  board  paused      epochs   answer ms  old dead after ms");
     for run in 1..=runs {
-        sleep(play.dice.between(Duration::from_millis(200), Duration::from_secs(1))).await;
-        let Some(seen) = service::seen(&play.stage).await else { break };
+        sleep(session.rng.between(Duration::from_millis(200), Duration::from_secs(1))).await;
+        let Some(seen) = service::seen(&session.testbed).await else { break };
         let all = run % 2 == 0;
-        let board = &play.stage.boards[seen.active];
+        let board = &session.testbed.boards[seen.active];
         let name = board.name.clone();
         let agent: Vec<Pid> = board.agent().into_iter().collect();
         let below = processes::with_services(&board.home);
         let paused = if all { [agent.clone(), below.clone()].concat() } else { agent };
-        play.killed.push(seen.active);
-        let (from_us, lease) = (unix_us(), play.stage.bounds.0.lease);
+        session.killed.push(seen.active);
+        let (from_us, lease) = (unix_us(), session.testbed.timeouts.0.lease);
         processes::signal(&paused, Signal::STOP);
         sleep(lease * 3).await;
         let goes_on_us = unix_us();
         processes::signal(&paused, Signal::CONT);
-        let dead = until_dead(&below, play.stage.bounds.takeover()).await;
-        let patience = play.stage.bounds.takeover();
-        let answered = play.caller.read_after(seen.epoch, patience).await;
+        let dead = until_dead(&below, session.testbed.timeouts.takeover()).await;
+        let timeout = session.testbed.timeouts.takeover();
+        let answered = session.caller.read_after(seen.epoch, timeout).await;
         let (Some(dead), Some(answered)) = (dead, answered) else {
             summary.fails(format!("run {run}: the old service lives, or no new one answers"));
             break;
         };
         let answer_ms = answered.saturating_sub(from_us) / 1000;
-        let now = service::seen(&play.stage).await.map_or(0, |seen| seen.epoch);
+        let now = service::seen(&session.testbed).await.map_or(0, |seen| seen.epoch);
         eprintln!(
             "{run:>3}  {name:<6} {:<10} {:>3} ->{now:>3} {answer_ms:>10} {:>18.1}",
             if all { "everything" } else { "the agent" },
@@ -79,11 +79,11 @@ pub(super) async fn pauses(play: &mut Play, runs: u32, summary: &mut Summary) ->
         );
         if all {
             deaths_ms.push(u64::try_from(dead.as_millis()).unwrap_or(u64::MAX));
-            late_answers(&poll, play, (seen.epoch, goes_on_us), run, summary);
+            late_answers(&poll, session, (seen.epoch, goes_on_us), run, summary);
         }
         answers.push(answer_ms);
         summary.runs = run;
-        if !deaths::healthy(play).await? {
+        if !deaths::healthy(session).await? {
             summary.fails(format!("run {run}: the mesh did not recover in time"));
             break;
         }
@@ -92,24 +92,24 @@ pub(super) async fn pauses(play: &mut Play, runs: u32, summary: &mut Summary) ->
     if overlaps > 0 {
         summary.fails(format!("{overlaps} answers of an old service after one of a newer"));
     }
-    summary.figure("answer_ms", answers);
-    summary.figure("old_dead_after_ms", deaths_ms);
-    summary.figure("good_answers", vec![poll.all().len() as u64]);
-    summary.figure("answers_of_two", vec![overlaps]);
-    audit(play, summary).await
+    summary.metric("answer_ms", answers);
+    summary.metric("old_dead_after_ms", deaths_ms);
+    summary.metric("good_answers", vec![poll.all().len() as u64]);
+    summary.metric("answers_of_two", vec![overlaps]);
+    audit(session, summary).await
 }
 
 /// Adds a failure if the old service answered or acknowledged anything after it was continued.
 fn late_answers(
     poll: &Poll,
-    play: &Play,
+    session: &Session,
     (epoch, goes_on_us): (u64, u64),
     run: u32,
     summary: &mut Summary,
 ) {
     let late = |it: &&Answered| it.epoch == epoch && it.answered_us >= goes_on_us;
     let answers = poll.all().iter().filter(late).count();
-    let acks = play.caller.ledger().since(0);
+    let acks = session.caller.ledger().since(0);
     let acks = acks.iter().filter(|ack| ack.epoch == epoch && ack.at_us >= goes_on_us).count();
     if answers + acks > 0 {
         summary.fails(format!(
@@ -119,22 +119,22 @@ fn late_answers(
     }
 }
 
-async fn until_dead(processes: &[Pid], patience: Duration) -> Option<Duration> {
+async fn until_dead(processes: &[Pid], timeout: Duration) -> Option<Duration> {
     let begun = Instant::now();
     while processes.iter().any(|process| processes::lives(*process)) {
-        if begun.elapsed() > patience {
+        if begun.elapsed() > timeout {
             return None;
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
     Some(begun.elapsed())
 }
 
 impl Poll {
-    fn start(guide: Arc<Guide>, patience: Duration) -> Self {
+    fn start(resolver: Arc<Resolver>, timeout: Duration) -> Self {
         let answers = Arc::new(Mutex::new(Vec::new()));
         let mut tasks = JoinSet::new();
-        tasks.spawn(ask_all(guide, patience, answers.clone()));
+        tasks.spawn(ask_all(resolver, timeout, answers.clone()));
         Self { answers, _tasks: tasks }
     }
 
@@ -142,7 +142,7 @@ impl Poll {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// How many answers an old service gave to questions that were asked after a newer one had answered.
+    /// How many answers an old service gave to requests that were asked after a newer one had answered.
     fn overlaps(&self) -> u64 {
         let all = self.all();
         let mut first: BTreeMap<u64, u64> = BTreeMap::new();
@@ -158,21 +158,21 @@ impl Poll {
 }
 
 /// Starts a task for each address as soon as a board names it.
-async fn ask_all(guide: Arc<Guide>, patience: Duration, answers: Arc<Mutex<Vec<Answered>>>) {
+async fn ask_all(resolver: Arc<Resolver>, timeout: Duration, answers: Arc<Mutex<Vec<Answered>>>) {
     let mut known = Vec::new();
     let mut tasks = JoinSet::new();
     loop {
-        for address in guide.learnt() {
+        for address in resolver.learnt() {
             if !known.contains(&address) {
                 known.push(address.clone());
-                tasks.spawn(ask(address, patience, answers.clone()));
+                tasks.spawn(ask(address, timeout, answers.clone()));
             }
         }
         sleep(ASK_EVERY).await;
     }
 }
 
-async fn ask(address: String, patience: Duration, answers: Arc<Mutex<Vec<Answered>>>) {
+async fn ask(address: String, timeout: Duration, answers: Arc<Mutex<Vec<Answered>>>) {
     let mut connection = None;
     loop {
         sleep(ASK_EVERY).await;
@@ -181,7 +181,7 @@ async fn ask(address: String, patience: Duration, answers: Arc<Mutex<Vec<Answere
         }
         let Some(open) = &mut connection else { continue };
         let asked_us = unix_us();
-        match open.call(Method::GET, "/healthz", Bytes::new(), patience).await {
+        match open.call(Method::GET, "/healthz", Bytes::new(), timeout).await {
             Some(answer) if answer.status == StatusCode::OK => {
                 let (epoch, answered_us) = (answer.epoch, unix_us());
                 let mut answers = answers.lock().unwrap_or_else(PoisonError::into_inner);

@@ -16,7 +16,7 @@ use tokio::time::{interval, timeout};
 
 /// A request begins this often, whether the earlier ones are answered or not.
 const EVERY: Duration = Duration::from_millis(15);
-const ANSWER_WAIT: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Visitors {
     boards: Arc<[SocketAddr]>,
@@ -98,5 +98,5 @@ async fn get(board: SocketAddr) -> io::Result<Option<String>> {
         let (head, page) = answer.split_once("\r\n\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
         Ok(head.starts_with("HTTP/1.1 200").then(|| page.to_owned()))
     };
-    timeout(ANSWER_WAIT, ask).await?
+    timeout(ANSWER_TIMEOUT, ask).await?
 }

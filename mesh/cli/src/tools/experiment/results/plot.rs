@@ -3,7 +3,7 @@
 //! All positions are in per cent. So a plot fills any width without a script, and its text keeps its size.
 
 use super::page::escape;
-use super::summary::{figure, time};
+use super::summary::{format_number, time};
 
 pub(super) struct Plot {
     pub(super) title: String,
@@ -116,8 +116,8 @@ impl Axis {
             let y = 100.0 - 100.0 * f64::from(number) / self.steps;
             let label = match self.scale {
                 Scale::Time => time(10f64.powf(value)),
-                Scale::Count => figure(value),
-                Scale::Linear(unit) => format!("{}{unit}", figure(value)),
+                Scale::Count => format_number(value),
+                Scale::Linear(unit) => format!("{}{unit}", format_number(value)),
             };
             format!(
                 "<line x2=\"100%\" y1=\"{y:.1}%\" y2=\"{y:.1}%\"/>\

@@ -1,4 +1,4 @@
-//! The figures of a whole experiment: the output of the command, and the top of the page.
+//! The metrics of a whole experiment: the output of the command, and the top of the page.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(in crate::tools::experiment) struct Summary {
     target_ms: Option<f64>,
     pub(super) clients: Vec<Row>,
     energy: Energy,
-    /// Why the experiment was not that of its script. Empty: it was.
+    /// How the experiment has deviated from its script. Empty: not at all.
     flaws: Vec<String>,
 }
 
@@ -64,7 +64,7 @@ impl Summary {
     pub(super) fn energy_sentence(&self) -> String {
         let Energy { measured_wh, modelled_wh, unknown_board_seconds: unknown } = self.energy;
         let parts = [(measured_wh, "measured"), (modelled_wh, "modelled")].into_iter();
-        let parts = parts.filter_map(|(wh, how)| Some(format!("{} Wh {how}", figure(wh?))));
+        let parts = parts.filter_map(|(wh, how)| Some(format!("{} Wh {how}", format_number(wh?))));
         match Vec::from_iter(parts).join(", and ") {
             none if none.is_empty() => {
                 "Energy is unknown: no board has a sensor, or a model from `watts`.".to_owned()
@@ -106,7 +106,7 @@ impl Row {
     }
 }
 
-pub(in crate::tools::experiment) fn for_people(summary: &Summary) -> String {
+pub(in crate::tools::experiment) fn to_text(summary: &Summary) -> String {
     let (rows, energy) = (table(&summary.clients), wrap(&summary.energy_sentence(), 2));
     format!("{rows}{energy}\nThe plots are in {}, beside the CSV files.", summary.page)
 }
@@ -122,11 +122,15 @@ pub(in crate::tools::experiment) fn table(rows: &[Row]) -> String {
 }
 
 pub(super) fn time(ms: f64) -> String {
-    if ms < 1e3 { format!("{} ms", figure(ms)) } else { format!("{} s", figure(ms / 1e3)) }
+    if ms < 1e3 {
+        format!("{} ms", format_number(ms))
+    } else {
+        format!("{} s", format_number(ms / 1e3))
+    }
 }
 
 /// Three digits, without zeros behind the point at the end.
-pub(super) fn figure(value: f64) -> String {
+pub(super) fn format_number(value: f64) -> String {
     let decimals = (2.0 - value.abs().log10().floor()).clamp(0.0, 6.0) as usize;
     let text = format!("{value:.decimals$}");
     if decimals == 0 { text } else { text.trim_end_matches('0').trim_end_matches('.').to_owned() }
