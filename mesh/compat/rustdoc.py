@@ -66,7 +66,7 @@ class Item:
         self.is_exhaustive = "non_exhaustive" not in self.json["attrs"]
 
     def children(self, ids: list[int | None]) -> list["Item"]:
-        return [Item(self.crate, it) for it in ids if str(it) in self.crate["index"]]
+        return [Item(self.crate, it) for it in ids if it is not None and str(it) in self.crate["index"]]
 
 
 def definition(crate: Json, item_id: int) -> tuple[str, str]:
@@ -168,10 +168,10 @@ class Printer:
             case "array":
                 return f"[{self.type(it['type'])}; {it['len']}]"
             case "borrowed_ref":
-                target = self.type(it["type"])
+                mutable, target = "mut " if it["is_mutable"] else "", self.type(it["type"])
                 if target.startswith(("dyn ", "impl ")) and "+" in target:
                     target = f"({target})"
-                return f"&{self.lifetime(it['lifetime'])} ".replace("'_ ", "") + "mut " * it["is_mutable"] + target
+                return f"&{self.lifetime(it['lifetime'])} ".replace("'_ ", "") + mutable + target
             case "impl_trait":
                 return f"impl {self.bounds(it)}"
             case "dyn_trait":
