@@ -3,7 +3,7 @@
 //! `cargo build --release && cargo run --release -p hedgerow --example idle -- --boards 5 --minutes 10`
 //!
 //! Starts real boards (the `hedgerow` binary beside this one), lets them join and settle, waits, and
-//! prints for each of them memory, processor time and bytes on the wire. The figures count every process
+//! prints for each of them memory, processor time and bytes on the wire. The numbers include every process
 //! of Hedgerow, and runc, but not the programs of the services. As root each board gets a network namespace
 //! of its own, all on one bridge, so that its bytes can be counted (with the headers of Ethernet, IP and
 //! TCP or QUIC); otherwise all are on loopback, where they cannot. Everything vanishes with this process.
@@ -17,18 +17,16 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs;
-use std::io::Write as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use hedgerow_testkit::{Board, Lan, form_mesh, temp_dir, until, until_formed};
 use serde_json::Value;
 
-/// What joining has stirred up comes to rest.
+/// The time for the traffic of joining to end.
 const SETTLE: Duration = Duration::from_secs(20);
-const INSIDE: &str = "HEDGEROW_IDLE_INSIDE";
 /// What each service does. The only process that stays is [`PROGRAM`].
 const SCRIPT: &str =
     "for n in 1 2 3 4 5 6 7 8 9; do echo $n > data/$n; done; exec sleep 999999 3>> data/log";
@@ -44,11 +42,7 @@ struct Options {
     containers: usize,
     preset: String,
     window: Duration,
-    /// Whether each board has a network namespace.
-    apart: bool,
 }
-
-struct Board(PathBuf, Child);
 
 /// What a board holds at one moment, and what it has used until then.
 #[derive(Default)]
@@ -62,18 +56,11 @@ struct Usage {
     received: f64,
 }
 
-impl Drop for Board {
-    fn drop(&mut self) {
-        let _ = self.1.kill();
-        let _ = self.1.wait();
-    }
-}
-
 fn main() -> Result<()> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<String> = std::env::args().skip(1).collect();
     let option = |name: &str, default: &str| {
-        let at = words.iter().position(|word| word == name);
-        at.and_then(|at| words.get(at + 1)).map_or(default, String::as_str).to_owned()
+        let at = args.iter().position(|word| word == name);
+        at.and_then(|at| args.get(at + 1)).map_or(default, String::as_str).to_owned()
     };
     let options = Options {
         boards: option("--boards", "5").parse()?,
@@ -81,37 +68,30 @@ fn main() -> Result<()> {
         containers: option("--containers", "0").parse()?,
         preset: option("--preset", "lan"),
         window: Duration::try_from_secs_f64(option("--minutes", "10").parse::<f64>()? * 60.0)?,
-        apart: std::env::var_os(INSIDE).is_some(),
     };
-    if !options.apart && rustix::process::geteuid().is_root() {
-        // The bridge, too, is in a namespace of its own, and vanishes with it.
-        let mut again = Command::new("unshare");
-        again.arg("--net").arg(std::env::current_exe()?).args(&words).env(INSIDE, "1");
-        eprintln!("on loopback: {}", again.exec());
-    }
-    let folder = std::env::temp_dir().join(format!("hedgerow-idle-{}", std::process::id()));
-    fs::create_dir(&folder)?;
-    let measured = measure(&folder, &options);
+    let is_root = rustix::process::geteuid().is_root();
+    let (lan, dir) = (is_root.then(|| Lan::new(options.boards)).flatten(), temp_dir());
+    let mut boards = form_mesh(program()?, options.boards, |board, index| {
+        start(board, index, lan.as_ref(), &options.preset)
+    });
+    until_formed(&boards);
+    let measured = measure(dir.path(), &boards, &options, lan.is_some());
+    boards.iter_mut().for_each(Board::kill);
     if options.processes + options.containers > 0 {
         // Services end with their leases.
         sleep(Duration::from_secs(7));
     }
-    for home in fs::read_dir(&folder)?.flatten() {
-        let _ = fs::read_link(home.path().join("run/live")).map(fs::remove_dir_all);
-    }
-    fs::remove_dir_all(&folder)?;
     measured
 }
 
-fn measure(at: &Path, options: &Options) -> Result<()> {
-    let boards = found_mesh(at, options)?;
-    let further = run_services(at, &boards, options)?;
+fn measure(folder: &Path, boards: &[Board], options: &Options, counts_bytes: bool) -> Result<()> {
+    let further = run_services(folder, boards, options)?;
     sleep(SETTLE);
     eprintln!("measuring");
-    let (began, before) = (Instant::now(), look_at(&boards));
+    let (began, before) = (Instant::now(), read_usage(boards));
     sleep(options.window);
-    let (seconds, after) = (began.elapsed().as_secs_f64(), look_at(&boards));
-    let Options { boards: count, processes, containers, preset, apart, .. } = options;
+    let (seconds, after) = (began.elapsed().as_secs_f64(), read_usage(boards));
+    let Options { boards: count, processes, containers, preset, .. } = options;
     are_protected(&boards[0], processes + containers)?;
     println!(
         "{count} boards, {processes} processes, {containers} containers, {preset}, {seconds:.0} s"
@@ -119,7 +99,7 @@ fn measure(at: &Path, options: &Options) -> Result<()> {
     println!("board    RSS KiB  PSS KiB  processes  CPU ms/s  sent B/s  received B/s");
     for (number, (old, new)) in (1..).zip(before.iter().zip(&after)) {
         let rate =
-            |bytes| if *apart { format!("{:.0}", bytes / seconds) } else { "unknown".into() };
+            |bytes| if counts_bytes { format!("{:.0}", bytes / seconds) } else { "unknown".into() };
         let (sent, received) = (rate(new.sent - old.sent), rate(new.received - old.received));
         let (rss, pss, processes) = (new.rss_kib, new.pss_kib, new.cpu_ms.len());
         let cpu = new.cpu_ms_since(old) / seconds;
@@ -133,30 +113,6 @@ fn measure(at: &Path, options: &Options) -> Result<()> {
     Ok(())
 }
 
-fn found_mesh(at: &Path, options: &Options) -> Result<Vec<Board>> {
-    if options.apart {
-        run("ip link add bridge type bridge && ip link set bridge up")?;
-    }
-    let mut boards: Vec<Board> = Vec::new();
-    for number in 1..=options.boards {
-        let home = at.join(format!("board-{number}"));
-        match boards.first() {
-            None => drop(hedgerow(&home, "init idle")?),
-            Some(Board(first, _)) => {
-                let ticket = patiently(|| hedgerow(first, "ticket new --expires 1h"))?;
-                hedgerow(&home, &format!("join {}", ticket["ticket"].as_str().ok_or("none")?))?;
-            }
-        }
-        boards.push(start(home, number, options)?);
-        for Board(home, _) in &boards {
-            let up =
-                |status: Value| if status["up"] == number { Ok(()) } else { Err("alone".into()) };
-            patiently(|| hedgerow(home, "status").and_then(up))?;
-        }
-    }
-    Ok(boards)
-}
-
 /// Returns the memory of the whole mesh for each process after the first one of each board, in KiB.
 fn run_services(at: &Path, boards: &[Board], options: &Options) -> Result<Option<f64>> {
     let run_all = |numbers: std::ops::Range<usize>, keys: &str, folder: &str| {
@@ -164,16 +120,19 @@ fn run_services(at: &Path, boards: &[Board], options: &Options) -> Result<Option
             let file = at.join(format!("{number}.toml"));
             let command = format!(r#"["/bin/sh", "-c", "cd {folder}; {SCRIPT}"]"#);
             fs::write(&file, format!("name = \"s{number}\"\ncommand = {command}\n{keys}\n"))?;
-            patiently(|| hedgerow(&boards[0].0, &format!("run {}", file.display())))?;
+            boards[0].json(&["run", &file.to_string_lossy()]);
         }
-        patiently(|| are_protected(&boards[0], numbers.end))?;
-        Result::Ok(look_at(boards).iter().map(|usage| usage.pss_kib).sum::<f64>())
+        until("all services are protected", || are_protected(&boards[0], numbers.end).is_ok());
+        Result::Ok(read_usage(boards).iter().map(|usage| usage.pss_kib).sum::<f64>())
     };
     let (first, all) = (options.processes.min(boards.len()), options.processes);
     let before = run_all(0..first, r#"state = "data""#, ".")?;
     let after = run_all(first..all, r#"state = "data""#, ".")?;
     if options.containers > 0 {
-        run(&format!("{MAKE_IMAGE} {} ''", at.display()))?;
+        let output = Command::new(MAKE_IMAGE).arg(at).arg("").output()?;
+        if !output.status.success() {
+            return Err(format!("cannot make the image: {output:?}").into());
+        }
         // A container has one drill a day, and the first one would fall into the measurement.
         let keys = "image = \"./image/\"\nvolumes = [\"data:/data\"]\ndrill = \"off\"";
         run_all(all..all + options.containers, keys, "/")?;
@@ -182,8 +141,8 @@ fn run_services(at: &Path, boards: &[Board], options: &Options) -> Result<Option
 }
 
 /// Fails unless so many services run, each with a ready standby if the mesh has another board.
-fn are_protected(Board(home, _): &Board, count: usize) -> Result<()> {
-    let status = hedgerow(home, "status")?;
+fn are_protected(board: &Board, count: usize) -> Result<()> {
+    let status = board.status().ok_or("the first board does not answer")?;
     let works =
         |it: &&Value| it["state"] == "running" && (it["ready"] == true || status["up"] == 1);
     let found = status["workloads"].as_array().into_iter().flatten().filter(works).count();
@@ -194,12 +153,13 @@ fn are_protected(Board(home, _): &Board, count: usize) -> Result<()> {
     }
 }
 
-fn look_at(boards: &[Board]) -> Vec<Usage> {
+fn read_usage(boards: &[Board]) -> Vec<Usage> {
     let names = fs::read_dir("/proc").into_iter().flatten().flatten();
     let ids = names.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let parents: BTreeMap<u32, u32> =
         ids.map(|id| (id, number(&read(id, "stat"), ") ", 1) as u32)).collect();
-    let one = |Board(home, agent): &Board| {
+    let one = |Board { home, daemon, .. }: &Board| {
+        let agent = daemon.as_ref().expect("each board runs");
         // Shims and their writers are no children of the agent. They name its folder of sockets.
         let sockets = home.join("run/live").canonicalize().unwrap_or_else(|_| home.clone());
         let names_it = |id: &u32| {
@@ -214,7 +174,8 @@ fn look_at(boards: &[Board]) -> Vec<Usage> {
             }
         }
         let devices = read(agent.id(), "net/dev");
-        (usage.sent, usage.received) = (number(&devices, "wire:", 8), number(&devices, "wire:", 0));
+        (usage.sent, usage.received) =
+            (number(&devices, "cable:", 8), number(&devices, "cable:", 0));
         usage
     };
     boards.iter().map(one).collect()
@@ -254,35 +215,15 @@ fn number(text: &str, key: &str, at: usize) -> f64 {
     word.and_then(|word| word.parse().ok()).unwrap_or(0.0)
 }
 
-fn start(home: PathBuf, number: usize, options: &Options) -> Result<Board> {
-    let (apart, preset) = (options.apart, &options.preset);
-    let host = if apart { format!("10.77.0.{number}") } else { "127.0.0.1".to_owned() };
-    let (own, program, parent) = (home.display(), program()?, std::process::id());
-    let up = format!(
-        "read -r go; exec {} --home {own} up --no-mdns --parent {parent} --preset {preset} --name \
-         board-{number} --listen /ip4/{host}/udp/0/quic-v1 --listen /ip4/{host}/tcp/0",
-        program.display()
-    );
-    let mut command = Command::new(if apart { "unshare" } else { "env" });
-    command.args(apart.then_some("--net")).args(["sh", "-c", &up]).stdin(Stdio::piped());
-    let log = fs::File::create(home.with_extension("log"))?;
-    let mut child = command.stdout(Stdio::null()).stderr(log).spawn()?;
-    if apart {
-        let id = child.id();
-        patiently(|| run(&format!("! [ /proc/{id}/ns/net -ef /proc/self/ns/net ]")))?;
-        run(&format!(
-            "ip link add v{number} type veth peer name wire netns {id} && \
-             ip link set v{number} master bridge up && nsenter -t {id} -n sh -c \
-             'ip link set lo up; ip addr add {host}/24 dev wire; ip link set wire up'"
-        ))?;
+fn start(board: &mut Board, index: usize, lan: Option<&Lan>, preset: &str) {
+    let address = lan.map_or("127.0.0.1".to_owned(), |_| Lan::address(index));
+    let [quic, tcp] = ["udp/0/quic-v1", "tcp/0"].map(|it| format!("--listen=/ip4/{address}/{it}"));
+    let (name, parent) = (format!("board-{}", index + 1), std::process::id().to_string());
+    let options = ["--no-mdns", "--parent", &parent, "--preset", preset, &quic, &tcp];
+    match lan {
+        Some(lan) => lan.up_with(board, index, &name, &options),
+        None => board.up_as(board.command(&[&["up", "--name", &name], &options[..]].concat())),
     }
-    writeln!(child.stdin.take().ok_or("no input")?)?;
-    Ok(Board(home, child))
-}
-
-fn hedgerow(home: &Path, words: &str) -> Result<Value> {
-    let said = run(&format!("{} --home {} {words} -o json", program()?.display(), home.display()))?;
-    Ok(serde_json::from_slice(&said)?)
 }
 
 /// Cargo puts examples below the binaries.
@@ -290,21 +231,4 @@ fn program() -> Result<PathBuf> {
     let example = std::env::current_exe()?;
     let program = example.ancestors().nth(2).ok_or("no folder")?.join("hedgerow");
     if program.exists() { Ok(program) } else { Err("first: cargo build --release".into()) }
-}
-
-fn run(script: &str) -> Result<Vec<u8>> {
-    let output = Command::new("sh").args(["-c", script]).output()?;
-    let said = || format!("{script}: {}", String::from_utf8_lossy(&output.stderr));
-    if output.status.success() { Ok(output.stdout.clone()) } else { Err(said().into()) }
-}
-
-/// Again and again, for a minute.
-fn patiently<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    for _ in 0..600 {
-        if let Ok(done) = attempt() {
-            return Ok(done);
-        }
-        sleep(Duration::from_millis(100));
-    }
-    attempt()
 }

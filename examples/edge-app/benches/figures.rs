@@ -51,9 +51,9 @@ fn main() {
         let port = PORTS[(round + 1) % 2];
         for number in 0..3 {
             site.stop(number);
-            site.back(number, port);
+            site.restart(number, port);
         }
-        site.door.serves_at(port);
+        site.sockets.serves_at(port);
     });
 }
 
@@ -62,7 +62,7 @@ fn rolling(site: &mut Site) {
     gaps(site, "all boards restart", |site, round| {
         for number in ORDERS[round] {
             site.stop(number);
-            site.back(number, PORTS[0]);
+            site.restart(number, PORTS[0]);
         }
     });
     let stops = (0..ROUNDS).map(|round| {
@@ -70,7 +70,7 @@ fn rolling(site: &mut Site) {
         let begun = Instant::now();
         site.stop(round % 3);
         let took = begun.elapsed().as_secs_f64();
-        site.back(round % 3, PORTS[0]);
+        site.restart(round % 3, PORTS[0]);
         took
     });
     println!("a shutdown takes {}", median_and_worst(stops.collect()));
@@ -116,7 +116,7 @@ fn rate(site: &Site, clients: usize) -> f64 {
         for client in 0..clients {
             let (stop, count) = (&stop, &count);
             scope.spawn(move || {
-                let (mut connection, rule) = (Client::new(&site.door), format!("rate-{client}"));
+                let (mut connection, rule) = (Client::new(&site.sockets), format!("rate-{client}"));
                 // Each write changes the state, which stays small.
                 let written = (0..).map(|above| connection.set(&rule, above));
                 let all = written.take_while(|_| !stop.load(Ordering::Relaxed));
@@ -135,7 +135,7 @@ fn gaps(site: &mut Site, what: &str, happens: impl Fn(&mut Site, usize)) {
         .map(|round| {
             sleep(REST);
             site.settled();
-            let writer = Writer::start(&site.door, "gap");
+            let writer = Writer::start(&site.sockets, "gap");
             happens(site, round);
             site.settled();
             writer.end().gap.as_secs_f64()

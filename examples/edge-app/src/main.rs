@@ -72,7 +72,7 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Tells all boards the temperature of this one, each second.
+/// Publishes the temperature of this board, each second.
 async fn measure(mesh: Mesh) -> anyhow::Result<()> {
     let topic = mesh.topic::<f64>(&format!("telemetry:{}:temp", mesh.name()))?;
     let mut seconds = interval(Duration::from_secs(1));

@@ -131,7 +131,7 @@ async fn alarms(State((engine, _)): Here) -> Json<BTreeMap<String, Alarm>> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
+    #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;

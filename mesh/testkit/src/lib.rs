@@ -1,13 +1,26 @@
-//! What the tests of all Hedgerow crates share. This crate depends on none of them.
+//! What the tests of all Hedgerow crates share. This crate depends on none of them: a [`Board`] gets the path of the
+//! program from the test. `docs/develop/test-kit.md` is the manual.
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod board;
+mod disk;
+mod guard;
+mod lan;
+mod namespace;
+mod process;
 mod random;
 mod skip;
 mod temp;
 mod wait;
 
+pub use board::{Board, form_mesh, get, get_within, until_formed};
+pub use disk::SmallDisk;
+pub use guard::Guard;
+pub use lan::Lan;
+pub use namespace::Namespace;
+pub use process::{Outcome, Running, children, finish, finish_within, is_alive, without_settings};
 pub use random::{Rng, random_bytes};
-pub use skip::{has_programs, skip};
+pub use skip::{has_programs, has_root, skip};
 pub use temp::{TempDir, temp_dir, temp_root};
 pub use wait::{TIMEOUT, until, until_within};

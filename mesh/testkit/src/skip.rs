@@ -31,3 +31,13 @@ pub fn has_programs(programs: &[&str]) -> bool {
     skip(&format!("{missing} is not installed"));
     false
 }
+
+/// Whether root runs the test. Calls [`skip`] if not.
+#[track_caller]
+pub fn has_root() -> bool {
+    let is_root = rustix::process::geteuid().is_root();
+    if !is_root {
+        skip("needs root");
+    }
+    is_root
+}

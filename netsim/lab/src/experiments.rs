@@ -1,4 +1,4 @@
-//! The subcommands of `netsim lab`. Each one builds its own lab, prints figures, and says whether its goal is met.
+//! The subcommands of `netsim lab`. Each one builds its own lab, prints measurements, and says whether its goal is met.
 
 mod crowd;
 mod heartbeats;
@@ -121,7 +121,7 @@ impl Mesh<'_> {
     fn add(&self, name: &str, nat: Nat, options: &[&str]) -> Result<Board> {
         let host = self.lab.site(nat, self.setup.link())?.host(name)?;
         let board = self.hub.invite(host, &[options, &self.setup.options()].concat())?;
-        until(&format!("{name} joins"), PATIENCE, || see_each_other(&board, &self.hub))?;
+        until(&format!("{name} joins"), TIMEOUT, || see_each_other(&board, &self.hub))?;
         Ok(board)
     }
 }
@@ -141,4 +141,4 @@ fn percentile<T: Ord + Copy + Default>(values: &[T], percent: usize) -> T {
         .unwrap_or_default()
 }
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);

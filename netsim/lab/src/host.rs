@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use hedgerow_testkit::Namespace;
 
 use crate::Site;
-use crate::namespace::Namespace;
 
 /// A computer at a site. Its processes end with this value.
 pub struct Host {

@@ -13,7 +13,6 @@ mod board;
 pub mod experiments;
 mod folder;
 mod host;
-mod namespace;
 mod nat;
 mod site;
 mod switch;
@@ -24,6 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use hedgerow_testkit::{Namespace, skip};
 
 pub use board::{Board, Ping};
 pub use host::Host;
@@ -32,7 +32,6 @@ pub use site::Site;
 pub use switch::Link;
 
 use folder::Folder;
-use namespace::Namespace;
 use switch::Switch;
 
 /// A switch, which stands for the internet, and a folder for the files of the hosts.
@@ -51,24 +50,18 @@ impl Lab {
             rustix::process::geteuid().is_root(),
             "the lab needs root, because it makes network namespaces: run it with sudo"
         );
-        let trial = Namespace::network()?;
-        trial.nft("table ip trial {}").context("the lab needs the package nftables")?;
-        trial.within(|| tun::open("trial"))?;
+        let probe = Namespace::network()?;
+        probe.nft("table ip probe {}").context("the lab needs the package nftables")?;
+        probe.within(|| tun::open("probe"))?;
         Ok(Self { switch: Arc::new(Switch::start()?), folder: Arc::new(Folder::new()?) })
     }
 
     /// Makes a lab for a test. Returns None, with a message, if this computer cannot run one.
     ///
     /// # Panics
-    /// Instead of returning None, if root runs the test in CI.
+    /// Instead of returning None, if [`skip`] does not allow that.
     pub fn or_skip() -> Option<Self> {
-        let must = rustix::process::geteuid().is_root()
-            && std::env::var_os("CI").is_some_and(|value| value == "true");
-        let skip = |error: &anyhow::Error| {
-            assert!(!must, "{error:#}");
-            eprintln!("SKIPPED: {error:#}; nothing was tested");
-        };
-        Self::new().inspect_err(skip).ok()
+        Self::new().inspect_err(|error| skip(&format!("{error:#}"))).ok()
     }
 
     /// Adds a LAN with a router of this kind and this link to the switch.
@@ -95,15 +88,15 @@ impl Lab {
 /// Asks until `condition` is true, and returns how long that took.
 ///
 /// # Errors
-/// `patience` has passed.
+/// `timeout` has passed.
 pub fn until(
     what: &str,
-    patience: Duration,
+    timeout: Duration,
     mut condition: impl FnMut() -> bool,
 ) -> Result<Duration> {
     let start = Instant::now();
     while !condition() {
-        ensure!(start.elapsed() < patience, "not within {patience:?}: {what}");
+        ensure!(start.elapsed() < timeout, "not within {timeout:?}: {what}");
         std::thread::sleep(Duration::from_millis(100));
     }
     Ok(start.elapsed())

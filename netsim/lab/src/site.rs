@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result, ensure};
+use hedgerow_testkit::Namespace;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
 
 use crate::folder::Folder;
-use crate::namespace::Namespace;
 use crate::nat::{FIRST_HOST, HOSTS_MAX};
 use crate::switch::{Switch, public_network, router_address};
 use crate::{Host, Link, Nat, tun};

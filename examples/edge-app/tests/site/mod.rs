@@ -1,127 +1,104 @@
 //! A site with real boards on this computer: one process for each, and clients over HTTP.
 
-use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, sleep, spawn};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use hedgerow_testkit::{Board, TIMEOUT, get_within, until, until_formed};
+use rustix::process::Signal;
 use serde_json::Value;
 
 /// The pause of a writer after each request.
 const PAUSE: Duration = Duration::from_millis(5);
 /// How long a client waits for one answer.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// How long anything may take on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The boards of one farm. They end, and their folders are removed, when this is dropped.
 pub(crate) struct Site {
-    program: PathBuf,
-    pub(crate) door: Door,
-    boards: Vec<Option<Child>>,
+    pub(crate) sockets: Sockets,
+    boards: Vec<Board>,
     /// The first board listens on this port, the others on the next ones.
     first_port: u16,
 }
 
 /// The control sockets of the boards. Each one that runs knows where the engine is.
 #[derive(Clone)]
-pub(crate) struct Door {
-    folder: PathBuf,
-    count: usize,
+pub(crate) struct Sockets {
+    homes: Vec<PathBuf>,
 }
 
 impl Site {
     /// Starts so many boards with the rule engine on `port`, and waits until a second board could take it over.
     pub(crate) fn start(program: &Path, count: usize, port: u16) -> Self {
-        let folder = std::env::temp_dir().join(format!("edge-app-{}-{port}", std::process::id()));
-        fs::create_dir(&folder).expect("a new folder");
-        let door = Door { folder, count };
-        let mut site =
-            Self { program: program.to_owned(), door, boards: Vec::new(), first_port: port + 5 };
+        let mut boards: Vec<Board> = (0..count).map(|_| Board::new(program)).collect();
+        for (number, board) in boards.iter_mut().enumerate() {
+            // The application names a board after its folder.
+            board.home.set_file_name(format!("board-{number}"));
+        }
+        let sockets = Sockets { homes: boards.iter().map(|board| board.home.clone()).collect() };
+        let mut site = Self { sockets, boards, first_port: port + 5 };
         let mut ticket = None;
         for number in 0..count {
-            site.boards.push(None);
             let first = ticket.as_deref().map_or(vec!["--found", "farm"], |ticket| vec![ticket]);
-            let said = site.up(number, port, &first);
-            ticket = ticket.or(said);
+            let printed = site.up(number, port, &first);
+            ticket = ticket.or(printed);
         }
         site.settled();
-        site.all_vote();
+        until_formed(&site.boards);
         site
     }
 
-    /// Waits until the founder does not decide alone. Only then may it die.
-    fn all_vote(&self) {
-        let begun = Instant::now();
-        while self.door.ask("/v1/status").unwrap_or_default()["master"]["voters_up"] != 3 {
-            assert!(begun.elapsed() < TIMEOUT, "three boards do not vote");
-            sleep(Duration::from_millis(50));
-        }
-    }
-
-    /// Starts a board with these arguments. The one that founds the mesh says a ticket.
+    /// Starts a board with these arguments. The one that founds the mesh prints a ticket.
     pub(crate) fn up(&mut self, number: usize, port: u16, arguments: &[&str]) -> Option<String> {
-        let log =
-            fs::File::create(self.door.folder.join(format!("board-{number}.log"))).expect("a log");
-        let mut command = Command::new(&self.program);
-        command.arg(self.door.folder.join(format!("board-{number}"))).args(arguments);
+        let board = &mut self.boards[number];
+        let mut command = board.enter(&board.program);
+        command.arg(&board.home).args(arguments);
         // Two boards that have new ports do not find each other.
         let listen = format!("/ip4/127.0.0.1/udp/{}/quic-v1", self.first_port + number as u16);
         command.args(["--listen", &listen, "--port", &port.to_string()]);
-        let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().expect("the program");
-        let out = child.stdout.take().expect("its output");
-        self.boards[number] = Some(child);
+        let out = board.spawn(command.stdout(Stdio::piped())).stdout.take().expect("its output");
         let founds = arguments.contains(&"--found");
         founds.then(|| BufReader::new(out).lines().next())?.and_then(Result::ok)
     }
 
-    /// Ends a board as a power cut does.
+    /// Kills a board.
     pub(crate) fn kill(&mut self, number: usize) {
-        if let Some(mut board) = self.boards[number].take() {
-            board.kill().and_then(|()| board.wait()).expect("its end");
-        }
+        self.boards[number].kill();
     }
 
     /// Asks a board to end, and waits until it has.
     pub(crate) fn stop(&mut self, number: usize) {
-        if let Some(mut board) = self.boards[number].take() {
-            let id = Pid::from_child(&board);
-            kill_process(id, Signal::TERM).expect("a signal");
-            board.wait().expect("its end");
-        }
+        self.boards[number].signal(Signal::TERM);
+        self.boards[number].daemon.take().expect("a board that runs").wait().expect("its end");
     }
 
     /// Starts a board again, and waits as the manual says: until that board shows the engine as `ready`.
-    pub(crate) fn back(&mut self, number: usize, port: u16) {
+    pub(crate) fn restart(&mut self, number: usize, port: u16) {
         self.up(number, port, &[]);
-        let begun = Instant::now();
-        while self.door.ask_board(number, "/v1/instances").unwrap_or_default()[0]["ready"] != true {
-            assert!(begun.elapsed() < TIMEOUT, "board {number} does not show `ready`");
-            sleep(Duration::from_millis(10));
-        }
+        until("the board shows `ready`", || {
+            self.sockets.ask_board(number, "/v1/instances").unwrap_or_default()[0]["ready"] == true
+        });
     }
 
     /// The board that is master at this moment.
     pub(crate) fn master(&self) -> Option<usize> {
-        let status = |number| self.door.ask_board(number, "/v1/status").unwrap_or_default();
+        let status = |number| self.sockets.ask_board(number, "/v1/status").unwrap_or_default();
         (0..self.boards.len()).find(|number| status(*number)["master"]["reigns"] == true)
     }
 
     /// What a board has logged since its last start.
     pub(crate) fn log(&self, number: usize) -> String {
-        fs::read_to_string(self.door.folder.join(format!("board-{number}.log"))).expect("a log")
+        self.boards[number].log()
     }
 
     /// The process id of a board.
     pub(crate) fn process(&self, number: usize) -> Option<u32> {
-        self.boards[number].as_ref().map(Child::id)
+        self.boards[number].daemon.as_ref().map(Child::id)
     }
 
     /// Waits until the engine runs and another board could take over. Returns the number of its board.
@@ -131,30 +108,25 @@ impl Site {
 
     /// The same, on another board than this one.
     pub(crate) fn settled_without(&self, former: usize) -> usize {
-        let begun = Instant::now();
-        while begun.elapsed() < TIMEOUT {
-            let all = self.door.ask("/v1/instances").unwrap_or_default();
+        let mut found = None;
+        until("another board could take over", || {
+            let all = self.sockets.ask("/v1/instances").unwrap_or_default();
             let engine = &all[0];
-            let is_whole = ["ready", "current"].iter().all(|part| engine[part] == true);
+            let is_ready = ["ready", "current"].iter().all(|part| engine[part] == true);
             let active = engine["active"].as_str().and_then(|name| name.strip_prefix("board-"));
             let active = active.and_then(|number| number.parse().ok());
-            if let Some(active) = active.filter(|active| is_whole && *active != former) {
-                return active;
-            }
-            sleep(Duration::from_millis(50));
-        }
-        panic!("no board could take over within {TIMEOUT:?}: see {}", self.door.folder.display());
+            found = active.filter(|active| is_ready && *active != former);
+            found.is_some()
+        });
+        found.expect("the condition was true")
     }
 }
 
-impl Door {
+impl Sockets {
     /// Waits until the engine can be reached at this port.
     pub(crate) fn serves_at(&self, port: u16) {
-        let (begun, port) = (Instant::now(), format!(":{port}"));
-        while !self.resolve().is_some_and(|address| address.ends_with(&port)) {
-            assert!(begun.elapsed() < TIMEOUT, "the engine does not move to {port}");
-            sleep(Duration::from_millis(10));
-        }
+        let port = format!(":{port}");
+        until("the engine has the port", || self.resolve().is_some_and(|it| it.ends_with(&port)));
     }
 
     /// Where the engine can be reached, as the first board says that answers.
@@ -165,13 +137,13 @@ impl Door {
     /// All rules that the engine has.
     pub(crate) fn rules(&self) -> Option<Value> {
         let stream = TcpStream::connect(self.resolve()?).ok()?;
-        stream.set_read_timeout(Some(ANSWER_MAX)).ok()?;
+        stream.set_read_timeout(Some(REQUEST_TIMEOUT)).ok()?;
         serde_json::from_str(&get(stream, "/rules")?).ok()
     }
 
     /// Asks the boards in turn over their control sockets, as `hedgerow` does.
     fn ask(&self, path: &str) -> Option<Value> {
-        (0..self.count).find_map(|number| self.ask_board(number, path))
+        (0..self.homes.len()).find_map(|number| self.ask_board(number, path))
     }
 
     /// The engine, as this board sees it.
@@ -180,24 +152,20 @@ impl Door {
     }
 
     fn ask_board(&self, number: usize, path: &str) -> Option<Value> {
-        let socket = self.folder.join(format!("board-{number}/api.sock"));
-        let stream = UnixStream::connect(socket).ok()?;
-        stream.set_read_timeout(Some(ANSWER_MAX)).ok()?;
-        serde_json::from_str(&get(stream, path)?).ok()
+        serde_json::from_str(&get_within(&self.homes[number], path, REQUEST_TIMEOUT)?).ok()
     }
 }
 
 impl Drop for Site {
     fn drop(&mut self) {
-        (0..self.boards.len()).for_each(|number| self.kill(number));
-        if !std::thread::panicking() {
-            let _ = fs::remove_dir_all(&self.door.folder);
+        if std::thread::panicking() {
+            self.boards.iter().for_each(|board| eprintln!("--- {:?}\n{}", board.home, board.log()));
         }
     }
 }
 
 /// Sends a request without a body. Returns the body of an answer that is no error.
-fn get(mut stream: impl Read + Write, path: &str) -> Option<String> {
+fn get(mut stream: TcpStream, path: &str) -> Option<String> {
     write!(stream, "GET {path} HTTP/1.1\r\nHost: site\r\nConnection: close\r\n\r\n").ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
@@ -207,13 +175,13 @@ fn get(mut stream: impl Read + Write, path: &str) -> Option<String> {
 
 /// A client that keeps its connection, and looks for the engine when it breaks.
 pub(crate) struct Client {
-    door: Door,
+    sockets: Sockets,
     stream: Option<BufReader<TcpStream>>,
 }
 
 impl Client {
-    pub(crate) fn new(door: &Door) -> Self {
-        Self { door: door.clone(), stream: None }
+    pub(crate) fn new(sockets: &Sockets) -> Self {
+        Self { sockets: sockets.clone(), stream: None }
     }
 
     /// Sets a rule. Returns whether that was acknowledged.
@@ -227,8 +195,8 @@ impl Client {
 
     fn try_set(&mut self, name: &str, above: u64) -> Option<bool> {
         if self.stream.is_none() {
-            let stream = TcpStream::connect(self.door.resolve()?).ok()?;
-            stream.set_read_timeout(Some(ANSWER_MAX)).ok()?;
+            let stream = TcpStream::connect(self.sockets.resolve()?).ok()?;
+            stream.set_read_timeout(Some(REQUEST_TIMEOUT)).ok()?;
             stream.set_nodelay(true).ok()?;
             self.stream = Some(BufReader::new(stream));
         }
@@ -269,8 +237,8 @@ pub(crate) struct Written {
 
 impl Writer {
     /// Starts a writer. Its rules begin with `name`.
-    pub(crate) fn start(door: &Door, name: &str) -> Self {
-        let (mut client, name) = (Client::new(door), name.to_owned());
+    pub(crate) fn start(sockets: &Sockets, name: &str) -> Self {
+        let (mut client, name) = (Client::new(sockets), name.to_owned());
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let thread = spawn(move || {

@@ -7,7 +7,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::harness::board::{Board, Place, finish_within};
+use hedgerow_testkit::{Board, finish_within, temp_dir};
+
+use crate::harness::program::HEDGEROW;
 
 const FILES: u64 = 1000;
 const TIMEOUT: Duration = Duration::from_secs(1800);
@@ -32,14 +34,14 @@ pub(crate) fn beside_restic() {
 }
 
 fn measure(layout: &str, bytes: u64, changes: &[Change]) {
-    let (board, desk) = (Board::founder(), Place::new());
-    fs::write(desk.0.join("passphrase"), "tulip and aster").unwrap();
+    let (board, dir) = (Board::founder(HEDGEROW), temp_dir());
+    fs::write(dir.path().join("passphrase"), "tulip and aster").unwrap();
     fs::write(
-        desk.0.join("db.toml"),
+        dir.path().join("db.toml"),
         "name = \"db\"\nstate = \"state\"\ncommand = [\"sleep\", \"100000\"]",
     )
     .unwrap();
-    board.json(&["run", desk.0.join("db.toml").to_str().unwrap()]);
+    board.json(&["run", dir.path().join("db.toml").to_str().unwrap()]);
     let state = board.home.join("services/db/state");
     let mut random = blake3::Hasher::new().finalize_xof();
     let count = if matches!(changes, [Change::Files]) { FILES } else { 1 };
@@ -52,16 +54,16 @@ fn measure(layout: &str, bytes: u64, changes: &[Change]) {
         restic.args(words);
         restic
     };
-    run(restic(&["init"]), &desk.0, "restic");
+    run(restic(&["init"]), dir.path(), "restic");
     let both = || {
         let ours = board.command(&["backup", "hedgerow", "--passphrase-file", "passphrase"]);
         let theirs = restic(&["backup", state.to_str().unwrap()]);
-        let told = [(ours, "hedgerow"), (theirs, "restic")].map(|(command, name)| {
-            let (seconds, added) = run(command, &desk.0, name);
+        let report = [(ours, "hedgerow"), (theirs, "restic")].map(|(command, name)| {
+            let (seconds, added) = run(command, dir.path(), name);
             let percent = added as f64 * 100.0 / bytes as f64;
             format!("{name} {seconds:.1} s, {:.1} MB ({percent:.1} %)", added as f64 / 1e6)
         });
-        told.join(", ")
+        report.join(", ")
     };
     println!("first: {layout}: {}", both());
     for change in changes {
@@ -70,8 +72,8 @@ fn measure(layout: &str, bytes: u64, changes: &[Change]) {
     }
     let mut check = board.command(&["backup", "check", "hedgerow", "--passphrase-file"]);
     check.arg("passphrase");
-    let ours = run(check, &desk.0, "hedgerow").0;
-    let theirs = run(restic(&["check", "--read-data"]), &desk.0, "restic").0;
+    let ours = run(check, dir.path(), "hedgerow").0;
+    let theirs = run(restic(&["check", "--read-data"]), dir.path(), "restic").0;
     println!("check: {layout}: hedgerow {ours:.1} s, restic {theirs:.1} s");
 }
 
@@ -86,9 +88,9 @@ impl Change {
         let file = File::options().write(true).open(state.join("0")).unwrap();
         for _ in 0..bytes / page / 100 {
             let mut place = [0; 8];
-            random.fill(&mut place);
-            let place = u64::from_le_bytes(place) % (bytes / page);
-            file.write_all_at(&content(page, random), place * page).unwrap();
+            random.fill(&mut host);
+            let place = u64::from_le_bytes(host) % (bytes / page);
+            file.write_all_at(&content(page, random), host * page).unwrap();
         }
         file.sync_all().unwrap();
         format!("scattered pages of {} KiB", page >> 10)
@@ -111,12 +113,12 @@ fn write(path: &Path, bytes: u64, random: &mut blake3::OutputReader) {
 }
 
 /// The seconds that a command takes, and the bytes by which its repository grows.
-fn run(mut command: Command, desk: &Path, repository: &str) -> (f64, u64) {
-    command.current_dir(desk);
-    let (before, begun) = (size(&desk.join(repository)), Instant::now());
+fn run(mut command: Command, dir: &Path, repository: &str) -> (f64, u64) {
+    command.current_dir(dir);
+    let (before, begun) = (size(&dir.join(repository)), Instant::now());
     let ended = finish_within(command, "", TIMEOUT);
     assert_eq!(ended.code, Some(0), "{ended:?}");
-    (begun.elapsed().as_secs_f64(), size(&desk.join(repository)).saturating_sub(before))
+    (begun.elapsed().as_secs_f64(), size(&dir.join(repository)).saturating_sub(before))
 }
 
 fn size(folder: &Path) -> u64 {

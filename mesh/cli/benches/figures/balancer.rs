@@ -1,23 +1,22 @@
 //! Requests a second through the HTTP balancer, beside HAProxy and nginx in front of the same two instances.
 //!
-//! The instances are nginx with a short answer, on the first of three boards. All ways exist at once and take turns. A ratio is
+//! The instances are nginx with a short answer, on the first of three boards. All routes exist at once and take turns. A ratio is
 //! the median of the ratios within each round. Meanwhile each board holds a lease with the preset `lan`, the shortest one.
 
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use hedgerow_testkit::{Board, Lan, skip, until};
 use serde_json::Value;
 
 use crate::client::median;
-use crate::harness::board::{Board, until};
-use crate::harness::machine::skip;
-use crate::harness::network::Lan;
+use crate::harness::program::HEDGEROW;
 
 const ROUNDS: usize = 5;
 const LOAD: [&str; 3] = ["--threads=1", "--connections=64", "--duration=3s"];
 /// The others are compared with the first one.
-const WAYS: [(&str, &str); 4] = [
+const ROUTES: [(&str, &str); 4] = [
     ("HAProxy", "127.0.0.1:8081"),
     ("nginx", "127.0.0.1:8082"),
     ("Hedgerow", "127.0.0.1:8080"),
@@ -75,11 +74,8 @@ impl Drop for Proxy {
 fn mesh() -> Vec<Board> {
     let mut boards: Vec<Board> = Vec::new();
     for number in 0..3 {
-        let mut board = Board::new();
-        match boards.first() {
-            None => board.json(&["init", "home"]),
-            Some(founder) => board.joins(&founder.ticket()).json(),
-        };
+        let mut board = Board::new(HEDGEROW);
+        board.init_or_join(boards.first());
         let listen = format!("/ip4/127.0.0.{}/udp/0/quic-v1", number + 1);
         let name = format!("pi-{number}");
         let words = ["up", "--name", &name, "--no-mdns", "--preset", "lan", "--listen", &listen];
@@ -140,15 +136,15 @@ pub(crate) fn beside_haproxy() {
     until("the instances run", || count("web", "state", "running".into()) == 2);
     until("each board holds a lease", || count("witness", "ready", true.into()) == 3);
     let _rivals = rivals(folder, &instances(first, "web"));
-    for (name, address) in WAYS {
+    for (name, address) in ROUTES {
         until(name, || requests_a_second(address, &["--duration=1s"]).is_some_and(|it| it > 0.0));
     }
     // An instance that has lost its lease starts again, here or on its standby.
     let starts = || fs::read(folder.join("starts")).unwrap().len();
     let before = starts();
-    let round = |_| WAYS.map(|(name, address)| requests_a_second(address, &LOAD).expect(name));
+    let round = |_| ROUTES.map(|(name, address)| requests_a_second(address, &LOAD).expect(name));
     let rounds: Vec<_> = (0..ROUNDS).map(round).collect();
-    for (at, (name, _)) in WAYS.iter().enumerate() {
+    for (at, (name, _)) in ROUTES.iter().enumerate() {
         let speed = median(rounds.iter().map(|it| it[at]));
         let ratio = median(rounds.iter().map(|it| it[at] / it[0]));
         println!("balancer: {name}: {speed:.0} requests/s, {ratio:.2} × HAProxy");

@@ -6,7 +6,9 @@ use std::sync::Mutex;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use crate::harness::site::{PHONE, Site, wait};
+use hedgerow_testkit::until_within;
+
+use crate::harness::site::{PHONE, SLOW_TIMEOUT, Site};
 
 /// About 120 writes a second.
 const WRITE_EVERY: Duration = Duration::from_millis(8);
@@ -46,7 +48,7 @@ impl<'a> Client<'a> {
         let count = || self.answers.lock().unwrap().len();
         let more_answers = || {
             let before = count();
-            wait("redis answers", || count() > before + 10);
+            until_within("redis answers", SLOW_TIMEOUT, || count() > before + 10);
         };
         let first = count();
         scope(|scope| {

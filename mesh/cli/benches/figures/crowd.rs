@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use hedgerow_testkit::{Board, Lan, finish_within, temp_dir, until};
 use serde_json::Value;
 
-use crate::harness::board::{Board, Place, finish_within, until};
-use crate::harness::network::Lan;
+use crate::harness::program::HEDGEROW;
 use crate::harness::results::{Row, rows};
 
 const BOARDS: usize = 8;
@@ -20,11 +20,11 @@ const AIM_SECONDS: u32 = 30;
 
 pub(crate) fn flash() {
     let Some(lan) = Lan::new(BOARDS) else { return };
-    let agents = Place::new();
-    let boards = mesh(&lan, &agents.0);
+    let agents = temp_dir();
+    let boards = mesh(&lan, agents.path());
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/experiment");
     boards[0].json(&["run", examples.join("capped.toml").to_str().unwrap()]);
-    for name in (AWAKE..BOARDS).map(|place| format!("pi-{place}")) {
+    for name in (AWAKE..BOARDS).map(|host| format!("pi-{host}")) {
         boards[0].json(&["power", &name, "sleep"]);
     }
 
@@ -39,29 +39,26 @@ pub(crate) fn flash() {
 
 /// The hook `suspend` stops the agent, and the hook `on` continues it.
 fn mesh(lan: &Lan, agents: &Path) -> Vec<Board> {
-    let switch = |place| {
-        let on = format!("sleep {WAKE_SECONDS}; kill -CONT $(cat {}/{place})", agents.display());
-        format!("[power.of.pi-{place}]\non = '{on}'\n")
+    let switch = |host| {
+        let on = format!("sleep {WAKE_SECONDS}; kill -CONT $(cat {}/{host})", agents.display());
+        format!("[power.of.pi-{host}]\non = '{on}'\n")
     };
     let mut boards: Vec<Board> = Vec::new();
-    for place in 0..BOARDS {
-        let mut board = Board::new();
-        match boards.first() {
-            None => board.json(&["init", "home"]),
-            Some(founder) => board.joins(&founder.ticket()).json(),
-        };
-        let settings = match place {
+    for host in 0..BOARDS {
+        let mut board = Board::new(HEDGEROW);
+        board.init_or_join(boards.first());
+        let settings = match host {
             ..AWAKE => (AWAKE..BOARDS).map(switch).collect(),
             _ => "[power]\nsuspend = 'kill -STOP $PPID'\n".to_owned(),
         };
         fs::write(board.home.join("hedgerow.toml"), settings).unwrap();
-        lan.up(&mut board, place, &format!("pi-{place}"), "sd");
+        lan.up(&mut board, host, &format!("pi-{host}"), "sd");
         let agent = board.daemon.as_ref().unwrap().id();
-        fs::write(agents.join(place.to_string()), agent.to_string()).unwrap();
+        fs::write(agents.join(host.to_string()), agent.to_string()).unwrap();
         boards.push(board);
         until("the boards have met", || {
             let status = boards[0].status().unwrap();
-            status["up"] == place + 1 && (place < 2 || status["master"]["voters_up"] == 3)
+            status["up"] == host + 1 && (host < 2 || status["master"]["voters_up"] == 3)
         });
     }
     boards

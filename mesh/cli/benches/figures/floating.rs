@@ -6,10 +6,10 @@ use std::process::{Child, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::harness::board::{Board, Place, hedgerow, until};
+use hedgerow_testkit::{Board, Lan, TempDir, skip, temp_dir, until};
+
 use crate::harness::floating::{OTHER, PHONE, PUT, STORE, active, asks, boards, has, run, seen};
-use crate::harness::machine::skip;
-use crate::harness::network::Lan;
+use crate::harness::program::hedgerow;
 
 const ADDRESS: &str = "192.0.2.50";
 const RUNS: usize = 3;
@@ -38,9 +38,9 @@ impl Drop for Programs {
 }
 
 /// Three boards with keepalived, each with the service.
-fn keepalived(lan: &Lan, place: &Place, settings: &str) -> Vec<Programs> {
+fn keepalived(lan: &Lan, dir: &TempDir, settings: &str) -> Vec<Programs> {
     let start = |number: usize| {
-        let home = place.0.join(number.to_string());
+        let home = dir.path().join(number.to_string());
         fs::create_dir_all(&home).unwrap();
         let config = home.join("keepalived.conf");
         // All other settings are the defaults.
@@ -62,12 +62,12 @@ fn keepalived(lan: &Lan, place: &Place, settings: &str) -> Vec<Programs> {
 }
 
 /// Lets the fault happen to a board. Returns the seconds without an answer, and those with two owners.
-fn measure(lan: &Lan, place: &Place, holder: usize, fault: Fault) -> (f64, f64) {
+fn measure(lan: &Lan, host: &TempDir, holder: usize, fault: Fault) -> (f64, f64) {
     until("the phone gets an answer", || asks(lan, ADDRESS, PUT));
-    let script = place.0.join("watch.py");
+    let script = host.path().join("watch.py");
     fs::write(&script, include_str!("../../tests/system/floating/watch.py")).unwrap();
-    let watch = |place: usize, what: &[&str]| {
-        let mut watch = lan.enter(place);
+    let watch = |host: usize, what: &[&str]| {
+        let mut watch = lan.enter(host);
         watch.args(["python3", script.to_str().unwrap()]).args(what);
         watch.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap()
     };
@@ -84,8 +84,8 @@ fn measure(lan: &Lan, place: &Place, holder: usize, fault: Fault) -> (f64, f64) 
     sleep(AWAY);
     // This also closes their input.
     let [silent, two] = watches.map(|watch| {
-        let told = String::from_utf8(watch.wait_with_output().unwrap().stdout).unwrap();
-        told.trim().parse().unwrap()
+        let report = String::from_utf8(watch.wait_with_output().unwrap().stdout).unwrap();
+        report.trim().parse().unwrap()
     });
     (silent, two)
 }
@@ -99,8 +99,8 @@ pub(crate) fn beside_keepalived() {
     for (fault, name) in [(Fault::Killed, "killed"), (Fault::Unplugged, "unplugged")] {
         for (system, settings) in systems {
             let one = |_| {
-                let place = Place::new();
-                fs::create_dir_all(&place.0).unwrap();
+                let dir = temp_dir();
+                fs::create_dir_all(dir.path()).unwrap();
                 if let Some(settings) = settings {
                     let lan = Lan::new(5)?;
                     if !lan
@@ -111,18 +111,18 @@ pub(crate) fn beside_keepalived() {
                         skip("keepalived is not installed");
                         return None;
                     }
-                    let _boards = keepalived(&lan, &place, settings);
+                    let _boards = keepalived(&lan, &dir, settings);
                     until("a board has the address", || has(&lan, 0, ADDRESS));
                     // Its state is on all boards already.
                     for board in ["192.0.2.1", "192.0.2.2", "192.0.2.3"] {
                         until("the service runs", || asks(&lan, board, PUT));
                     }
-                    return Some(measure(&lan, &place, 0, fault));
+                    return Some(measure(&lan, &dir, 0, fault));
                 }
                 let (lan, boards): (Lan, Vec<Board>) = boards("lan")?;
                 run(&boards[0], STORE);
                 until("it is protected", || seen(&boards[0])["ready"] == true);
-                Some(measure(&lan, &place, active(&boards[0]), fault))
+                Some(measure(&lan, &dir, active(&boards[0]), fault))
             };
             let Some(mut all) = (0..RUNS).map(one).collect::<Option<Vec<_>>>() else { return };
             all.sort_by(|one, other| one.0.total_cmp(&other.0));

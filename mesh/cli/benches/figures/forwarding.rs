@@ -1,14 +1,14 @@
-//! The speed of the ways to a container, beside Docker's and those of another build.
+//! The speed of the routes to a container, beside Docker's and those of another build.
 //!
 //! iperf3 sends to the container. One client of Redis measures the round trip. The variable `HEDGEROW_BEFORE` can name an earlier
-//! build of the program. All ways exist at once and take turns, and each figure is the median of all rounds.
+//! build of the program. All routes exist at once and take turns, and each result is the median of all rounds.
 
 use std::fs;
 
+use hedgerow_testkit::until;
 use serde_json::Value;
 
 use crate::client::median;
-use crate::harness::board::until;
 use crate::harness::docker::Docker;
 use crate::harness::site::{PHONE, Site, address};
 
@@ -33,8 +33,8 @@ services:
   caller: {<<: *all, ports: ["230NUMBER:23"], command: nc -ll -p 23 -e sh}
 "#;
 
-/// A way to the server: its name, the port of the shell that is its client (none: the phone), and the host that is called.
-type Way<'a> = (String, &'a Site, Option<u16>, String);
+/// A route to the server: its name, the port of the shell that is its client (none: the phone), and the host that is called.
+type Route<'a> = (String, &'a Site, Option<u16>, String);
 
 fn file(site: &Site, name: &str, text: &str, board: usize) {
     fs::write(site.path(name), format!("{FILE}{text}").replace("HOST", &format!("pi-{board}")))
@@ -50,22 +50,22 @@ fn site() -> Option<Site> {
 
 /// The seconds that the agents of a site have used the processors.
 fn processor_time(site: &Site) -> Vec<f64> {
-    let of = |place: usize| {
+    let of = |host: usize| {
         let line = format!(
             "for id in $(pgrep -f -- '[-]-home {} up'); do cat /proc/$id/stat; done",
-            site.boards[place].home.display()
+            site.boards[host].home.display()
         );
         let ticks = |line: &str| {
             line.split(' ').skip(13).take(2).map(|it| it.parse::<f64>().unwrap()).sum::<f64>()
         };
-        site.lan.shell(place, &line).lines().map(ticks).sum::<f64>()
+        site.lan.shell(host, &line).lines().map(ticks).sum::<f64>()
             / rustix::param::clock_ticks_per_second() as f64
     };
     (0..site.boards.len()).map(of).collect()
 }
 
 /// Gbit/s, the round trip in µs, and the Gbit for each second of processor time in the busiest agent.
-fn measure((_, site, shell, host): &Way<'_>) -> Option<[f64; 3]> {
+fn measure((_, site, shell, host): &Route<'_>) -> Option<[f64; 3]> {
     let run = |command: String| {
         let line = shell.map_or(command.clone(), |port| {
             format!("printf '{command}; exit\\n' | busybox nc {} {port}", address(0))
@@ -89,16 +89,17 @@ fn measure((_, site, shell, host): &Way<'_>) -> Option<[f64; 3]> {
     ])
 }
 
-fn ways_of<'a>(name: &str, site: &'a Site) -> Vec<Way<'a>> {
-    let mut ways = vec![
+fn routes_of<'a>(name: &str, site: &'a Site) -> Vec<Route<'a>> {
+    let mut routes = vec![
         ("inside a file", Some(2300), "server".to_owned()),
         ("published port", None, address(0)),
     ];
     if !site.boards.is_empty() {
-        ways.push(("published port of another board", None, address(1)));
+        routes.push(("published port of another board", None, address(1)));
     }
-    ways.into_iter()
-        .map(|(way, shell, host)| (format!("{name}: {way}"), site, shell, host))
+    routes
+        .into_iter()
+        .map(|(route, shell, host)| (format!("{name}: {route}"), site, shell, host))
         .collect()
 }
 
@@ -114,24 +115,30 @@ pub(crate) fn beside_docker() {
         site.run("servers.yaml").json();
         Some(site)
     });
-    let mut ways = ways_of("Docker", &plain);
-    ways.extend(before.iter().flat_map(|site| ways_of("earlier build", site)));
-    ways.extend(ways_of("Hedgerow", &today));
-    for (number, board, way) in [(1, 0, "between files on one board"), (2, 1, "between two boards")]
+    let mut routes = routes_of("Docker", &plain);
+    routes.extend(before.iter().flat_map(|site| routes_of("earlier build", site)));
+    routes.extend(routes_of("Hedgerow", &today));
+    for (number, board, route) in
+        [(1, 0, "between files on one board"), (2, 1, "between two boards")]
     {
         let name = format!("caller{number}.yaml");
         file(&today, &name, &CALLER.replace("NUMBER", &number.to_string()), board);
         today.run(&name).json();
-        ways.push((format!("Hedgerow: {way}"), &today, Some(2300 + number), "server".to_owned()));
+        routes.push((
+            format!("Hedgerow: {route}"),
+            &today,
+            Some(2300 + number),
+            "server".to_owned(),
+        ));
     }
-    let mut rounds = vec![Vec::new(); ways.len()];
+    let mut rounds = vec![Vec::new(); routes.len()];
     for _ in 0..ROUNDS {
-        for (way, figures) in ways.iter().zip(&mut rounds) {
-            until(&way.0, || measure(way).map(|it| figures.push(it)).is_some());
+        for (route, samples) in routes.iter().zip(&mut rounds) {
+            until(&route.0, || measure(route).map(|it| samples.push(it)).is_some());
         }
     }
-    for ((name, _, _, host), figures) in ways.iter().zip(rounds) {
-        let [speed, trip, per_core] = [0, 1, 2].map(|at| median(figures.iter().map(|it| it[at])));
+    for ((name, _, _, host), samples) in routes.iter().zip(rounds) {
+        let [speed, trip, per_core] = [0, 1, 2].map(|at| median(samples.iter().map(|it| it[at])));
         let is_far = *host == address(1) || name.ends_with("two boards");
         let core = if is_far && name.starts_with("Hedgerow") {
             format!(", {per_core:.1} Gbit/s for one core")

@@ -3,15 +3,16 @@
 use std::fs;
 use std::time::Instant;
 
+use hedgerow_testkit::{Board, Lan, until};
+
 use crate::client::median;
-use crate::harness::board::{Board, until};
-use crate::harness::network::Lan;
+use crate::harness::program::HEDGEROW;
 
 const RUNS: usize = 30;
 
 pub(crate) fn commands() {
     let Some(lan) = Lan::new(4) else { return };
-    let boards = lan.mesh("sd", &[]);
+    let boards = lan.mesh(HEDGEROW, "sd", &[]);
     until("all are up", || boards.iter().all(|it| it.status().unwrap()["up"] == 3));
     lan.go_to(3);
     let client = boards[0].client();

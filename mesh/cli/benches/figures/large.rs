@@ -6,9 +6,10 @@ use std::process::Command;
 use std::sync::Once;
 use std::time::Instant;
 
+use hedgerow_testkit::until_within;
 use serde_json::Value;
 
-use crate::harness::site::{PHONE, STACKS, Site, address, wait};
+use crate::harness::site::{PHONE, SLOW_TIMEOUT, STACKS, Site, address};
 
 /// Running boards, whose registry has these images.
 fn site_with(images: &[&str]) -> Option<Site> {
@@ -98,15 +99,15 @@ pub(crate) fn the_registry_sends_an_image_once_for_three_boards() {
     site.push(&site.path("tools/image"), "large");
     site.start("lan");
     site.run("--image 127.0.0.1:5000/large --volume data:/data -- sleep 1000").json();
-    let has_it = |place: usize| {
-        fs::read_dir(site.boards[place].home.join("images/roots"))
+    let has_it = |host: usize| {
+        fs::read_dir(site.boards[host].home.join("images/roots"))
             .is_ok_and(|roots| roots.count() > 0)
     };
     let (_, standby) = site.protected();
-    wait("the standby has the image", || has_it(standby));
+    until_within("the standby has the image", SLOW_TIMEOUT, || has_it(standby));
     // The third board becomes the standby.
-    site.cut_power(standby);
-    wait("all boards have the image", || (0..3).all(has_it));
+    site.crash(standby);
+    until_within("all boards have the image", SLOW_TIMEOUT, || (0..3).all(has_it));
     let log = fs::read_to_string(site.path("registry.log")).unwrap();
     let answers = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let sent: u64 = answers.filter_map(|answer| answer["http.response.written"].as_u64()).sum();

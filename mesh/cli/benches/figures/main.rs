@@ -1,9 +1,9 @@
-//! Measures the figures that need real boards. Most measurements need root, and say which programs they lack.
+//! The measurements that need real boards. Most of them need root, and say which programs they lack.
 //!
 //! `cargo bench -p hedgerow-cli --bench figures -- NAME…` runs the measurements whose names begin with a `NAME`, one after
 //! the other. Without a name it runs all of them, for about half an hour.
 
-#![allow(clippy::unwrap_used, reason = "a measurement that unwraps in vain has failed")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the measurement")]
 
 #[path = "../../tests/harness/mod.rs"]
 mod harness;

@@ -4,10 +4,11 @@ use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use hedgerow_testkit::until_within;
 use serde_json::{Value, json};
 
 use crate::client::{Client, median};
-use crate::harness::site::{Site, address, wait};
+use crate::harness::site::{SLOW_TIMEOUT, Site, address};
 
 const REDIS: [&str; 5] = ["redis-server", "--save", "", "--protected-mode", "no"];
 const RUNS: usize = 5;
@@ -38,7 +39,7 @@ fn running(every: u64) -> Option<Site> {
 /// A client at the published port of the standby, which has all values.
 fn filled(site: &Site, megabytes: u64) -> Client<'_> {
     let client = Client::fill(site, &address(site.protected().1), megabytes);
-    site.boards[0].keeps_all("redis");
+    site.boards[0].sync_standby("redis");
     client
 }
 
@@ -53,7 +54,7 @@ pub(crate) fn takeover() {
         let client = filled(&site, 64);
         // The board dies at different times between two copies.
         client.pauses_during(|| sleep(Duration::from_secs(run as u64)));
-        let pauses = client.pauses_during(|| site.cut_power(site.protected().0));
+        let pauses = client.pauses_during(|| site.crash(site.protected().0));
         Some((pauses[0], client.lost()))
     };
     let Some((pauses, lost)) = (0..RUNS).map(one).collect::<Option<(Vec<_>, Vec<_>)>>() else {
@@ -97,7 +98,7 @@ fn own_copies(site: &Site, megabytes: u64) -> String {
     };
     let copied = |count: usize| {
         let before = captures().len();
-        wait("the memory is copied", || captures().len() >= before + count);
+        until_within("the memory is copied", SLOW_TIMEOUT, || captures().len() >= before + count);
     };
     client.pauses_during(|| copied(1));
     let began = Instant::now();

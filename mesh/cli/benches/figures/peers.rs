@@ -26,11 +26,11 @@ fn measure(peer: Option<&str>, run: u64) -> Option<(f64, f64)> {
         Site::new("redis-server redis-cli podman keepalived rsync corosync pacemakerd cibadmin")?;
     site.push_tools("redis-server");
     if let Some(peer) = peer {
-        for place in 0..3 {
-            let (script, number) = (format!("{STACKS}/peer-board"), (place + 1).to_string());
+        for host in 0..3 {
+            let (script, number) = (format!("{STACKS}/peer-board"), (host + 1).to_string());
             let folder = site.path(&number);
             site.spawn(
-                place,
+                host,
                 &format!("{number}.log"),
                 &[&script, peer, &number, folder.to_str().unwrap()],
             );
@@ -44,8 +44,8 @@ fn measure(peer: Option<&str>, run: u64) -> Option<(f64, f64)> {
     let client = Client::fill(&site, ADDRESS, 1);
     // The board dies at different times between two copies.
     client.pauses_during(|| sleep(Duration::from_millis(5000 + run * 1000 / RUNS)));
-    let has_address = |place: &usize| site.lan.shell(*place, "ip address").contains(ADDRESS);
-    let pauses = client.pauses_during(|| site.cut_power((0..3).find(has_address).unwrap()));
+    let has_address = |host: &usize| site.lan.shell(*host, "ip address").contains(ADDRESS);
+    let pauses = client.pauses_during(|| site.crash((0..3).find(has_address).unwrap()));
     Some((pauses[0], client.lost() as f64))
 }
 

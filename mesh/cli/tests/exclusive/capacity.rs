@@ -7,10 +7,10 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
+use hedgerow_testkit::{Board, TIMEOUT, finish_within, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, TIMEOUT, finish_within, until};
 use crate::harness::loopback::{add_board, own_network, save_image_with, up_with};
 
 /// A Raspberry Pi 4 with 4 GB.

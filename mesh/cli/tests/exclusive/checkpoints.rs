@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::Path;
 
+use hedgerow_testkit::{children, until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::board::{children, until};
 use crate::harness::containers::Home;
 use crate::memory::BY_HAND;
 
@@ -24,7 +24,7 @@ impl Home {
     fn stalls_a_checkpoint(&self) -> Pid {
         let active = &self.boards[self.active()];
         let script = active.home.join("services/shell/.hedgerow-containers/bundles/shell/still.sh");
-        let (text, stalls) = (fs::read_to_string(&script).unwrap(), self.place.0.join("stalls"));
+        let (text, stalls) = (fs::read_to_string(&script).unwrap(), self.dir.path().join("stalls"));
         // The script goes on when the supervisor has cleaned up.
         let wait = format!(
             "[ -e {0} ] || {{ : > {0}; while kill -0 $PPID; do sleep 0.1; done; sleep 0.3; }}\n: > ",

@@ -1,13 +1,14 @@
 //! The demo with preset `lan`, and with CRIU.
 
-use crate::harness::board::{Place, finish_within, fits};
-use crate::harness::demo::{DEMO_PATIENCE, demo, left};
-use crate::harness::machine::skip;
+use hedgerow_testkit::{finish_within, skip, temp_dir};
+
+use crate::harness::demo::{DEMO_TIMEOUT, demo, left};
+use crate::harness::program::assert_fits_screen;
 
 #[test]
 fn every_step_holds_with_five_boards_and_no_acknowledged_write_is_lost() {
-    let place = Place::new();
-    let ended = finish_within(demo(&place, &["--seed", "7", "-o", "json"]), "", DEMO_PATIENCE);
+    let dir = temp_dir();
+    let ended = finish_within(demo(&dir, &["--seed", "7", "-o", "json"]), "", DEMO_TIMEOUT);
     let report = ended.json();
     assert_eq!((&report["held"], &report["nodes"]), (&true.into(), &5.into()), "{report:#}");
     let mut steps: Vec<&str> =
@@ -21,17 +22,14 @@ fn every_step_holds_with_five_boards_and_no_acknowledged_write_is_lost() {
     assert_eq!(metrics["lost"], 0, "{report:#}");
     assert!(metrics["takeover"]["first_answer_ms"].as_u64().unwrap() > 1_000, "{report:#}");
     assert!(metrics["copies"]["full_bytes"].as_u64().unwrap() > 1 << 20, "{report:#}");
-    assert_eq!(left(&place), 0);
+    assert_eq!(left(&dir), 0);
 }
 
 #[test]
 fn a_container_moves_and_survives_its_board_with_its_memory() {
-    let place = Place::new();
-    let ended = finish_within(
-        demo(&place, &["--oci", "--nodes", "3", "--preset", "sd"]),
-        "",
-        DEMO_PATIENCE,
-    );
+    let dir = temp_dir();
+    let ended =
+        finish_within(demo(&dir, &["--oci", "--nodes", "3", "--preset", "sd"]), "", DEMO_TIMEOUT);
     if ["need root", "install the package", "unshare failed"]
         .iter()
         .any(|it| ended.err.contains(it))
@@ -39,8 +37,8 @@ fn a_container_moves_and_survives_its_board_with_its_memory() {
         return skip(&ended.err);
     }
     assert_eq!(ended.code, Some(0), "{ended:?}");
-    fits(&ended.out);
-    assert_eq!(left(&place), 0);
+    assert_fits_screen(&ended.out);
+    assert_eq!(left(&dir), 0);
     if ended.out.contains("CRIU 4.1") {
         return skip("criu 4.1 or newer is not installed");
     }

@@ -12,13 +12,13 @@ use hedgerow::proto::ticket::Ticket;
 use hedgerow::proto::wire::Message;
 use hedgerow::proto::wire::gossip::{Probe, Publication};
 use hedgerow_lab::{Lab, Link, Nat};
-use hedgerow_testkit::Rng;
+use hedgerow_testkit::{Board, Rng, TIMEOUT, until};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use crate::harness::board::{Board, TIMEOUT, until};
+use crate::harness::program::HEDGEROW;
 use crate::harness::raw::{
     CONTROL, HELLO, Line, encoded, flip_a_bit, framed, hello, key_of, random_key,
 };
@@ -128,7 +128,7 @@ fn many_streams() {
 
 #[test]
 fn foreign_ticket() {
-    let foreign = Ticket::parse(&Board::founder().ticket()).unwrap();
+    let foreign = Ticket::parse(&Board::founder(HEDGEROW).ticket()).unwrap();
     withstands(async |fixture| {
         strangers(fixture, size(50, 500), |_, key| framed(&encoded(hello(&foreign, key, key))))
             .await

@@ -2,9 +2,9 @@
 
 use std::fs;
 
+use hedgerow_testkit::until;
 use rustix::process::Signal;
 
-use crate::harness::board::until;
 use crate::harness::containers::Home;
 
 /// A shell that shows its variable `word` as a page, and runs the lines that a test puts into a folder of the board.
@@ -28,14 +28,14 @@ pub(crate) const BY_HAND: &str = r#"replicate = { every = "1h" }"#;
 
 impl Home {
     pub(crate) fn run_shell(&self, keys: &str) {
-        let folder = self.place.0.join("board");
+        let folder = self.dir.path().join("board");
         fs::create_dir(&folder).unwrap();
         self.run("shell.toml", &(SHELL.replace("BOARD", folder.to_str().unwrap()) + keys), &[]);
     }
 
     /// Lets the shell run a line.
     pub(crate) fn types(&self, line: &str) {
-        let [new, file] = ["board/new", "board/line"].map(|name| self.place.0.join(name));
+        let [new, file] = ["board/new", "board/line"].map(|name| self.dir.path().join(name));
         fs::write(&new, line).unwrap();
         fs::rename(new, &file).unwrap();
         until("the shell has run the line", || !file.exists());
@@ -63,7 +63,7 @@ impl Home {
     /// Makes a state whose memory cannot be restored, since it has a file open that is gone. Returns the next active.
     fn dies_with_a_bad_state(&self) -> usize {
         self.copies("newest", "echo newest > /www/file; exec 5>/board/gone");
-        fs::remove_file(self.place.0.join("board/gone")).unwrap();
+        fs::remove_file(self.dir.path().join("board/gone")).unwrap();
         self.kill_active()
     }
 }
@@ -121,7 +121,7 @@ fn the_containers_of_a_file_keep_their_memory_together_and_pass_a_drill() {
     };
     until("it answers", || !home.page(0, "").is_empty());
     let first = words(home.active());
-    home.boards[0].keeps_all("pair");
+    home.boards[0].sync_standby("pair");
     home.until(0, "the copy has passed a drill", |it| it["drill"]["fault"] == "");
     assert_eq!(words(home.kill_active()), first);
 }

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use crate::harness::board::Board;
+use hedgerow_testkit::Board;
+
+use crate::harness::program::HEDGEROW;
 
 /// Needs two seconds to save its data when it is asked to end: longer than a lease of this preset.
 const SAVER: &str = r#"
@@ -13,7 +15,7 @@ state = "state"
 
 #[test]
 fn a_service_that_is_stopped_has_time_to_save_its_data() {
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
     let mut command = board.up_command("alone");
     command.args(["--preset", "lan"]);

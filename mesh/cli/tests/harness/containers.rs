@@ -1,90 +1,59 @@
 //! Boards that run containers, with a registry and an image.
 
 use std::fs;
-use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 
+use hedgerow_testkit::{
+    Board, Lan, Outcome, Running, TempDir, finish, has_programs, temp_dir, until,
+};
 use serde_json::Value;
 
-use super::board::{Board, Ended, Place, finish, until};
-use super::machine::skip;
-use super::network::Lan;
+use super::program::HEDGEROW;
+use super::registry::start_registries;
 
 pub(crate) const PHONE: usize = 3;
-
-/// A registry at 127.0.0.1:5000 of each board. They share their images.
-struct Registries(Vec<Child>);
-
-impl Drop for Registries {
-    fn drop(&mut self) {
-        for child in &mut self.0 {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
-fn registries(lan: &Lan, folder: &Path) -> Registries {
-    let settings = folder.join("registry.yml");
-    let store = folder.join("registry");
-    let text = format!(
-        "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: 127.0.0.1:5000}}\n",
-        store.display()
-    );
-    fs::write(&settings, text).unwrap();
-    let words = ["docker-registry", "serve", settings.to_str().unwrap()];
-    let all = Registries((0..3).map(|place| lan.spawn(place, &words)).collect());
-    let answers = |place| lan.output(place, "curl -s http://127.0.0.1:5000/v2/").status.success();
-    until("the registries answer", || (0..3).all(answers));
-    all
-}
 
 /// Three boards on a LAN with a registry each, and a phone.
 pub(crate) struct Home {
     pub(crate) lan: Lan,
     pub(crate) boards: Vec<Board>,
-    _registries: Registries,
-    pub(crate) place: Place,
+    _registries: Vec<Running>,
+    pub(crate) dir: TempDir,
 }
 
 impl Home {
-    /// None if that is not possible, with a message. `further` are programs that the test needs beside the usual ones.
-    pub(crate) fn new(preset: &str, further: &str) -> Option<Self> {
-        Self::through(preset, further, &[])
+    /// Skips the test if that is not possible. The test needs `programs` beside the usual ones.
+    pub(crate) fn new(preset: &str, programs: &str) -> Option<Self> {
+        Self::through(preset, programs, &[])
     }
 
     /// The same with boards that see only cgroup v2, as most boards do, whatever this computer has.
-    pub(crate) fn with_cgroup_2(preset: &str, further: &str) -> Option<Self> {
+    pub(crate) fn with_cgroup_2(preset: &str, programs: &str) -> Option<Self> {
         let mount =
             r#"umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && exec "$@""#;
-        Self::through(preset, further, &["unshare", "--mount", "sh", "-c", mount, "sh"])
+        Self::through(preset, programs, &["unshare", "--mount", "sh", "-c", mount, "sh"])
     }
 
-    pub(crate) fn through(preset: &str, further: &str, through: &[&str]) -> Option<Self> {
+    pub(crate) fn through(preset: &str, programs: &str, wrapper: &[&str]) -> Option<Self> {
         let lan = Lan::new(4)?;
         let tools = format!(
-            "runc nft docker-registry umoci skopeo busybox mosquitto mosquitto_pub curl {further}"
+            "runc nft docker-registry umoci skopeo busybox mosquitto mosquitto_pub curl {programs}"
         );
-        let missing =
-            format!("PATH=$PATH:/usr/sbin; for it in {tools}; do command -v $it || exit 1; done");
-        if !lan.output(PHONE, &missing).status.success() {
-            skip(&format!("one of these is not installed: {tools}"));
-            return None;
-        }
-        let place = Place::new();
-        fs::create_dir_all(&place.0).unwrap();
-        let registries = registries(&lan, &place.0);
+        has_programs(&Vec::from_iter(tools.split_whitespace())).then_some(())?;
+        let dir = temp_dir();
+        let registries = start_registries(&lan, dir.path());
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/containers/image.sh");
-        let folder = place.0.join("image");
+        let folder = dir.path().join("image");
         let make = format!("{script} {} 127.0.0.1:5000/mosquitto:2 mosquitto", folder.display());
-        lan.shell(0, &format!("PATH=$PATH:/usr/sbin {make}"));
-        let boards = lan.mesh_through(preset, through, &["--listen", "/ip4/0.0.0.0/tcp/0"]);
-        Some(Self { lan, boards, _registries: registries, place })
+        lan.shell(0, &make);
+        let boards =
+            lan.mesh_through(HEDGEROW, preset, wrapper, &["--listen", "/ip4/0.0.0.0/tcp/0"]);
+        Some(Self { lan, boards, _registries: registries, dir })
     }
 
     /// Saves a file under this name and runs it. `options` follow on the command line.
-    pub(crate) fn try_run(&self, name: &str, text: &str, options: &[&str]) -> Ended {
-        let file = self.place.0.join(name);
+    pub(crate) fn try_run(&self, name: &str, text: &str, options: &[&str]) -> Outcome {
+        let file = self.dir.path().join(name);
         fs::write(&file, text).unwrap();
         let mut run = self.command_run();
         run.arg(file).args(options);
@@ -106,19 +75,19 @@ impl Home {
     }
 
     /// Waits until a board sees the service like this.
-    pub(crate) fn until(&self, board: usize, what: &str, is_so: impl Fn(&Value) -> bool) {
+    pub(crate) fn until(&self, board: usize, what: &str, condition: impl Fn(&Value) -> bool) {
         let mut last = Value::Null;
         until(what, || {
             let service = self.service(board);
             if std::mem::replace(&mut last, service["why"].clone()) != last {
                 println!("{what}? {last}");
             }
-            is_so(&service)
+            condition(&service)
         });
     }
 
-    pub(crate) fn until_why(&self, board: usize, words: &str) {
-        self.until(board, words, |it| it["why"].as_str().unwrap().contains(words));
+    pub(crate) fn until_why(&self, board: usize, text: &str) {
+        self.until(board, text, |it| it["why"].as_str().unwrap().contains(text));
     }
 
     /// A page of the service, through this board. Empty if there is none.
@@ -127,7 +96,7 @@ impl Home {
         String::from_utf8(self.lan.output(PHONE, &format!("curl -sf -m 12 {url}")).stdout).unwrap()
     }
 
-    /// Pulls the plug of the service's board. Returns the standby.
+    /// Kills and unplugs the service's board. Returns the standby.
     pub(crate) fn kill_active(&self) -> usize {
         let (active, standby) = (self.active(), self.board_of(0, "standby"));
         self.lan.kill_all(active);

@@ -3,17 +3,20 @@
 use std::process::Command;
 use std::time::Duration;
 
-use super::board::{Place, hedgerow};
+use hedgerow_testkit::TempDir;
+
+use super::program::hedgerow;
 
 /// A release build needs half a minute on an idle computer.
-pub(crate) const DEMO_PATIENCE: Duration = Duration::from_secs(600);
+pub(crate) const DEMO_TIMEOUT: Duration = Duration::from_secs(600);
 
-pub(crate) fn demo(place: &Place, words: &[&str]) -> Command {
+pub(crate) fn demo(dir: &TempDir, args: &[&str]) -> Command {
     let mut command = hedgerow();
-    command.env("TMPDIR", &place.0).arg("demo").args(words);
+    command.env("TMPDIR", dir.path()).arg("demo").args(args);
     command
 }
 
-pub(crate) fn left(place: &Place) -> usize {
-    std::fs::read_dir(&place.0).unwrap().count()
+/// The number of files and folders that the demo has left.
+pub(crate) fn left(dir: &TempDir) -> usize {
+    std::fs::read_dir(dir.path()).unwrap().count()
 }

@@ -1,4 +1,4 @@
-//! A real Docker engine at a place of a [`Lan`], with Compose.
+//! A real Docker engine on a host of a [`Lan`], with Compose.
 //!
 //! The engine has its own socket, files, mounts and processes, and all of that ends with the test. No other engine is ever
 //! asked. Its programs are those that `.ci/setup` has unpacked into the cache of the checks, whatever else is installed.
@@ -18,9 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use super::board::{Ended, Place, finish, finish_within, until};
-use super::machine::skip;
-use super::network::Lan;
+use hedgerow_testkit::{Lan, Outcome, TempDir, finish, finish_within, skip, temp_dir, until};
 
 /// The engine makes networks one after the other, and each takes dozens of calls of iptables.
 const TIMEOUT: Duration = Duration::from_secs(240);
@@ -31,33 +29,33 @@ pub(crate) struct Docker {
     programs: PathBuf,
     /// The name of the control group of its containers.
     group: String,
-    place: Place,
+    dir: TempDir,
 }
 
 impl Docker {
-    /// Starts an engine in the network of this place. None if it is not installed, with a message.
-    pub(crate) fn start(lan: &Lan, at: usize) -> Option<Self> {
-        Self::start_through(lan, at, &[])
+    /// Starts an engine in the network of this host. Skips the test if it is not installed.
+    pub(crate) fn start(lan: &Lan, host: usize) -> Option<Self> {
+        Self::start_through(lan, host, &[])
     }
 
-    /// The same, started by the program that `through` names.
-    pub(crate) fn start_through(lan: &Lan, at: usize, through: &[&str]) -> Option<Self> {
+    /// The same, started by `wrapper`: a program with its arguments.
+    pub(crate) fn start_through(lan: &Lan, host: usize, wrapper: &[&str]) -> Option<Self> {
         let Some(programs) = programs() else {
             skip("the Docker engine for tests is not installed (as root: CI=true .ci/setup)");
             return None;
         };
-        let place = Place::new();
-        let group = format!("docker-of-{}", place.0.file_name().unwrap().display());
-        let log = fs::File::create(place.0.join("log")).unwrap();
-        let mut command = lan.enter(at);
-        command.args(through).args(["unshare", "--mount", "--pid", "--mount-proc", "--kill-child"]);
+        let dir = temp_dir();
+        let group = format!("docker-of-{}", dir.path().file_name().unwrap().display());
+        let log = fs::File::create(dir.path().join("log")).unwrap();
+        let mut command = lan.enter(host);
+        command.args(wrapper).args(["unshare", "--mount", "--pid", "--mount-proc", "--kill-child"]);
         command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/harness/dockerd.sh"));
-        command.arg(&place.0).arg(&group).env("PATH", path_with(&programs));
+        command.arg(dir.path()).arg(&group).env("PATH", path_with(&programs));
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
-        let mut docker = Self { engine: command.spawn().unwrap(), programs, group, place };
+        let mut docker = Self { engine: command.spawn().unwrap(), programs, group, dir };
         until("the Docker engine answers", || {
             assert!(docker.engine.try_wait().unwrap().is_none(), "{}", docker.log());
-            docker.place.0.join("docker.sock").exists()
+            docker.dir.path().join("docker.sock").exists()
                 && finish(docker.command(&["version"]), "").code == Some(0)
         });
         Some(docker)
@@ -70,39 +68,39 @@ impl Docker {
                 command.env_remove(name);
             }
         }
-        command.env("PATH", path_with(&self.programs)).env("DOCKER_CONFIG", &self.place.0);
-        command.env("DOCKER_HOST", format!("unix://{}/docker.sock", self.place.0.display()));
+        command.env("PATH", path_with(&self.programs)).env("DOCKER_CONFIG", self.dir.path());
+        command.env("DOCKER_HOST", format!("unix://{}/docker.sock", self.dir.path().display()));
     }
 
     /// `docker` with these arguments.
-    pub(crate) fn command(&self, words: &[&str]) -> Command {
+    pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(self.programs.join("docker"));
-        self.offer_to(command.args(words));
+        self.offer_to(command.args(args));
         command
     }
 
     /// Runs `docker`, which must succeed, and returns its output.
-    pub(crate) fn run(&self, words: &[&str]) -> String {
-        self.must(self.command(words)).out
+    pub(crate) fn run(&self, args: &[&str]) -> String {
+        self.run_checked(self.command(args)).out
     }
 
     /// Runs `docker compose` for this file. It must succeed.
-    pub(crate) fn compose(&self, file: &Path, words: &[&str]) -> Ended {
+    pub(crate) fn compose(&self, file: &Path, args: &[&str]) -> Outcome {
         let mut command = Command::new(self.programs.join("docker-compose"));
-        self.offer_to(command.arg("--file").arg(file).args(words));
-        self.must(command)
+        self.offer_to(command.arg("--file").arg(file).args(args));
+        self.run_checked(command)
     }
 
     /// What the engine has logged.
     pub(crate) fn log(&self) -> String {
-        fs::read_to_string(self.place.0.join("log")).unwrap_or_default()
+        fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 
-    fn must(&self, command: Command) -> Ended {
+    fn run_checked(&self, command: Command) -> Outcome {
         let line = format!("{command:?}");
-        let ended = finish_within(command, "", TIMEOUT);
-        assert_eq!(ended.code, Some(0), "{line}: {ended:?}");
-        ended
+        let outcome = finish_within(command, "", TIMEOUT);
+        assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
+        outcome
     }
 }
 

@@ -2,11 +2,10 @@
 
 use std::fs;
 
+use hedgerow_testkit::{Board, Lan, has_programs};
 use serde_json::Value;
 
-use super::board::Board;
-use super::machine::skip;
-use super::network::Lan;
+use super::program::HEDGEROW;
 
 /// Answers over HTTP at two addresses of its own.
 pub(crate) const STORE: &str = r#"
@@ -23,23 +22,20 @@ pub(crate) const PHONE: usize = 3;
 /// Another machine on the LAN.
 pub(crate) const OTHER: usize = 4;
 
-/// Three boards, a phone and another machine on one LAN. None if that is not possible, with a message.
+/// Three boards, a phone and another machine on one LAN. Skips the test if that is not possible.
 pub(crate) fn boards(preset: &str) -> Option<(Lan, Vec<Board>)> {
     let lan = Lan::new(5)?;
-    if !lan.output(PHONE, "command -v curl").status.success() {
-        skip("curl is not installed");
-        return None;
+    has_programs(&["curl"]).then_some(())?;
+    for host in 0..4 {
+        lan.ip(host, &format!("addr add fd00::{}/64 dev cable nodad", host + 1));
     }
-    for place in 0..4 {
-        lan.ip(place, &format!("addr add fd00::{}/64 dev cable nodad", place + 1));
-    }
-    let boards = lan.mesh(preset, &[]);
+    let boards = lan.mesh(HEDGEROW, preset, &[]);
     Some((lan, boards))
 }
 
 pub(crate) fn run(board: &Board, service: &str) {
     let file = board.home.join("service.toml");
-    fs::write(&file, service.replace("PROGRAM", env!("CARGO_BIN_EXE_hedgerow"))).unwrap();
+    fs::write(&file, service.replace("PROGRAM", HEDGEROW)).unwrap();
     board.json(&["run", &file.display().to_string()]);
 }
 
@@ -53,12 +49,12 @@ pub(crate) fn active(board: &Board) -> usize {
 
 /// The boards that have an address.
 pub(crate) fn owners(lan: &Lan, address: &str) -> Vec<usize> {
-    (0..3).filter(|place| has(lan, *place, address)).collect()
+    (0..3).filter(|host| has(lan, *host, address)).collect()
 }
 
-pub(crate) fn has(lan: &Lan, place: usize, address: &str) -> bool {
+pub(crate) fn has(lan: &Lan, host: usize, address: &str) -> bool {
     let address = address.trim_matches(['[', ']']);
-    lan.shell(place, "ip -o addr").contains(&format!(" {address}/"))
+    lan.shell(host, "ip -o addr").contains(&format!(" {address}/"))
 }
 
 /// Asks for the page at an address, as a phone does. Returns whether there was an answer.

@@ -2,25 +2,28 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::process::Child;
 
-use super::board::{Board, Place, until};
+use hedgerow_testkit::{Board, Running, TempDir, temp_dir, until};
 
-pub(crate) struct Follow(Child, Place);
+pub(crate) struct Follow {
+    process: Running,
+    dir: TempDir,
+}
 
 impl Follow {
     pub(crate) fn start(board: &Board, words: &[&str]) -> Self {
-        let (place, mut command) = (Place::new(), board.command(&["logs", "-f"]));
-        let file = |name| File::create(place.0.join(name)).unwrap();
-        Self(command.args(words).stdout(file("out")).stderr(file("err")).spawn().unwrap(), place)
+        let (dir, mut command) = (temp_dir(), board.command(&["logs", "-f"]));
+        let file = |name| File::create(dir.path().join(name)).unwrap();
+        let child = command.args(words).stdout(file("out")).stderr(file("err")).spawn().unwrap();
+        Self { process: Running(child), dir }
     }
 
     pub(crate) fn out(&self) -> String {
-        fs::read_to_string(self.1.0.join("out")).unwrap()
+        fs::read_to_string(self.dir.path().join("out")).unwrap()
     }
 
     pub(crate) fn err(&self) -> String {
-        fs::read_to_string(self.1.0.join("err")).unwrap()
+        fs::read_to_string(self.dir.path().join("err")).unwrap()
     }
 
     /// The last number of each run, for lines such as `count RUN 1`. Checks that none is missing, and that none comes twice.
@@ -42,14 +45,7 @@ impl Follow {
     }
 
     pub(crate) fn ends(&mut self) {
-        until("`logs` ends", || self.0.try_wait().unwrap().is_some());
-        assert!(self.0.wait().unwrap().success(), "{}", self.err());
-    }
-}
-
-impl Drop for Follow {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        until("`logs` ends", || self.process.0.try_wait().unwrap().is_some());
+        assert!(self.process.0.wait().unwrap().success(), "{}", self.err());
     }
 }

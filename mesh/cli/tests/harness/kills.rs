@@ -9,10 +9,10 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use hedgerow::net::Home;
+use hedgerow_testkit::{Board, TIMEOUT, children, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::board::{Board, TIMEOUT, children, until};
 use super::publisher::{Publisher, version};
 
 const STEPS: [&str; 6] = ["stage", "preflight", "switch", "trial", "commit", "rollback"];
@@ -40,7 +40,7 @@ pub(crate) fn kill_at_each_step(package: Package, wanted: u32) {
         package.add(&publisher, new, &["--preflight", "true", "--activate", activate]);
         // The board may die before it answers.
         let mut push = publisher.board.command(&["update", "push"]);
-        push.current_dir(&publisher.place.0).stdout(Stdio::null()).stderr(Stdio::null());
+        push.current_dir(publisher.dir.path()).stdout(Stdio::null()).stderr(Stdio::null());
         let (mut push, board, began, mut last) =
             (push.spawn().unwrap(), &mut publisher.board, Instant::now(), None);
         while journal(board).2 != Some(new) {
@@ -83,7 +83,7 @@ impl Package {
         if self == Self::Folder {
             return publisher.add(&version.to_string(), options);
         }
-        let next = publisher.place.0.join("next");
+        let next = publisher.dir.path().join("next");
         fs::copy(&publisher.board.program, &next).unwrap();
         File::options().append(true).open(next).unwrap().write_all(&version.to_le_bytes()).unwrap();
         publisher.update(&[&["add", "next", "--program", "--soak", "0s"], options].concat()).json();

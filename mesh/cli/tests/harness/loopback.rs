@@ -4,32 +4,21 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
-use rustix::process::geteuid;
-use serde_json::{Value, json};
+use hedgerow_testkit::{Board, Lan, form_mesh, has_programs, until_formed};
+use serde_json::json;
 
-use super::board::{Board, until};
-use super::machine::skip;
-use super::network::Lan;
+use super::program::HEDGEROW;
 
 /// Each board has an address of its own, 127.0.0.N.
 pub(crate) const FIRST: u8 = 31;
 pub(crate) const BUSYBOX: &str = "/bin/busybox";
 
-/// Takes this thread into a network namespace for its containers. None if containers cannot run here, with a message.
+/// Moves this thread into a network namespace for its containers. Skips the test if containers cannot run here.
 ///
 /// In one namespace, the containers of two tests would compete for addresses and for the table of `nft`.
 pub(crate) fn own_network() -> Option<Lan> {
-    if !geteuid().is_root() {
-        skip("containers need root");
-        return None;
-    }
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let has = |program: &str| std::env::split_paths(&path).any(|it| it.join(program).exists());
-    if !has("runc") || !has("nft") || !Path::new(BUSYBOX).exists() {
-        skip("`runc`, `nft` or busybox is not installed (Debian: runc, nftables, busybox-static)");
-        return None;
-    }
     let lan = Lan::new(1)?;
+    has_programs(&["runc", "nft", BUSYBOX]).then_some(())?;
     lan.go_to(0);
     Some(lan)
 }
@@ -39,33 +28,27 @@ pub(crate) fn up(board: &mut Board, number: u8) {
     up_with(board, number, &[]);
 }
 
-pub(crate) fn up_with(board: &mut Board, number: u8, further: &[&str]) {
+pub(crate) fn up_with(board: &mut Board, number: u8, options: &[&str]) {
     let name = format!("pi-{number}");
     let flags = ["up", "--name", &name, "--no-mdns", "--preset", "sd", "-o", "json"];
     let mut command = board.command(&flags);
     command.args(["--listen", &format!("/ip4/127.0.0.{}/tcp/0", FIRST + number)]);
-    command.args(further);
+    command.args(options);
     board.up_as(command);
 }
 
 /// Starts the next board of a mesh, with these further flags.
 pub(crate) fn add_board(boards: &mut Vec<Board>, flags: &[&str]) {
-    let mut board = Board::new();
-    match boards.first() {
-        None => board.json(&["init", "home"]),
-        Some(founder) => board.joins(&founder.ticket()).json(),
-    };
+    let mut board = Board::new(HEDGEROW);
+    board.init_or_join(boards.first());
     up_with(&mut board, boards.len().try_into().unwrap(), flags);
     boards.push(board);
 }
 
 /// Starts a mesh of so many boards, and waits until it has a master.
 pub(crate) fn mesh_of(count: u8) -> Vec<Board> {
-    let mut boards: Vec<Board> = Vec::new();
-    (0..count).for_each(|_| add_board(&mut boards, &[]));
-    let is_whole =
-        |it: Value| it["up"] == count && it["master"]["voters_up"] == if count < 3 { 1 } else { 3 };
-    until("all are up", || boards.iter().all(|board| board.status().is_some_and(is_whole)));
+    let boards = form_mesh(HEDGEROW, count.into(), |board, index| up(board, index as u8));
+    until_formed(&boards);
     boards
 }
 

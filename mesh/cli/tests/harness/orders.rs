@@ -23,12 +23,12 @@ use tokio::net::UnixStream;
 #[derive(Debug)]
 struct Socket(PathBuf, fn(&Path));
 
-pub(crate) fn orders(board: &super::board::Board) -> Orders {
+pub(crate) fn orders(board: &hedgerow_testkit::Board) -> Orders {
     orders_after(board, |_| {})
 }
 
 /// `before` gets the data folder, just before each order.
-pub(crate) fn orders_after(board: &super::board::Board, before: fn(&Path)) -> Orders {
+pub(crate) fn orders_after(board: &hedgerow_testkit::Board, before: fn(&Path)) -> Orders {
     Orders::new(board.home.clone(), Arc::new(Socket(board.home.clone(), before)), |_| {})
 }
 

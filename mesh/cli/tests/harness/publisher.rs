@@ -3,36 +3,37 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use hedgerow_testkit::{Board, Outcome, TempDir, finish, temp_dir, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::board::{Board, Ended, Place, finish, until};
+use super::program::HEDGEROW;
 
 /// A founder with a repository.
 pub(crate) struct Publisher {
     pub(crate) board: Board,
-    pub(crate) place: Place,
+    pub(crate) dir: TempDir,
 }
 
 impl Publisher {
     pub(crate) fn new() -> Self {
-        let mut board = Board::new();
+        let mut board = Board::new(HEDGEROW);
         board.json(&["init", "home"]);
         without_upnp(&board);
         board.up("founder");
-        let publisher = Self { board, place: Place::new() };
+        let publisher = Self { board, dir: temp_dir() };
         publisher.update(&["init"]).json();
         publisher
     }
 
-    pub(crate) fn update(&self, words: &[&str]) -> Ended {
+    pub(crate) fn update(&self, args: &[&str]) -> Outcome {
         let mut command = self.board.command(&["-o", "json", "update"]);
-        command.args(words).current_dir(&self.place.0);
+        command.args(args).current_dir(self.dir.path());
         finish(command, "")
     }
 
     pub(crate) fn write(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.place.0.join(name);
+        let path = self.dir.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, text).unwrap();
         path
@@ -46,11 +47,11 @@ impl Publisher {
 
     /// Pushes, and returns the end of the rollout.
     pub(crate) fn push(&self) -> Value {
-        let ended = self.update(&["push", "--wait"]);
+        let outcome = self.update(&["push", "--wait"]);
         let status: Value =
-            serde_json::from_str(&ended.out).unwrap_or_else(|_| panic!("{ended:?}"));
+            serde_json::from_str(&outcome.out).unwrap_or_else(|_| panic!("{outcome:?}"));
         let rollout = status["releases"][0].clone();
-        assert_eq!(ended.code == Some(0), rollout["state"] == "done", "{ended:?}");
+        assert_eq!(outcome.code == Some(0), rollout["state"] == "done", "{outcome:?}");
         rollout
     }
 
@@ -77,7 +78,7 @@ impl Publisher {
 
     /// The board has the label `ring=NAME`.
     pub(crate) fn guest(&self, name: &str) -> Board {
-        let mut board = Board::new();
+        let mut board = Board::new(HEDGEROW);
         board.joins(&self.board.ticket());
         without_upnp(&board);
         let mut command = board.up_command(name);

@@ -6,10 +6,11 @@ use std::net::TcpStream;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
+use hedgerow_testkit::{Board, TIMEOUT, form_mesh, get, until, until_formed};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::board::{Board, TIMEOUT, get, until};
+use super::program::HEDGEROW;
 
 /// The pause of the client after each write.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -28,20 +29,15 @@ pub(crate) struct Trio {
 
 impl Trio {
     pub(crate) fn new(preset: &'static str) -> Self {
-        let boards: Vec<Board> = (0..3).map(|_| Board::new()).collect();
-        let listen = vec!["/ip4/127.0.0.1/udp/0/quic-v1".to_owned(); 3];
-        let mut trio = Self { boards, preset, listen, store: String::new(), written: 0 };
-        trio.boards[0].json(&["init", "home"]);
-        for at in 0..3 {
-            if at > 0 {
-                trio.boards[at].joins(&trio.boards[0].ticket());
-            }
-            trio.up(at);
-            let nodes = trio.boards[at].nodes();
+        let mut listen = Vec::new();
+        let boards = form_mesh(HEDGEROW, 3, |board, at| {
+            up(board, at, "/ip4/127.0.0.1/udp/0/quic-v1", preset);
+            let nodes = board.nodes();
             let me = nodes.as_array().unwrap().iter().find(|node| node["me"] == true).unwrap();
-            me["addresses"][0].as_str().unwrap().clone_into(&mut trio.listen[at]);
-        }
-        until("three boards vote", || trio.master(0)["voters_up"] == 3);
+            listen.push(me["addresses"][0].as_str().unwrap().to_owned());
+        });
+        until_formed(&boards);
+        let mut trio = Self { boards, preset, listen, store: String::new(), written: 0 };
         let (file, program) =
             (trio.boards[0].home.with_file_name("kv.toml"), &trio.boards[0].program);
         let text = format!(
@@ -73,16 +69,8 @@ impl Trio {
 
     /// Starts an agent, and waits as the manual says.
     pub(crate) fn start(&mut self, at: usize) {
-        self.up(at);
+        up(&mut self.boards[at], at, &self.listen[at], self.preset);
         self.until_ready(at);
-    }
-
-    fn up(&mut self, at: usize) {
-        let (name, listen) = (format!("board-{at}"), &self.listen[at]);
-        let words =
-            ["up", "--name", &name, "--no-mdns", "--listen", listen, "--preset", self.preset];
-        let command = self.boards[at].command(&words);
-        self.boards[at].up_as(command);
     }
 
     fn until_ready(&self, at: usize) {
@@ -115,11 +103,17 @@ impl Trio {
 
     /// The epoch and the process id of the store. Panics if it lacks an acknowledged write.
     pub(crate) fn instance(&self) -> (Value, Value) {
-        let said: Value =
+        let answer: Value =
             serde_json::from_str(&http(&self.store, "GET", "/epoch").unwrap()).unwrap();
-        assert_eq!(said["keys"], self.written, "acknowledged writes are lost");
-        (said["epoch"].clone(), said["pid"].clone())
+        assert_eq!(answer["keys"], self.written, "acknowledged writes are lost");
+        (answer["epoch"].clone(), answer["pid"].clone())
     }
+}
+
+fn up(board: &mut Board, at: usize, listen: &str, preset: &str) {
+    let name = format!("board-{at}");
+    let args = ["up", "--name", &name, "--no-mdns", "--listen", listen, "--preset", preset];
+    board.up_as(board.command(&args));
 }
 
 /// The body of the answer to a request without a body. None if the request has failed.

@@ -8,9 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use hedgerow_testkit::{get, until};
 use serde_json::Value;
-
-use crate::harness::board::{get, until};
 
 const WRITERS: usize = 8;
 /// So many further writes of each client show that writes go on.

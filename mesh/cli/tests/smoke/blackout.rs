@@ -2,13 +2,14 @@
 
 use std::fs;
 
+use hedgerow_testkit::{Board, until};
 use rustix::process::Signal;
 
-use crate::harness::board::{Board, fits, until};
+use crate::harness::program::{HEDGEROW, assert_fits_screen};
 
 #[test]
 fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
-    let mut founder = Board::founder();
+    let mut founder = Board::founder(HEDGEROW);
     let mut guest = Board::guest(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     let file = founder.home.join("a.toml");
@@ -32,7 +33,7 @@ fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
     for words in [&["ps"][..], &["status"], &["why", "a"]] {
         let message = guest.text(words);
         assert!(message.out.contains("unknown"), "{message:?}");
-        fits(&message.out);
+        assert_fits_screen(&message.out);
     }
     guest.ask(&["resolve", "a"]).failure(1, "not-serving");
 }

@@ -3,13 +3,15 @@
 use std::fs;
 use std::net::TcpListener;
 
-use crate::harness::board::{Board, Place, finish, fits, hedgerow, until};
+use hedgerow_testkit::{Board, finish, temp_dir, until};
+
+use crate::harness::program::{HEDGEROW, assert_fits_screen, hedgerow};
 
 #[test]
 fn each_kind_of_damaged_ticket_has_its_own_message() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let ticket = founder.ticket();
-    let guest = Board::new();
+    let guest = Board::new(HEDGEROW);
     let foreign = guest.ask(&["join", "https://example.org/join"]).failure(5, "not-a-ticket");
     assert!(foreign.contains("does not begin with `hedge1`"), "{foreign}");
     let cut = guest.ask(&["join", &ticket[..ticket.len() - 9]]).failure(5, "ticket-damaged");
@@ -25,12 +27,12 @@ fn each_kind_of_damaged_ticket_has_its_own_message() {
         ticket.as_bytes().chunks(60).map(|c| str::from_utf8(c).unwrap()).collect();
     guest.joins(&broken.join("\r\n  "));
     // Neither does the explanation that `ticket new` prints.
-    Board::new().joins(&format!("A ticket for the mesh home.\n\nhedgerow join {ticket}\n"));
+    Board::new(HEDGEROW).joins(&format!("A ticket for the mesh home.\n\nhedgerow join {ticket}\n"));
 }
 
 #[test]
 fn without_a_daemon_every_command_that_needs_one_says_so() {
-    let board = Board::new();
+    let board = Board::new(HEDGEROW);
     for words in [&["status"][..], &["nodes"], &["why", "x"], &["events"], &["leave"]] {
         let message = board.ask(words).failure(3, "no-daemon");
         assert!(
@@ -43,7 +45,7 @@ fn without_a_daemon_every_command_that_needs_one_says_so() {
     assert!(!board.home.exists(), "a question must not create a folder");
     let text = board.text(&["status"]);
     assert_eq!((text.code, text.out.as_str()), (Some(3), ""));
-    fits(&text.err);
+    assert_fits_screen(&text.err);
     board.json(&["init", "home"]);
     let message = board.ask(&["status"]).failure(3, "no-daemon");
     assert!(message.contains("start it: `hedgerow") && message.contains(" up"), "{message}");
@@ -51,7 +53,7 @@ fn without_a_daemon_every_command_that_needs_one_says_so() {
 
 #[test]
 fn a_broken_configuration_is_reported_with_file_line_and_column() {
-    let board = Board::new();
+    let board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
     let file = board.home.join("hedgerow.toml");
     for (text, report) in [
@@ -72,7 +74,7 @@ fn a_broken_configuration_is_reported_with_file_line_and_column() {
 
 #[test]
 fn flags_beat_the_environment_which_beats_the_file() {
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
     let tcp = "listen = [\"/ip4/127.0.0.1/tcp/0\"]\nmdns = false\n";
     fs::write(board.home.join("hedgerow.toml"), format!("name = \"file\"\n{tcp}")).unwrap();
@@ -87,7 +89,7 @@ fn flags_beat_the_environment_which_beats_the_file() {
         let null = || std::process::Stdio::null();
         let spawned = command.stdin(null()).stdout(null()).stderr(null()).spawn().unwrap();
         board.daemon = Some(spawned);
-        crate::harness::board::until("it answers", || board.status().is_some());
+        hedgerow_testkit::until("it answers", || board.status().is_some());
         assert_eq!(board.status().unwrap()["name"], expected);
         board.signal(rustix::process::Signal::INT);
         assert_eq!(board.ends(), Some(0));
@@ -96,7 +98,7 @@ fn flags_beat_the_environment_which_beats_the_file() {
 
 #[test]
 fn a_port_in_use_and_a_wrong_address_are_reported() {
-    let board = Board::new();
+    let board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
@@ -111,8 +113,8 @@ fn a_port_in_use_and_a_wrong_address_are_reported() {
 #[test]
 fn a_data_folder_that_cannot_be_used_is_reported() {
     // A file in place of the folder. Permissions would test nothing, since root may write to any folder.
-    let place = Place::new();
-    let file = place.0.join("file");
+    let dir = temp_dir();
+    let file = dir.path().join("file");
     fs::write(&file, "").unwrap();
     for words in [&["init", "home"][..], &["up"]] {
         let mut command = hedgerow();
@@ -120,7 +122,7 @@ fn a_data_folder_that_cannot_be_used_is_reported() {
         let message = finish(command, "").failure(7, "data-folder");
         assert!(message.contains(file.to_str().unwrap()), "{message}");
     }
-    let no_mesh = Board::new();
+    let no_mesh = Board::new(HEDGEROW);
     no_mesh.ask(&["up", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0"]).failure(1, "no-mesh");
     // The user may have named the wrong folder.
     let left = fs::read_dir(&no_mesh.home).map_or(0, Iterator::count);
@@ -130,12 +132,12 @@ fn a_data_folder_that_cannot_be_used_is_reported() {
 
 #[test]
 fn a_folder_is_for_one_daemon_and_one_mesh() {
-    let board = Board::founder();
+    let board = Board::founder(HEDGEROW);
     finish(board.up_command("second"), "").failure(7, "locked");
     assert!(board.status().is_some(), "the first one still answers");
     board.ask(&["init", "other"]).failure(7, "locked");
 
-    let other = Board::new();
+    let other = Board::new(HEDGEROW);
     other.json(&["init", "other"]);
     let message = other.ask(&["init", "third"]).failure(7, "belongs-already");
     assert!(message.contains("never changes its mesh"), "{message}");
@@ -145,7 +147,7 @@ fn a_folder_is_for_one_daemon_and_one_mesh() {
 
 #[test]
 fn the_command_line_is_checked_before_anything_happens() {
-    let board = Board::new();
+    let board = Board::new(HEDGEROW);
     for words in [
         &["init", "a b"][..],
         &["ticket", "new", "--expires", "soon"],
@@ -172,7 +174,7 @@ fn the_name_of_a_mesh_in_a_ticket_cannot_control_the_terminal() {
         let root = Keypair::from_seed(&[seed; 32]);
         Ticket::issue(&root, request, hedgerow::net::random_seed()).unwrap().to_string()
     };
-    let board = Board::new();
+    let board = Board::new(HEDGEROW);
     board.joins(&ticket(1, "a\u{1b}]0;b\u{7}\u{9b}2J\u{202e}c"));
     let report = board.text(&["join", &ticket(2, "home")]);
     assert_eq!(report.code, Some(5), "{report:?}");
@@ -181,7 +183,7 @@ fn the_name_of_a_mesh_in_a_ticket_cannot_control_the_terminal() {
 
 #[test]
 fn a_board_with_an_expired_or_revoked_ticket_learns_who_refused_it_and_what_to_do() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let expired = founder.json(&["ticket", "new", "--expires", "1s"]);
     let revoked = founder.json(&["ticket", "new"]);
     founder.json(&["ticket", "revoke", revoked["id"].as_str().unwrap()]);
@@ -192,7 +194,7 @@ fn a_board_with_an_expired_or_revoked_ticket_learns_who_refused_it_and_what_to_d
     assert!(listed.as_array().unwrap().iter().any(|ticket| ticket["state"] == "expired"));
     for (ticket, why) in [(expired, "the ticket has expired"), (revoked, "the ticket was revoked")]
     {
-        let mut guest = Board::new();
+        let mut guest = Board::new(HEDGEROW);
         guest.joins(ticket["ticket"].as_str().unwrap());
         let mut command = guest.up_command("guest");
         let null = || std::process::Stdio::null();
@@ -206,7 +208,7 @@ fn a_board_with_an_expired_or_revoked_ticket_learns_who_refused_it_and_what_to_d
         });
         let text = guest.text(&["status"]).out;
         assert!(text.contains(why), "{text}");
-        fits(&text);
+        assert_fits_screen(&text);
         assert_eq!(founder.json(&["nodes"]).as_array().unwrap().len(), 1, "the guest was let in");
     }
 }

@@ -3,14 +3,15 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
+use hedgerow_testkit::{Board, until};
 use rustix::process::geteuid;
 use serde_json::Value;
 
-use crate::harness::board::{Board, fits, mode, until};
+use crate::harness::program::{HEDGEROW, assert_fits_screen, mode};
 
 #[test]
 fn a_mesh_of_two_from_init_to_leave() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     assert_eq!(mode(&founder.home), 0o700);
     // The services of root may run as other users, and only they get through the data folder.
     let socket = if geteuid().is_root() { 0o666 } else { 0o600 };
@@ -35,7 +36,7 @@ fn a_mesh_of_two_from_init_to_leave() {
     let why = founder.json(&["why", "barn-3"]);
     assert!(why["findings"][0].as_str().unwrap().starts_with("up"), "{why}");
     for words in [&["status"][..], &["nodes"], &["why", "barn-3"], &["events"], &["version"]] {
-        fits(&founder.text(words).out);
+        assert_fits_screen(&founder.text(words).out);
     }
 
     let id = guest.id();
@@ -45,7 +46,7 @@ fn a_mesh_of_two_from_init_to_leave() {
     until("the founder knows that the guest left", || founder.sees(&id) == Some("left".into()));
     let text = founder.text(&["status"]).out;
     assert!(text.contains("1 up, 1 left"), "{text}");
-    fits(&text);
+    assert_fits_screen(&text);
     let error = guest.ask(&["up"]).failure(1, "has-left");
     assert!(error.contains("hedgerow join TICKET"), "{error}");
 
@@ -68,7 +69,7 @@ fn a_mesh_of_two_from_init_to_leave() {
 
 #[test]
 fn old_and_new_events_are_shown_until_the_daemon_stops() {
-    let mut board = Board::founder();
+    let mut board = Board::founder(HEDGEROW);
     let past = board.ask(&["events"]);
     let first: Value = serde_json::from_str(past.out.lines().next().unwrap()).unwrap();
     assert_eq!((&first["event"], &first["node"]), (&"started".into(), &board.id()));
@@ -91,12 +92,12 @@ fn old_and_new_events_are_shown_until_the_daemon_stops() {
 
 #[test]
 fn tickets_are_made_listed_and_revoked() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let text = founder.text(&["ticket", "new", "--expires", "24h"]);
     assert_eq!(text.code, Some(0));
-    fits(&text.out);
+    assert_fits_screen(&text.out);
     let line = text.out.lines().last().unwrap();
-    let guest = Board::new();
+    let guest = Board::new(HEDGEROW);
     // Users paste the whole line.
     let joined = guest.ask(&["join", line]).json();
     assert_eq!(joined["mesh_name"], "home");
@@ -116,7 +117,7 @@ fn tickets_are_made_listed_and_revoked() {
     let listed = founder.json(&["ticket", "ls"]);
     let states: Vec<&Value> = listed.as_array().unwrap().iter().map(|t| &t["state"]).collect();
     assert_eq!(states, ["valid", "valid", "revoked"]);
-    fits(&founder.text(&["ticket", "ls"]).out);
+    assert_fits_screen(&founder.text(&["ticket", "ls"]).out);
 
     std::fs::remove_file(founder.home.join("tickets.log")).unwrap();
     founder.ask(&["ticket", "revoke", "zzzz"]).failure(4, "not-found");
@@ -127,7 +128,7 @@ fn tickets_are_made_listed_and_revoked() {
 
 #[test]
 fn a_revoked_board_is_notified_and_shown_as_revoked() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let mut guest = Board::guest(&founder, "guest");
     let id = guest.id();
     founder.ask(&["ticket", "revoke", "--node", "founder"]).failure(1, "revokes-itself");

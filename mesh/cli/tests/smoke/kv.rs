@@ -6,7 +6,9 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
-use crate::harness::board::{Place, TIMEOUT, hedgerow};
+use hedgerow_testkit::{TIMEOUT, temp_dir};
+
+use crate::harness::program::hedgerow;
 
 /// A running store. It is killed at the end, as by a power cut.
 struct Kv {
@@ -54,8 +56,8 @@ impl Drop for Kv {
 
 #[test]
 fn acknowledged_writes_survive_kill_9_and_an_incomplete_record() {
-    let place = Place::new();
-    let data = place.0.join("state");
+    let dir = temp_dir();
+    let data = dir.path().join("state");
     let kv = Kv::start(&data, None);
     assert_eq!(kv.http("GET", "/healthz", ""), (200, "ok".to_owned()));
     assert_eq!(kv.http("GET", "/k/a", "").0, 404);
@@ -83,13 +85,13 @@ fn acknowledged_writes_survive_kill_9_and_an_incomplete_record() {
 fn without_a_valid_lease_of_its_epoch_the_store_does_not_answer() {
     use hedgerow::workload::lease::Lease;
 
-    let place = Place::new();
-    let path = place.0.join("lease");
+    let dir = temp_dir();
+    let path = dir.path().join("lease");
     let write = |epoch, valid_until_ns| {
         fs::write(&path, Lease { epoch, valid_until_ns }.encode()).unwrap();
     };
     write(7, u64::MAX);
-    let kv = Kv::start(&place.0.join("state"), Some(&path));
+    let kv = Kv::start(&dir.path().join("state"), Some(&path));
     assert_eq!(kv.http("PUT", "/k/a", "one").0, 204);
     for (epoch, until) in [(7, 0), (8, u64::MAX)] {
         write(epoch, until);

@@ -5,9 +5,10 @@ use std::fs;
 use hedgerow::proto::io::Input;
 use hedgerow::proto::machine::{Effects, Time};
 use hedgerow::proto::recording::{Call, Recording, digest};
+use hedgerow_testkit::{Board, finish, until};
 use rustix::process::Signal;
 
-use crate::harness::board::{Board, finish, until};
+use crate::harness::program::HEDGEROW;
 
 /// The first call of a recording whose effects differ in a replay.
 fn differs(recording: Recording) -> Option<usize> {
@@ -26,7 +27,7 @@ fn differs(recording: Recording) -> Option<usize> {
 
 #[test]
 fn sigterm_ends_it_cleanly_and_the_others_notice() {
-    let mut founder = Board::founder();
+    let mut founder = Board::founder(HEDGEROW);
     let mut guest = Board::guest(&founder, "guest");
     let id = guest.id();
     guest.signal(Signal::TERM);
@@ -39,7 +40,7 @@ fn sigterm_ends_it_cleanly_and_the_others_notice() {
 
 #[test]
 fn after_kill_9_it_comes_back_as_the_same_board() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let mut guest = Board::guest(&founder, "guest");
     let before = guest.status().unwrap();
     guest.signal(Signal::KILL);
@@ -66,7 +67,7 @@ fn after_kill_9_it_comes_back_as_the_same_board() {
 
 #[test]
 fn init_and_join_start_the_board_with_up() {
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     let mut command = board.command(&["init", "home", "--up"]);
     command.env("HEDGEROW_LISTEN", "/ip4/127.0.0.1/tcp/0").env("HEDGEROW_NO_MDNS", "true");
     let null = || std::process::Stdio::null();
@@ -79,8 +80,8 @@ fn init_and_join_start_the_board_with_up() {
 
 #[test]
 fn a_recording_can_be_replayed_call_by_call() {
-    let founder = Board::founder();
-    let mut guest = Board::new();
+    let founder = Board::founder(HEDGEROW);
+    let mut guest = Board::new(HEDGEROW);
     guest.joins(&founder.ticket());
     let file = guest.home.join("life.recording");
     let mut up = guest.up_command("guest");
@@ -105,15 +106,15 @@ fn a_recording_can_be_replayed_call_by_call() {
 
     let mut again = guest.up_command("guest");
     again.arg("--record").arg(&file);
-    let message = crate::harness::board::finish(again, "").failure(7, "recording");
+    let message = hedgerow_testkit::finish(again, "").failure(7, "recording");
     assert!(message.contains("does not exist yet"), "{message}");
-    assert_eq!(crate::harness::board::mode(&file), 0o600, "a recording contains the private key");
+    assert_eq!(crate::harness::program::mode(&file), 0o600, "a recording contains the private key");
 }
 
 /// After a restart both boards have new ports, and without mDNS neither knows the address of the other.
 #[test]
 fn a_new_ticket_leads_a_member_back_that_has_lost_the_others() {
-    let mut founder = Board::founder();
+    let mut founder = Board::founder(HEDGEROW);
     let mut guest = Board::guest(&founder, "guest");
     for board in [&mut founder, &mut guest] {
         board.signal(Signal::TERM);

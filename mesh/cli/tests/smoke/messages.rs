@@ -4,7 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
-use crate::harness::board::{Board, Place, finish, until};
+use hedgerow_testkit::{Board, finish, temp_dir, until};
+
+use crate::harness::program::HEDGEROW;
 
 /// Runs a service with this program, and returns what `ps` says of it.
 fn why(board: &Board, name: &str, script: &str) -> String {
@@ -28,8 +30,8 @@ fn why(board: &Board, name: &str, script: &str) -> String {
 
 #[test]
 fn a_folder_with_spaces_works_and_the_printed_commands_can_be_typed() {
-    let place = Place::new();
-    let mut board = Board::at(place.0.join("My Disk (1)").join("it's  here"));
+    let dir = temp_dir();
+    let mut board = Board::at(HEDGEROW, dir.path().join("My Disk (1)").join("it's  here"));
     let output = board.text(&["init", "home"]).out;
     let printed = output.lines().find(|line| line.trim_end().ends_with(" up")).unwrap().trim();
     // A shell reads the words back.

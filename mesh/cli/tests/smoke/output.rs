@@ -2,17 +2,19 @@
 
 use std::fs;
 
-use crate::harness::board::{Board, Ended, Place, until};
+use hedgerow_testkit::{Board, Outcome, temp_dir, until};
+
+use crate::harness::program::HEDGEROW;
 
 #[test]
 fn names_are_whole_and_files_get_plain_answers() {
     let (name, service) = ("b".repeat(63), "s".repeat(63));
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
     board.up(&name);
-    let place = Place::new();
+    let dir = temp_dir();
     let run = |file: &str, text: &str| {
-        let path = place.0.join(file);
+        let path = dir.path().join(file);
         fs::write(&path, text).unwrap();
         board.text(&["run", path.to_str().unwrap()])
     };
@@ -37,7 +39,7 @@ fn names_are_whole_and_files_get_plain_answers() {
         ("a.toml", r#""\u001b[2J\u009b" = 1"#, "[2J"),
         ("b.toml", &"# a comment\n".repeat(100_000), "it has more than 256 KiB"),
     ] {
-        let Ended { code, err, .. } = run(file, text);
+        let Outcome { code, err, .. } = run(file, text);
         let words = err.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(code != Some(0) && words.contains(message), "{err:?}");
         assert!(!err.contains(['\u{1b}', '\u{9b}']), "{err:?}");

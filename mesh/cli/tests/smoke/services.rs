@@ -3,9 +3,10 @@
 use std::fs;
 use std::net::TcpListener;
 
+use hedgerow_testkit::{Board, until};
 use serde_json::Value;
 
-use crate::harness::board::{Board, fits, until};
+use crate::harness::program::{HEDGEROW, assert_fits_screen};
 
 /// A service that prints its name and port and then waits.
 const TALKS: &str = r#"
@@ -27,7 +28,7 @@ fn has_master(board: &Board) -> bool {
 
 #[test]
 fn a_service_is_run_listed_resolved_read_stopped_and_removed() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     until("a master is elected", || has_master(&founder));
     assert!(founder.text(&["ps"]).out.starts_with("Nothing runs yet"));
     let ran = founder.text(&["run", &file(&founder, TALKS)]);
@@ -35,7 +36,7 @@ fn a_service_is_run_listed_resolved_read_stopped_and_removed() {
     assert!(ran.out.contains("founder") && ran.out.contains("unprotected"), "{ran:?}");
     until("it runs", || founder.ps()[0]["state"] == "running");
     for words in [&["ps"][..], &["status"], &["resolve", "talks", "--port", "http"]] {
-        fits(&founder.text(words).out);
+        assert_fits_screen(&founder.text(words).out);
     }
     assert!(
         founder.text(&["status", "-v"]).out.contains("WORKLOADS  talks running, active founder")
@@ -67,7 +68,7 @@ fn a_service_is_run_listed_resolved_read_stopped_and_removed() {
 
 #[test]
 fn run_waits_until_the_service_runs_as_the_file_says_and_fails_otherwise() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     until("a master is elected", || has_master(&founder));
     let port = |ran: &Value| ran["endpoints"][0].as_str().unwrap().to_owned();
     // This service needs some time to end.
@@ -98,7 +99,7 @@ fn run_waits_until_the_service_runs_as_the_file_says_and_fails_otherwise() {
 
 #[test]
 fn a_service_whose_port_is_in_use_does_not_run_and_is_not_resolved() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     until("a master is elected", || has_master(&founder));
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = other.local_addr().unwrap().port();
@@ -115,7 +116,7 @@ fn a_service_whose_port_is_in_use_does_not_run_and_is_not_resolved() {
 
 #[test]
 fn init_accepts_flags_for_a_board_only_with_up() {
-    let board = Board::new();
+    let board = Board::new(HEDGEROW);
     let message = board.ask(&["init", "home", "--name", "pi-1"]).failure(2, "without-up");
     assert!(message.contains("add --up"), "{message}");
     assert!(!board.home.exists(), "the command must fail before it creates anything");
@@ -123,7 +124,7 @@ fn init_accepts_flags_for_a_board_only_with_up() {
 
 #[test]
 fn only_a_folder_with_the_operators_key_gives_orders_and_it_needs_no_root_key() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let guest = Board::guest(&founder, "guest");
     until("a master is elected", || has_master(&founder));
     // The root key can be kept offline.
@@ -150,7 +151,7 @@ fn only_a_folder_with_the_operators_key_gives_orders_and_it_needs_no_root_key() 
 
 #[test]
 fn a_leave_that_is_refused_moves_nothing() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let guest = Board::guest(&founder, "guest");
     until("a master is elected", || has_master(&founder));
     founder.json(&["run", &file(&founder, TALKS)]);
@@ -177,7 +178,7 @@ fn a_leave_that_is_refused_moves_nothing() {
 
 #[test]
 fn the_only_board_of_a_service_leaves_only_by_force() {
-    let mut founder = Board::founder();
+    let mut founder = Board::founder(HEDGEROW);
     until("a master is elected", || has_master(&founder));
     founder.json(&["run", &file(&founder, TALKS)]);
     let message = founder.ask(&["leave"]).failure(1, "services-stay");
@@ -197,7 +198,7 @@ fn the_only_board_of_a_service_leaves_only_by_force() {
 
 #[test]
 fn a_bad_service_file_is_reported_with_file_line_and_column() {
-    let board = Board::new();
+    let board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
     let path = file(&board, "name = \"a\"\ncommand = [\"true\"]\n  retsart = {}\n");
     let message = board.ask(&["run", &path]).failure(6, "service-file");

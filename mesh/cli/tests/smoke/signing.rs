@@ -3,32 +3,36 @@
 use std::fs;
 use std::path::PathBuf;
 
+use hedgerow_testkit::{Outcome, TempDir, finish, temp_dir};
 use hedgerow_tuf::{Files, Trusted};
 use serde_json::{Value, json};
 
-use crate::harness::board::{Ended, Place, finish, fits, hedgerow, mode};
+use crate::harness::program::{assert_fits_screen, hedgerow, mode};
 
 /// A folder with the repository `updates`, and the key folder of each person.
-struct Workspace(Place);
+struct Workspace(TempDir);
 
 impl Workspace {
     fn new() -> Self {
-        let workspace = Self(Place::new());
+        let workspace = Self(temp_dir());
         fs::write(workspace.path("app"), "content").unwrap();
         workspace
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.0.0.join(name)
+        self.0.path().join(name)
     }
 
-    fn text(&self, words: &str) -> Ended {
+    fn text(&self, words: &str) -> Outcome {
         let mut command = hedgerow();
-        command.current_dir(&self.0.0).args(["--home", "home", "update"]).args(words.split(' '));
+        command
+            .current_dir(self.0.path())
+            .args(["--home", "home", "update"])
+            .args(words.split(' '));
         finish(command, "")
     }
 
-    fn ask(&self, words: &str) -> Ended {
+    fn ask(&self, words: &str) -> Outcome {
         self.text(&format!("{words} -o json"))
     }
 
@@ -68,7 +72,7 @@ fn one_person_is_ready_after_one_command_and_releases_without_the_offline_keys()
         assert!(workspace.waiting(&format!("rotate {role}")).is_empty());
     }
     assert!(workspace.waiting("channel site=barn --signers 2/3").is_empty());
-    fits(&workspace.text("keys").out);
+    assert_fits_screen(&workspace.text("keys").out);
     for name in workspace.files("updates-keys").keys().filter(|name| name.ends_with(".key")) {
         let path = workspace.path("updates-keys").join(name);
         assert_eq!(mode(&path), 0o600);

@@ -2,9 +2,9 @@
 
 use std::fs;
 
+use hedgerow_testkit::until;
 use rustix::process::Signal;
 
-use crate::harness::board::until;
 use crate::harness::loopback::mesh_of;
 use crate::harness::writers::Writers;
 

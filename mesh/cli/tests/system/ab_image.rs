@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::harness::board::{TIMEOUT, finish_within};
+use hedgerow_testkit::{TIMEOUT, finish_within};
 
 #[test]
 fn a_good_image_is_committed_and_bad_ones_fall_back() {

@@ -3,10 +3,11 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use hedgerow_testkit::{Board, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, until};
+use crate::harness::program::HEDGEROW;
 use crate::health::file;
 
 /// Runs a service that writes these words into a file at each start.
@@ -28,7 +29,7 @@ fn seen(board: &Board, name: &str) -> Value {
 
 #[test]
 fn only_services_that_name_a_capacity_follow_it() {
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
     fs::write(board.home.join("hedgerow.toml"), "memory = '1 GiB'\nclass = 'Med'").unwrap();
     board.up("pi");

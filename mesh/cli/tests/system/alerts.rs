@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
+use hedgerow_testkit::{Board, temp_dir, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::board::{Board, Place, fits, mode, until};
 use crate::harness::loopback::{mesh_of, up_with};
+use crate::harness::program::{HEDGEROW, assert_fits_screen, mode};
 use crate::health::file;
 
 /// A webhook. Requests to `/hangs` get no answer.
@@ -237,9 +238,9 @@ fn a_threshold_on_a_board_without_a_target_is_reported_although_the_receiver_fai
 
 #[test]
 fn a_test_reaches_each_form_and_names_a_failure() {
-    let (receiver, board, place) = (Receiver::new(), Board::founder(), Place::new());
+    let (receiver, board, dir) = (Receiver::new(), Board::founder(HEDGEROW), temp_dir());
     board.ask(&["alert", "test"]).failure(4, "no-target");
-    let (url, got) = (&receiver.url, place.0.join("got"));
+    let (url, got) = (&receiver.url, dir.path().join("got"));
     let script = r#"cat > "$0"; echo "$HEDGEROW_ALERT_TITLE" >> "$0""#;
     set(&board, &format!("[[alert]]\ncommand = {}", json!(["sh", "-c", script, got])));
     board.json(&[
@@ -256,7 +257,7 @@ fn a_test_reaches_each_form_and_names_a_failure() {
     board.ask(&["alert", "add", "example.org"]).failure(2, "usage");
 
     let tested = board.client().text(&["alert", "test"]);
-    fits(&tested.out);
+    assert_fits_screen(&tested.out);
     assert!(
         tested.code == Some(0) && tested.prose().contains("only founder can send"),
         "{tested:?}"
@@ -284,8 +285,8 @@ fn a_test_reaches_each_form_and_names_a_failure() {
 
 #[test]
 fn a_service_can_neither_forge_nor_send_alerts() {
-    let (board, place) = (Board::founder(), Place::new());
-    let out = place.0.join("out");
+    let (board, dir) = (Board::founder(HEDGEROW), temp_dir());
+    let out = dir.path().join("out");
     let curl =
         format!("curl -s -d x --unix-socket {}/api.sock http://board/v1", board.home.display());
     let script =

@@ -3,9 +3,10 @@
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 
+use hedgerow_testkit::{Board, TIMEOUT};
 use serde_json::Value;
 
-use crate::harness::board::{Board, TIMEOUT};
+use crate::harness::program::HEDGEROW;
 
 /// Makes one request. Returns the status, the header and the body.
 fn http(board: &Board, method: &str, path: &str, body: &[u8]) -> (u16, String, String) {
@@ -27,7 +28,7 @@ fn http(board: &Board, method: &str, path: &str, body: &[u8]) -> (u16, String, S
 
 #[test]
 fn errors_are_problems_with_a_code_and_a_sentence() {
-    let board = Board::founder();
+    let board = Board::founder(HEDGEROW);
     let long = format!("/v1/why/{}", "x".repeat(129));
     let long_name = format!("/v1/resolve/{}", "x".repeat(64));
     for (method, path, body, status, code) in [
@@ -63,7 +64,7 @@ fn a_revocation_by_another_root_is_refused() {
     use hedgerow::proto::ticket::{Revocation, Revoked};
     use hedgerow::proto::wire::codec;
 
-    let board = Board::founder();
+    let board = Board::founder(HEDGEROW);
     let other = Keypair::from_seed(&[3; 32]);
     let revocation = Revocation {
         mesh: MeshId::of_root(&other.public()),
@@ -86,8 +87,8 @@ fn an_order_that_no_operator_of_this_mesh_signed_is_refused_with_the_reason() {
     use hedgerow::proto::ticket::{Credential, Role, Ticket, TicketRequest};
     use hedgerow::proto::wire::codec;
 
-    let founder = Board::founder();
-    crate::harness::board::until("a master is elected", || {
+    let founder = Board::founder(HEDGEROW);
+    hedgerow_testkit::until("a master is elected", || {
         founder.status().unwrap()["master"]["reigns"] == true
     });
     let own = founder.json(&["ticket", "new"])["ticket"].as_str().unwrap().to_owned();
@@ -143,11 +144,11 @@ fn an_order_that_no_operator_of_this_mesh_signed_is_refused_with_the_reason() {
 
 #[test]
 fn a_publication_is_heard_on_the_other_board() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let guest = Board::guest(&founder, "guest");
     let (status, _, text) = http(&founder, "POST", "/v1/publish/telemetry%3Ax%3Atemp", b"21");
     assert_eq!((status, text.as_str()), (200, "{\"done\":true}"));
-    crate::harness::board::until("the other board has the message", || {
+    hedgerow_testkit::until("the other board has the message", || {
         let (_, head, events) = http(&guest, "GET", "/v1/events", b"");
         assert!(head.contains("application/x-ndjson"));
         events.lines().any(|line| {
@@ -159,7 +160,7 @@ fn a_publication_is_heard_on_the_other_board() {
 
 #[test]
 fn many_silent_connections_do_not_lock_other_clients_out() {
-    let board = Board::founder();
+    let board = Board::founder(HEDGEROW);
     let silent: Vec<UnixStream> =
         (0..80).map_while(|_| UnixStream::connect(board.home.join("api.sock")).ok()).collect();
     assert!(silent.len() > 64, "more connections than the API serves at once");
@@ -172,7 +173,7 @@ fn many_silent_connections_do_not_lock_other_clients_out() {
 /// Most tests ask the socket, so this one checks that the commands pass its answers on.
 #[test]
 fn the_commands_print_the_fields_that_the_socket_answers() {
-    let board = Board::founder();
+    let board = Board::founder(HEDGEROW);
     let service = "name = 'a'\ncommand = ['sleep', '1000']\nstate = 'state'";
     board.json(&["run", &crate::health::file(&board, service)]);
     let fields = |it: &Value| it.as_object().unwrap().keys().cloned().collect::<Vec<_>>();

@@ -10,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use data_encoding::HEXLOWER;
 use futures::future::join_all;
 use hedgerow::proto::ticket::Ticket;
+use hedgerow_testkit::{Board, TempDir, temp_dir, until};
 use hedgerow_tuf::author::{Key, Repository, Signer as _};
 use hedgerow_tuf::{Files, Target, canonical};
 use hedgerow_updates::message::{Head, Versions};
@@ -17,7 +18,7 @@ use hedgerow_updates::{Hooks, Id, Index, Release, encode_files};
 use serde_json::{Value, json};
 
 use self::member::{Member, frame};
-use crate::harness::board::{Board, Place, until};
+use crate::harness::program::HEDGEROW;
 
 /// The positions of the keys. The channel needs two signatures.
 const OFFLINE: usize = 0;
@@ -30,7 +31,7 @@ struct Fixture {
     ticket: Ticket,
     repository: Repository,
     keys: [Key; 5],
-    place: Place,
+    dir: TempDir,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -135,7 +136,7 @@ async fn fast_forward(fixture: &mut Fixture) {
 
 impl Fixture {
     fn new() -> Self {
-        let mut boards = [Board::founder(), Board::new(), Board::new()];
+        let mut boards = [Board::founder(HEDGEROW), Board::new(HEDGEROW), Board::new(HEDGEROW)];
         let ticket = boards[0].ticket();
         for (board, name) in boards[1..].iter_mut().zip(["second", "third"]) {
             board.joins(&ticket);
@@ -147,13 +148,7 @@ impl Fixture {
         for role in ["snapshot", "timestamp"] {
             repository.set_keys(role, &[keys[ONLINE].public()], 1).unwrap();
         }
-        Self {
-            boards,
-            ticket: Ticket::parse(&ticket).unwrap(),
-            repository,
-            keys,
-            place: Place::new(),
-        }
+        Self { boards, ticket: Ticket::parse(&ticket).unwrap(), repository, keys, dir: temp_dir() }
     }
 
     fn add(&mut self, version: u64, text: &str) {
@@ -198,7 +193,7 @@ impl Fixture {
     }
 
     fn write(&self, name: &str, bytes: &[u8]) {
-        let path = self.place.0.join(name);
+        let path = self.dir.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, bytes).unwrap();
     }
@@ -208,7 +203,7 @@ impl Fixture {
             .files()
             .iter()
             .for_each(|(name, raw)| self.write(&format!("metadata/{name}"), raw));
-        self.boards[0].json(&["update", "push", "--repo", self.place.0.to_str().unwrap()]);
+        self.boards[0].json(&["update", "push", "--repo", self.dir.path().to_str().unwrap()]);
     }
 
     /// Pushes, and checks all contents that each board has ever installed.

@@ -5,38 +5,41 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use hedgerow_testkit::{
+    Board, Outcome, SmallDisk, TIMEOUT, TempDir, finish, finish_within, random_bytes, temp_dir,
+    until,
+};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, Ended, Place, TIMEOUT, finish, finish_within, until};
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
-use crate::harness::machine::SmallDisk;
+use crate::harness::program::HEDGEROW;
 use crate::revisions::operator;
 
 /// Gives its folder a random mark at its first start, and shows its secret at each start.
 const SCRIPT: &str = "[ -e state/mark ] || head -c 5000 /dev/urandom > state/mark; echo $PASSWORD > /dev/null; exec sleep 1000";
 
 /// The files of a user, with the passphrase.
-struct UserFiles(Place);
+struct UserFiles(TempDir);
 
 impl UserFiles {
     fn new() -> Self {
-        let user_files = Self(Place::new());
+        let user_files = Self(temp_dir());
         fs::write(user_files.path("passphrase"), "tulip and aster\n").unwrap();
         user_files
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.0.0.join(name)
+        self.0.path().join(name)
     }
 
     fn command(&self, board: &Board, words: &str) -> Command {
         let mut command = board.command(&words.split(' ').collect::<Vec<_>>());
-        command.current_dir(&self.0.0).env("HEDGEROW_PASSPHRASE_FILE", "passphrase");
+        command.current_dir(self.0.path()).env("HEDGEROW_PASSPHRASE_FILE", "passphrase");
         command
     }
 
-    fn ask(&self, board: &Board, words: &str) -> Ended {
+    fn ask(&self, board: &Board, words: &str) -> Outcome {
         finish_within(self.command(board, &format!("-o json {words}")), "", 4 * TIMEOUT)
     }
 
@@ -60,12 +63,6 @@ impl UserFiles {
 fn files(folder: &Path) -> BTreeSet<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.path());
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { [path].into() }).collect()
-}
-
-fn noise(seed: u8, mib: usize) -> Vec<u8> {
-    let mut bytes = vec![0; mib << 20];
-    blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
-    bytes
 }
 
 /// The name, whether it is stopped, and the mark of each instance, as its board has it.
@@ -94,9 +91,9 @@ fn seen(boards: &[Board]) -> Vec<(String, bool, Vec<u8>)> {
 fn run_twelve_services(user_files: &UserFiles, old: &[Board]) -> Vec<String> {
     let script = "[ -e /data/mark ] || busybox head -c 5000 /dev/urandom > /data/mark; \
                   trap exit TERM; busybox cat /seed/text > /data/$PASSWORD; busybox sleep 1000 & wait";
-    save_image_with(&user_files.0.0, &user_files.path("image.tar"), script);
+    save_image_with(user_files.0.path(), &user_files.path("image.tar"), script);
     fs::create_dir(user_files.path("seed")).unwrap();
-    fs::write(user_files.path("seed/text"), noise(1, 1)).unwrap();
+    fs::write(user_files.path("seed/text"), random_bytes(1, 1 << 20)).unwrap();
     fs::create_dir(user_files.path("first")).unwrap();
     fs::write(user_files.path("first/rows"), "imported").unwrap();
     for name in ["shop", "wiki"] {
@@ -122,15 +119,18 @@ fn run_twelve_services(user_files: &UserFiles, old: &[Board]) -> Vec<String> {
 /// Without a mesh, the backup `at` gives its keys and files, and a backup of `restored` the history.
 fn check_plain_files(user_files: &UserFiles, restored: &Board, at: &str, root_key: &[u8]) {
     let history = user_files.ask(restored, "backup usb app-1").json();
-    user_files.ask(&Board::new(), "restore --from usb app-1 --to history").json();
+    user_files.ask(&Board::new(HEDGEROW), "restore --from usb app-1 --to history").json();
     let revisions = fs::read(user_files.path("history/services/app-1/revisions.json")).unwrap();
     let revisions: Value = serde_json::from_slice(&revisions).unwrap();
     assert!(!revisions["others"].as_array().unwrap().is_empty(), "{history}");
 
-    user_files.ask(&Board::new(), &format!("restore --from usb --at {at} --to plain")).json();
+    user_files
+        .ask(&Board::new(HEDGEROW), &format!("restore --from usb --at {at} --to plain"))
+        .json();
     assert_eq!(fs::read(user_files.path("plain/keys/root.key")).unwrap(), root_key);
     assert!(
-        fs::read(user_files.path("plain/services/wiki/state/data/first")).unwrap() == noise(1, 1)
+        fs::read(user_files.path("plain/services/wiki/state/data/first")).unwrap()
+            == random_bytes(1, 1 << 20)
     );
     assert!(user_files.path("plain/services/wiki/files/wiki.yaml").exists());
 }
@@ -153,7 +153,7 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
     old.iter().for_each(|board| board.signal(Signal::KILL));
     old.iter_mut().for_each(|board| _ = board.ends());
     drop(old);
-    for file in files(&user_files.0.0)
+    for file in files(user_files.0.path())
         .iter()
         .filter(|it| !it.starts_with(user_files.path("usb")) && !it.ends_with("passphrase"))
     {
@@ -190,8 +190,8 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
 
 #[test]
 fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_whole() {
-    let Some(disk) = SmallDisk::new(60 << 10) else { return };
-    let (user_files, board) = (UserFiles::new(), Board::founder());
+    let Some(disk) = SmallDisk::tmpfs(60 << 10) else { return };
+    let (user_files, board) = (UserFiles::new(), Board::founder(HEDGEROW));
     let (usb, data) = (disk.mount.join("usb"), board.home.join("services/db/state/data"));
     let ask = |words: &str| user_files.ask(&board, &words.replace("USB", usb.to_str().unwrap()));
     user_files.run(&board, "db", "");
@@ -199,7 +199,7 @@ fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_whole() {
     ask("backup USB/not/mounted").failure(4, "no-repository");
     ask("backup USB").json();
 
-    fs::write(&data, noise(1, 48)).unwrap();
+    fs::write(&data, random_bytes(1, 48 << 20)).unwrap();
     let packs = files(&usb.join("data")).len();
     let mut cut = user_files.command(&board, &format!("backup {}", usb.display())).spawn().unwrap();
     while files(&usb.join("data")).len() == packs || files(&usb.join("running")).len() < 2 {
@@ -218,8 +218,8 @@ fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_whole() {
 
     // The first service fits, and the second one does not.
     user_files.run(&board, "cache", "");
-    fs::write(board.home.join("services/cache/state/data"), noise(3, 4)).unwrap();
-    fs::write(&data, noise(2, 14)).unwrap();
+    fs::write(board.home.join("services/cache/state/data"), random_bytes(3, 4 << 20)).unwrap();
+    fs::write(&data, random_bytes(2, 14 << 20)).unwrap();
     let before = files(&usb.join("data"));
     ask("backup USB --keep-last 1").failure(1, "disk-full");
     assert_eq!(files(&usb.join("data")), before, "its remains are removed");
@@ -227,7 +227,10 @@ fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_whole() {
     disk.fill();
     ask("backup USB").failure(1, "disk-full");
     ask("restore --from USB --to plain").json();
-    assert!(fs::read(user_files.path("plain/services/db/state/data")).unwrap() == noise(1, 48));
+    assert!(
+        fs::read(user_files.path("plain/services/db/state/data")).unwrap()
+            == random_bytes(1, 48 << 20)
+    );
     ask(&format!("backup prune USB --remove {}", next["backup"].as_str().unwrap())).json();
     assert_eq!(
         ask("backup USB --keep-last 1").json()["pruned"]["removed"].as_array().unwrap().len(),
@@ -242,11 +245,11 @@ fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_whole() {
 
 #[test]
 fn each_fault_of_a_backup_is_named_and_nothing_is_half_restored() {
-    let (user_files, board) = (UserFiles::new(), Board::founder());
+    let (user_files, board) = (UserFiles::new(), Board::founder(HEDGEROW));
     let data = |name: &str| board.home.join("services").join(name).join("state/data");
     for (name, mib) in [("app", 1), ("db", 2)] {
         user_files.run(&board, name, "");
-        fs::write(data(name), noise(1, mib)).unwrap();
+        fs::write(data(name), random_bytes(1, mib << 20)).unwrap();
     }
     let id = user_files.ask(&board, "backup usb").json()["backup"].as_str().unwrap().to_owned();
     ["app", "db"].iter().for_each(|name| fs::write(data(name), "a mistake").unwrap());
@@ -286,13 +289,13 @@ fn each_fault_of_a_backup_is_named_and_nothing_is_half_restored() {
     fs::write(pack, whole).unwrap();
     let asked = finish(user_files.command(&board, "restore --from usb db"), "y\n");
     assert!(asked.prose().starts_with("Restored 1 service"), "{asked:?}");
-    assert!(fs::read(data("db")).unwrap() == noise(1, 2));
+    assert!(fs::read(data("db")).unwrap() == random_bytes(1, 2 << 20));
     assert_eq!(fs::read(data("app")).unwrap(), b"a mistake");
 }
 
 #[test]
 fn a_service_that_cannot_be_read_does_not_stop_the_others_and_keeps_its_last_copy() {
-    let (user_files, founder) = (UserFiles::new(), Board::founder());
+    let (user_files, founder) = (UserFiles::new(), Board::founder(HEDGEROW));
     let mut guest = Board::guest(&founder, "guest");
     for (name, board) in [("app", "guest"), ("db", "founder")] {
         user_files.run(
@@ -320,7 +323,7 @@ fn a_service_that_cannot_be_read_does_not_stop_the_others_and_keeps_its_last_cop
 
 #[test]
 fn the_order_of_a_revoked_operator_is_restored_only_with_trust() {
-    let (user_files, founder) = (UserFiles::new(), Board::founder());
+    let (user_files, founder) = (UserFiles::new(), Board::founder(HEDGEROW));
     let other = operator(&founder, "other");
     until("a master is elected", || other.status().unwrap()["master"].is_object());
     founder.json(&["drain", "other"]);
@@ -333,7 +336,7 @@ fn the_order_of_a_revoked_operator_is_restored_only_with_trust() {
     assert!(warnings.contains("app will be restored only with --trust"), "{warnings}");
 
     // Only the mesh knows of the revocation in the first case, and only the backup in the second.
-    let new = Board::founder();
+    let new = Board::founder(HEDGEROW);
     for (board, dir) in [(&founder, "before"), (&new, "after")] {
         let output =
             user_files.ask(board, &format!("restore --from {dir} --yes")).failure(11, "incomplete");
@@ -347,7 +350,7 @@ fn the_order_of_a_revoked_operator_is_restored_only_with_trust() {
 
 #[test]
 fn start_and_rollback_leave_the_shards_stopped_that_scale_took_away() {
-    let (user_files, board) = (UserFiles::new(), Board::founder());
+    let (user_files, board) = (UserFiles::new(), Board::founder(HEDGEROW));
     user_files.run(&board, "db", "shards = 3");
     for words in ["scale db 2", "stop db", "start db", "stop db", "rollback db 1"] {
         user_files.ask(&board, words).json();
@@ -359,7 +362,7 @@ fn start_and_rollback_leave_the_shards_stopped_that_scale_took_away() {
 
 #[test]
 fn jobs_that_are_done_or_stopped_come_back_only_by_name() {
-    let (user_files, board) = (UserFiles::new(), Board::founder());
+    let (user_files, board) = (UserFiles::new(), Board::founder(HEDGEROW));
     let runs = user_files.path("runs");
     for (name, schedule) in [("once", "once"), ("paused", "0 3 1 1 *"), ("yearly", "0 3 1 1 *")] {
         let script = format!("echo >> {runs:?}");
@@ -371,7 +374,7 @@ fn jobs_that_are_done_or_stopped_come_back_only_by_name() {
     }
     user_files.ask(&board, "stop paused").json();
     user_files.ask(&board, "backup usb").json();
-    let new = Board::founder();
+    let new = Board::founder(HEDGEROW);
     let services = user_files.ask(&new, "restore --from usb").json()["services"].clone();
     assert_eq!((&services[0]["service"], &services[1]), (&"yearly".into(), &Value::Null));
     assert_eq!(fs::read(&runs).unwrap().len(), 1);
@@ -381,7 +384,7 @@ fn jobs_that_are_done_or_stopped_come_back_only_by_name() {
 
 #[test]
 fn a_restore_has_no_trial_and_a_state_from_the_standby_is_in_doubt() {
-    let (user_files, founder) = (UserFiles::new(), Board::founder());
+    let (user_files, founder) = (UserFiles::new(), Board::founder(HEDGEROW));
     let mut guest = Board::guest(&founder, "guest");
     let script =
         "[ -e state/data ] || echo good > state/data; grep -q good state/data && exec sleep 1000";

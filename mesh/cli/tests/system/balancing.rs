@@ -10,12 +10,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
+use hedgerow_testkit::{Board, Lan, TIMEOUT, skip, until, until_within};
 use serde_json::Value;
 
-use crate::harness::board::{Board, TIMEOUT, until};
-use crate::harness::machine::skip;
-use crate::harness::network::Lan;
-use crate::harness::site::{PHONE, wait};
+use crate::harness::program::HEDGEROW;
+use crate::harness::site::{PHONE, SLOW_TIMEOUT};
 
 /// The board that the clients know.
 const BALANCER: &str = "192.0.2.1:28404";
@@ -145,7 +144,7 @@ fn only_requests_in_flight_on_a_dead_board_fail_and_none_in_a_rolling_update() {
     if !lan.output(PHONE, "command -v python3").status.success() {
         return skip("python3 is not installed");
     }
-    let mut boards = lan.mesh("sd", &["--listen", "/ip4/0.0.0.0/tcp/0"]);
+    let mut boards = lan.mesh(HEDGEROW, "sd", &["--listen", "/ip4/0.0.0.0/tcp/0"]);
     until("three boards decide", || boards[0].status().unwrap()["master"]["voters_up"] == 3);
     run(&boards[0], "one");
     until("each replica is protected", || count(&boards[0], |it| it["ready"] == true) == 3);
@@ -174,7 +173,9 @@ fn only_requests_in_flight_on_a_dead_board_fail_and_none_in_a_rolling_update() {
         assert!(lan.plug(DIES, true));
         let back = Instant::now();
         lan.up(&mut boards[DIES], DIES, &format!("pi-{DIES}"), "sd");
-        wait("the board has a replica again", || count(&boards[0], is_there) == 1);
+        until_within("the board has a replica again", SLOW_TIMEOUT, || {
+            count(&boards[0], is_there) == 1
+        });
         println!("the board has a replica again after {:.1?}", back.elapsed());
         clients.reach_all_of("two");
     }

@@ -5,9 +5,10 @@ use std::fs::{self, File};
 use std::io::Read as _;
 
 use flate2::read::GzDecoder;
+use hedgerow_testkit::{Board, temp_dir, until};
 use rustix::process::Signal;
 
-use crate::harness::board::{Board, Place, mode, until};
+use crate::harness::program::{HEDGEROW, mode};
 use crate::health::file;
 
 /// Each secret has the word `planted`.
@@ -32,8 +33,8 @@ after = "1h"
 
 /// The parts of a new bundle.
 fn bundle(from: &Board, flags: &[&str]) -> BTreeMap<String, String> {
-    let place = Place::new();
-    let path = place.0.join("bundle.tar.gz");
+    let dir = temp_dir();
+    let path = dir.path().join("bundle.tar.gz");
     let words = [&["bundle", path.to_str().unwrap()], flags].concat();
     from.json(&words);
     assert_eq!(mode(&path), 0o600);
@@ -48,7 +49,7 @@ fn bundle(from: &Board, flags: &[&str]) -> BTreeMap<String, String> {
 
 #[test]
 fn a_bundle_has_no_secret_and_is_also_made_while_the_board_is_down() {
-    let mut board = Board::founder();
+    let mut board = Board::founder(HEDGEROW);
     let (client, ticket) = (board.client(), board.ticket());
     fs::write(board.home.join("hedgerow.toml"), SETTINGS).unwrap();
     board.json(&["run", &file(&board, &SERVICE.replace("TICKET", &ticket))]);

@@ -8,11 +8,12 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
+use hedgerow_testkit::{Board, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, fits, until};
 use crate::harness::loopback::{add_board, mesh_of};
+use crate::harness::program::{HEDGEROW, assert_fits_screen};
 use crate::harness::publisher::{Publisher, version};
 use crate::health::{file, service};
 
@@ -79,7 +80,7 @@ fn a_client_with_the_root_key_outlives_the_board_that_ran_init() {
     until("the service has its password", || has(&boards, "TULIP"));
     let status = client.text(&["--via", "pi-0", "status"]);
     assert!(status.prose().ends_with("is connected through the board pi-0."), "{status:?}");
-    fits(&status.out);
+    assert_fits_screen(&status.out);
     until("it has a standby", || service(&boards[1])["ready"] == true);
 
     let events = Running::start(&client, &["events", "-f", "-o", "json"]);
@@ -122,8 +123,10 @@ fn a_client_with_the_root_key_outlives_the_board_that_ran_init() {
 
 #[test]
 fn a_client_can_do_nothing_without_its_key_or_after_its_revocation() {
-    let founder = Board::founder();
-    Board::new().ask(&["join", "--client", &founder.ticket()]).failure(5, "not-an-operator");
+    let founder = Board::founder(HEDGEROW);
+    Board::new(HEDGEROW)
+        .ask(&["join", "--client", &founder.ticket()])
+        .failure(5, "not-an-operator");
     let (client, thief) = (founder.client(), founder.client());
     fs::copy(client.home.join("operator.credential"), thief.home.join("operator.credential"))
         .unwrap();

@@ -3,17 +3,18 @@
 
 use std::fs;
 
+use hedgerow_testkit::{Board, finish, until};
 use rustix::process::Signal;
 
-use crate::harness::board::{Board, finish, until};
 use crate::harness::machine::{in_1970, libfaketime};
+use crate::harness::program::HEDGEROW;
 
 #[test]
 fn a_board_in_1970_is_let_in_and_comes_back() {
     let Some(library) = libfaketime() else { return };
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let ticket = founder.json(&["ticket", "new", "--expires", "1h"]);
-    let mut guest = Board::new();
+    let mut guest = Board::new(HEDGEROW);
     let mut join = guest.command(&["join", "-", "-o", "json"]);
     in_1970(&mut join, &library);
     finish(join, ticket["ticket"].as_str().unwrap()).json();
@@ -40,7 +41,7 @@ fn a_board_in_1970_is_let_in_and_comes_back() {
 #[test]
 fn a_founder_in_1970_makes_no_ticket_that_is_expired_at_birth() {
     let Some(library) = libfaketime() else { return };
-    let mut founder = Board::new();
+    let mut founder = Board::new(HEDGEROW);
     let mut init = founder.command(&["init", "home", "-o", "json"]);
     in_1970(&mut init, &library);
     finish(init, "").json();
@@ -56,7 +57,7 @@ fn a_founder_in_1970_makes_no_ticket_that_is_expired_at_birth() {
     assert!(message.contains("1970") && message.contains("--expires never"), "{message}");
     // A ticket that never expires needs no clock.
     let ticket = new("never").json();
-    let mut guest = Board::new();
+    let mut guest = Board::new(HEDGEROW);
     guest.joins(ticket["ticket"].as_str().unwrap());
     guest.up("guest");
     until("both see both up", || {

@@ -6,12 +6,14 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
+use hedgerow_testkit::{
+    Board, Lan, Running, TempDir, finish_within, has_programs, skip, temp_dir, until,
+};
 use serde_json::Value;
 
-use crate::harness::board::{Board, Place, finish_within, until};
 use crate::harness::loopback::up_with;
-use crate::harness::machine::{Running, cached, has_programs, skip};
-use crate::harness::network::Lan;
+use crate::harness::machine::cached;
+use crate::harness::program::HEDGEROW;
 
 const API: &str = "127.0.0.1:4712";
 const PROMETHEUS: &str = "127.0.0.1:9090";
@@ -22,7 +24,7 @@ const RUN_MAX: Duration = Duration::from_secs(600);
 /// One board with the API and a service. This thread is in its network.
 struct Fixture {
     board: Board,
-    place: Place,
+    dir: TempDir,
     lan: Lan,
 }
 
@@ -30,13 +32,13 @@ impl Fixture {
     fn new() -> Option<Self> {
         let lan = Lan::new(1)?;
         lan.go_to(0);
-        let (mut board, place) = (Board::new(), Place::new());
+        let (mut board, dir) = (Board::new(HEDGEROW), temp_dir());
         board.json(&["init", "home"]);
         up_with(&mut board, 0, &["--api", API]);
-        let file = place.0.join("idle.toml");
+        let file = dir.path().join("idle.toml");
         fs::write(&file, SERVICE).unwrap();
         board.json(&["run", file.to_str().unwrap()]);
-        Some(Self { board, place, lan })
+        Some(Self { board, dir, lan })
     }
 
     fn token(&self, role: &str) -> String {
@@ -59,7 +61,7 @@ fn schemathesis_finds_no_answer_that_differs_from_the_description() {
     };
     let Some(fixture) = Fixture::new() else { return };
     let mut run = Command::new(tools.join("schemathesis"));
-    run.current_dir(&fixture.place.0).env_clear().env("HOME", &fixture.place.0);
+    run.current_dir(fixture.dir.path()).env_clear().env("HOME", fixture.dir.path());
     run.env("SCHEMATHESIS_HOOKS", HOOKS).env("PYTHONDONTWRITEBYTECODE", "1");
     run.args(["run", &format!("http://{API}/openapi.json"), "--no-color", "--no-shrink"]);
     run.args(["--header", &format!("Authorization: Bearer {}", fixture.token("operate"))]);
@@ -95,12 +97,12 @@ scrape_configs:
   - {{job_name: stranger, {target}}}
 "
     );
-    let file = fixture.place.0.join("prometheus.yml");
+    let file = fixture.dir.path().join("prometheus.yml");
     fs::write(&file, settings).unwrap();
     let words = [
         "prometheus",
         &format!("--config.file={}", file.display()),
-        &format!("--storage.tsdb.path={}", fixture.place.0.join("samples").display()),
+        &format!("--storage.tsdb.path={}", fixture.dir.path().join("samples").display()),
         &format!("--web.listen-address={PROMETHEUS}"),
     ];
     let _prometheus = Running(fixture.lan.spawn(0, &words));

@@ -16,7 +16,8 @@ mod volumes;
 
 use std::fs;
 
-use crate::harness::board::until;
+use hedgerow_testkit::until;
+
 use crate::harness::containers::{Home, PHONE};
 
 /// A broker and a web page, as people publish such files.
@@ -56,7 +57,7 @@ autosave_interval 1
 fn a_compose_file_runs_and_survives_the_death_of_its_board() {
     let Some(home) = Home::new("sd", "") else { return };
     let Home { lan, boards, .. } = &home;
-    fs::write(home.place.0.join("mosquitto.conf"), BROKER).unwrap();
+    fs::write(home.dir.path().join("mosquitto.conf"), BROKER).unwrap();
     home.run("compose.yaml", COMPOSE, &["--drill", "1s"]);
 
     let publish = |board: usize, value: &str| {
@@ -76,7 +77,7 @@ fn a_compose_file_runs_and_survives_the_death_of_its_board() {
         fs::read(volumes.join("data/mosquitto.db"))
             .is_ok_and(|saved| saved.windows(9).any(|part| part == b"yard/heat"))
     });
-    boards[0].keeps_all("yard");
+    boards[0].sync_standby("yard");
     home.until(0, "the copy has passed a drill", |it| it["drill"]["fault"] == "");
     for board in boards {
         let journal = fs::read(board.home.join("journal")).unwrap();

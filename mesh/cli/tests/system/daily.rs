@@ -3,11 +3,12 @@
 use std::fs;
 
 use hedgerow::net::{Home, KeyFile};
+use hedgerow_testkit::{Board, Outcome, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, Ended, until};
 use crate::harness::follow::Follow;
+use crate::harness::program::HEDGEROW;
 use crate::update::{RELEASE_0_3, released};
 
 /// Its long lines fill a file of the log in about a second.
@@ -16,7 +17,7 @@ command = ["sh", "-c", "trap 'echo saved; exit' TERM; read run < /proc/sys/kerne
 restart = { max = 1, within = "600s" }
 "#;
 
-fn run(board: &Board, name: &str, width: u32, keys: &str) -> Ended {
+fn run(board: &Board, name: &str, width: u32, keys: &str) -> Outcome {
     let file = board.home.join("service.toml");
     fs::write(&file, format!("name = '{name}'\nenv.WIDTH = '{width}'\n{keys}\n{COUNTS}")).unwrap();
     board.ask(&["run", file.to_str().unwrap()])
@@ -29,13 +30,13 @@ fn states(board: &Board, service: &str) -> Vec<Value> {
 
 /// Its shell may also write a line to standard error when it is stopped.
 fn ends_with_its_last_words(board: &Board) {
-    let Ended { out, err, .. } = board.text(&["logs", "talks", "-n", "2"]);
+    let Outcome { out, err, .. } = board.text(&["logs", "talks", "-n", "2"]);
     assert!(out.ends_with("saved\n") && out.lines().chain(err.lines()).count() == 2, "{out}{err}");
 }
 
 #[test]
 fn a_log_is_followed_through_rotation_a_restart_of_the_agent_and_a_restart_of_the_service() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let mut guest = Board::guest(&founder, "guest");
     run(&founder, "talks", 3_000, "place.constraints = ['node.hostname == guest']").json();
     // The guest has no operator's key.
@@ -65,7 +66,7 @@ fn a_log_is_followed_through_rotation_a_restart_of_the_agent_and_a_restart_of_th
 
 #[test]
 fn a_stopped_service_starts_with_its_count_unless_its_port_is_taken_or_its_operator_revoked() {
-    let board = Board::founder();
+    let board = Board::founder(HEDGEROW);
     let port = "port = [{ name = 'http', publish = 28977 }]";
     run(&board, "web", 1, port).json();
     board.json(&["scale", "web", "2"]);
@@ -103,7 +104,7 @@ fn a_stopped_service_starts_with_its_count_unless_its_port_is_taken_or_its_opera
 
 #[test]
 fn a_service_that_runs_everywhere_is_restarted_on_one_board() {
-    let board = Board::founder();
+    let board = Board::founder(HEDGEROW);
     let file = board.home.join("agent.toml");
     let command = COUNTS.lines().nth(1).unwrap();
     fs::write(&file, format!("name = 'agent'\neverywhere = true\nenv.WIDTH = '1'\n{command}"))
@@ -122,7 +123,7 @@ fn a_service_that_runs_everywhere_is_restarted_on_one_board() {
 #[test]
 fn a_log_on_a_board_of_release_0_3_is_filtered_and_followed() {
     let Some(program) = released(RELEASE_0_3) else { return };
-    let (founder, mut old) = (Board::founder(), Board::new());
+    let (founder, mut old) = (Board::founder(HEDGEROW), Board::new(HEDGEROW));
     old.program = program;
     old.joins(&founder.ticket());
     fs::write(old.home.join("hedgerow.toml"), "labels.site = 'barn'").unwrap();

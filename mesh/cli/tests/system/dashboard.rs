@@ -4,11 +4,11 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;
 use std::time::Duration;
 
+use hedgerow_testkit::{Board, Running, finish_within, has_programs, skip, until};
 use serde_json::{Value, json};
 
-use crate::harness::board::{Board, finish_within, until};
 use crate::harness::containers::{Home, PHONE};
-use crate::harness::machine::{Running, cached, has_programs, skip};
+use crate::harness::machine::cached;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/browser/visit.mjs");
 /// Each step of the script has a time limit of its own.
@@ -25,7 +25,7 @@ fn a_browser_runs_moves_and_removes_a_container_and_sees_a_board_die() {
     let Some(home) = Home::new("sd", "") else { return };
     // Chromium drops its connections when a network interface comes or goes. So it runs where no container does.
     home.lan.go_to(PHONE);
-    let settings = home.place.0.join("registry.yml");
+    let settings = home.dir.path().join("registry.yml");
     let words = ["docker-registry", "serve", settings.to_str().unwrap()];
     let _registry = Running(home.lan.spawn(PHONE, &words));
     until("all three vote", || home.boards[0].status().unwrap()["master"]["voters_up"] == 3);
@@ -49,7 +49,7 @@ fn a_browser_runs_moves_and_removes_a_container_and_sees_a_board_die() {
         "image": "127.0.0.1:5000/mosquitto:2",
     });
     let mut node = std::process::Command::new("node");
-    node.arg(SCRIPT).env("TMPDIR", &home.place.0);
+    node.arg(SCRIPT).env("TMPDIR", home.dir.path());
     let ended = finish_within(node, &fixture.to_string(), VISIT_MAX);
     assert_eq!(ended.code, Some(0), "{}\n{}", ended.out, ended.err);
     // The test runner would hide the measurements.

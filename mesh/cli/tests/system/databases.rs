@@ -4,8 +4,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::harness::board::{Board, finish_within};
-use crate::harness::machine::{report_skip, skip};
+use hedgerow_testkit::{Board, finish_within, skip};
+
+use crate::harness::program::HEDGEROW;
 
 /// Whether the script can run here.
 fn is_able() -> bool {
@@ -19,7 +20,7 @@ fn is_able() -> bool {
     namespace.args(["--user", "--map-root-user", "--pid", "--fork", "--mount-proc", "true"]);
     let able = namespace.output().is_ok_and(|tried| tried.status.success());
     if !able {
-        report_skip("process namespaces are not allowed here");
+        skip("process namespaces are not allowed here");
     }
     able
 }
@@ -45,7 +46,7 @@ fn acknowledged_writes_of_real_databases_survive_power_cuts() {
 #[test]
 fn with_the_write_log_they_need_no_commit() {
     if let Err(why) = hedgerow_files::check() {
-        report_skip(&why);
+        skip(&why);
     } else if is_able() {
         survives("log", &["sqlite-wal", "sqlite-rollback"]);
     }
@@ -53,7 +54,7 @@ fn with_the_write_log_they_need_no_commit() {
 
 #[test]
 fn they_survive_on_boards_with_snapshots_too() {
-    let found = Board::new().json(&["doctor"]);
+    let found = Board::new(HEDGEROW).json(&["doctor"]);
     let found = found.as_array().unwrap().iter().find(|found| found["check"] == "snapshots");
     let text = found.unwrap()["text"].as_str().unwrap();
     if !text.contains("this board can") {

@@ -3,64 +3,66 @@
 use std::fs;
 use std::process::Command;
 
-use crate::harness::board::{Board, Ended, Place, finish, fits, hedgerow, mode, until};
+use hedgerow_testkit::{Board, Outcome, TempDir, finish, temp_dir, until};
+
+use crate::harness::program::{HEDGEROW, assert_fits_screen, hedgerow, mode};
 
 /// Two versions of a folder, and a copy of the old one with other times and permissions.
-fn versions() -> Place {
-    let place = Place::new();
+fn versions() -> TempDir {
+    let dir = temp_dir();
     shell(
-        &place,
+        &dir,
         "mkdir -p old/lib; seq 100000 >old/lib/data; echo gone >old/gone; ln old/gone old/twin
          cp -r old copy; chmod -R go= copy; touch -d 2001-01-01 copy/gone
          mkdir -p new/empty; (echo first; seq 100000) >new/moved; chmod 4750 new/moved
          ln -s moved new/link; truncate -s 1M new/holes; touch new/nothing",
     );
-    place
+    dir
 }
 
-fn shell(place: &Place, script: &str) {
-    let status = Command::new("sh").args(["-ec", script]).current_dir(&place.0).status();
+fn shell(dir: &TempDir, script: &str) {
+    let status = Command::new("sh").args(["-ec", script]).current_dir(dir.path()).status();
     assert!(status.unwrap().success(), "{script}");
 }
 
-fn delta(place: &Place, words: &str) -> Ended {
+fn delta(dir: &TempDir, words: &str) -> Outcome {
     let mut command = hedgerow();
-    command.arg("delta").args(words.split(' ')).current_dir(&place.0);
+    command.arg("delta").args(words.split(' ')).current_dir(dir.path());
     finish(command, "")
 }
 
 #[test]
 fn a_delta_turns_any_copy_of_the_old_files_into_the_new_ones() {
-    let place = versions();
-    let made = delta(&place, "make old new -o d --output json").json();
+    let dir = versions();
+    let made = delta(&dir, "make old new -o d --output json").json();
     assert!(made["delta_bytes"].as_u64().unwrap() < 500, "{made}");
-    assert_eq!(delta(&place, "inspect d -o json").json(), made);
-    fits(&delta(&place, "inspect d").out);
-    delta(&place, "-o json apply copy d -o out").json();
-    assert_eq!(mode(&place.0.join("out/moved")), 0o750);
+    assert_eq!(delta(&dir, "inspect d -o json").json(), made);
+    assert_fits_screen(&delta(&dir, "inspect d").out);
+    delta(&dir, "-o json apply copy d -o out").json();
+    assert_eq!(mode(&dir.path().join("out/moved")), 0o750);
 
-    delta(&place, "make old/lib/data new/moved -o f --effort smallest");
-    delta(&place, "apply copy/lib/data f -o file");
-    shell(&place, "diff -r --no-dereference new out; cmp new/moved file; test ! -u file");
+    delta(&dir, "make old/lib/data new/moved -o f --effort smallest");
+    delta(&dir, "apply copy/lib/data f -o file");
+    shell(&dir, "diff -r --no-dereference new out; cmp new/moved file; test ! -u file");
 }
 
 #[test]
 fn a_refusal_says_why_and_leaves_nothing_behind() {
-    let place = versions();
-    let json = |words: &str| delta(&place, &format!("{words} --output json"));
+    let dir = versions();
+    let json = |words: &str| delta(&dir, &format!("{words} --output json"));
     json("make old new -o d").json();
     json("make old new -o d").failure(1, "exists");
     json("apply old d -o new").failure(1, "exists");
     json("apply new d -o out").failure(1, "other-old");
     json("apply missing d -o out").failure(4, "not-found");
     json("inspect new/moved").failure(1, "delta-damaged");
-    let sound = fs::read(place.0.join("d")).unwrap();
+    let sound = fs::read(dir.path().join("d")).unwrap();
     let frame = 4 + usize::from(sound[0]);
     for at in [0, 5, 40, frame, frame + 3, frame + 20, sound.len() - 1] {
         let mut flipped = sound.clone();
         flipped[at] ^= 16;
         for bad in [&flipped, &sound[..at]] {
-            fs::write(place.0.join("d"), bad).unwrap();
+            fs::write(dir.path().join("d"), bad).unwrap();
             for words in ["inspect d", "apply old d -o out"] {
                 let why = json(words).failure(1, "delta-damaged");
                 assert!(
@@ -70,12 +72,12 @@ fn a_refusal_says_why_and_leaves_nothing_behind() {
             }
         }
     }
-    assert_eq!(fs::read_dir(&place.0).unwrap().count(), 4);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4);
 }
 
 #[test]
 fn status_shows_the_effort_with_the_measured_link_and_processor() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let guest = Board::guest(&founder, "guest");
     let file = founder.home.join("noise.toml");
     let script = "head -c 2000000 /dev/urandom >state/data; exec sleep 100";
@@ -88,7 +90,7 @@ fn status_shows_the_effort_with_the_measured_link_and_processor() {
     until("the active has measured its link", || {
         [&founder, &guest].iter().any(|board| {
             let text = board.text(&["status", "-v"]).out;
-            fits(&text);
+            assert_fits_screen(&text);
             text.contains("Mbit/s") && board.status().unwrap()["deltas"][0]["instance"] == "noise"
         })
     });

@@ -6,10 +6,10 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::Instant;
 
+use hedgerow_testkit::{Board, SmallDisk, finish, until};
 use serde_json::Value;
 
-use crate::harness::board::{Board, finish, until};
-use crate::harness::machine::SmallDisk;
+use crate::harness::program::HEDGEROW;
 
 /// Enough for a board and some tickets.
 const KIB: u32 = 512;
@@ -24,8 +24,8 @@ fn id_of(ticket: &Value) -> String {
 
 #[test]
 fn a_full_disk_at_the_start_is_reported_and_harmless() {
-    let Some(disk) = SmallDisk::new(KIB) else { return };
-    let mut board = disk.board();
+    let Some(disk) = SmallDisk::tmpfs(KIB) else { return };
+    let mut board = disk.board(HEDGEROW);
     disk.fill();
     report(&board.ask(&["init", "home"]).failure(7, "data-folder"));
     disk.free();
@@ -39,8 +39,8 @@ fn a_full_disk_at_the_start_is_reported_and_harmless() {
 
 #[test]
 fn a_disk_that_becomes_full_stops_the_node_and_no_promise_is_lost() {
-    let Some(disk) = SmallDisk::new(KIB) else { return };
-    let mut founder = disk.board();
+    let Some(disk) = SmallDisk::tmpfs(KIB) else { return };
+    let mut founder = disk.board(HEDGEROW);
     founder.json(&["init", "home"]);
     founder.up("founder");
     let guest = Board::guest(&founder, "guest");
@@ -95,13 +95,14 @@ fn a_disk_that_becomes_full_stops_the_node_and_no_promise_is_lost() {
 
 #[test]
 fn a_read_only_folder_is_reported_with_what_to_do() {
-    let Some(mut disk) = SmallDisk::new(KIB) else { return };
-    let mut board = disk.board();
+    let Some(mut disk) = SmallDisk::tmpfs(KIB) else { return };
+    let mut board = disk.board(HEDGEROW);
     board.json(&["init", "home"]);
     disk.read_only(true);
     let message = finish(board.up_command("founder"), "").failure(7, "data-folder");
     assert!(message.contains("writable folder with --home"), "{message}");
-    let message = Board::at(board.home.join("below")).ask(&["init", "x"]).failure(7, "data-folder");
+    let message =
+        Board::at(HEDGEROW, board.home.join("below")).ask(&["init", "x"]).failure(7, "data-folder");
     assert!(message.contains("writable folder with --home"), "{message}");
     disk.read_only(false);
     board.up("founder");
@@ -109,8 +110,8 @@ fn a_read_only_folder_is_reported_with_what_to_do() {
 
 #[test]
 fn a_disk_that_is_nearly_full_shows_in_ps_status_and_why() {
-    let Some(disk) = SmallDisk::new(256 << 10) else { return };
-    let mut board = disk.board();
+    let Some(disk) = SmallDisk::tmpfs(256 << 10) else { return };
+    let mut board = disk.board(HEDGEROW);
     board.json(&["init", "home"]);
     board.up("founder");
     let tells = |words: &[&str]| board.text(words).out.contains("only 0 MiB are free");
@@ -125,7 +126,7 @@ fn a_disk_that_is_nearly_full_shows_in_ps_status_and_why() {
 
 #[test]
 fn all_boards_tell_that_the_state_of_a_service_cannot_be_copied() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let guest = Board::guest(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     let file = founder.home.join("a.toml");
@@ -152,7 +153,7 @@ fn all_boards_tell_that_the_state_of_a_service_cannot_be_copied() {
 
 #[test]
 fn a_service_whose_disk_is_missing_goes_on_on_the_standby() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let guest = Board::guest(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     let file = founder.home.join("a.toml");

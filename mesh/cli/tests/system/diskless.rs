@@ -3,11 +3,11 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
+use hedgerow_testkit::{Board, SmallDisk, TempDir, finish, skip, temp_dir, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, Place, finish, until};
-use crate::harness::machine::{SmallDisk, report_skip};
+use crate::harness::program::HEDGEROW;
 use crate::health::file;
 
 /// Runs a command with a fresh tmpfs on `$0`, on `/run` and on `/dev/shm`. The root and the folder `$1` are read-only.
@@ -22,21 +22,21 @@ fn up(board: &Board, name: &str) -> Command {
 }
 
 /// Starts the board `pi`. The end of its process takes its tmpfs away, as a power cut does.
-fn boot(image: &Place) -> Board {
-    let (mut board, mut command) = (Board::new(), Command::new("unshare"));
+fn boot(image: &TempDir) -> Board {
+    let (mut board, mut command) = (Board::new(HEDGEROW), Command::new("unshare"));
     fs::create_dir(&board.home).unwrap();
     let up = up(&board, "pi");
     command.args(["--mount", "--pid", "--kill-child", "--mount-proc", "sh", "-c", BOOT]);
-    command.args([&board.home, &image.0]).arg(up.get_program()).args(up.get_args());
-    command.args(["--label", "ram=yes", "--ticket-file"]).arg(image.0.join("ticket"));
+    command.args([&board.home, image.path()]).arg(up.get_program()).args(up.get_args());
+    command.args(["--label", "ram=yes", "--ticket-file"]).arg(image.path().join("ticket"));
     board.daemon = Some(
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log(image)).spawn().unwrap(),
     );
     board
 }
 
-fn log(image: &Place) -> fs::File {
-    fs::File::options().create(true).append(true).open(image.0.join("log")).unwrap()
+fn log(image: &TempDir) -> fs::File {
+    fs::File::options().create(true).append(true).open(image.path().join("log")).unwrap()
 }
 
 fn cut_power(board: &mut Board) {
@@ -70,9 +70,9 @@ fn voters(board: &Board) -> usize {
 fn can_boot() -> bool {
     let is_root = rustix::process::geteuid().is_root();
     if !is_root {
-        report_skip("a read-only root needs root");
+        skip("a read-only root needs root");
     }
-    is_root && SmallDisk::new(64).is_some()
+    is_root && SmallDisk::tmpfs(64).is_some()
 }
 
 #[test]
@@ -80,13 +80,13 @@ fn it_joins_after_each_reboot_gets_its_service_back_and_leaves_no_dead_member() 
     if !can_boot() {
         return;
     }
-    let (mut founder, image, mut known) = (Board::new(), Place::new(), Vec::new());
+    let (mut founder, image, mut known) = (Board::new(HEDGEROW), temp_dir(), Vec::new());
     founder.json(&["init", "home"]);
     founder.up_as(up(&founder, "founder"));
     // With a third board that has a disk, all three would vote.
     let _second = Board::guest(&founder, "second");
     let ticket = founder.json(&["ticket", "new", "--expires", "never"]);
-    fs::write(image.0.join("ticket"), ticket["ticket"].as_str().unwrap()).unwrap();
+    fs::write(image.path().join("ticket"), ticket["ticket"].as_str().unwrap()).unwrap();
     let mut pi = boot(&image);
     joins(&founder, &mut known);
     founder.json(&["run", &file(&founder, SERVICE)]);
@@ -101,13 +101,13 @@ fn it_joins_after_each_reboot_gets_its_service_back_and_leaves_no_dead_member() 
         is_only(&founder, &known[2]) && job["state"] == "running" && job["epoch"] != epoch
     });
     assert_eq!(voters(&founder), 1);
-    let log = fs::read_to_string(image.0.join("log")).unwrap();
+    let log = fs::read_to_string(image.path().join("log")).unwrap();
     assert!(!log.contains("ticket file") && !log.contains("ERROR"), "{log}");
 }
 
 /// Checks that a copy of the board's folder does not start on a tmpfs. An overlay in memory makes such a copy at each boot.
 fn cannot_be_frozen(board: &Board, disk: &SmallDisk) {
-    let frozen = disk.board();
+    let frozen = disk.board(HEDGEROW);
     fs::create_dir(&frozen.home).unwrap();
     for name in ["identity.key", "journal"] {
         fs::copy(board.home.join(name), frozen.home.join(name)).unwrap();
@@ -119,8 +119,8 @@ fn cannot_be_frozen(board: &Board, disk: &SmallDisk) {
 
 #[test]
 fn a_standby_or_a_voter_does_not_start_from_a_folder_that_a_reboot_sets_back() {
-    let Some(disk) = SmallDisk::new(4 << 10) else { return };
-    let founder = Board::founder();
+    let Some(disk) = SmallDisk::tmpfs(4 << 10) else { return };
+    let founder = Board::founder(HEDGEROW);
     let standby = Board::guest(&founder, "standby");
     founder
         .json(&["run", &file(&founder, "name = 'job'\ncommand = ['sleep', '600']\nstate = 's'")]);
@@ -128,7 +128,7 @@ fn a_standby_or_a_voter_does_not_start_from_a_folder_that_a_reboot_sets_back() {
     cannot_be_frozen(&standby, &disk);
     founder.json(&["rm", "job"]);
 
-    let mut voter = Board::new();
+    let mut voter = Board::new(HEDGEROW);
     voter.joins(&founder.ticket());
     voter.up("voter");
     until("three vote", || voters(&voter) == 3);

@@ -2,13 +2,13 @@
 
 use std::net::UdpSocket;
 
+use hedgerow_testkit::{Board, Outcome, SmallDisk, finish};
 use serde_json::Value;
 
-use crate::harness::board::{Board, Ended, finish, fits};
-use crate::harness::machine::SmallDisk;
+use crate::harness::program::{HEDGEROW, assert_fits_screen};
 
 /// The results of one check.
-fn results(ended: &Ended, check: &str) -> Vec<(String, String)> {
+fn results(ended: &Outcome, check: &str) -> Vec<(String, String)> {
     let all: Value = serde_json::from_str(&ended.out).unwrap();
     let of_check = |it: &&Value| it["check"] == check;
     let text = |it: &Value, field: &str| it[field].as_str().unwrap_or_default().to_owned();
@@ -18,7 +18,7 @@ fn results(ended: &Ended, check: &str) -> Vec<(String, String)> {
 
 #[test]
 fn what_is_missing_is_reported_before_the_first_start_and_nothing_is_changed() {
-    let board = Board::new();
+    let board = Board::new(HEDGEROW);
     let doctor = |listen: &str| {
         let mut command = board.command(&["doctor", "--json"]);
         command.env("HEDGEROW_LISTEN", listen);
@@ -40,14 +40,14 @@ fn what_is_missing_is_reported_before_the_first_start_and_nothing_is_changed() {
 
 #[test]
 fn a_running_board_is_asked_and_a_full_disk_is_missing() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let text = founder.text(&["doctor"]);
     assert!(text.out.contains("ok      ports: the board listens on /ip4/127.0.0.1"), "{text:?}");
     let prose: Vec<&str> = text.out.lines().filter(|line| !line.contains('→')).collect();
-    fits(&prose.join("\n"));
+    assert_fits_screen(&prose.join("\n"));
 
-    let Some(disk) = SmallDisk::new(512) else { return };
-    let board = disk.board();
+    let Some(disk) = SmallDisk::tmpfs(512) else { return };
+    let board = disk.board(HEDGEROW);
     disk.fill();
     let full = board.ask(&["doctor"]);
     assert_eq!(

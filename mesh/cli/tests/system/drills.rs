@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use crate::harness::board::{Board, Place, until};
-use crate::harness::machine::report_skip;
+use hedgerow_testkit::{Board, skip, temp_dir, until};
+
+use crate::harness::program::HEDGEROW;
 use crate::health::{file, service};
 
 /// Starts only with a good state. Each start notes its network outside, and writes into its own folders.
@@ -24,19 +25,20 @@ drill = "1s"
 #[test]
 fn a_drill_finds_a_copy_that_does_not_start_and_leaves_nothing_behind() {
     if !rustix::process::geteuid().is_root() {
-        return report_skip("only root may hold drills");
+        return skip("only root may hold drills");
     }
-    let (founder, outside) = (Board::founder(), Place::new());
+    let (founder, outside) = (Board::founder(HEDGEROW), temp_dir());
     let guest = Board::guest(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
-    let text = PICKY.replace("OUTSIDE", outside.0.to_str().unwrap());
+    let text = PICKY.replace("OUTSIDE", outside.path().to_str().unwrap());
     let ran = founder.json(&["run", &file(&founder, &text)]);
     let (active, standby) =
         if ran["active"] == "guest" { (&guest, &founder) } else { (&founder, &guest) };
     until("there was a drill", || service(active)["drill"].is_object());
     assert_eq!(service(active)["drill"]["fault"], "");
     assert!(active.text(&["status", "-v"]).prose().contains("drill passed"));
-    let network = |epoch| fs::read_to_string(outside.0.join(format!("network-{epoch}"))).unwrap();
+    let network =
+        |epoch| fs::read_to_string(outside.path().join(format!("network-{epoch}"))).unwrap();
     assert_ne!(network(0), network(ran["epoch"].as_u64().unwrap()));
     assert_eq!(fs::read_dir(standby.home.join("services/picky")).unwrap().count(), 0);
     until("the copy is thrown away", || !standby.home.join("run/drill-state").exists());

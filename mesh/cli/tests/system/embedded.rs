@@ -8,10 +8,10 @@ use hedgerow::mesh::{
     Active, BoxFuture, Checkpoint, Fault, Hosted, LeasePreset, MeshError, Restored,
 };
 use hedgerow::{Mesh, Meshes};
+use hedgerow_testkit::{Board, Lan, temp_dir, until};
 use tokio::runtime::Runtime;
 
-use crate::harness::board::{Board, Place, until};
-use crate::harness::network::Lan;
+use crate::harness::program::HEDGEROW;
 
 struct Clock;
 
@@ -44,7 +44,7 @@ async fn boards() -> Result<Meshes, MeshError> {
 fn the_commands_work_beside_a_program_that_embeds_a_board() {
     let runtime = Runtime::new().unwrap();
     let mut meshes = runtime.block_on(boards()).unwrap();
-    let beside = |mesh: &Mesh| Board::at(Path::to_owned(mesh.data_dir()));
+    let beside = |mesh: &Mesh| Board::at(HEDGEROW, Path::to_owned(mesh.data_dir()));
     let founder = beside(&meshes[0]);
     assert_eq!(founder.json(&["status"])["up"], 3);
     let clock = || founder.ps()[0].clone();
@@ -80,8 +80,8 @@ fn the_commands_work_beside_a_program_that_embeds_a_board() {
 #[test]
 fn a_service_in_a_program_has_its_address_while_it_runs() {
     let Some(lan) = Lan::new(1) else { return };
-    let place = Place::new();
-    let home = place.0.clone();
+    let dir = temp_dir();
+    let home = dir.path().to_owned();
     let has = || lan.shell(0, "ip -o addr").contains(" 192.0.2.50/32 ");
     let board = async {
         let board = Mesh::builder().name("alone").data_dir(home).leases(LeasePreset::Sd);

@@ -8,14 +8,14 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use hedgerow_lab::{Lab, Link, Nat};
+use hedgerow_testkit::{Board, TempDir, finish, skip, temp_dir, until};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
-use crate::harness::board::{Board, Place, finish, until};
-use crate::harness::machine::skip;
+use crate::harness::program::HEDGEROW;
 use crate::proxy::{Programs, mount_cgroups};
 
 /// A shell in a terminal of 90 × 30, in a tmux server of its own.
-struct Terminal(Place);
+struct Terminal(TempDir);
 
 impl Terminal {
     /// `h` is this command there. None, with a message, without tmux.
@@ -24,11 +24,11 @@ impl Terminal {
             skip("tmux is not installed");
             return None;
         }
-        let terminal = Self(Place::new());
-        fs::create_dir_all(&terminal.0.0).unwrap();
+        let terminal = Self(temp_dir());
+        fs::create_dir_all(terminal.0.path()).unwrap();
         let words = [hedgerow.get_program()].into_iter().chain(hedgerow.get_args());
         let words: Vec<_> = words.map(|it| format!("'{}'", it.display())).collect();
-        let start = terminal.0.0.join("start");
+        let start = terminal.0.path().join("start");
         let h = format!("h() {{ {} \"$@\"; echo \"exit $?\"; }}", words.join(" "));
         fs::write(&start, format!("PS1='here> '; {h}\nmodes=$(stty -g)\n")).unwrap();
         let shell = format!("ENV='{}' sh -i", start.display());
@@ -39,7 +39,7 @@ impl Terminal {
 
     fn tmux(&self, words: &[&str]) -> String {
         let mut tmux = Command::new("tmux");
-        tmux.arg("-S").arg(self.0.0.join("tmux")).args(["-f", "/dev/null"]).args(words);
+        tmux.arg("-S").arg(self.0.path().join("tmux")).args(["-f", "/dev/null"]).args(words);
         String::from_utf8(tmux.output().unwrap().stdout).unwrap()
     }
 
@@ -100,7 +100,7 @@ fn run_process(board: &Board, keys: &str) {
 
 #[test]
 fn a_program_and_a_copy_are_a_part_of_their_service() {
-    let board = Board::founder();
+    let board = Board::founder(HEDGEROW);
     if !geteuid().is_root() {
         return skip("only root can start a service as another user");
     }
@@ -150,7 +150,7 @@ fn a_program_and_a_copy_are_a_part_of_their_service() {
 
 #[test]
 fn a_terminal_is_as_before_however_the_command_ends() {
-    let mut board = Board::founder();
+    let mut board = Board::founder(HEDGEROW);
     let Some(terminal) = Terminal::new(&board.command(&[])) else { return };
     let shell = "h exec -it -e 'PS1=there> ' founder sh";
     let begin = || {

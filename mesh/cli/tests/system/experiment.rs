@@ -5,10 +5,11 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
+use hedgerow_testkit::{Board, children, until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::board::{Board, children, until};
 use crate::harness::loopback::{FIRST, add_board, up};
+use crate::harness::program::HEDGEROW;
 use crate::harness::results::{Row, rows};
 
 /// Notes each path in the file `NOTES`. `/held` is answered only when the file `NOTES.go` exists.
@@ -148,7 +149,7 @@ fn clients_end_without_their_experiment(lab: &Lab) {
 
 impl Lab {
     fn start() -> Self {
-        let mut lab = Self(vec![Board::new()]);
+        let mut lab = Self(vec![Board::new(HEDGEROW)]);
         lab.0[0].json(&["init", "home"]);
         fs::create_dir_all(lab.path("sensors/sys/class/hwmon/hwmon0")).unwrap();
         lab.write("sensors/sys/class/hwmon/hwmon0/name", "ina219\n");
@@ -163,7 +164,7 @@ impl Lab {
         (1..3).for_each(|_| add_board(&mut lab.0, &[]));
         until("three boards vote", || lab.0[0].status().unwrap()["master"]["voters_up"] == 3);
 
-        let mut sleeper = Board::new();
+        let mut sleeper = Board::new(HEDGEROW);
         sleeper.joins(&lab.0[0].ticket());
         let settings = "[power]\nsuspend = 'kill -STOP $PPID'\nsleep_after = 'off'";
         fs::write(sleeper.home.join("hedgerow.toml"), settings).unwrap();

@@ -9,12 +9,12 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use hedgerow_lab::{Board, Link, Nat};
+use hedgerow_testkit::{Running, finish_within, has_programs, skip};
 use serde_json::Value;
 
 use self::fixture::{Fixture, PROGRAM, motd, run, ticket, wait};
-use crate::harness::board::finish_within;
 use crate::harness::loopback::{own_network, save_image_with};
-use crate::harness::machine::{Running, cached, has_programs, skip};
+use crate::harness::machine::cached;
 
 /// `HEDGEROW_CUT_SECONDS=600` keeps the clusters cut off for ten minutes.
 const CUT_SECONDS: &str = "HEDGEROW_CUT_SECONDS";

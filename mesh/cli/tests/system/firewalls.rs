@@ -6,10 +6,11 @@ mod surroundings;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
+use hedgerow_testkit::{Board, until};
 use rustix::process::Signal;
 
 use self::fixture::Fixture;
-use crate::harness::board::{Board, until};
+use crate::harness::program::HEDGEROW;
 use crate::update::{RELEASE_0_3, released};
 
 const BOARD: usize = 0;
@@ -43,7 +44,7 @@ fn until_out(fixture: &Fixture, container: &str) {
 #[test]
 fn the_board_forwards_only_for_containers_and_repairs_its_rules() {
     let Some(mut fixture) = between_two_networks(4) else { return };
-    fixture.add(Board::new(), BOARD, true);
+    fixture.add(Board::new(HEDGEROW), BOARD, true);
     fixture.doctor();
     assert!(fixture.rules().is_empty() && !fixture.forwards(), "a board without containers");
 
@@ -107,7 +108,7 @@ fn docker_and_firewalld_are_opened_and_another_table_that_drops_is_named() {
         "nft 'table inet firewalld { chain zones { }; chain forward { type filter hook forward priority 10
               ct state established,related accept; jump zones; reject; }; }'",
     );
-    fixture.add(Board::new(), BOARD, true);
+    fixture.add(Board::new(HEDGEROW), BOARD, true);
     fixture.run(0, "site", "busybox timeout 10 wget -qO- http://192.0.2.2", &[("web", "")]);
     assert_eq!(fixture.inside("web", "cat /www/first"), "hello\n");
 
@@ -146,7 +147,7 @@ fn two_agents_share_the_rules_and_a_later_router_works() {
     let Some(mut fixture) = between_two_networks(3) else { return };
     fixture.on(BOARD, "iptables -P FORWARD ACCEPT; iptables -A FORWARD -i docker0 -j ACCEPT");
     for (board, name) in ["one", "two"].into_iter().enumerate() {
-        fixture.add(Board::new(), BOARD, true);
+        fixture.add(Board::new(HEDGEROW), BOARD, true);
         fixture.run(board, name, ":", &[(name, "")]);
     }
     assert!(!routes(&fixture));
@@ -174,7 +175,7 @@ fn two_agents_share_the_rules_and_a_later_router_works() {
 fn containers_of_release_0_3_go_on_under_the_rules_of_today() {
     let Some(released) = released(RELEASE_0_3) else { return };
     let Some(mut fixture) = between_two_networks(3) else { return };
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     let today = std::mem::replace(&mut board.program, released);
     fixture.add(board, BOARD, true);
     fixture.run(0, "site", ":", &[("web", ""), ("db", "")]);

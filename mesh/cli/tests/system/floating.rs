@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use crate::harness::board::{Board, until};
+use hedgerow_testkit::{Board, Lan, skip, until};
+
 use crate::harness::floating::{
     ADDRESSES, GET, OTHER, PUT, STORE, active, asks, boards, has, owners, run, seen,
 };
-use crate::harness::machine::skip;
-use crate::harness::network::Lan;
+use crate::harness::program::HEDGEROW;
 
 #[test]
 fn a_phone_finds_the_service_at_its_address_after_its_board_was_killed() {
@@ -111,7 +111,7 @@ fn a_board_that_may_not_set_addresses_says_so_and_runs_the_service() {
     if !lan.output(0, "command -v setpriv").status.success() {
         return skip("setpriv is not installed");
     }
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
     let weak = ["setpriv", "--bounding-set", "-net_admin"];
     lan.up_through(&mut board, 0, "alone", &weak, &["--preset", "sd"]);

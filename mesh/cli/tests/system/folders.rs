@@ -3,10 +3,10 @@
 use std::fs;
 use std::process::Command;
 
+use hedgerow_testkit::{Board, Outcome, TempDir, skip, temp_dir, until};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
-use crate::harness::board::{Board, Ended, Place, until};
-use crate::harness::machine::skip;
+use crate::harness::program::HEDGEROW;
 
 /// As long as it may be.
 const NAME: &str = "a-service-whose-name-is-as-long-as-a-name-in-the-mesh-ever-gets";
@@ -14,11 +14,11 @@ const COMMAND: &str = r#"
 command = ["/bin/sh", "-c", "test -S $HEDGEROW_CONTROL && test -f $HEDGEROW_LEASE_FILE && echo good; exec sleep 1000"]
 "#;
 
-fn long(place: &Place) -> Board {
-    Board::at(place.0.join("x".repeat(100)).join("y".repeat(100)))
+fn long(dir: &TempDir) -> Board {
+    Board::at(HEDGEROW, dir.path().join("x".repeat(100)).join("y".repeat(100)))
 }
 
-fn run(board: &Board, name: &str) -> Ended {
+fn run(board: &Board, name: &str) -> Outcome {
     let file = board.home.join("service.toml");
     fs::write(&file, format!("name = \"{name}\"{COMMAND}")).unwrap();
     board.ask(&["run", file.to_str().unwrap()])
@@ -26,8 +26,8 @@ fn run(board: &Board, name: &str) -> Ended {
 
 #[test]
 fn a_service_runs_in_a_data_folder_with_a_long_path() {
-    let place = Place::new();
-    let mut board = long(&place);
+    let dir = temp_dir();
+    let mut board = long(&dir);
     board.json(&["init", "home"]);
     board.up("founder");
     run(&board, NAME).json();
@@ -56,12 +56,12 @@ fn without_a_tmpfs_the_sockets_are_in_the_data_folder_and_the_agent_says_so() {
         skip("`unshare` cannot hide the tmpfs, or `/tmp` is one, too");
         return;
     }
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
     up(&mut board);
     assert!(board.log().contains("there is no tmpfs"), "{}", board.log());
-    let place = Place::new();
-    let mut far = long(&place);
+    let dir = temp_dir();
+    let mut far = long(&dir);
     far.json(&["init", "home"]);
     up(&mut far);
     let message = run(&far, NAME).err;
@@ -74,7 +74,7 @@ fn without_a_tmpfs_the_sockets_are_in_the_data_folder_and_the_agent_says_so() {
 /// On exFAT, a socket gets no name. This filter does the same.
 #[test]
 fn a_disk_without_sockets_is_refused_before_a_key_is_there() {
-    let ticket = Board::founder().ticket();
+    let ticket = Board::founder(HEDGEROW).ticket();
     let filter = SeccompFilter::new(
         [(libc::SYS_bind, Vec::new())].into(),
         SeccompAction::Allow,
@@ -84,7 +84,7 @@ fn a_disk_without_sockets_is_refused_before_a_key_is_there() {
     let filter: BpfProgram = filter.unwrap().try_into().unwrap();
     // It holds for this thread and for the processes that the thread starts.
     seccompiler::apply_filter(&filter).unwrap();
-    let board = Board::new();
+    let board = Board::new(HEDGEROW);
     for words in [["init", "home"], ["join", &ticket]] {
         let why = board.ask(&words).failure(7, "data-folder");
         assert!(why.contains("without sockets") && why.contains("--home"), "{why}");

@@ -1,9 +1,10 @@
 //! `forget` on three boards, of which one dies.
 
+use hedgerow_testkit::{Board, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::board::{Board, until};
+use crate::harness::program::HEDGEROW;
 use crate::health::file;
 
 /// The founder has no place for these services, so it cannot replace a standby.
@@ -41,7 +42,7 @@ fn sees(board: &Board, members: usize, voters: usize) -> bool {
 
 #[test]
 fn a_dead_voter_is_forgotten_across_restarts_and_is_a_member_again_if_it_returns() {
-    let mut boards = [Board::new(), Board::new(), Board::new()];
+    let mut boards = [Board::new(HEDGEROW), Board::new(HEDGEROW), Board::new(HEDGEROW)];
     boards[0].json(&["init", "home"]);
     start(&mut boards, 0);
     boards[1].joins(&boards[0].ticket());

@@ -3,10 +3,11 @@
 use std::fs;
 use std::net::TcpStream;
 
+use hedgerow_testkit::{Board, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, until};
+use crate::harness::program::HEDGEROW;
 
 /// Answers over HTTP with the status that the file `status` in its folder names, or with 200.
 const ANSWERS: &str = r#"
@@ -49,7 +50,7 @@ fn endpoint(board: &Board) -> Option<String> {
 
 #[test]
 fn a_service_that_stops_answering_is_started_again_also_after_its_agent() {
-    let mut founder = Board::founder();
+    let mut founder = Board::founder(HEDGEROW);
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     founder.json(&["run", &file(&founder, ANSWERS)]);
     let first = endpoint(&founder).expect("`run` waits until it answers");
@@ -78,7 +79,7 @@ fn a_service_that_stops_answering_is_started_again_also_after_its_agent() {
 
 #[test]
 fn a_service_that_never_passes_its_check_is_tried_on_another_board() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let guest = Board::guest(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     // `run` says that it does not work.
@@ -112,7 +113,7 @@ fail_after = 1
 
 #[test]
 fn a_health_command_runs_as_a_part_of_its_service() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     founder.json(&["run", &file(&founder, COMMANDED)]);
     let folder = founder.home.join("services/commanded");

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use std::{fs, thread};
 
+use hedgerow_testkit::{Board, TIMEOUT, until};
 use serde_json::{Value, json};
 
-use crate::harness::board::{Board, TIMEOUT, until};
 use crate::harness::loopback::{FIRST, mesh_of};
 
 const WEB: &str = r#"

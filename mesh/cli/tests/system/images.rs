@@ -8,14 +8,15 @@ use std::path::Path;
 use std::process::Command;
 use std::thread;
 
+use hedgerow_testkit::{Board, finish_within, until};
 use serde_json::Value;
 
-use crate::harness::board::{Board, finish_within, until};
 use crate::harness::docker::Docker;
 use crate::harness::loopback::{BUSYBOX, FIRST, up};
 pub(crate) use crate::harness::loopback::{
     add_board, mesh_of, own_network, save_image_with, sha256,
 };
+use crate::harness::program::HEDGEROW;
 use crate::harness::site::Site;
 
 /// Writes an image that says hello, as `docker save` does.
@@ -31,7 +32,7 @@ fn hello(board: &Board) -> Value {
 /// Runs a command that may have to fetch images.
 fn run(mut command: Command) -> Value {
     command.args(["-o", "json"]);
-    finish_within(command, "", crate::harness::board::TIMEOUT * 2).json()
+    finish_within(command, "", hedgerow_testkit::TIMEOUT * 2).json()
 }
 
 #[test]
@@ -92,7 +93,7 @@ fn empty_registry() -> String {
 #[test]
 fn an_image_that_no_registry_has_comes_from_docker_on_this_board() {
     let Some(_network) = own_network() else { return };
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
     up(&mut board, 0);
     until("a master is elected", || {
@@ -131,7 +132,7 @@ fn an_image_that_no_registry_has_comes_from_docker_on_this_board() {
 
     let mut missing = command(&image.replace("hello", "other"));
     missing.args(["-o", "json"]);
-    let message = finish_within(missing, "", crate::harness::board::TIMEOUT).failure(1, "image");
+    let message = finish_within(missing, "", hedgerow_testkit::TIMEOUT).failure(1, "image");
     assert!(message.contains("has no image"), "{message}");
 }
 
@@ -174,7 +175,7 @@ fn docker_builds_the_project_of_the_current_folder() {
         docker.offer_to(command.args(words).current_dir(&folder));
         command
     };
-    let finish = |command| finish_within(command, "", crate::harness::board::TIMEOUT * 2);
+    let finish = |command| finish_within(command, "", hedgerow_testkit::TIMEOUT * 2);
     let mut without = command(&[]);
     without.env("PATH", &folder);
     let message = finish(without).failure(1, "image");
@@ -210,7 +211,7 @@ fn the_command_and_the_agent_follow_the_settings_for_registries() {
     site.spawn(1, "nas.log", &["docker-registry", "serve", "nas.yml"]);
     site.sees(0, "curl -s --noproxy '*' http://192.0.2.2:5000/v2/", "{}");
     site.push_tools("");
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
     site.lan.up(&mut board, 0, "pi-0", "sd");
     until("a master is elected", || {

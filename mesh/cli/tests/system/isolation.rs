@@ -3,10 +3,10 @@
 
 use std::fs;
 
+use hedgerow_testkit::{Board, Lan, until};
 use serde_json::Value;
 
-use crate::harness::board::{Board, until};
-use crate::harness::network::Lan;
+use crate::harness::program::HEDGEROW;
 
 /// The service ends by itself, in case the test is killed.
 const GOES_ON: &str = r#"
@@ -29,7 +29,7 @@ fn log(board: &Board) -> String {
 #[test]
 fn a_service_that_ran_in_isolation_stops_when_its_board_is_connected_again() {
     let Some(lan) = Lan::new(3) else { return };
-    let mut boards: Vec<Board> = (0..3).map(|_| Board::new()).collect();
+    let mut boards: Vec<Board> = (0..3).map(|_| Board::new(HEDGEROW)).collect();
     boards[0].json(&["init", "home"]);
     for (place, name) in ["pi-0", "pi-1", "pi-2"].into_iter().enumerate() {
         if place > 0 {

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::Stdio;
 
+use hedgerow_testkit::{Board, TempDir, temp_dir, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, Place, until};
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
+use crate::harness::program::HEDGEROW;
 use crate::health::file;
 
 /// Notes each run outside, and in its state. A run hangs while the file `hang` is there.
@@ -36,25 +37,25 @@ schedule = "once"
 "#;
 
 /// A folder that jobs write to.
-struct Outside(Place);
+struct Outside(TempDir);
 
 impl Outside {
     fn file(&self, board: &Board, text: &str) -> String {
-        file(board, &text.replace("OUTSIDE", self.0.0.to_str().unwrap()))
+        file(board, &text.replace("OUTSIDE", self.0.path().to_str().unwrap()))
     }
 
     fn runs(&self) -> Vec<String> {
-        let text = fs::read_to_string(self.0.0.join("runs")).unwrap_or_default();
+        let text = fs::read_to_string(self.0.path().join("runs")).unwrap_or_default();
         text.lines().map(str::to_owned).collect()
     }
 
     fn set(&self, name: &str, is_there: bool) {
-        let path = self.0.0.join(name);
+        let path = self.0.path().join(name);
         if is_there { fs::write(path, "") } else { fs::remove_file(path) }.unwrap();
     }
 
     fn until_it_hangs(&self) {
-        until("a run hangs", || self.0.0.join("hangs").exists());
+        until("a run hangs", || self.0.path().join("hangs").exists());
     }
 }
 
@@ -71,7 +72,7 @@ fn kill(board: &mut Board) {
 #[test]
 fn no_due_time_runs_twice_while_boards_die() {
     let Some(_network) = own_network() else { return };
-    let (mut boards, outside) = (mesh_of(3), Outside(Place::new()));
+    let (mut boards, outside) = (mesh_of(3), Outside(temp_dir()));
     until("three boards vote", || boards[0].status().unwrap()["master"]["voters_up"] == 3);
     let ran = boards[0].json(&["run", &outside.file(&boards[0], TICK)]);
     assert!(ran["job"]["next"].is_u64(), "{ran}");
@@ -107,7 +108,7 @@ fn no_due_time_runs_twice_while_boards_die() {
 
 #[test]
 fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
-    let (mut board, outside) = (Board::founder(), Outside(Place::new()));
+    let (mut board, outside) = (Board::founder(HEDGEROW), Outside(temp_dir()));
     until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
     let path = outside.file(&board, ONCE);
     let message = board.ask(&["run", &path]).failure(1, "job-failed");

@@ -1,15 +1,15 @@
 //! Boards on a LAN: how they find each other, and which of their addresses they tell.
 
+use hedgerow_testkit::{Board, Lan, until};
 use rustix::process::Signal;
 
-use crate::harness::board::{Board, until};
-use crate::harness::network::Lan;
+use crate::harness::program::HEDGEROW;
 
 // mDNS ignores loopback, so this needs a real LAN.
 #[test]
 fn boards_on_one_lan_find_each_other_although_the_ticket_names_an_old_address() {
     let Some(lan) = Lan::new(2) else { return };
-    let mut founder = Board::new();
+    let mut founder = Board::new(HEDGEROW);
     founder.json(&["init", "home"]);
     lan.up(&mut founder, 0, "founder", "wan");
     let ticket = founder.ticket();
@@ -17,7 +17,7 @@ fn boards_on_one_lan_find_each_other_although_the_ticket_names_an_old_address() 
     founder.signal(Signal::TERM);
     founder.ends();
     lan.up(&mut founder, 0, "founder", "wan");
-    let mut guest = Board::new();
+    let mut guest = Board::new(HEDGEROW);
     guest.joins(&ticket);
     lan.up(&mut guest, 1, "guest", "wan");
     meet(&founder, &guest);
@@ -35,13 +35,13 @@ fn a_board_with_many_docker_networks_tells_the_address_that_others_can_reach() {
             lan.ip(place, &format!("link set br-{nr} up"));
         }
     }
-    let mut founder = Board::new();
+    let mut founder = Board::new(HEDGEROW);
     founder.json(&["init", "home"]);
     lan.up_with(&mut founder, 0, "founder", &["--no-mdns"]);
     let nodes = founder.nodes();
     let first = nodes[0]["addresses"][0].as_str().unwrap();
     assert!(first.starts_with("/ip4/192.0.2.1/"), "{nodes}");
-    let mut guest = Board::new();
+    let mut guest = Board::new(HEDGEROW);
     guest.joins(&founder.ticket());
     lan.up_with(&mut guest, 1, "guest", &["--no-mdns"]);
     meet(&founder, &guest);
@@ -58,7 +58,7 @@ fn boards_meet_on_a_lan_with_ipv6_only_and_on_one_without_ipv6() {
         lan.shell(place, "echo 1 > /proc/sys/net/ipv6/conf/all/disable_ipv6");
     }
     for place in [0, 2] {
-        let (mut founder, mut guest) = (Board::new(), Board::new());
+        let (mut founder, mut guest) = (Board::new(HEDGEROW), Board::new(HEDGEROW));
         founder.json(&["init", "home"]);
         lan.up_with(&mut founder, place, "founder", &["--no-mdns"]);
         guest.joins(&founder.ticket());

@@ -3,10 +3,11 @@
 use std::fs;
 use std::process::Command;
 
+use hedgerow_testkit::{Board, until};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use serde_json::Value;
 
-use crate::harness::board::{Board, until};
+use crate::harness::program::HEDGEROW;
 
 /// Counts from 1 at every start, one line at a time, so its state shows each start.
 const COUNTS: &str = r#"
@@ -27,12 +28,12 @@ fn start(board: &mut Board, name: &str) {
 }
 
 fn boards(names: &[&str]) -> Vec<Board> {
-    let mut founder = Board::new();
+    let mut founder = Board::new(HEDGEROW);
     founder.json(&["init", "home"]);
     start(&mut founder, "pi-0");
     let mut boards = vec![founder];
     for name in names {
-        let mut guest = Board::new();
+        let mut guest = Board::new(HEDGEROW);
         guest.joins(&boards[0].ticket());
         start(&mut guest, name);
         boards.push(guest);

@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use hedgerow_testkit::{Board, until};
 use rustix::process::Signal;
 
-use crate::harness::board::{Board, until};
+use crate::harness::program::HEDGEROW;
 use crate::health::{file, service};
 
 /// Adds `+` to its state when it starts, and `s` when it gets its stop signal.
@@ -25,7 +26,7 @@ fn log(board: &Board) -> String {
 
 #[test]
 fn each_planned_move_lets_the_service_save_first() {
-    let mut founder = Board::founder();
+    let mut founder = Board::founder(HEDGEROW);
     let mut guest = Board::guest(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     founder.json(&["run", &file(&founder, &saver(""))]);
@@ -60,7 +61,7 @@ fn each_planned_move_lets_the_service_save_first() {
 
 #[test]
 fn what_a_stopped_service_has_saved_outlives_its_board() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let guest = Board::guest(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     let file = file(&founder, &saver(""));

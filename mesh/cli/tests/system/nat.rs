@@ -7,8 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use hedgerow_lab::{Board, Host, Lab, Link, Nat, until};
-
-use crate::harness::machine::report_skip;
+use hedgerow_testkit::skip;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const PUBLISHED: &str = "127.0.0.1:7000";
@@ -198,7 +197,7 @@ fn a_router_with_upnp_makes_a_board_reachable() {
         add chain inet upnp inward { type nat hook prerouting priority -101; }";
     let Some(lab) = Lab::or_skip() else { return };
     if !Path::new(DAEMON).exists() {
-        return report_skip("miniupnpd-nftables is not installed");
+        return skip("miniupnpd-nftables is not installed");
     }
     let (site, config) = (lab.site(Nat::Symmetric, Link::WAN).unwrap(), lab.folder().join("upnp"));
     std::fs::write(&config, CONFIG).unwrap();

@@ -4,10 +4,10 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use hedgerow_testkit::{Board, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, until};
 use crate::harness::loopback::{mesh_of, own_network};
 use crate::harness::site::{PHONE, Site, address};
 
@@ -127,7 +127,7 @@ fn services_in_one_network_reach_each_other_also_after_a_takeover_and_others_do_
 
     // A proxy such as nginx keeps the address that it has found at its start.
     until("the shop is protected", || service(&site.boards[0], "shop")["ready"] == true);
-    site.cut_power(place_of(&service(&site.boards[0], "shop"), "active"));
+    site.crash(place_of(&service(&site.boards[0], "shop"), "active"));
     site.sees(PHONE, &proxy(&format!("wget -qO- {stand_in}")), "app");
 }
 

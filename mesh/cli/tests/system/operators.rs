@@ -7,8 +7,9 @@ use hedgerow::proto::bounded::{List, Text};
 use hedgerow::proto::id::{Keypair, MeshId};
 use hedgerow::proto::signed::Signed;
 use hedgerow::proto::ticket::{Delegate, Role, Ticket, TicketRequest};
+use hedgerow_testkit::{Board, until};
 
-use crate::harness::board::{Board, until};
+use crate::harness::program::HEDGEROW;
 
 /// Checks that orders from this board count. The service does not exist, so nothing happens.
 fn orders(board: &Board) {
@@ -22,10 +23,10 @@ fn is_refused(board: &Board) {
 
 #[test]
 fn a_revoked_operator_gives_no_orders_until_it_has_a_new_key() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     let ticket = founder.json(&["ticket", "new", "--role", "operator"]);
-    let mut second = Board::new();
+    let mut second = Board::new(HEDGEROW);
     second.joins(ticket["ticket"].as_str().unwrap());
     second.up("second");
     until("both are there", || founder.status().unwrap()["up"] == 2);
@@ -46,7 +47,7 @@ fn a_revoked_operator_gives_no_orders_until_it_has_a_new_key() {
 
 #[test]
 fn any_ticket_of_a_delegate_is_enough_to_revoke_the_delegate() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let root = Home::at(&founder.home).key(KeyFile::Root).unwrap();
     let delegate = Keypair::from_seed(&[7; 32]);
     let mesh = MeshId::of_root(&root.public());

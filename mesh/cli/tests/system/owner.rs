@@ -7,16 +7,16 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use hedgerow_testkit::{Board, TIMEOUT, finish, skip, temp_dir, until};
 use rustix::process::{Signal, geteuid};
 use serde_json::json;
 
-use crate::harness::board::{Board, Place, TIMEOUT, finish, hedgerow, until};
-use crate::harness::machine::{report_skip, skip};
+use crate::harness::program::{HEDGEROW, hedgerow};
 
 /// Whether this process may do what the tests need. If not, it says so.
 fn is_able() -> bool {
     if !geteuid().is_root() {
-        report_skip("only root can start services as other users");
+        skip("only root can start services as other users");
         return false;
     }
     let works = Command::new("unshare").args(["--mount", "true"]).output();
@@ -55,7 +55,7 @@ fn up(board: &mut Board, name: &str, number: Option<u32>) {
 
 /// Two boards. On the second one, the user `sensor` has this number.
 fn boards(number: Option<u32>) -> [Board; 2] {
-    let (mut founder, mut guest) = (Board::new(), Board::new());
+    let (mut founder, mut guest) = (Board::new(HEDGEROW), Board::new(HEDGEROW));
     founder.json(&["init", "home"]);
     up(&mut founder, "sensor-1", Some(61_001));
     guest.joins(&founder.ticket());
@@ -84,8 +84,8 @@ fn a_service_and_its_files_belong_to_its_user_on_each_board() {
     if !is_able() {
         return;
     }
-    let place = Place::new();
-    let program = place.0.join("hedgerow");
+    let dir = temp_dir();
+    let program = dir.path().join("hedgerow");
     // Other users may be unable to enter the folder of the build.
     fs::copy(env!("CARGO_BIN_EXE_hedgerow"), &program).unwrap();
     let is_free = |port: &u16| TcpListener::bind(("0.0.0.0", *port)).is_ok();
@@ -169,7 +169,7 @@ fn a_service_that_changes_its_user_itself_and_cannot_write_is_reported() {
     if !is_able() {
         return;
     }
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     run(
         &founder,
@@ -190,14 +190,14 @@ fn what_only_root_can_reach_or_run_is_found_before_a_start() {
     if !is_able() {
         return;
     }
-    let place = Place::new();
-    let (folder, program) = (place.0.join("data/services/till"), place.0.join("till"));
+    let dir = temp_dir();
+    let (folder, program) = (dir.path().join("data/services/till"), dir.path().join("till"));
     fs::create_dir_all(&folder).unwrap();
     fs::write(&program, "#!/bin/sh\n").unwrap();
     let rehearse = |hidden: Option<&str>| {
         let mut command = hedgerow();
         command.args(["shim", "--rehearse"]);
-        let data = hidden.map(|name| json!({ "path": place.0.join(name), "own": ["services"] }));
+        let data = hidden.map(|name| json!({ "path": dir.path().join(name), "own": ["services"] }));
         let owner = json!({ "uid": 1, "gid": 1, "groups": [1], "name": "daemon", "home": "/" });
         let sought = json!({ "program": program, "folder": folder, "state": null, "path": null });
         let asked = json!({ "owner": owner, "data": data, "sockets": "/run/x", "sought": sought });
@@ -209,8 +209,8 @@ fn what_only_root_can_reach_or_run_is_found_before_a_start() {
     assert!(rehearse(None).contains("cannot run"));
     set(&program, 0o755);
     assert_eq!(rehearse(None), r#"{"Ok":null}"#);
-    set(&place.0.join("data"), 0o700);
-    let closed = format!("{}/data denies it access", place.0.display());
+    set(&dir.path().join("data"), 0o700);
+    let closed = format!("{}/data denies it access", dir.path().display());
     assert!(rehearse(None).contains(&closed));
     // The service gets a view of the data folder that is open to it.
     assert_eq!(rehearse(Some("data")), r#"{"Ok":null}"#);

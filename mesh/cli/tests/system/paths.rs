@@ -6,12 +6,12 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
+use hedgerow_testkit::{Board, Outcome, TempDir, skip, temp_dir, until};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use rustix::process::{Signal, geteuid};
 use serde_json::Value;
 
-use crate::harness::board::{Board, Ended, Place, hedgerow, until};
-use crate::harness::machine::report_skip;
+use crate::harness::program::{HEDGEROW, hedgerow};
 
 /// Does what the file `order` in its folder says.
 const SERVICE: &str = r#"
@@ -34,19 +34,19 @@ const SECRET: &str = "only for the board";
 /// A board with the service, and a folder that is none of its business.
 struct Fixture {
     board: Board,
-    outside: Place,
+    outside: TempDir,
     /// Reports every use of that folder.
     uses: OwnedFd,
 }
 
 impl Fixture {
     fn new() -> Self {
-        let (board, outside) = (Board::founder(), Place::new());
-        fs::write(outside.0.join("secret"), SECRET).unwrap();
+        let (board, outside) = (Board::founder(HEDGEROW), temp_dir());
+        fs::write(outside.path().join("secret"), SECRET).unwrap();
         let uses = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();
         // Older kernels also report the lookup of a name as an open.
         let all = WatchFlags::ALL_EVENTS - WatchFlags::OPEN - WatchFlags::CLOSE_NOWRITE;
-        inotify::add_watch(&uses, &outside.0, all).unwrap();
+        inotify::add_watch(&uses, outside.path(), all).unwrap();
         until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
         fs::write(board.home.join("nosy.toml"), SERVICE).unwrap();
         Self { board, outside, uses }
@@ -56,7 +56,7 @@ impl Fixture {
         self.board.home.join("services/nosy").join(name)
     }
 
-    fn run(&self) -> Ended {
+    fn run(&self) -> Outcome {
         self.board.ask(&["run", self.board.home.join("nosy.toml").to_str().unwrap()])
     }
 
@@ -79,7 +79,7 @@ impl Fixture {
 
     /// Commands that make `$name` something else than a file or a folder.
     fn corrupts(&self) -> Vec<String> {
-        let outside = self.outside.0.display();
+        let outside = self.outside.path().display();
         let mut all = vec![
             format!("ln -s {outside} $name"),
             format!("ln -s {outside}/secret $name"),
@@ -165,7 +165,7 @@ fn corrupt_all_paths(engine: &str) {
         fixture.is_untouched(&how);
     }
     // The mark names the state folder.
-    let outside = fixture.outside.0.display();
+    let outside = fixture.outside.path().display();
     fixture.order(&format!("sed -i 's| of state | of {outside} |' .hedgerow-epoch"));
     fixture.board.ask(&["checkpoint", "nosy"]);
     fixture.stop();
@@ -174,8 +174,8 @@ fn corrupt_all_paths(engine: &str) {
 
 #[test]
 fn a_link_of_the_operator_is_followed_and_one_of_the_service_is_not() {
-    let (mut fixture, usb) = (Fixture::new(), Place::new());
-    let (disk, state) = (usb.0.join("disk"), fixture.path("deep/state"));
+    let (mut fixture, usb) = (Fixture::new(), temp_dir());
+    let (disk, state) = (usb.path().join("disk"), fixture.path("deep/state"));
     let file = SERVICE.replace("\"state\"", "\"deep/state\"").replace("state/", "deep/state/");
     fs::write(fixture.board.home.join("nosy.toml"), file).unwrap();
     fs::create_dir_all(fixture.path("")).unwrap();
@@ -194,7 +194,7 @@ fn a_link_of_the_operator_is_followed_and_one_of_the_service_is_not() {
     assert!(disk.join("state/starts").exists() && fixture.path("deep").is_symlink());
 
     // The service makes a link behind that of the operator.
-    let outside = fixture.outside.0.display().to_string();
+    let outside = fixture.outside.path().display().to_string();
     fixture.order(&format!("mv deep/state deep/own; ln -s {outside} deep/state"));
     fixture.tells_of_the_link();
     fixture.board.ask(&["checkpoint", "nosy"]);
@@ -209,7 +209,7 @@ fn a_link_of_the_operator_is_followed_and_one_of_the_service_is_not() {
     fixture.is_untouched("a link of the service");
 
     // The operator moves the data to another disk.
-    let other = usb.0.join("other");
+    let other = usb.path().join("other");
     fs::remove_file(&state).unwrap();
     fs::rename(disk.join("own"), &state).unwrap();
     fs::rename(&disk, &other).unwrap();
@@ -225,7 +225,7 @@ fn a_link_of_the_operator_is_followed_and_one_of_the_service_is_not() {
 fn a_service_changes_no_folder_of_the_board_and_gets_no_file_through_a_link() {
     let probe = hedgerow().args(["shim", "--probe"]).output().unwrap();
     if serde_json::from_slice::<Value>(&probe.stdout).unwrap()["data_hidden"] != true {
-        report_skip("this system allows no namespaces");
+        skip("this system allows no namespaces");
         return;
     }
     let fixture = Fixture::new();

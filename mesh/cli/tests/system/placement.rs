@@ -2,25 +2,23 @@
 
 use std::fs;
 
+use hedgerow_testkit::{Board, Outcome, until};
 use serde_json::{Value, json};
 
-use crate::harness::board::{Board, Ended, fits, until};
+use crate::harness::program::{HEDGEROW, assert_fits_screen};
 use crate::health::file;
 
 /// Starts the next board of a mesh, with these settings.
 fn add_board(boards: &mut Vec<Board>, settings: &str) {
-    let mut board = Board::new();
-    match boards.first() {
-        None => board.json(&["init", "home"]),
-        Some(founder) => board.joins(&founder.ticket()).json(),
-    };
+    let mut board = Board::new(HEDGEROW);
+    board.init_or_join(boards.first());
     fs::write(board.home.join("hedgerow.toml"), settings).unwrap();
     board.up(&format!("pi-{}", boards.len()));
     boards.push(board);
     until("all are up", || boards[0].status().unwrap()["up"] == boards.len());
 }
 
-fn run(board: &Board, name: &str, keys: &str) -> Ended {
+fn run(board: &Board, name: &str, keys: &str) -> Outcome {
     let text = format!("name = '{name}'\ncommand = ['sleep', '1000']\n{keys}");
     board.ask(&["run", &file(board, &text)])
 }
@@ -53,7 +51,7 @@ fn an_operator_scales_moves_and_updates_services() {
     assert!(why.contains("of its 8192 MiB") && why.contains("`web` counts 200 MiB"), "{why}");
     until("the mesh survives a death", || founder.status().unwrap()["survives"] == true);
     let status = founder.text(&["status", "-v"]);
-    fits(&status.out);
+    assert_fits_screen(&status.out);
     assert!(status.prose().contains("FAILOVER the mesh survives"), "{status:?}");
 
     updates(founder);
@@ -70,7 +68,7 @@ fn scales(founder: &Board) {
     let up = founder.json(&["scale", "web", "3"]);
     assert_eq!(column(&up["instances"], "state"), json!(["running", "running", "running"]));
     let down = founder.text(&["scale", "web=2"]);
-    fits(&down.out);
+    assert_fits_screen(&down.out);
     assert!(down.prose().starts_with("web runs with 2 instances"), "{down:?}");
     assert_eq!(column(&founder.ps(), "instance"), json!(["web", "web.1"]));
     assert_eq!(founder.ps()[0]["epoch"], first["epoch"]);

@@ -8,10 +8,10 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use hedgerow_testkit::{Board, Lan, TIMEOUT, until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::board::{Board, TIMEOUT, until};
-use crate::harness::network::Lan;
+use crate::harness::program::HEDGEROW;
 
 const MAC: [u8; 6] = [2, 0, 0, 0, 0, 3];
 const SLEEPER: &str = r#"
@@ -55,11 +55,8 @@ fn set_power(board: &Board, settings: &str) {
 fn mesh(lan: &Lan, settings: &[&str]) -> Vec<Board> {
     let mut boards: Vec<Board> = Vec::new();
     for (place, settings) in settings.iter().enumerate() {
-        let mut board = Board::new();
-        match boards.first() {
-            None => board.json(&["init", "home"]),
-            Some(founder) => board.joins(&founder.ticket()).json(),
-        };
+        let mut board = Board::new(HEDGEROW);
+        board.init_or_join(boards.first());
         set_power(&board, settings);
         lan.up(&mut board, place, &format!("pi-{place}"), "wan");
         boards.push(board);
@@ -225,7 +222,7 @@ fn a_hook_that_hangs_or_fails_is_reported_and_another_board_cycles_a_stopped_one
 
 #[test]
 fn a_board_feeds_its_watchdog_and_gives_its_service_away_when_the_power_is_about_to_go() {
-    let mut first = Board::new();
+    let mut first = Board::new(HEDGEROW);
     first.json(&["init", "home"]);
     fs::write(first.home.join("dog"), "").unwrap();
     set_power(
@@ -238,7 +235,7 @@ fn a_board_feeds_its_watchdog_and_gives_its_service_away_when_the_power_is_about
     fs::write(&file, "name = 'web'\ncommand = ['sleep', '600']").unwrap();
     first.json(&["run", file.to_str().unwrap()]);
     let second = Board::guest(&first, "second");
-    let mut third = Board::new();
+    let mut third = Board::new(HEDGEROW);
     third.joins(&first.ticket());
     third.up("third");
     until("the service is protected", || {

@@ -10,9 +10,8 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use hedgerow_lab::{Board, Host, Lab, Link, Nat, Site, until};
+use hedgerow_testkit::skip;
 use serde_json::Value;
-
-use crate::harness::machine::skip;
 
 const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/proxy");
 const TIMEOUT: Duration = Duration::from_secs(180);

@@ -5,11 +5,10 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use hedgerow_testkit::{Board, Lan, skip, until};
 use rustix::process::Signal;
 
-use crate::harness::board::{Board, until};
-use crate::harness::machine::skip;
-use crate::harness::network::Lan;
+use crate::harness::program::HEDGEROW;
 
 /// Each board has an address of its own, 127.0.0.N, so that all of them can answer on one port.
 const FIRST: u8 = 11;
@@ -33,12 +32,12 @@ fn boards() -> Vec<Board> {
         command.args(["--listen", &address]);
         board.up_as(command);
     };
-    let mut founder = Board::new();
+    let mut founder = Board::new(HEDGEROW);
     founder.json(&["init", "home"]);
     up(&mut founder, 0);
     let mut boards = vec![founder];
     for number in 1..3 {
-        let mut guest = Board::new();
+        let mut guest = Board::new(HEDGEROW);
         guest.joins(&boards[0].ticket());
         up(&mut guest, number);
         boards.push(guest);
@@ -163,7 +162,7 @@ fn a_board_with_two_addresses_answers_a_datagram_from_the_one_it_was_sent_to() {
     if !lan.output(phone, "command -v python3").status.success() {
         return skip("python3 is not installed");
     }
-    let (mut founder, mut guest) = (Board::new(), Board::new());
+    let (mut founder, mut guest) = (Board::new(HEDGEROW), Board::new(HEDGEROW));
     founder.json(&["init", "home"]);
     lan.ip(0, "addr add 192.0.2.101/24 dev cable");
     // A process answers a datagram from the second address with the first one.
@@ -190,7 +189,7 @@ fn a_phone_on_the_lan_finds_the_service_by_name_after_the_cable_of_its_board_was
     if !lan.output(phone, "command -v curl && command -v python3").status.success() {
         return skip("curl or python3 is not installed");
     }
-    let boards = lan.mesh("sd", &["--listen", "/ip4/0.0.0.0/tcp/0"]);
+    let boards = lan.mesh(HEDGEROW, "sd", &["--listen", "/ip4/0.0.0.0/tcp/0"]);
     let file = boards[0].home.join("store.toml");
     fs::write(&file, STORE.replace("PROGRAM", env!("CARGO_BIN_EXE_hedgerow"))).unwrap();
     boards[0].json(&["run", &file.display().to_string()]);
@@ -254,7 +253,7 @@ fn a_service_leaves_its_name_to_a_machine_that_has_it() {
     if !lan.output(1, "command -v python3").status.success() {
         return skip("python3 is not installed");
     }
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
     let heard = board.home.join("heard");
     let mut nas = lan.enter(1);
@@ -305,7 +304,7 @@ fn a_sensor_that_knows_one_board_finds_its_broker_after_another_board_took_over(
     for place in 0..4 {
         lan.ip(place, &format!("addr add fd00::{}/64 dev cable nodad", place + 1));
     }
-    let boards = lan.mesh("sd", &[]);
+    let boards = lan.mesh(HEDGEROW, "sd", &[]);
     let file = boards[0].home.join("mqtt.toml");
     fs::write(&file, BROKER).unwrap();
     boards[0].json(&["run", &file.display().to_string()]);
@@ -335,7 +334,7 @@ fn a_sensor_that_knows_one_board_finds_its_broker_after_another_board_took_over(
             .status
             .success()
     });
-    boards[0].keeps_all("mqtt");
+    boards[0].sync_standby("mqtt");
     assert!(lan.plug(died, false));
     let other = (died + 1) % 3 + 1;
     assert_eq!(newest(&format!("192.0.2.{other}")), "21\n");

@@ -6,9 +6,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use hedgerow_testkit::{Board, finish_within, temp_dir, until};
 use rustix::process::Signal;
 
-use crate::harness::board::{Board, Place, finish_within, fits, hedgerow, until};
+use crate::harness::program::{HEDGEROW, assert_fits_screen, hedgerow};
 use crate::health::file;
 
 /// Ends when the file `broken` exists.
@@ -25,16 +26,17 @@ fn codes(board: &Board) -> Vec<String> {
 
 #[test]
 fn status_and_events_tell_what_is_wrong_also_after_a_kill() {
-    let (mut founder, place) = (Board::founder(), Place::new());
+    let (mut founder, dir) = (Board::founder(HEDGEROW), temp_dir());
     until("a mesh of one board is well", || founder.text(&["status", "--check"]).code == Some(0));
-    founder.json(&["run", &file(&founder, &SERVICE.replace("PLACE", place.0.to_str().unwrap()))]);
+    founder
+        .json(&["run", &file(&founder, &SERVICE.replace("PLACE", dir.path().to_str().unwrap()))]);
     assert!(founder.text(&["status", "--check"]).out.contains("All is well"));
 
-    fs::write(place.0.join("broken"), "").unwrap();
+    fs::write(dir.path().join("broken"), "").unwrap();
     until("the failure is told", || codes(&founder) == ["service-failing web"]);
     until("the check fails", || {
         let checked = founder.text(&["status", "--check"]);
-        fits(&checked.out);
+        assert_fits_screen(&checked.out);
         checked.code == Some(12)
             && checked.out.lines().nth(1).unwrap().starts_with("WRONG      web: ")
     });
@@ -67,8 +69,8 @@ fn status_and_events_tell_what_is_wrong_also_after_a_kill() {
 
 #[test]
 fn a_service_sees_neither_the_history_nor_its_file() {
-    let (board, place) = (Board::founder(), Place::new());
-    let (out, home) = (place.0.display(), board.home.display());
+    let (board, dir) = (Board::founder(HEDGEROW), temp_dir());
+    let (out, home) = (dir.path().display(), board.home.display());
     let script = format!(
         "while :; do cat {home}/.hedgerow-events > {out}/file; \
          curl -s --unix-socket {home}/api.sock http://board/v1/events > {out}/new; mv {out}/new {out}/told; sleep 0.2; done"
@@ -79,7 +81,7 @@ fn a_service_sees_neither_the_history_nor_its_file() {
         &file(&board, &format!("name = 'spy'\ncommand = ['sh', '-c', '{script}']")),
     ]);
     until("the operator sees the order", || board.events().contains("spy was ordered"));
-    let message = place.0.join("told");
+    let message = dir.path().join("told");
     for _ in 0..2 {
         let _ = fs::remove_file(&message);
         until("the service has asked", || message.exists());
@@ -87,7 +89,7 @@ fn a_service_sees_neither_the_history_nor_its_file() {
     let message = fs::read_to_string(message).unwrap();
     assert!(message.contains("spy runs here") && !message.contains("spy was ordered"), "{message}");
     if board.status().unwrap()["exposed"].is_null() {
-        assert_eq!(fs::read_to_string(place.0.join("file")).unwrap(), "");
+        assert_eq!(fs::read_to_string(dir.path().join("file")).unwrap(), "");
     }
     board.json(&["rm", "spy"]);
 }
@@ -114,17 +116,17 @@ fn completions(home: &Path, line: &str) -> Vec<String> {
 
 #[test]
 fn bash_completes_names_and_does_not_wait_for_a_board_that_hangs() {
-    let board = Board::founder();
+    let board = Board::founder(HEDGEROW);
     board.json(&["run", &file(&board, "name = 'web'\ncommand = ['sleep', '600']")]);
     until("a service is completed", || completions(&board.home, "stop w") == ["web"]);
     until("a board is completed", || completions(&board.home, "failover web --to ") == ["founder"]);
     until("both are completed", || completions(&board.home, "why ") == ["founder", "web"]);
     board.json(&["rm", "web"]);
 
-    let place = Place::new();
-    assert_eq!(completions(&place.0, "fail"), ["failover"]);
-    assert_eq!(completions(&place.0, "stop "), [""; 0]);
-    let silent = UnixListener::bind(place.0.join("api.sock")).unwrap();
-    assert_eq!(completions(&place.0, "stop "), [""; 0]);
+    let dir = temp_dir();
+    assert_eq!(completions(dir.path(), "fail"), ["failover"]);
+    assert_eq!(completions(dir.path(), "stop "), [""; 0]);
+    let silent = UnixListener::bind(dir.path().join("api.sock")).unwrap();
+    assert_eq!(completions(dir.path(), "stop "), [""; 0]);
     drop(silent);
 }

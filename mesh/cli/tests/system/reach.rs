@@ -3,10 +3,10 @@
 use std::fs;
 use std::process::Command;
 
+use hedgerow_testkit::{Board, skip, until};
 use serde_json::Value;
 
-use crate::harness::board::{Board, hedgerow, until};
-use crate::harness::machine::{report_skip, skip};
+use crate::harness::program::{HEDGEROW, hedgerow};
 
 /// Prints what it sees in the data folder, asks its board for another service, and tries to make it leave.
 const CURIOUS: &str = r#"
@@ -40,10 +40,10 @@ fn a_service_can_ask_its_board_but_not_read_its_keys_nor_make_it_leave() {
     let probe: Value = serde_json::from_slice(&probe.stdout).unwrap();
     if probe["own_proc"] != true {
         // A container that forbids namespaces cannot be fixed by installing something.
-        report_skip("this system allows no namespaces");
+        skip("this system allows no namespaces");
         return;
     }
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     run(&founder, OTHER);
     let (home, program) = (founder.home.display(), founder.program.display());
@@ -63,7 +63,7 @@ fn a_service_can_ask_its_board_but_not_read_its_keys_nor_make_it_leave() {
 
 #[test]
 fn where_no_namespaces_are_allowed_a_service_runs_and_the_operator_is_warned() {
-    let mut founder = Board::new();
+    let mut founder = Board::new(HEDGEROW);
     founder.json(&["init", "home"]);
     let up = founder.up_command("founder");
     // The limit holds for this user namespace only.

@@ -7,9 +7,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use hedgerow_testkit::{Board, TempDir, temp_dir, until};
 use serde_json::Value;
 
-use crate::harness::board::{Board, Place, until};
+use crate::harness::program::HEDGEROW;
 
 /// Both services write the first file at their first start, and add a line to the second at each.
 const NUMBERS: &str = "state/sub/numbers";
@@ -19,7 +20,7 @@ const STARTS: &str = "state/starts";
 struct Release {
     boards: Vec<Board>,
     // Removed after the boards have ended: fields are dropped in their order.
-    place: Place,
+    dir: TempDir,
 }
 
 fn archives() -> Vec<PathBuf> {
@@ -33,13 +34,13 @@ fn archives() -> Vec<PathBuf> {
 impl Release {
     /// Starts these boards. Each listens on a new port, so a new ticket leads it back to the first one.
     fn start(archive: &Path, names: &[&str]) -> Self {
-        let place = Place::new();
+        let dir = temp_dir();
         let mut tar = Command::new("tar");
-        tar.args(["--no-same-owner", "-xzf"]).arg(archive).arg("-C").arg(&place.0);
+        tar.args(["--no-same-owner", "-xzf"]).arg(archive).arg("-C").arg(dir.path());
         assert!(tar.status().unwrap().success());
         let mut boards: Vec<Board> = Vec::new();
         for name in names {
-            let mut board = Board::at(place.0.join(name));
+            let mut board = Board::at(HEDGEROW, dir.path().join(name));
             if let Some(first) = boards.first() {
                 board.joins(&first.ticket());
             }
@@ -48,7 +49,7 @@ impl Release {
             board.up_as(up);
             boards.push(board);
         }
-        Self { boards, place }
+        Self { boards, dir }
     }
 
     /// What is known of a service.
@@ -90,7 +91,7 @@ fn a_mesh_of_an_earlier_release_keeps_everything() {
             status["up"] == 3 && status["master"]["voters_up"] == 3 && status["view"] == "whole"
         });
         assert_eq!(founder.status().unwrap()["mesh_name"], "farm");
-        Board::new().joins(&fs::read_to_string(release.place.0.join("ticket")).unwrap());
+        Board::new(HEDGEROW).joins(&fs::read_to_string(release.dir.path().join("ticket")).unwrap());
         let listed = founder.json(&["ticket", "ls"]);
         assert!(listed.as_array().unwrap().iter().all(|it| it["state"] == "valid"), "{listed}");
 
@@ -102,7 +103,7 @@ fn a_mesh_of_an_earlier_release_keeps_everything() {
         let (states, _) = findings.split_once(" (kept)").unwrap();
         let checkpoint = states.rsplit(' ').next().unwrap();
 
-        founder.json(&["run", release.place.0.join("notes.toml").to_str().unwrap()]);
+        founder.json(&["run", release.dir.path().join("notes.toml").to_str().unwrap()]);
         let (epoch, active) = release.settled("notes", "running", 0);
         started(active, "notes", 3);
         founder.json(&["restore", "notes", "--at", checkpoint]);
@@ -119,7 +120,7 @@ fn a_standby_takes_over_from_the_copy_that_an_earlier_release_stored() {
     for archive in archives() {
         // `lamp` ran on p2, and that board does not come back.
         let release = Release::start(&archive, &["p1", "p3"]);
-        let left = release.place.0.join("p2/services/lamp").join(STARTS);
+        let left = release.dir.path().join("p2/services/lamp").join(STARTS);
         let starts = fs::read_to_string(left).unwrap().lines().count();
         until("another board runs it", || {
             let it = release.instance("lamp");

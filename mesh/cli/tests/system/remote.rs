@@ -12,17 +12,18 @@ use hedgerow::proto::remote::{Request, SignedRequest, Task};
 use hedgerow::proto::signed::Signed;
 use hedgerow::proto::wire::codec;
 use hedgerow_lab::{Lab, Link, Nat};
+use hedgerow_testkit::{Board, Outcome, finish, is_alive, until};
 use rustix::process::Signal;
 
-use crate::harness::board::{Board, Ended, finish, lives, until};
+use crate::harness::program::HEDGEROW;
 
 fn two() -> (Board, Board) {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let guest = Board::guest(&founder, "guest");
     (founder, guest)
 }
 
-fn exec(from: &Board, words: &[&str]) -> Ended {
+fn exec(from: &Board, words: &[&str]) -> Outcome {
     from.text(&[&["-o", "json", "exec"], words].concat())
 }
 
@@ -39,7 +40,7 @@ fn sleeper(from: &Board) -> (Child, u32) {
         .unwrap()
         .parse()
         .unwrap();
-    assert!(lives(id));
+    assert!(is_alive(id));
     (child, id)
 }
 
@@ -48,7 +49,7 @@ fn a_program_runs_on_another_board_with_input_output_and_exit_code() {
     let (founder, guest) = two();
     let script = r#"echo "$HEDGEROW_HOME" "$@"; echo oh >&2; cat; exit 42"#;
     for (name, board) in [("guest", &guest), ("founder", &founder)] {
-        let Ended { code, out, err } =
+        let Outcome { code, out, err } =
             exec(&founder, &[name, "sh", "-c", script, "sh", "$(id)\n", "-v"]);
         assert_eq!(
             (code, out, &*err),
@@ -84,12 +85,12 @@ fn a_program_ends_with_its_command_and_with_its_operator() {
     let (mut command, id) = sleeper(&founder);
     command.kill().unwrap();
     command.wait().unwrap();
-    until("the program ends with the command", || !lives(id));
+    until("the program ends with the command", || !is_alive(id));
 
     let (command, id) = sleeper(&founder);
     let key = Home::at(&founder.home).key(KeyFile::Operator).unwrap().public().to_string();
     founder.json(&["ticket", "revoke", "--operator", &key]);
-    until("the program ends with the operator", || !lives(id));
+    until("the program ends with the operator", || !is_alive(id));
     assert!(
         String::from_utf8(command.wait_with_output().unwrap().stderr).unwrap().contains("revoked")
     );

@@ -5,10 +5,11 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
+use hedgerow_testkit::{Board, TIMEOUT, until};
 use serde_json::Value;
 
-use crate::harness::board::{Board, TIMEOUT, until};
 use crate::harness::containers::Home;
+use crate::harness::program::HEDGEROW;
 
 const SHARDS: &str = r#"
 name = "db"
@@ -67,7 +68,7 @@ fn has_logged(board: &Board, name: &str, line: &str) -> bool {
 
 #[test]
 fn shards_on_one_board_have_their_own_data_and_only_a_removed_one_is_set_aside() {
-    let board = Board::founder();
+    let board = Board::founder(HEDGEROW);
     run(&board, SHARDS);
     // Its name looks like that of a shard.
     run(&board, &SHARDS.replace("\"db\"", "\"db.7\"").replace("shards = 2", ""));
@@ -76,7 +77,7 @@ fn shards_on_one_board_have_their_own_data_and_only_a_removed_one_is_set_aside()
     }
     let _standby = Board::guest(&board, "standby");
     until("the shard is protected", || instance(&board, "db.1")["ready"] == true);
-    board.keeps_all("db.1");
+    board.sync_standby("db.1");
     let archive = board.home.join("shard.tar");
     board.json(&["export", "db.1", archive.to_str().unwrap()]);
     let unpacked = Command::new("tar").arg("-xOf").arg(&archive).arg("mine").output().unwrap();
@@ -122,7 +123,7 @@ fn two_replicas_of_a_container_run_on_one_board() {
 
 #[test]
 fn a_replica_that_goes_finishes_its_client() {
-    let board = Board::founder();
+    let board = Board::founder(HEDGEROW);
     run(&board, ECHO);
     let port = |name: &str| {
         instance(&board, name)["endpoints"][0].as_str()?.rsplit(':').next()?.parse::<u16>().ok()
@@ -150,7 +151,7 @@ fn a_replica_that_goes_finishes_its_client() {
 
 #[test]
 fn why_shows_the_measured_memory_of_a_service() {
-    let board = Board::founder();
+    let board = Board::founder(HEDGEROW);
     run(&board, LARGE);
     until("its memory is measured", || {
         let why = board.text(&["why", "large"]).prose();

@@ -3,11 +3,12 @@
 use std::fs;
 use std::path::Path;
 
+use hedgerow_testkit::{Board, Outcome, finish, temp_dir, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, Ended, Place, finish, until};
 use crate::harness::containers::Home;
+use crate::harness::program::HEDGEROW;
 use crate::health::service;
 
 fn greeter(greeting: &str, password: &str) -> String {
@@ -22,7 +23,7 @@ secrets = {{ WORD = "{password}", FROM_FILE = {{ file = "word.txt" }} }}
 }
 
 pub(crate) fn operator(founder: &Board, name: &str) -> Board {
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     board.joins(founder.json(&["ticket", "new", "--role", "operator"])["ticket"].as_str().unwrap());
     board.up(name);
     board
@@ -60,11 +61,11 @@ fn history(board: &Board, name: &str) -> Vec<String> {
 
 #[test]
 fn files_and_secrets_outlive_the_board_that_ordered_them() {
-    let (mut founder, place) = (Board::founder(), Place::new());
+    let (mut founder, dir) = (Board::founder(HEDGEROW), temp_dir());
     until("a master is elected", || founder.status().unwrap()["master"].is_object());
-    fs::create_dir_all(&place.0).unwrap();
-    let file = place.0.join("greeter.toml");
-    fs::write(place.0.join("word.txt"), "poppy\n").unwrap();
+    fs::create_dir_all(dir.path()).unwrap();
+    let file = dir.path().join("greeter.toml");
+    fs::write(dir.path().join("word.txt"), "poppy\n").unwrap();
     for (greeting, password) in [("hello", "tulip"), ("moin", "aster"), ("moin", "aster")] {
         fs::write(&file, greeter(greeting, password)).unwrap();
         founder.json(&["run", file.to_str().unwrap()]);
@@ -78,7 +79,7 @@ fn files_and_secrets_outlive_the_board_that_ordered_them() {
     until("it is protected", || service(&founder)["ready"] == true);
     founder.signal(Signal::KILL);
     founder.ends();
-    fs::remove_dir_all(&place.0).unwrap();
+    fs::remove_dir_all(dir.path()).unwrap();
     let left = [&second, &third];
     says(&left, "moin aster poppy");
     until("it runs again", || left.iter().all(|it| service(it)["active"] != "founder"));
@@ -94,8 +95,8 @@ fn files_and_secrets_outlive_the_board_that_ordered_them() {
     assert!(third.text(&["show", "greeter", "1", "--secrets"]).out.contains("tulip"));
 
     // The same files from another board restart nothing.
-    third.json(&["show", "greeter", "--to", place.0.to_str().unwrap()]);
-    let (file, before) = (place.0.join("greeter/greeter.toml"), service(&third)["spec"].clone());
+    third.json(&["show", "greeter", "--to", dir.path().to_str().unwrap()]);
+    let (file, before) = (dir.path().join("greeter/greeter.toml"), service(&third)["spec"].clone());
     assert_eq!(third.json(&["diff", file.to_str().unwrap()])["diff"], "");
     assert_eq!(third.json(&["run", file.to_str().unwrap()])["spec"], before);
 
@@ -110,12 +111,12 @@ fn files_and_secrets_outlive_the_board_that_ordered_them() {
 
 #[test]
 fn a_board_with_the_name_of_the_active_gets_no_revision() {
-    let (founder, place) = (Board::founder(), Place::new());
+    let (founder, dir) = (Board::founder(HEDGEROW), temp_dir());
     let twin = Board::guest(&founder, "founder");
     until("a master is elected", || twin.status().unwrap()["master"].is_object());
     founder.json(&["drain", twin.id().as_str().unwrap()]);
-    fs::create_dir_all(&place.0).unwrap();
-    let file = place.0.join("greeter.toml");
+    fs::create_dir_all(dir.path()).unwrap();
+    let file = dir.path().join("greeter.toml");
     let text =
         "name = 'greeter'\ncommand = [\n'sh', '-c', 'exec sleep 1000',\n'--token',\n'aster',\n]\n";
     fs::write(&file, text).unwrap();
@@ -126,13 +127,13 @@ fn a_board_with_the_name_of_the_active_gets_no_revision() {
 
 #[test]
 fn a_revision_of_a_revoked_operator_runs_only_if_it_is_named() {
-    let (founder, place) = (Board::founder(), Place::new());
+    let (founder, dir) = (Board::founder(HEDGEROW), temp_dir());
     let thief = operator(&founder, "thief");
     until("a master is elected", || thief.status().unwrap()["master"].is_object());
     founder.json(&["drain", "thief"]);
-    fs::create_dir_all(&place.0).unwrap();
-    let file = place.0.join("greeter.toml");
-    fs::write(place.0.join("word.txt"), "poppy").unwrap();
+    fs::create_dir_all(dir.path()).unwrap();
+    let file = dir.path().join("greeter.toml");
+    fs::write(dir.path().join("word.txt"), "poppy").unwrap();
     for (board, greeting) in [(&thief, "boo"), (&founder, "hello")] {
         fs::write(&file, greeter(greeting, "tulip")).unwrap();
         board.json(&["run", file.to_str().unwrap()]);
@@ -162,7 +163,7 @@ volumes:
 
 /// Gives the tag a new image, which has the file `/version` if `version` is not empty.
 fn push(home: &Home, version: &str) {
-    let folder = home.place.0.join("site-image");
+    let folder = home.dir.path().join("site-image");
     let script = format!(
         "set -e; rm -rf {0}; mkdir -p {0}/root/bin; cd {0}; cp /bin/busybox root/bin
         for it in sh cp httpd; do ln -s busybox root/bin/$it; done
@@ -175,7 +176,7 @@ fn push(home: &Home, version: &str) {
 }
 
 /// A command on the first board that reaches the registry.
-fn command(home: &Home, folder: &Path, words: &[&str]) -> Ended {
+fn command(home: &Home, folder: &Path, words: &[&str]) -> Outcome {
     let mut command = home.lan.enter(0);
     command.arg(&home.boards[0].program).arg("--home").arg(&home.boards[0].home);
     command.current_dir(folder).args(["-o", "json"]).args(words);
@@ -185,7 +186,7 @@ fn command(home: &Home, folder: &Path, words: &[&str]) -> Ended {
 #[test]
 fn pull_takes_a_newer_image_only_if_it_passes_its_trial() {
     let Some(home) = Home::new("sd", "") else { return };
-    let folder = home.place.0.join("shop");
+    let folder = home.dir.path().join("shop");
     fs::create_dir_all(folder.join("site")).unwrap();
     // Too large for the order itself.
     let big = "page ".repeat(10_000);
@@ -209,7 +210,7 @@ fn pull_takes_a_newer_image_only_if_it_passes_its_trial() {
     let before = home.service(0)["spec"].clone();
     assert_eq!(command(&home, &folder, &["run"]).json()["spec"], before, "nothing restarts");
 
-    let copy = home.place.0.join("copy");
+    let copy = home.dir.path().join("copy");
     assert!(!home.boards[0].ask(&["show", "shop"]).out.contains("tulip"));
     home.boards[0].json(&["show", "shop", "--to", copy.to_str().unwrap()]);
     assert_eq!(command(&home, &copy.join("shop"), &["diff"]).json()["diff"], "");
@@ -236,7 +237,7 @@ fn pull_takes_a_newer_image_only_if_it_passes_its_trial() {
 #[test]
 fn the_trial_of_a_pull_does_not_keep_a_service_from_scaling() {
     let Some(home) = Home::new("sd", "") else { return };
-    let folder = home.place.0.join("shop");
+    let folder = home.dir.path().join("shop");
     fs::create_dir_all(&folder).unwrap();
     let file = "services:\n  web:\n    image: 127.0.0.1:5000/site:1\n    command: [httpd, -f]\n    stop_grace_period: 1s\n";
     fs::write(folder.join("compose.yaml"), file).unwrap();

@@ -8,10 +8,11 @@ mod services;
 
 use std::fs;
 
+use hedgerow_testkit::{Board, until};
 use rustix::process::Signal;
 
-use crate::harness::board::{Board, fits, until};
 use crate::harness::kills::{Package, kill_at_each_step};
+use crate::harness::program::{HEDGEROW, assert_fits_screen};
 use crate::harness::publisher::{Publisher, version, without_upnp};
 use crate::update::{RELEASE_0_1, released};
 
@@ -35,7 +36,7 @@ fn a_bad_release_halts_at_the_canary_and_a_revoked_one_is_left() {
     assert_eq!([activated(founder), version(&canary)], ["1\n", "good 1"]);
     assert!(founder.text(&["why", "app"]).prose().contains("all/app/2 on canary: failed"));
     until("`status` tells it", || founder.text(&["status"]).prose().contains("rollout is halted"));
-    fits(&founder.text(&["update", "status"]).out);
+    assert_fits_screen(&founder.text(&["update", "status"]).out);
 
     publisher.add("good 3", &options);
     publisher.installs();
@@ -47,7 +48,7 @@ fn a_bad_release_halts_at_the_canary_and_a_revoked_one_is_left() {
 #[test]
 fn a_board_of_the_release_before_holds_no_wave_and_catches_up_with_its_next_program() {
     let Some(released) = released(RELEASE_0_1) else { return };
-    let (publisher, mut old) = (Publisher::new(), Board::new());
+    let (publisher, mut old) = (Publisher::new(), Board::new(HEDGEROW));
     let today = std::mem::replace(&mut old.program, released);
     old.joins(&publisher.board.ticket());
     old.up("old");
@@ -89,7 +90,7 @@ fn a_file_brings_a_release_to_a_board_without_a_connection() {
     let (publisher, stranger) = (Publisher::new(), Publisher::new());
     let stick = |from: &Publisher, options: &[&str]| {
         from.update(&[&["export"], options].concat()).json();
-        from.place.0.join(options[0]).display().to_string()
+        from.dir.path().join(options[0]).display().to_string()
     };
     publisher.add("first text", &[]);
     publisher.installs();
@@ -97,11 +98,11 @@ fn a_file_brings_a_release_to_a_board_without_a_connection() {
     publisher.add("second text", &[]);
     let new = stick(&publisher, &["new"]);
 
-    let mut far = Board::new();
+    let mut far = Board::new(HEDGEROW);
     far.json(&["init", "far"]);
     fs::create_dir(far.home.join("updates")).unwrap();
     fs::copy(
-        publisher.place.0.join("updates/metadata/1.root.json"),
+        publisher.dir.path().join("updates/metadata/1.root.json"),
         far.home.join("updates/root.json"),
     )
     .unwrap();

@@ -4,10 +4,11 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpStream, UdpSocket};
 
+use hedgerow_testkit::{Board, TIMEOUT, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::board::{Board, TIMEOUT, until};
+use crate::harness::program::HEDGEROW;
 
 /// Answers each connection and each datagram with its ordinal.
 const WEB: &str = r#"
@@ -104,7 +105,7 @@ fn epochs(board: &Board) -> Vec<Value> {
 
 #[test]
 fn weights_spread_the_clients_of_all_boards_and_outlive_the_master() {
-    let mut boards = [(); 3].map(|()| Board::new());
+    let mut boards = [(); 3].map(|()| Board::new(HEDGEROW));
     boards[0].json(&["init", "home"]);
     up(&mut boards[0], 0);
     for number in 1..3 {

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
+use hedgerow_testkit::{Board, SmallDisk, TIMEOUT, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, TIMEOUT, until};
 use crate::harness::loopback::{FIRST, mesh_of, up};
-use crate::harness::machine::DiskImage;
+use crate::harness::program::HEDGEROW;
 
 /// Each request takes 10 ms of CPU, so ten in a second fill an instance.
 const WEB: &str = r#"
@@ -167,9 +167,10 @@ fn a_step_of_load_adds_a_replica_which_goes_again_and_no_request_fails() {
 
 #[test]
 fn a_full_disk_adds_a_shard_and_its_standby_with_two_one_and_no_free_boards() {
-    let disks: Option<Vec<_>> = (0..5).map(|_| DiskImage::new(DISK_MIB)).collect();
+    let disks: Option<Vec<_>> = (0..5).map(|_| SmallDisk::ext4(DISK_MIB)).collect();
     let Some(disks) = disks else { return };
-    let mut boards: Vec<Board> = disks.iter().map(|it| Board::at(it.mount.join("board"))).collect();
+    let mut boards: Vec<Board> =
+        disks.iter().map(|it| Board::at(HEDGEROW, it.mount.join("board"))).collect();
     boards[0].json(&["init", "home"]);
     up(&mut boards[0], 0);
     for number in 1..5 {

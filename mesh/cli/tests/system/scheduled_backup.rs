@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use hedgerow_testkit::{Board, temp_dir, until};
 use rustix::process::Signal;
 
-use crate::harness::board::{Board, Place, until};
+use crate::harness::program::HEDGEROW;
 
 const NOTES: &str = r#"
 name = "notes"
@@ -28,14 +29,14 @@ place = { constraints = ["node.hostname == barn"] }
 
 #[test]
 fn a_board_without_a_key_makes_backups_and_notices_a_missing_disk() {
-    let (founder, place) = (Board::founder(), Place::new());
+    let (founder, place) = (Board::founder(HEDGEROW), temp_dir());
     let barn = Board::guest(&founder, "barn");
     until("a master is elected", || {
         founder.status().is_some_and(|it| it["master"].is_object() && it["up"] == 2)
     });
-    fs::create_dir_all(&place.0).unwrap();
+    fs::create_dir_all(place.path()).unwrap();
     let impostor = IMPOSTOR.replace("PROGRAM", founder.program.to_str().unwrap());
-    let path = |name: &str| place.0.join(name).to_str().unwrap().to_owned();
+    let path = |name: &str| place.path().join(name).to_str().unwrap().to_owned();
     for (name, text) in
         [("notes.toml", NOTES), ("impostor.toml", &impostor), ("passphrase", "open sesame\n")]
     {
@@ -44,7 +45,10 @@ fn a_board_without_a_key_makes_backups_and_notices_a_missing_disk() {
     founder.json(&["run", &path("notes.toml")]);
     let (dir, passphrase) = (path("backups"), format!("--passphrase-file={}", path("passphrase")));
     let message = barn.ask(&["backup", &dir, &passphrase]).failure(7, "no-operator");
-    assert!(message.contains("backup --keys") && !place.0.join("backups").exists(), "{message}");
+    assert!(
+        message.contains("backup --keys") && !place.path().join("backups").exists(),
+        "{message}"
+    );
     let message = barn.ask(&["join", &founder.operator_ticket()]).failure(7, "locked");
     assert!(message.contains("copy operator.key"), "{message}");
     let schedule =
@@ -81,16 +85,16 @@ fn a_board_without_a_key_makes_backups_and_notices_a_missing_disk() {
     fs::write(path("passphrase"), "open sesame").unwrap();
     fs::rename(&dir, path("unmounted")).unwrap();
     founder.ask(&schedule).failure(1, "job-failed");
-    assert!(!place.0.join("backups").exists());
+    assert!(!place.path().join("backups").exists());
 }
 
 #[test]
 fn the_job_of_a_dead_board_is_replaced() {
-    let (founder, place) = (Board::founder(), Place::new());
+    let (founder, place) = (Board::founder(HEDGEROW), temp_dir());
     let mut barn = Board::guest(&founder, "barn");
     until("a master is elected", || founder.status().is_some_and(|it| it["master"].is_object()));
-    fs::create_dir_all(&place.0).unwrap();
-    let path = |name: &str| place.0.join(name).to_str().unwrap().to_owned();
+    fs::create_dir_all(place.path()).unwrap();
+    let path = |name: &str| place.path().join(name).to_str().unwrap().to_owned();
     let pinned = NOTES.replace("notes", "pinned").replace("founder", "barn");
     for (name, text) in [("notes.toml", NOTES), ("pinned.toml", &pinned)] {
         fs::write(path(name), text).unwrap();

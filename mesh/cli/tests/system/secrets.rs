@@ -3,9 +3,10 @@
 use std::fs;
 use std::process::Command;
 
+use hedgerow_testkit::{Board, temp_dir, until};
 use rustix::process::Signal;
 
-use crate::harness::board::{Board, Place, until};
+use crate::harness::program::HEDGEROW;
 use crate::health::service;
 
 const PASSWORD: &str = "tulip-and-aster";
@@ -17,7 +18,7 @@ secrets = { PASSWORD = { file = "password.txt" } }
 "#;
 
 fn joined(founder: &Board, name: &str, role: &str) -> Board {
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     board.joins(founder.json(&["ticket", "new", "--role", role])["ticket"].as_str().unwrap());
     board.up(name);
     board
@@ -30,16 +31,16 @@ fn has_password(board: &Board) -> bool {
 
 #[test]
 fn a_board_that_joins_later_gets_the_secret_without_the_ordering_board() {
-    let (mut founder, place) = (Board::founder(), Place::new());
+    let (mut founder, dir) = (Board::founder(HEDGEROW), temp_dir());
     let mut laptop = joined(&founder, "laptop", "operator");
     until("a master is elected", || laptop.status().unwrap()["master"].is_object());
     laptop.json(&["drain", "laptop"]);
-    let file = place.0.join("vault.toml");
+    let file = dir.path().join("vault.toml");
     fs::write(&file, VAULT).unwrap();
     let run = ["run", file.to_str().unwrap()];
     assert!(laptop.ask(&run).err.contains("the secret PASSWORD"));
     // As an editor on Windows saves it.
-    fs::write(place.0.join("password.txt"), format!("\u{feff}{PASSWORD}\r\n")).unwrap();
+    fs::write(dir.path().join("password.txt"), format!("\u{feff}{PASSWORD}\r\n")).unwrap();
     laptop.json(&run);
     until("the service has its password", || has_password(&founder));
     laptop.json(&run);

@@ -6,31 +6,30 @@ mod volumes;
 use std::fs;
 use std::path::Path;
 
+use hedgerow_testkit::{Board, Lan, TempDir, finish, skip, temp_dir, until};
 use serde_json::Value;
 
-use crate::harness::board::{Board, Place, finish, until};
-use crate::harness::machine::skip;
-use crate::harness::network::Lan;
+use crate::harness::program::HEDGEROW;
 
 /// Three boards, and a folder with a compose file and the image `./image`, which has busybox.
 struct Site {
     boards: Vec<Board>,
     lan: Lan,
-    place: Place,
+    dir: TempDir,
 }
 
 impl Site {
     /// None if that is not possible, with a message.
     fn new() -> Option<Self> {
-        let (lan, place) = (Lan::new(3)?, Place::new());
+        let (lan, dir) = (Lan::new(3)?, temp_dir());
         let tools = "PATH=$PATH:/usr/sbin; for it in runc nft umoci busybox; do command -v $it || exit 1; done";
         if !lan.output(0, tools).status.success() {
             skip("one of these is not installed: runc nft umoci busybox");
             return None;
         }
         // With long leases, a busy computer causes no takeover, which may lose writes.
-        let boards = lan.mesh("wan", &["--listen", "/ip4/0.0.0.0/tcp/0"]);
-        let site = Self { boards, lan, place };
+        let boards = lan.mesh(HEDGEROW, "wan", &["--listen", "/ip4/0.0.0.0/tcp/0"]);
+        let site = Self { boards, lan, dir };
         site.make_image("1");
         until("three boards decide", || {
             site.boards[0].status().unwrap()["master"]["voters_up"] == 3
@@ -44,13 +43,13 @@ impl Site {
              for it in sh sleep cat; do ln -s busybox bin/$it; done
              umoci init --layout image; umoci new --image image:x; tar -cf layer bin
              umoci raw add-layer --image image:x layer",
-            self.place.0.display()
+            self.dir.path().display()
         );
         self.lan.shell(0, &script);
     }
 
     fn file(&self) -> String {
-        self.place.0.join("compose.yaml").display().to_string()
+        self.dir.path().join("compose.yaml").display().to_string()
     }
 
     /// The only service. Null if there is none.
@@ -118,7 +117,7 @@ fn content(path: &Path) -> String {
 
 #[test]
 fn a_program_keeps_its_files_through_rm_and_another_state_folder_until_they_are_pruned() {
-    let board = Board::founder();
+    let board = Board::founder(HEDGEROW);
     let file = board.home.join("notes.toml");
     let run = |state: &str, word: &str, options: &[&str]| {
         let command = format!(r#"["/bin/sh", "-c", "echo {word} >> {state}/log; exec sleep 600"]"#);

@@ -3,8 +3,9 @@
 use std::fs;
 use std::process::Command;
 
-use crate::harness::board::{Board, Place, until};
-use crate::harness::machine::report_skip;
+use hedgerow_testkit::{Board, skip, temp_dir, until};
+
+use crate::harness::program::HEDGEROW;
 
 const SERVICE: &str = r#"
 name = "upload"
@@ -15,12 +16,12 @@ replicate = { engine = "snapshots" }
 
 #[test]
 fn a_service_can_use_the_free_space_of_its_disk_at_once() {
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     let found = board.json(&["doctor"]);
     let found = found.as_array().unwrap().iter().find(|found| found["check"] == "snapshots");
     let text = found.unwrap()["text"].as_str().unwrap();
     if !text.contains("this board can") {
-        return report_skip(text);
+        return skip(text);
     }
     board.json(&["init", "home"]);
     // The image is mounted in a namespace that ends with the board.
@@ -28,8 +29,8 @@ fn a_service_can_use_the_free_space_of_its_disk_at_once() {
     up.arg("--mount").arg(plain.get_program()).args(plain.get_args());
     board.up_as(up);
 
-    let place = Place::new();
-    let file = place.0.join("upload.toml");
+    let dir = temp_dir();
+    let file = dir.path().join("upload.toml");
     fs::write(&file, SERVICE).unwrap();
     board.json(&["run", file.to_str().unwrap()]);
     let folder = board.home.join("services/upload");

@@ -11,12 +11,13 @@ use std::sync::Arc;
 use hedgerow::orders::{GivenState, Orders, StateAt, StateReader};
 use hedgerow_replication::ChunkId;
 use hedgerow_replication::chunk::{ChunkSink as _, MemChunks};
+use hedgerow_testkit::{Board, random_bytes, until};
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::harness::board::{Board, until};
 use crate::harness::orders::orders;
+use crate::harness::program::HEDGEROW;
 
 /// The tests write its files. It tells with which ones it has begun.
 const NOTES: &str = r#"
@@ -44,10 +45,6 @@ fn exported_word(board: &Board) -> String {
 }
 
 /// Bytes that do not compress.
-fn noise(seed: &str, bytes: usize) -> Vec<u8> {
-    (0..bytes / 32).flat_map(|at| ChunkId::of(format!("{seed} {at}").as_bytes()).0).collect()
-}
-
 async fn present(orders: &Orders, instance: &str) -> StateReader {
     orders.read_state(instance, StateAt::Present).await.unwrap().unwrap()
 }
@@ -62,7 +59,8 @@ async fn saved(mut reader: StateReader, ordinal: u16) -> GivenState {
 
 #[test]
 fn an_export_has_the_last_write_on_any_board_also_without_a_standby_and_after_a_stop() {
-    let (founder, on_guest) = (Board::founder(), ["--constraint", "node.hostname == guest"]);
+    let (founder, on_guest) =
+        (Board::founder(HEDGEROW), ["--constraint", "node.hostname == guest"]);
     let guest = Board::guest(&founder, "guest");
     run(&founder, NOTES, &on_guest);
     for word in ["first", "second"] {
@@ -87,7 +85,7 @@ fn an_export_has_the_last_write_on_any_board_also_without_a_standby_and_after_a_
 
 #[test]
 fn a_state_stays_while_it_is_read_and_the_standby_gives_one_when_the_active_dies() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let mut guest = Board::guest(&founder, "guest");
     run(&founder, NOTES, &[]);
     let notes = || founder.ps()[0].clone();
@@ -100,20 +98,20 @@ fn a_state_stays_while_it_is_read_and_the_standby_gives_one_when_the_active_dies
         it["active"] == "guest" && it["state"] == "running" && it["ready"] == true
     });
     let (runtime, orders) = (Runtime::new().unwrap(), orders(&founder));
-    let write = |seed: &str| fs::write(state(&guest, "notes", "large"), noise(seed, 1 << 20));
-    write("old").unwrap();
+    let write = |seed: u64| fs::write(state(&guest, "notes", "large"), random_bytes(seed, 1 << 20));
+    write(0).unwrap();
     let old = runtime.block_on(present(&orders, "notes"));
     assert_eq!((old.board(), old.doubt()), ("guest", None));
     let name = old.manifest().ckpt.to_string();
     let mut round = 0;
     until("the node has given the state up", || {
         round += 1;
-        write(&round.to_string()).unwrap();
+        write(round).unwrap();
         drop(runtime.block_on(present(&orders, "notes")));
         round > 6 && !founder.states("notes").to_string().contains(&format!("\"{name}\""))
     });
     let old = runtime.block_on(saved(old, 0));
-    assert!(old.chunks.read_chunk(&ChunkId::of(&noise("old", 16 << 10))).is_ok());
+    assert!(old.chunks.read_chunk(&ChunkId::of(&random_bytes(0, 16 << 10))).is_ok());
 
     let mut cut = runtime.block_on(present(&orders, "notes"));
     guest.signal(Signal::KILL);

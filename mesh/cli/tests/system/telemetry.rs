@@ -6,11 +6,12 @@ use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use hedgerow_testkit::{Board, get, temp_dir, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, Place, fits, get, until};
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
+use crate::harness::program::{HEDGEROW, assert_fits_screen};
 use crate::health::file;
 use crate::update::{RELEASE_0_3, released};
 
@@ -120,7 +121,7 @@ fn half_a_core_and_200_mib_are_shown_for_a_process_and_for_a_container() {
     assert!(cores[3] < 0.01 && mib[3] < 10.0, "each container has its own metrics");
 
     let table = board.text(&["stats", "--no-stream", "shop/app"]).out;
-    fits(&table);
+    assert_fits_screen(&table);
     assert!(
         table.contains("  shop/app ") && !table.contains("idle") && !table.contains("plain"),
         "{table}"
@@ -134,11 +135,11 @@ fn half_a_core_and_200_mib_are_shown_for_a_process_and_for_a_container() {
 
 #[test]
 fn the_metrics_of_a_board_outlive_its_restart_and_its_death() {
-    let (founder, place) = (Board::founder(), Place::new());
+    let (founder, dir) = (Board::founder(HEDGEROW), temp_dir());
     let mut guest = Board::guest(&founder, "guest");
     let first = board_in(&ask(&founder, ""), "founder");
     assert!(first["values"]["cpu"].is_number() || first["stale"].is_string(), "{first}");
-    let (out, home) = (place.0.display(), guest.home.display());
+    let (out, home) = (dir.path().display(), guest.home.display());
     let script = format!(
         "for it in \"\" /history?board=guest; do curl -s --unix-socket {home}/api.sock http://board/v1/telemetry$it; done > {out}/new; \
          mv {out}/new {out}/told; sleep 1000"
@@ -148,9 +149,9 @@ fn the_metrics_of_a_board_outlive_its_restart_and_its_death() {
         "name = 'web'\ncommand = ['sh', '-c', '{script}']\nspare = 0\nplace.constraints = ['node.hostname == guest']"
     );
     founder.json(&["run", &file(&founder, &service)]);
-    until("the service has asked", || place.0.join("told").exists());
+    until("the service has asked", || dir.path().join("told").exists());
     assert_eq!(
-        fs::read_to_string(place.0.join("told")).unwrap().matches("not-for-services").count(),
+        fs::read_to_string(dir.path().join("told")).unwrap().matches("not-for-services").count(),
         2
     );
 
@@ -191,14 +192,14 @@ fn the_metrics_of_a_board_outlive_its_restart_and_its_death() {
     assert!(board_in(&ask(&founder, ""), "guest")["values"]["memory"].is_number());
     assert_eq!(ask(&founder, "/history?service=web")["silent"][0], "guest");
     let table = founder.text(&["stats", "--boards", "--no-stream"]).out;
-    fits(&table);
+    assert_fits_screen(&table);
     assert!(table.contains("STALE"), "{table}");
 }
 
 #[test]
 fn a_board_of_release_0_3_has_a_reason() {
     let Some(program) = released(RELEASE_0_3) else { return };
-    let (founder, mut old) = (Board::founder(), Board::new());
+    let (founder, mut old) = (Board::founder(HEDGEROW), Board::new(HEDGEROW));
     old.program = program;
     old.joins(&founder.ticket());
     old.up("old");

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use crate::harness::board::{Board, until};
+use hedgerow_testkit::{Board, until};
+
+use crate::harness::program::HEDGEROW;
 use crate::health::{file, service};
 
 /// Adds its version to the state at each start, and then runs `line`.
@@ -20,7 +22,7 @@ update = "move"
 
 #[test]
 fn a_version_that_fails_its_trial_leaves_nothing_in_the_state() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let guest = Board::guest(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     let run = |name, line, keys| founder.ask(&["run", &file(&founder, &version(name, line, keys))]);

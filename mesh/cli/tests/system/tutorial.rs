@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::harness::machine::{has_programs, report_skip, skip};
+use hedgerow_testkit::{has_programs, skip};
 
 const IMPOSSIBLE_HERE: i32 = 77;
 const NOT_INSTALLED: i32 = 78;
@@ -17,7 +17,7 @@ fn follow(page: &str) {
     let ended = run.output().unwrap();
     let [out, err] = [&ended.stdout, &ended.stderr].map(|it| String::from_utf8_lossy(it));
     match ended.status.code() {
-        Some(IMPOSSIBLE_HERE) => report_skip(err.trim()),
+        Some(IMPOSSIBLE_HERE) => skip(err.trim()),
         Some(NOT_INSTALLED) => skip(err.trim()),
         code => assert_eq!(code, Some(0), "{out}{err}"),
     }

@@ -5,10 +5,11 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use hedgerow_testkit::{Board, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, until};
+use crate::harness::program::HEDGEROW;
 
 /// Starts the board with this ticket file. It logs into `log` beside its folder.
 fn wait(board: &mut Board, name: &str) -> (PathBuf, PathBuf) {
@@ -33,7 +34,7 @@ fn up(board: &Board) -> Option<Value> {
 
 #[test]
 fn a_waiting_agent_starts_the_board_after_init_and_tells_systemd() {
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     let systemd = UnixDatagram::bind(board.home.with_file_name("notify")).unwrap();
     systemd.set_nonblocking(true).unwrap();
     let message = || {
@@ -61,8 +62,8 @@ fn a_waiting_agent_starts_the_board_after_init_and_tells_systemd() {
 
 #[test]
 fn a_board_joins_with_a_ticket_file_as_people_save_it() {
-    let founder = Board::founder();
-    let mut guest = Board::new();
+    let founder = Board::founder(HEDGEROW);
+    let mut guest = Board::new(HEDGEROW);
     let (file, log) = wait(&mut guest, "guest");
     fs::write(&file, "hedge1aaaa").unwrap();
     until("a damaged ticket is reported", || logged(&log, "was not copied completely"));
@@ -86,8 +87,8 @@ fn a_board_joins_with_a_ticket_file_as_people_save_it() {
 
 #[test]
 fn a_board_that_nobody_lets_in_takes_the_next_ticket() {
-    let founder = Board::founder();
-    let mut guest = Board::new();
+    let founder = Board::founder(HEDGEROW);
+    let mut guest = Board::new(HEDGEROW);
     let (file, log) = wait(&mut guest, "guest");
     let revoked = founder.ticket();
     founder.ask(&["ticket", "revoke", &revoked]).json();

@@ -5,10 +5,10 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use hedgerow_testkit::{Board, skip, until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::board::{Board, until};
-use crate::harness::machine::skip;
+use crate::harness::program::HEDGEROW;
 use crate::harness::writers::Writers;
 use crate::health::file;
 use crate::images::{own_network, save_image_with};
@@ -137,7 +137,7 @@ fn boards_of_0_3_and_of_today_join_each_other_and_carry_on_for_each_other() {
 fn beside_a_board_of_0_3_old_files_run_as_before_and_placement_must_wait() {
     let Some(released) = released(RELEASE_0_3) else { return };
     let Some(_network) = own_network() else { return };
-    let (mut old, mut new) = (Board::new(), Board::new());
+    let (mut old, mut new) = (Board::new(HEDGEROW), Board::new(HEDGEROW));
     old.program = released;
     old.json(&["init", "home"]);
     start(&mut old, 0);
@@ -220,7 +220,7 @@ fn name(at: usize) -> String {
 fn mesh(programs: [&Path; 3]) -> Vec<Board> {
     let mut boards: Vec<Board> = Vec::new();
     for (at, program) in programs.into_iter().enumerate() {
-        let mut board = Board::new();
+        let mut board = Board::new(HEDGEROW);
         board.program = board.home.with_file_name("hedgerow");
         install(&board, program);
         match boards.first() {

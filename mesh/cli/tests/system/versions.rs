@@ -6,9 +6,9 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::thread;
 
+use hedgerow_testkit::until;
 use serde_json::json;
 
-use crate::harness::board::until;
 use crate::health::{file, service};
 use crate::images::{mesh_of, own_network, save_image_with, sha256};
 

@@ -9,15 +9,14 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use hedgerow_testkit::{Board, Lan, Outcome, finish, skip, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use self::http::{Api, founder, logged, token, up};
 use self::metrics::sample;
-use crate::harness::board::{Board, Ended, finish, fits, mode, until};
 use crate::harness::loopback::add_board;
-use crate::harness::machine::skip;
-use crate::harness::network::Lan;
+use crate::harness::program::{HEDGEROW, assert_fits_screen, mode};
 use crate::health::file;
 
 /// A running `hedgerow dashboard`.
@@ -112,7 +111,7 @@ fn a_token_ends_with_its_streams_and_is_hidden_from_services() {
         assert!(!format!("{path:?} {:?}", fs::read_to_string(&path)).contains(&page.token));
     }
     let listed = board.text(&["token", "ls"]).out;
-    fits(&listed);
+    assert_fits_screen(&listed);
     assert!(listed.contains("page") && listed.lines().count() == 4, "{listed}");
 
     let mut stream = page.get("/v1/stream");
@@ -168,7 +167,7 @@ fn foreign_sites_and_huge_requests_are_refused() {
         }
     }
 
-    let mut other = Board::new();
+    let mut other = Board::new(HEDGEROW);
     other.json(&["init", "other"]);
     let start = |board: &Board| {
         let mut command = board.up_command("other");
@@ -207,7 +206,7 @@ fn a_thousand_streams_and_silent_clients_leave_capacity_for_others() {
     until("their places are free", || api.get("/v1/stream").status == 200);
 }
 
-fn curl(certificate: &str, url: &str) -> Ended {
+fn curl(certificate: &str, url: &str) -> Outcome {
     let mut command = Command::new("curl");
     command.args(["-sS", "--noproxy", "*", "--cacert", certificate, &format!("{url}/healthz")]);
     finish(command, "")
@@ -217,7 +216,7 @@ fn curl(certificate: &str, url: &str) -> Ended {
 fn beyond_loopback_it_has_a_certificate_that_stays() {
     let Some(lan) = Lan::new(1).filter(|_| has("curl", "curl")) else { return };
     lan.go_to(0);
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
     let url = up(&mut board, "0.0.0.0:4712");
     let (certificate, fingerprint) = (logged(&board, "certificate"), logged(&board, "fingerprint"));
@@ -251,7 +250,7 @@ fn beyond_loopback_it_has_a_certificate_that_stays() {
 
 #[test]
 fn the_link_of_a_client_logs_in_once() {
-    let board = Board::founder();
+    let board = Board::founder(HEDGEROW);
     let client = board.client();
     let mut dashboard = Dashboard::start(&client, &[]);
     let (api, login) = dashboard.log_in();

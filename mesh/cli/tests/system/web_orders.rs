@@ -6,19 +6,20 @@ use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
 
+use hedgerow_testkit::{Board, finish, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use self::caller::Caller;
-use crate::harness::board::{Board, finish, until};
 use crate::harness::containers::Home;
+use crate::harness::program::HEDGEROW;
 
 const NONE: Value = Value::Null;
 const NOTES: &str = "/v1/services/notes";
 
 /// A founder with the API, and with a variable that no pasted file may get.
 fn founder() -> Board {
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
     let mut up = board.up_command("founder");
     up.args(["--api", "127.0.0.1:0"]).env("OF_THE_SERVER", "nettle");
@@ -80,7 +81,7 @@ fn a_service_lives_its_whole_life_through_the_api() {
     assert!(api.refused(&format!("PUT {NOTES}"), hidden, 422).contains("line 5"));
     assert_eq!(post("rollback", NONE)["revision"], 1);
 
-    let (ticket, mut guest) = (api.ok("POST /v1/tickets", NONE), Board::new());
+    let (ticket, mut guest) = (api.ok("POST /v1/tickets", NONE), Board::new(HEDGEROW));
     guest.joins(ticket["ticket"].as_str().unwrap());
     guest.up("guest");
     until("it is protected", || state()["ready"] == true);
@@ -187,7 +188,7 @@ fn a_pasted_file_gets_nothing_from_the_computer_of_the_api() {
 
 #[test]
 fn a_board_starts_although_the_api_of_its_settings_cannot() {
-    let (mut board, taken) = (Board::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (mut board, taken) = (Board::new(HEDGEROW), TcpListener::bind("127.0.0.1:0").unwrap());
     board.json(&["init", "home"]);
     let (taken, absent) = (taken.local_addr().unwrap().to_string(), "203.0.113.77:0");
     for (address, says) in [(&*taken, "starts without the API"), (absent, "the API listens")] {
@@ -201,7 +202,7 @@ fn a_board_starts_although_the_api_of_its_settings_cannot() {
 
 #[test]
 fn a_client_edits_a_service_and_its_secrets_and_options_stay() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     until("a master is elected", || founder.status().unwrap()["master"].is_object());
     let text = |greeting: &str| {
         format!(
@@ -260,14 +261,14 @@ fn an_edit_keeps_the_other_files_of_a_compose_project() {
              command: [sh, -c, 'echo {greeting} ${{A}} $$B $$C $$(cat /conf/d /word.txt); sleep 600']\n"
         )
     };
-    fs::create_dir(home.place.0.join("conf")).unwrap();
+    fs::create_dir(home.dir.path().join("conf")).unwrap();
     let other = "services: {app: {environment: {C: c}}}";
     let files = [(".env", "A=a"), ("app.env", "B=b"), ("compose.override.yaml", other)];
     for (name, text) in files.into_iter().chain([("conf/d", "d"), ("word.txt", "e")]) {
-        fs::write(home.place.0.join(name), text).unwrap();
+        fs::write(home.dir.path().join(name), text).unwrap();
     }
     home.try_run("compose.yaml", &text("hello"), &[]).json();
-    fs::write(home.place.0.join("conf/d"), "changed").unwrap();
+    fs::write(home.dir.path().join("conf/d"), "changed").unwrap();
 
     let mut edit = api.ok("POST /v1/services/shop/source", NONE);
     assert_eq!(edit["env"], "A=a");
@@ -288,10 +289,10 @@ fn an_edit_changes_no_path_import_or_password_unasked() {
     let Some(home) = Home::new("sd", "") else { return };
     let near = || home.lan.enter(0);
     let api = Caller::dashboard(&home.boards[0], &near);
-    let (top, shop) = (home.place.0.display(), home.place.0.join("shop"));
+    let (top, shop) = (home.dir.path().display(), home.dir.path().join("shop"));
     for folder in ["shop/media", "shared", "first"] {
-        fs::create_dir_all(home.place.0.join(folder)).unwrap();
-        fs::write(home.place.0.join(folder).join("word"), folder).unwrap();
+        fs::create_dir_all(home.dir.path().join(folder)).unwrap();
+        fs::write(home.dir.path().join(folder).join("word"), folder).unwrap();
     }
     fs::write(shop.join("app.env"), "B=b").unwrap();
     let app = "services:\n  app:\n    image: 127.0.0.1:5000/mosquitto:2\n    stop_grace_period: 0s\n    \
@@ -316,7 +317,7 @@ fn an_edit_changes_no_path_import_or_password_unasked() {
     let new = json!({"name": "shop", "kind": "compose", "file": file, "options": options});
     assert!(api.refused("POST /v1/services", new, 422).contains("/shop/media of its board"));
 
-    fs::write(home.place.0.join(".env"), "PASSWORD=tulip").unwrap();
+    fs::write(home.dir.path().join(".env"), "PASSWORD=tulip").unwrap();
     let file = format!(
         "name: each\n{app}    environment: [PASSWORD, HOME]\nx-hedgerow: {{everywhere: true}}"
     );

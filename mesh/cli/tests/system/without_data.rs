@@ -1,6 +1,7 @@
 //! Containers without data start on any board when both of their boards are dead.
 
-use crate::harness::board::until;
+use hedgerow_testkit::until;
+
 use crate::health::{file, service};
 use crate::images::{add_board, mesh_of, own_network, save_image_with};
 

@@ -6,11 +6,11 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
+use hedgerow_testkit::{Board, TempDir, children, has_programs, is_alive, skip, temp_dir, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::harness::board::{Board, Place, children, lives, until};
-use crate::harness::machine::{has_programs, report_skip};
+use crate::harness::program::HEDGEROW;
 use crate::health::file;
 
 /// Counts in a file, syncs each number, and then notes it outside of its state. It knows nothing of Hedgerow.
@@ -41,23 +41,20 @@ while True:
 /// Three boards, each with namespaces for processes and mounts. An agent that is killed starts again.
 struct Cluster {
     boards: Vec<Board>,
-    notes: Place,
+    notes: TempDir,
 }
 
 impl Cluster {
     fn new() -> Option<Self> {
         if let Err(why) = hedgerow_files::check() {
-            report_skip(&why);
+            skip(&why);
             return None;
         }
-        let mut cluster = Self { boards: Vec::new(), notes: Place::new() };
+        let mut cluster = Self { boards: Vec::new(), notes: temp_dir() };
         has_programs(&["python3", "unshare"]).then_some(())?;
         for number in 0..3 {
-            let board = Board::new();
-            match cluster.boards.first() {
-                None => board.json(&["init", "home"]),
-                Some(founder) => board.joins(&founder.ticket()).json(),
-            };
+            let board = Board::new(HEDGEROW);
+            board.init_or_join(cluster.boards.first());
             cluster.boards.push(board);
             cluster.up(number);
         }
@@ -81,7 +78,7 @@ impl Cluster {
         let all = self.processes(number);
         self.boards[number].signal(Signal::KILL);
         self.boards[number].ends();
-        until("no process of the board is left", || !all.iter().any(|id| lives(*id)));
+        until("no process of the board is left", || !all.iter().any(|id| is_alive(*id)));
     }
 
     /// Parents come before their children.
@@ -117,15 +114,15 @@ impl Cluster {
     }
 
     fn run(&self, name: &str, keys: &str) {
-        let program = self.notes.0.join("counter.py");
+        let program = self.notes.path().join("counter.py");
         fs::write(&program, COUNTER).unwrap();
-        let command = json!(["python3", program, self.notes.0.join(name)]);
+        let command = json!(["python3", program, self.notes.path().join(name)]);
         let text = format!("name = \"{name}\"\ncommand = {command}\nstate = \"state\"\n{keys}");
         self.boards[0].json(&["run", &file(&self.boards[0], &text)]);
     }
 
     fn lines(&self, name: &str) -> Vec<String> {
-        let text = fs::read_to_string(self.notes.0.join(name)).unwrap_or_default();
+        let text = fs::read_to_string(self.notes.path().join(name)).unwrap_or_default();
         text.lines().map(str::to_owned).collect()
     }
 
@@ -248,9 +245,9 @@ fn without_a_standby_only_a_strict_service_waits() {
 #[test]
 fn only_a_new_service_in_a_plain_folder_gets_the_log_unasked() {
     if let Err(why) = hedgerow_files::check() {
-        return report_skip(&why);
+        return skip(&why);
     }
-    let (board, disk) = (Board::founder(), Place::new());
+    let (board, disk) = (Board::founder(HEDGEROW), temp_dir());
     until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
     let run = |name: &str, keys: &str| {
         let text = format!("name = '{name}'\ncommand = ['sleep', '1000']\nstate = 'state'\n{keys}");
@@ -275,7 +272,7 @@ fn only_a_new_service_in_a_plain_folder_gets_the_log_unasked() {
     shows("old", "unprotected");
 
     fs::create_dir_all(board.home.join("services/linked")).unwrap();
-    symlink(&disk.0, board.home.join("services/linked/state")).unwrap();
+    symlink(disk.path(), board.home.join("services/linked/state")).unwrap();
     run("linked", "");
     let why = shows("linked", "off")["why"].to_string();
     assert!(why.contains("is a link or has a mounted disk"), "{why}");

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::{Args, ValueEnum, value_parser};
 
-use super::{PATIENCE, Setup, percentile};
+use super::{Setup, TIMEOUT, percentile};
 use crate::{Board, Nat, until};
 
 #[derive(Args)]
@@ -34,7 +34,7 @@ impl Crowd {
         }
         let all: Vec<&Board> = [&mesh.hub].into_iter().chain(&boards).collect();
         let is_whole = || all.iter().all(|board| board.sees_up(all.len()));
-        until("all boards see all boards up", PATIENCE, is_whole)?;
+        until("all boards see all boards up", TIMEOUT, is_whole)?;
         println!(
             "one mesh of {} boards, {:.1?} after the first ticket",
             all.len(),

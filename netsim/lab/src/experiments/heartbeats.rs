@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use clap::{Args, value_parser};
 
-use super::{PATIENCE, Setup, percentile, service};
+use super::{Setup, TIMEOUT, percentile, service};
 use crate::{Link, Nat, until};
 
 #[derive(Args)]
@@ -40,7 +40,7 @@ impl Heartbeats {
         }
         let ping = || active.ping(standby.name(), 10);
         let is_direct = self.nat.allows_direct(self.nat);
-        until("the final path", PATIENCE, || ping().is_ok_and(|it| it.is_direct() == is_direct))?;
+        until("the final path", TIMEOUT, || ping().is_ok_and(|it| it.is_direct() == is_direct))?;
         let (mut idle, mut loaded) = (Vec::new(), Vec::new());
         while idle.len() < 100 {
             idle.extend(ping()?.round_trips);
@@ -55,9 +55,9 @@ impl Heartbeats {
         }
         let mut unanswered = 0;
         while active.host.sent_bytes()? - sent < bytes {
-            let patience = PATIENCE + Duration::from_secs(10 * 8 * bytes / rate);
+            let timeout = TIMEOUT + Duration::from_secs(10 * 8 * bytes / rate);
             ensure!(
-                start.elapsed() < patience,
+                start.elapsed() < timeout,
                 "the state does not travel: {}",
                 service::row(&active)
             );

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 
-use super::{PATIENCE, Setup, percentile, see_each_other};
+use super::{Setup, TIMEOUT, percentile, see_each_other};
 use crate::{Board, Lab, Nat, Site, until};
 
 #[derive(Args)]
@@ -48,7 +48,7 @@ fn join(setup: &Setup, founder: &Board, site: &Site) -> Result<Duration> {
     let host = site.host("new")?;
     let start = Instant::now();
     let board = founder.invite(host, &setup.options())?;
-    until("the board joins", PATIENCE, || see_each_other(&board, founder))?;
+    until("the board joins", TIMEOUT, || see_each_other(&board, founder))?;
     Ok(start.elapsed())
 }
 

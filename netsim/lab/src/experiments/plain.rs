@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::{PATIENCE, Setup};
+use super::{Setup, TIMEOUT};
 use crate::{Host, Lab, Nat, until};
 
 /// Whether the two peers get a direct connection within `wait`.
@@ -29,7 +29,7 @@ pub(super) fn is_direct(
     for (host, word) in hosts.iter().zip(["ready", "ready", "relayed"]) {
         let out = File::create(host.folder().join("out"))?;
         children.push(host.command(&program).args([host.name(), &relay]).stdout(out).spawn()?);
-        until(&format!("the plain peer `{}` is {word}", host.name()), PATIENCE, || {
+        until(&format!("the plain peer `{}` is {word}", host.name()), TIMEOUT, || {
             says(host, word)
         })?;
     }

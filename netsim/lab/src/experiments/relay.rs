@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use super::{PATIENCE, Setup, service};
+use super::{Setup, TIMEOUT, service};
 use crate::{Nat, until};
 
 pub(super) fn run(setup: &Setup) -> Result<bool> {
@@ -30,7 +30,7 @@ fn once(setup: &Setup) -> Result<bool> {
     let relay = hubs.iter_mut().chain([&mut mesh.hub]).find(|hub| hub.name() == first);
     let killed = Instant::now();
     relay.context("the relay is no hub")?.power_off()?;
-    until("another relay", PATIENCE, || path().is_some_and(|now| now != first))?;
+    until("another relay", TIMEOUT, || path().is_some_and(|now| now != first))?;
     let time = killed.elapsed();
     std::thread::sleep(SETTLED);
     let after = service::row(&active);

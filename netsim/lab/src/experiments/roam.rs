@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 
-use super::{PATIENCE, Setup, see_each_other};
+use super::{Setup, TIMEOUT, see_each_other};
 use crate::{Board, Nat, until};
 
 #[derive(Args)]
@@ -26,7 +26,7 @@ impl Roam {
         let mut is_met = true;
         let mut comes_back = |car: &Board, after: &str| {
             let is_back = || barn.ping("car", 1).is_ok() && see_each_other(&barn, car);
-            let time = until(&format!("the board is back after {after}"), PATIENCE, is_back)?;
+            let time = until(&format!("the board is back after {after}"), TIMEOUT, is_back)?;
             println!("after {after:16} {time:.1?} (goal {GOAL:?})");
             is_met &= time <= GOAL;
             // The next fault shall hit the final path.

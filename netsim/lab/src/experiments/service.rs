@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::{Mesh, PATIENCE};
+use super::{Mesh, TIMEOUT};
 use crate::{Board, Nat, until};
 
 /// Adds two boards and runs `command` there. `more` has further lines of the service file. Returns the active and the
@@ -21,13 +21,13 @@ pub(super) fn run(
     std::fs::write(&file, format!("{fixed}\ncommand = {}\n{more}", json!(command)))?;
     // The order fails while the voters change.
     let mut refusal = None;
-    let ordered = until("the service runs", PATIENCE, || {
+    let ordered = until("the service runs", TIMEOUT, || {
         refusal = mesh.hub.json(&["run", &file.to_string_lossy()]).err();
         refusal.is_none()
     });
     ordered.with_context(|| format!("{refusal:?}"))?;
     let is_ready = |board| row(board)["ready"] == true;
-    until("the standby is ready", PATIENCE, || is_ready(&a) && is_ready(&b))
+    until("the standby is ready", TIMEOUT, || is_ready(&a) && is_ready(&b))
         .with_context(|| row(&a))?;
     Ok(if row(&a)["active"] == "a" { (a, b) } else { (b, a) })
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use super::{PATIENCE, Setup, percentile, service};
+use super::{Setup, TIMEOUT, percentile, service};
 use crate::{Board, Nat, until};
 
 #[derive(Args)]
@@ -41,7 +41,7 @@ impl Takeover {
         let mut mesh = setup.mesh()?;
         // Three public voters, so that a majority survives the two deaths.
         let mut hubs = [mesh.add("hub-2", Nat::Public, &[])?, mesh.add("hub-3", Nat::Public, &[])?];
-        until("three boards vote", PATIENCE, || {
+        until("three boards vote", TIMEOUT, || {
             mesh.hub.json(&["status"]).is_ok_and(|it| it["master"]["voters_up"] == 3)
         })?;
         let program = setup.program.to_string_lossy();
@@ -57,7 +57,7 @@ impl Takeover {
         // Commits wait until the new active has a standby, so a third board must be able to run the service.
         let (mut active, standby) = service::run(&mesh, self.nat, &command, more)?;
         let _spare = mesh.add("spare", self.nat, &["--label", "runs=yes"])?;
-        until("the service answers", PATIENCE, || request(&standby, "PUT", 0).is_ok())?;
+        until("the service answers", TIMEOUT, || request(&standby, "PUT", 0).is_ok())?;
         let path = standby.ping(active.name(), 3)?.path;
         let is_relay = |hub: &&mut Board| {
             self.kill_relay && path.strip_prefix("relay via ") == Some(hub.name())
@@ -92,7 +92,7 @@ fn write_until_takeover(board: &Board) -> Result<Ledger> {
     let epoch = service::row(board)["epoch"].as_u64().context("the service has no epoch")?;
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
-            until("the standby takes over", PATIENCE, || {
+            until("the standby takes over", TIMEOUT, || {
                 service::row(board)["epoch"] != epoch
                     && request(board, "GET", 0).is_ok_and(|(now, _)| now > epoch)
             })

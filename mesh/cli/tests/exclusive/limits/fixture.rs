@@ -7,9 +7,10 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use hedgerow::proto::ticket::Ticket;
+use hedgerow_testkit::{Board, until};
 use serde_json::Value;
 
-use crate::harness::board::{Board, until};
+use crate::harness::program::HEDGEROW;
 
 const GROWTH_KIB_MAX: u64 = 8 * 1024;
 
@@ -66,14 +67,11 @@ impl Fixture {
     fn new() -> Self {
         let mut boards: Vec<Board> = Vec::new();
         for name in ["target", "second", "third"] {
-            let mut board = Board::new();
+            let mut board = Board::new(HEDGEROW);
             if let Some(program) = std::env::var_os("HEDGEROW_MEASURE") {
                 board.program = program.into();
             }
-            match boards.first() {
-                None => board.json(&["init", "home"]),
-                Some(first) => board.joins(&first.ticket()).json(),
-            };
+            board.init_or_join(boards.first());
             let mut up = board.up_command(name);
             up.args(["--listen", "/ip4/127.0.0.1/udp/0/quic-v1", "--label", &format!("is={name}")]);
             board.up_as(up);

@@ -6,11 +6,11 @@ use futures::AsyncWriteExt as _;
 use hedgerow::proto::id::Keypair;
 use hedgerow::proto::signed::Signed;
 use hedgerow::proto::ticket::Ticket;
+use hedgerow_testkit::{Board, TIMEOUT};
 use hedgerow_updates::message::{self, Head};
 use libp2p::core::muxing::SubstreamBox;
 use tokio::time::{sleep, timeout};
 
-use crate::harness::board::{Board, TIMEOUT};
 use crate::harness::raw::{HELLO, Line, encoded, framed, hello};
 
 pub(super) struct Member {

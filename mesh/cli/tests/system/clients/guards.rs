@@ -9,10 +9,11 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::base::signed::Signed;
 use hedgerow_core::trust::remote::{Request, SignedRequest, Task};
 use hedgerow_network::swarm::client::{Dialled, dial};
+use hedgerow_testkit::{Board, get};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::harness::board::{Board, get};
+use crate::harness::program::HEDGEROW;
 
 /// More than the places for strangers.
 const STRANGERS: usize = 40;
@@ -55,7 +56,7 @@ async fn post(home: &Path, path: &str, length: usize, body: &str) -> String {
 
 #[tokio::test]
 async fn a_proof_counts_on_one_connection_and_strangers_do_not_push_a_client_out() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let client = founder.client();
     let profile = Profile::read(&client.home).unwrap();
     let board = profile.boards[0].node;
@@ -90,7 +91,7 @@ async fn a_proof_counts_on_one_connection_and_strangers_do_not_push_a_client_out
 
 #[tokio::test]
 async fn a_client_names_no_path_and_takes_no_board_of_another_mesh() {
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let client = founder.client();
     let own = founder.home.display().to_string();
     let import = r#"{"import": {"files": {}, "contents": {}}}"#;
@@ -121,8 +122,8 @@ async fn a_client_names_no_path_and_takes_no_board_of_another_mesh() {
 
 #[test]
 fn an_upload_does_not_fill_the_disk_of_the_gateway() {
-    let Some(disk) = crate::harness::machine::SmallDisk::new(32 * 1024) else { return };
-    let mut founder = disk.board();
+    let Some(disk) = hedgerow_testkit::SmallDisk::tmpfs(32 * 1024) else { return };
+    let mut founder = disk.board(HEDGEROW);
     founder.json(&["init", "home"]);
     founder.up("founder");
     let client = founder.client();

@@ -2,18 +2,20 @@
 
 use std::fs;
 
-use crate::harness::board::{Board, finish, fits};
+use hedgerow_testkit::{Board, finish};
+
+use crate::harness::program::{HEDGEROW, assert_fits_screen};
 use crate::update::{RELEASE_0_3, released};
 
 #[test]
 fn meshes_have_names_also_beside_a_board() {
-    let (here, there) = (Board::founder(), Board::founder());
+    let (here, there) = (Board::founder(HEDGEROW), Board::founder(HEDGEROW));
     let (client, mesh) = (here.client(), |board: &Board| board.status().unwrap()["mesh"].clone());
     for words in [&["up"][..], &["init", "other"], &["leave"]] {
         client.ask(words).failure(2, "not-for-clients");
     }
     let printed = there.text(&["ticket", "new", "--role", "operator"]).out;
-    fits(&printed);
+    assert_fits_screen(&printed);
     let join = |words: &[&str]| finish(client.command(words), &printed);
     join(&["join", "--client", "-", "-o", "json"]).failure(5, "other-mesh");
     let joined = join(&["join", "--client", "-", "--mesh", "farm"]);
@@ -44,7 +46,7 @@ fn meshes_have_names_also_beside_a_board() {
 #[test]
 fn a_client_skips_a_board_of_0_3() {
     let Some(program) = released(RELEASE_0_3) else { return };
-    let mut old = Board::new();
+    let mut old = Board::new(HEDGEROW);
     old.program = program;
     old.json(&["init", "home"]);
     old.up("old");

@@ -4,11 +4,11 @@ use std::fs;
 use std::os::unix::fs::chown;
 
 use hedgerow_lab::{Host, Lab, Link, Nat};
+use hedgerow_testkit::{Board, Lan, finish, temp_dir, until};
 use rustix::process::Signal;
 
-use crate::harness::board::{Board, Place, finish, until};
 use crate::harness::loopback::{own_network, save_image_with};
-use crate::harness::network::Lan;
+use crate::harness::program::HEDGEROW;
 
 const NOBODY: u32 = 65_534;
 const COMPOSE: &str = r#"
@@ -36,29 +36,29 @@ fn a_user_behind_a_nat_runs_a_compose_file_with_a_folder_and_a_local_image() {
     let Some(lab) = Lab::or_skip() else { return };
     let host = |nat, name| lab.site(nat, Link::WAN).unwrap().host(name).unwrap();
     let hosts = [host(Nat::Public, "hub"), host(Nat::PortChanging, "barn")];
-    let (mut hub, mut barn) = (Board::new(), Board::new());
+    let (mut hub, mut barn) = (Board::new(HEDGEROW), Board::new(HEDGEROW));
     hub.json(&["init", "home"]);
     up_in(&hosts[0], &mut hub);
     barn.joins(&hub.ticket());
     up_in(&hosts[1], &mut barn);
     until("both are up", || hub.status().unwrap()["up"] == 2);
 
-    let (laptop, place) = (host(Nat::Symmetric, "laptop"), Place::new());
-    let project = place.0.join("site");
+    let (laptop, dir) = (host(Nat::Symmetric, "laptop"), temp_dir());
+    let project = dir.path().join("site");
     fs::create_dir_all(project.join("pages")).unwrap();
     // Too large for an order, so it must come through the upload.
     fs::write(project.join("pages/index.html"), "from the laptop\n".repeat(2000)).unwrap();
     fs::write(project.join("compose.yaml"), COMPOSE).unwrap();
     let script = "busybox wc -l /pages/index.html; exec busybox httpd -f -h /pages";
-    save_image_with(&place.0, &project.join("image.tar"), script);
-    chown(&place.0, Some(NOBODY), Some(NOBODY)).unwrap();
+    save_image_with(dir.path(), &project.join("image.tar"), script);
+    chown(dir.path(), Some(NOBODY), Some(NOBODY)).unwrap();
     // The build may lie in a folder that only its owner can enter.
-    let (built, program) = (env!("CARGO_BIN_EXE_hedgerow"), &place.0.join("hedgerow"));
+    let (built, program) = (env!("CARGO_BIN_EXE_hedgerow"), &dir.path().join("hedgerow"));
     fs::hard_link(built, program).or_else(|_| fs::copy(built, program).map(drop)).unwrap();
     let hedgerow = |words: &[&str]| {
         let mut command = laptop.command("setpriv");
         command.args([&format!("--reuid={NOBODY}"), &format!("--regid={NOBODY}")]);
-        command.args(["--clear-groups", "env", "-i", &format!("HOME={}", place.0.display())]);
+        command.args(["--clear-groups", "env", "-i", &format!("HOME={}", dir.path().display())]);
         command.arg(program).args(words);
         finish(command, "")
     };
@@ -81,7 +81,7 @@ fn a_user_behind_a_nat_runs_a_compose_file_with_a_folder_and_a_local_image() {
 #[test]
 fn a_client_finds_a_board_whose_address_has_changed() {
     let Some(lan) = Lan::new(2) else { return };
-    let mut founder = Board::new();
+    let mut founder = Board::new(HEDGEROW);
     founder.json(&["init", "home"]);
     lan.up(&mut founder, 0, "founder", "wan");
     lan.go_to(1);

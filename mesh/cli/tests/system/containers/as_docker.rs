@@ -12,10 +12,10 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::harness::board::{Board, Place, TIMEOUT, finish, finish_within};
+use hedgerow_testkit::{Board, Lan, TIMEOUT, TempDir, finish, finish_within, skip, temp_dir};
+
 use crate::harness::docker::Docker;
-use crate::harness::machine::skip;
-use crate::harness::network::Lan;
+use crate::harness::program::HEDGEROW;
 
 const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/containers/as_docker");
 const GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/containers.md");
@@ -77,7 +77,7 @@ struct Pair {
     docker: Docker,
     servers: [Child; 2],
     lan: Lan,
-    place: Place,
+    dir: TempDir,
 }
 
 impl Pair {
@@ -90,10 +90,10 @@ impl Pair {
             skip(&format!("one of these is not installed: {tools}"));
             return None;
         }
-        let place = Place::new();
-        let folder = place.0.display().to_string();
-        fs::write(place.0.join("resolv.conf"), "search lan\nnameserver 192.0.2.3\n").unwrap();
-        fs::write(place.0.join("hosts"), "127.0.0.1 localhost\n").unwrap();
+        let dir = temp_dir();
+        let folder = dir.path().display().to_string();
+        fs::write(dir.path().join("resolv.conf"), "search lan\nnameserver 192.0.2.3\n").unwrap();
+        fs::write(dir.path().join("hosts"), "127.0.0.1 localhost\n").unwrap();
         let names =
             format!("for it in resolv.conf hosts; do mount --bind {folder}/$it /etc/$it; done");
         // Go raises a lower soft limit of the engine.
@@ -109,7 +109,7 @@ impl Pair {
         assert_eq!(finish(image, "").err, "");
         docker.run(&["network", "create", "shared"]);
 
-        let mut board = Board::new();
+        let mut board = Board::new(HEDGEROW);
         board.json(&["init", "home"]);
         let options = ["--preset", "sd", "--listen", "/ip4/0.0.0.0/tcp/0"];
         lan.up_through(&mut board, BOARD, "pi", &through, &options);
@@ -118,7 +118,7 @@ impl Pair {
             &format!("busybox httpd -f -p 0.0.0.0:80 -h {folder}/root/www"),
         ];
         let servers = servers.map(|line| lan.spawn(NAS, &line.split(' ').collect::<Vec<_>>()));
-        Some(Self { board, docker, servers, lan, place })
+        Some(Self { board, docker, servers, lan, dir })
     }
 
     fn compare(&self, names: &[String]) -> Vec<Difference> {
@@ -221,7 +221,7 @@ impl Pair {
     }
 
     fn file(&self, at: usize, name: &str) -> PathBuf {
-        self.place.0.join(at.to_string()).join(name).join("compose.yaml")
+        self.dir.path().join(at.to_string()).join(name).join("compose.yaml")
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::fs;
 
+use hedgerow_testkit::until;
 use rustix::process::Signal;
 use serde_json::Value;
 
 use super::shells::Shells;
-use crate::harness::board::until;
 
 #[test]
 fn a_container_has_the_system_calls_and_the_masks_of_docker_unless_its_file_says_otherwise() {

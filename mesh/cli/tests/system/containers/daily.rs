@@ -2,11 +2,12 @@
 
 use std::fs;
 
+use hedgerow_testkit::{Board, finish, until};
 use serde_json::Value;
 
 use super::shells::Shells;
-use crate::harness::board::{Board, finish, fits, until};
 use crate::harness::follow::Follow;
+use crate::harness::program::assert_fits_screen;
 
 const COMPOSE: &str = r#"
 services:
@@ -81,7 +82,7 @@ fn containers_are_shown_and_restarted_and_followed_across_the_death_of_their_boa
     let restarts = ["db", "noise", "web"].map(|name| container(here, name)["restarts"].take());
     assert_eq!(restarts, [1, 1, 0]);
     let ps = here.text(&["ps"]).out;
-    fits(&ps);
+    assert_fits_screen(&ps);
     assert!(ps.contains("5353/udp") && ps.contains("(healthy), 1 restart\n"), "{ps}");
     assert_eq!(ps.lines().filter(|line| line.starts_with("shop")).count(), 1, "{ps}");
 

@@ -3,11 +3,10 @@
 use std::fs;
 use std::process::Command;
 
+use hedgerow_testkit::{finish, skip, until};
 use serde_json::{Value, json};
 
 use super::shells::Shells;
-use crate::harness::board::{finish, until};
-use crate::harness::machine::skip;
 
 const CURL: &str = "curl -s --unix-socket /var/run/docker.sock";
 /// The boards have no socket of Docker, whatever this computer has.

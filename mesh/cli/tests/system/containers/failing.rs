@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use crate::harness::board::until;
+use hedgerow_testkit::until;
+
 use crate::harness::containers::Home;
 
 /// The exporter ends at once. `db` passes one health check in each run, and `web` depends on it.

@@ -4,8 +4,9 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use hedgerow_testkit::finish;
+
 use super::shells::Shells;
-use crate::harness::board::finish;
 
 /// A folder of the board that no container may reach, with the files that Hedgerow might look for.
 struct Outside(PathBuf);

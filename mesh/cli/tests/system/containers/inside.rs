@@ -5,15 +5,15 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
 use std::process::{Child, Command, Stdio};
 
+use hedgerow_testkit::{Board, Outcome, finish, skip, until};
+
 use super::shells::Shells;
-use crate::harness::board::{Board, Ended, finish, until};
-use crate::harness::machine::skip;
 
 /// What a process may do, and where it is.
 const FACTS: &str = "id; pwd; echo $WORD; grep -E '^(Cap|Seccomp:|NoNew|Umask)' /proc/self/status; \
                      cat /proc/self/cgroup; ls -l /proc/self/ns | grep -o '[a-z_]*:.[0-9]*]'";
 
-fn exec(board: &Board, words: &[&str]) -> Ended {
+fn exec(board: &Board, words: &[&str]) -> Outcome {
     board.text(&[&["-o", "json", "exec"], words].concat())
 }
 
@@ -63,7 +63,7 @@ fn a_program_is_like_the_first_one_of_its_container(shells: &Shells) {
     let line = "id -u; pwd; echo $WORD $HOME; echo oh > /dev/stderr; cat; exit 42";
     let words =
         ["-i", "-u", "root", "-w", "/tmp", "-e", "WORD=hunter2", "shop/app", "sh", "-c", line];
-    let Ended { code, out, err } =
+    let Outcome { code, out, err } =
         finish(board.command(&[&["exec"], &words[..]].concat()), "input");
     assert_eq!((code, &*out, &*err), (Some(42), "0\n/tmp\nhunter2 /root\ninput", "oh\n"));
     assert!(board.log().contains("WORD") && !board.log().contains("hunter2"), "{}", board.log());

@@ -3,9 +3,9 @@
 use std::fs;
 use std::process::Command;
 
-use crate::harness::board::{Board, Place, finish, until};
-use crate::harness::machine::skip;
-use crate::harness::network::Lan;
+use hedgerow_testkit::{Board, Lan, finish, skip, temp_dir, until};
+
+use crate::harness::program::HEDGEROW;
 use crate::update::{RELEASE_0_3, released};
 
 /// It makes up a word at its start, and has it only in its memory.
@@ -29,18 +29,18 @@ fn memory_moves_between_the_releases_whichever_has_started_the_container() {
     if !lan.output(0, find).status.success() {
         return skip("one of these is not installed: criu runc nft umoci busybox");
     }
-    let place = Place::new();
+    let dir = temp_dir();
     let mut image =
         Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/containers/image.sh"));
-    image.arg(&place.0).arg("");
+    image.arg(dir.path()).arg("");
     assert_eq!(finish(image, "").code, Some(0));
-    let file = place.0.join("compose.yaml");
+    let file = dir.path().join("compose.yaml");
     fs::write(&file, COMPOSE).unwrap();
 
     let mount = r#"umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && exec "$@""#;
     let through = ["unshare", "--mount", "sh", "-c", mount, "sh"];
     let options = ["--preset", "sd", "--listen", "/ip4/0.0.0.0/tcp/0"];
-    let mut boards = [Board::new(), Board::new()];
+    let mut boards = [Board::new(HEDGEROW), Board::new(HEDGEROW)];
     boards[1].program = old;
     boards[0].json(&["init", "home"]);
     lan.up_through(&mut boards[0], 0, "pi-0", &through, &options);

@@ -3,10 +3,10 @@
 use std::fs;
 use std::process::Command;
 
+use hedgerow_testkit::finish;
 use serde_json::{Value, json};
 
 use super::shells::Shells;
-use crate::harness::board::finish;
 
 #[test]
 fn paths_are_decided_with_one_question_and_stay_so() {

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use crate::harness::board::{finish, until};
+use hedgerow_testkit::{finish, until};
+
 use crate::harness::containers::{Home, PHONE};
 
 /// Writes what it sees into the page `seen`.
@@ -42,7 +43,7 @@ secrets: { password: { file: ./password.txt } }
 #[test]
 fn a_container_has_the_rights_and_limits_of_its_file_on_each_board() {
     let Some(home) = Home::new("sd", "") else { return };
-    fs::write(home.place.0.join("password.txt"), "open sesame\n").unwrap();
+    fs::write(home.dir.path().join("password.txt"), "open sesame\n").unwrap();
     home.run("compose.yaml", STRICT, &[]);
     let check = || {
         until("it answers", || !home.page(0, "seen").is_empty());
@@ -81,7 +82,7 @@ fn run_publishes_the_port_of_an_image_and_keeps_its_volume() {
     let volume = home.boards[home.active()].home.join("services/mosquitto/volumes/pages");
     until("it answers", || home.page(0, "") == "from the image\n");
     fs::write(volume.join("new"), "kept\n").unwrap();
-    home.boards[0].keeps_all("mosquitto");
+    home.boards[0].sync_standby("mosquitto");
     assert_eq!(home.page(home.kill_active(), "new"), "kept\n");
 }
 
@@ -119,7 +120,7 @@ tar cf ../checked.tar *
 #[test]
 fn a_container_waits_for_the_check_in_the_image_of_a_slow_one() {
     let Some(home) = Home::new("sd", "python3") else { return };
-    home.lan.shell(PHONE, &format!("set -e; cd {}{ADD_CHECK}", home.place.0.display()));
+    home.lan.shell(PHONE, &format!("set -e; cd {}{ADD_CHECK}", home.dir.path().display()));
     home.run("compose.yaml", WAITING, &[]);
     until("it answers", || !home.page(0, "").is_empty());
     assert_eq!(home.page(0, "found"), "ready\n");

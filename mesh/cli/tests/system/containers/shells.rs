@@ -5,12 +5,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use hedgerow_testkit::{Board, Lan, Outcome, TempDir, finish, skip, temp_dir, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::harness::board::{Board, Ended, Place, finish, until};
-use crate::harness::machine::skip;
-use crate::harness::network::Lan;
+use crate::harness::program::HEDGEROW;
 
 /// Runs the lines in `NAME.in`, and puts their output into `NAME.out`. A line `again` ends the container afterwards.
 const SHELL: &str = r#"
@@ -27,7 +26,7 @@ exit 1
 pub(super) struct Shells {
     pub(super) boards: Vec<Board>,
     lan: Lan,
-    place: Place,
+    dir: TempDir,
 }
 
 impl Shells {
@@ -45,7 +44,7 @@ impl Shells {
             skip("runc, nft, umoci or busybox is not installed");
             return None;
         }
-        let mut all = Self { boards: Vec::new(), lan, place: Place::new() };
+        let mut all = Self { boards: Vec::new(), lan, dir: temp_dir() };
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/containers/image.sh");
         all.lan.shell(0, &format!("{script} {} '' {programs}", all.path("image").display()));
         fs::set_permissions(all.folder("talk"), fs::Permissions::from_mode(0o777)).unwrap();
@@ -53,11 +52,8 @@ impl Shells {
         let boot = format!("set -e; {boot}\nexec \"$@\"");
         let through = ["unshare", "--mount", "sh", "-c", &boot, "sh"];
         for place in 0..count {
-            let mut board = Board::new();
-            match all.boards.first() {
-                None => board.json(&["init", "home"]),
-                Some(founder) => board.joins(&founder.ticket()).json(),
-            };
+            let mut board = Board::new(HEDGEROW);
+            board.init_or_join(all.boards.first());
             let options = ["--preset", "sd", "--listen", "/ip4/0.0.0.0/tcp/0"];
             all.lan.up_through(&mut board, place, &format!("pi-{place}"), &through, &options);
             all.boards.push(board);
@@ -66,7 +62,7 @@ impl Shells {
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
-        self.place.0.join(name)
+        self.dir.path().join(name)
     }
 
     pub(super) fn folder(&self, name: &str) -> PathBuf {
@@ -81,7 +77,7 @@ impl Shells {
         service: &str,
         containers: &[(&str, &str, &str)],
         options: &[&str],
-    ) -> Ended {
+    ) -> Outcome {
         self.write(service, containers);
         finish(self.command_run(service, options), "")
     }
@@ -96,7 +92,7 @@ impl Shells {
             );
         }
         let file = self.folder(service).join("compose.yaml");
-        fs::write(&file, text.replace("HERE", self.place.0.to_str().unwrap())).unwrap();
+        fs::write(&file, text.replace("HERE", self.dir.path().to_str().unwrap())).unwrap();
     }
 
     /// Orders the last file again, and waits for a reason why it does not run.
@@ -151,7 +147,7 @@ impl Shells {
     pub(super) fn on_board(&self, line: &str) -> String {
         let mut enter = Command::new("nsenter");
         let agent = self.boards[0].daemon.as_ref().unwrap().id().to_string();
-        let line = format!("set -e; cd {}; {line}", self.place.0.display());
+        let line = format!("set -e; cd {}; {line}", self.dir.path().display());
         enter.args(["-t", &agent, "-m", "sh", "-c", &line]);
         let ended = finish(enter, "");
         assert_eq!(ended.code, Some(0), "{line}: {}", ended.err);

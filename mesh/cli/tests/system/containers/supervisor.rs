@@ -3,7 +3,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::harness::board::until;
+use hedgerow_testkit::until;
+
 use crate::harness::containers::Home;
 
 /// `web` changes its image at its first start, and needs longer to end than a process may. `db` must outlive it.

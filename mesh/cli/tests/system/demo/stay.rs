@@ -8,21 +8,24 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
+use hedgerow_testkit::{
+    Board, Outcome, TIMEOUT, TempDir, children, finish, is_alive, temp_dir, until,
+};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::{Value, json};
 
-use crate::harness::board::{Board, Ended, Place, TIMEOUT, children, finish, lives, until};
 use crate::harness::demo::{demo, left};
+use crate::harness::program::HEDGEROW;
 
 const STAY: [&str; 5] = ["--stay", "--nodes", "3", "--preset", "wan"];
 
 #[test]
 fn data_dashboard_and_ports_survive_an_unplugged_board_and_nothing_is_left() {
-    let place = Place::new();
-    let mut stay = Stay::start(&place);
+    let dir = temp_dir();
+    let mut stay = Stay::start(&dir);
     let ready = stay.until_event("ready", "");
     let text = |key: &str| ready[key].as_str().unwrap();
-    let client = Board::at(text("home").into());
+    let client = Board::at(HEDGEROW, text("home").into());
     let (dashboard, code) = text("dashboard").split_once("/#login=").unwrap();
     let login = http(dashboard, "POST /v1/login", "", &json!({ "code": code }).to_string());
     let login: Value = serde_json::from_str(&login.unwrap()).unwrap();
@@ -37,9 +40,9 @@ fn data_dashboard_and_ports_survive_an_unplugged_board_and_nothing_is_left() {
         kv.unwrap()["active"].as_str().unwrap().to_owned()
     };
 
-    let message = ask(&place, &["unplug", "stable"]).failure(4, "not-found");
+    let message = ask(&dir, &["unplug", "stable"]).failure(4, "not-found");
     assert!(message.contains("barn, shed, attic"), "{message}");
-    ask(&place, &STAY).failure(1, "demo-runs");
+    ask(&dir, &STAY).failure(1, "demo-runs");
 
     // The board with the data; then the first one, to which the ports lead; then the gateway of the dashboard.
     let choices: [&dyn Fn() -> String; 3] = [&active, &|| "barn".to_owned(), &|| {
@@ -52,10 +55,10 @@ fn data_dashboard_and_ports_survive_an_unplugged_board_and_nothing_is_left() {
         }
         let (put, get) = (format!("PUT /k/{board}"), format!("GET /k/{board}"));
         until("kv stores a value", || http(text("kv"), &put, "", "hello").is_some());
-        let processes = processes_in(&folder(&place).join(&board));
+        let processes = processes_in(&folder(&dir).join(&board));
         assert!(!processes.is_empty());
-        assert_eq!(ask(&place, &["unplug", &board]).json()["done"], "unplugged");
-        until("the board has no process", || !processes.iter().any(|id| lives(*id)));
+        assert_eq!(ask(&dir, &["unplug", &board]).json()["done"], "unplugged");
+        until("the board has no process", || !processes.iter().any(|id| is_alive(*id)));
         stay.until_event("unplugged", &board);
         if unplugged.is_empty() {
             stay.until_event("moved", "kv continues on");
@@ -67,7 +70,7 @@ fn data_dashboard_and_ports_survive_an_unplugged_board_and_nothing_is_left() {
         until("the dashboard shows the dead board", || seen("/v1/status")["down"] == 1);
         assert_eq!(seen("/v1/session")["can_order"], true);
 
-        ask(&place, &["plug", &board]).json();
+        ask(&dir, &["plug", &board]).json();
         stay.until_event("up", &board);
         until("any board may die again", || seen("/v1/status")["survives"] == true);
         unplugged.push(board);
@@ -75,42 +78,42 @@ fn data_dashboard_and_ports_survive_an_unplugged_board_and_nothing_is_left() {
     until("the job has run", || client.text(&["logs", "report"]).out.contains("written on"));
 
     assert_eq!(stay.end(Signal::HUP), Some(0));
-    assert_eq!((processes_in(&place.0), left(&place)), (Vec::new(), 0));
+    assert_eq!((processes_in(dir.path()), left(&dir)), (Vec::new(), 0));
 }
 
 #[test]
 fn a_killed_demo_leaves_nothing_and_a_start_removes_what_a_crash_has_left() {
-    let place = Place::new();
-    fs::DirBuilder::new().mode(0o700).create(folder(&place)).unwrap();
+    let dir = temp_dir();
+    fs::DirBuilder::new().mode(0o700).create(folder(&dir)).unwrap();
     for file in ["demo.sock", "barn"] {
-        fs::write(folder(&place).join(file), "").unwrap();
+        fs::write(folder(&dir).join(file), "").unwrap();
     }
-    let mut stay = Stay::start(&place);
+    let mut stay = Stay::start(&dir);
     stay.until_event("ready", "");
     assert_eq!(stay.end(Signal::KILL), None);
-    until("nothing is left", || processes_in(&place.0).is_empty() && left(&place) == 0);
+    until("nothing is left", || processes_in(dir.path()).is_empty() && left(&dir) == 0);
 }
 
 #[test]
 fn no_demo_a_taken_port_and_a_foreign_folder_are_reported() {
-    let place = Place::new();
-    assert!(ask(&place, &["unplug", "barn"]).failure(3, "no-demo").contains("--stay"));
-    ask(&place, &["--stay", "plug", "barn"]).failure(2, "usage");
+    let dir = temp_dir();
+    assert!(ask(&dir, &["unplug", "barn"]).failure(3, "no-demo").contains("--stay"));
+    ask(&dir, &["--stay", "plug", "barn"]).failure(2, "usage");
 
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
-    assert!(ask(&place, &["--stay", "--port", &port]).failure(8, "cannot-listen").contains(&port));
-    assert_eq!(left(&place), 0);
+    assert!(ask(&dir, &["--stay", "--port", &port]).failure(8, "cannot-listen").contains(&port));
+    assert_eq!(left(&dir), 0);
 
-    fs::DirBuilder::new().mode(0o700).create(folder(&place)).unwrap();
-    fs::write(folder(&place).join("mine"), "").unwrap();
-    ask(&place, &STAY).failure(7, "data-folder");
-    assert!(folder(&place).join("mine").exists());
+    fs::DirBuilder::new().mode(0o700).create(folder(&dir)).unwrap();
+    fs::write(folder(&dir).join("mine"), "").unwrap();
+    ask(&dir, &STAY).failure(7, "data-folder");
+    assert!(folder(&dir).join("mine").exists());
 }
 
 #[test]
 fn a_temporary_folder_in_memory_is_not_used() {
-    let mut command = demo(&Place::new(), &["--nodes", "3", "--preset", "wan"]);
+    let mut command = demo(&temp_dir(), &["--nodes", "3", "--preset", "wan"]);
     command.env("TMPDIR", "/dev/shm").stdin(Stdio::null()).stdout(Stdio::null());
     let mut running = command.spawn().unwrap();
     let mut words = String::new();
@@ -127,15 +130,15 @@ fn a_temporary_folder_in_memory_is_not_used() {
 /// A demo that runs beside the test.
 struct Stay {
     process: Child,
-    output: Place,
+    output: TempDir,
     /// The lines that the test has passed.
     read: usize,
 }
 
 impl Stay {
-    fn start(place: &Place) -> Self {
-        let (output, mut command) = (Place::new(), demo(place, &STAY));
-        let file = |name| File::create(output.0.join(name)).unwrap();
+    fn start(dir: &TempDir) -> Self {
+        let (output, mut command) = (temp_dir(), demo(dir, &STAY));
+        let file = |name| File::create(output.path().join(name)).unwrap();
         command.args(["--port", "0", "-o", "json"]).stdin(Stdio::null());
         let process = command.stdout(file("out")).stderr(file("err")).spawn().unwrap();
         Self { process, output, read: 0 }
@@ -146,7 +149,7 @@ impl Stay {
         let mut found = None;
         until(&format!("the demo tells `{event}` with `{text}`"), || {
             assert!(self.process.try_wait().unwrap().is_none(), "the demo has ended");
-            let out = fs::read_to_string(self.output.0.join("out")).unwrap();
+            let out = fs::read_to_string(self.output.path().join("out")).unwrap();
             let lines = out.lines().map_while(|line| serde_json::from_str::<Value>(line).ok());
             found = lines.enumerate().skip(self.read).find(|(_, it)| {
                 it["event"] == event && it["text"].as_str().unwrap_or_default().contains(text)
@@ -165,7 +168,7 @@ impl Stay {
         let children = children(self.process.id());
         kill_process(Pid::from_child(&self.process), signal).unwrap();
         until("the demo ends", || self.process.try_wait().unwrap().is_some());
-        until("its children end", || !children.iter().any(|id| lives(*id)));
+        until("its children end", || !children.iter().any(|id| is_alive(*id)));
         self.process.wait().unwrap().code()
     }
 }
@@ -177,17 +180,17 @@ impl Drop for Stay {
             let _ = self.process.wait();
         }
         for name in ["out", "err"] {
-            println!("{}", fs::read_to_string(self.output.0.join(name)).unwrap_or_default());
+            println!("{}", fs::read_to_string(self.output.path().join(name)).unwrap_or_default());
         }
     }
 }
 
-fn ask(place: &Place, words: &[&str]) -> Ended {
-    finish(demo(place, &[&["-o", "json"], words].concat()), "")
+fn ask(dir: &TempDir, words: &[&str]) -> Outcome {
+    finish(demo(dir, &[&["-o", "json"], words].concat()), "")
 }
 
-fn folder(place: &Place) -> PathBuf {
-    place.0.join(format!("hedgerow-demo-{}", geteuid().as_raw()))
+fn folder(dir: &TempDir) -> PathBuf {
+    dir.path().join(format!("hedgerow-demo-{}", geteuid().as_raw()))
 }
 
 /// The processes that name this folder in their arguments or their environment: agents, shims and services.
@@ -202,7 +205,7 @@ fn processes_in(folder: &std::path::Path) -> Vec<u32> {
     };
     let all = fs::read_dir("/proc").unwrap().flatten();
     let ids = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    ids.filter(|id| lives(*id) && (names_it(id, "cmdline") || names_it(id, "environ"))).collect()
+    ids.filter(|id| is_alive(*id) && (names_it(id, "cmdline") || names_it(id, "environ"))).collect()
 }
 
 /// The body of a successful answer.

@@ -6,9 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use hedgerow_lab::{Board, Host, Lab, Link, Nat, Site, until};
+use hedgerow_testkit::{Outcome, finish_within};
 use serde_json::Value;
-
-use crate::harness::board::{Ended, finish_within};
 
 pub(super) const PROGRAM: &str = env!("CARGO_BIN_EXE_hedgerow");
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -27,7 +26,7 @@ pub(super) fn wait(what: &str, condition: impl FnMut() -> bool) {
 }
 
 #[track_caller]
-pub(super) fn run(command: Command) -> Ended {
+pub(super) fn run(command: Command) -> Outcome {
     finish_within(command, "", TIMEOUT)
 }
 
@@ -104,7 +103,7 @@ impl Fixture {
         command
     }
 
-    pub(super) fn ask(&self, words: &[&str]) -> Ended {
+    pub(super) fn ask(&self, words: &[&str]) -> Outcome {
         run(self.command(words))
     }
 

@@ -4,28 +4,26 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Output;
 
-use crate::harness::board::{Board, Ended, Place, finish, until};
-use crate::harness::machine::skip;
-use crate::harness::network::Lan;
+use hedgerow_testkit::{Board, Lan, Outcome, TempDir, finish, skip, temp_dir, until};
 
 pub(super) struct Fixture {
     pub(super) boards: Vec<Board>,
     pub(super) lan: Lan,
     places: usize,
-    place: Place,
+    dir: TempDir,
 }
 
 impl Fixture {
     /// None if that is not possible, with a message. The image also has these programs of this computer.
     pub(super) fn new(places: usize, programs: &str) -> Option<Self> {
-        let (lan, place) = (Lan::new(places)?, Place::new());
+        let (lan, place) = (Lan::new(places)?, temp_dir());
         let tools = format!("runc nft iptables umoci busybox curl {programs}");
         let missing = format!("for it in {tools}; do command -v $it || exit 1; done");
         if !lan.output(0, &missing).status.success() {
             skip(&format!("one of these is not installed: {tools}"));
             return None;
         }
-        let this = Self { boards: Vec::new(), lan, places, place };
+        let this = Self { boards: Vec::new(), lan, places, dir: place };
         // A new network inherits the setting of this computer.
         (0..places)
             .for_each(|place| drop(this.on(place, "echo 0 > /proc/sys/net/ipv4/ip_forward")));
@@ -39,12 +37,12 @@ impl Fixture {
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
-        self.place.0.join(name)
+        self.dir.path().join(name)
     }
 
     /// Runs a script at a place, in the folder of the test.
     pub(super) fn on(&self, place: usize, script: &str) -> String {
-        self.lan.shell(place, &format!("set -e; cd {}; {script}", self.place.0.display()))
+        self.lan.shell(place, &format!("set -e; cd {}; {script}", self.dir.path().display()))
     }
 
     /// Serves `hello` on port 80 of a place.
@@ -82,7 +80,7 @@ impl Fixture {
 
     /// Starts an agent. It has the test's `resolv.conf`, and finds the programs in the test's `bin`.
     pub(super) fn up(&mut self, board: usize, place: usize) {
-        let here = self.place.0.display();
+        let here = self.dir.path().display();
         let boot = format!(
             r#"mount --bind {here}/resolv.conf /etc/resolv.conf && PATH={here}/bin:$PATH exec "$@""#
         );
@@ -153,7 +151,7 @@ impl Fixture {
     pub(super) fn doctor(&self) -> Vec<[String; 3]> {
         let (board, mut doctor) = (&self.boards[0], self.lan.enter(0));
         doctor.arg(&board.program).arg("--home").arg(&board.home).args(["doctor", "--json"]);
-        let Ended { out, .. } = finish(doctor, "");
+        let Outcome { out, .. } = finish(doctor, "");
         let all: Vec<serde_json::Value> = serde_json::from_str(&out).unwrap();
         let lines = all.iter().filter(|line| line["check"] == "forwarding");
         let fields = ["result", "text", "fix"];

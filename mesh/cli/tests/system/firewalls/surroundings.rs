@@ -1,7 +1,9 @@
 //! Containers on boards whose networks are less simple than one open LAN.
 
+use hedgerow_testkit::{Board, until};
+
 use super::fixture::Fixture;
-use crate::harness::board::{Board, until};
+use crate::harness::program::HEDGEROW;
 
 /// Lets in only the port of the mesh and the published port.
 const WALL: &str = "nft 'table inet wall { chain input { type filter hook input priority 0; policy drop
@@ -18,7 +20,7 @@ fn each_board_answers_on_both_of_its_cards_through_its_firewall() {
         // The other boards have no route to the second card.
         fixture.join(place, PHONE, &format!("second{place}"), place as u8);
         fixture.on(place, WALL);
-        fixture.add(Board::new(), place, place == 0);
+        fixture.add(Board::new(HEDGEROW), place, place == 0);
     }
     until("all are up", || fixture.boards.iter().all(|it| it.status().unwrap()["up"] == 3));
     fixture.run(0, "site", ":", &[("web", "ports: ['8080:80'],")]);
@@ -40,7 +42,7 @@ fn a_late_name_server_a_small_mtu_and_a_taken_port_53_do_not_matter() {
         |server: &str| format!("busybox timeout 1 busybox nslookup -type=a nas.test {server} || :");
     fixture.on(board, &names("127.0.0.53", "10.9.9.1"));
     fixture.on(router, &names("192.0.2.2", "10.9.9.2"));
-    fixture.add(Board::new(), board, true);
+    fixture.add(Board::new(HEDGEROW), board, true);
     let own = format!("echo root:x:0: > /etc/group; {DNSMASQ} --address=/nas.test/10.9.9.3");
     fixture.run(0, "site", &own, &[("web", "ports: ['53:53/udp'],")]);
 

@@ -6,12 +6,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use hedgerow_testkit::{Board, Lan, TempDir, finish, skip, temp_dir, until};
 use serde_json::Value;
 
 use super::Release;
-use crate::harness::board::{Board, Place, finish, until};
-use crate::harness::machine::{report_skip, skip};
-use crate::harness::network::Lan;
+use crate::harness::program::HEDGEROW;
 use crate::images::own_network;
 
 /// Each start of `counter` and of `snap` adds this secret to the file `pins`.
@@ -24,16 +23,16 @@ fn the_folders_of_0_3_open_whole() {
     let Some(archive) = archive() else { return };
     // The boards know each other by fixed ports.
     let Some(network) = own_network() else { return };
-    let place = Place::new();
+    let dir = temp_dir();
     let mut tar = Command::new("tar");
     tar.args(["--zstd", "--xattrs", "--xattrs-include=*", "--numeric-owner", "-xf"]);
-    let unpacked = tar.arg(archive).arg("-C").arg(&place.0).output().unwrap();
+    let unpacked = tar.arg(archive).arg("-C").arg(dir.path()).output().unwrap();
     if String::from_utf8_lossy(&unpacked.stderr).contains("zstd: Cannot exec") {
         return skip("zstd is not installed");
     }
     assert!(unpacked.status.success(), "{unpacked:?}");
-    let boards = (1..=3).map(|number| start(&place, number)).collect();
-    let release = Release { boards, place };
+    let boards = (1..=3).map(|number| start(&dir, number)).collect();
+    let release = Release { boards, dir };
     let _services = Services(&network);
 
     until("all are there", || {
@@ -66,25 +65,25 @@ impl Drop for Services<'_> {
 /// None if the archive is missing or cannot be used, with a message.
 fn archive() -> Option<PathBuf> {
     let Some(folder) = std::env::var_os("HEDGEROW_ARCHIVES") else {
-        report_skip("HEDGEROW_ARCHIVES names no folder with format-3.tar.zst");
+        skip("HEDGEROW_ARCHIVES names no folder with format-3.tar.zst");
         return None;
     };
     let archive = Path::new(&folder).join("format-3.tar.zst");
     assert!(archive.exists(), "{} is missing", archive.display());
     if !cfg!(target_arch = "x86_64") {
-        report_skip("the container in the archive needs x86-64");
+        skip("the container in the archive needs x86-64");
         return None;
     }
     if let Err(why) = hedgerow_replication::btrfs::support(&std::env::temp_dir()) {
-        report_skip(&format!("the archive has a state in a btrfs image: {why}"));
+        skip(&format!("the archive has a state in a btrfs image: {why}"));
         return None;
     }
     Some(archive)
 }
 
-fn start(place: &Place, number: u16) -> Board {
+fn start(dir: &TempDir, number: u16) -> Board {
     let name = format!("b{number}");
-    let mut board = Board::at(place.0.join(&name));
+    let mut board = Board::at(HEDGEROW, dir.path().join(&name));
     let listen = format!("/ip4/127.0.0.1/udp/{}/quic-v1", 28_650 + number);
     let daemon = board.command(&["up", "--name", &name, "--no-mdns", "--preset", "sd"]);
     // A btrfs image stays mounted until the mount namespace ends.
@@ -137,7 +136,7 @@ fn serves_its_volume(release: &Release, network: &Lan) {
 
 /// The boards have the release `site`, and trust the repository in `files`.
 fn takes_the_next_release(release: &Release) {
-    let files = release.place.0.join("files");
+    let files = release.dir.path().join("files");
     let all_have = |version: u64| {
         let text = fs::read(files.join("site/index.txt")).unwrap();
         for board in &release.boards {

@@ -2,8 +2,9 @@
 
 use std::fs;
 
+use hedgerow_testkit::{Board, until};
+
 use super::services::stop_all;
-use crate::harness::board::{Board, until};
 use crate::harness::publisher::{Publisher, received_bytes};
 use crate::images::{own_network, save_image_with};
 
@@ -13,7 +14,7 @@ const STAY: &str = "trap exit TERM; /bin/busybox sleep 600 & wait";
 fn add(publisher: &Publisher, keys: &str, script: &str, options: &[&str]) -> u64 {
     let file = format!("name = 'job'\nimage = './job.tar'\n{keys}");
     let archive = publisher.write("job/service.toml", &file).with_file_name("job.tar");
-    save_image_with(&publisher.place.0, &archive, script);
+    save_image_with(publisher.dir.path(), &archive, script);
     publisher.update(&[&["add", "job"], options].concat()).json();
     fs::metadata(archive).unwrap().len()
 }
@@ -85,7 +86,7 @@ fn add_project(publisher: &Publisher, word: &str, more: &str) {
     let archive = publisher.write("job/compose.yaml", &file).with_file_name("job.tar");
     publisher.write("job/.env", &format!("WORD={word}"));
     publisher.write("job/word", &format!("={word}"));
-    save_image_with(&publisher.place.0, &archive, &script);
+    save_image_with(publisher.dir.path(), &archive, &script);
     let alone = publisher.update(&["add", "job/compose.yaml"]).failure(2, "usage");
     assert!(alone.contains("would lack"), "{alone}");
     publisher.update(&["add", "job", "--soak", "0s"]).json();

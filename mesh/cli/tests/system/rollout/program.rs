@@ -4,10 +4,11 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::time::Duration;
 
+use hedgerow_testkit::{children, finish_within, is_alive, temp_dir, until};
 use hedgerow_updates::steps::Programs;
 use rustix::process::Signal;
 
-use crate::harness::board::{Place, children, finish_within, hedgerow, lives, until};
+use crate::harness::program::hedgerow;
 use crate::harness::publisher::Publisher;
 
 #[test]
@@ -27,7 +28,7 @@ fn the_old_program_comes_back_if_the_new_one_crashes_or_hangs() {
     assert_eq!(agents.len(), 1, "the first process is the launcher now");
     publisher.board.signal(Signal::TERM);
     assert_eq!(publisher.board.ends(), Some(0));
-    until("its agent has ended", || !lives(agents[0]));
+    until("its agent has ended", || !is_alive(agents[0]));
 }
 
 #[test]
@@ -58,9 +59,9 @@ fn the_installed_program_runs_if_the_committed_one_cannot_start() {
 
 #[test]
 fn every_step_of_the_demo_holds() {
-    let (place, mut demo) = (Place::new(), hedgerow());
+    let (dir, mut demo) = (temp_dir(), hedgerow());
     // A debug build on a busy machine may need longer for a restart than a lease of the default preset lasts.
-    demo.env("TMPDIR", &place.0)
+    demo.env("TMPDIR", dir.path())
         .args(["demo", "--update", "--nodes", "3", "--preset", "wan", "-o", "json"]);
     let report = finish_within(demo, "", Duration::from_secs(600)).json();
     for step in ["everywhere", "waves", "rollback", "program", "no-restart", "halt", "requests"] {

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use crate::harness::board::until;
+use hedgerow_testkit::until;
+
 use crate::harness::publisher::{Publisher, version};
 
 #[test]

@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use hedgerow_testkit::{Board, until};
 use rustix::process::Signal;
 
-use crate::harness::board::{Board, until};
+use crate::harness::program::HEDGEROW;
 use crate::harness::publisher::{Publisher, version, without_upnp};
 use crate::update::{RELEASE_0_3, released};
 
@@ -68,7 +69,7 @@ fn a_removal_succeeds_while_both_boards_of_the_service_are_down() {
 #[test]
 fn a_board_of_0_3_holds_no_removal_and_catches_up_with_its_next_program() {
     let Some(released) = released(RELEASE_0_3) else { return };
-    let (publisher, mut old) = (Publisher::new(), Board::new());
+    let (publisher, mut old) = (Publisher::new(), Board::new(HEDGEROW));
     let today = std::mem::replace(&mut old.program, released);
     old.joins(&publisher.board.ticket());
     without_upnp(&old);

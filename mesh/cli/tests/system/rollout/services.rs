@@ -3,9 +3,9 @@
 use std::time::Duration;
 use std::{fs, thread};
 
+use hedgerow_testkit::{Board, children, until};
 use rustix::process::Signal;
 
-use crate::harness::board::{Board, children, until};
 use crate::harness::publisher::Publisher;
 
 /// The words with which the service `job` has started on this board.

@@ -4,10 +4,10 @@
 
 use std::fs;
 
+use hedgerow_testkit::until;
 use serde_json::Value;
 
 use super::{Site, content, listed, set_aside};
-use crate::harness::board::until;
 
 /// Each seed gives these orders in its own sequence, and then [`FURTHER`] random ones.
 const DECK: [Order; 10] = {
@@ -49,7 +49,7 @@ fn random_orders_lose_nothing_that_a_service_has_written() {
     for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
         let Some(site) = Site::new() else { return };
         for folder in ["app/data", "written"] {
-            fs::create_dir_all(site.place.0.join(folder)).unwrap();
+            fs::create_dir_all(site.dir.path().join(folder)).unwrap();
         }
         let dice = blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof();
         let mut operator = Operator { site, dice, mounts: Vec::new() };
@@ -99,7 +99,7 @@ impl Operator {
 
     /// Runs the file, and adds `--set-aside` only if it is refused.
     fn run(&self) {
-        let (site, written) = (&self.site, self.site.place.0.join("written"));
+        let (site, written) = (&self.site, self.site.dir.path().join("written"));
         let text = format!(
             "name: writer\nvolumes: {{ one: , two: }}\nservices:\n  writer:\n    image: ./image\n    stop_grace_period: 5s\n    \
              volumes: [./written:/written, {}]\n    command:\n      - sh\n      - -c\n      - |{COMMAND}",
@@ -147,7 +147,7 @@ impl Operator {
     }
 
     fn written(&self) -> String {
-        content(&self.site.place.0.join("written"))
+        content(&self.site.dir.path().join("written"))
     }
 
     fn check(&self, seed: u64) {

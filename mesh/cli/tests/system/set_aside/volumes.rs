@@ -2,13 +2,14 @@
 
 use std::fs;
 
+use hedgerow_testkit::{Outcome, until};
+
 use super::{Site, content, listed, set_aside};
-use crate::harness::board::{Ended, until};
 
 const ALL: &str = "./app/data:/data, ./app:/etc/app:ro, ./conf:/conf, ./pages:/pages:ro, db:/db";
 
 /// Each start adds a line to `/data/log`, and shows what it finds through the folder above.
-fn run(site: &Site, name: &str, mounts: &str, options: &[&str]) -> Ended {
+fn run(site: &Site, name: &str, mounts: &str, options: &[&str]) -> Outcome {
     let text = format!(
         "name: {name}
 services:
@@ -35,7 +36,7 @@ fn run_keeps_or_refuses_what_a_changed_compose_file_would_leave_behind() {
     let Some(site) = Site::new() else { return };
     let operator = &site.boards[0];
     let write = |path: &str, text: &str| {
-        let path = site.place.0.join(path);
+        let path = site.dir.path().join(path);
         fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, text)).unwrap();
     };
     write("app/data/log", "first day\n\0");

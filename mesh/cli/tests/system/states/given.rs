@@ -8,14 +8,15 @@ use std::time::{Duration, SystemTime};
 
 use hedgerow::orders::{GivenState, OpenPart, Part, Restored};
 use hedgerow_replication::chunk::MemChunks;
+use hedgerow_testkit::{Board, until};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use rustix::process::{Signal, geteuid};
 use tokio::runtime::Runtime;
 
 use super::{NOTES, present, run, saved, state};
-use crate::harness::board::{Board, until};
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
 use crate::harness::orders::{orders, orders_after};
+use crate::harness::program::HEDGEROW;
 
 const UPLOADS: &str = ".hedgerow-uploads";
 const ON_GUEST: [&str; 2] = ["--constraint", "node.hostname == guest"];
@@ -36,7 +37,7 @@ fn uploads(board: &Board) -> usize {
 
 /// A mesh of one board that is named like the guest of the next mesh.
 fn old_board() -> Board {
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     board.json(&["init", "old"]);
     board.up("guest");
     board
@@ -64,7 +65,7 @@ fn shards_begin_in_a_new_mesh_with_their_states_and_a_second_restore_sets_their_
     drop(old);
 
     // The founder gets the uploads, and the guest the shards.
-    let founder = Board::founder();
+    let founder = Board::founder(HEDGEROW);
     let (guest, orders) = (Board::guest(&founder, "guest"), orders(&founder));
     let mut torn = states.clone();
     torn[1].chunks = Arc::new(MemChunks::default());
@@ -94,7 +95,7 @@ fn shards_begin_in_a_new_mesh_with_their_states_and_a_second_restore_sets_their_
 
 #[test]
 fn a_service_waits_for_a_state_that_is_away_and_spent_uploads_are_removed() {
-    let (runtime, mut founder) = (Runtime::new().unwrap(), Board::founder());
+    let (runtime, mut founder) = (Runtime::new().unwrap(), Board::founder(HEDGEROW));
     let (guest, orders) = (Board::guest(&founder, "guest"), orders(&founder));
     run(&founder, NOTES, &ON_GUEST);
     fs::write(state(&guest, "notes", "word"), "saved").unwrap();

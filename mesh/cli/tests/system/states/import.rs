@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::board::{finish, until};
+use hedgerow_testkit::{finish, skip, until};
+
 use crate::harness::loopback::{FIRST, mesh_of, own_network, save_image_with};
-use crate::harness::machine::skip;
 
 const START: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/proxy/start-postgres");
 /// The programs are those of this computer.

@@ -4,9 +4,10 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Instant;
 
+use hedgerow_testkit::{Board, TIMEOUT, until};
 use serde_json::Value;
 
-use crate::harness::board::{Board, TIMEOUT, until};
+use crate::harness::program::HEDGEROW;
 
 /// A server on loopback, and the token that is sent to it.
 #[derive(Clone)]
@@ -44,7 +45,7 @@ pub(super) fn token(board: &Board, flags: &[&str]) -> String {
 
 /// A running founder with these settings, and its API with a token that may operate.
 pub(super) fn founder(settings: &str) -> (Board, Api) {
-    let mut board = Board::new();
+    let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
     std::fs::write(board.home.join("hedgerow.toml"), settings).unwrap();
     let api = Api::at(&up(&mut board, "127.0.0.1:0")).with(&token(&board, &["--role", "operate"]));

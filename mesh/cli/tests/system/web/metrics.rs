@@ -4,17 +4,18 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixListener;
 use std::process::Command;
 
+use hedgerow_testkit::{Board, finish, get};
 use serde_json::{Map, Value, json};
 
 use super::{Dashboard, has};
-use crate::harness::board::{Board, finish, get};
+use crate::harness::program::HEDGEROW;
 
 const OF_BOARDS: &str = "cpu cores frequency memory memory_total disk disk_total network_in \
                          network_out temperature throttled disk_write disk_written";
 
 /// A data folder whose socket gives this telemetry, and asks `real` for all else.
 fn with_telemetry(real: &Board, telemetry: Value) -> Board {
-    let (folder, home) = (Board::new(), real.home.clone());
+    let (folder, home) = (Board::new(HEDGEROW), real.home.clone());
     std::fs::create_dir(&folder.home).unwrap();
     let socket = UnixListener::bind(folder.home.join("api.sock")).unwrap();
     std::thread::spawn(move || {
@@ -52,7 +53,7 @@ fn telemetry(node: &Value) -> Value {
 
 #[test]
 fn samples_become_metrics_and_topics_and_a_missing_one_is_never_zero() {
-    let real = Board::founder();
+    let real = Board::founder(HEDGEROW);
     let folder = with_telemetry(&real, telemetry(&real.id()));
     let mut dashboard = Dashboard::start(&folder, &[]);
     let api = dashboard.log_in().0;

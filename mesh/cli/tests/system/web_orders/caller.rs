@@ -4,9 +4,8 @@ use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
+use hedgerow_testkit::{Board, finish, until};
 use serde_json::Value;
-
-use crate::harness::board::{Board, finish, until};
 
 pub(super) struct Caller<'a> {
     url: String,

@@ -1,0 +1,26 @@
+//! The program under test, and checks of what it writes.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Command;
+
+/// The path of the program.
+pub(crate) const HEDGEROW: &str = env!("CARGO_BIN_EXE_hedgerow");
+
+/// The program, without settings from the environment of the tests.
+pub(crate) fn hedgerow() -> Command {
+    hedgerow_testkit::without_settings(HEDGEROW)
+}
+
+/// Checks that every line fits the screen, except the command that joins a board.
+pub(crate) fn assert_fits_screen(text: &str) {
+    for line in text.lines().filter(|line| !line.contains(" hedge1")) {
+        assert!(line.chars().count() <= 80, "{} columns: {line}", line.chars().count());
+    }
+}
+
+/// The permission bits of a file.
+pub(crate) fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
