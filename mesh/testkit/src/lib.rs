@@ -13,6 +13,7 @@ mod random;
 mod skip;
 mod temp;
 mod wait;
+mod weak;
 
 pub use board::{Board, form_mesh, get, get_within, until_formed};
 pub use disk::SmallDisk;
@@ -24,3 +25,4 @@ pub use random::{Rng, random_bytes};
 pub use skip::{has_programs, has_root, skip};
 pub use temp::{TempDir, temp_dir, temp_root};
 pub use wait::{TIMEOUT, until, until_within};
+pub use weak::{Card, CardMetrics, Hardware, Health, Speed, Unflushed, WeakMesh};
