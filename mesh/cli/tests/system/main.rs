@@ -52,6 +52,7 @@ mod owner;
 mod paths;
 mod placement;
 mod power;
+mod power_cuts;
 mod proxy;
 mod publish;
 mod quiet;
