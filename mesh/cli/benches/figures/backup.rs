@@ -87,10 +87,10 @@ impl Change {
         };
         let file = File::options().write(true).open(state.join("0")).unwrap();
         for _ in 0..bytes / page / 100 {
-            let mut place = [0; 8];
-            random.fill(&mut host);
-            let place = u64::from_le_bytes(host) % (bytes / page);
-            file.write_all_at(&content(page, random), host * page).unwrap();
+            let mut index = [0; 8];
+            random.fill(&mut index);
+            let index = u64::from_le_bytes(index) % (bytes / page);
+            file.write_all_at(&content(page, random), index * page).unwrap();
         }
         file.sync_all().unwrap();
         format!("scattered pages of {} KiB", page >> 10)

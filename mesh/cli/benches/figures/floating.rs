@@ -62,9 +62,9 @@ fn keepalived(lan: &Lan, dir: &TempDir, settings: &str) -> Vec<Programs> {
 }
 
 /// Lets the fault happen to a board. Returns the seconds without an answer, and those with two owners.
-fn measure(lan: &Lan, host: &TempDir, holder: usize, fault: Fault) -> (f64, f64) {
+fn measure(lan: &Lan, dir: &TempDir, holder: usize, fault: Fault) -> (f64, f64) {
     until("the phone gets an answer", || asks(lan, ADDRESS, PUT));
-    let script = host.path().join("watch.py");
+    let script = dir.path().join("watch.py");
     fs::write(&script, include_str!("../../tests/system/floating/watch.py")).unwrap();
     let watch = |host: usize, what: &[&str]| {
         let mut watch = lan.enter(host);
