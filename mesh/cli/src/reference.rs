@@ -62,7 +62,7 @@ fn page() -> String {
         "# Commands".to_owned(),
         "For operators who look up a command, an option or an exit code.".to_owned(),
         format!("<!-- Generated from the program. To update it: {REGENERATE} -->"),
-        "`hedgerow COMMAND --help` prints the same texts. [Conventions](command-line.md) says which \
+        "`hedgerow COMMAND --help` prints the same texts. [The command line](command-line.md) says which \
          commands need a key."
             .to_owned(),
         index(&root),

@@ -78,6 +78,7 @@ impl Deref for Status {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
+#[cfg_attr(feature = "schema", schemars(rename = "Status"))]
 pub struct ExtendedStatus {
     /// The released fields.
     #[serde(flatten)]

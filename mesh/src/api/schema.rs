@@ -13,7 +13,7 @@ pub use hedgerow_core::interface::views::{
 };
 use hedgerow_core::service::containers::{Image, Logins};
 use hedgerow_core::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
-pub use hedgerow_network::publish::door::{ContainerState, ContainerView};
+pub use hedgerow_network::publish::supervisor_socket::{ContainerState, ContainerView};
 use serde::{Deserialize, Serialize};
 
 pub use crate::agent::{Detail, EventLine, ExtendedStatus, MeshProblem, Status};
@@ -44,6 +44,7 @@ pub struct Version {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
+#[cfg_attr(feature = "schema", schemars(rename = "Version"))]
 pub struct ExtendedVersion {
     /// The released fields.
     #[serde(flatten)]

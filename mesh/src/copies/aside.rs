@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use hedgerow_core::words::plain::date;
-use hedgerow_sys::beneath::{Folder, Status, Way};
+use hedgerow_sys::beneath::{Folder, Resolution, Status};
 use hedgerow_sys::clock::unix_now;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
@@ -358,8 +358,9 @@ pub(crate) fn entries(home: &Path) -> Vec<Entry> {
 
 /// Whether `path` is the real state folder of a service, contains it, or lies in it. `lost+found` is not part of a state.
 fn touches_state(home: &Path, path: &Path) -> bool {
-    let real =
-        |path: &Path| Way::of(path).map_or_else(|_| path.to_owned(), |resolved| resolved.real);
+    let real = |path: &Path| {
+        Resolution::of(path).map_or_else(|_| path.to_owned(), |resolved| resolved.real)
+    };
     let (services, path) = (home.join(SERVICES), real(path));
     let names = Folder::open(&services).and_then(|all| all.list());
     names.into_iter().flatten().flatten().any(|name| {

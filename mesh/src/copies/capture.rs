@@ -17,12 +17,12 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 #[cfg(feature = "containers")]
-use hedgerow_containers::memory::still::StillError;
+use hedgerow_containers::memory::freeze;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Capture;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::btrfs::{BtrfsError, SnapshotError};
-use hedgerow_replication::capture::{CaptureError, CaptureReport, Look, OpenFiles, TrackedFolder};
+use hedgerow_replication::capture::{CaptureError, CaptureReport, OpenFiles, Scan, TrackedFolder};
 use hedgerow_replication::log::Position;
 use hedgerow_replication::manifest::ManifestError;
 use hedgerow_replication::store::{Draft, StoreError};
@@ -87,14 +87,14 @@ pub(crate) enum FreezeError {
     CheckpointPanicked,
     #[cfg(feature = "containers")]
     #[error(transparent)]
-    Containers(StillError),
+    Containers(freeze::FreezeError),
 }
 
 #[cfg(feature = "containers")]
-impl From<StillError> for FreezeError {
-    fn from(error: StillError) -> Self {
+impl From<freeze::FreezeError> for FreezeError {
+    fn from(error: freeze::FreezeError) -> Self {
         match error {
-            StillError::BeingStarted => Self::BeingStarted,
+            freeze::FreezeError::BeingStarted => Self::BeingStarted,
             error => Self::Containers(error),
         }
     }
@@ -309,7 +309,7 @@ fn scan(
     is_frozen: bool,
 ) -> Result<(), CaptureFailure> {
     let (now_ns, open) = (wall_ns(), freezer.open_files());
-    Ok(folder.look(Look { now_ns, open: &open, still: is_frozen, full: false }, draft)?)
+    Ok(folder.scan(Scan { now_ns, open: &open, still: is_frozen, full: false }, draft)?)
 }
 
 /// Refuses a state that may mix two moments.

@@ -29,7 +29,7 @@ use hedgerow_core::interface::io::Begin;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::log::LogError;
 use hedgerow_replication::restore::{RestoreError, RestoreOptions, restore, settle};
-use hedgerow_sys::beneath::{Folder, Way};
+use hedgerow_sys::beneath::{Folder, Resolution};
 use hedgerow_sys::clock;
 
 pub(crate) use self::diagnosis::{can_hold, fault};
@@ -294,8 +294,9 @@ fn put_in_place(
         restore_in_place(worker, id, link, folder)?;
     }
     if worker.replays_log {
-        let real =
-            Way::of(link).map_err(|source| FolderError::Io { path: link.to_owned(), source })?.real;
+        let real = Resolution::of(link)
+            .map_err(|source| FolderError::Io { path: link.to_owned(), source })?
+            .real;
         log::replay(worker, id, &real, restore_options()).map_err(FolderError::Replay)?;
     }
     Ok(())
@@ -371,7 +372,7 @@ fn make(service: &Path, folder: &Path) -> Result<(), FolderError> {
         // If the folder above it is missing too, so is the disk.
         Folder::open(above).map_err(failed(folder))?;
     }
-    let real = Way::of(folder).map_err(failed(folder))?.real;
+    let real = Resolution::of(folder).map_err(failed(folder))?.real;
     Folder::open("/")
         .and_then(|root| root.make_folders(real.strip_prefix("/").unwrap_or(&real), 0o755))
         .map_err(failed(folder))?;

@@ -250,7 +250,7 @@ pub(crate) async fn paced(
 ) -> Result<(), WireError> {
     for piece in bytes.chunks(PIECE_BYTES) {
         let length = piece.len() as u64;
-        while locked(pace).room() < length {
+        while locked(pace).available() < length {
             credit.notified().await;
         }
         locked(pace).on_sent(length, clock::now_ns());

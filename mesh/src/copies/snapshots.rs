@@ -29,7 +29,7 @@ use std::time::UNIX_EPOCH;
 
 use hedgerow_core::service::spec::{Engine, ServiceSpec};
 use hedgerow_replication::btrfs::{
-    BtrfsError, Image, Room, SnapshotError, Snapshots, Support, Unsupported, subvolume, support,
+    BtrfsError, Capacity, Image, SnapshotError, Snapshots, Support, Unsupported, subvolume, support,
 };
 use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::restore::RestoreOptions;
@@ -208,7 +208,7 @@ impl StateSnapshots {
             self.all.keep(&[])?;
         }
         if let Some(image) = &self.image {
-            let Room { total, free } = image.room()?;
+            let Capacity { total, free } = image.capacity()?;
             let needed = new_bytes(self.newest.as_ref(), &to) + RESERVE_BYTES;
             image.grow(total + needed.saturating_sub(free))?;
         }

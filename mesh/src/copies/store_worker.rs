@@ -388,7 +388,7 @@ impl StoreWorker {
             let kept = states.iter().copied().chain(self.full_state()).chain(self.snapshot_state());
             let pinned: Vec<CkptId> = kept.chain(self.pins.states()).map(ckpt).collect();
             let full = is_nearly_full(&self.folder);
-            self.store()?.save_room(full);
+            self.store()?.save_space(full);
             let report = match self.store()?.gc(STATES, &pinned) {
                 Err(error) if error.is_loss() => return self.discard_unreadable(),
                 done => done?,

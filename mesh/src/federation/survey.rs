@@ -8,7 +8,7 @@ use hedgerow_core::base::id::{NodeId, PublicKey};
 use hedgerow_core::interface::io::{Command, NodeView, Reply, ViewState};
 use hedgerow_core::interface::views::{BoardState, LinkState, ServiceState};
 use hedgerow_sys::clock::unix_now;
-use hedgerow_updates::federation::{BULLETIN_BYTES_MAX, Cargo, ClusterRollout};
+use hedgerow_updates::federation::{CLUSTER_REPORT_BYTES_MAX, Cargo, ClusterRollout};
 use tokio::time::sleep;
 
 use super::clusters::{self, ClusterProblem, ClusterReport, Report, Summary};
@@ -93,7 +93,7 @@ impl Survey {
         self.own = Some(own.clone());
         loop {
             let text = serde_json::to_string(&own).ok()?;
-            if text.len() <= BULLETIN_BYTES_MAX {
+            if text.len() <= CLUSTER_REPORT_BYTES_MAX {
                 return Some(text);
             }
             own.summary.releases.pop()?;

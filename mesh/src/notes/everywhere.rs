@@ -1,11 +1,11 @@
 //! The order about a service that runs everywhere.
 //!
-//! It travels in a note, as a [`Decree`]. The crate of updates knows no services, and a board must store and pass on an
+//! It travels in a note, as a [`EverywhereOrder`]. The crate of updates knows no services, and a board must store and pass on an
 //! order of a newer release that it cannot read. So the note has the specification as plain JSON. Only this module writes
 //! and reads that.
 
 use hedgerow_core::service::spec::{ServiceSpec, SpecError};
-use hedgerow_updates::Decree;
+use hedgerow_updates::EverywhereOrder;
 use serde::Deserialize as _;
 
 /// What all boards that fit shall do with a service.
@@ -26,7 +26,7 @@ pub(crate) enum EverywhereOrderError {
 
 impl EverywhereAction {
     /// The action in an order. Its specification is checked.
-    pub(crate) fn of(order: &Decree) -> Result<Self, EverywhereOrderError> {
+    pub(crate) fn of(order: &EverywhereOrder) -> Result<Self, EverywhereOrderError> {
         let Some(json) = &order.service else { return Ok(Self::Stop) };
         let spec = ServiceSpec::deserialize(json)?;
         spec.check()?;
@@ -40,7 +40,10 @@ impl EverywhereAction {
             Self::Run(spec) => Some(serde_json::json!(spec)),
             Self::Stop => None,
         };
-        hedgerow_updates::Statement::Decree(service.to_owned(), Decree { over, service: json })
+        hedgerow_updates::Statement::Decree(
+            service.to_owned(),
+            EverywhereOrder { over, service: json },
+        )
     }
 }
 

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use hedgerow_compose::{Compose, Import, Kept};
 use hedgerow_core::service::containers::{Containers, Seed};
 use hedgerow_images::Packed;
-use hedgerow_sys::beneath::{Folder, Way};
+use hedgerow_sys::beneath::{Folder, Resolution};
 use tokio::task::spawn_blocking;
 
 use super::{Error, Orders, Progress, Result, images};
@@ -109,7 +109,7 @@ fn parse(containers: &Containers, text: &str) -> Result<Import> {
 #[warn(clippy::disallowed_methods)]
 fn texts(Import { volume, path }: &Import, budget: &mut usize) -> Option<BTreeMap<String, String>> {
     // The operator has chosen `path`. A program may change what is below it.
-    let real = Way::of(path).ok()?.real;
+    let real = Resolution::of(path).ok()?.real;
     let (top, last) = (Folder::open_real(real.parent()?).ok()?, Path::new(real.file_name()?));
     let (mut texts, mut left, mut waiting) = (BTreeMap::new(), *budget, vec![last.to_owned()]);
     while let Some(file) = waiting.pop() {

@@ -184,7 +184,7 @@ impl Drop for Channel {
 
 impl Flow {
     fn can_send(&self) -> bool {
-        self.untaken.len() < self.window && self.pace.room() > 0
+        self.untaken.len() < self.window && self.pace.available() > 0
     }
 
     fn offer(&mut self, outbox: &mpsc::Sender<Frame>) {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::placement::CLIENTS_TIME_MAX;
-use hedgerow_network::publish::door;
+use hedgerow_network::publish::supervisor_socket;
 use hedgerow_shim::view::CONTAINERS;
 
 use super::workers::Order;
@@ -30,7 +30,7 @@ impl Workloads {
         move || {
             let ports = shared.iter().filter_map(|it| it.ports.get()).flatten();
             let ports: Vec<u16> = ports.map(|(_, port)| *port).collect();
-            listeners::has_clients(&ports) || door::has_clients(&supervisor, &name)
+            listeners::has_clients(&ports) || supervisor_socket::has_clients(&supervisor, &name)
         }
     }
 

@@ -13,8 +13,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use hedgerow_containers::memory::probe::probe;
-use hedgerow_containers::news::{Failure, News};
 use hedgerow_containers::plan::Plan;
+use hedgerow_containers::reports::{Failure, Reports};
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::interface::io::{Exit, Report};
 use hedgerow_core::service::containers::{Container, Containers, Options, Source, stop_grace};
@@ -76,12 +76,12 @@ impl Backend for Oci {
         }
         loop {
             fallback::note_start(&job.folder, run);
-            condition::report(thread, &News::of(&job.folder));
+            condition::report(thread, &Reports::of(&job.folder));
             let Some(handle) = self.shims.start(thread, (job, run), &what, None)? else {
                 return Ok(Exit::Stopped);
             };
             let exit = self.adopt(thread, &what, handle);
-            match (&exit, News::of(&job.folder).failure(), &mut fallback) {
+            match (&exit, Reports::of(&job.folder).failure(), &mut fallback) {
                 (Exit::Failed { .. }, Some(Failure::NotRestored(why)), Some(fallback)) => {
                     fallback.step(thread, &why)?;
                     plan()?;
@@ -115,17 +115,17 @@ impl Backend for Oci {
         disks::note_in_background(&what.folder, &plan);
         // The supervisor accepts each connection to a port of the service. So a health check asks the container itself.
         let inside = containers().take(1).flat_map(|container| &container.ports);
-        let news = News::of(&what.folder);
+        let reports = Reports::of(&what.folder);
         let target = Target {
             ports: List::capped(inside.map(|port| (Name::capped(&port.name), port.number))),
-            hosts: Box::new(move || news.address().into_iter().map(Into::into).collect()),
+            hosts: Box::new(move || reports.address().into_iter().map(Into::into).collect()),
             command: Vec::new(),
         };
         let watched =
             Watched { ports: ports_of(what), target, stop_grace: stop_grace(containers()) };
         let files = handle.files().clone();
         let watch = || thread.watch(handle, watched, &self.shims.tasks);
-        let watch = || condition::report_during(thread, &News::of(&what.folder), watch);
+        let watch = || condition::report_during(thread, &Reports::of(&what.folder), watch);
         let exit = match need_veth(containers()) {
             true => self.firewall.during(&thread.instance.to_string(), watch),
             false => watch(),
@@ -133,18 +133,18 @@ impl Backend for Oci {
         cgroup::thaw_left(&files);
         fallback::note_end(&what.folder, &exit);
         plan.remove_secrets(&what.folder);
-        match (exit, News::of(&what.folder).failure()) {
+        match (exit, Reports::of(&what.folder).failure()) {
             (Exit::Code { .. }, Some(failure)) => exit_of(failure),
             (exit, _) => exit,
         }
     }
 
     fn works(&self, folder: &Path) -> bool {
-        News::of(folder).works()
+        Reports::of(folder).works()
     }
 
     fn failing(&self, folder: &Path) -> Option<String> {
-        Some(News::of(folder).condition().failing.to_string()).filter(|it| !it.is_empty())
+        Some(Reports::of(folder).condition().failing.to_string()).filter(|it| !it.is_empty())
     }
 }
 

@@ -26,7 +26,7 @@ use hedgerow_containers::plan::Plan;
 use hedgerow_core::service::containers::{Container, Source, VOLUMES};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
-use hedgerow_network::publish::door::Door;
+use hedgerow_network::publish::supervisor_socket::SupervisorSocket;
 use hedgerow_shim::enter::{ENTERS, INSIDE, Setting};
 use hedgerow_shim::instance::Files;
 use hedgerow_shim::owner::Owner;
@@ -230,7 +230,7 @@ impl Site {
     }
 
     /// Starts a helper, which waits for its work. Blocks.
-    pub(crate) fn spawn(&self) -> Result<(Door, Child), Refusal> {
+    pub(crate) fn spawn(&self) -> Result<(SupervisorSocket, Child), Refusal> {
         if self.program.as_os_str().is_empty() {
             return Err(failed("the program on this board does not have that command"));
         }
@@ -361,9 +361,9 @@ fn owner_named(user: Option<&str>) -> Result<Option<Owner>, Refusal> {
     Owner::find(user, group).map_err(|why| RefusalKind::CannotStart.because(why))
 }
 
-fn message_socket(socket: UnixStream) -> io::Result<Door> {
+fn message_socket(socket: UnixStream) -> io::Result<SupervisorSocket> {
     socket.set_nonblocking(true)?;
-    Door::new(socket.try_into()?)
+    SupervisorSocket::new(socket.try_into()?)
 }
 
 fn failed(why: impl ToString) -> Refusal {

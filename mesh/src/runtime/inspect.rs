@@ -51,7 +51,7 @@ impl Home {
     /// The containers of a service here that need long for their first health check, for its operator.
     #[cfg(feature = "containers")]
     pub(crate) fn late_containers(&self, service: &str) -> Vec<String> {
-        hedgerow_containers::news::News::of(&self.path().join(SERVICES).join(service)).late()
+        hedgerow_containers::reports::Reports::of(&self.path().join(SERVICES).join(service)).late()
     }
 
     /// How this board holds the state of a service, for its operator.

@@ -8,7 +8,7 @@ use hedgerow_core::interface::io::Exit;
 use hedgerow_shim::handle::Handle;
 use hedgerow_shim::instance::Instance;
 use hedgerow_shim::owner::Owner;
-use hedgerow_shim::program::Sought;
+use hedgerow_shim::program::ProgramLookup;
 use hedgerow_shim::view::CONTAINERS;
 use hedgerow_sys::beneath::Folder;
 
@@ -27,7 +27,7 @@ pub(super) struct Processes(pub(super) Shims);
 impl Backend for Processes {
     fn check(&self, Job { instance, spec, folder, .. }: &Job) -> Option<Result<(), StartError>> {
         let path = spec.env.iter().find(|(name, _)| **name == *"PATH");
-        let sought = Sought {
+        let lookup = ProgramLookup {
             program: spec.command.first().map(ToString::to_string).unwrap_or_default(),
             folder: folder.clone(),
             state: spec.state.as_ref().map(ToString::to_string),
@@ -38,7 +38,7 @@ impl Backend for Processes {
                 // Without a tmpfs, the path of a socket may be too long.
                 let files = self.0.launcher.files(&instance.service, instance.ordinal)?;
                 ownership::open_old(folder);
-                self.0.launcher.clone().owned_by(owner).check(sought, &files)?;
+                self.0.launcher.clone().owned_by(owner).check(lookup, &files)?;
                 Ok(spec.state.as_ref().map_or(Ok(()), |state| folder::can_hold(folder, state))?)
             },
         ))

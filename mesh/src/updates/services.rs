@@ -9,7 +9,7 @@ use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::words::plain::clean;
 use hedgerow_updates::steps::Slots;
-use hedgerow_updates::{Decree, Installed, Kind, Updater};
+use hedgerow_updates::{EverywhereOrder, Installed, Kind, Updater};
 
 use super::MeshSnapshot;
 use super::worker::Board;
@@ -20,7 +20,7 @@ use crate::runtime::everywhere::Wanted;
 #[derive(Default)]
 pub(super) struct Services {
     releases: Vec<Installed>,
-    orders: BTreeMap<String, Decree>,
+    orders: BTreeMap<String, EverywhereOrder>,
     is_drained: Option<bool>,
 }
 
@@ -35,13 +35,14 @@ impl Services {
         let orders = self.orders.iter().map(|(name, order)| (&**name, order));
         if self.is_drained == Some(snapshot.is_drained)
             && releases().eq(&self.releases)
-            && updater.decrees().eq(orders)
+            && updater.everywhere_orders().eq(orders)
         {
             return;
         }
         self.is_drained = Some(snapshot.is_drained);
         self.releases = releases().cloned().collect();
-        self.orders = updater.decrees().map(|(name, it)| (name.to_owned(), it.clone())).collect();
+        self.orders =
+            updater.everywhere_orders().map(|(name, it)| (name.to_owned(), it.clone())).collect();
 
         let fits = |spec: &ServiceSpec| {
             (spec.classes.is_empty() || spec.classes.contains(&me.board.class))

@@ -145,7 +145,9 @@ impl Worker {
                 }
                 Some(Event::Gateway(call, reply)) => {
                     self.carries = Some(call.carries);
-                    call.cluster_report.iter().for_each(|text| self.updater.post_bulletin(text));
+                    call.cluster_report
+                        .iter()
+                        .for_each(|text| self.updater.post_cluster_report(text));
                     drop(reply.send(self.updater.cargo()));
                 }
                 Some(Event::Stop) => return None,

@@ -68,7 +68,7 @@ impl World {
         let now = self.now;
         let state = self.board(board);
         let local = state.clock.local(now);
-        let belief = state.node.as_ref().and_then(|node| node.reign(local));
+        let belief = state.node.as_ref().and_then(|node| node.leadership(local));
         if belief != state.belief {
             state.belief = belief;
             self.convert_belief(board);

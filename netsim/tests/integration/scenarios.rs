@@ -10,7 +10,7 @@ use hedgerow_netsim::plan::Plan;
 use hedgerow_netsim::swarm::Schedule;
 use hedgerow_netsim::time::SECOND;
 use hedgerow_netsim::world::World;
-use hedgerow_netsim::{campaign, scenario, swarm, told};
+use hedgerow_netsim::{campaign, event_names, scenario, swarm};
 
 fn scenario_files() -> Vec<PathBuf> {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios");
@@ -59,7 +59,7 @@ fn every_scenario_passes_with_all_faults_effective_and_all_events_reported() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     let reported: BTreeSet<&str> = all.into_iter().flat_map(|(_, reported)| reported).collect();
     let unreported: Vec<&&str> =
-        told::EVENTS.iter().filter(|event| !reported.contains(*event)).collect();
+        event_names::EVENTS.iter().filter(|event| !reported.contains(*event)).collect();
     assert!(unreported.is_empty(), "{unreported:?}");
 }
 

@@ -117,7 +117,7 @@ impl Federation {
         let rollouts = ClusterRollout::all_in(&cluster.boards[board].status());
         let why = held.map(|it| it.to_string());
         let text = serde_json::json!((rollouts, why, " ".repeat(PROOF_BYTES))).to_string();
-        self.gateways.call(at, |updater, _| updater.post_bulletin(&text));
+        self.gateways.call(at, |updater, _| updater.post_cluster_report(&text));
     }
 }
 

@@ -6,7 +6,7 @@ use hedgerow_netsim_updates::{
     Hostile, Network, Publisher, START_UNIX, Spread, World, campaign, content,
 };
 use hedgerow_replication::vfs::Loss;
-use hedgerow_updates::{Decree, Kind, Rollout, Statement, Step, Wave};
+use hedgerow_updates::{EverywhereOrder, Kind, Rollout, Statement, Step, Wave};
 
 const DAY: u64 = 86_400;
 const SOAK_MS: u32 = 3_000;
@@ -457,7 +457,10 @@ fn a_removal_ends_an_earlier_order_for_good() {
     for (over, holds) in [(1, false), (2, true)] {
         let mut world = World::new(1, 2);
         release_as(&mut world, 1, Kind::Everywhere, "app.toml");
-        world.order(Statement::Decree("app".into(), Decree { over, service: Some(1.into()) }));
+        world.order(Statement::Decree(
+            "app".into(),
+            EverywhereOrder { over, service: Some(1.into()) },
+        ));
         release_as(&mut world, 2, Kind::Everywhere, "");
         release_as(&mut world, 3, Kind::File, "app");
         assert_eq!(world.versions(), [3, 3]);

@@ -10,16 +10,16 @@ fn a_master_hands_its_role_over_and_the_service_keeps_its_process() {
         // The master stops first. Then the board stops that is left: the first one is still silent, so the successor needs it.
         let mut left = vec![0, 1, 2];
         for is_master in [true, false, true] {
-            let reigns = |at: &usize| trio.master(*at)["reigns"] == true;
-            let at = left.iter().position(|at| reigns(at) == is_master);
+            let leads = |at: &usize| trio.master(*at)["reigns"] == true;
+            let at = left.iter().position(|at| leads(at) == is_master);
             let at = left.remove(at.expect("a master, also right after a restart"));
             let term = trio.master(at)["term"].as_u64().unwrap();
             trio.stop(at);
             let others = (0..3).filter(|other| *other != at).map(|other| trio.master(other));
-            let heirs: Vec<_> = others.filter(|master| master["reigns"] == true).collect();
+            let successors: Vec<_> = others.filter(|master| master["reigns"] == true).collect();
             let log = trio.boards[at].log();
-            assert_eq!(heirs.len(), 1, "no master after the stop of board {at}:\n{log}");
-            assert_eq!(heirs[0]["term"], term + u64::from(is_master));
+            assert_eq!(successors.len(), 1, "no master after the stop of board {at}:\n{log}");
+            assert_eq!(successors[0]["term"], term + u64::from(is_master));
             let warns = |line: &str| line.contains("WARN") && line.contains("being master");
             assert!(!log.lines().any(warns), "{log}");
             trio.start(at);

@@ -18,7 +18,7 @@ use crate::interface::io::{Effect, Event};
 use crate::interface::power::{Hook, PowerNews, PowerView, Switch, SwitchId};
 use crate::policy::placement::Placer;
 use crate::policy::power::{
-    Indispensable, Outlook, can_cycle, can_switch_on, has_unique_name, ipv4_of,
+    Indispensable, PowerPlanner, can_cycle, can_switch_on, has_unique_name, ipv4_of,
 };
 use crate::state::members::Member;
 use crate::state::power::{Cause, PowerPhase, PowerRecord};
@@ -175,14 +175,14 @@ impl Node {
         let is_awake = self.members.is_up(&node) && !table.is_draining_or_leaving(&node);
         (claims.abilities.can_sleep && is_awake).then_some(())?;
         let placer = Placer::of(&self.members, &self.specs, &self.directory)?;
-        let outlook = Outlook::new(placer, table, BTreeSet::new(), &|_| Vec::new());
+        let planner = PowerPlanner::new(placer, table, BTreeSet::new(), &|_| Vec::new());
         let runs = table.rows.iter().find(|row| row.active == node && row.needs(&node));
         let why = match (runs, claims.abilities.sleep_after_s) {
             (_, None) => Indispensable::OnlyByOrder,
             (Some(row), _) => Indispensable::Runs(row.instance().to_string()),
             (None, Some(seconds)) => {
                 let percent = claims.abilities.idle_percent;
-                let spared = outlook.can_spare(node, &Cause::Idle { percent, seconds });
+                let spared = planner.can_spare(node, &Cause::Idle { percent, seconds });
                 spared
                     .err()
                     .or(claims.idle.is_none().then_some(Indispensable::Busy { percent, seconds }))?

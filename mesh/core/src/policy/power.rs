@@ -42,7 +42,7 @@ pub(crate) enum Indispensable {
 
 /// The mesh as the master sees it. Boards that are being woken count as awake.
 #[derive(Clone)]
-pub(crate) struct Outlook<'a> {
+pub(crate) struct PowerPlanner<'a> {
     placer: Placer<'a>,
     table: &'a Table,
     /// Boards that are up, but must not be relied on.
@@ -51,7 +51,7 @@ pub(crate) struct Outlook<'a> {
     useless: &'a dyn Fn(&Row) -> Vec<NodeId>,
 }
 
-impl<'a> Outlook<'a> {
+impl<'a> PowerPlanner<'a> {
     pub(crate) fn new(
         mut placer: Placer<'a>,
         table: &'a Table,
@@ -148,7 +148,7 @@ impl<'a> Outlook<'a> {
     }
 
     /// Whether a board that sleeps could run an instance of a service.
-    pub(crate) fn has_room(&mut self, spec: &ServiceSpec, node: NodeId) -> bool {
+    pub(crate) fn has_capacity(&mut self, spec: &ServiceSpec, node: NodeId) -> bool {
         let instance = crate::service::order::Instance { service: spec.name.clone(), ordinal: 0 };
         let others = self.placer.members.up().map(|(it, _)| *it).filter(|it| *it != node).collect();
         let coming = core::mem::replace(&mut self.placer.assumed_awake, [node].into());
@@ -205,7 +205,7 @@ impl<'a> Outlook<'a> {
             let standby = spec.later.placement.wants_standby().then_some(node);
             self.placer.put(Row { active: successor, standby, fill: None, able: None, ..row });
         }
-        if let Some((_, Cause::Standby(it) | Cause::Crowded(it, _) | Cause::Room(it))) =
+        if let Some((_, Cause::Standby(it) | Cause::Crowded(it, _) | Cause::Capacity(it))) =
             self.wanted_by_rows(&[node])
         {
             return Err(it);
@@ -221,7 +221,7 @@ impl<'a> Outlook<'a> {
             let here = seen.entry((row.service.clone(), row.active)).or_default();
             let others = core::mem::replace(here, here.saturating_add(1));
             let cause = match others {
-                _ if self.is_stranded(&row) => Cause::Room(name_of(&row)),
+                _ if self.is_stranded(&row) => Cause::Capacity(name_of(&row)),
                 0 => continue,
                 _ => Cause::Crowded(name_of(&row), others),
             };

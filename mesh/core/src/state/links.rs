@@ -145,7 +145,7 @@ impl Links {
 
     /// For tests: until when a part other than the rings wants a link to `peer`.
     #[cfg(test)]
-    pub(crate) fn errand(&self, peer: &NodeId) -> Time {
+    pub(crate) fn requested_until(&self, peer: &NodeId) -> Time {
         self.peers.get(peer).map_or(Time::default(), |link| link.requested_until)
     }
 

@@ -15,7 +15,7 @@ pub(crate) fn noted(order: &Order) -> Noted {
 }
 
 /// Whether one more order can be noted at the time `unix`.
-pub(crate) fn has_room(orders: &[Noted], unix: u64) -> bool {
+pub(crate) fn has_capacity(orders: &[Noted], unix: u64) -> bool {
     orders.len() < ORDERS_MAX || dated_ahead(orders, unix).is_some()
 }
 

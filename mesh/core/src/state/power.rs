@@ -72,7 +72,7 @@ pub(crate) enum Cause {
     /// This instance shares its board with so many others of its service.
     Crowded(Name, u8),
     /// No board that is awake has capacity for this service.
-    Room(Name),
+    Capacity(Name),
     /// This instance belongs to the board.
     Named(Name),
     /// The board has been down for so many seconds.

@@ -69,7 +69,7 @@ impl PowerAbilities {
 
 impl NodeRecord {
     /// Whether the board says anything about power.
-    pub(crate) fn tells_power(&self) -> bool {
+    pub(crate) fn has_power_claims(&self) -> bool {
         self.extension(POWER).is_some()
     }
 

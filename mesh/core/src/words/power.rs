@@ -46,7 +46,7 @@ impl fmt::Display for Cause {
             Self::Crowded(instance, others) => {
                 write!(f, "{instance} had to share a board with {others} more of its service")
             }
-            Self::Room(service) => write!(f, "no other board had capacity for {service}"),
+            Self::Capacity(service) => write!(f, "no other board had capacity for {service}"),
             Self::Named(instance) => write!(f, "{instance} needs this board"),
             Self::Down(seconds) => write!(f, "it was down for {seconds} s"),
             Self::Policy(policy, why) => write!(f, "{why} (policy `{policy}`)"),

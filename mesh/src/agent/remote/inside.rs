@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hedgerow_core::base::bounded::Blob;
 use hedgerow_core::trust::remote::{ServiceTask, Verb};
-use hedgerow_network::publish::door::Door;
+use hedgerow_network::publish::supervisor_socket::SupervisorSocket;
 use rustix::termios::{Winsize, tcsetwinsize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
@@ -75,7 +75,7 @@ pub(super) async fn run(
 
 /// `end` is the other end of the terminal, or of the input.
 async fn pass_on(
-    (helper, mut child): (&Door, Child),
+    (helper, mut child): (&SupervisorSocket, Child),
     end: Option<OwnedFd>,
     has_terminal: bool,
     channel: &Channel,
@@ -143,7 +143,7 @@ async fn send_output(
 async fn take_input(
     mut input: Option<pipe::Sender>,
     terminal: Option<OwnedFd>,
-    helper: &Door,
+    helper: &SupervisorSocket,
     channel: &Channel,
 ) -> Failure {
     loop {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::trust::remote::ServiceTask;
-use hedgerow_network::publish::door::{ContainerState, ContainerView, Wish};
+use hedgerow_network::publish::supervisor_socket::{ContainerState, ContainerView, Operation};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -108,7 +108,7 @@ async fn begin(here: &LocalInstance, container: Option<String>) -> Result<Previo
                 format!("{instance} has no container `{name}`; it has {has}"),
             ))
         }
-        Some(name) if names.len() > 1 => match here.ask(Wish::Restart(name.clone())).await {
+        Some(name) if names.len() > 1 => match here.ask(Operation::Restart(name.clone())).await {
             Ok(Some(restarts)) => Ok(PreviousRun::Container { name, restarts, run_id }),
             Ok(None) => Err(failed(format!(
                 "{instance} still starts, or an older release has started it: restart the whole service"
@@ -142,7 +142,8 @@ impl PreviousRun {
             }
             Self::Instance { .. } => Progress::Waits,
             Self::Container { name, restarts, run_id } => {
-                let all: Option<Vec<ContainerView>> = now.ask(Wish::List).await.unwrap_or_default();
+                let all: Option<Vec<ContainerView>> =
+                    now.ask(Operation::List).await.unwrap_or_default();
                 let is_new =
                     |it: &ContainerView| it.restarts > *restarts || now.run_id() != *run_id;
                 match all.into_iter().flatten().find(|it| it.name == *name && is_new(it)) {

@@ -9,7 +9,9 @@ use hedgerow_core::service::containers::{Container, Containers};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
-use hedgerow_network::publish::door::{self, ContainerState, ContainerView, Wish};
+use hedgerow_network::publish::supervisor_socket::{
+    self, ContainerState, ContainerView, Operation,
+};
 use hedgerow_shim::view::CONTAINERS;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -117,17 +119,19 @@ impl LocalInstance {
     /// The answer of its supervisor. None: it has none.
     pub(in crate::agent) async fn ask<T: DeserializeOwned>(
         &self,
-        request: Wish,
+        request: Operation,
     ) -> io::Result<Option<T>> {
         let name = self.instance.to_string();
         let folder = self.client.home.join(SERVICES).join(&name).join(CONTAINERS);
-        door::ask(&folder, &name, request).await
+        supervisor_socket::ask(&folder, &name, request).await
     }
 
     pub(in crate::agent) async fn detail(&self) -> Detail {
         let runs = self.run_id().is_some();
         let reported = match runs && !self.containers.is_empty() {
-            true => timeout(LIST_WAIT, self.ask(Wish::List)).await.ok().and_then(|it| it.ok()?),
+            true => {
+                timeout(LIST_WAIT, self.ask(Operation::List)).await.ok().and_then(|it| it.ok()?)
+            }
             false => None,
         };
         let ordered = |container: &Container| {

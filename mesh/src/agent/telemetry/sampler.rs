@@ -7,7 +7,7 @@ use futures::future::join_all;
 use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::order::Instance;
 use hedgerow_network::publish::PortTraffic;
-use hedgerow_network::publish::door::{ContainerState, ContainerView};
+use hedgerow_network::publish::supervisor_socket::{ContainerState, ContainerView};
 use hedgerow_sys::clock::{now_ns, unix_now};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};

@@ -152,7 +152,7 @@ impl Scans<'_> {
         let between = self.scanned.take().zip(end);
         let touched =
             between.and_then(|(from, to)| Touched::between(&self.log.segments(), from, to));
-        self.folder.look_logged(&self.backing, touched.as_ref(), is_held, draft)?;
+        self.folder.scan_logged(&self.backing, touched.as_ref(), is_held, draft)?;
         *self.scanned = end;
         Ok(())
     }

@@ -13,7 +13,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use hedgerow_sys::beneath::{Folder, Link, Status, Way};
+use hedgerow_sys::beneath::{Folder, Link, Resolution, Status};
 use hedgerow_sys::files::READ_ONLY;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
@@ -70,7 +70,7 @@ pub(crate) enum LinkError {
 }
 
 /// Resolves the path of the state folder of the service in the folder `service`, if all its links may be followed.
-pub(crate) fn resolve(service: &Path, state: &str) -> Result<Way, FolderError> {
+pub(crate) fn resolve(service: &Path, state: &str) -> Result<Resolution, FolderError> {
     let (own, resolved) = trace(service, state)?;
     let Some(first) = resolved.links.first().filter(|_| resolved.real != live_in(&own)) else {
         return Ok(resolved);
@@ -116,7 +116,9 @@ pub(crate) fn started_in(service: &Path) -> Option<PathBuf> {
     match Start::read(service).ok()?? {
         Start { state, .. } if state.is_empty() => None,
         Start { target: Some(target), .. } => Some(target.into()),
-        Start { state, .. } => Some(Way::of(service).ok()?.real.join(state).components().collect()),
+        Start { state, .. } => {
+            Some(Resolution::of(service).ok()?.real.join(state).components().collect())
+        }
     }
 }
 
@@ -192,10 +194,10 @@ fn adopt(service: &Path, runs: bool) -> Result<(), FolderError> {
 }
 
 /// The real path of the service's folder, and the resolved path below it.
-fn trace(service: &Path, state: &str) -> Result<(PathBuf, Way), FolderError> {
+fn trace(service: &Path, state: &str) -> Result<(PathBuf, Resolution), FolderError> {
     let failed = |source| FolderError::Io { path: service.join(state), source };
-    let own = Way::of(service).map_err(failed)?.real;
-    let resolved = Way::from(&own, Path::new(state)).map_err(failed)?;
+    let own = Resolution::of(service).map_err(failed)?.real;
+    let resolved = Resolution::from(&own, Path::new(state)).map_err(failed)?;
     Ok((own, resolved))
 }
 
@@ -217,15 +219,16 @@ fn grants_nothing(link: &Link, target: &Path) -> bool {
 /// Whether `target` is in a folder of Hedgerow, or has one in it.
 fn is_reserved(service: &Path, target: &Path) -> bool {
     let Some(home) = service.parent().and_then(Path::parent) else { return false };
-    let real =
-        |path: &Path| Way::of(path).map_or_else(|_| path.to_owned(), |resolved| resolved.real);
+    let real = |path: &Path| {
+        Resolution::of(path).map_or_else(|_| path.to_owned(), |resolved| resolved.real)
+    };
     let mut own = FOLDERS.iter().chain(&READ_ONLY).map(|name| real(&home.join(name)));
     real(home).starts_with(target)
         || own.any(|own| target.starts_with(&own) || own.starts_with(target))
 }
 
 impl Start {
-    fn at(state: &str, resolved: &Way) -> Self {
+    fn at(state: &str, resolved: &Resolution) -> Self {
         Self {
             state: state.to_owned(),
             target: resolved.links.first().map(|_| text(&resolved.real)),

@@ -13,7 +13,7 @@ use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::place::{self, Place, mount_below};
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{ChunkId, SealedManifest, Store};
-use hedgerow_sys::beneath::{Folder, Way};
+use hedgerow_sys::beneath::{Folder, Resolution};
 
 use super::super::aside::{Aside, Why};
 use super::super::capture::state_bytes;
@@ -70,7 +70,7 @@ pub(in crate::copies) fn is_large(state: &SealedManifest) -> bool {
 pub(crate) fn is_own_folder(service: &Path, link: &Path) -> bool {
     let parents = link.parent().and_then(|above| above.strip_prefix(service).ok());
     let [service, above] = [Some(service), link.parent()]
-        .map(|path| path.and_then(|path| Some(Way::of(path).ok()?.real)));
+        .map(|path| path.and_then(|path| Some(Resolution::of(path).ok()?.real)));
     let is_inside = match (service, above, parents) {
         (Some(service), Some(above), Some(relative)) => above == service.join(relative),
         // It is not there yet.

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 
-use hedgerow_sys::beneath::{Folder, Status, Way};
+use hedgerow_sys::beneath::{Folder, Resolution, Status};
 use serde::{Deserialize, Serialize};
 
 /// The size and the time of a larger file stand for its content.
@@ -42,7 +42,7 @@ pub(super) struct Tree {
 impl Tree {
     pub(super) fn open(path: &Path) -> Option<Self> {
         // The operator has chosen `path`. A program may change what is below it.
-        let real = Way::of(path).ok()?.real;
+        let real = Resolution::of(path).ok()?.real;
         let (above, last) = (Folder::open_real(real.parent()?).ok()?, real.file_name()?.into());
         let file = match above.status(&last).ok()?.is_folder() {
             true => None,

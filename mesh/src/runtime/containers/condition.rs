@@ -4,7 +4,7 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hedgerow_containers::news::News;
+use hedgerow_containers::reports::Reports;
 use hedgerow_core::interface::io::Report;
 use hedgerow_core::service::order::Condition;
 
@@ -17,12 +17,16 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
 
 /// Reports the current condition. Call it before a start, so that the service is never seen without one.
-pub(super) fn report(thread: &Thread, supervisor: &News) {
+pub(super) fn report(thread: &Thread, supervisor: &Reports) {
     thread.report(Report::Containers { epoch: thread.epoch, condition: supervisor.condition() });
 }
 
 /// Reports each change of the condition while `watch` runs. No report follows the return.
-pub(super) fn report_during<T>(thread: &Thread, supervisor: &News, watch: impl FnOnce() -> T) -> T {
+pub(super) fn report_during<T>(
+    thread: &Thread,
+    supervisor: &Reports,
+    watch: impl FnOnce() -> T,
+) -> T {
     let (instance, epoch, reports) = (&thread.instance, thread.epoch, &thread.reports);
     let (running, ended) = sync_channel::<()>(0);
     let follow = move || {
@@ -46,7 +50,7 @@ pub(super) fn report_during<T>(thread: &Thread, supervisor: &News, watch: impl F
     };
     // The supervisor reports through files. The caller renews the lease, so it must not wait for a disk.
     thread::scope(|scope| {
-        let name = "hedgerow-news".to_owned();
+        let name = "hedgerow-reports".to_owned();
         if let Err(error) = thread::Builder::new().name(name).spawn_scoped(scope, follow) {
             tracing::warn!(%instance, %error, "cannot watch whether its containers fail");
             thread.report(Report::Containers { epoch, condition: Condition::default() });

@@ -17,7 +17,7 @@ use std::thread;
 
 use hedgerow_containers::plan::Plan;
 use hedgerow_core::service::containers::{Container, Source};
-use hedgerow_sys::beneath::{Folder, Refused, Way};
+use hedgerow_sys::beneath::{Folder, Refused, Resolution};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use crate::runtime::error::OciError;
@@ -65,7 +65,7 @@ fn make_one(path: &Path, all: &[Container]) -> io::Result<()> {
     let (resolved, rest) = nearest(path)?;
     for mount in all.iter().flat_map(|it| &it.mounts).filter(|mount| !mount.read_only) {
         if let Source::Board(folder) = &mount.source
-            && let Ok(folder) = Way::of(Path::new(folder))
+            && let Ok(folder) = Resolution::of(Path::new(folder))
             && resolved.links.iter().any(|link| link.path.starts_with(&folder.real))
             && !resolved.real.starts_with(&folder.real)
         {
@@ -92,9 +92,9 @@ fn to_make(all: &[Container]) -> Vec<(&String, &String)> {
 }
 
 /// The resolved part of a path that exists, and the rest.
-fn nearest(path: &Path) -> io::Result<(Way, &Path)> {
+fn nearest(path: &Path) -> io::Result<(Resolution, &Path)> {
     let there = path.ancestors().find(|up| exists(up)).ok_or(io::ErrorKind::NotFound)?;
-    Ok((Way::of(there)?, path.strip_prefix(there).expect("it is an ancestor")))
+    Ok((Resolution::of(there)?, path.strip_prefix(there).expect("it is an ancestor")))
 }
 
 #[expect(clippy::disallowed_methods, reason = "it only looks at a path of the operator")]
@@ -179,8 +179,9 @@ fn shared_sources(all: &[Container]) -> Vec<PathBuf> {
                 && propagation.get(&mount.target).is_some_and(|it| it.is_shared())
             {
                 let path = Path::new(path);
-                sources
-                    .push(Way::of(path).map_or_else(|_| path.to_owned(), |resolved| resolved.real));
+                sources.push(
+                    Resolution::of(path).map_or_else(|_| path.to_owned(), |resolved| resolved.real),
+                );
             }
         }
     }

@@ -10,8 +10,8 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use hedgerow_containers::memory;
-use hedgerow_containers::news::News;
 use hedgerow_containers::plan::FOLDER;
+use hedgerow_containers::reports::Reports;
 use hedgerow_core::interface::io::{Begin, Exit};
 use hedgerow_core::service::containers::VOLUMES;
 use hedgerow_core::service::spec::Commit;
@@ -75,7 +75,7 @@ impl<'a> Fallback<'a> {
     fn last_copy_of_cut_off(&mut self, run: &Run) -> Option<(CheckpointId, Queue)> {
         let (queue, notes) = (self.own_store.take()?, notes_in(&self.job.folder).ok()?);
         let was_cut_off = notes.read_to_string(NOTE, NOTE_BYTES_MAX).ok()? == name_of(run)
-            && News::of(&self.job.folder).failure().is_none();
+            && Reports::of(&self.job.folder).failure().is_none();
         let (seconds, nanos) = notes.status(NOTE).ok().filter(|_| was_cut_off)?.modified;
         let began = UNIX_EPOCH.checked_add(Duration::new(seconds.try_into().ok()?, nanos))?;
         let id = queue.wait(move |worker| fallback::recent(worker, began)).ok()??;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use hedgerow_containers::memory::still::Still;
+use hedgerow_containers::memory::freeze::Frozen;
 
 use super::super::freezer::Pause;
 use super::super::worker::Thread;
@@ -16,7 +16,7 @@ pub(super) struct WithMemory {
     /// The folder of the service.
     folder: PathBuf,
     /// Set as long as the containers are paused. After the last capture of a planned move, that is until they are killed.
-    paused: Mutex<Option<Still>>,
+    paused: Mutex<Option<Frozen>>,
     /// Tells the health checks to wait.
     is_frozen: Arc<AtomicBool>,
 }
@@ -35,9 +35,9 @@ impl Pause for WithMemory {
         self: Arc<Self>,
         stays: Arc<AtomicBool>,
     ) -> Result<Option<Box<dyn capture::Frozen>>, FreezeError> {
-        if !locked(&self.paused).as_ref().is_some_and(Still::lasts) {
+        if !locked(&self.paused).as_ref().is_some_and(Frozen::lasts) {
             self.is_frozen.store(true, Ordering::Release);
-            let paused = Still::new(&self.folder).inspect_err(|_| self.release())?;
+            let paused = Frozen::new(&self.folder).inspect_err(|_| self.release())?;
             *locked(&self.paused) = Some(paused);
         }
         Ok(Some(Box::new(Held { pause: self, stays })))
@@ -56,7 +56,7 @@ struct Held {
 
 impl capture::Frozen for Held {
     fn stayed_frozen(&self) -> bool {
-        locked(&self.pause.paused).as_ref().is_some_and(Still::lasts)
+        locked(&self.pause.paused).as_ref().is_some_and(Frozen::lasts)
     }
 
     fn stays(&self) -> bool {

@@ -9,7 +9,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use hedgerow_containers::exec::{ExecError, Program, Running};
 use hedgerow_images::copy::{self, CopyError, Shape};
-use hedgerow_network::publish::door::Door;
+use hedgerow_network::publish::supervisor_socket::SupervisorSocket;
 use hedgerow_shim::tree;
 use hedgerow_sys::beneath::Folder;
 use rustix::process::{
@@ -48,7 +48,7 @@ async fn serve() -> io::Result<()> {
 }
 
 /// Returns the exit code.
-async fn exec(agent: &Door, details: &ExecDetails, host: Host) -> Result<u8, Refusal> {
+async fn exec(agent: &SupervisorSocket, details: &ExecDetails, host: Host) -> Result<u8, Refusal> {
     let mut children = signal(SignalKind::child())?;
     let (program, input) = start(details, host).await?;
     if details.detach {
@@ -158,7 +158,7 @@ fn spawn(
     Ok((Pid::from_child(&command.spawn(theirs).map_err(plain)?), Some(ours.into())))
 }
 
-async fn get(agent: &Door, details: &CopyDetails, root: Root) -> Result<(), Refusal> {
+async fn get(agent: &SupervisorSocket, details: &CopyDetails, root: Root) -> Result<(), Refusal> {
     let (root, path) = open(root, details).await?;
     agent.send(&HelperMessage::Started, None).await?;
     let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
@@ -167,7 +167,7 @@ async fn get(agent: &Door, details: &CopyDetails, root: Root) -> Result<(), Refu
     Ok(copy::pack(&root, (&path, name), details.follow, output)?)
 }
 
-async fn put(agent: &Door, details: &CopyDetails, root: Root) -> Result<(), Refusal> {
+async fn put(agent: &SupervisorSocket, details: &CopyDetails, root: Root) -> Result<(), Refusal> {
     let (root, path) = open(root, details).await?;
     let (input, theirs) = io::pipe()?;
     agent.send(&HelperMessage::Started, Some(theirs.as_fd())).await?;

@@ -36,7 +36,7 @@ impl Hosted for Numbered {
 async fn answers(mesh: &Mesh, name: &str, byte: u8, clients: usize) -> Vec<u8> {
     let mut shards = Vec::new();
     for _ in 0..clients {
-        let mut stream = mesh.client(name).patience(Duration::ZERO).connect().await.unwrap();
+        let mut stream = mesh.client(name).timeout(Duration::ZERO).connect().await.unwrap();
         stream.write_u8(byte).await.unwrap();
         shards.push(stream.read_u8().await.unwrap());
     }
@@ -66,5 +66,5 @@ async fn shards_take_turns_and_one_that_refuses_costs_no_client() {
     assert_eq!(answers(mesh, "queue.2", 1, 1).await, [2]);
     let others: BTreeSet<u8> = answers(mesh, "queue", 0, 6).await.into_iter().collect();
     assert_eq!(others, [0, 1].into());
-    assert!(mesh.client("queue.2").patience(Duration::ZERO).connect().await.is_err());
+    assert!(mesh.client("queue.2").timeout(Duration::ZERO).connect().await.is_err());
 }

@@ -113,6 +113,6 @@ async fn datagrams_and_connections_follow_the_service() {
     assert_ne!(boards[0].resolve("echo").await.unwrap().board, active);
     echoes((died + 1) % 3).await;
 
-    let nobody = caller.port("admin").patience(Duration::ZERO).connect().await;
+    let nobody = caller.port("admin").timeout(Duration::ZERO).connect().await;
     assert!(matches!(nobody, Err(MeshError::Refused { code, .. }) if code == "no-such-port"));
 }

@@ -49,7 +49,7 @@ pub(super) fn folder(board: &Board) -> Vec<Finding> {
         None => Finding::ok(speed),
     }];
     found.extend(faults::volatile(&place).map(Finding::fault));
-    found.push(match (faults::room(&place), faults::free(&place)) {
+    found.push(match (faults::disk_space(&place), faults::free(&place)) {
         (Some(fault), _) => Finding::fault(fault),
         (None, Some(free)) => Finding::ok(format!("{} MiB are free in {shown}", free >> 20)),
         (None, None) => Finding::ok(format!("the free space in {shown} is unknown")),

@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use std::{fmt, io};
 
 use hedgerow::orders::{Part, Revision};
-use hedgerow_backup::{Item, Repository, Service, Shelf};
+use hedgerow_backup::{Item, PackSet, Repository, Service};
 use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::manifest::MANIFEST_BYTES_MAX;
 use hedgerow_replication::store::StoreError;
@@ -66,7 +66,7 @@ pub(super) enum Distrust {
 }
 
 /// The chunks of a state in a repository.
-pub(crate) struct Chunks(Mutex<Shelf>);
+pub(crate) struct Chunks(Mutex<PackSet>);
 
 impl Description {
     pub(crate) fn read(repository: &Repository, service: &Service) -> Outcome<Self> {
@@ -119,14 +119,14 @@ pub(super) fn parts(service: &Service) -> impl Iterator<Item = (Part, &Item)> {
 }
 
 pub(crate) fn state(repository: &Repository, item: &Item) -> Outcome<(SealedManifest, Chunks)> {
-    let mut packs = repository.shelf(&item.shelf)?;
+    let mut packs = repository.pack_set(&item.shelf)?;
     let manifest = SealedManifest::open(packs.content(item, MANIFEST_BYTES_MAX)?);
     let manifest = manifest.map_err(|error| newer(item, &error))?;
     Ok((manifest, Chunks(Mutex::new(packs))))
 }
 
 pub(super) fn json<T: DeserializeOwned>(repository: &Repository, item: &Item) -> Outcome<T> {
-    let bytes = Zeroizing::new(repository.shelf(&item.shelf)?.content(item, JSON_BYTES_MAX)?);
+    let bytes = Zeroizing::new(repository.pack_set(&item.shelf)?.content(item, JSON_BYTES_MAX)?);
     // The whole error may quote a secret.
     serde_json::from_slice(&bytes)
         .map_err(|error| newer(item, &format!("column {}", error.column())))

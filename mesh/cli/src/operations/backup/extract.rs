@@ -90,7 +90,7 @@ fn service(repository: &Repository, service: &Service, folder: &Path) -> Outcome
         let name = inside(part.digest.replace(':', "-").as_ref());
         file(
             &folder.join("parts").join(name),
-            Content::new(repository.shelf(&item.shelf)?, item)?,
+            Content::new(repository.pack_set(&item.shelf)?, item)?,
         )?;
     }
     for (ordinal, item) in contents::states(service) {

@@ -7,7 +7,7 @@ use std::{fs, io};
 use hedgerow::control::schema::ServiceState;
 use hedgerow::orders::{self, Orders, Part, Progress, Revision, StateAt, StateReader};
 use hedgerow_backup::{
-    Backup, ContentWriter, Draft, Error, Item, Keep, Pruned, Repository, Service, ShelfWriter,
+    Backup, ContentWriter, Draft, Error, Item, Keep, PackSetWriter, Pruned, Repository, Service,
 };
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_sys::clock::unix_now;
@@ -308,7 +308,7 @@ impl Maker<'_> {
     }
 
     fn small_item(&mut self, packs: &str, name: &str, content: &[u8]) -> Result<Item, Error> {
-        let mut packs = self.draft.shelf(packs)?;
+        let mut packs = self.draft.pack_set(packs)?;
         let item = packs.item(name, content)?;
         self.written_bytes += packs.finish()?;
         Ok(item)
@@ -327,7 +327,7 @@ impl Maker<'_> {
             let (instance, board) = (&view.instance, reader.board());
             *doubt = Some(format!("{instance} is a stored state from {board}, because {why}"));
         }
-        let mut packs = self.draft.shelf(&format!("{STATE}{}", view.instance))?;
+        let mut packs = self.draft.pack_set(&format!("{STATE}{}", view.instance))?;
         (self.progress)(Progress::Downloading(&view.instance));
         let copied = self.copy_chunks(&mut reader, &mut packs).await.and_then(|()| {
             let manifest = reader.manifest();
@@ -341,7 +341,7 @@ impl Maker<'_> {
     async fn copy_chunks(
         &self,
         reader: &mut StateReader,
-        packs: &mut ShelfWriter<'_>,
+        packs: &mut PackSetWriter<'_>,
     ) -> Result<(), Stop> {
         let (mut lacking, mut of, mut seen) = (Vec::new(), 0, BTreeSet::new());
         for (id, bytes) in reader.manifest().chunks() {
@@ -363,7 +363,7 @@ impl Maker<'_> {
     }
 
     /// What a board has sent before it failed is kept for the next backup.
-    fn finish<T>(&mut self, packs: ShelfWriter<'_>, copied: Result<T, Stop>) -> Result<T, Stop> {
+    fn finish<T>(&mut self, packs: PackSetWriter<'_>, copied: Result<T, Stop>) -> Result<T, Stop> {
         if !matches!(copied, Err(Stop::Backup(_))) {
             self.written_bytes += packs.finish()?;
         }
@@ -415,7 +415,7 @@ impl Maker<'_> {
     }
 
     async fn parts(&mut self, service: &mut Service, parts: &[Part]) -> Result<(), Stop> {
-        let mut packs = self.draft.shelf(PARTS)?;
+        let mut packs = self.draft.pack_set(PARTS)?;
         let copied = async {
             for part in parts {
                 let item = self.part(&service.name, part, &mut packs).await?;
@@ -434,7 +434,7 @@ impl Maker<'_> {
         &mut self,
         service: &str,
         part: &Part,
-        packs: &mut ShelfWriter<'_>,
+        packs: &mut PackSetWriter<'_>,
     ) -> Result<Item, Stop> {
         let name = format!("{PART}{}", part.digest);
         let earlier = self.draft.earlier().backups.iter().rev().flat_map(Backup::items);

@@ -168,7 +168,7 @@ impl Plan {
         let (mut bytes, mut faults, mut failure) = (0, Vec::new(), None);
         progress(Progress::Downloading("verifying"));
         for (name, items) in by_pack_set {
-            let mut packs = repository.shelf(name)?;
+            let mut packs = repository.pack_set(name)?;
             let mut count = |more| {
                 bytes += more;
                 progress(Progress::Bytes { bytes, of });
@@ -176,7 +176,7 @@ impl Plan {
             match items.values().try_for_each(|item| packs.verify(item, &mut count)) {
                 Err(error @ (Error::Damaged(_) | Error::Missing(_))) => {
                     drop(packs);
-                    faults.extend(repository.check_shelf(name)?);
+                    faults.extend(repository.check_pack_set(name)?);
                     failure = Some(error);
                 }
                 verified => verified?,

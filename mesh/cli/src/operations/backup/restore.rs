@@ -117,7 +117,7 @@ fn parts(repository: &Repository, chosen: &Chosen) -> Option<(Vec<Part>, OpenPar
     let (parts, repository) = (Vec::from_iter(items.keys().cloned()), repository.clone());
     let open: OpenPart = Arc::new(move |part| {
         let item = items.get(part).ok_or(io::ErrorKind::NotFound)?;
-        let content = repository.shelf(&item.shelf).and_then(|packs| Content::new(packs, item));
+        let content = repository.pack_set(&item.shelf).and_then(|packs| Content::new(packs, item));
         Ok(Box::new(content.map_err(io::Error::other)?))
     });
     (!parts.is_empty()).then_some((parts, open))

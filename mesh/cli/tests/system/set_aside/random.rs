@@ -38,7 +38,7 @@ enum Order {
 
 struct Operator {
     site: Site,
-    dice: blake3::OutputReader,
+    rng: blake3::OutputReader,
     mounts: Vec<&'static str>,
 }
 
@@ -51,8 +51,8 @@ fn random_orders_lose_nothing_that_a_service_has_written() {
         for folder in ["app/data", "written"] {
             fs::create_dir_all(site.dir.path().join(folder)).unwrap();
         }
-        let dice = blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof();
-        let mut operator = Operator { site, dice, mounts: Vec::new() };
+        let rng = blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof();
+        let mut operator = Operator { site, rng, mounts: Vec::new() };
         let mut deck = DECK.to_vec();
         deck.extend([(); FURTHER].map(|()| DECK[operator.below(DECK.len())]));
         operator.give(Order::Run);
@@ -68,7 +68,7 @@ fn random_orders_lose_nothing_that_a_service_has_written() {
 impl Operator {
     fn below(&mut self, count: usize) -> usize {
         let mut byte = [0];
-        self.dice.fill(&mut byte);
+        self.rng.fill(&mut byte);
         usize::from(byte[0]) % count
     }
 

@@ -127,7 +127,7 @@ fn apply(table: &mut Table, specs: &Specs, change: &Change, unix: u64) -> Result
     {
         return Err(Verdict::Repeated);
     }
-    if change.order.is_some() && !noted::has_room(&table.orders, unix) {
+    if change.order.is_some() && !noted::has_capacity(&table.orders, unix) {
         return Err(Verdict::Full);
     }
     match &change.what {

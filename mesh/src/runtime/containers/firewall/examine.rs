@@ -1,6 +1,6 @@
 //! What `hedgerow doctor` says about the outbound connections of containers.
 
-use hedgerow_containers::{WayOutError, try_way_out};
+use hedgerow_containers::{EgressError, probe_egress};
 
 use super::ruleset::{Chain, Ruleset};
 use super::{forwarding, obstacles, others, table};
@@ -23,9 +23,9 @@ pub fn examine_forwarding() -> Result<&'static str, Fault> {
     }
     // The test uses another interface than real connections do, so it may pass a chain that they do not.
     obstacles::check(&rules, |_| true)?;
-    try_way_out().map_err(|error| match error {
-        WayOutError::Setup(_) => Fault { is_fatal: false, text: error.to_string(), fix: None },
-        WayOutError::Closed(_) => Fault {
+    probe_egress().map_err(|error| match error {
+        EgressError::Setup(_) => Fault { is_fatal: false, text: error.to_string(), fix: None },
+        EgressError::Closed(_) => Fault {
             is_fatal: false,
             text: format!(
                 "containers may reach no other computer: {error}. Check that the agent runs, and look for a rule \

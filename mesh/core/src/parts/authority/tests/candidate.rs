@@ -104,13 +104,14 @@ fn a_board_without_a_durable_disk_asks_for_no_votes() {
 fn voters_stay_linked() {
     let mut bench = Bench::new();
     bench.authority.keep_links(&mut bench.around.ctx(START + 1_000));
-    let wanted =
-        |bench: &Bench| [bench.one, bench.two].map(|node| bench.around.links.errand(&node));
+    let wanted = |bench: &Bench| {
+        [bench.one, bench.two].map(|node| bench.around.links.requested_until(&node))
+    };
     assert_eq!(wanted(&bench), [at(31_000); 2]);
     bench.authority.table.voters = List::capped([bench.one, bench.two]);
     bench.authority.keep_links(&mut bench.around.ctx(START + 2_000));
     assert_eq!(wanted(&bench), [at(31_000); 2], "it is no longer a voter");
-    assert_eq!(bench.around.links.errand(&bench.me), Time::default());
+    assert_eq!(bench.around.links.requested_until(&bench.me), Time::default());
 }
 
 #[test]

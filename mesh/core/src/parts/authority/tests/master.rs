@@ -28,7 +28,7 @@ fn a_master_sends_heartbeats_and_its_lease_counts_from_the_answered_one() {
     let committed = bench.authority.table.version;
     let beat = App { committed, ..heartbeat(TERM, 250) };
     assert_eq!(apps(&effects), [&beat, &beat]);
-    assert_eq!(bench.around.links.errand(&bench.one), at(30_250));
+    assert_eq!(bench.around.links.requested_until(&bench.one), at(30_250));
     bench.answered_by(250, &[bench.two]);
     let leads_until =
         |bench: &Bench, ms| bench.authority.leadership(at(ms)).map(|(_, until)| until);

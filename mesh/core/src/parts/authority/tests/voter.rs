@@ -131,7 +131,7 @@ fn a_heartbeat_is_answered_when_its_term_is_durable_and_binds_for_the_lease() {
     let says = |sent_ms| [Message::AppOk(AppOk { term: Term(NEXT), sent: at(sent_ms).0, durable })];
     assert_eq!(bench.sent(110, |a, ctx| a.on_stored(ctx, stored)), says(90));
     assert_eq!(bench.sent(350, |a, ctx| a.on_app(ctx, one, heartbeat(NEXT, 340))), says(340));
-    assert_eq!(bench.around.links.errand(&bench.two), at(30_350));
+    assert_eq!(bench.around.links.requested_until(&bench.two), at(30_350));
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn a_table_is_confirmed_only_when_all_its_orders_are_here() {
     let wants = |e: &&Effect| matches!(e, Effect::Send { message: Message::WantSpec(_), .. });
     assert!(effects.iter().filter(wants).count() >= 2, "the voters are asked: {effects:?}");
     assert_eq!(
-        others.map(|node| bench.around.links.errand(&node)),
+        others.map(|node| bench.around.links.requested_until(&node)),
         [at(30_100); 2],
         "and the boards that the row names"
     );

@@ -12,7 +12,7 @@ use crate::parts::call_context::CallContext;
 use crate::parts::failover::active::trial;
 use crate::parts::failover::{AuthoritySnapshot, Failover, FillingBoard, Notice, SkipReason};
 use crate::state::change::{Change, ChangeOf};
-use crate::state::noted::{Noted, has_room};
+use crate::state::noted::{Noted, has_capacity};
 use crate::state::power::PowerRecord;
 use crate::state::table::{CheckpointId, Row};
 use crate::wire::failover::{Claim, Claimed};
@@ -99,7 +99,8 @@ impl Failover {
         if let Some(changed) = changed.filter(|changed| *changed != row) {
             let newest = ctx.directory.newest();
             let unix = ctx.time.for_orders(ctx.now);
-            let has_capacity = newest.is_some_and(|newest| has_room(&newest.table.orders, unix));
+            let has_capacity =
+                newest.is_some_and(|newest| has_capacity(&newest.table.orders, unix));
             let order = self.order_queue.order_behind(&row, &changed).filter(|_| has_capacity);
             self.change_by(order, &row, Some(changed));
         }

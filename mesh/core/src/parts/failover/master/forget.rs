@@ -4,7 +4,7 @@ use crate::base::id::{Incarnation, NodeId};
 use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::Failover;
-use crate::state::noted::has_room;
+use crate::state::noted::has_capacity;
 use crate::state::table::Row;
 use crate::wire::WIRE_PLACES;
 use crate::wire::gossip::Standing;
@@ -44,7 +44,7 @@ pub(super) fn may_forget(
     let unix = ctx.time.for_orders(ctx.now);
     let open: Vec<_> = table.orders.iter().copied().filter(|(_, ends)| *ends > unix).collect();
     // The news does not wait for the table, so the table must not refuse the order.
-    if has_room(&open, unix) { Ok(()) } else { Err(CommandError::TableFull) }
+    if has_capacity(&open, unix) { Ok(()) } else { Err(CommandError::TableFull) }
 }
 
 impl Failover {

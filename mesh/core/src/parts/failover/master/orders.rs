@@ -169,7 +169,7 @@ impl Failover {
             Stage::WithBoard(in_flight) if in_flight.passed.by == from && !answer.done => {}
             _ => return,
         }
-        let error = || CommandError::told(&answer.code, &answer.text);
+        let error = || CommandError::from_remote(&answer.code, &answer.text);
         let verdict = if answer.done { Ok(()) } else { Err(error()) };
         match open.stage {
             Stage::Preparing(..) => self.order_queue.on_prepared(ctx, from, answer.seq, verdict),

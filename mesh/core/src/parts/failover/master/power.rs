@@ -23,7 +23,7 @@ use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::{AuthoritySnapshot, Failover, Notice};
-use crate::policy::power::{Outlook, has_unique_name};
+use crate::policy::power::{PowerPlanner, has_unique_name};
 use crate::state::change::{Change, ChangeOf};
 use crate::state::members::Member;
 use crate::state::power::{Cause, PowerPhase, PowerRecord, TRIES_MAX};
@@ -53,7 +53,7 @@ pub(in crate::parts::failover) struct PowerClocks {
 struct Round<'a> {
     ctx: &'a CallContext<'a>,
     table: &'a Table,
-    outlook: Outlook<'a>,
+    planner: PowerPlanner<'a>,
     clocks: &'a PowerClocks,
     snapshot: &'a AuthoritySnapshot,
 }
@@ -90,7 +90,7 @@ impl Failover {
     /// As master: takes the next step with each board, and begins what is due.
     pub(super) fn govern_power(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
         let Some(table) = ctx.directory.newest().map(|it| &it.table) else { return };
-        let is_used = || ctx.members.iter().any(|(_, it)| it.record.tells_power());
+        let is_used = || ctx.members.iter().any(|(_, it)| it.record.has_power_claims());
         if table.power.is_empty() && (!is_used() || ctx.members.below(WIRE_POWER).next().is_some())
         {
             return;
@@ -120,8 +120,8 @@ impl Failover {
         let (table, placer) =
             (&ctx.directory.newest()?.table, placer(ctx, &self.pending(snapshot))?);
         let useless = |row: &Row| self.skipped_now(ctx, row);
-        let outlook = Outlook::new(placer, table, snapshot.suspected.clone(), &useless);
-        Some(decide(&Round { ctx, table, outlook, clocks: &self.power_clocks, snapshot }))
+        let planner = PowerPlanner::new(placer, table, snapshot.suspected.clone(), &useless);
+        Some(decide(&Round { ctx, table, planner, clocks: &self.power_clocks, snapshot }))
     }
 
     fn change_power(&mut self, what: ChangeOf) {
@@ -150,14 +150,14 @@ impl Round<'_> {
     fn next_try(&self, member: &Member, record: PowerRecord) -> Option<PowerRecord> {
         let able = match record.phase {
             PowerPhase::Cycling => {
-                let cyclers = self.outlook.cyclers(&member.record).into_iter();
+                let cyclers = self.planner.cyclers(&member.record).into_iter();
                 let may = |it: &&Member| {
                     record.cause == Cause::Ordered
                         || it.record.power().abilities.cycle_after_s.is_some()
                 };
                 cyclers.filter(may).map(|it| it.record.node).collect()
             }
-            _ => self.outlook.wakers(member),
+            _ => self.planner.wakers(member),
         };
         let by = *able.get(usize::from(record.tries).checked_rem(able.len())?)?;
         let by = Some((by, self.ctx.life_of(&by)?));
@@ -182,7 +182,7 @@ impl Round<'_> {
                 && self.age(record) >= wake_pause(record.tries);
             let can_wake = (record.phase == PowerPhase::Asleep || is_lost)
                 && !self.table.is_drained(&record.node)
-                && !self.outlook.wakers(member).is_empty();
+                && !self.planner.wakers(member).is_empty();
             can_wake.then(|| (is_lost, weakness(member), record.node))
         });
         let mut ranked: Vec<_> = ranked.collect();
@@ -192,7 +192,7 @@ impl Round<'_> {
 
     fn wake_wanted(&self) -> Option<ChangeOf> {
         let sleepers = Some(self.sleepers()).filter(|all| !all.is_empty())?;
-        let (node, cause) = self.outlook.clone().wanted(&sleepers)?;
+        let (node, cause) = self.planner.clone().wanted(&sleepers)?;
         self.wake(&node, cause)
     }
 
@@ -230,7 +230,7 @@ impl Round<'_> {
         self.down().find_map(|member| {
             let known = self.table.power_of(&member.record.node);
             known.is_none_or(|it| it.phase == PowerPhase::Awake).then_some(())?;
-            let cyclers = self.outlook.cyclers(&member.record).into_iter();
+            let cyclers = self.planner.cyclers(&member.record).into_iter();
             let after = cyclers.filter_map(|it| it.record.power().abilities.cycle_after_s).min()?;
             let seconds =
                 u32::try_from(self.ctx.now.since(member.since).as_secs()).unwrap_or(u32::MAX);
@@ -259,7 +259,7 @@ impl Round<'_> {
         });
         let (member, cause) = idle
             .into_iter()
-            .find(|(it, cause)| self.outlook.clone().can_spare(it.record.node, cause).is_ok())?;
+            .find(|(it, cause)| self.planner.clone().can_spare(it.record.node, cause).is_ok())?;
         Some(self.put(Self::begin(member, PowerPhase::Clearing, cause)))
     }
 

@@ -10,7 +10,7 @@ use super::standby_choice::placer;
 use crate::base::id::{Epoch, NodeId};
 use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
-use crate::policy::placement::{NoRoom, Placer, Spare, keeps_memory};
+use crate::policy::placement::{NoCapacity, Placer, Spare, keeps_memory};
 use crate::service::order::{Instance, SignedOrder};
 use crate::service::placement::{Need, PlacementError};
 use crate::service::spec::ServiceSpec;
@@ -291,7 +291,7 @@ fn check_stay(
         (running.map(|spec| Need::of(spec, 0)).unwrap_or_default(), Need::of(wanted.spec, 0));
     // Only what a file asks for can keep a service from its board. A measurement stops nothing.
     if after.reserved_mib > before.reserved_mib || after.is_heavy && !before.is_heavy {
-        let lacks = |it: NoRoom| {
+        let lacks = |it: NoCapacity| {
             CommandError::NoRoomThere(instance.to_string(), ctx.name_of(&row.active), it.reasons)
         };
         placer.check_capacity(row, wanted.spec).map_err(lacks)?;
@@ -308,7 +308,7 @@ fn find_active(
     let Basis { pending, suspected, search } = basis;
     let found = search.poll(ctx, |ctx, unreached_boards| {
         let mut placer =
-            placer(ctx, pending).ok_or(NoRoom { reasons: "no table is known".to_owned() })?;
+            placer(ctx, pending).ok_or(NoCapacity { reasons: "no table is known".to_owned() })?;
         placer.keep_spare_for(wanted.spec);
         placer.active(
             (instance, wanted.spec),
@@ -316,7 +316,7 @@ fn find_active(
             Spare::Kept,
         )
     });
-    found.map_err(|NoRoom { reasons }| match instance.ordinal {
+    found.map_err(|NoCapacity { reasons }| match instance.ordinal {
         0 => CommandError::NoRoom(reasons),
         fit => CommandError::NoRoom(format!(
             "{fit} of its {} instances fit; for the next one, {reasons}",

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
-use crate::policy::placement::NoRoom;
+use crate::policy::placement::NoCapacity;
 
 /// Boards that are tried in one round, if one board is needed.
 const AT_ONCE: usize = 4;
@@ -45,8 +45,8 @@ impl Search {
     pub(super) fn poll(
         &mut self,
         ctx: &mut CallContext<'_>,
-        best: impl Fn(&CallContext<'_>, &BTreeSet<NodeId>) -> Result<NodeId, NoRoom>,
-    ) -> Result<Option<NodeId>, NoRoom> {
+        best: impl Fn(&CallContext<'_>, &BTreeSet<NodeId>) -> Result<NodeId, NoCapacity>,
+    ) -> Result<Option<NodeId>, NoCapacity> {
         let mut without = self.unreached_boards(ctx);
         let first = best(ctx, &without)?;
         if is_reached(ctx, &first) {
@@ -88,10 +88,10 @@ mod tests {
     /// Chooses the first of these boards that is not excluded.
     fn first_of(
         boards: &[NodeId],
-    ) -> impl Fn(&CallContext<'_>, &BTreeSet<NodeId>) -> Result<NodeId, NoRoom> {
+    ) -> impl Fn(&CallContext<'_>, &BTreeSet<NodeId>) -> Result<NodeId, NoCapacity> {
         |_, without| {
             let left = boards.iter().find(|node| !without.contains(node));
-            left.copied().ok_or_else(|| NoRoom { reasons: "none is left".to_owned() })
+            left.copied().ok_or_else(|| NoCapacity { reasons: "none is left".to_owned() })
         }
     }
 

@@ -219,7 +219,7 @@ fn an_active_asks_its_standby_and_the_possible_masters_if_that_is_silent() {
     assert_eq!(asked(&mut bench, 249), []);
     bench.grant(250, one, &row);
     assert_eq!(asked(&mut bench, 750), [one], "the pair needs no master");
-    assert_eq!(bench.around.links.errand(&one), at(30_750));
+    assert_eq!(bench.around.links.requested_until(&one), at(30_750));
     assert_eq!(asked(&mut bench, 1_001), [one, master, two], "silent for two heartbeats");
     let (instance, epoch) = (kv(), Epoch(3));
     let grant = Grant {

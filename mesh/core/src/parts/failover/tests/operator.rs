@@ -199,7 +199,7 @@ fn the_master_passes_an_order_on_to_the_board_that_can_carry_it_out() {
             panic!("{sent:?}")
         };
         assert_eq!((order, *epoch), (&signed, Epoch(3)));
-        assert_eq!(bench.around.links.errand(to), at(8_100));
+        assert_eq!(bench.around.links.requested_until(to), at(8_100));
         if *to == one { "active" } else { "standby" }
     };
     assert_eq!(passed(|_| moves()), "active");
@@ -443,7 +443,7 @@ fn an_order_waits_for_a_master_or_is_decided_here_if_this_board_becomes_master()
     bench.snapshot.master = Some(one);
     let sent = bench.sent(100, |f, ctx, snapshot| f.pass_on(ctx, snapshot));
     assert!(matches!(&sent[..], [(to, Message::Submit(_))] if *to == one));
-    assert_eq!(bench.around.links.errand(&one), at(8_000));
+    assert_eq!(bench.around.links.requested_until(&one), at(8_000));
     assert_eq!(bench.sent(300, |f, ctx, snapshot| f.pass_on(ctx, snapshot)), [], "once");
     let expires = Bench::reply_code(&bench.act(8_000, |f, ctx, _| f.order_queue.expire(ctx)));
     assert_eq!(expires.as_deref(), Some("unknown"), "the other master decides");

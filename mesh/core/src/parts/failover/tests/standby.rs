@@ -28,7 +28,11 @@ fn a_standby_takes_over_after_silence_for_lease_and_grace_and_reports_it_once() 
     let mut bench = watch(false, |_| ());
     let none = CheckpointId::default();
     assert_eq!(takes(&mut bench, 1_799), None);
-    assert_eq!(bench.around.links.errand(&bench.two), at(31_799), "the link to the master is kept");
+    assert_eq!(
+        bench.around.links.requested_until(&bench.two),
+        at(31_799),
+        "the link to the master is kept"
+    );
     let takes_event = |effects: &[Effect]| {
         effects.iter().filter(|e| matches!(e, Effect::Event(Event::Takes { epoch: 3, .. }))).count()
     };

@@ -195,7 +195,7 @@ fn now_and_then_a_board_compares_with_one_member_and_dials_a_dead_one() {
     bench.around.links.on_disconnected(&dead, "gone".to_owned(), at(1_000));
     let sent = bench.sent(15_000, Membership::handle_timeout);
     assert_eq!(summaries(&sent), 1);
-    assert_eq!([up, dead].map(|node| bench.around.links.errand(&node)), [at(30_000); 2]);
+    assert_eq!([up, dead].map(|node| bench.around.links.requested_until(&node)), [at(30_000); 2]);
     let next = bench.membership.random_compare_at;
     assert!(next > at(67_000) && next <= at(75_000), "{next:?}");
 }
@@ -206,6 +206,6 @@ fn to_compare_with_all_a_board_wants_links_to_all_that_are_up() {
     let (me, far) = (bench.me, bench.around.remembers(9));
     let sent = bench.sent(2_000, |m, ctx| m.compare_with_all(ctx));
     assert_eq!(summaries(&sent), 2);
-    assert_eq!(bench.around.links.errand(&far), at(17_000));
-    assert_eq!(bench.around.links.errand(&me), at(0));
+    assert_eq!(bench.around.links.requested_until(&far), at(17_000));
+    assert_eq!(bench.around.links.requested_until(&me), at(0));
 }

@@ -312,7 +312,7 @@ fn a_master_tells_the_boards_of_a_new_row_directly() {
     let reported = to(&bench.news());
     assert!(reported.contains(&far) && !reported.contains(&other), "{reported:?}");
     assert_eq!(
-        [far, unlinked, other].map(|n| bench.around.links.errand(&n)),
+        [far, unlinked, other].map(|n| bench.around.links.requested_until(&n)),
         [at(8_000), at(8_000), at(0)]
     );
     let mut bench = Bench::new(3);

@@ -276,7 +276,7 @@ fn if_many_are_suspected_a_board_observes_the_members_behind_them() {
         let watch = &bench.membership.watches[node];
         let until = if watched.contains(node) { Time::NEVER } else { at(11_300) };
         assert_eq!(watch.until, until);
-        assert_eq!(bench.around.links.errand(node), at(11_300), "a link to it is wanted");
+        assert_eq!(bench.around.links.requested_until(node), at(11_300), "a link to it is wanted");
     }
     // The board reacts to more suspicions a second later.
     let more = bench

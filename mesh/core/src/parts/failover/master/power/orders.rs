@@ -59,14 +59,18 @@ impl Failover {
         count: u16,
     ) -> bool {
         let decided = self.in_round(ctx, snapshot, |round| {
-            let mut outlook = round.outlook.clone();
+            let mut planner = round.planner.clone();
             let coming = round.table.power.iter().filter(|it| it.is_coming());
-            let coming = coming.filter(|it| outlook.has_room(spec, it.node)).count();
+            let coming = coming.filter(|it| planner.has_capacity(spec, it.node)).count();
             let lacking = usize::from(count).saturating_sub(round.table.rows_of(&spec.name).len());
             let asleep = round.sleepers().into_iter().filter(|it| round.table.is_resting(it));
-            let next =
-                asleep.filter(|_| coming < lacking.max(1)).find(|it| outlook.has_room(spec, *it));
-            (coming > 0, next.and_then(|node| round.wake(&node, Cause::Room(spec.name.clone()))))
+            let next = asleep
+                .filter(|_| coming < lacking.max(1))
+                .find(|it| planner.has_capacity(spec, *it));
+            (
+                coming > 0,
+                next.and_then(|node| round.wake(&node, Cause::Capacity(spec.name.clone()))),
+            )
         });
         let (is_coming, change) = decided.unwrap_or_default();
         let waits = is_coming || change.is_some();
@@ -99,7 +103,7 @@ impl Round<'_> {
             let why = format!("{other} is going to sleep: try again when it sleeps");
             return Err(CommandError::Told("busy", why));
         }
-        let spared = self.outlook.clone().can_spare(node, &Cause::Ordered);
+        let spared = self.planner.clone().can_spare(node, &Cause::Ordered);
         spared.map_err(|why| {
             CommandError::Told("still-needed", format!("{name} stays awake: {why}"))
         })?;

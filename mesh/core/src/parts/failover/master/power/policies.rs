@@ -36,8 +36,8 @@ impl Failover {
             let rows = ordinals.map(|ordinal| Row { ordinal, ..blank.clone() });
             let new = rows.filter(|row| round.table.row(&row.instance()).is_none());
             let (first, woken) =
-                round.outlook.clone().wanted_to_grow((new, spec), without, &round.sleepers());
-            let wake = |node| round.wake(node, Cause::Room(spec.name.clone()));
+                round.planner.clone().wanted_to_grow((new, spec), without, &round.sleepers());
+            let wake = |node| round.wake(node, Cause::Capacity(spec.name.clone()));
             (first, woken.iter().filter_map(wake).collect::<Vec<_>>())
         })?;
         changes.into_iter().for_each(|what| self.change_power(what));
@@ -80,7 +80,7 @@ impl Round<'_> {
     /// Whether a policy asks for that board, or still waits for the instances for which it was woken.
     pub(super) fn is_held(&self, node: &NodeId) -> bool {
         let is_awaited = self.table.power_of(node).is_some_and(|it| match &it.cause {
-            Cause::Room(service) => self.table.scale(service).is_some_and(|it| it.wanted > 0),
+            Cause::Capacity(service) => self.table.scale(service).is_some_and(|it| it.wanted > 0),
             _ => false,
         });
         is_awaited || self.clocks.held.get(node).is_some_and(|until| self.ctx.now < *until)
@@ -93,7 +93,7 @@ impl Round<'_> {
             && self.table.power_of(&node).is_none_or(|it| self.age(it) >= SLEEP_PAUSE)
             && self.is_calm()
             && self.is_unused(&node)
-            && self.outlook.clone().can_spare(node, &cause).is_ok();
+            && self.planner.clone().can_spare(node, &cause).is_ok();
         may.then(|| self.put(Self::begin(member, PowerPhase::Clearing, cause)))
     }
 }

@@ -66,7 +66,7 @@ impl Round<'_> {
         if !self.ctx.members.is_up(&node) {
             return Some(stay_awake(member, record, "it has gone down before it could sleep"));
         }
-        if let Err(why) = self.outlook.clone().can_spare(node, &record.cause) {
+        if let Err(why) = self.planner.clone().can_spare(node, &record.cause) {
             return Some(stay_awake(member, record, &why.to_string()));
         }
         let is_named = self.snapshot.pending.iter().any(|row| row.needs(&node));

@@ -13,7 +13,7 @@ use crate::parts::failover::master::search::Search;
 use crate::parts::failover::master::standby_choice::placer;
 use crate::parts::failover::{AuthoritySnapshot, Failover};
 use crate::policy::growth;
-use crate::policy::placement::NoRoom;
+use crate::policy::placement::NoCapacity;
 use crate::service::order::Instance;
 use crate::state::change::{ChangeOf, RowChange};
 use crate::state::scales::{Deed, Retirement, ScaleRecord};
@@ -66,7 +66,7 @@ impl Failover {
                 }
                 // All that fit come in one step, so the search for boards ends first.
                 Ok(None) => return Err(CommandError::Busy),
-                Err(NoRoom { reasons }) => {
+                Err(NoCapacity { reasons }) => {
                     lack = Some(plain(&reasons));
                     break;
                 }
@@ -138,9 +138,9 @@ fn next_row(
     basis: &mut Basis<'_>,
     subject: &Subject,
     ordinal: u16,
-) -> Result<Option<RowChange>, NoRoom> {
+) -> Result<Option<RowChange>, NoCapacity> {
     let instance = Instance { service: subject.record.service.clone(), ordinal };
-    let unknown = || NoRoom { reasons: "no table is known".to_owned() };
+    let unknown = || NoCapacity { reasons: "no table is known".to_owned() };
     let table = &ctx.directory.newest().ok_or_else(unknown)?.table;
     let (order, Basis { pending, suspected, search }) = (subject.live[0].spec, basis);
     if let Some(row) = table.row(&instance) {
@@ -153,7 +153,7 @@ fn next_row(
                 Ok(Some(RowChange::of(row, Some(Row { retiring: false, ..row.with_order(order) }))))
             }
             _ if row.removing => Ok(None),
-            _ => Err(NoRoom { reasons: format!("the stopped `{instance}` cannot start") }),
+            _ => Err(NoCapacity { reasons: format!("the stopped `{instance}` cannot start") }),
         };
     }
     let blank = first_row(instance, ctx.me.id(), order, table.version);
