@@ -109,6 +109,11 @@ pub fn outlives_power_cut(folder: &Path) -> bool {
     kind != TMPFS_MAGIC && kind != RAMFS_MAGIC
 }
 
+/// The system's folder for temporary files, or `/var/tmp` if that folder is in memory. None if both are in memory.
+pub fn temp_dir_on_disk() -> Option<std::path::PathBuf> {
+    [std::env::temp_dir(), "/var/tmp".into()].into_iter().find(|it| outlives_power_cut(it))
+}
+
 /// The upper layer of the overlay that the folder lies on, if it does.
 fn overlay_upper(folder: &Path) -> Option<PathBuf> {
     let path = fs::canonicalize(folder).ok()?;

@@ -11,7 +11,7 @@ pub use crate::agent::{
     PathView, Pings, RECORDING_BYTES_MAX, Settings, Stamped, Status, TOPIC_LAG_MAX,
 };
 pub use crate::board::commit::set_build_commit;
-pub use crate::board::facts::{Hardware, outlives_power_cut};
+pub use crate::board::facts::{Hardware, outlives_power_cut, temp_dir_on_disk};
 pub use crate::board::home::{Home, HomeError, HomeLock, KeyFile};
 pub use crate::board::journal::JournalError;
 #[cfg(feature = "net")]

@@ -9,6 +9,7 @@ use std::time::Duration;
 use hedgerow_network::swarm::{Cut, fresh_memory_address};
 
 use super::{Class, LeasePreset, Mesh, MeshError};
+use crate::board::facts::temp_dir_on_disk;
 use crate::board::home::HomeError;
 
 /// The maximum number of boards of one mesh in memory.
@@ -94,7 +95,7 @@ impl MeshesBuilder {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let name = format!("hedgerow-memory-{}-{number}", std::process::id());
-        let path = std::env::temp_dir().join(name);
+        let path = temp_dir_on_disk().unwrap_or_else(std::env::temp_dir).join(name);
         let folder = Folder(path.clone());
         let failed = |source| HomeError::Io { what: "make", path: path.clone(), source };
         fs::create_dir(&path).map_err(failed)?;

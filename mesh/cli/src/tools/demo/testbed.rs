@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use hedgerow::control::schema::Status;
-use hedgerow::net::{Home, outlives_power_cut};
+use hedgerow::net::{Home, temp_dir_on_disk};
 use tokio::time::sleep;
 
 use super::args::MeshArgs;
@@ -247,8 +247,7 @@ impl Testbed {
 /// # Errors
 /// Both usual folders are in memory.
 pub(super) fn base() -> Outcome<PathBuf> {
-    let folders = [std::env::temp_dir(), "/var/tmp".into()];
-    let found = folders.into_iter().find(|it| outlives_power_cut(it)).ok_or_else(|| {
+    let found = temp_dir_on_disk().ok_or_else(|| {
         let message = "the boards need a disk, but the temporary folders are in memory; set TMPDIR to a folder on a disk";
         Failure::new(Exit::Folder, "data-folder", message)
     })?;
