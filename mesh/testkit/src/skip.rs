@@ -5,6 +5,8 @@ use std::{env, fs, io, thread};
 
 /// Names a file with the allowed skips. If the variable is not set, each skip is allowed.
 const ALLOWED_SKIPS: &str = "HEDGEROW_ALLOWED_SKIPS";
+/// Names a file to which each skip is appended. cargo-nextest hides all output of a test that passes.
+const SKIP_LOG: &str = "HEDGEROW_SKIP_LOG";
 
 /// Reports that the present test, or a part of it, cannot run on this computer.
 ///
@@ -18,8 +20,12 @@ pub fn skip(reason: &str) {
         let is_allowed = list.lines().any(|allowed| allowed == line);
         assert!(is_allowed, "{} does not allow this skip:\n{line}", path.display());
     }
+    let report = format!("SKIPPED: {line}\n");
     // The test runner hides the output of `eprintln!` if the test passes.
-    let _ = io::stderr().write_all(format!("SKIPPED: {line}\n").as_bytes());
+    let _ = io::stderr().write_all(report.as_bytes());
+    if let Some(path) = env::var_os(SKIP_LOG) {
+        fs::File::options().append(true).open(path).unwrap().write_all(report.as_bytes()).unwrap();
+    }
 }
 
 /// Whether all these programs are on the `PATH`. Calls [`skip`] if one is missing.
