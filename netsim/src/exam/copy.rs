@@ -129,6 +129,7 @@ impl Copy {
             .env("CARGO_TARGET_DIR", &self.target)
             // Build time matters more here than run time.
             .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1")
+            .env("CARGO_PROFILE_RELEASE_LTO", "off")
             .env("CARGO_INCREMENTAL", "1")
             .env("RUSTFLAGS", "-Awarnings");
         if self.asserts {
