@@ -12,7 +12,7 @@ use hedgerow_replication::{CkptId, Layer, SealedManifest, Store, StoreConfig};
 
 use crate::Seed;
 use crate::bytes::{Bytes, put_piece};
-use crate::state::{INSTANCE, QUOTA_BYTES, whole};
+use crate::state::{INSTANCE, QUOTA_BYTES, assert_intact};
 
 const SUM_BYTES: usize = 8;
 
@@ -36,7 +36,7 @@ pub fn delta(data: &[u8]) {
         Ok(()) => assert!(store.states(INSTANCE).iter().any(|state| state.hash == head.to)),
         Err(_) => assert_eq!(store.states(INSTANCE), before),
     }
-    whole(&store, &disk);
+    assert_intact(&store, &disk);
 }
 
 /// Any bytes as a pack. The store opens, and after a scrub it lists only states that it can read.
@@ -52,9 +52,9 @@ pub fn pack(data: &[u8]) {
     file.write_at(0, &pack).expect("the disk has room");
     let mut store = open(&disk);
     store.scrub(ScrubCursor::default(), u64::MAX).expect("the disk works");
-    whole(&store, &disk);
+    assert_intact(&store, &disk);
     store.gc(INSTANCE, &[]).expect("the disk works");
-    whole(&store, &disk);
+    assert_intact(&store, &disk);
 }
 
 fn fix_footer(pack: &mut [u8]) -> Option<()> {

@@ -80,14 +80,14 @@ pub fn transfer(data: &[u8]) {
         let _durable = receiver.finish(&mut store).expect("a genuine transfer");
     }
     receive(&mut store, &header, &segments);
-    whole(&store, &vfs);
+    assert_intact(&store, &vfs);
     if crash {
         vfs.crash(Loss::ALL[usize::from(how >> 3) % Loss::ALL.len()]);
         let mut store = Store::open(Arc::new(vfs.clone()), config).expect("the disk works");
         assert!(store.report().damaged.is_empty(), "{:?}", store.report());
-        whole(&store, &vfs);
+        assert_intact(&store, &vfs);
         receive(&mut store, &header, &segments);
-        whole(&store, &vfs);
+        assert_intact(&store, &vfs);
     }
 }
 
@@ -110,7 +110,7 @@ fn receive(store: &mut Store, header: &[u8], segments: &[&[u8]]) {
 }
 
 /// Every state in the store can be read completely, and the store is within its quota.
-pub(crate) fn whole(store: &Store, vfs: &MemVfs) {
+pub(crate) fn assert_intact(store: &Store, vfs: &MemVfs) {
     assert!(store.used_bytes() <= QUOTA_BYTES, "{} bytes reserved", store.used_bytes());
     assert!(vfs.used_bytes() <= QUOTA_BYTES, "{} bytes used", vfs.used_bytes());
     let chunks = store.chunks(INSTANCE);

@@ -150,7 +150,7 @@ impl Simulation {
         Ok(self)
     }
 
-    /// How long `commit` waits for the standby, in whole milliseconds. Zero means for ever.
+    /// How long `commit` waits for the standby, in whole milliseconds. Zero means forever.
     pub fn commit_within(mut self, longest: Duration) -> Self {
         self.commit = Commit::Standby;
         self.commit_timeout_ms = u32::try_from(longest.as_millis()).unwrap_or(u32::MAX);

@@ -1,6 +1,6 @@
 //! Calculates what boards would have to run if others died.
 //!
-//! This checks the placement, so it shares no code and no constant with it. It tries every set of deaths, where the
+//! This checks the placement, so it shares no code and no constant with it. It tries every set of board failures, where the
 //! placement adds up the largest ones.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ pub struct Demand {
     pub used_mib: u64,
     /// Whether it takes a slot.
     pub is_heavy: bool,
-    /// For how many deaths it wants capacity.
+    /// For how many board failures it wants capacity.
     pub spare: u8,
 }
 

@@ -324,7 +324,7 @@ impl Net {
         if waits.queue.is_empty() || waits.held {
             return Arrival::Nothing;
         }
-        let blocked = self.is_blocked(conn, direction) || self.keeps_out(now, conn, direction);
+        let blocked = self.is_blocked(conn, direction) || self.nat_blocks(now, conn, direction);
         let clogged = self.is_clogged(conn);
         let direction_state = &mut self.conns[conn as usize].directions[usize::from(direction)];
         if blocked {

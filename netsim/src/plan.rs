@@ -172,7 +172,7 @@ impl Plan {
     /// waits for its longest pause; and a member that died unnoticed must be declared down.
     ///
     /// Boards dial dead members in random order. An identity that was lost with its disk stays among the dead
-    /// members for ever, so each one makes it slower to find a living member.
+    /// members forever, so each one makes it slower to find a living member.
     pub fn settle_bound(&self) -> Nanos {
         let wander = self.timing.wander_interval.as_nanos() as Nanos;
         let down = self.timing.down_after[0].as_nanos() as Nanos

@@ -88,7 +88,7 @@ pub struct Placing {
     pub uses_mib: u32,
     /// Whether each instance takes a slot.
     pub is_heavy: bool,
-    /// For how many deaths boards keep capacity.
+    /// The number of board failures for which capacity is reserved.
     pub spare: Option<u8>,
     /// The service beside which it should run.
     pub near: String,

@@ -59,7 +59,7 @@ pub struct RunStats {
     pub master_after: Option<Nanos>,
     /// Time after the faults until there were three living voters.
     pub voters_after: Option<Nanos>,
-    /// True if nobody could be elected at the end, because too many voters were lost for ever.
+    /// True if nobody could be elected at the end, because too many voters were lost forever.
     pub bereft: bool,
     /// Containers that started.
     pub starts: u64,

@@ -319,7 +319,7 @@ fn partition(boards: BoardIndex, draw: &mut Stream) -> Fault {
 const START: Nanos = 12 * SECOND;
 /// The shortest time between two lost identities. Each one stays in the member list as a dead member. A board
 /// that observes mostly dead members needs half a minute to know that it is not isolated itself. And until a
-/// lost voter is replaced, another loss can end the majority for ever. In nine of ten runs that is avoided.
+/// lost voter is replaced, another loss can end the majority forever. In nine of ten runs that is avoided.
 const AFTER_A_LOSS: Nanos = 40 * SECOND;
 /// In long schedules disks are lost less often, because a mesh without a majority tests nothing.
 const AFTER_A_LOSS_CHAOS: Nanos = 120 * SECOND;

@@ -13,7 +13,7 @@
 //! - `leadership`: which boards believe that they are master, and whether the mesh has a master again;
 //! - `shim`: services on hosts; `copy`: their states; `operator`: orders; `task`: what these parts do later;
 //! - `write_log`: fsyncs of services, and the log that they wait for;
-//! - `capacity`: the memory of services, and the calculated effect of deaths;
+//! - `capacity`: the memory of services, and the calculated effect of board failures;
 //! - `scaling`: load, policies and `retire` commands;
 //! - `power`: boards that sleep, wake and are cycled;
 //! - `program`: real code in place of simulated services;
@@ -131,7 +131,7 @@ pub struct World {
     /// Time after the faults until all boards named one master, and until there were three living voters.
     master_after: Option<Nanos>,
     voters_after: Option<Nanos>,
-    /// True if so many voters are lost for ever that nobody can be elected.
+    /// True if so many voters are lost forever that nobody can be elected.
     bereft: bool,
     /// Comparisons of views since the faults: when, by which board and with which member.
     compared: Vec<(Nanos, BoardIndex, NodeId)>,

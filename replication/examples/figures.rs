@@ -3,7 +3,7 @@
 //! One state, one change, one delta, all the way to a durable copy and back to a folder, with bytes
 //! and milliseconds for each step. Defaults: 64 MB, 10 ‰ of the 4 KiB pages dirty, a quarter of
 //! each dirty page changed. Then a service writes a few pages each second. Stores and folders lie below
-//! FOLDER (default: the system's temporary one), so fsync costs what that disk costs. The content is half noise, half text. Expected on two
+//! FOLDER (default: the system's temporary one), so fsync costs what that disk costs. The content is half random data, half text. Expected on two
 //! cores and a fast disk: a delta of about 170 KB, encode and apply well below 100 ms each.
 
 use std::error::Error;
@@ -151,7 +151,7 @@ fn round(
     Ok(captured)
 }
 
-/// Every other page is noise, the rest are like a log.
+/// Every other page is random data, the rest are like a log.
 fn content(pages: usize) -> Vec<u8> {
     let mut bytes = vec![0; pages * PAGE];
     for (number, page) in bytes.chunks_mut(PAGE).enumerate() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use crate::error::ComposeError;
-use crate::merge::{merge_services, settled};
+use crate::merge::{merge_services, without_tags};
 use crate::project::Loader;
 use crate::variables::Variables;
 use crate::yaml::Node;
@@ -27,7 +27,7 @@ pub(crate) fn resolve(
         let mut bases = bases(service, &mut known, loader, variables)?.into_iter().rev();
         let Some(mut whole) = bases.next() else { continue };
         for next in bases.chain([service.clone()]) {
-            whole = merge_services(settled(whole), next, loader.budget)?;
+            whole = merge_services(without_tags(whole), next, loader.budget)?;
         }
         whole.remove("extends");
         *service = whole;

@@ -21,12 +21,14 @@ pub(crate) fn merge_services(base: Node, own: Node, budget: &Budget) -> Result<N
 }
 
 /// The tree without its tags, and without the keys that have `!reset`.
-pub(crate) fn settled(mut node: Node) -> Node {
+pub(crate) fn without_tags(mut node: Node) -> Node {
     node.value = match node.value {
-        Value::List(list) => Value::List(list.into_iter().map(settled).collect()),
+        Value::List(list) => Value::List(list.into_iter().map(without_tags).collect()),
         Value::Map(map) => {
             let kept = map.into_iter().filter(|(key, _)| key.tag != Some(Tag::Reset));
-            Value::Map(kept.map(|(key, node)| (Key { tag: None, ..key }, settled(node))).collect())
+            Value::Map(
+                kept.map(|(key, node)| (Key { tag: None, ..key }, without_tags(node))).collect(),
+            )
         }
         other => other,
     };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::budget::Budget;
 use crate::error::{ComposeError, Place};
 use crate::files::{Files, absolute, folder_of, is_same};
-use crate::merge::{self, merge, settled};
+use crate::merge::{self, merge, without_tags};
 use crate::mounts::plain;
 use crate::variables::{PROJECT_NAME, Variables};
 use crate::warnings::Warnings;
@@ -137,7 +137,7 @@ impl Loader<'_> {
                 }
             }
             extends::resolve(&mut own, self, variables)?;
-            whole = Some(settled(match whole {
+            whole = Some(without_tags(match whole {
                 Some(before) => merge(before, own, self.budget)?,
                 None => own,
             }));

@@ -39,7 +39,7 @@ const CONNECTIONS_MAX: usize = 64;
 /// The longest head of a request.
 const REQUEST_BYTES_MAX: usize = 32 * 1024;
 /// The pause when no file descriptor is free.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The socket of each container that wants the API, with the name of that container.
 pub(super) struct Sockets(Vec<(String, UnixListener)>);
@@ -96,7 +96,7 @@ async fn accept(listener: UnixListener, api: Arc<Api>, mut is_dumped: watch::Rec
                     http.max_buf_size(REQUEST_BYTES_MAX);
                     connections.spawn(http.serve_connection(TokioIo::new(stream), answer));
                 }
-                Err(_) => sleep(ACCEPT_AGAIN).await,
+                Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
             },
             Some(_) = connections.join_next() => {}
             Ok(()) = is_dumped.changed() => if *is_dumped.borrow() {

@@ -60,7 +60,7 @@ const REFUSE: &str = "SCMP_ACT_ERRNO";
 /// Sockets to the kernel's ciphers, and to the host of a virtual machine. No network namespace confines them.
 const AF_ALG: u32 = 38;
 const AF_VSOCK: u32 = 40;
-/// Linux and 32-bit Linux, each also with the version number of 2.6, and the question for the present one.
+/// Linux and 32-bit Linux, each also with the version number of 2.6, and the value that queries the current one.
 const PERSONALITIES: [u32; 5] = [0, 0x8, 0x2_0000, 0x2_0008, u32::MAX];
 const NAMESPACES: UnshareFlags = UnshareFlags::NEWCGROUP
     .union(UnshareFlags::NEWIPC)

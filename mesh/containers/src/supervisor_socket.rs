@@ -26,7 +26,7 @@ const LEARNS_FOR: Duration = Duration::from_secs(10);
 /// The maximum number of calls that wait for an agent. Further ones wait in the kernel.
 const WAITING_MAX: usize = 256;
 /// The pause when no file descriptor is free.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The other instances in the networks of the containers. None: no agent has sent them yet.
 pub(super) type Neighbours = watch::Receiver<Option<Vec<Seen>>>;
@@ -80,7 +80,7 @@ impl AgentLink {
                     let this = self.clone();
                     tokio::spawn(async move { this.answer(SupervisorSocket::new(stream)?).await });
                 }
-                Err(_) => sleep(ACCEPT_AGAIN).await,
+                Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
             }
         }
     }

@@ -119,7 +119,7 @@ fn connections() -> io::Result<OwnedFd> {
 
 /// The mount of this server. Dropping it aborts the connection and unmounts.
 pub(crate) struct Mounted {
-    /// It names this very mount, whatever is at its path later. It also keeps `connection` from being used again.
+    /// It names this exact mount, whatever is at its path later. It also keeps `connection` from being used again.
     pub(crate) root: Folder,
     pub(crate) connection: u32,
 }

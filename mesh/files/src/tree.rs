@@ -267,7 +267,7 @@ fn open_folder(parent: &OwnedFd, name: &[u8]) -> Result<OwnedFd> {
     rustix::fs::openat(parent, name, flags | OFlags::NOATIME, Mode::empty())
 }
 
-/// Leads to this very inode, and no further if it is a link.
+/// Leads to this exact inode, and no further if it is a link.
 fn proc_path(fd: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", fd.as_raw_fd())
 }

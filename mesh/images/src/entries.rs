@@ -45,7 +45,7 @@ impl<R: Read> Entries<R> {
         Entries { archive, content: 0, padding: 0, needs_padding: true, takes_sparse: false }
     }
 
-    /// Lets the archive end right behind the content of a file, as the layers of `umoci insert` do. The caller must check by a
+    /// Lets the archive end directly after the content of a file, as the layers of `umoci insert` do. The caller must check by a
     /// digest that nothing is missing.
     pub(crate) fn with_open_end(self) -> Entries<R> {
         Entries { needs_padding: false, ..self }

@@ -166,7 +166,7 @@ impl Unpacker {
         if kind == FileType::Directory {
             layer.times_bytes += path.as_os_str().len();
             layer.times.push((path, entry.time));
-            // Archives have the content of a folder right behind it, so most of these folders are complete.
+            // Archives have the content of a folder directly after it, so most of these folders are complete.
             if layer.times.len() == TIMES_MAX || layer.times_bytes > TIMES_BYTES_MAX {
                 self.set_times(layer)?;
             }

@@ -49,7 +49,7 @@ pub(crate) fn enter(isolate_pids: bool, other_user: bool) -> io::Result<Containm
     Ok(containment)
 }
 
-/// What the init could get for itself and the service.
+/// The isolation that the init process could set up for itself and the service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Own {
     /// `/proc` shows the namespace's own processes.

@@ -199,7 +199,7 @@ impl Services {
         }
     }
 
-    /// Starts the work that goes through the node: revisions, given states, telemetry, and releases that become orders. Call this
+    /// Starts the work that goes through the node: revisions, uploaded states, telemetry, and releases that become orders. Call this
     /// before the driver runs.
     pub(super) fn connect(&mut self, client: super::Client, swarm: &Swarm) {
         if self.is_gateway {
@@ -377,7 +377,7 @@ impl Services {
         }
     }
 
-    /// Sets the data of removed services aside, and fetches revisions and given states. Called after each round of inputs.
+    /// Sets the data of removed services aside, and fetches revisions and uploaded states. Called after each round of inputs.
     pub(super) fn watch(&mut self, node: &Node) {
         self.sweeper.watch(node);
         self.assignments.watch(node);

@@ -34,7 +34,7 @@ use hedgerow_shim::wire::{Refusal, Reply};
 use self::priority::Raised;
 use super::emptied::StateSize;
 use super::folder::{FolderError, Mark, in_use, links};
-use super::snapshots::{NoSnapshot, leads_here};
+use super::snapshots::{NoSnapshot, is_in_snapshot_folder};
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
 use crate::hosted::Fault;
 
@@ -181,7 +181,7 @@ pub(crate) fn capture_as(
     }
     // An empty mount point must not replace the state.
     let root = in_use(service, &mark)?;
-    if leads_here(&root) && worker.snapshots()?.is_some() {
+    if is_in_snapshot_folder(&root) && worker.snapshots()?.is_some() {
         return by_snapshot(worker, (id, unless), last, freezer);
     }
     by_reading(worker, &root, (id, unless), last, freezer)

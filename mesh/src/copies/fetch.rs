@@ -109,7 +109,7 @@ pub(super) struct Fetcher {
 
 /// The streams to one peer.
 struct PeerStreams {
-    turns: Semaphore,
+    permits: Semaphore,
     idle: Mutex<Vec<Channel>>,
     /// Notified when the peer has connected again.
     reconnected: Notify,
@@ -168,7 +168,7 @@ impl Fetcher {
             id: job.id,
             held: List::capped(held.into_iter().rev().take(HELD_MAX).rev()),
         };
-        let Ok(_turn) = streams.turns.acquire().await else {
+        let Ok(_permit) = streams.permits.acquire().await else {
             return Err(BulkError::Closed.into());
         };
         let (mut channel, start) = ask(swarm, job.from, streams, &want).await?;
@@ -202,8 +202,8 @@ impl Fetcher {
     fn streams_to(&self, peer: NodeId) -> Arc<PeerStreams> {
         let mut by_peer = self.by_peer.lock().unwrap_or_else(PoisonError::into_inner);
         let new = || {
-            let turns = Semaphore::new(STREAMS_MAX);
-            Arc::new(PeerStreams { turns, idle: Mutex::default(), reconnected: Notify::new() })
+            let permits = Semaphore::new(STREAMS_MAX);
+            Arc::new(PeerStreams { permits, idle: Mutex::default(), reconnected: Notify::new() })
         };
         let streams = by_peer.entry(peer).or_insert_with(new).clone();
         by_peer.retain(|_, streams| {
@@ -259,10 +259,10 @@ async fn store_state(
     queue: &Queue,
     finish: impl FnOnce(&mut StoreWorker) -> Result<Durable, FetchError> + Send + 'static,
 ) -> Result<u64, FetchError> {
-    let quit = CancelOnDrop::default();
-    let gone = quit.0.clone();
+    let cancel_guard = CancelOnDrop::default();
+    let is_cancelled = cancel_guard.0.clone();
     let stored = queue.run(move |worker| {
-        if gone.load(Ordering::Acquire) {
+        if is_cancelled.load(Ordering::Acquire) {
             return Err(BulkError::Closed.into());
         }
         let finished = finish(worker);
@@ -322,8 +322,8 @@ impl Channel {
 
     /// The next message that is not `Wait`.
     async fn answer(&mut self, first_wait: Duration) -> Result<Response, WireError> {
-        for word in 0..WAITS_MAX {
-            let wait = if word == 0 { first_wait } else { SILENCE_TIMEOUT };
+        for wait_count in 0..WAITS_MAX {
+            let wait = if wait_count == 0 { first_wait } else { SILENCE_TIMEOUT };
             match self.incoming.receive(wait).await? {
                 Some(Response::Wait) => {}
                 Some(answer) => return Ok(answer),

@@ -229,7 +229,7 @@ pub(crate) async fn credited(
 ) -> Result<(), WireError> {
     while consumed < end {
         consumed = match incoming.receive(SILENCE_TIMEOUT).await? {
-            // A message without progress is an error: otherwise it could keep this task busy for ever.
+            // A message without progress is an error: otherwise it could keep this task busy forever.
             Some(Request::Consumed(total)) if total > consumed => total,
             Some(_) => return Err(WireError::Garbled("not a credit".to_owned())),
             None => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),

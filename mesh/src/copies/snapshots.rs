@@ -105,7 +105,7 @@ pub(crate) fn engine_of(spec: &ServiceSpec) -> Engine {
 }
 
 /// Whether this path, or the target of a link, is in a folder with snapshots.
-pub(crate) fn leads_here(path: &Path) -> bool {
+pub(crate) fn is_in_snapshot_folder(path: &Path) -> bool {
     path.components().any(|part| part.as_os_str() == FOLDER)
 }
 
@@ -116,7 +116,7 @@ pub(super) fn live_in(service: &Path) -> PathBuf {
 
 /// Whether a state folder is a link to a subvolume that this board has made.
 pub(super) fn is_own_link(link: &Path) -> bool {
-    at(link, |above, name| above.read_link(name)).is_ok_and(|target| leads_here(&target))
+    at(link, |above, name| above.read_link(name)).is_ok_and(|target| is_in_snapshot_folder(&target))
 }
 
 /// A free place for an ordinary folder beside `link`.

@@ -1,4 +1,4 @@
-//! Stops a program from waiting for ever if the mesh does not admit its board.
+//! Stops a program from waiting forever if the mesh does not admit its board.
 
 use std::future::{Future, pending};
 

@@ -22,7 +22,7 @@ pub struct Placing {
     pub reserve: Option<Bytes>,
     /// Whether each instance takes one of the 1, 2 or 4 slots of a board.
     pub heavy: bool,
-    /// For how many deaths boards keep capacity. 0: the service gets no standby.
+    /// The number of board failures for which capacity is reserved. 0: the service gets no standby.
     pub spare: Option<u64>,
     /// The service beside which this one should run.
     pub near: Option<String>,

@@ -78,7 +78,7 @@ impl Folder {
         Ok(Folder { fd: self.fd.try_clone()?, links: self.links })
     }
 
-    /// A path that leads to this very folder while the handle lives, for `mount` and the like. Only this process can use it.
+    /// A path that leads to this exact folder while the handle lives, for `mount` and the like. Only this process can use it.
     pub fn proc_path(&self) -> PathBuf {
         pinned::proc_path(self.fd.as_fd())
     }

@@ -1,6 +1,6 @@
 //! How long a job takes: its application master starts, then all maps run, then all reducers.
 //!
-//! A task computes, uses the card and uses the link, one after the other. The tasks of a board share each of these equally.
+//! A task computes, uses the SD card and uses the network, one after the other. The tasks of a board share each of these equally.
 
 use crate::cluster::Slots;
 use crate::constants::{Kind, PI_3B, Program, REDUCER_CARD_PASSES, START_SECONDS};

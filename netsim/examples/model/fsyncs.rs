@@ -2,7 +2,7 @@
 //!
 //! It builds on what the first model shows: one table is chosen at a time, and the active has stopped before a takeover. So the
 //! master is a list of rows, and a takeover ends the run. There are one active and two targets. Writes are numbered, and a target
-//! has all up to some number. A claim stays in transit for ever. Whatever depends on time in the core may happen at any moment.
+//! has all up to some number. A claim stays in transit forever. Whatever depends on time in the core may happen at any moment.
 //!
 //! Rows that the active's disk has passed are dropped, so changes of the row and restarts have no limit. One write stands for all:
 //! no rule treats two writes differently.

@@ -33,7 +33,7 @@
 //!
 //! **The network** delivers a sent message at any later moment, once, several times or never. So the model
 //! keeps no messages, only what can still arrive: the newest table of each term, the votes, the announced
-//! epochs, a `Take` that stays in transit for ever, and the best answer that has not arrived. A late request
+//! epochs, a `Take` that stays in transit forever, and the best answer that has not arrived. A late request
 //! is worth less to its sender, and of two answers only the better one matters, so the others are not kept.
 //!
 //! **Crashes** restart a board at once with its durable data. A board that stays away is the same as a board

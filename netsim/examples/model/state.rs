@@ -126,7 +126,7 @@ pub(crate) struct Worker {
     pub(crate) promise: u8,
     /// After a restart: the time for which it neither grants nor takes over.
     pub(crate) silent: u8,
-    /// The epoch that its `Take` would end. The `Take` stays in transit for ever.
+    /// The epoch that its `Take` would end. The `Take` stays in transit forever.
     pub(crate) asked: u8,
 }
 

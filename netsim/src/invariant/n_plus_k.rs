@@ -1,7 +1,7 @@
 //! A master never overbooks a board (rule `capacity-for-takeovers`).
 //!
 //! Each new table is compared with the one that it was made from. If it gives a board a new role, that board must be
-//! able to run its own instances and those that any k deaths would send it.
+//! able to run its own instances and those that any k board failures would send it.
 //!
 //! | a board may be overbooked by | why |
 //! |---|---|

@@ -163,7 +163,7 @@ impl Net {
     ) -> Option<(ConnIndex, u8, Vec<u8>)> {
         let Flying { conn, end, frame } = self.datagrams.flying[number as usize].take()?;
         self.datagrams.free.push(number);
-        let is_out = self.is_blocked(conn, 1 - end) || self.keeps_out(now, conn, 1 - end);
+        let is_out = self.is_blocked(conn, 1 - end) || self.nat_blocks(now, conn, 1 - end);
         (!is_out).then_some((conn, end, frame))
     }
 }

@@ -6,7 +6,7 @@ use crate::queue::BoardIndex;
 
 /// The most recent frames that are kept for each direction.
 const RECENT_FRAMES: usize = 20;
-/// The first frames of each kind that are kept for ever for each direction.
+/// The first frames of each kind that are kept forever for each direction.
 const OLD_FRAMES: usize = 4;
 /// Kinds of message about terms and epochs: votes, heartbeats, leases and claims.
 const AUTHORITY_KINDS: [std::ops::RangeInclusive<u16>; 2] = [48..=53, 80..=82];

@@ -139,7 +139,7 @@ impl Nats {
     }
 
     /// Whether any board is behind a NAT.
-    pub(super) fn are_there(&self) -> bool {
+    pub(super) fn has_any(&self) -> bool {
         !self.0.is_empty()
     }
 
@@ -204,13 +204,13 @@ impl Net {
     }
 
     /// Whether the receiver's NAT holds back the packets of a connection. If so, the NAT counts as felt.
-    pub(super) fn keeps_out(&mut self, now: Nanos, conn: ConnIndex, direction: u8) -> bool {
+    pub(super) fn nat_blocks(&mut self, now: Nanos, conn: ConnIndex, direction: u8) -> bool {
         let (from, to) = (self.hop(conn, 1 - direction), self.end(conn, 1 - direction).board);
-        let keeps_out = !self.nats.lets_in(now, from, to);
-        if keeps_out && let Some(nat) = self.nats.0.get_mut(&to) {
+        let nat_blocks = !self.nats.lets_in(now, from, to);
+        if nat_blocks && let Some(nat) = self.nats.0.get_mut(&to) {
             nat.felt = true;
         }
-        keeps_out
+        nat_blocks
     }
 
     /// A process sends its keep-alives.

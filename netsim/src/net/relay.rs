@@ -69,7 +69,7 @@ impl Net {
     /// Whether states cannot be copied between two boards at present. A copy takes the path of their
     /// connection. Without any NAT, a new connection opens at once.
     pub(crate) fn is_barred(&self, a: BoardIndex, b: BoardIndex) -> bool {
-        if !self.nats.are_there() {
+        if !self.nats.has_any() {
             return self.is_cut(a, b) || self.is_cut(b, a) || self.conditions.is_clogged(a, b);
         }
         self.joined(a, b).is_none()
@@ -77,7 +77,7 @@ impl Net {
 
     /// The time that one packet of a copy takes, from 64 random bits.
     pub(crate) fn one_way_by_relay(&self, a: BoardIndex, b: BoardIndex, bits: u64) -> Nanos {
-        let via = if self.nats.are_there() { self.joined(a, b).flatten() } else { None };
+        let via = if self.nats.has_any() { self.joined(a, b).flatten() } else { None };
         match via {
             None => self.one_way(a, b, bits),
             Some(via) => {

@@ -1,4 +1,4 @@
-//! A job, the orders about it, and far leaps of clocks. These have a random stream of their own.
+//! A job, the orders about it, and large jumps of clocks. These have a random stream of their own.
 
 use hedgerow_core::service::spec::{Commit, KeepStates, OnIsolation};
 
@@ -12,9 +12,9 @@ use crate::time::{MILLI, Nanos, SECOND};
 
 const SEEDS_PERCENT: u64 = 30;
 const NAME: &str = "job";
-/// Seconds by which a clock leaps, and leaps back later. A year back is before the build, so the board has no clock.
+/// Seconds by which a clock jumps, and jumps back later. A year back is before the build, so the board has no clock.
 const LEAPS: [i64; 5] = [-365 * 86_400, -40, 25, 3600, 5 * 365 * 86_400];
-/// With more far leaps, a record would have to join spans that are years apart.
+/// With more large jumps, a record would have to join spans that are years apart.
 const LEAPS_MAX: u32 = 4;
 
 /// Adds a job to a part of the seeds with services. Older boards would refuse its file.

@@ -6,7 +6,7 @@ use crate::plan::Plan;
 use crate::seed::{Purpose, Stream};
 use crate::time::{Nanos, SECOND};
 
-/// Lets each service scale that is no job. Older boards would refuse their files.
+/// Lets each service scale that is not a job. Older boards would refuse their files.
 pub(super) fn add(plan: &mut Plan, until: Nanos) {
     let mut draw = Stream::new(plan.seed, Purpose::Services, 41, 0);
     let is_new = plan.older.is_empty();

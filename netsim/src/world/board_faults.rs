@@ -240,7 +240,7 @@ impl World {
         false
     }
 
-    /// Switches the copy off for ever. Its identity is not lost, because the original still has it.
+    /// Switches the copy off forever. Its identity is not lost, because the original still has it.
     pub(super) fn discard_clone(&mut self, board: BoardIndex) {
         let seed = self.plan.seed;
         let copy = self.board(board);

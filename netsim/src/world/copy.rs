@@ -345,7 +345,7 @@ impl World {
     }
 
     /// Forgets a state that cannot be read, and tells the node. Otherwise the node would offer the state, or
-    /// start from it, for ever.
+    /// start from it, forever.
     pub(super) fn forget_unreadable(
         &mut self,
         board: BoardIndex,

@@ -71,9 +71,9 @@ impl World {
         }
     }
 
-    /// Whether the active of a job is ready for its due times, and keeps up with them. After a leap back, its clock may
+    /// Whether the active of a job is ready for its due times, and keeps up with them. After a jump back, its clock may
     /// go through all that has happened once more.
-    pub(super) fn is_on_duty(&self, row: &Row) -> bool {
+    pub(super) fn is_job_on_schedule(&self, row: &Row) -> bool {
         let job = self.plan.service_of(&row.service).and_then(|service| service.job);
         let (Some(job), Some(Board { node: Some(node), clock, .. })) =
             (job, self.running(&row.active))

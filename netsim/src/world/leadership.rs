@@ -4,7 +4,7 @@
 //! Three things must be true some time after the last fault. There is exactly one master
 //! ([`Plan::master_bound`](crate::plan::Plan::master_bound)). Every member names it. And if three boards are
 //! up, three living boards are voters ([`Plan::voters_bound`](crate::plan::Plan::voters_bound)). If so many
-//! voters were lost for ever that nobody can be elected, only an operator can help. Such a run is *bereft*:
+//! voters were lost forever that nobody can be elected, only an operator can help. Such a run is *bereft*:
 //! it is counted, and these rules do not apply.
 
 use std::collections::{BTreeMap, BTreeSet};

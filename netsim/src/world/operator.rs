@@ -59,7 +59,7 @@ pub(super) enum What {
     Restore(usize),
     /// Let this board run the service with the state that it has.
     Recover(BoardIndex),
-    /// These boards are gone for ever, and the board that gets the order decides alone.
+    /// These boards are gone forever, and the board that gets the order decides alone.
     RecoverMesh(Vec<BoardIndex>),
     /// Drain a board (true), or lift the drain (false).
     Drain(NodeId, bool),

@@ -173,7 +173,7 @@ impl World {
                 continue;
             }
             let runs = known.runs.iter().any(|(_, epoch)| *epoch == row.epoch.0);
-            if runs && service.job.is_none() || self.is_on_duty(row) {
+            if runs && service.job.is_none() || self.is_job_on_schedule(row) {
                 continue;
             }
             if !self.can_serve(service, row)
@@ -211,7 +211,9 @@ impl World {
         for (name, known) in &evidence.services {
             let Some(service) = self.plan.service_of(name) else { continue };
             let Some(row) = known.row.as_ref().filter(|row| !row.retiring) else { continue };
-            if known.runs.is_empty() && !self.is_on_duty(row) || service.placing.spare == Some(0) {
+            if known.runs.is_empty() && !self.is_job_on_schedule(row)
+                || service.placing.spare == Some(0)
+            {
                 continue;
             }
             let standby = row.standby.and_then(|standby| self.running(&standby));

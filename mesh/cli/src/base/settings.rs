@@ -207,7 +207,7 @@ pub(crate) fn resolve(home: &Home, flags: UpArgs, ticket: Option<Ticket>) -> Out
         ticket,
         record: flags.record,
         membership: MembershipTiming::default(),
-        // This very binary, see `main`.
+        // This exact binary, see `main`.
         shim: std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into()),
         preset: flags.preset.or(file.preset).unwrap_or_default().preset(),
     })

@@ -81,7 +81,7 @@ fn memory_survives_a_planned_move_and_the_death_of_its_board() {
     home.remembers(home.kill_active(), "copied");
 }
 
-/// Each container makes up a word at its start, and has it only in its memory. `web` shows both words.
+/// Each container generates a random word at its start, and has it only in its memory. `web` shows both words.
 const PAIR: &str = r#"
 name: pair
 services:

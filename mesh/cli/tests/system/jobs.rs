@@ -165,7 +165,7 @@ command = ["sh", "-c", "echo 42 > /data/answer; exec busybox sleep 1000"]
 volumes = ["db:/data"]
 "#;
 
-/// `helper` would run for ever.
+/// `helper` would run forever.
 const DUMP: &str = r#"
 name: dump
 services:

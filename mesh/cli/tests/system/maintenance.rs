@@ -38,11 +38,11 @@ fn boards(names: &[&str]) -> Vec<Board> {
         start(&mut guest, name);
         boards.push(guest);
     }
-    until("three decide", || decide(&boards[0]) == 3);
+    until("three decide", || voter_count(&boards[0]) == 3);
     boards
 }
 
-fn decide(board: &Board) -> usize {
+fn voter_count(board: &Board) -> usize {
     let status = board.status().unwrap_or_default();
     status["master"]["voters"].as_array().map_or(0, Vec::len)
 }
@@ -52,7 +52,7 @@ fn counts(founder: &Board) -> Value {
 }
 
 /// The board that runs the service, when a standby could take over.
-fn settled(boards: &[Board], past: u64) -> &Board {
+fn wait_until_protected(boards: &[Board], past: u64) -> &Board {
     until("it runs, and is protected", || {
         let it = counts(&boards[0]);
         it["epoch"].as_u64() > Some(past) && it["state"] == "running" && it["ready"] == true
@@ -69,7 +69,7 @@ fn lines(board: &Board) -> Vec<u64> {
 }
 
 /// The state that was made by `checkpoint`.
-fn by_hand(board: &Board) -> Option<Value> {
+fn manual_checkpoint(board: &Board) -> Option<Value> {
     let states = board.states("counts")["states"].clone();
     states.as_array()?.iter().find(|state| state["pinned"] == true).cloned()
 }
@@ -81,12 +81,12 @@ fn an_older_state_is_restored_a_board_is_drained_and_a_lost_majority_is_replaced
     fs::write(&file, COUNTS).unwrap();
     boards[0].json(&["run", file.to_str().unwrap()]);
 
-    let active = settled(&boards, 0);
+    let active = wait_until_protected(&boards, 0);
     let before = counts(&boards[0])["epoch"].as_u64().unwrap();
     until("it has counted", || lines(active).len() > 5);
     boards[0].json(&["checkpoint", "counts"]);
-    until("the state made by hand is there", || by_hand(&boards[0]).is_some());
-    let first = by_hand(&boards[0]).unwrap()["state"].as_str().unwrap().to_owned();
+    until("the state made by hand is there", || manual_checkpoint(&boards[0]).is_some());
+    let first = manual_checkpoint(&boards[0]).unwrap()["state"].as_str().unwrap().to_owned();
     // More lines than at the checkpoint, however long the checkpoint took.
     let made = lines(active).len();
     until("it has counted on", || lines(active).len() > made + 20);
@@ -94,7 +94,7 @@ fn an_older_state_is_restored_a_board_is_drained_and_a_lost_majority_is_replaced
     let nowhere = boards[0].ask(&["restore", "counts", "--at", "1.1"]).failure(4, "no-such-state");
     assert!(nowhere.contains("has no state 1.1 of `counts`"), "{nowhere}");
     boards[0].json(&["restore", "counts", "--at", &first]);
-    let active = settled(&boards, before);
+    let active = wait_until_protected(&boards, before);
     until("it was started again", || lines(active).iter().filter(|line| **line == 1).count() == 2);
     let kept = active.json(&["why", "counts"])["findings"].to_string();
     assert!(kept.contains("(kept)"), "a state that was made by hand is kept: {kept}");
@@ -107,10 +107,10 @@ fn an_older_state_is_restored_a_board_is_drained_and_a_lost_majority_is_replaced
     let (drained, epoch) = (counts(&boards[0]), counts(&boards[0])["epoch"].as_u64().unwrap());
     let drained = drained["active"].as_str().unwrap();
     boards[0].json(&["drain", drained]);
-    settled(&boards, epoch);
+    wait_until_protected(&boards, epoch);
     assert_ne!(counts(&boards[0])["active"], drained);
     boards[0].json(&["undrain", drained]);
-    assert!(lines(settled(&boards, epoch)).len() > again, "a move loses nothing");
+    assert!(lines(wait_until_protected(&boards, epoch)).len() > again, "a move loses nothing");
 
     boards[0].ask(&["recover", "--dead", "pi-1"]).failure(2, "not-forced");
     boards[0].ask(&["recover", "--dead", "pi-1", "--force"]).failure(1, "not-recovered");
@@ -121,13 +121,13 @@ fn an_older_state_is_restored_a_board_is_drained_and_a_lost_majority_is_replaced
     let recover = ["recover", "--dead", "pi-1", "--dead", "pi-2", "--force"];
     until("the lease of the last master is over", || boards[0].ask(&recover).code == Some(0));
     until("it decides alone", || {
-        decide(&boards[0]) == 1 && boards[0].status().unwrap()["master"]["reigns"] == true
+        voter_count(&boards[0]) == 1 && boards[0].status().unwrap()["master"]["reigns"] == true
     });
     for (at, name) in [(1, "pi-1"), (2, "pi-2")] {
         start(&mut boards[at], name);
     }
-    until("three boards are voters again", || decide(&boards[0]) == 3);
-    settled(&boards, epoch);
+    until("three boards are voters again", || voter_count(&boards[0]) == 3);
+    wait_until_protected(&boards, epoch);
 }
 
 #[test]
@@ -137,11 +137,11 @@ fn a_service_goes_back_to_a_time_and_its_states_get_into_archives() {
     let kept = "\nkeep_states = { hourly = 24, daily = 7 }\n";
     fs::write(&file, COUNTS.replace("60s", "200ms") + kept).unwrap();
     boards[0].json(&["run", file.to_str().unwrap()]);
-    let active = settled(&boards, 0);
+    let active = wait_until_protected(&boards, 0);
     until("it has counted", || lines(active).len() > 5);
     boards[0].json(&["checkpoint", "counts"]);
-    until("the state made by hand is there", || by_hand(&boards[0]).is_some());
-    let state = by_hand(&boards[0]).unwrap();
+    until("the state made by hand is there", || manual_checkpoint(&boards[0]).is_some());
+    let state = manual_checkpoint(&boards[0]).unwrap();
     let (name, at) = (state["state"].as_str().unwrap(), state["at"].as_i64().unwrap());
 
     // Any board can say who has which states. Without a key, only a board with a copy can export one.
@@ -177,7 +177,7 @@ fn a_service_goes_back_to_a_time_and_its_states_get_into_archives() {
     assert!(restored["at"].as_i64() <= Some(at), "{restored}");
     let old = boards[0].ask(&["restore", "counts", "--at", "2000-01-01 00:00"]);
     assert!(old.failure(4, "no-such-state").contains("the oldest one is of"));
-    let active = settled(&boards, epoch);
+    let active = wait_until_protected(&boards, epoch);
     until("it was started again", || lines(active).iter().filter(|line| **line == 1).count() == 2);
     let again = lines(active).iter().rposition(|line| *line == 1).unwrap();
     assert!(again <= made + 60, "it went back to {again} lines");
@@ -196,7 +196,7 @@ fn a_standby_with_a_full_disk_is_replaced_and_a_removed_service_leaves_no_trace(
     let file = boards[0].home.join("counts.toml");
     fs::write(&file, COUNTS.replace("60s", "200ms")).unwrap();
     boards[0].json(&["run", file.to_str().unwrap()]);
-    let active = settled(&boards, 0);
+    let active = wait_until_protected(&boards, 0);
     let standby = || counts(&boards[0])["standby"].as_str().unwrap().to_owned();
     let full = standby();
 
@@ -220,7 +220,7 @@ fn a_standby_with_a_full_disk_is_replaced_and_a_removed_service_leaves_no_trace(
         "`rm` waits until the service is gone"
     );
     boards[0].json(&["run", file.to_str().unwrap()]);
-    let again = settled(&boards, 0);
+    let again = wait_until_protected(&boards, 0);
     let state = again.home.join("services/counts/state");
     assert_eq!(fs::read_dir(state).unwrap().count(), 1, "only the new log is there");
 

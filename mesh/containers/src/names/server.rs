@@ -34,7 +34,7 @@ const NEIGHBOURS_MAX: Duration = Duration::from_secs(2);
 /// A TCP connection without a query is closed after this time.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// The pause when no file descriptor is free.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The server of one host.
 struct Server {
@@ -97,7 +97,7 @@ impl Server {
                     let this = self.clone();
                     tokio::spawn(async move { (this.serve_tcp(client).await, permit) });
                 }
-                Err(_) => sleep(ACCEPT_AGAIN).await,
+                Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
             }
         }
     }

@@ -21,9 +21,9 @@ const BACKLOG: i32 = 1024;
 const BATCH: usize = 64;
 const DATAGRAM_MAX: usize = 64 * 1024;
 /// The pause when no file descriptor is free.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A call, and the socket that is connected to the container.
+/// An outgoing connection or UDP flow (a call), and the socket that is connected to the container.
 pub(crate) type Intercepted = (Outgoing, OwnedFd);
 
 /// The sockets in the router that get all calls.
@@ -57,7 +57,7 @@ impl Interceptor {
         tokio::select! {
             accepted = self.connections.accept() => {
                 let Ok((client, from)) = accepted else {
-                    sleep(ACCEPT_AGAIN).await;
+                    sleep(ACCEPT_RETRY_DELAY).await;
                     return Vec::new();
                 };
                 // An error means that the connection is over.

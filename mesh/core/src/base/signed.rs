@@ -68,7 +68,7 @@ impl<T: Signable, const MAX: usize> Signed<T, MAX> {
         Self::seal_with(value, &(), key)
     }
 
-    /// Signs `value` with further fields behind it. A reader that does not know them ignores them.
+    /// Signs `value` with further fields after it. A reader that does not know them ignores them.
     pub(crate) fn seal_with(
         value: &T,
         later: &impl Serialize,

@@ -17,7 +17,7 @@ pub struct BoardUse {
     /// The memory of other programs.
     pub(crate) other_mib: u64,
     pub(crate) own: Load,
-    /// What the board keeps free for `spare` deaths.
+    /// What the board keeps free for `spare` board failures.
     pub(crate) kept: Load,
     pub(crate) spare: u8,
     /// The instances that it runs, the largest one first.
@@ -35,7 +35,7 @@ pub struct Survival {
     /// Instances whose standby could not take over yet.
     pub(crate) not_ready: Vec<String>,
     pub(crate) shortages: Vec<Shortage>,
-    /// For how many deaths the services want capacity, and whether each board has it.
+    /// For how many board failures the services want capacity, and whether each board has it.
     pub(crate) spare: u8,
     pub(crate) is_spare_kept: bool,
     /// How many instances want no standby.

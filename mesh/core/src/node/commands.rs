@@ -113,8 +113,8 @@ impl Node {
         };
         let (Parts { authority, membership, .. }, mut ctx) = self.ctx(now, out);
         Some(match ctx.timely(order) {
-            Ok(said @ Order { action: Action::RecoverMesh { .. }, .. }) => {
-                match authority.recover_by_force(&mut ctx, order, &said) {
+            Ok(decoded @ Order { action: Action::RecoverMesh { .. }, .. }) => {
+                match authority.recover_by_force(&mut ctx, order, &decoded) {
                     Ok(()) => {
                         membership.compare_with_all(&mut ctx);
                         Reply::Done
@@ -134,7 +134,7 @@ impl Node {
         }
         let (Parts { membership, .. }, mut ctx) = self.ctx(now, out);
         membership.on_revoked(&mut ctx, None, signed);
-        let kept = signed.peek().is_ok_and(|said| self.members.is_revoked(&said.target));
+        let kept = signed.peek().is_ok_and(|decoded| self.members.is_revoked(&decoded.target));
         if !kept {
             let reply = CommandError::RevocationsFull.into();
             return out.push(Effect::Reply { op, reply });

@@ -1,4 +1,4 @@
-//! The answers to questions about jobs.
+//! Queries about jobs.
 
 use super::Node;
 use crate::base::id::NodeId;

@@ -1,6 +1,6 @@
 //! Capacity: what each board can run, what it runs, and what it would take over.
 //!
-//! A board keeps capacity for the k other boards whose deaths would send it most (n + k of Das, section III.A). Slots for heavy
+//! A board keeps capacity for the k other boards whose failures would send it most (n + k of Das, section III.A). Slots for heavy
 //! instances follow the frugality index of the Findex paper, section 3.2.
 
 use core::iter::Sum;
@@ -144,7 +144,7 @@ impl Loads {
         }
     }
 
-    /// For how many deaths boards keep capacity.
+    /// The number of board failures for which capacity is reserved.
     pub(crate) fn spare(&self) -> u8 {
         self.spare.max(1)
     }
@@ -172,7 +172,7 @@ impl Loads {
             let known = by_active.entry(active).or_default();
             *known = *known + load;
         }
-        // The deaths that cost most memory need not be those that cost most slots.
+        // The board failures that cost most memory need not be those that cost most slots.
         let highest = |amount: fn(&Load) -> u64| {
             let mut amounts: Vec<u64> = by_active.values().map(amount).collect();
             amounts.sort_unstable();

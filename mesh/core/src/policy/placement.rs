@@ -134,7 +134,7 @@ impl<'a> Placer<'a> {
         seen
     }
 
-    /// Makes boards keep capacity for as many deaths as a new specification asks for.
+    /// Makes boards keep capacity for as many board failures as a new specification asks for.
     pub(crate) fn keep_spare_for(&mut self, spec: &ServiceSpec) {
         self.loads.keep_spare_for(Need::of(spec, 0));
     }

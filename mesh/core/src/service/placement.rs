@@ -11,7 +11,7 @@ use crate::trust::record::{NAME_BYTES_MAX, Name, NodeRecord};
 
 /// The most instances of one service.
 pub const COUNT_MAX: u16 = 64;
-/// The most deaths for which boards keep capacity.
+/// The most board failures for which boards keep capacity.
 pub const SPARE_MAX: u8 = 8;
 /// The most constraints of one service.
 pub const CONSTRAINTS_MAX: usize = 8;
@@ -191,7 +191,7 @@ pub enum PlacementError {
         "update = \"move\" is for a service with one instance: remove that key. A new file reaches several instances one by one, and halts at a failure"
     )]
     UpdateByMove,
-    /// Capacity for too many deaths.
+    /// Capacity for too many board failures.
     #[error("`spare` is 0 to {SPARE_MAX}, not {0}")]
     Spare(u64),
     /// A setting needs a standby, and the service gets none.
@@ -200,7 +200,7 @@ pub enum PlacementError {
     /// `near` names no other service.
     #[error("`place.near` is the name of another service, not `{0}`")]
     Near(String),
-    /// The text is no constraint.
+    /// The text is not a constraint.
     #[error(
         "`{0}` is not a valid constraint: write node.labels.KEY, node.hostname, node.id, node.platform.arch or node.platform.os, then `==` or `!=`, then a value"
     )]

@@ -447,7 +447,7 @@ impl ServiceSpec {
     pub(crate) fn restart_after(&self, exit: &Exit) -> Restart {
         let Restart { max, within_ms } = self.restart;
         // Each time, the board needs a while to notice that the service does not work. Without this, a slow check
-        // would keep a service for ever on a board where it cannot work.
+        // would keep a service forever on a board where it cannot work.
         let is_unhealthy = matches!(exit, Exit::Unhealthy { .. });
         let noticed_ms = if is_unhealthy { self.later.health.noticed_after_ms() } else { 0 };
         let noticed_ms = noticed_ms.max(self.containers().map_or(0, |it| it.noticed_after_ms()));

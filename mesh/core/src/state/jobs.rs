@@ -12,7 +12,7 @@ use crate::trust::record::Name;
 
 /// The most jobs of one mesh.
 pub const JOBS_MAX: usize = 128;
-/// The most spans of used due times. Each leap of a clock to a far time needs one.
+/// The most spans of used due times. Each jump of a clock to a far time needs one.
 const SPANS_MAX: usize = 8;
 
 /// What the mesh knows about the runs of one job. Times are unix seconds.
@@ -129,7 +129,7 @@ impl JobRecord {
         self.since != 0 && !self.used.iter().any(|(first, last)| (*first..=*last).contains(&due))
     }
 
-    /// A span grows from each due time to the next one. The time over which a clock has leapt stays free (rule
+    /// A span grows from each due time to the next one. The time over which a clock has jumped stays free (rule
     /// `leaps-block-nothing`).
     fn use_up(&mut self, Turn { due, missed, .. }: &Turn) {
         let mut spans = self.used.to_vec();
@@ -162,7 +162,7 @@ impl JobRecord {
 }
 
 impl Table {
-    /// The record of a job. None: the service is no job.
+    /// The record of a job. None: the service is not a job.
     pub fn job(&self, service: &str) -> Option<&JobRecord> {
         self.place_of_job(service).ok().map(|at| &self.jobs[at])
     }

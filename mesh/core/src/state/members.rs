@@ -188,7 +188,7 @@ impl Members {
     /// revoked the same target twice, the earlier date counts on every board.
     ///
     /// A revoked node no longer counts in the hashes. Newer members never hear of it, so the lists would
-    /// differ for ever.
+    /// differ forever.
     pub fn revoke(&mut self, target: Revoked, signed: Signed<Revocation>) -> bool {
         if let Some(known) = self.revoked.get_mut(&target) {
             let earlier = date_of(&signed) < date_of(known);

@@ -48,13 +48,13 @@ impl EffectiveTime {
         Self { shown: Reading { unix: 0, at: now }, clock: None, build, signed: build }
     }
 
-    /// Takes in a reading of the board's clock.
+    /// Records a reading of the board's clock.
     pub fn read_clock(&mut self, unix: u64, now: Time) {
         self.shown = Reading { unix, at: now };
         self.clock = (unix >= BUILD_UNIX).then_some(self.shown);
     }
 
-    /// Takes in the time of a ticket that the root key signed.
+    /// Records the time of a ticket that the root key signed.
     pub fn saw_signed(&mut self, unix: u64, now: Time) {
         if unix > self.signed.at(now) && unix <= BUILD_UNIX + SIGNED_LEAD_MAX {
             self.signed = Reading { unix, at: now };

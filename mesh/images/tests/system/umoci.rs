@@ -8,13 +8,13 @@ use hedgerow_testkit::{has_programs, temp_dir};
 use crate::common::{self, check_imported};
 
 #[test]
-fn takes_in_a_root_folder_that_umoci_has_inserted() {
+fn imports_a_root_folder_that_umoci_has_inserted() {
     if !has_programs(&["umoci"]) {
         return;
     }
     let home = temp_dir();
     common::write(&home.path().join("root"), &[("a".to_owned(), b"text".to_vec())]);
-    // umoci 0.4 ends the layer right behind the content of the last file.
+    // umoci 0.4 ends the layer directly after the content of the last file.
     for words in [
         "init --layout layout",
         "new --image layout:1",

@@ -179,7 +179,9 @@ fn mounts(sweep: &Sweep, entries: &[Entry]) -> Vec<Leftover> {
 
 /// Whether one of these entries is in the image of a service.
 fn image_has_data(entries: &[Entry], service: &str) -> bool {
-    entries.iter().any(|it| it.note.service == service && snapshots::leads_here(&it.path()))
+    entries
+        .iter()
+        .any(|it| it.note.service == service && snapshots::is_in_snapshot_folder(&it.path()))
 }
 
 /// The removed services whose folders have no state.
@@ -199,7 +201,7 @@ fn remove(home: &Path, sweep: Option<&Sweep>, ids: &[String]) -> NotPruned {
         done.unwrap_or_else(|error| Some(error.to_string()))
     };
     for entry in &chosen {
-        let fault = snapshots::leads_here(&entry.path())
+        let fault = snapshots::is_in_snapshot_folder(&entry.path())
             .then(|| on_store(&entry.note.service, StoreWorker::mount_image));
         let fault = fault.flatten().or_else(|| {
             let (error, path) = (entry.remove().err()?, entry.path());

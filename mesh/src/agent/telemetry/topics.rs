@@ -16,7 +16,7 @@ const LAG_MAX: usize = 4096;
 impl Client {
     /// The fresh values whose topic `telemetry:BOARD:METRIC` matches `pattern`, until the receiver is dropped or the node stops.
     pub(crate) fn telemetry_topic(&self, pattern: String) -> broadcast::Receiver<Published> {
-        let (client, (listener, heard)) = (self.clone(), broadcast::channel(LAG_MAX));
+        let (client, (listener, subscription)) = (self.clone(), broadcast::channel(LAG_MAX));
         tokio::spawn(async move {
             let Ok(me) = client.query(|_, node| node.id()).await else { return };
             let mut ticks = interval(INTERVAL);
@@ -41,6 +41,6 @@ impl Client {
                 ticks.tick().await;
             }
         });
-        heard
+        subscription
     }
 }

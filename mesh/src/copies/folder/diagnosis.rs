@@ -6,7 +6,7 @@ use hedgerow_sys::beneath::Folder;
 
 use super::identity::{Fit, StateFolder, is_empty};
 use super::{FolderError, MARK, Mark, links};
-use crate::copies::snapshots::leads_here;
+use crate::copies::snapshots::is_in_snapshot_folder;
 
 /// How many files are named in a message.
 const NAMED_MAX: usize = 3;
@@ -19,7 +19,7 @@ pub(crate) fn can_hold(service: &Path, state: &str) -> Result<(), FolderError> {
     let found = StateFolder::find(service, state)?;
     match found.fit() {
         // An image that is missing or broken is made again.
-        Fit::Missing(_) if leads_here(found.path()) => Ok(()),
+        Fit::Missing(_) if is_in_snapshot_folder(found.path()) => Ok(()),
         Fit::Missing(why) => Err(FolderError::Unreachable(why)),
         Fit::Same | Fit::Empty(_) | Fit::New(_) => {
             let folder = found.path();

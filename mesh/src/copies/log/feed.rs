@@ -228,7 +228,7 @@ impl Feed {
                             (self.folder.segments(), CkptId { epoch, seq: seq + 1 });
                         drop(spawn_blocking(move || log::remove_before(&segments, next)));
                     }
-                    // The server may live on, and its fsyncs would wait for ever.
+                    // The server may live on, and its fsyncs would wait forever.
                     tokio::select! {
                         () = sleep(RECONNECT_DELAY) => {}
                         () = self.started.notified() => {}

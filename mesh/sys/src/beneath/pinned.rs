@@ -45,7 +45,7 @@ impl Pinned {
         &self.status
     }
 
-    /// A path that leads to this very thing while the handle lives, as the source or the target of a bind mount. Only
+    /// A path that leads to this exact thing while the handle lives, as the source or the target of a bind mount. Only
     /// this process can use it.
     pub fn proc_path(&self) -> PathBuf {
         proc_path(self.fd.as_fd())

@@ -39,7 +39,7 @@ impl Takeover {
     /// Returns the time without answers and the number of lost writes.
     fn once(&self, setup: &Setup) -> Result<(Duration, usize)> {
         let mut mesh = setup.mesh()?;
-        // Three public voters, so that a majority survives the two deaths.
+        // Three public voters, so that a majority survives the two board failures.
         let mut hubs = [mesh.add("hub-2", Nat::Public, &[])?, mesh.add("hub-3", Nat::Public, &[])?];
         until("three boards vote", TIMEOUT, || {
             mesh.hub.json(&["status"]).is_ok_and(|it| it["master"]["voters_up"] == 3)

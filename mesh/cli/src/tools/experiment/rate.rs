@@ -115,7 +115,7 @@ impl Arrivals {
 
 /// A rate counts as constant for this time.
 const STEP_SECONDS: f64 = 0.001;
-/// A rate may be 0 for ever, so the search for the next request must pause.
+/// A rate may be 0 forever, so the search for the next request must pause.
 const STEPS_AHEAD_MAX: u32 = 1000;
 
 #[cfg(test)]

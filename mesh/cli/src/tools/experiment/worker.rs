@@ -36,9 +36,10 @@ pub(crate) async fn serve() -> Outcome {
     report(&Report::Ready)?;
     let Order::Clock(now) = orders.next_soon().await? else { return Err(not_understood()) };
     let mut load = Load::new(job, sender, now);
-    let (mut heard, mut reports, mut is_finishing) = (Instant::now(), interval(HEARTBEAT), false);
+    let (mut last_order_at, mut reports, mut is_finishing) =
+        (Instant::now(), interval(HEARTBEAT), false);
     while !(is_finishing && load.open.is_empty()) {
-        if heard.elapsed() > SILENCE_MAX {
+        if last_order_at.elapsed() > SILENCE_MAX {
             return Err(silent());
         }
         load.send_due();
@@ -47,7 +48,7 @@ pub(crate) async fn serve() -> Outcome {
             Some(Ok(done)) = load.open.join_next() => load.count(done),
             _ = reports.tick() => load.report()?,
             order = orders.next() => {
-                heard = Instant::now();
+                last_order_at = Instant::now();
                 match order? {
                     Some(Order::Rate(rate)) => load.set(rate),
                     Some(Order::Finish) => {
@@ -60,7 +61,7 @@ pub(crate) async fn serve() -> Outcome {
             }
         }
     }
-    load.sender.is_cut.send_replace(true);
+    load.sender.is_cancelled.send_replace(true);
     while let Some(Ok(done)) = load.open.join_next().await {
         load.count(done);
     }
@@ -95,7 +96,7 @@ struct Load {
     next: Tick,
     open: JoinSet<Done>,
     seconds: BTreeMap<u32, Tally>,
-    troubles: Vec<String>,
+    error_messages: Vec<String>,
     reported: BTreeSet<Ending>,
 }
 
@@ -120,7 +121,7 @@ impl Load {
             arrivals,
             open: JoinSet::new(),
             seconds: BTreeMap::new(),
-            troubles: Vec::new(),
+            error_messages: Vec::new(),
             reported: BTreeSet::new(),
         }
     }
@@ -159,14 +160,14 @@ impl Load {
         let latency = if ending.is_failure() { self.job.requests.timeout } else { latency };
         let second = (self.clock.1 + (due - self.clock.0)).as_secs() as u32;
         self.seconds.entry(second).or_default().count(ending, latency, waited);
-        self.troubles.extend(why.filter(|_| self.reported.insert(ending)));
+        self.error_messages.extend(why.filter(|_| self.reported.insert(ending)));
     }
 
     fn report(&mut self) -> Outcome {
         for (second, tally) in std::mem::take(&mut self.seconds) {
             report(&Report::Second(second, tally))?;
         }
-        self.troubles.drain(..).try_for_each(|why| report(&Report::Trouble(why)))?;
+        self.error_messages.drain(..).try_for_each(|why| report(&Report::Trouble(why)))?;
         report(&Report::Alive)
     }
 }
@@ -177,7 +178,7 @@ struct Sender {
     url: Url,
     timeout: Duration,
     connections: Semaphore,
-    is_cut: watch::Sender<bool>,
+    is_cancelled: watch::Sender<bool>,
 }
 
 impl Sender {
@@ -202,12 +203,12 @@ impl Sender {
             url: Url::parse(&format!("http://{address}/{path}")).map_err(|error| cannot(&error))?,
             timeout: job.requests.timeout,
             connections: Semaphore::new(job.requests.connections.into()),
-            is_cut: watch::Sender::new(false),
+            is_cancelled: watch::Sender::new(false),
         })
     }
 
     async fn ask(self: Arc<Self>, due: Instant) -> Done {
-        let (mut waited, mut is_cut) = (None, self.is_cut.subscribe());
+        let (mut waited, mut is_cancelled) = (None, self.is_cancelled.subscribe());
         let answer = async {
             let _connection = self.connections.acquire().await;
             waited = Some(due.elapsed());
@@ -222,7 +223,7 @@ impl Sender {
                 Ok(Err(error)) => (Ending::Broken, Some(cause(&error))),
                 Err(_) => (Ending::TimedOut, Some(format!("no answer within {:?}", self.timeout))),
             },
-            _ = is_cut.wait_for(|it| *it) => (Ending::Cut, None),
+            _ = is_cancelled.wait_for(|it| *it) => (Ending::Cut, None),
         };
         let latency = due.elapsed();
         Done { due, waited: waited.unwrap_or(latency), latency, ending, why }

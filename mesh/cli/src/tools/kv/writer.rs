@@ -11,7 +11,7 @@
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::mpsc::{Receiver as Turns, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver as SyncReceiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{io, thread};
 
@@ -117,13 +117,13 @@ impl Writer {
 
 /// Starts the threads that commit. Each takes the number of a batch, asks for a commit and settles the batch.
 fn commit_all(path: &std::path::Path, shared: &Arc<Mutex<Shared>>) -> io::Result<SyncSender<u64>> {
-    let (sender, turns) = sync_channel(0);
-    let turns = Arc::new(Mutex::new(turns));
+    let (sender, batch_numbers) = sync_channel(0);
+    let batch_numbers = Arc::new(Mutex::new(batch_numbers));
     for _ in 0..COMMITS {
-        let (turns, shared) = (turns.clone(), shared.clone());
+        let (batch_numbers, shared) = (batch_numbers.clone(), shared.clone());
         let mut control = Control::new(path);
         spawn("kv-commit", move || {
-            while let Some(number) = next(&turns) {
+            while let Some(number) = next(&batch_numbers) {
                 let committed = control.commit();
                 lock(&shared).settle(number, committed);
             }
@@ -132,8 +132,8 @@ fn commit_all(path: &std::path::Path, shared: &Arc<Mutex<Shared>>) -> io::Result
     Ok(sender)
 }
 
-fn next(turns: &Mutex<Turns<u64>>) -> Option<u64> {
-    turns.lock().unwrap_or_else(PoisonError::into_inner).recv().ok()
+fn next(batch_numbers: &Mutex<SyncReceiver<u64>>) -> Option<u64> {
+    batch_numbers.lock().unwrap_or_else(PoisonError::into_inner).recv().ok()
 }
 
 /// Writes until all senders are gone or the disk fails.

@@ -8,7 +8,7 @@ use hedgerow_testkit::{Board, Lan, finish, skip, temp_dir, until};
 use crate::harness::program::HEDGEROW;
 use crate::update::{RELEASE_0_3, released};
 
-/// It makes up a word at its start, and has it only in its memory.
+/// It generates a random word at its start, and has it only in its memory.
 const COMPOSE: &str = r#"
 name: word
 services:

@@ -100,7 +100,7 @@ impl Authority {
     ///
     /// Until there is another master, nobody changes a row, and an active whose standby is being replaced
     /// gets its lease from the master alone. So the master's services move first. The master does not wait
-    /// for ever, since there may be no better place for one of them.
+    /// forever, since there may be no better place for one of them.
     fn should_step_down(&self, ctx: &CallContext<'_>) -> bool {
         let me = ctx.me.id();
         let Role::Leader(leadership) = &self.role else { return false };

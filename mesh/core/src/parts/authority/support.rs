@@ -61,7 +61,7 @@ impl Authority {
         let row = self.table.row(&instance)?;
         let votes = self.table.incoming.is_none() && self.table.voters.contains(&ctx.me.id());
         let is_active = row.active == from && row.epoch == epoch && !row.lost;
-        // A table that waits for the promises to end must not wait for ever. If its master has died, nothing waits.
+        // A table that waits for the promises to end must not wait forever. If its master has died, nothing waits.
         let is_awaited = self.offered.is_some() && ctx.now < self.master_due;
         // After a power cut, this voter knows only from its disk which tables it must keep back.
         let is_durable = self.durable >= self.holders.since;

@@ -36,7 +36,7 @@ impl Authority {
         let free = !self.is_bound(ctx);
         let granted = free && !newer_here && question.term > self.term;
         // A refusal carries this board's own term. Otherwise a candidate that is behind would ask for the
-        // same term for ever.
+        // same term forever.
         let term = if granted { question.term } else { self.term };
         ctx.send(from, PreVoteOk { term, granted });
         if free && newer_here && self.may_ask_for_votes(ctx) {

@@ -1,7 +1,7 @@
 //! The older states that a board keeps: the newest one of each of the last hours and days.
 //!
 //! Only the time when a state came to this board counts, by this board's clock. Hours and days without a new
-//! state do not count. So a clock that leaps by years adds one hour and one day, and removes at most the
+//! state do not count. So a clock that jumps by years adds one hour and one day, and removes at most the
 //! oldest ones.
 
 use std::collections::BTreeSet;

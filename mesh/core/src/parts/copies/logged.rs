@@ -85,7 +85,7 @@ impl Logged {
         self.open_proof(log).map(|_| now).or(is_wanted.then_some(now + REPAIR_BACKOFF))
     }
 
-    /// The newest state cannot be read, or its capture has failed. The log may continue only behind that state.
+    /// The newest state cannot be read, or its capture has failed. The log may continue only after that state.
     pub(super) fn on_no_state(&mut self) {
         self.fresh_until = Time::default();
     }

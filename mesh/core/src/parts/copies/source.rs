@@ -393,7 +393,7 @@ impl Copies {
             && source.newest.is_none_or(|(newest, _)| newest < base)
         {
             source.newest = Some((base, ctx.now));
-            // The former base is no longer needed, and would be offered for ever.
+            // The former base is no longer needed, and would be offered forever.
             source.offered.clear();
         }
     }
@@ -579,7 +579,7 @@ impl Copies {
     }
 
     /// States in this board's store cannot be read, so they no longer count (rule `rot-is-told`). Otherwise
-    /// they would be offered for ever. The next capture replaces them.
+    /// they would be offered forever. The next capture replaces them.
     pub(crate) fn on_spoilt(
         &mut self,
         ctx: &mut CallContext<'_>,

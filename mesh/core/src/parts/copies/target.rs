@@ -72,7 +72,7 @@ impl Copies {
             Err(NotFetched { own_disk: false, .. }) if !is_wanted(ctx, &instance, id, from) => {}
             Err(NotFetched { why, own_disk }) => {
                 if own_disk {
-                    // The active must look for another standby, or it would offer this state for ever.
+                    // The active must look for another standby, or it would offer this state forever.
                     let why = Text::capped(&why);
                     ctx.send(from, Unstorable { instance: instance.clone(), id, why });
                 }

@@ -46,15 +46,15 @@ impl Failover {
         }
         assignment.claim_at = next_beat(ctx.now, heartbeat);
         let row = assignment.row.clone();
-        let rested = ctx.now >= assignment.moves.not_before;
-        // A drained standby would hand the instance back at once, and so on for ever.
+        let is_cooldown_over = ctx.now >= assignment.moves.not_before;
+        // A drained standby would hand the instance back at once, and so on forever.
         let moves = ctx.directory.newest().is_some_and(|newest| {
             let drained = |node: &NodeId| newest.table.is_draining_or_leaving(node);
             drained(&ctx.me.id()) && !row.standby.is_some_and(|standby| drained(&standby))
         });
         // A job finishes its run first.
         let moves = moves && !assignment.standby_gave_it_back(ctx.now) && !assignment.job.is_busy();
-        if rested && (moves || assignment.standby_should_try(ctx.now)) {
+        if is_cooldown_over && (moves || assignment.standby_should_try(ctx.now)) {
             // An error means that no other board is ready to continue yet. It is tried again.
             let _ = self.begin_handover(ctx, instance, Pace::Graceful);
         }
@@ -216,12 +216,14 @@ impl Failover {
             return;
         }
         let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
-        let of_now = |id: &CheckpointId| assignment.belongs_to_epoch(ctx.holdings, *id);
-        let filled =
-            row.fill.and_then(|fill| ctx.holdings.confirmed(instance, &fill)).filter(of_now);
+        let is_of_this_epoch = |id: &CheckpointId| assignment.belongs_to_epoch(ctx.holdings, *id);
+        let filled = row
+            .fill
+            .and_then(|fill| ctx.holdings.confirmed(instance, &fill))
+            .filter(is_of_this_epoch);
         let filled =
             filled.filter(|_| row.fill.is_some_and(|it| assignment.has_all_fsyncs(ctx, it)));
-        let held = ctx.holdings.confirmed(instance, &standby).filter(of_now);
+        let held = ctx.holdings.confirmed(instance, &standby).filter(is_of_this_epoch);
         // A restarted active does not know what the standby had confirmed. It was at most what this board
         // held then (rule `filled-holds-as-much`).
         let held = held.or(assignment.data.newest_at_restart);

@@ -2,7 +2,7 @@
 //!
 //! Standby and master grant in the same way. A board that is both keeps one promise for the two roles. A
 //! grant needs proof that the active hears this grantor (*round-trip proof*). Without it, an active that
-//! sends but does not hear would be granted leases for ever. It could not use them, and no other board could
+//! sends but does not hear would be granted leases forever. It could not use them, and no other board could
 //! take over.
 
 use core::time::Duration;

@@ -6,7 +6,7 @@
 //!                   └─ repeated
 //! ```
 //!
-//! The master's repeated question drives each step, so this side has no timer and nothing in the journal.
+//! The master's repeated request drives each step, so this side has no timer and nothing in the journal.
 
 use core::time::Duration;
 
@@ -30,7 +30,7 @@ use crate::state::table::Row;
 use crate::wire::WIRE_GRACEFUL;
 use crate::wire::failover::Prepare;
 
-/// A new version and its images are kept for this time after the master's last question.
+/// A new version and its images are kept for this time after the master's last request.
 const KEPT_FOR: Duration = Duration::from_secs(60);
 /// The longest reason for a refusal, bytes. The whole sentence must fit into an answer.
 const WHY_BYTES_MAX: usize = 320;
@@ -165,7 +165,7 @@ impl Failover {
 }
 
 /// As master: the boards that must get ready before this change is made. A board is left out if nothing stops there, or if it is
-/// too old for the question.
+/// too old for the request.
 pub(super) fn who_prepares(ctx: &CallContext<'_>, order: &Order, change: &ChangeOf) -> Vec<NodeId> {
     let (Action::Run(spec), Some(newest)) = (&order.action, ctx.directory.newest()) else {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! The digest: two boards find out, in few bytes, which news one of them missed (rule `news-is-repaired`).
+//! The digest: two boards find out, in few bytes, which updates one of them missed (rule `news-is-repaired`).
 //!
 //! ```text
 //! A ── Summary: 64 hashes ──────────────────────▶ B   when their view hashes differ for a while,
@@ -23,7 +23,7 @@ use crate::trust::admission;
 use crate::trust::ticket::Revoked;
 use crate::wire::gossip::{BUCKETS, ENTRIES_MAX, Entries, Entry, Fact, Standing, Summary};
 
-/// Views that differ for a shorter time differ because news is in transit.
+/// Views that differ for a shorter time differ because updates are in transit.
 const COMPARE_DELAY: Duration = Duration::from_secs(2);
 /// The longest pause between two comparisons that change nothing.
 const COMPARE_DELAY_MAX: Duration = Duration::from_secs(64);

@@ -163,7 +163,7 @@ impl ServiceLoad {
         u32::try_from(self.cpu()?.total.checked_div(measured)?).ok()
     }
 
-    /// Takes in what a board has measured of the instance with this ordinal: thousandths of a core, and bytes.
+    /// Records what a board has measured of the instance with this ordinal: thousandths of a core, and bytes.
     pub fn measure(
         &mut self,
         ordinal: usize,

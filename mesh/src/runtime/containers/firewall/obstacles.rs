@@ -25,10 +25,10 @@ const STEPS_MAX: usize = 10_000;
 
 /// Fails with the first chain that drops, among those that `counts` accepts.
 pub(super) fn check(rules: &Ruleset, counts: impl Fn(&Chain) -> bool) -> Result<(), Fault> {
-    let card = default_interface().unwrap_or_default();
+    let uplink = default_interface().unwrap_or_default();
     let is_foreign = |chain: &&Chain| chain.filters_forwarding() && chain.table() != table::OURS;
     let mut foreign = rules.chains.iter().filter(is_foreign).filter(|chain| counts(chain));
-    let Some(chain) = foreign.find(|chain| drops(rules, chain, &card)) else { return Ok(()) };
+    let Some(chain) = foreign.find(|chain| drops(rules, chain, &uplink)) else { return Ok(()) };
     let (family, table) = chain.table();
     let (table, chain) = (format!("{family} {}", clean(table)), clean(&chain.name));
     let insert = format!("insert rule {table} {chain}");
@@ -49,13 +49,13 @@ pub(super) fn check(rules: &Ruleset, counts: impl Fn(&Chain) -> bool) -> Result<
 fn default_interface() -> Option<String> {
     let routes = fs::read_to_string("/proc/thread-self/net/route").ok()?;
     let mut routes = routes.lines().filter_map(|line| line.split_once('\t'));
-    routes.find(|(_, rest)| rest.starts_with("00000000")).map(|(card, _)| card.to_owned())
+    routes.find(|(_, rest)| rest.starts_with("00000000")).map(|(uplink, _)| uplink.to_owned())
 }
 
-fn drops(rules: &Ruleset, base: &Chain, card: &str) -> bool {
+fn drops(rules: &Ruleset, base: &Chain, uplink: &str) -> bool {
     let rules: Vec<&Rule> = rules.rules_of(base.table()).collect();
     [false, true].into_iter().any(|is_reply| {
-        let mut walk = Walk { rules: &rules, card, is_reply, steps: 0 };
+        let mut walk = Walk { rules: &rules, uplink, is_reply, steps: 0 };
         walk.chain(&base.name, 0).map_or(base.policy.as_deref() == Some("drop"), |passes| !passes)
     })
 }
@@ -63,7 +63,7 @@ fn drops(rules: &Ruleset, base: &Chain, card: &str) -> bool {
 /// One packet that traverses one table.
 struct Walk<'a> {
     rules: &'a [&'a Rule],
-    card: &'a str,
+    uplink: &'a str,
     is_reply: bool,
     steps: usize,
 }
@@ -133,8 +133,8 @@ impl<'a> Walk<'a> {
         let address = Some(&left["payload"]).filter(|it| it["protocol"] == "ip");
         let key = left["meta"]["key"].as_str().or(left["ct"]["key"].as_str());
         match key.or_else(|| address?["field"].as_str())? {
-            "iif" | "iifname" => pick(VETH, self.card),
-            "oif" | "oifname" => pick(self.card, VETH),
+            "iif" | "iifname" => pick(VETH, self.uplink),
+            "oif" | "oifname" => pick(self.uplink, VETH),
             "saddr" => pick(CONTAINER, OUTSIDE),
             "daddr" => pick(OUTSIDE, CONTAINER),
             "state" => pick("new", "established"),

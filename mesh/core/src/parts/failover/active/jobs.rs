@@ -423,7 +423,7 @@ impl Failover {
         }
     }
 
-    /// The run for which an instance is being started. None: it is no job, or is only prepared.
+    /// The run for which an instance is being started. None: it is not a job, or is only prepared.
     pub(crate) fn turn(&self, instance: &Instance) -> Option<Turn> {
         let job = &self.assignments.get(instance)?.job;
         job.running().filter(|_| job.has_program()).map(|(turn, _)| turn)
