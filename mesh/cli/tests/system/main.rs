@@ -40,6 +40,7 @@ mod forget;
 mod health;
 mod http;
 mod images;
+mod interface;
 mod isolation;
 mod jobs;
 mod lan;
