@@ -24,6 +24,8 @@ mod commands;
 mod completion;
 mod daemon;
 mod help;
+#[cfg(test)]
+mod interface;
 mod operations;
 #[cfg(test)]
 mod package;

@@ -13,14 +13,15 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
 use hedgerow::control::ShortPath;
+use hedgerow_testkit::{Board, Outcome, TIMEOUT, finish, until};
 use serde_json::Value;
 
 use self::list::List;
-use crate::harness::board::{Board, Ended, TIMEOUT, finish, until};
+use crate::harness::program::HEDGEROW;
 
 #[test]
 fn released_routes_fields_and_exit_codes_remain() {
-    let (mut founder, mut guest) = (Board::new(), Board::new());
+    let (mut founder, mut guest) = (Board::new(HEDGEROW), Board::new(HEDGEROW));
     let mut output = output::Recorder::new();
     output.command(&founder, "init home");
     start(&mut founder, "a");
@@ -77,7 +78,7 @@ fn exit_codes(running: &Board) -> List {
             list.add("--help", word);
         }
     }
-    let (empty, stopped) = (Board::new(), Board::new());
+    let (empty, stopped) = (Board::new(HEDGEROW), Board::new(HEDGEROW));
     stopped.json(&["init", "other"]);
     fs::write(running.home.with_file_name("broken.toml"), "name = ").unwrap();
     let cases = [
@@ -122,7 +123,7 @@ fn exit_codes(running: &Board) -> List {
 }
 
 /// Runs a command line with JSON output, in the folder above the data folder.
-fn run(board: &Board, line: &str) -> Ended {
+fn run(board: &Board, line: &str) -> Outcome {
     let mut command = board.command(&["-o", "json"]);
     command.args(line.split(' ')).current_dir(board.home.parent().unwrap());
     finish(command, "")

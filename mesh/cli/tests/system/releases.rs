@@ -2,9 +2,11 @@
 //! hold.
 
 mod format_3;
+mod format_4;
+mod large;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use hedgerow_testkit::{Board, TempDir, temp_dir, until};
@@ -23,17 +25,31 @@ struct Release {
     dir: TempDir,
 }
 
-fn archives() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases");
-    let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let archives: Vec<PathBuf> = files.filter(|it| it.extension() == Some("gz".as_ref())).collect();
-    assert!(!archives.is_empty());
-    archives
+/// Declares the tests of a committed archive.
+macro_rules! archive_tests {
+    ($module:ident, $archive:literal) => {
+        mod $module {
+            #[test]
+            fn the_mesh_keeps_everything() {
+                super::the_mesh_keeps_everything($archive);
+            }
+
+            #[test]
+            fn a_standby_takes_over_from_its_stored_copy() {
+                super::a_standby_takes_over_from_its_stored_copy($archive);
+            }
+        }
+    };
 }
+
+archive_tests!(small_format_1, "format-1.tar.gz");
+archive_tests!(small_format_3, "format-3.tar.gz");
+archive_tests!(small_format_4, "format-4.tar.gz");
 
 impl Release {
     /// Starts these boards. Each listens on a new port, so a new ticket leads it back to the first one.
-    fn start(archive: &Path, names: &[&str]) -> Self {
+    fn start(archive: &str, names: &[&str]) -> Self {
+        let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases").join(archive);
         let dir = temp_dir();
         let mut tar = Command::new("tar");
         tar.args(["--no-same-owner", "-xzf"]).arg(archive).arg("-C").arg(dir.path());
@@ -52,14 +68,23 @@ impl Release {
         Self { boards, dir }
     }
 
-    /// What is known of a service.
+    fn wait_for_all_boards(&self) {
+        until("each board sees three voters", || {
+            self.boards.iter().all(|board| {
+                let status = board.status().unwrap();
+                status["up"] == 3 && status["master"]["voters_up"] == 3 && status["view"] == "whole"
+            })
+        });
+    }
+
+    /// The row of an instance in `ps`.
     fn instance(&self, service: &str) -> Value {
         let all = self.boards[0].ps();
         let found = all.as_array().unwrap().iter().find(|it| it["instance"] == service);
         found.cloned().unwrap_or_default()
     }
 
-    /// Waits until the service is in this state and protected; gives its epoch and its active board.
+    /// Waits until the service is in this state and protected. Returns its epoch and its active board.
     fn settled(&self, service: &str, state: &str, epoch_min: u64) -> (u64, &Board) {
         let mut it = Value::Null;
         until("the service is in the expected state, and protected", || {
@@ -81,52 +106,43 @@ fn started(board: &Board, service: &str, times: usize) {
     assert_eq!(read(NUMBERS), numbers);
 }
 
-#[test]
-fn a_mesh_of_an_earlier_release_keeps_everything() {
-    for archive in archives() {
-        let release = Release::start(&archive, &["p1", "p2", "p3"]);
-        let founder = &release.boards[0];
-        until("all are there", || {
-            let status = founder.status().unwrap();
-            status["up"] == 3 && status["master"]["voters_up"] == 3 && status["view"] == "whole"
-        });
-        assert_eq!(founder.status().unwrap()["mesh_name"], "farm");
-        Board::new(HEDGEROW).joins(&fs::read_to_string(release.dir.path().join("ticket")).unwrap());
-        let listed = founder.json(&["ticket", "ls"]);
-        assert!(listed.as_array().unwrap().iter().all(|it| it["state"] == "valid"), "{listed}");
+fn the_mesh_keeps_everything(archive: &str) {
+    let release = Release::start(archive, &["p1", "p2", "p3"]);
+    let founder = &release.boards[0];
+    release.wait_for_all_boards();
+    assert_eq!(founder.status().unwrap()["mesh_name"], "farm");
+    Board::new(HEDGEROW).joins(&fs::read_to_string(release.dir.path().join("ticket")).unwrap());
+    let listed = founder.json(&["ticket", "ls"]);
+    assert!(listed.as_array().unwrap().iter().all(|it| it["state"] == "valid"), "{listed}");
 
-        let (_, active) = release.settled("lamp", "running", 0);
-        assert!(active.home.ends_with("p2"), "the service stays on its board");
-        let (_, active) = release.settled("notes", "stopped", 0);
-        started(active, "notes", 2);
-        let findings = active.json(&["why", "notes"])["findings"].to_string();
-        let (states, _) = findings.split_once(" (kept)").unwrap();
-        let checkpoint = states.rsplit(' ').next().unwrap();
+    let (_, active) = release.settled("lamp", "running", 0);
+    assert!(active.home.ends_with("p2"), "the service stays on its board");
+    let (_, active) = release.settled("notes", "stopped", 0);
+    started(active, "notes", 2);
+    let findings = active.json(&["why", "notes"])["findings"].to_string();
+    let (states, _) = findings.split_once(" (kept)").unwrap();
+    let checkpoint = states.rsplit(' ').next().unwrap();
 
-        founder.json(&["run", release.dir.path().join("notes.toml").to_str().unwrap()]);
-        let (epoch, active) = release.settled("notes", "running", 0);
-        started(active, "notes", 3);
-        founder.json(&["restore", "notes", "--at", checkpoint]);
-        let (epoch, active) = release.settled("notes", "running", epoch + 1);
-        started(active, "notes", 2);
-        founder.json(&["failover", "notes"]);
-        let (_, active) = release.settled("notes", "running", epoch + 1);
-        started(active, "notes", 3);
-    }
+    founder.json(&["run", release.dir.path().join("notes.toml").to_str().unwrap()]);
+    let (epoch, active) = release.settled("notes", "running", 0);
+    started(active, "notes", 3);
+    founder.json(&["restore", "notes", "--at", checkpoint]);
+    let (epoch, active) = release.settled("notes", "running", epoch + 1);
+    started(active, "notes", 2);
+    founder.json(&["failover", "notes"]);
+    let (_, active) = release.settled("notes", "running", epoch + 1);
+    started(active, "notes", 3);
 }
 
-#[test]
-fn a_standby_takes_over_from_the_copy_that_an_earlier_release_stored() {
-    for archive in archives() {
-        // `lamp` ran on p2, and that board does not come back.
-        let release = Release::start(&archive, &["p1", "p3"]);
-        let left = release.dir.path().join("p2/services/lamp").join(STARTS);
-        let starts = fs::read_to_string(left).unwrap().lines().count();
-        until("another board runs it", || {
-            let it = release.instance("lamp");
-            it["state"] == "running" && it["active"] != "p2"
-        });
-        let (_, active) = release.settled("lamp", "running", 0);
-        started(active, "lamp", starts + 1);
-    }
+fn a_standby_takes_over_from_its_stored_copy(archive: &str) {
+    // `lamp` ran on p2, and that board does not come back.
+    let release = Release::start(archive, &["p1", "p3"]);
+    let left = release.dir.path().join("p2/services/lamp").join(STARTS);
+    let starts = fs::read_to_string(left).unwrap().lines().count();
+    until("another board runs it", || {
+        let it = release.instance("lamp");
+        it["state"] == "running" && it["active"] != "p2"
+    });
+    let (_, active) = release.settled("lamp", "running", 0);
+    started(active, "lamp", starts + 1);
 }

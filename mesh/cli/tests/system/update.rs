@@ -16,6 +16,7 @@ use crate::images::{own_network, save_image_with};
 /// The commits of the releases.
 pub(crate) const RELEASE_0_1: &str = "5f2ce83";
 pub(crate) const RELEASE_0_3: &str = "7a045d4";
+pub(crate) const RELEASE_0_3_1: &str = "cf0cc37";
 
 /// Each board has a link to its own program in the service's folder, so the service is updated with it.
 const KV: &str = r#"
@@ -24,6 +25,15 @@ command = ["./hedgerow", "kv", "--data", "state", "--port", "${PORT_HTTP}", "--c
 state = "state"
 port = [{ name = "http" }]
 replicate = { every = "1s", commit = "standby" }
+"#;
+
+/// This service only calls `fdatasync`, so nothing but the write log protects its last writes.
+const KV_WITH_WRITE_LOG: &str = r#"
+name = "kv"
+command = ["./hedgerow", "kv", "--data", "state", "--port", "${PORT_HTTP}"]
+state = "state"
+port = [{ name = "http" }]
+replicate = { engine = "log" }
 "#;
 
 /// Boards of wire version 1 cannot read the key `about`.
@@ -36,23 +46,23 @@ command = ["/bin/sh", "-c", "exec sleep 1000"]
 #[test]
 fn three_boards_of_0_1_are_updated_one_by_one_and_no_acknowledged_write_is_lost() {
     let Some(released) = released(RELEASE_0_1) else { return };
-    let mut boards = mesh([&released; 3]);
+    let mut boards = mesh([&released; 3], KV);
     let writers = Writers::start(boards.iter().map(|board| board.home.clone()).collect());
     writers.go_on();
 
     // The new program of the active board adopts the service.
-    let (first, epoch) = whole(&boards);
+    let (first, epoch) = wait_until_protected(&boards);
     let started = writers.service_started();
-    install(&boards[first], today());
+    install(&boards[first], current_program());
     let file = boards[first].home.join("idle.toml");
     fs::write(&file, NEEDS_WIRE_VERSION_2).unwrap();
     let run = ["run", file.to_str().unwrap()];
     let refused = boards[first].ask(&run).failure(1, "update-first");
     assert!(refused.contains("restart `hedgerow up`"), "{refused}");
     restart(&mut boards, first);
-    let now = (whole(&boards), writers.service_started());
+    let now = (wait_until_protected(&boards), writers.service_started());
     assert_eq!(now, ((first, epoch), started), "not the same process:\n{}", boards[first].log());
-    until("the operator is told that the old shim hides no keys", || {
+    until("the operator is warned that the old shim hides no keys", || {
         let exposed = boards[first].status().unwrap()["exposed"]["kv"].to_string();
         exposed.contains("an older release started it")
     });
@@ -60,15 +70,15 @@ fn three_boards_of_0_1_are_updated_one_by_one_and_no_acknowledged_write_is_lost(
 
     // A package manager replaces the file some time before the restart. The running program of the release before
     // takes the service over, and starts it with the new file.
-    (0..3).for_each(|at| install(&boards[at], today()));
-    cut(&mut boards[first]);
+    (0..3).for_each(|at| install(&boards[at], current_program()));
+    crash(&mut boards[first]);
     writers.go_on();
     start(&mut boards[first], first);
-    let (second, epoch) = whole(&boards);
+    let (second, epoch) = wait_until_protected(&boards);
     assert_ne!(second, first, "another board has taken the service over");
 
     boards[first].json(&["drain", &name(second)]);
-    until("the service has moved", || whole(&boards).1 > epoch);
+    until("the service has moved", || wait_until_protected(&boards).1 > epoch);
     restart(&mut boards, second);
     boards[first].json(&["undrain", &name(second)]);
     writers.go_on();
@@ -77,7 +87,7 @@ fn three_boards_of_0_1_are_updated_one_by_one_and_no_acknowledged_write_is_lost(
     let refused = boards[first].ask(&run).failure(1, "update-first");
     assert!(refused.contains(&format!("update Hedgerow on {} first", name(third))), "{refused}");
     restart(&mut boards, third);
-    whole(&boards);
+    wait_until_protected(&boards);
     boards[first].json(&run);
 
     writers.go_on();
@@ -87,50 +97,72 @@ fn three_boards_of_0_1_are_updated_one_by_one_and_no_acknowledged_write_is_lost(
 #[test]
 fn three_boards_of_0_3_are_updated_one_by_one_and_no_acknowledged_write_is_lost() {
     let Some(released) = released(RELEASE_0_3) else { return };
-    let mut boards = mesh([&released; 3]);
+    update_one_by_one(&mut mesh([&released; 3], KV));
+}
+
+#[test]
+fn three_boards_of_0_3_1_with_the_write_log_are_updated_one_by_one_and_no_acknowledged_write_is_lost()
+ {
+    let Some(released) = released(RELEASE_0_3_1) else { return };
+    if let Err(why) = hedgerow_files::check() {
+        return skip(&why);
+    }
+    let mut boards = mesh([&released; 3], KV_WITH_WRITE_LOG);
+    let has_log = |boards: &[Board]| {
+        until("the write log protects the service", || boards[0].ps()[0]["fsync"] == "protected")
+    };
+    has_log(&boards);
+    update_one_by_one(&mut boards);
+    has_log(&boards);
+    // That unmounts the state folder.
+    boards[0].json(&["rm", "kv"]);
+}
+
+fn update_one_by_one(boards: &mut [Board]) {
     let writers = Writers::start(boards.iter().map(|board| board.home.clone()).collect());
     writers.go_on();
 
     // The new program of the active board adopts the service, and sends its copies to an old standby.
-    let (first, epoch) = whole(&boards);
+    let (first, epoch) = wait_until_protected(boards);
     let started = writers.service_started();
-    install(&boards[first], today());
-    restart(&mut boards, first);
-    let now = (whole(&boards), writers.service_started());
+    install(&boards[first], current_program());
+    restart(boards, first);
+    let now = (wait_until_protected(boards), writers.service_started());
     assert_eq!(now, ((first, epoch), started), "not the same process:\n{}", boards[first].log());
     writers.go_on();
 
     // An old board takes over from these copies.
-    cut(&mut boards[first]);
+    wait_until_protected(boards);
+    crash(&mut boards[first]);
     writers.go_on();
     start(&mut boards[first], first);
-    let (second, epoch) = whole(&boards);
+    let (second, epoch) = wait_until_protected(boards);
     assert_ne!(second, first, "another board has taken the service over");
 
     // Now every possible standby is new, and a new board takes over from the copies of an old one.
     let third = 3 - first - second;
-    install(&boards[third], today());
-    restart(&mut boards, third);
-    assert_eq!(whole(&boards), (second, epoch));
+    install(&boards[third], current_program());
+    restart(boards, third);
+    assert_eq!(wait_until_protected(boards), (second, epoch));
     writers.go_on();
     boards[first].json(&["drain", &name(second)]);
-    until("the service has moved", || whole(&boards).1 > epoch);
-    install(&boards[second], today());
-    restart(&mut boards, second);
+    until("the service has moved", || wait_until_protected(boards).1 > epoch);
+    install(&boards[second], current_program());
+    restart(boards, second);
     boards[first].json(&["undrain", &name(second)]);
-    whole(&boards);
+    wait_until_protected(boards);
     writers.go_on();
     writers.audit();
 }
 
 #[test]
-fn boards_of_0_1_and_of_today_join_each_other_and_carry_on_for_each_other() {
-    carry_on_for_each_other(RELEASE_0_1);
+fn boards_of_0_1_and_of_today_join_each_other_and_take_over_from_each_other() {
+    take_over_from_each_other(RELEASE_0_1);
 }
 
 #[test]
-fn boards_of_0_3_and_of_today_join_each_other_and_carry_on_for_each_other() {
-    carry_on_for_each_other(RELEASE_0_3);
+fn boards_of_0_3_and_of_today_join_each_other_and_take_over_from_each_other() {
+    take_over_from_each_other(RELEASE_0_3);
 }
 
 #[test]
@@ -172,7 +204,7 @@ fn beside_a_board_of_0_3_old_files_run_as_before_and_placement_must_wait() {
         let refused = new.ask(words).failure(1, "update-first");
         assert!(refused.contains("pi-0"), "{refused}");
     }
-    old.program = today().into();
+    old.program = current_program().into();
     assert!(
         old.ask(&["scale", "a=2"]).failure(1, "update-first").contains("restart `hedgerow up`")
     );
@@ -181,17 +213,24 @@ fn beside_a_board_of_0_3_old_files_run_as_before_and_placement_must_wait() {
     }
 }
 
-fn carry_on_for_each_other(commit: &str) {
+fn take_over_from_each_other(commit: &str) {
     let Some(released) = released(commit) else { return };
-    for programs in [[&released, today(), &released], [today(), &released, today()]] {
-        let mut boards = mesh(programs);
+    for programs in [
+        [&released, current_program(), &released],
+        [current_program(), &released, current_program()],
+    ] {
+        let mut boards = mesh(programs, KV);
         let writers = Writers::start(boards.iter().map(|board| board.home.clone()).collect());
         writers.go_on();
-        let (active, _) = whole(&boards);
-        cut(&mut boards[active]);
+        let (active, _) = wait_until_protected(&boards);
+        crash(&mut boards[active]);
         writers.go_on();
         start(&mut boards[active], active);
-        assert_ne!(whole(&boards).0, active, "another board has taken the service over");
+        assert_ne!(
+            wait_until_protected(&boards).0,
+            active,
+            "another board has taken the service over"
+        );
         writers.audit();
     }
 }
@@ -208,7 +247,7 @@ pub(crate) fn released(commit: &str) -> Option<PathBuf> {
     program
 }
 
-fn today() -> &'static Path {
+fn current_program() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_hedgerow"))
 }
 
@@ -217,7 +256,7 @@ fn name(at: usize) -> String {
 }
 
 /// Three boards that run copies of these programs, and the service on them.
-fn mesh(programs: [&Path; 3]) -> Vec<Board> {
+fn mesh(programs: [&Path; 3], service: &str) -> Vec<Board> {
     let mut boards: Vec<Board> = Vec::new();
     for (at, program) in programs.into_iter().enumerate() {
         let mut board = Board::new(HEDGEROW);
@@ -238,13 +277,13 @@ fn mesh(programs: [&Path; 3]) -> Vec<Board> {
         start(&mut board, at);
         boards.push(board);
     }
-    until("three boards decide", || {
+    until("three voters are up", || {
         boards[0].status().is_some_and(|status| status["master"]["voters_up"] == 3)
     });
     let file = boards[0].home.join("kv.toml");
-    fs::write(&file, KV).unwrap();
+    fs::write(&file, service).unwrap();
     boards[0].json(&["run", file.to_str().unwrap()]);
-    whole(&boards);
+    wait_until_protected(&boards);
     boards
 }
 
@@ -269,8 +308,8 @@ fn restart(boards: &mut [Board], at: usize) {
     start(&mut boards[at], at);
 }
 
-/// Kills the daemon, the shims and their services, as a power cut does.
-fn cut(board: &mut Board) {
+/// Kills the daemon, the shims and their services.
+fn crash(board: &mut Board) {
     board.signal(Signal::KILL);
     board.ends();
     until("the services are gone", || {
@@ -295,22 +334,23 @@ fn shims(home: &Path) -> Vec<Pid> {
     ids.filter(of_board).filter_map(Pid::from_raw).collect()
 }
 
-/// Waits until every board says that all are up, three decide and the service is protected. Gives the active board
+/// Waits until every board says that all are up, three vote and the service is protected. Returns the active board
 /// and the epoch.
-fn whole(boards: &[Board]) -> (usize, u64) {
+fn wait_until_protected(boards: &[Board]) -> (usize, u64) {
     let seen_by = |board: &Board| {
         let status = board.status()?;
         let kv = status["workloads"].as_array()?.iter().find(|it| it["instance"] == "kv")?;
-        let is_whole = status["up"] == 3
+        let is_protected = status["up"] == 3
             && status["master"]["voters_up"] == 3
             && kv["state"] == "running"
             && kv["ready"] == true
+            && (kv["fsync"].is_null() || kv["fsync"] == "protected")
             && kv["fill"].is_null();
         let active = (0..3).find(|at| kv["active"] == name(*at))?;
-        is_whole.then_some((active, kv["epoch"].as_u64()?))
+        is_protected.then_some((active, kv["epoch"].as_u64()?))
     };
     let mut seen = None;
-    until("three boards decide and the service is protected", || {
+    until("three voters are up and the service is protected", || {
         seen = seen_by(&boards[0]);
         seen.is_some() && boards.iter().all(|board| seen_by(board) == seen)
     });

@@ -2,11 +2,11 @@
 
 use std::fs;
 
+use hedgerow_testkit::{Board, get, until};
 use serde_json::Value;
 
 use super::list::List;
 use super::run;
-use crate::harness::board::{Board, get, until};
 
 /// The engine `folder` works the same with and without root.
 const NOTES: &str = r#"
