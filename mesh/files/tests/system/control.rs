@@ -157,6 +157,7 @@ fn a_flush_waits_for_the_pages_but_not_for_an_fsync() {
         pages.fill(value);
         let began = Instant::now();
         served.control.flush().unwrap();
+        // After one second, a flush stops waiting for the pages.
         let in_time = began.elapsed() < Duration::from_secs(1);
         served.control.hold().unwrap();
         let found = backing.read("file", 1 << 20).unwrap();
