@@ -61,9 +61,8 @@ impl Recorder {
         self.add("doctor", &serde_json::from_str(&run(founder, "doctor").out).unwrap());
         GENERAL.split("; ").for_each(|line| self.command(founder, line));
         wait_for_standby(founder);
-        until("the founder has the details and metrics of the service", || {
-            let has = |path, text| get(&founder.home, path).is_some_and(|it| it.contains(text));
-            has("/v1/details", "uptime_ms") && has("/v1/telemetry", r#""service":"notes""#)
+        until("the founder has the details of the service", || {
+            get(&founder.home, "/v1/details").is_some_and(|it| it.contains("uptime_ms"))
         });
         for path in SOCKET.split(' ').map(|it| format!("/v1/{it}")) {
             let body = get(&founder.home, &path).expect(&path);
@@ -100,7 +99,9 @@ impl Recorder {
             // A status has `warnings` only if there are some.
             if !is_in(OPTIONAL) && (name != "warnings" || value["view"].is_null()) {
                 self.0.add(place, name);
-                if !is_in(OPAQUE) {
+                // These maps have a service only while its metrics are fresh.
+                let has_metrics = is_in("instances services") && field.is_object();
+                if !is_in(OPAQUE) && !has_metrics {
                     self.walk(&format!("{place}.{name}"), field);
                 }
             }
