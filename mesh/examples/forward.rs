@@ -27,7 +27,7 @@ const ROUNDS: usize = 7;
 const DOWNLOAD: usize = 1 << 30;
 const PINGS: usize = 5_000;
 
-/// Sends much, or repeats what it gets, as the first byte of a connection says.
+/// Sends bulk data or echoes its input. The first byte of a connection selects the mode.
 struct Source;
 
 impl Hosted for Source {

@@ -140,7 +140,7 @@ fn run_services(at: &Path, boards: &[Board], options: &Options) -> Result<Option
     Ok((all > first).then(|| (after - before) / (all - first) as f64))
 }
 
-/// Fails unless so many services run, each with a ready standby if the mesh has another board.
+/// Fails unless this many services run, each with a ready standby if the mesh has another board.
 fn are_protected(board: &Board, count: usize) -> Result<()> {
     let status = board.status().ok_or("the first board does not answer")?;
     let works =
@@ -209,7 +209,7 @@ fn read(process: u32, file: &str) -> String {
     fs::read_to_string(format!("/proc/{process}/{file}")).unwrap_or_default()
 }
 
-/// The number that is so many words behind `key`; 0 if there is none.
+/// The number that is this many words behind `key`; 0 if there is none.
 fn number(text: &str, key: &str, at: usize) -> f64 {
     let word = text.split_once(key).and_then(|(_, rest)| rest.split_whitespace().nth(at));
     word.and_then(|word| word.parse().ok()).unwrap_or(0.0)

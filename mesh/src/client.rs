@@ -192,7 +192,7 @@ async fn watch(session: Arc<Session>) {
     session.close();
 }
 
-/// Connections have a thread of their own. So they live on while a command waits for its user or for a pager.
+/// Connections have a dedicated thread. So they keep running while a command waits for its user or for a pager.
 fn runtime() -> Result<&'static Runtime, Error> {
     static RUNTIME: OnceLock<std::io::Result<Runtime>> = OnceLock::new();
     let build = || Builder::new_multi_thread().worker_threads(1).enable_all().build();

@@ -158,7 +158,7 @@ impl Copies {
         }
     }
 
-    /// Notes that the state in `folder` is to be kept aside.
+    /// Records that the state in `folder` is to be kept aside.
     pub(crate) fn keep_aside(&self, instance: &Instance, folder: PathBuf, epoch: Epoch) {
         let of = instance.clone();
         let job = move |_: &mut StoreWorker| {
@@ -192,7 +192,7 @@ impl Copies {
         self.inputs.clone()
     }
 
-    /// The compression levels for the deltas of this board.
+    /// The compression levels ("efforts") for the deltas of this board.
     pub(crate) fn efforts(&self) -> Efforts {
         self.server.efforts.clone()
     }

@@ -68,7 +68,7 @@ pub(crate) struct Shared {
     connects: tokio::sync::Mutex<()>,
 }
 
-/// The whole id of a mesh, as JSON has it. Its `Display` is too short to tell a cluster from an impostor.
+/// The full id of a mesh, as in JSON. The `Display` form is so short that another cluster could forge it.
 pub fn whole_id(mesh: MeshId) -> String {
     PublicKey(mesh.0).to_string()
 }

@@ -1,4 +1,4 @@
-//! Signs and checks the notes about updates with the keys of the mesh. These keys cannot sign a release.
+//! Signs and verifies notes (control messages about updates) with the keys of the mesh. These keys cannot sign a release.
 
 pub(crate) mod everywhere;
 

@@ -139,7 +139,7 @@ pub trait Board: Debug + Send + Sync {
         progress: Box<dyn Fn(u64, u64) + Send>,
     ) -> Answer<'_, ()>;
 
-    /// Lets this board carry out a task about its data. The answer is JSON.
+    /// Lets this board execute a task about its data. The answer is JSON.
     fn data(&self, task: DataTask) -> Answer<'_, Vec<u8>>;
 
     /// Opens a stream for one remote command to a member, which may be this board.
@@ -194,7 +194,7 @@ pub struct Orders {
     is_member: bool,
     /// Whether the description is [`Pasted`], so that no image comes from a file or from docker.
     is_pasted: bool,
-    /// If this is set, nothing is changed or stored, and what would happen is noted here.
+    /// If this is set, nothing is changed or stored, and what would happen is recorded here.
     preview: Option<Arc<Mutex<Preview>>>,
     /// The states with which an order to run a service lets its new instances begin, by ordinal.
     given: Vec<(u16, CheckpointId)>,

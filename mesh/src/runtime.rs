@@ -1,6 +1,6 @@
 //! The instances on this board: a small thread for each one, between its shim and the driver.
 //!
-//! The node decides. This module carries out `Start`, `Extend`, `Thaw`, `Stop` and `Commit`, and reports the
+//! The node decides. This module executes `Start`, `Extend`, `Thaw`, `Stop` and `Commit`, and reports the
 //! results. A thread ([`worker`]) sleeps until its shim or the driver has something for it. It decides
 //! nothing: the shim keeps the deadline, even if this thread or the whole agent is gone.
 

@@ -48,7 +48,7 @@ pub enum Request {
     Status,
     /// Spreads a note from [`sign_note`].
     Note(Vec<u8>),
-    /// Takes a repository in, and spreads it.
+    /// Imports a repository, and spreads it.
     Import {
         /// The metadata by file name.
         files: BTreeMap<String, String>,
@@ -57,7 +57,7 @@ pub enum Request {
     },
 }
 
-/// Why the updater does not carry out a request.
+/// Why the updater does not execute a request.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error(transparent)]
@@ -97,7 +97,7 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Carries out a request.
+    /// Executes a request.
     ///
     /// # Errors
     /// Why it was refused. The text is for users.

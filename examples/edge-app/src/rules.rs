@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 /// The name of the service.
 pub(crate) const NAME: &str = "rules";
 
-/// Everything that survives a board.
+/// The state that survives the failure of a board.
 #[derive(Clone, Serialize, Deserialize, Default)]
 struct Kept {
     rules: BTreeMap<String, Rule>,

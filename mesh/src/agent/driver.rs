@@ -1,6 +1,6 @@
 //! The driver: one task that owns the node.
 //!
-//! It runs what is due, carries out the effects, waits for one input, and starts again. It waits for nothing else: the
+//! It runs what is due, executes the effects, waits for one input, and starts again. It waits for nothing else: the
 //! journal, the swarm and the callers of commands answer through bounded queues. A full queue drops its input and reports
 //! that.
 
@@ -75,7 +75,7 @@ pub(crate) struct Driver {
 #[derive(Default)]
 pub(crate) struct State {
     effects: Effects,
-    /// Inputs that the driver itself made while carrying out effects.
+    /// Inputs that the driver itself made while executing effects.
     backlog: VecDeque<Input>,
     waiting: BTreeMap<OpId, oneshot::Sender<Reply<Reason>>>,
     next_op: u64,

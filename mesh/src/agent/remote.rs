@@ -1,4 +1,4 @@
-//! The target of [remote commands](crate::remote): it authorizes each request, and carries out its task.
+//! The target of [remote commands](crate::remote): it authorizes each request, and executes its task.
 
 #[cfg(feature = "containers")]
 mod blobs;

@@ -1,6 +1,6 @@
 //! Starts a new swarm after one broke down: a bug in a library must not stop the node.
 //!
-//! A task of its own does that, because the driver must renew and enforce leases meanwhile.
+//! A dedicated task does that, because the driver must renew and enforce leases meanwhile.
 
 use std::time::Duration;
 

@@ -60,7 +60,7 @@ use crate::runtime::usage::Metering;
 use crate::runtime::{Reported, Start, Workloads};
 use crate::updates::{self, Program, Updates};
 
-/// The variable with the secret by which a job with `reads_all` proves itself.
+/// The variable with the secret by which a job with `reads_all` authenticates itself.
 #[cfg(feature = "control")]
 pub(crate) const READER_TOKEN: &str = "READER_TOKEN";
 /// Capacity of the queue of queries for the driver.
@@ -91,7 +91,7 @@ pub(super) struct Services {
     updates: Updates,
     sweeper: Sweeper,
     assignments: Assignments,
-    given: uploads::Given,
+    given: uploads::UploadFetcher,
     policies: Policies,
     queries: (mpsc::Sender<Query>, mpsc::Receiver<Query>),
     metering: Metering,
@@ -157,7 +157,7 @@ impl Services {
             updates,
             sweeper,
             assignments: Assignments::default(),
-            given: uploads::Given::default(),
+            given: uploads::UploadFetcher::default(),
             policies,
             queries,
             metering,
@@ -271,7 +271,7 @@ impl Services {
         }
     }
 
-    /// Carries out an effect about an instance or its states. Returns the result if it is known at once.
+    /// Executes an effect about an instance or its states. Returns the result if it is known at once.
     pub(super) fn carry_out(
         &mut self,
         effect: Effect,

@@ -40,7 +40,7 @@ use crate::telemetry::{BoardTelemetry, Telemetry};
 
 /// Values of this age are used again. A caller that comes every two seconds always gets new ones.
 const FRESH: Duration = Duration::from_millis(1800);
-/// An answer waits so long for a board that has died and is not suspected yet.
+/// An answer waits this long for a board that has died and is not suspected yet.
 const BOARD_TIMEOUT: Duration = Duration::from_millis(900);
 /// After this time, a busy board answers with its previous sample, so that the answer is in time.
 const SAMPLE_WAIT: Duration = Duration::from_millis(550);

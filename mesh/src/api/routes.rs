@@ -174,7 +174,7 @@ async fn instances(State(board): State<Board>) -> Result<Response, Problem> {
 #[derive(Deserialize)]
 struct OfService {
     service: Option<String>,
-    /// Wait for the first answer of a board, also if it is slow.
+    /// Wait for the first answer of a board, even if it is slow.
     #[serde(default)]
     first: bool,
 }

@@ -23,7 +23,7 @@ pub use crate::telemetry::{
 };
 pub use hedgerow_network::publish::{LATENCY_BOUNDS_US, PortTraffic, RouteTarget, RouteView};
 
-/// The secret by which a job with `reads_all` proves itself to its board: `Authorization: Job NAME SECRET`.
+/// The secret by which a job with `reads_all` authenticates itself to its board: `Authorization: Job NAME SECRET`.
 pub const READER_TOKEN: &str = crate::agent::services::READER_TOKEN;
 
 /// `GET /v1/version`.

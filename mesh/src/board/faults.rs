@@ -38,7 +38,7 @@ impl Fault {
     }
 }
 
-/// All lasting faults of the board with this data folder, one sentence each, with the command to run.
+/// All persistent faults of the board with this data folder, one sentence each, with the command to run.
 pub fn lasting(home: &Path) -> Vec<String> {
     let faults = [clock(unix_now()), volatile(home), disk_space(home)];
     faults.into_iter().flatten().map(|it| format!("on this board, {}", it.with_fix())).collect()

@@ -124,7 +124,7 @@ pub enum HomeError {
         "another hedgerow runs with the data folder {0}; stop it first, or give this one another folder"
     )]
     Locked(PathBuf),
-    /// A key file is damaged.
+    /// A key file is corrupt.
     #[error(
         "the key file {0} is damaged. It is not created again, because a new key is a new board: restore it from a backup, or move the data folder away and join again as a new board"
     )]

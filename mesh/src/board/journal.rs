@@ -2,7 +2,7 @@
 //!
 //! Nothing in the driver waits for a disk. Records that arrive during an fsync are written and synced
 //! together. When the file has grown enough, a snapshot replaces it: it is written beside the file and
-//! renamed. The first error is final. A failed fsync may have dropped the very pages that it reports, so it
+//! renamed. The first error is final. A failed fsync may have dropped exactly the pages that it reports, so it
 //! is never repeated: the node stops, and a restart writes again what it can read.
 
 use std::fs::{self, File, OpenOptions};

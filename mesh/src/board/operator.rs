@@ -75,7 +75,7 @@ impl Operator {
             .map_err(|source| CredentialError::Io { what: "write", path, source })
     }
 
-    /// Signs an order that is valid for a minute. Orders with the same nonce are carried out once.
+    /// Signs an order that is valid for a minute. Orders with the same nonce are executed once.
     pub(crate) fn sign(&self, nonce: [u8; 16], action: Action) -> Result<SignedOrder, CodecError> {
         self.sign_at(Pace::Graceful, nonce, action)
     }

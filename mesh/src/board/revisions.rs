@@ -58,9 +58,9 @@ pub(crate) struct Head {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Wanted {
-    /// The names of the revisions that the asker has.
+    /// The names of the revisions that the requester has.
     pub(crate) have: Vec<String>,
-    /// The digests of archives about which the asker wants to know whether the board has them.
+    /// The digests of archives about which the requester wants to know whether the board has them.
     pub(crate) parts: Vec<String>,
 }
 

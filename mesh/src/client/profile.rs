@@ -137,7 +137,7 @@ impl Profile {
             gateway.name = listed.name.clone();
             gateway.addresses = List::capped(reached.addresses.iter().chain(others).cloned());
         }
-        // A board that is cut off may not have heard of the others.
+        // A board that is cut off may not know of the others.
         let unlisted =
             before.boards.iter().filter(|it| !welcome.is_whole && listed(it.node).is_none());
         let mut boards = vec![gateway.clone()];

@@ -1,6 +1,6 @@
 //! Finds a gateway: the last one first, then the other boards in waves, and at last the known boards on the LAN.
 //!
-//! The client dials only keys that its ticket or a gateway has named. Each board must also show that it was let into the mesh.
+//! The client dials only keys that its ticket or a gateway has named. Each board must also show that it was admitted to the mesh.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -131,7 +131,7 @@ pub(super) async fn search(
             () = sleep_until(ends_at) => break,
         }
     }
-    // A board that is cut off may not have heard of a revocation.
+    // A board that is cut off may not know of a revocation.
     match failures.iter().find(|it| it.is_refusal) {
         Some(it) => Err(Error::Refused { board: clean(&it.board.name), why: it.why.clone() }),
         None => cut_off.ok_or_else(|| unreachable(profile, &boards, &failures)),

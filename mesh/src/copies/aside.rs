@@ -34,7 +34,7 @@ pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 const NOTE: &str = ".note.json";
 /// No valid note is longer.
 const NOTE_BYTES_MAX: u64 = 16 << 10;
-/// The name of a copy that is not whole yet.
+/// The name of a copy that is not complete yet.
 const PART: &str = ".part";
 /// The name of data that had none of its own.
 const FILES: &str = "files";
@@ -241,7 +241,7 @@ impl Aside {
 }
 
 impl Draft {
-    /// Notes where the data is about to be.
+    /// Records where the data is about to be.
     fn name(&mut self, name: &str, outside: Option<&Folder>) -> io::Result<()> {
         let note = &mut self.entry.note;
         (note.name, note.outside) = (name.to_owned(), outside.map(path_of).transpose()?);
@@ -249,7 +249,7 @@ impl Draft {
         self.entry.save(&self.folder)
     }
 
-    /// Notes that the data is about to be in `holder`, and returns its name there.
+    /// Records that the data is about to be in `holder`, and returns its name there.
     fn point_to(&mut self, holder: &Folder) -> io::Result<String> {
         let name = format!("{SET_ASIDE}.{}", self.entry.id);
         self.name(&name, Some(holder)).map(|()| name)

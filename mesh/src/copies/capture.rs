@@ -49,7 +49,7 @@ pub(crate) trait Freezer {
     /// Returns when the service is paused; `None` if it was not running.
     ///
     /// # Errors
-    /// Why the service runs on. The text is for users.
+    /// Why the service keeps running. The text is for users.
     fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, FreezeError>;
 }
 
@@ -63,7 +63,7 @@ pub(crate) trait Frozen {
     fn thaw(&self);
 }
 
-/// Why a service runs on although a capture needs it frozen.
+/// Why a service keeps running although a capture needs it frozen.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FreezeError {
     /// This is not a fault: the next capture follows soon.

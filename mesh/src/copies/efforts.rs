@@ -1,4 +1,4 @@
-//! The compression effort for deltas: one governor for each receiver, and its description for `status`.
+//! The compression level ("effort") for deltas: one controller for each receiver, and its description for `status`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,7 +21,7 @@ pub struct DeltaView {
     pub instance: String,
     /// The name of the board that gets the deltas.
     pub to: String,
-    /// The effort for the last frame: `fastest`, `fast`, `normal` or `smallest`.
+    /// The compression level of the last frame: `fastest`, `fast`, `normal` or `smallest`.
     pub effort: String,
     /// The speed of the link, once it is measured.
     pub link_bits_per_second: Option<u64>,
@@ -34,7 +34,7 @@ pub struct DeltaView {
 /// An instance, and the board that gets its states.
 pub(super) type Feed = (Instance, NodeId);
 
-/// The efforts of all feeds. Cheap to clone.
+/// The compression levels for all receivers. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Efforts {
     fixed: Option<Effort>,

@@ -1,7 +1,7 @@
 //! Keeps the last full state of a service that has suddenly lost most of its files.
 //!
 //! A mistake that deletes them reaches the standby within a second. So each board compares a new state with the one
-//! before. If most is gone, it keeps the former state until an operator lets it go by removing [`NOTE`]. The node
+//! before. If most is gone, it keeps the former state until an operator releases it by removing [`NOTE`]. The node
 //! pins that state too, so that `restore` finds it.
 
 use std::fs;
@@ -105,7 +105,7 @@ impl StoreWorker {
         Ok(state.ok().map(|state| (before, StateSize::of(&state))))
     }
 
-    /// The state that is kept until an operator lets it go.
+    /// The state that is kept until an operator releases it.
     pub(super) fn full_state(&self) -> Option<CheckpointId> {
         read(self.folder()).map(|kept| kept.id)
     }

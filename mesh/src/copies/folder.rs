@@ -34,7 +34,7 @@ use hedgerow_sys::clock;
 
 pub(crate) use self::diagnosis::{can_hold, fault};
 pub(crate) use self::identity::forget_disk;
-use self::identity::{Fit, StateFolder, is_empty};
+use self::identity::{FolderMatch, StateFolder, is_empty};
 use super::aside::Why;
 use super::log;
 use super::snapshots::{NoSnapshot, is_own_link, plain_place};
@@ -139,17 +139,17 @@ pub(crate) fn begin(
     let found = StateFolder::find(service, state)?;
     if !matches!(begin, Begin::Empty { .. }) {
         match found.fit() {
-            Fit::Missing(why) | Fit::New(why)
+            FolderMatch::Missing(why) | FolderMatch::New(why)
                 if begun.is_some() || matches!(begin, Begin::GoOn { .. }) =>
             {
                 return Ok(Begun::Missing(why));
             }
             // The state would fill the SD card, and be hidden when the disk is back.
-            Fit::Missing(why) => return Err(FolderError::Missing(why)),
-            Fit::Empty(why) if begun.is_some() && had_files(worker)? => {
+            FolderMatch::Missing(why) => return Err(FolderError::Missing(why)),
+            FolderMatch::Empty(why) if begun.is_some() && had_files(worker)? => {
                 return Ok(Begun::Missing(why));
             }
-            Fit::Empty(_) | Fit::New(_) | Fit::Same => {}
+            FolderMatch::Empty(_) | FolderMatch::New(_) | FolderMatch::Same => {}
         }
     }
     worker.set_superseded_aside(epoch)?;
@@ -191,7 +191,7 @@ pub(crate) fn begin(
         }
     }
     if worker.since.take_if(|since| *since == epoch).is_some() {
-        preserve::note_since(StateFolder::find(service, state)?.path(), epoch);
+        preserve::store_since(StateFolder::find(service, state)?.path(), epoch);
     }
     finish(service, state, epoch)
 }
@@ -241,7 +241,7 @@ fn reach(
 /// pulled out, or the program may have made the folder again. The path has no links.
 pub(crate) fn in_use(service: &Path, mark: &Mark) -> Result<PathBuf, FolderError> {
     let mut found = StateFolder::find(service, &mark.state)?;
-    if let Fit::Missing(why) | Fit::New(why) = found.fit() {
+    if let FolderMatch::Missing(why) | FolderMatch::New(why) = found.fit() {
         return Err(FolderError::Missing(why));
     }
     if let Some(why) = found.was_covered() {
@@ -255,7 +255,7 @@ pub(crate) fn in_use(service: &Path, mark: &Mark) -> Result<PathBuf, FolderError
 pub(crate) fn is_empty_in_use(service: &Path, mark: &Mark) -> Result<bool, FolderError> {
     let found = StateFolder::find(service, &mark.state)?;
     match found.fit() {
-        Fit::Same if found.device.is_some() => Ok(is_empty(found.path())),
+        FolderMatch::Same if found.device.is_some() => Ok(is_empty(found.path())),
         _ => Err(FolderError::Unreachable("its state folder is missing".to_owned())),
     }
 }
@@ -309,7 +309,7 @@ fn restore_in_place(
     folder: &Path,
 ) -> Result<(), FolderError> {
     let placed = match is_own_link(link) {
-        // What the service has written here stays until the state is whole.
+        // What the service has written here stays until the state is complete.
         true => {
             let plain = plain_place(link)?;
             restore_to(worker, id, &plain)

@@ -27,7 +27,7 @@ use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, has_less}
 /// The name in the folder of the store. The store skips names that begin with a dot.
 const NAME: &str = ".mirror";
 
-/// A thread of its own writes the mirror: on a slow disk that takes minutes, and the store must confirm states meanwhile.
+/// A dedicated thread writes the mirror: on a slow disk that takes minutes, and the store must confirm states meanwhile.
 #[derive(Debug)]
 pub(super) struct Mirror {
     stop: Arc<AtomicBool>,
@@ -132,7 +132,7 @@ impl StoreWorker {
         Ok(())
     }
 
-    /// Gives the space of the mirror back.
+    /// Frees the space of the mirror.
     pub(crate) fn remove_mirror(&mut self) {
         self.mirror.iter().for_each(|mirror| mirror.stop.store(true, Ordering::Release));
         self.mirrored();

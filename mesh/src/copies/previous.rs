@@ -27,7 +27,7 @@ pub(crate) struct Earlier {
 }
 
 /// Keeps nothing: only the names of the chunks are wanted.
-struct Nowhere;
+struct NullSink;
 
 /// The chunks of the folder, and the others.
 struct Both<'a>(&'a Earlier, &'a dyn ChunkSource);
@@ -43,7 +43,7 @@ impl Earlier {
             previous: None,
             full: true,
         };
-        let captured = hedgerow_replication::capture(&folder, &options, &mut Nowhere);
+        let captured = hedgerow_replication::capture(&folder, &options, &mut NullSink);
         let (state, mut chunks) = (captured.ok().map(|it| it.manifest), BTreeMap::new());
         if let Some(state) = &state {
             for (file, entry) in state.entries.iter().enumerate() {
@@ -87,7 +87,7 @@ impl ChunkSource for Both<'_> {
     }
 }
 
-impl ChunkSink for Nowhere {
+impl ChunkSink for NullSink {
     fn holds(&self, _: &ChunkId) -> bool {
         true
     }

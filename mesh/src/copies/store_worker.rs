@@ -35,7 +35,7 @@ use super::emptied::StateSize;
 use super::log::LogFolder;
 use super::mirror::Mirror;
 use super::pinned::Pins;
-use super::snapshots::{LongFill, StateSnapshots};
+use super::snapshots::{SnapshotJob, StateSnapshots};
 use crate::board::home::{COPIES, SERVICES};
 use crate::hosted;
 
@@ -120,9 +120,9 @@ pub(crate) struct StoreWorker {
     pub(super) retired: Option<Epoch>,
     pub(super) snapshots: Option<StateSnapshots>,
     pub(super) mirror: Option<Mirror>,
-    pub(super) long_fill: Option<LongFill>,
+    pub(super) snapshot_job: Option<SnapshotJob>,
     /// When the next snapshot of an arriving state is due.
-    pub(super) fill_next: Option<Instant>,
+    pub(super) refresh_at: Option<Instant>,
     /// What the last capture has learned about the state folder.
     pub(super) previous: Option<Tracked>,
     /// Finds moved content for the deltas that this board sends.
@@ -233,8 +233,8 @@ impl StoreWorkers {
             retired: None,
             snapshots: None,
             mirror: None,
-            long_fill: None,
-            fill_next: None,
+            snapshot_job: None,
+            refresh_at: None,
             previous: None,
             index: Index::default(),
             size: None,

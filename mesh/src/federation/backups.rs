@@ -127,7 +127,7 @@ pub async fn fetch(stream: Box<dyn Stream>, dir: &Path) -> io::Result<Copied> {
     Ok(Copied { files: names.len() as u64, bytes: needed, removed: 0 })
 }
 
-/// The files that `target` lacks, in an order in which a backup that can be seen is whole.
+/// The files that `target` lacks, in an order in which a backup that can be seen is complete.
 fn lacking<'a>(source: &'a Listing, target: &Listing) -> Vec<&'a String> {
     let mut names: Vec<_> = source.keys().filter(|name| !target.contains_key(*name)).collect();
     names.sort_by_key(|name| rank(name));

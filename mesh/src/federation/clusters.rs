@@ -125,7 +125,7 @@ fn claim(gateway: NodeId) -> Vec<u8> {
 }
 
 impl Report {
-    /// None: the cluster report is garbled, or `gateway` is not a board of the cluster that it names.
+    /// None: the cluster report is malformed, or `gateway` is not a board of the cluster that it names.
     pub(super) fn of(gateway: NodeId, text: &str) -> Option<Self> {
         let cluster_report: ClusterReport = serde_json::from_str(text).ok()?;
         let Proof { root, credential, board, signature } =

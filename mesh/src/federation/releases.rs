@@ -24,7 +24,7 @@ pub const NO_REPOSITORY: &str =
 const OTHER_REPOSITORY: &str = "it trusts another repository than the federation does";
 
 /// What an import has given to the cluster: the metadata, unless the cluster has kept its own, and the contents.
-type Given = (Option<Versions>, Vec<Carried>);
+type LastImport = (Option<Versions>, Vec<Carried>);
 
 #[derive(Debug, thiserror::Error)]
 enum ImportError {
@@ -40,7 +40,7 @@ enum ImportError {
 pub(super) struct Importer {
     /// Whether the cluster and the federation have the same first root.
     has_same_root: bool,
-    last: Option<Given>,
+    last: Option<LastImport>,
     /// Why the last import failed, and when.
     fault: Option<(ImportError, Instant)>,
 }
@@ -98,7 +98,7 @@ fn explain(held: &Held, shared: &Shared) -> String {
     }
 }
 
-async fn import(shared: &Shared, (metadata, carried): &Given) -> Result<Status, ImportError> {
+async fn import(shared: &Shared, (metadata, carried): &LastImport) -> Result<Status, ImportError> {
     // With its own metadata, a cluster still gets the contents of the releases that it knows.
     let source = if metadata.is_some() { &shared.folder } else { &shared.home };
     let files = read_files(source.join(FOLDER)).await?;

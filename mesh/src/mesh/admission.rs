@@ -25,7 +25,7 @@ pub(super) async fn unless_refused<T>(
 /// The boards for which a refusal counts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RefusalScope {
-    /// Only a board that no member has let in yet. A member can work on with the boards that accept it.
+    /// Only a board that no member has let in yet. A member can keep working with the boards that accept it.
     Newcomer,
     /// Also a member.
     Anybody,
@@ -51,7 +51,7 @@ pub(super) async fn refused(client: &Client, scope: RefusalScope) -> MeshError {
     }
 }
 
-/// Whether no member has let this board in yet.
+/// Whether no member has admitted this board yet.
 pub(super) async fn is_newcomer(client: &Client) -> bool {
     let status = client.ask(Command::Status).await;
     matches!(status, Ok(Reply::Status(status)) if status.view == ViewState::Joining)

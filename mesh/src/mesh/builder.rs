@@ -212,8 +212,9 @@ impl Builder {
 
     /// A [policy for scaling](crate::scaling) under this name. Give it to every board, since any of them may become master.
     ///
-    /// `make` is called when this board first needs the policy, and a minute after each panic. The policy has a thread of its own.
-    /// While it panics or hangs, its services keep their counts. With `panic = "abort"`, a panic ends the program as any other does.
+    /// `make` is called when this board first needs the policy, and a minute after each panic. The policy has a dedicated thread.
+    /// While it panics or hangs, its services keep their counts. With `panic = "abort"`, a panic ends the program as any other
+    /// does.
     #[cfg(feature = "net")]
     pub fn policy<P: crate::scaling::Policy + 'static>(
         mut self,

@@ -71,7 +71,7 @@ impl Caller {
     ///
     /// The stream ends with the epoch of its instance, even if its board cannot close it after a power cut. Reads and
     /// writes then fail, the first one with [`ConnectionReset`](std::io::ErrorKind::ConnectionReset), and the log says why. A
-    /// request without an answer may have been carried out or not.
+    /// request without an answer may have been executed or not.
     ///
     /// # Errors
     /// The service could not be reached in time, and the last reason. Or [`MeshError::NotAdmitted`].

@@ -234,7 +234,7 @@ async fn declare(
     note: &Note,
 ) -> Result<(), MeshError> {
     let spec = &desired.spec;
-    // Boards that declare a new service at the same time give the same order, so it is carried out once.
+    // Boards that declare a new service at the same time give the same order, so it is executed once.
     let mut nonce = [0; 16];
     nonce.copy_from_slice(&blake3::hash(format!("{spec:?}").as_bytes()).as_bytes()[..16]);
     // A board that has just started does not know yet what runs, and might bring old settings back.
@@ -261,7 +261,7 @@ async fn declare(
                 return Ok(());
             }
         }
-        // The mesh may have carried out an order with these settings, and others came later.
+        // The mesh may have executed an order with these settings, and others came later.
         if known.is_some() || note.has_history() {
             nonce = random_nonce();
         }

@@ -67,7 +67,7 @@ impl OperatorKey {
         Self::read(home.path()).map(Some)
     }
 
-    /// Signs an order that is valid for a minute. Orders with the same nonce are carried out once.
+    /// Signs an order that is valid for a minute. Orders with the same nonce are executed once.
     pub(super) fn sign(&self, nonce: [u8; 16], action: Action) -> Result<SignedOrder, MeshError> {
         self.0.sign(nonce, action).map_err(|error| MeshError::TooLarge(error.to_string()))
     }

@@ -55,7 +55,7 @@ pub struct Member {
 pub enum Standing {
     /// It answers.
     Up,
-    /// Another member has lost contact with it, or this board has not heard of it since its own start. Seconds later it is
+    /// Another member has lost contact with it, or this board has not learned of it since its own start. Seconds later it is
     /// up or down, unless this board is alone.
     Suspect,
     /// It was declared down. When it comes back, it is up again without further action.
@@ -89,7 +89,7 @@ struct Contacts {
     /// The members that the mesh has reported as up.
     reported: BTreeSet<NodeId>,
     /// Since when this board is in contact with the mesh.
-    whole_since: Option<Instant>,
+    connected_since: Option<Instant>,
 }
 
 impl Contacts {
@@ -108,8 +108,8 @@ impl Contacts {
                 .map(|view| view.node),
         );
         let is_whole = status.view == ViewState::Whole && !self.met.is_empty();
-        self.whole_since = is_whole.then(|| self.whole_since.unwrap_or_else(Instant::now));
-        if self.whole_since.is_some_and(|since| since.elapsed() >= ASSUMED_UP_AFTER) {
+        self.connected_since = is_whole.then(|| self.connected_since.unwrap_or_else(Instant::now));
+        if self.connected_since.is_some_and(|since| since.elapsed() >= ASSUMED_UP_AFTER) {
             let up = views.iter().filter(|view| view.board_state() == BoardState::Up);
             self.reported.extend(up.map(|view| view.node));
         }

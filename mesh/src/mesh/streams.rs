@@ -135,7 +135,7 @@ impl Stream {
         match own.map(InstanceView::service_state) {
             _ if own.is_some_and(|own| own.epoch > self.epoch) => Some(End::NewEpoch),
             _ if is_lost => Some(End::Unreachable),
-            // The instance finishes its clients after it has withdrawn, and closes their connections itself.
+            // The instance drains its clients after it has withdrawn, and closes their connections itself.
             _ if all.iter().any(|view| self.has_sibling_in(view)) => None,
             // A board that is back quickly keeps its epoch, and knows nothing of its former connections.
             None | Some(ServiceState::Stopped | ServiceState::Starting) => Some(End::Stopped),

@@ -161,7 +161,7 @@ impl<T> Subscriber<T> {
     }
 }
 
-/// One item of a [`Subscriber`].
+/// One received item of a [`Subscriber`]: a message, or a report about lost messages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Heard<T> {
     /// A message, and the member that published it.

@@ -15,7 +15,7 @@ pub(crate) enum EverywhereAction {
     Stop,
 }
 
-/// Why this board cannot carry out the order.
+/// Why this board cannot execute the order.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EverywhereOrderError {
     #[error("cannot read its order, which may come from a newer release: {0}")]

@@ -18,7 +18,7 @@ use hedgerow_core::service::spec::{
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::wire::WIRE_ROUTES;
 
-use super::file::compose::{self, Given};
+use super::file::compose::{self, ExtraFlags};
 use super::file::image::add_mount;
 use super::{
     Error, ImageService, Orders, Pasted, Progress, Result, Run, Source, Written, builds, images,
@@ -123,7 +123,7 @@ async fn with_settings(orders: &Orders, file: &Compose, run: &Run) -> Result<(Se
         ));
     }
     let given = file.settings.as_ref().map(|settings| compose::apply(settings, &mut spec));
-    let Given { is_everywhere, has_interval } = given.transpose()?.unwrap_or_default();
+    let ExtraFlags { is_everywhere, has_interval } = given.transpose()?.unwrap_or_default();
     // After the settings, whose `concurrency` needs to see the HTTP ports.
     if !spec.later.routing.http.is_empty() && orders.board.status().await?.wire < WIRE_ROUTES {
         orders.report(Progress::Warning(

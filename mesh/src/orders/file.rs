@@ -103,14 +103,14 @@ impl<'de> Deserialize<'de> for Account {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         #[serde(untagged)]
-        enum Given {
+        enum RawValue {
             Number(u32),
             Name(String),
         }
         let wrong = "a user or group is a name or a number, such as \"mosquitto\" or 1000";
-        let name = match Given::deserialize(from).map_err(|_| de::Error::custom(wrong))? {
-            Given::Number(number) => number.to_string(),
-            Given::Name(name) => name,
+        let name = match RawValue::deserialize(from).map_err(|_| de::Error::custom(wrong))? {
+            RawValue::Number(number) => number.to_string(),
+            RawValue::Name(name) => name,
         };
         if name.is_empty() || name.contains(|c: char| c.is_control() || ":/".contains(c)) {
             return Err(de::Error::custom(wrong));
@@ -127,14 +127,14 @@ impl<'de> Deserialize<'de> for Addresses {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         #[serde(untagged)]
-        enum Given {
+        enum RawValue {
             One(String),
             Several(Vec<String>),
         }
         let wrong = "an address is a text such as \"192.168.1.50/24\", and several are a list of such texts";
-        let texts = match Given::deserialize(from).map_err(|_| de::Error::custom(wrong))? {
-            Given::One(text) => vec![text],
-            Given::Several(texts) => texts,
+        let texts = match RawValue::deserialize(from).map_err(|_| de::Error::custom(wrong))? {
+            RawValue::One(text) => vec![text],
+            RawValue::Several(texts) => texts,
         };
         let addresses: Result<Vec<_>, _> = texts.iter().map(|text| text.parse()).collect();
         let addresses = List::try_from(addresses.map_err(de::Error::custom)?);

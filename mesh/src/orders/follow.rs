@@ -128,7 +128,7 @@ fn is_failing(it: &InstanceView) -> bool {
 }
 
 impl Orders {
-    /// Waits until each wanted instance serves, and returns them. Empty: this board has not heard of the service.
+    /// Waits until each wanted instance serves, and returns them. Empty: this board has not learned of the service.
     ///
     /// # Errors
     /// An instance fails, or does not serve in time.

@@ -121,14 +121,14 @@ pub(super) fn short_name(image: &str) -> String {
     last.split(ends).next().unwrap_or_default().to_ascii_lowercase()
 }
 
-fn noted(orders: &Orders) -> BTreeMap<String, String> {
+fn saved_digests(orders: &Orders) -> BTreeMap<String, String> {
     let text = std::fs::read(orders.home.join(DIGESTS)).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
-/// Notes the digest that a registry has given for this name. None: the image is from elsewhere.
+/// Records the digest that a registry has given for this name. None: the image is from elsewhere.
 pub(super) fn note(orders: &Orders, name: &str, digest: Option<&str>) {
-    let mut digests = noted(orders);
+    let mut digests = saved_digests(orders);
     let before = digests.remove(name);
     if before.as_deref() != digest {
         digests.extend(digest.map(|digest| (name.to_owned(), digest.to_owned())));
@@ -140,7 +140,7 @@ pub(super) fn note(orders: &Orders, name: &str, digest: Option<&str>) {
 
 /// Whether the last image of this name came to this board from a registry.
 pub(super) fn is_from_registry(orders: &Orders, name: &str) -> bool {
-    noted(orders).contains_key(name)
+    saved_digests(orders).contains_key(name)
 }
 
 /// The digest that the name of an image has in its registry now. If that is another one, this board downloads the image.
@@ -183,7 +183,7 @@ async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result
         }
         Err(error) => error,
     };
-    let instead = match (&error, noted(orders).remove(name)) {
+    let instead = match (&error, saved_digests(orders).remove(name)) {
         (
             ImageError::Unreachable { .. } | ImageError::NoTls { .. } | ImageError::Registry { .. },
             Some(digest),

@@ -141,7 +141,7 @@ pub(super) fn origin(orders: &Orders, name: &str) -> Option<PathBuf> {
 }
 
 impl Orders {
-    /// Notes that `folder` has a copy of the files of a service, so that its compose file may replace that service.
+    /// Records that `folder` has a copy of the files of a service, so that its compose file may replace that service.
     ///
     /// # Errors
     /// The folder does not exist, or the data folder cannot be written.
@@ -162,7 +162,7 @@ fn copy_note(orders: &Orders, service: &str, folder: &Path) -> PathBuf {
     orders.home.join(ORIGINS).join(COPIES).join(format!("{service}-{hash}"))
 }
 
-/// Notes the file from which a service comes. A file without `name` is named like its folder, so two files can mean one service
+/// Records the file from which a service comes. A file without `name` is named like its folder, so two files can mean one service
 /// by accident.
 ///
 /// # Errors

@@ -162,8 +162,8 @@ impl Orders {
         Ok(self.last_outline(&view).map(|order| Present::new(view.clone(), order, None)))
     }
 
-    /// Notes an order for containers that the mesh has accepted. Without the note, a later `run` may have to warn.
-    pub(super) fn note_outline(&self, spec: &ServiceSpec) {
+    /// Records an order for containers that the mesh has accepted. Without the note, a later `run` may have to warn.
+    pub(super) fn save_outline(&self, spec: &ServiceSpec) {
         if !spec.later.containers.is_empty()
             && let Ok(json) = serde_json::to_vec(&(spec.digest().to_string(), Ordered::of(spec)))
         {

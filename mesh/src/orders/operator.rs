@@ -73,7 +73,7 @@ impl Orders {
         // An order may have been open for long when its master changes.
         let mut first_failure = None;
         loop {
-            // The nonce stays the same, so the order is carried out once even if it is sent several times.
+            // The nonce stays the same, so the order is executed once even if it is sent several times.
             let sent = Instant::now();
             match self.board.submit(signed.clone()).await {
                 Err(error)
@@ -92,7 +92,7 @@ impl Orders {
     /// As for [`Orders::order`].
     pub async fn announce(&self, says: Statement) -> Result<()> {
         let Operator { key, credential, .. } = self.operator().await?;
-        // The time orders the notes of operators who have not heard of each other.
+        // The time orders the notes of operators who have not learned of each other.
         let number = self.board.updates().await?.next_note.max(unix_now());
         self.board.spread(sign_note(&Note { number, says }, &key, credential)).await
     }
@@ -136,7 +136,7 @@ impl Operator {
         Ok(Self::store(home, &home.make_key(KeyFile::Operator)?, ticket)?)
     }
 
-    /// Gives `operator` a credential that never expires, and notes its ticket in the log.
+    /// Gives `operator` a credential that never expires, and records its ticket in the log.
     pub(crate) fn appoint_by_root(
         home: &Home,
         root: &Keypair,

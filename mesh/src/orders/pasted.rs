@@ -119,7 +119,7 @@ impl Pasted {
         if !self.is_compose {
             return None;
         }
-        // The shell has gone before the lines that `.env` had already.
+        // Variables of the shell took precedence over the existing lines of `.env`.
         if let Some(kept) = written.and_then(|it| it.computer.variables.get(name)) {
             return lines.all(|line| self.has_line(line)).then(|| kept.clone());
         }
@@ -141,7 +141,7 @@ impl Pasted {
     }
 
     /// # Errors
-    /// `base` lacks the content of a mounted path, or the containers would use a made-up folder in place of a real one.
+    /// `base` lacks the content of a mounted path, or the containers would use a placeholder folder in place of a real one.
     pub(super) async fn check_paths(
         &self,
         orders: &Orders,
@@ -274,7 +274,7 @@ impl Pasted {
                 path.display()
             )));
         }
-        // A revision without a folder may be from a release that did not note the files that it left out.
+        // A revision without a folder may be from a release that did not record the files that it left out.
         let lacks_folder = |it: &Revision| it.is_everywhere && it.written.computer.folder.is_none();
         if self.is_compose
             && self.base.as_ref().is_some_and(lacks_folder)

@@ -210,7 +210,7 @@ impl Orders {
         self.preview.is_some()
     }
 
-    /// Returns the error. A preview notes it and continues.
+    /// Returns the error. A preview records it and continues.
     pub(super) fn refuse(&self, error: Error) -> Result<()> {
         if !self.is_preview() {
             return Err(error);

@@ -434,7 +434,7 @@ impl History {
     }
 
     /// The number of shards that the last `run` or `scale` has set. The table cannot tell it: a shard that `scale` takes away
-    /// stays as a stopped instance. None also if a policy may have added shards.
+    /// stays as a stopped instance. Also None if a policy may have added shards.
     pub(super) fn shards(&self) -> Option<u16> {
         let later = &self.present()?.spec.later;
         (later.placement.is_sharded && later.scaling.is_none()).then(|| later.placement.instances())

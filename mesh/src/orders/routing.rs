@@ -9,7 +9,7 @@ use hedgerow_core::wire::WIRE_ROUTES;
 
 use super::{Error, Orders, Result};
 
-/// Weights by hand for instances of `service`. They are called `web.0`, `web.1` and so on; the first one also `web`.
+/// Manual weights for instances of `service`. They are called `web.0`, `web.1` and so on; the first one also `web`.
 ///
 /// # Errors
 /// [`Error::Usage`]: there is no weight, a name means no instance of that service, or two names mean the same one.

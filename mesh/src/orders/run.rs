@@ -37,13 +37,13 @@ pub struct Run {
     pub compose: Options,
     /// Whether data that the order leaves behind or overwrites is set aside. If not, such an order is refused.
     pub set_aside: bool,
-    /// Whether each image with `build` in a compose file is built, also if it exists.
+    /// Whether each image with `build` in a compose file is built, even if it exists.
     pub build: bool,
     /// These settings as options of `hedgerow run`, for the [`Revision`].
     pub options: Vec<String>,
     /// Whether a signed release gives the order. It never removes another service.
     pub(crate) is_release: bool,
-    /// Whether the trial that a `pull` has added goes, also if nothing else changes.
+    /// Whether to remove the trial that a `pull` has added, even if nothing else changes.
     pub(super) drops_trial: bool,
 }
 
@@ -97,7 +97,7 @@ pub enum Started {
     Running(Box<InstanceView>),
     /// The service of this name runs everywhere, but this board does not fit.
     OnOtherBoards(String),
-    /// This board has not heard of the service of this name yet.
+    /// This board has not learned of the service of this name yet.
     Pending(String),
 }
 
@@ -328,7 +328,7 @@ impl Orders {
         let (count, before) = (spec.later.placement.instances(), self.instances_of(&name).await?);
         let preparing = self.step(Progress::Began(&format!("{name} is being prepared")));
         trial::order(self, spec.clone(), accepted).await?;
-        self.note_outline(&spec);
+        self.save_outline(&spec);
         drop(preparing);
         // A service that scales keeps the instances that it has.
         let count = if spec.later.scaling.is_some() { COUNT_MAX } else { count };

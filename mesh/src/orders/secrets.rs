@@ -56,7 +56,7 @@ impl Secrets {
         self.0.keys()
     }
 
-    /// Adds the secrets to the environment of the service, and notes where they come from. `file` is the service file.
+    /// Adds the secrets to the environment of the service, and records where they come from. `file` is the service file.
     ///
     /// # Errors
     /// A secret cannot be read, or is too long. No message shows a value.

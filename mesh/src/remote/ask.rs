@@ -118,7 +118,7 @@ impl Channel {
         Ok(all)
     }
 
-    /// Lets `target` carry out a task of an operator, and returns all its output. The caller limits the time.
+    /// Lets `target` execute a task of an operator, and returns all its output. The caller limits the time.
     ///
     /// # Errors
     /// The board refuses, or the connection ends.

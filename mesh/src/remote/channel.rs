@@ -50,7 +50,7 @@ pub enum Frame {
     Errors(Blob<CHUNK_BYTES_MAX>),
     /// The task has ended with this exit code; 128 + N after signal N.
     Exit(u8),
-    /// The task was refused or broken off.
+    /// The task was refused or aborted.
     Failed {
         /// The reason for programs.
         code: Text<32>,
@@ -79,7 +79,7 @@ pub enum Frame {
 #[error("the connection ended")]
 pub struct Closed;
 
-/// One end of a remote command. Dropping it closes the stream at once. A call that is cancelled tears no frame.
+/// One end of a remote command. Dropping it closes the stream at once. A call that is cancelled leaves no partial frame.
 #[derive(Debug)]
 pub struct Channel {
     outbox: mpsc::Sender<Frame>,
@@ -165,7 +165,7 @@ impl Channel {
     /// The stream has ended, and all its frames were taken.
     pub async fn receive(&self) -> Result<Frame, Closed> {
         let frame = self.inbox.lock().await.recv().await.ok_or(Closed)?;
-        // The outbox is never full as long as the other side keeps to its window.
+        // The outbox is never full as long as the other side respects its window.
         let _ = self.outbox.try_send(Frame::Taken);
         Ok(frame)
     }

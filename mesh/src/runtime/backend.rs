@@ -35,7 +35,7 @@ pub(super) const STEADY: Duration = Duration::from_secs(2);
 /// In a drill or a trial, a part may keep failing for this time: it may wait for a database.
 const FAILING_MAX: Duration = Duration::from_secs(20);
 
-/// Runs one kind of service. Each call has a thread of its own, and may block.
+/// Runs one kind of service. Each call has a dedicated thread, and may block.
 pub(super) trait Backend: Debug + Send + Sync {
     /// Finds out whether this board could start the service, and fetches what a start needs. None: that is not known yet.
     fn check(&self, job: &Job) -> Option<Result<(), StartError>>;

@@ -1,7 +1,7 @@
 //! Drains the clients of an instance before the instance gets its stop signal.
 //!
-//! Each client has a TCP connection to a port of this board, or one that the supervisor of containers knows. A thread of its own
-//! watches those connections. So the thread of the instance extends the lease and obeys a kill as ever.
+//! Each client has a TCP connection to a port of this board, or one that the supervisor of containers knows. A dedicated thread
+//! watches those connections. So the thread of the instance extends the lease and obeys a kill as usual.
 
 use std::sync::Arc;
 use std::thread::{self, sleep};

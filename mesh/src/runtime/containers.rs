@@ -75,7 +75,7 @@ impl Backend for Oci {
             self.firewall.wait();
         }
         loop {
-            fallback::note_start(&job.folder, run);
+            fallback::record_start(&job.folder, run);
             condition::report(thread, &Reports::of(&job.folder));
             let Some(handle) = self.shims.start(thread, (job, run), &what, None)? else {
                 return Ok(Exit::Stopped);
@@ -111,8 +111,8 @@ impl Backend for Oci {
             thread.report(Report::Keeps { epoch: thread.epoch, has_data: !plan.is_without_data() });
         }
         let containers = || plan.containers.iter().map(|planned| &planned.container);
-        // An earlier release may have started it, and has noted no disks.
-        disks::note_in_background(&what.folder, &plan);
+        // An earlier release may have started it, and has recorded no disks.
+        disks::record_in_background(&what.folder, &plan);
         // The supervisor accepts each connection to a port of the service. So a health check asks the container itself.
         let inside = containers().take(1).flat_map(|container| &container.ports);
         let reports = Reports::of(&what.folder);
@@ -131,7 +131,7 @@ impl Backend for Oci {
             false => watch(),
         };
         cgroup::thaw_left(&files);
-        fallback::note_end(&what.folder, &exit);
+        fallback::record_end(&what.folder, &exit);
         plan.remove_secrets(&what.folder);
         match (exit, Reports::of(&what.folder).failure()) {
             (Exit::Code { .. }, Some(failure)) => exit_of(failure),

@@ -90,7 +90,7 @@ struct ObservedState {
 #[derive(Clone, Default)]
 struct DesiredState {
     services: BTreeMap<Name, Wanted>,
-    /// None until the wanted services are known. Until then, those of an earlier agent run on.
+    /// None until the wanted services are known. Until then, those of an earlier agent keep running.
     swarm: Option<Swarm>,
     /// None unless a service names them, and until they are measured.
     resources: Option<Resources>,
@@ -297,7 +297,7 @@ impl Everywhere {
         specs.map(|spec| spec.later.containers.to_string()).filter(|it| !it.is_empty()).collect()
     }
 
-    /// The agent stops. The services run on, for the next agent.
+    /// The agent stops. The services keep running, for the next agent.
     pub(crate) fn detach(&self) {
         self.reconciler.abort();
         self.desired.send_modify(|desired| desired.swarm = None);

@@ -53,7 +53,7 @@ enum HealthError {
 /// What the task has found out.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// The service works. This is said once.
+    /// The service works. This result is sent once.
     Works,
     /// The service does not work: the last error. This is the last verdict.
     Fails(String),

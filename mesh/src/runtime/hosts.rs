@@ -185,7 +185,7 @@ impl Hosts {
         self.0.crashed.load(Ordering::Acquire)
     }
 
-    /// Notes that a service runs.
+    /// Records that a service runs.
     pub(crate) fn note(&self, live: &Arc<Live>) {
         let mut running = locked(&self.0.running);
         running.retain(|one| one.strong_count() > 0);

@@ -1,4 +1,4 @@
-//! What the data folder shows about the services of this board, also while no agent runs.
+//! What the data folder shows about the services of this board, even while no agent runs.
 
 use std::fs;
 use std::path::PathBuf;

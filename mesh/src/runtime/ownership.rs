@@ -36,11 +36,11 @@ pub(super) fn make(folder: &Path, owner: Option<&Owner>) -> Result<(), StartErro
     let failed = |source| StartError::Io { path: folder.to_owned(), source };
     #[expect(clippy::disallowed_methods, reason = "no service can change the path to its folder")]
     std::fs::create_dir_all(folder).map_err(failed)?;
-    give_one(&Folder::open(folder).map_err(failed)?, folder, owner)
+    chown_one(&Folder::open(folder).map_err(failed)?, folder, owner)
 }
 
 /// Opens `folder` to all users and gives it to the owner, without what is in it. `path` is for messages.
-fn give_one(folder: &Folder, path: &Path, owner: Option<&Owner>) -> Result<(), StartError> {
+fn chown_one(folder: &Folder, path: &Path, owner: Option<&Owner>) -> Result<(), StartError> {
     let found =
         Status::of(folder).map_err(|source| StartError::Io { path: path.to_owned(), source })?;
     open(folder, &found);
@@ -84,7 +84,7 @@ pub(super) fn hand_over(
     for above in Path::new(state).ancestors().skip(1).filter(|it| !it.as_os_str().is_empty()) {
         // Files behind a link to another disk do not belong to the service.
         if let Ok(folder) = own.folder(above) {
-            give_one(&folder, &service.join(above), owner)?;
+            chown_one(&folder, &service.join(above), owner)?;
         }
     }
     let folder = Folder::open_real(resolved.real).map_err(failed)?;
@@ -93,13 +93,13 @@ pub(super) fn hand_over(
         open(&folder, &found);
     }
     match owner.filter(|owner| geteuid().is_root() && ids(&found) != (owner.uid, owner.gid)) {
-        Some(owner) => chown_result(&path, owner, give_all(&folder, &found, owner)),
+        Some(owner) => chown_result(&path, owner, chown_all(&folder, &found, owner)),
         None => Ok(()),
     }
 }
 
 /// The folder itself comes last, so that the next start continues if this one is interrupted.
-fn give_all(top: &Folder, found: &Status, owner: &Owner) -> io::Result<()> {
+fn chown_all(top: &Folder, found: &Status, owner: &Owner) -> io::Result<()> {
     let former = ids(found);
     let mut folders = vec![PathBuf::new()];
     while let Some(path) = folders.pop() {

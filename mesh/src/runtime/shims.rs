@@ -103,7 +103,7 @@ impl Shims {
         let until = run.until.0.max(thread.until());
         let handle = launcher.start(what, until)?;
         thread.report(match later.health.is_given() {
-            // Clients are led to it once it has passed its first check.
+            // Clients are routed to the instance once it has passed its first check.
             true => Report::Prepares { epoch },
             false => Report::Started { epoch, ports: ports_of(what) },
         });

@@ -27,7 +27,7 @@ use crate::board::facts::bytes_in;
 /// The time between two reports.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// A report may be early or late by this time, so that it shares its sample with telemetry.
-const LEEWAY: Duration = Duration::from_secs(1);
+const TIME_TOLERANCE: Duration = Duration::from_secs(1);
 /// A PSS is read again if the resident size differs by this fraction …
 const TOLERANCE_DIVISOR: u64 = 32;
 /// … or after this time, since other programs begin and cease to share pages.
@@ -116,12 +116,12 @@ impl Meter {
         thread::Builder::new().name("hedgerow-usage".to_owned()).spawn(move || {
             let mut reported = Instant::now();
             loop {
-                let wait = (INTERVAL + LEEWAY).saturating_sub(reported.elapsed());
+                let wait = (INTERVAL + TIME_TOLERANCE).saturating_sub(reported.elapsed());
                 let answer = match asked.recv_timeout(wait) {
                     Err(RecvTimeoutError::Disconnected) => return,
                     answer => answer.ok(),
                 };
-                let is_due = reported.elapsed() + LEEWAY >= INTERVAL;
+                let is_due = reported.elapsed() + TIME_TOLERANCE >= INTERVAL;
                 if is_due {
                     reported = Instant::now();
                 }

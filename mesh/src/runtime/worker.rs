@@ -108,7 +108,7 @@ impl Thread {
         *super::workers::locked(&self.shared.remark) = Some(text);
     }
 
-    /// Whether the service was stopped before it was started. All earlier orders are void then.
+    /// Whether the service was stopped before it was started. All earlier orders are cancelled then.
     pub(super) fn was_stopped(&self) -> bool {
         let mut stopped = false;
         for order in self.orders.try_iter() {

@@ -89,7 +89,7 @@ pub(super) enum Order {
     Freeze(sync::SyncSender<FreezeResult>),
     /// Let the service continue.
     Thaw,
-    /// The service finishes its clients, and `Stop` follows. Let it continue, and end its health checks.
+    /// The service drains its clients, and `Stop` follows. Let it continue, and end its health checks.
     Finish,
     /// Ask the service to end, and kill it if it does not.
     Stop,
@@ -220,7 +220,7 @@ impl Workers {
         OneFreezer { workers: self.clone(), instance: instance.clone(), stays }
     }
 
-    /// Notes that this instance need not stay frozen.
+    /// Records that this instance need not stay frozen.
     pub(super) fn mark_thawed(&self, instance: &Instance) {
         if let Some(stays) = locked(&self.last).remove(instance) {
             stays.store(false, Ordering::Release);

@@ -78,7 +78,7 @@ impl History {
         Self { memory: Mutex::default(), ring: Mutex::new(Ring::new(home)) }
     }
 
-    /// Notes a sample at the unix second `now`. `passed` is the time since the one before, by a clock that does not jump.
+    /// Records a sample at the unix second `now`. `passed` is the time since the one before, by a clock that does not jump.
     pub(crate) fn record(&self, now: u64, passed: Duration, sample: &BTreeMap<Subject, Readings>) {
         let memory = &mut *self.memory();
         let expected = now.saturating_sub(passed.as_secs());

@@ -91,7 +91,7 @@ impl Sensors {
     }
 
     /// Bridges, tunnels and the veth interfaces of containers would count the same bytes again. They count only if there is
-    /// no real card.
+    /// no physical network interface.
     fn network(&self) -> Sensed<[u64; 2]> {
         let text = self.text("proc/net/dev");
         let all = text.lines().filter_map(|line| {

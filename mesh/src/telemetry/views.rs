@@ -19,7 +19,7 @@ pub struct Readings {
 }
 
 impl Readings {
-    /// Notes a value, or why there is none.
+    /// Records a value, or why there is none.
     pub(crate) fn put(&mut self, metric: &str, value: Result<f64, &str>) {
         match value {
             Ok(value) => drop(self.values.insert(metric.to_owned(), value)),

@@ -74,7 +74,7 @@ impl Job<'_> {
         // The timers of the agent's runtime would panic when the agent stops during the step.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let ((done, result), (_is_wanted, unwanted)) = (mpsc::channel(), oneshot::channel::<()>());
-        // A thread of its own, because a file on a mount that hangs must not hold the step beyond its deadline.
+        // A dedicated thread, because a file on a mount that hangs must not hold the step beyond its deadline.
         thread::Builder::new().name("hedgerow-order".to_owned()).spawn(move || {
             runtime.block_on(async {
                 tokio::select! {

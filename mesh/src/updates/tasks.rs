@@ -1,4 +1,4 @@
-//! Carries out one step of an installation.
+//! Executes one step of an installation.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

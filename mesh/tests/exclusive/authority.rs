@@ -1,4 +1,4 @@
-//! The election of a master, and the death of its board. Only preset `lan` replaces a dead voter within seconds.
+//! The election of a master, and the failure of its board. Only preset `lan` replaces a dead voter within seconds.
 
 use hedgerow::proto::id::NodeId;
 

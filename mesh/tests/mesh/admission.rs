@@ -1,4 +1,4 @@
-//! Which boards are let in and which are not.
+//! Which boards are admitted and which are not.
 
 use hedgerow::error::StartError;
 use hedgerow::net::Node;
@@ -90,7 +90,7 @@ async fn a_revoked_board_is_thrown_out_everywhere_and_stays_out() {
     .await;
 }
 
-/// The founder is off while the other member lets the guest in, so that member has not heard of the revocation.
+/// The founder is off while the other member lets the guest in, so that member has not learned of the revocation.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_board_that_came_in_with_a_revoked_ticket_is_sent_away_and_may_come_back_with_another_one()
  {

@@ -14,7 +14,7 @@ use hedgerow::proto::ticket::Role;
 use crate::host::{Host, Mesh, until, until_all_up};
 use crate::services::{give, instances, order, spec, starts};
 
-/// Counts, and writes down from which number each start continued.
+/// Counts, and records from which number each start continued.
 const COUNTS: &str = "n=$(cat state/n 2>/dev/null || echo 0); echo $n >> state/starts; \
      while :; do n=$((n+1)); echo $n > state/tmp; mv state/tmp state/n; sleep 0.05; done";
 

@@ -1,6 +1,6 @@
 //! Real nodes over real sockets on loopback, in one process.
 //!
-//! Several of these tests run at once. A test that needs the computer for itself belongs into `tests/exclusive`.
+//! Several of these tests run at once. A test that needs the computer for itself belongs in `tests/exclusive`.
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 

@@ -1,4 +1,4 @@
-//! Services: from a signed order to a running process, and what survives the death of the agent.
+//! Services: from a signed order to a running process, and what survives the crash of the agent.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -191,7 +191,7 @@ async fn orders_wait_while_another_board_becomes_master() {
         let run = order(&mesh, Role::Operator, spec("same", SLEEPS));
         match give(&third, run).await {
             Reply::Done => {}
-            // On a busy computer, the master may lose its lease while it carries out the order.
+            // On a busy computer, the master may lose its lease while it executes the order.
             Reply::Error(error) if error.code == "unknown" => {}
             reply => panic!("order {number}: {reply:?}"),
         }
@@ -203,7 +203,7 @@ async fn orders_wait_while_another_board_becomes_master() {
     }
 }
 
-/// The agent died after it had written down a new specification and before the shim got it.
+/// The agent died after it had recorded a new specification and before the shim got it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_that_runs_with_an_older_specification_is_restarted() {
     let mesh = Mesh::new();
@@ -249,7 +249,7 @@ async fn an_order_without_an_operators_signature_and_a_repeated_order_change_not
         order(&mesh, Role::Operator, Action::Remove { service: Name::capped("api"), force: false });
     assert_eq!(give(&host, remove).await, Reply::Done);
     until("it is gone", || async { instances(&host).await.is_empty() }).await;
-    // If somebody records the first order and sends it again, the answer is that it was carried out,
+    // If somebody records the first order and sends it again, the answer is that it was executed,
     assert_eq!(give(&host, run).await, Reply::Done);
     // but nothing happens.
     assert!(instances(&host).await.is_empty());

@@ -1,4 +1,4 @@
-//! A service survives the death of its agent, but not the death of its shim.
+//! A service survives the crash of its agent, but not the death of its shim.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};

@@ -21,7 +21,7 @@ fn of_today(board: &Board) -> (ProcessRuntime, PathBuf) {
 fn a_service_dies_in_time_while_the_disk_with_its_log_stalls() {
     let board = Board::new();
     let (runtime, disk) = of_today(&board);
-    // Whoever writes to this log waits for a reader, as for a card that stalls.
+    // A write to this log blocks until there is a reader. That simulates a stalled SD card.
     let log = disk.join("svc.0/service.log");
     fs::create_dir_all(disk.join("svc.0")).unwrap();
     mknodat(CWD, &log, FileType::Fifo, Mode::from_raw_mode(0o600), 0).unwrap();

@@ -33,7 +33,7 @@ pub(crate) struct Sockets {
 }
 
 impl Site {
-    /// Starts so many boards with the rule engine on `port`, and waits until a second board could take it over.
+    /// Starts this many boards with the rule engine on `port`, and waits until a second board could take it over.
     pub(crate) fn start(program: &Path, count: usize, port: u16) -> Self {
         let mut boards: Vec<Board> = (0..count).map(|_| Board::new(program)).collect();
         for (number, board) in boards.iter_mut().enumerate() {

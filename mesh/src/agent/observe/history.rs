@@ -1,6 +1,6 @@
 //! The events that an operator cares about. They outlive the agent, and routine events do not displace them.
 //!
-//! The lines are kept in memory. A thread of its own copies them into a file, so nobody waits for the disk, and
+//! The lines are kept in memory. A dedicated thread copies them into a file, so nobody waits for the disk, and
 //! a full disk loses nothing while the agent runs.
 
 mod file;
@@ -55,7 +55,7 @@ type Numbered = std::collections::BTreeMap<u64, Arc<str>>;
 struct Lines {
     kept: VecDeque<Line>,
     bytes: usize,
-    /// The number of the last event, be it routine or not.
+    /// The number of the last event, including routine events.
     count: u64,
     /// All events from now on. None when the node has stopped.
     live: Option<broadcast::Sender<Arc<str>>>,

@@ -23,9 +23,9 @@ const BOARDS_MAX: usize = 1000;
 /// What a line is about. Members are limited in number, so each has its own lines. Non-members are not.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Kind {
-    /// This board did not let others in.
+    /// This board did not admit others.
     Refused,
-    /// Others did not let this board in.
+    /// Others did not admit this board.
     RefusedBy,
     /// Messages broke the protocol.
     Misbehaved,
@@ -128,7 +128,7 @@ mod tests {
     fn a_flood_costs_few_lines_and_nothing_is_uncounted() {
         let (mut rate, begin) = (Rate::default(), Instant::now());
         let (mut written, mut counted) = (0, 0);
-        // A day with ten broken messages a second, from ever new boards.
+        // A day with ten broken messages a second, each from a new board.
         for tenth in 0..24 * 3600 * 10_u64 {
             let now = begin + Duration::from_millis(tenth * 100);
             let mut node = [0; 32];

@@ -1,4 +1,4 @@
-//! The entries about services, and the faults of services that belong into the entry of a board or of the master.
+//! The entries about services, and the faults of services that belong in the entry of a board or of the master.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -161,7 +161,7 @@ impl Facts<'_> {
         down.find(fits).map(|it| it.node)
     }
 
-    /// The board whose death has left the instance without a standby.
+    /// The board whose failure has left the instance without a standby.
     fn dead_standby(&self, view: &InstanceView) -> Option<NodeId> {
         self.dead(view.standby.as_deref()).filter(|board| !self.drained.contains(board))
     }

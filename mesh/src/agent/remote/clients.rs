@@ -55,9 +55,9 @@ pub(crate) enum Verdict {
 /// The first message to an authenticated client.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Welcome {
-    /// The proof that the board was let into the mesh.
+    /// The proof that the board was admitted to the mesh.
     pub(crate) credential: Credential,
-    /// Whether the board hears enough of the other boards.
+    /// Whether the board is in contact with enough other boards.
     pub(crate) is_whole: bool,
     /// This board, and then the other members that a client reaches best.
     pub(crate) boards: List<Contact, CONTACTS_MAX>,

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use crate::agent::{AskError, Client, Detail};
 use crate::remote::{Asker, Channel, service_task};
 
-/// `ps` waits so long for a board that has died and is not suspected yet.
+/// `ps` waits this long for a board that has died and is not suspected yet.
 const BOARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for an answer that the caller cannot do without. The control API gives a request 10 s.
 const SLOW_BOARD_TIMEOUT: Duration = Duration::from_secs(8);

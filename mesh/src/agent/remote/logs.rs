@@ -29,7 +29,7 @@ use crate::board::home::{RUN, further_instance};
 use crate::remote::{Channel, Frame};
 use crate::runtime::everywhere::Ordinal;
 
-/// A board that follows a log sends a batch at least this often, so silence means that it is gone.
+/// The heartbeat interval: a board that follows a log sends a batch at least this often.
 pub const SIGN_OF_LIFE: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// A batch ends after this many bytes of the files.
@@ -63,7 +63,7 @@ pub struct Query {
     pub joins: bool,
 }
 
-/// How far each log is read.
+/// The read position in each log.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Marks(BTreeMap<String, Mark>);
 

@@ -24,7 +24,7 @@ const STEADY: Duration = Duration::from_millis(500);
 const FAILING_MAX: Duration = Duration::from_secs(10);
 /// More than the longest grace period, the time for clients, and a slow start.
 const RESTART_MAX: Duration = Duration::from_secs(900);
-/// The asker gets a byte this often, so that it notices a dead board.
+/// The requester gets a byte this often, so that it notices a dead board.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The details of the task.

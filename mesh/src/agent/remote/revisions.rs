@@ -1,4 +1,4 @@
-//! Gives and takes the revisions of a service.
+//! Sends and receives the revisions of a service.
 
 use hedgerow_core::trust::remote::ServiceTask;
 

@@ -1,4 +1,4 @@
-//! Carries out the task of an operator.
+//! Executes the task of an operator.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;

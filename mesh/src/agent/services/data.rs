@@ -1,4 +1,4 @@
-//! Carries out a [`DataTask`]: for the control socket, and for an operator on another board.
+//! Executes a [`DataTask`]: for the control socket, and for an operator on another board.
 
 use std::path::Path;
 use std::time::Duration;
@@ -38,7 +38,7 @@ const UNUSED_IMAGES: &str = ":images";
 pub(in crate::agent) type Query = Box<dyn FnOnce(&Services, &Node) + Send>;
 
 impl Client {
-    /// Carries out a task, and returns the answer as JSON.
+    /// Executes a task, and returns the answer as JSON.
     pub(crate) async fn data(&self, task: DataTask) -> Result<Vec<u8>, Gone> {
         fn texts<const MAX: usize>(all: &[Text<MAX>]) -> Vec<String> {
             all.iter().map(ToString::to_string).collect()

@@ -25,7 +25,8 @@ use crate::runtime::Images;
 
 /// The pause before the first request. The revision mostly comes from its command within this time.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
-/// The pause doubles while the current revision is missing, up to this time. Then boards compare their revisions so often.
+/// The pause doubles while the current revision is missing, up to this time. Then boards compare their revisions at this
+/// interval.
 const LAST_PAUSE: Duration = Duration::from_secs(3600);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of other boards that are asked for one service.

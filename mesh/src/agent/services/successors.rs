@@ -36,7 +36,7 @@ impl Client {
                 let board = format!("{} ({})", clean(&name), node.short());
                 match orders.order(Action::Forget { node, incarnation }).await {
                     Ok(_) => tracing::info!("{board} is forgotten: it has joined with a new key"),
-                    // Its services may not have moved yet. The log gets a lasting reason once.
+                    // Its services may not have moved yet. The log gets a persistent reason once.
                     Err(why) if refusal != why.to_string() => {
                         refusal = why.to_string();
                         tracing::info!("the earlier {board} stays for now: {}", clean(&refusal));

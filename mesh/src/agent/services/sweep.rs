@@ -71,7 +71,7 @@ impl Sweeper {
         }
     }
 
-    /// Call it before an effect is carried out: it may replace a folder, or delete a store.
+    /// Call it before an effect is executed: it may replace a folder, or delete a store.
     pub(super) fn before(&self, effect: &Effect, node: &Node) {
         match effect {
             Effect::Start { instance, .. } | Effect::Stop { instance, .. } => {

@@ -35,13 +35,13 @@ pub(super) struct Waiting(Arc<Mutex<BTreeMap<String, String>>>);
 
 /// The fetches of uploaded states. Dropping this value ends them.
 #[derive(Default)]
-pub(super) struct Given {
+pub(super) struct UploadFetcher {
     client: Option<Client>,
     fetching: BTreeMap<(Instance, CheckpointId), AbortHandle>,
     tasks: JoinSet<()>,
 }
 
-impl Given {
+impl UploadFetcher {
     pub(super) fn start(&mut self, client: Client) {
         self.client = Some(client.clone());
         self.tasks.spawn(async move {
@@ -171,7 +171,7 @@ async fn clean_up(client: &Client) -> Result<(), Gone> {
         return Ok(());
     }
     let spent = client.query(move |_, node| {
-        all.retain(|upload| is_spent(node, upload));
+        all.retain(|upload| is_obsolete(node, upload));
         all
     });
     let spent = spent.await?;
@@ -180,7 +180,7 @@ async fn clean_up(client: &Client) -> Result<(), Gone> {
     Ok(())
 }
 
-fn is_spent(node: &Node, upload: &Upload) -> bool {
+fn is_obsolete(node: &Node, upload: &Upload) -> bool {
     let directory = node.directory();
     let instance = directory.instance_named(&Name::capped(&upload.instance));
     match row_of(node, &instance).filter(|row| row.base == upload.id) {

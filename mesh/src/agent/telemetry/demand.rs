@@ -25,7 +25,7 @@ pub(super) type Demand = Option<(Instant, BTreeMap<String, u32>)>;
 
 impl Client {
     /// As master: gives the next sample the demand of these services.
-    pub(in crate::agent) fn note_demand(&self, all: impl Iterator<Item = (String, u32)>) {
+    pub(in crate::agent) fn record_demand(&self, all: impl Iterator<Item = (String, u32)>) {
         *self.demand() = Some((Instant::now(), all.collect()));
     }
 

@@ -132,7 +132,7 @@ async fn upload_update(State(gateway): State<Gateway>, body: Body) -> Result<Res
             (*path, *offset) = (upload.path(), offset.saturating_add(line.len() as u64));
         }
     }
-    // The updater opens the path later, so the file must stay open also if the client goes away.
+    // The updater opens the path later, so the file must stay open even if the client goes away.
     let asked = tokio::spawn(async move { (gateway.ask_updater(request).await, upload).0 });
     asked.await.map_err(|_| Problem::bug())?
 }

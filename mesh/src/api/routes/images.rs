@@ -17,20 +17,20 @@ use tokio::sync::watch;
 use super::{Board, PATH_BYTES_MAX, Problem, answer, clean, ndjson, whole};
 use crate::api::schema::{Imported, Pull, Pulled};
 
-type Given = Result<Bytes, BytesRejection>;
+type BodyResult = Result<Bytes, BytesRejection>;
 
-pub(super) async fn image(State(board): State<Board>, body: Given) -> Result<Response, Problem> {
+pub(super) async fn image(State(board): State<Board>, body: BodyResult) -> Result<Response, Problem> {
     let digest = board.node.import_image(path(&board, body)?).await;
     let digest = digest.map_err(|why| Problem::bad_request("image", why))?;
     answer(&Imported { digest })
 }
 
-pub(super) async fn files(State(board): State<Board>, body: Given) -> Result<Response, Problem> {
+pub(super) async fn files(State(board): State<Board>, body: BodyResult) -> Result<Response, Problem> {
     let seed = board.node.import_files(path(&board, body)?).await;
     answer(&seed.map_err(|why| Problem::bad_request("import", why))?)
 }
 
-pub(super) async fn pull(State(board): State<Board>, body: Given) -> Result<Response, Problem> {
+pub(super) async fn pull(State(board): State<Board>, body: BodyResult) -> Result<Response, Problem> {
     refuse_services(&board)?;
     let Pull { image, logins } = serde_json::from_slice(&whole(body, CONTAINERS_BYTES_MAX)?)
         .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;
@@ -50,7 +50,7 @@ pub(super) async fn pull(State(board): State<Board>, body: Given) -> Result<Resp
     }))))
 }
 
-fn path(board: &Board, body: Given) -> Result<PathBuf, Problem> {
+fn path(board: &Board, body: BodyResult) -> Result<PathBuf, Problem> {
     refuse_services(board)?;
     let path = PathBuf::from(OsString::from_vec(whole(body, PATH_BYTES_MAX)?.to_vec()));
     if !path.is_absolute() {

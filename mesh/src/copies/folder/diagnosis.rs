@@ -4,7 +4,7 @@ use std::path::Path;
 
 use hedgerow_sys::beneath::Folder;
 
-use super::identity::{Fit, StateFolder, is_empty};
+use super::identity::{FolderMatch, StateFolder, is_empty};
 use super::{FolderError, MARK, Mark, links};
 use crate::copies::snapshots::is_in_snapshot_folder;
 
@@ -19,9 +19,9 @@ pub(crate) fn can_hold(service: &Path, state: &str) -> Result<(), FolderError> {
     let found = StateFolder::find(service, state)?;
     match found.fit() {
         // An image that is missing or broken is made again.
-        Fit::Missing(_) if is_in_snapshot_folder(found.path()) => Ok(()),
-        Fit::Missing(why) => Err(FolderError::Unreachable(why)),
-        Fit::Same | Fit::Empty(_) | Fit::New(_) => {
+        FolderMatch::Missing(_) if is_in_snapshot_folder(found.path()) => Ok(()),
+        FolderMatch::Missing(why) => Err(FolderError::Unreachable(why)),
+        FolderMatch::Same | FolderMatch::Empty(_) | FolderMatch::New(_) => {
             let folder = found.path();
             let above = folder.parent().is_none_or(|above| Folder::open(above).is_ok());
             // The service's own folder is made when it is needed.
@@ -41,7 +41,7 @@ pub(crate) fn fault(service: &Path) -> Option<String> {
         Err(FolderError::Link(why)) => return Some(format!("on this board, {why}")),
         found => found.ok()?,
     };
-    if let Fit::Missing(why) = found.fit() {
+    if let FolderMatch::Missing(why) = found.fit() {
         return Some(format!("on this board, {why}"));
     }
     if !is_empty(found.path()) {

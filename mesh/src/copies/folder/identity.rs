@@ -59,7 +59,7 @@ pub(crate) struct StateFolder {
 
 /// Whether a folder is the one that the note describes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Fit {
+pub(crate) enum FolderMatch {
     /// No difference was found.
     Same,
     /// It is empty, on the right disk, and has no mark. That is wrong if it had files. The reason is for users.
@@ -89,10 +89,10 @@ impl StateFolder {
     }
 
     /// Whether the service ran in this folder last.
-    pub(crate) fn fit(&self) -> Fit {
-        let Some(note) = &self.note else { return Fit::Same };
+    pub(crate) fn fit(&self) -> FolderMatch {
+        let Some(note) = &self.note else { return FolderMatch::Same };
         if note.is_now(self.device) || self.has_mark(note) {
-            return Fit::Same;
+            return FolderMatch::Same;
         }
         let empty = is_empty(self.path());
         let same_disk = self.device == device_of(Folder::open(&self.service));
@@ -101,22 +101,22 @@ impl StateFolder {
             format!("; to continue without it, remove {}", self.service.join(NOTE).display());
         match (note.elsewhere, self.device) {
             (false, Some(_)) if empty => {
-                Fit::Empty(format!("its state folder {shown} is empty, and had files{advice}"))
+                FolderMatch::Empty(format!("its state folder {shown} is empty, and had files{advice}"))
             }
-            (false, _) => Fit::Same,
+            (false, _) => FolderMatch::Same,
             (true, None) => {
-                Fit::Missing(format!("its disk is not mounted: {shown} is not there{advice}"))
+                FolderMatch::Missing(format!("its disk is not mounted: {shown} is not there{advice}"))
             }
             (true, Some(_)) if empty && !same_disk => {
-                Fit::New(format!("the disk that is mounted at {shown} is empty{advice}"))
+                FolderMatch::New(format!("the disk that is mounted at {shown} is empty{advice}"))
             }
             (true, Some(_)) if same_disk => {
-                Fit::Missing(format!("its disk is not mounted at {shown}{advice}"))
+                FolderMatch::Missing(format!("its disk is not mounted at {shown}{advice}"))
             }
             (true, Some(_)) if note.marked => {
-                Fit::Missing(format!("another disk is mounted at {shown}{advice}"))
+                FolderMatch::Missing(format!("another disk is mounted at {shown}{advice}"))
             }
-            (true, Some(_)) => Fit::Same,
+            (true, Some(_)) => FolderMatch::Same,
         }
     }
 
@@ -132,7 +132,7 @@ impl StateFolder {
         })
     }
 
-    /// Marks the folder, and notes that the service runs in it from now on.
+    /// Marks the folder, and records that the service runs in it from now on.
     pub(crate) fn keep(&mut self) -> Result<(), FolderError> {
         let folder = self.place.folder();
         let failed = |source| FolderError::Io { path: folder.to_owned(), source };

@@ -1,4 +1,4 @@
-//! The small files that the agent keeps in the folder of a service.
+//! Notes: small metadata files that the agent keeps in the folder of a service.
 //!
 //! Earlier releases read them there, and an update can be rolled back. The service can replace them, so they decide only
 //! about its own data. What it must not decide is in [`links`](super::links).

@@ -20,7 +20,7 @@ use hedgerow_replication::place;
 use hedgerow_sys::beneath::Folder;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
-use super::identity::{Fit, StateFolder, has_files, is_empty};
+use super::identity::{FolderMatch, StateFolder, has_files, is_empty};
 use super::{FolderError, MARK, Mark, forget_disk, restore_to};
 use crate::copies::aside::{Aside, Why};
 use crate::copies::capture::state_bytes;
@@ -55,20 +55,20 @@ pub(crate) struct OpenState {
 impl Superseded {
     const ALL: [Self; 2] = [Self::Split, Self::Restored];
 
-    /// Notes that the state folder has such writes of `epoch`. It is set aside later, since the service may still run.
+    /// Records that the state folder has such writes of `epoch`. It is set aside later, since the service may still run.
     pub(crate) fn note(self, service: &Path, epoch: Epoch) -> io::Result<()> {
         Folder::open(service)?.replace(self.file(), format!("{}\n", epoch.0).as_bytes(), 0o600)
     }
 
     /// The epoch in the note, if there is one.
-    fn noted(self, service: &Path) -> Option<Epoch> {
+    fn recorded_epoch(self, service: &Path) -> Option<Epoch> {
         let text = Folder::open(service).ok()?.read_to_string(self.file(), 64).ok()?;
         Some(Epoch(text.trim().parse().unwrap_or(0)))
     }
 
     /// Whether the folder of a service waits to be set aside, now that the service has this epoch.
     pub(crate) fn is_due(service: &Path, epoch: Epoch) -> bool {
-        Self::ALL.iter().any(|it| it.noted(service).is_some_and(|noted| noted < epoch))
+        Self::ALL.iter().any(|it| it.recorded_epoch(service).is_some_and(|saved| saved < epoch))
     }
 
     fn file(self) -> &'static str {
@@ -130,7 +130,7 @@ impl StoreWorker {
     pub(crate) fn set_superseded_aside(&mut self, epoch: Epoch) -> Result<(), FolderError> {
         let service = self.service.clone();
         for kind in Superseded::ALL {
-            if kind.noted(&service).is_none_or(|noted| noted >= epoch) {
+            if kind.recorded_epoch(&service).is_none_or(|saved| saved >= epoch) {
                 continue;
             }
             if let Some(mark) = Mark::read(&service)?.filter(|mark| mark.epoch < epoch) {
@@ -251,8 +251,8 @@ pub(super) fn change_folder(
     forget_disk(service).map_err(failed(service))
 }
 
-/// Notes in the state that folders of earlier epochs are not older versions of it.
-pub(super) fn note_since(state: &Path, epoch: Epoch) {
+/// Records in the state that folders of earlier epochs are not older versions of it.
+pub(super) fn store_since(state: &Path, epoch: Epoch) {
     let Ok(folder) = Folder::open(state).and_then(|folder| folder.open_itself()) else { return };
     // Some file systems have no attributes. Then a board must have seen the removal.
     let _ = fsetxattr(folder, SINCE, epoch.0.to_string().as_bytes(), XattrFlags::empty());
@@ -270,7 +270,7 @@ pub(super) fn set_aside(
         return Ok(false);
     }
     let (link, found) = (service.join(state), StateFolder::find(service, state)?);
-    if let Fit::Missing(why) = found.fit() {
+    if let FolderMatch::Missing(why) = found.fit() {
         return Err(FolderError::Missing(why));
     }
     let (aside, folder) = (Aside::of(service), found.path());

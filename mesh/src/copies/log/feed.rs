@@ -29,7 +29,7 @@ use crate::copies::store_worker::StoreWorkers;
 const REPORT_EVERY: Duration = Duration::from_millis(100);
 /// A file server that does not take a connection is tried again after this time.
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
-/// Older segments are removed beyond this size, also if a board lacks them. That board then continues from a newer state.
+/// Older segments are removed beyond this size, even if a board lacks them. That board then continues from a newer state.
 const KEPT_BYTES_MAX: u64 = log::SEGMENT_BYTES_MAX;
 
 /// The logs of the instances whose active is this board. Only the driver calls it, so each call holds before its next effect.
@@ -228,7 +228,7 @@ impl Feed {
                             (self.folder.segments(), CkptId { epoch, seq: seq + 1 });
                         drop(spawn_blocking(move || log::remove_before(&segments, next)));
                     }
-                    // The server may live on, and its fsyncs would wait forever.
+                    // The server may keep running, and its fsyncs would wait forever.
                     tokio::select! {
                         () = sleep(RECONNECT_DELAY) => {}
                         () = self.started.notified() => {}

@@ -26,7 +26,7 @@ use crate::copies::store_worker::{StoreWorker, StoreWorkers, ckpt};
 /// While more bytes wait for the disk, the sender gets no credit. The stream is read anyway: unread bytes would use up the
 /// window of the connection, and leases would wait for this disk.
 const WAITING_BYTES: usize = 2 << 20;
-/// A sender that keeps to its window never gets beyond this.
+/// A sender that respects its window never gets beyond this.
 const WAITING_BYTES_MAX: usize = WAITING_BYTES + (4 << 20) + BATCH_BYTES_MAX;
 /// After this many bytes the sender gets credit, also without a sync.
 const CREDIT_STEP_BYTES: u64 = 16 << 10;

@@ -79,7 +79,7 @@ impl Ledger {
             let unlogged = server.waiting.iter_mut().rev().take_while(|it| it.at.is_none());
             unlogged.for_each(|it| it.at = Some(Position::of(end.state)));
             if server.end != Some(end) {
-                server.note_unconfirmed(end, now);
+                server.track_unconfirmed(end, now);
             }
         }
         server.end = end;
@@ -202,7 +202,7 @@ impl Ledger {
 }
 
 impl Server {
-    fn note_unconfirmed(&mut self, end: Position, now: Instant) {
+    fn track_unconfirmed(&mut self, end: Position, now: Instant) {
         let is_full = self.unconfirmed.len() >= ENTRIES_MAX;
         match self.unconfirmed.back_mut() {
             Some((last, since)) if now - *since < AGE_STEP => *last = end,

@@ -23,7 +23,7 @@ pub(super) struct Hello {
     pub(super) epoch: Epoch,
 }
 
-/// Whole records of one segment follow.
+/// Complete records of one segment follow.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Records {
     pub(super) at: Position,

@@ -29,20 +29,20 @@ const LARGE_BYTES: u64 = 64 << 20;
 /// … or from this number of entries on.
 const LARGE_ENTRIES: usize = 10_000;
 /// How often a standby brings its snapshot up to date. A takeover writes what is missing.
-const FILL_EVERY: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a board does without snapshots after it could not make one.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
-/// A snapshot with much that is new, such as the first one. A thread of its own writes it: on a slow disk that takes
+/// A snapshot with much that is new, such as the first one. A dedicated thread writes it: on a slow disk that takes
 /// minutes, and the store must confirm states meanwhile.
 #[derive(Debug)]
-pub(crate) struct LongFill {
+pub(crate) struct SnapshotJob {
     id: CheckpointId,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<Result<StateSnapshots, NoSnapshot>>>,
 }
 
-impl Drop for LongFill {
+impl Drop for SnapshotJob {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Release);
     }
@@ -87,7 +87,7 @@ impl StoreWorker {
     pub(in crate::copies) fn snapshots(
         &mut self,
     ) -> Result<Option<&mut StateSnapshots>, NoSnapshot> {
-        self.end_long_fill(false);
+        self.end_snapshot_job(false);
         if self.snapshots.is_none() && open_image(&self.service).is_some() {
             self.snapshots = StateSnapshots::find(&self.service)?;
             self.store()?;
@@ -108,24 +108,24 @@ impl StoreWorker {
         if self.mirror.is_some() {
             self.remove_mirror();
         }
-        let writes = |fill: &LongFill| fill.thread.as_ref().is_some_and(|it| !it.is_finished());
-        if self.long_fill.as_ref().is_some_and(writes) {
+        let writes = |fill: &SnapshotJob| fill.thread.as_ref().is_some_and(|it| !it.is_finished());
+        if self.snapshot_job.as_ref().is_some_and(writes) {
             return;
         }
-        self.end_long_fill(false);
-        if self.fill_next.is_some_and(|at| Instant::now() < at) {
+        self.end_snapshot_job(false);
+        if self.refresh_at.is_some_and(|at| Instant::now() < at) {
             return;
         }
         // Memory changes in many places, and its states are seconds apart.
         let has_memory = spec.containers().is_some_and(|all| all.memory);
-        self.fill_next = (!has_memory).then(|| Instant::now() + FILL_EVERY);
+        self.refresh_at = (!has_memory).then(|| Instant::now() + REFRESH_INTERVAL);
         let link = self.service.join(&**state);
-        if let Err(error) = self.fill_now(&link, engine_of(spec)) {
-            self.do_without(&error);
+        if let Err(error) = self.refresh_now(&link, engine_of(spec)) {
+            self.suspend_snapshots(&error);
         }
     }
 
-    fn fill_now(&mut self, link: &Path, engine: Engine) -> Result<(), NoSnapshot> {
+    fn refresh_now(&mut self, link: &Path, engine: Engine) -> Result<(), NoSnapshot> {
         let Some(id) = self.complete()?.last().copied() else { return Ok(()) };
         let state = self.state(id)?;
         if !self.wants_snapshots(&state, link, engine)? {
@@ -147,24 +147,24 @@ impl StoreWorker {
         };
         let name = "hedgerow-snapshot".to_owned();
         let thread = std::thread::Builder::new().name(name).spawn(write).map_err(failed(link))?;
-        self.long_fill = Some(LongFill { id, stop, thread: Some(thread) });
+        self.snapshot_job = Some(SnapshotJob { id, stop, thread: Some(thread) });
         Ok(())
     }
 
     /// Waits for the thread that writes the first snapshot. `stop`: it need not finish.
-    pub(in crate::copies) fn end_long_fill(&mut self, stop: bool) {
-        let Some(mut first) = self.long_fill.take() else { return };
+    pub(in crate::copies) fn end_snapshot_job(&mut self, stop: bool) {
+        let Some(mut first) = self.snapshot_job.take() else { return };
         first.stop.store(stop, Ordering::Release);
         match first.thread.take().map(JoinHandle::join) {
             Some(Ok(Ok(snapshots))) => self.snapshots = Some(snapshots),
-            Some(Ok(Err(error))) if !stop => self.do_without(&error),
+            Some(Ok(Err(error))) if !stop => self.suspend_snapshots(&error),
             // The panic hook has already printed the panic.
             _ => {}
         }
     }
 
-    fn do_without(&mut self, error: &NoSnapshot) {
-        self.fill_next = Some(Instant::now() + RETRY_DELAY);
+    fn suspend_snapshots(&mut self, error: &NoSnapshot) {
+        self.refresh_at = Some(Instant::now() + RETRY_DELAY);
         match error {
             NoSnapshot::Unsupported(why) => {
                 tracing::debug!(instance = %self.instance, %why, "no snapshots here");
@@ -217,7 +217,7 @@ impl StoreWorker {
             snapshots.begin_from(ckpt(id), link).map(|()| true)
         });
         begun.unwrap_or_else(|error| {
-            self.do_without(&error);
+            self.suspend_snapshots(&error);
             false
         })
     }
@@ -235,7 +235,7 @@ impl StoreWorker {
             self.snapshots.as_mut().map_or(Ok(()), |snapshots| snapshots.begin_empty(link))
         });
         made.map(|()| true).unwrap_or_else(|error| {
-            self.do_without(&error);
+            self.suspend_snapshots(&error);
             false
         })
     }
@@ -253,14 +253,14 @@ impl StoreWorker {
         Ok(())
     }
 
-    /// Gives the space of snapshots back that no start uses.
+    /// Frees the space of snapshots that no start uses.
     pub(in crate::copies) fn free_snapshots(&mut self) {
         if let Err(error) = self.remove_snapshots() {
             tracing::warn!(instance = %self.instance, %error, "cannot remove unused snapshots");
         }
     }
 
-    /// Does without an image that cannot be used. It is set aside.
+    /// Stops using an image that cannot be used. It is set aside.
     pub(in crate::copies) fn abandon_snapshots(&mut self, link: &Path) -> Result<(), NoSnapshot> {
         if is_own_link(link) {
             self.unlink(link)?;
@@ -290,7 +290,7 @@ impl StoreWorker {
 
     /// Removes the snapshots, unless they hold the folder of a service, or one that was set aside.
     pub(in crate::copies) fn remove_snapshots(&mut self) -> Result<(), NoSnapshot> {
-        self.end_long_fill(true);
+        self.end_snapshot_job(true);
         let mark = Mark::read(&self.service).ok().flatten();
         let link = mark.map(|mark| self.service.join(mark.state));
         if let Some(snapshots) = self.snapshots()?
@@ -304,7 +304,7 @@ impl StoreWorker {
     /// The service has left this board, and its processes have ended. Unmounts what it has left here, so that its user
     /// can remove it.
     pub(in crate::copies) fn unmount_unless_begun(&mut self) {
-        if self.has_begun || self.long_fill.is_some() {
+        if self.has_begun || self.snapshot_job.is_some() {
             return;
         }
         self.snapshots = None;
@@ -331,7 +331,7 @@ impl StoreWorker {
     /// The state from which the next snapshot is made. The store must keep it.
     pub(in crate::copies) fn snapshot_state(&self) -> Option<CheckpointId> {
         let newest = self.snapshots.as_ref().and_then(|snapshots| snapshots.newest.as_ref());
-        let filling = self.long_fill.as_ref().map(|fill| fill.id);
+        let filling = self.snapshot_job.as_ref().map(|fill| fill.id);
         newest.map(|state| named(state.ckpt)).or(filling)
     }
 }

@@ -263,7 +263,7 @@ async fn data_behind_a_link_stays_there_and_a_missing_disk_is_no_empty_state() {
         }
         let begun = begin(&queue, &home.service(), 4, RESUME).await;
         assert!(missing(&begun), "{begun:?}");
-        // After a power cut, the state in the store must not fill the card either.
+        // After a power cut, the state in the store must not fill the SD card either.
         let committed = Begin::GoOn { after_power_cut: Some(id(4, 1)) };
         let begun = begin(&queue, &home.service(), 4, committed).await;
         assert!(missing(&begun), "{begun:?}");

@@ -64,9 +64,9 @@ fn wants(engine: Engine) -> ServiceSpec {
 
 async fn filled(queue: &Queue, engine: Engine) {
     on(queue, move |worker| {
-        (worker.engine, worker.fill_next) = (engine, None);
+        (worker.engine, worker.refresh_at) = (engine, None);
         worker.fill(&wants(engine));
-        worker.end_long_fill(false);
+        worker.end_snapshot_job(false);
     })
     .await;
 }

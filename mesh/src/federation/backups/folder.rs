@@ -58,7 +58,7 @@ impl Folder {
         Ok((file, bytes))
     }
 
-    /// The file gets its name when it is whole and synced.
+    /// The file gets its name when it is complete and synced.
     pub(super) async fn write(
         &self,
         name: &str,

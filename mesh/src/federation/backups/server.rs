@@ -25,7 +25,7 @@ const FILE_COST_BYTES: u64 = 8192;
 /// The time in which the last session of a cluster ends.
 const TURN_WAIT: Duration = Duration::from_secs(5);
 
-/// The permission of one cluster.
+/// The permission of one cluster to store backups here.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Kept {

@@ -16,7 +16,7 @@ use crate::orders::syntax::Mistake;
 
 /// What the settings say beside the specification.
 #[derive(Default)]
-pub(in crate::orders) struct Given {
+pub(in crate::orders) struct ExtraFlags {
     pub(in crate::orders) is_everywhere: bool,
     /// Whether they name the time between two copies.
     pub(in crate::orders) has_interval: bool,
@@ -29,7 +29,7 @@ pub(in crate::orders) struct Given {
 pub(in crate::orders) fn apply(
     settings: &Settings,
     spec: &mut ServiceSpec,
-) -> Result<Given, ComposeError> {
+) -> Result<ExtraFlags, ComposeError> {
     let text = format!("{}name = \"{}\"\n", settings.toml(), spec.name);
     parse(&text, spec).map_err(|Mistake { line, mut message, .. }| {
         // The message about an unknown key lists all keys of a service file.
@@ -43,7 +43,7 @@ pub(in crate::orders) fn apply(
     })
 }
 
-fn parse(text: &str, spec: &mut ServiceSpec) -> Result<Given, Mistake> {
+fn parse(text: &str, spec: &mut ServiceSpec) -> Result<ExtraFlags, Mistake> {
     let file: File = toml::from_str(text).map_err(|error| hinted(Mistake::of(text, error)))?;
     // No key begins at the end of the text, so this place stands for all of them.
     let whole = |message: String| Mistake::at(text, text.len(), message);
@@ -61,7 +61,7 @@ fn parse(text: &str, spec: &mut ServiceSpec) -> Result<Given, Mistake> {
     if let Some(wrong) = wrong.or_else(|| super::routing::wrong(&file, !http.is_empty())) {
         return Err(at(wrong));
     }
-    let given = Given {
+    let given = ExtraFlags {
         is_everywhere: everywhere.is_some(),
         has_interval: file.replicate.as_ref().is_some_and(|it| it.get_ref().every.is_some()),
     };
@@ -86,7 +86,7 @@ fn parse(text: &str, spec: &mut ServiceSpec) -> Result<Given, Mistake> {
     spec.check().map(|()| given).map_err(|error| at((spans.of(&error), error.to_string())))
 }
 
-/// The ports of a compose file have made-up names, and may belong to any container.
+/// The ports of a compose file have generated names, and may belong to any container.
 fn wrong_health(file: &File) -> Option<(Range<usize>, String)> {
     let health = file.health.as_ref()?;
     let (Check::Tcp(port) | Check::Http { port, .. }) = &health.get_ref().0.check else {

@@ -100,13 +100,13 @@ impl<'de> Deserialize<'de> for TcpPort {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         #[serde(untagged)]
-        enum Given {
+        enum RawValue {
             Number(u16),
             Text(String),
         }
-        let port = match Given::deserialize(from) {
-            Ok(Given::Number(number)) => local_port(&number.to_string()),
-            Ok(Given::Text(text)) => local_port(&text),
+        let port = match RawValue::deserialize(from) {
+            Ok(RawValue::Number(number)) => local_port(&number.to_string()),
+            Ok(RawValue::Text(text)) => local_port(&text),
             Err(_) => None,
         };
         let wrong = "`tcp` is a port of the service, such as \"${PORT_MQTT}\" or 1883";

@@ -83,7 +83,7 @@ pub(in crate::orders) async fn add(
     for (volume, path) in paths {
         let Some(tree) = Tree::open(&path) else { continue };
         let (before, mut listing) = (edits.before(&volume), tree.list(files_max));
-        // The volume keeps its data, also if the user has moved the original away.
+        // The volume keeps its data, even if the user has moved the original away.
         let was_kept = before.listing.as_ref().is_some_and(|it| it.is_kept);
         if !was_kept && !texts_of(&edits.all, &volume).is_empty() {
             continue;
@@ -263,7 +263,7 @@ impl Revision {
 }
 
 impl Orders {
-    /// The mounted files that have changed on this computer since it has run the service. Empty also if that is unknown.
+    /// The mounted files that have changed on this computer since it has run the service. Also empty if that is unknown.
     pub async fn changed_files(&self, service: &str) -> Vec<String> {
         let Some(file) = origin(self, service) else { return Vec::new() };
         let history = self.history(service, false).await.unwrap_or_default();

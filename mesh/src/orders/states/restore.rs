@@ -55,7 +55,7 @@ pub struct GivenState {
 pub struct Restored {
     /// One state for each instance that has one.
     pub states: Vec<GivenState>,
-    /// The blobs of its images and imports that are at hand, and a function that opens each one. Other images come from
+    /// The blobs of its images and imports that are available, and a function that opens each one. Other images come from
     /// their registries.
     pub parts: Option<(Vec<Part>, OpenPart)>,
 }

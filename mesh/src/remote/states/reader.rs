@@ -77,7 +77,7 @@ impl StateReader {
         tokio::try_join!(fetched, taken).map(drop)
     }
 
-    /// Runs `work` on a thread of its own. It must read the chunks in the order of `manifest().chunks()`, as a restore does.
+    /// Runs `work` on a dedicated thread. It must read the chunks in the order of `manifest().chunks()`, as a restore does.
     ///
     /// # Errors
     /// A chunk is damaged, or the board is gone or silent. `work` has then missed a chunk, and has ended.

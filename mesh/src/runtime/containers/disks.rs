@@ -31,7 +31,7 @@ const NOTE_BYTES_MAX: u64 = 1 << 20;
 /// The mount point of each path that is not on the root file system.
 type Note = BTreeMap<String, PathBuf>;
 
-/// Notes the mount points of the paths, unless one is missing. A standby does this, too.
+/// Records the mount points of the paths, unless one is missing. A standby does this, too.
 pub(super) fn check(service: &Path, all: &[Container]) -> Result<(), OciError> {
     // The plan exists while the service runs.
     check_beside(service, all, &containers_of(&Plan::load(service).unwrap_or_default()))?;
@@ -47,7 +47,7 @@ pub(super) fn check(service: &Path, all: &[Container]) -> Result<(), OciError> {
     Ok(())
 }
 
-/// Makes the missing folders that the order asks for, and notes their disks. Call it after [`check`].
+/// Makes the missing folders that the order asks for, and records their disks. Call it after [`check`].
 pub(super) fn make(service: &Path, all: &[Container]) -> Result<(), OciError> {
     let missing = to_make(all);
     for &(container, path) in &missing {
@@ -112,8 +112,8 @@ fn points_of_fstab() -> Vec<PathBuf> {
     points.map(|point| fs::canonicalize(&point).unwrap_or(point)).collect()
 }
 
-/// Notes the mount points for a service that runs. It returns at once: the caller passes on the lease, and a disk can hang.
-pub(super) fn note_in_background(service: &Path, plan: &Plan) {
+/// Records the mount points for a service that runs. It returns at once: the caller passes on the lease, and a disk can hang.
+pub(super) fn record_in_background(service: &Path, plan: &Plan) {
     let (service, running) = (service.to_owned(), containers_of(plan));
     let note = move || {
         let _ = check_beside(&service, &running, &running);

@@ -120,12 +120,12 @@ impl<'a> Fallback<'a> {
 }
 
 /// Without this note, the next start on this board has no memory.
-pub(super) fn note_start(service: &Path, run: &Run) {
+pub(super) fn record_start(service: &Path, run: &Run) {
     let _ = notes_in(service).and_then(|notes| notes.replace(NOTE, name_of(run).as_bytes(), 0o600));
 }
 
 /// A program that has crashed or hangs must not get its memory back.
-pub(super) fn note_end(service: &Path, exit: &Exit) {
+pub(super) fn record_end(service: &Path, exit: &Exit) {
     if *exit != Exit::Fenced {
         let _ = notes_in(service).and_then(|notes| notes.remove_file(NOTE));
     }

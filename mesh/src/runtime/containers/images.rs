@@ -187,7 +187,7 @@ impl Images {
         }
     }
 
-    /// Gets the images of a service, and writes down how its containers are to be run. Returns the command for its shim. Blocks
+    /// Gets the images of a service, and records how its containers are to be run. Returns the command for its shim. Blocks
     /// for as long as that takes. With `has_data`, it sets aside what the containers leave behind.
     ///
     /// # Errors
@@ -215,7 +215,7 @@ impl Images {
         seeds::fill(&containers, &folder.join(VOLUMES), &store, |packer| {
             Others(&self.fetcher, swarm, packer)
         })?;
-        if let Some(Err(source)) = volumes.map(|it| it.note_filled(&containers, &new)) {
+        if let Some(Err(source)) = volumes.map(|it| it.record_filled(&containers, &new)) {
             return Err(OciError::Write { path: folder.join(VOLUMES), source });
         }
         for (read, place) in crate::runtime::jobs::reads::places(job) {

@@ -157,8 +157,8 @@ impl Volumes {
         Ok(())
     }
 
-    /// Notes what these volumes hold right after they were filled.
-    pub(super) fn note_filled(&self, all: &Containers, names: &[String]) -> io::Result<()> {
+    /// Records what these volumes hold right after they were filled.
+    pub(super) fn record_filled(&self, all: &Containers, names: &[String]) -> io::Result<()> {
         for (name, seed) in all.seeds.iter().filter(|(name, _)| names.contains(name)) {
             let has_texts = all.files.keys().any(|it| it.split('/').next() == Some(name));
             let is_other =

@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::super::state::State;
 use super::super::{Reported, Workers};
-use super::resources::{Given, Named, Resources};
+use super::resources::{Assigned, Named, Resources};
 use super::{DesiredState, ObservedState, Order, Ordinal, Ports, Wanted};
 use crate::runtime::backend::{Backends, Job, Run};
 use crate::runtime::error::StartError;
@@ -56,7 +56,7 @@ struct Running {
     /// The ports with which an earlier agent has started it.
     found: Option<Ports>,
     containers: Condition,
-    given: Given,
+    given: Assigned,
     stop_at: Option<Instant>,
     is_stopping: bool,
 }
@@ -118,7 +118,7 @@ impl Reconciler {
             Report::Found(found) => {
                 let files = self.backends.shims.launcher.files(&instance.service, instance.ordinal);
                 let what = files.ok().and_then(|files| instance::Instance::load(&files).ok());
-                let given = Given::new(Named(what.map(|it| it.env).unwrap_or_default()));
+                let given = Assigned::new(Named(what.map(|it| it.env).unwrap_or_default()));
                 self.running.insert(
                     instance,
                     Running {
@@ -239,7 +239,7 @@ impl Reconciler {
             variables: named.0.clone(),
         };
         let running =
-            Running { digest: Some(digest), given: Given::new(named), ..Running::default() };
+            Running { digest: Some(digest), given: Assigned::new(named), ..Running::default() };
         self.running.insert(instance.clone(), running);
         self.workers.spawn((instance, run.epoch), false, move |thread| {
             // Containers need a folder for their volumes, although nothing copies it.

@@ -35,7 +35,7 @@ pub(super) struct Named(pub(super) BTreeMap<String, String>);
 
 /// The resource values with which an instance runs.
 #[derive(Default)]
-pub(super) struct Given {
+pub(super) struct Assigned {
     named: Named,
     differs_since: Option<Instant>,
 }
@@ -102,7 +102,7 @@ impl fmt::Display for Named {
     }
 }
 
-impl Given {
+impl Assigned {
     pub(super) fn new(named: Named) -> Self {
         Self { named, differs_since: None }
     }
@@ -125,7 +125,7 @@ mod tests {
 
     /// What an instance that began with two slots and 800 MiB answers at each of these seconds.
     fn outdated<const N: usize>(samples: [(u64, Named); N]) -> [bool; N] {
-        let (mut given, start) = (Given::new(named(2, 800)), Instant::now());
+        let (mut given, start) = (Assigned::new(named(2, 800)), Instant::now());
         samples.map(|(at, present)| given.is_outdated(&present, start + Duration::from_secs(at)))
     }
 

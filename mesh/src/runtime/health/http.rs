@@ -17,9 +17,9 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-/// So much of the beginning of an answer is kept, bytes.
+/// This much of the beginning of an answer is kept, bytes.
 const HEAD_BYTES_MAX: usize = 1024;
-/// So much of the body of an answer is read, so that the service can finish it, bytes.
+/// This much of the body of an answer is read, so that the service can finish it, bytes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 /// The time limit for that body.
 const BODY_WAIT: Duration = Duration::from_millis(500);

@@ -142,7 +142,7 @@ impl<'a> Record<'a> {
 fn records(mut bytes: &[u8]) -> impl Iterator<Item = Record<'_>> {
     std::iter::from_fn(move || {
         while !bytes.is_empty() {
-            // A torn record would take the start of the next one for its own end.
+            // A partly written record would take the start of the next one for its own end.
             let ends_well =
                 |(it, rest): &(Record, &[u8])| rest.starts_with(&MAGIC) || it.is_whole();
             if let Some((record, rest)) = Record::parse(bytes).filter(ends_well) {

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use super::*;
 
-/// A made-up `/proc` and `/sys`. The data folder is its top.
+/// A fake `/proc` and `/sys`. The data folder is its top.
 struct Board(tempfile::TempDir);
 
 impl Board {

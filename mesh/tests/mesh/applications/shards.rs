@@ -32,7 +32,7 @@ impl Hosted for Numbered {
     }
 }
 
-/// The shards that answer so many clients, in order of their numbers.
+/// The shards that answer this many clients, in order of their numbers.
 async fn answers(mesh: &Mesh, name: &str, byte: u8, clients: usize) -> Vec<u8> {
     let mut shards = Vec::new();
     for _ in 0..clients {

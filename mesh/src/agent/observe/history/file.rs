@@ -1,6 +1,6 @@
 //! The file of the history: one line of JSON for each event.
 //!
-//! Lines are appended without a sync. So they survive the death of the agent at once, and a power cut after the half minute in
+//! Lines are appended without a sync. So they survive the crash of the agent at once, and a power cut after the half minute in
 //! which the kernel writes them. A file that has grown too large is replaced by the lines that are kept in memory.
 
 use std::fs::{File, OpenOptions};
@@ -26,8 +26,8 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(600);
 /// Copies new lines into the file.
 pub(super) struct Writer {
     path: PathBuf,
-    /// The size of the whole lines at the beginning of the file. What follows them is torn.
-    whole_bytes: u64,
+    /// The size of the complete lines at the beginning of the file. An incomplete write may follow them.
+    valid_bytes: u64,
     /// The number of the last line that is in the file.
     written: u64,
 }
@@ -69,7 +69,7 @@ impl Writer {
         let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         let lines = bytes[..whole].split(|byte| *byte == b'\n');
         lines.filter_map(|line| serde_json::from_slice(line).ok()).for_each(|it| history.add(it));
-        Self { path, whole_bytes: whole as u64, written: history.lines().count }
+        Self { path, valid_bytes: whole as u64, written: history.lines().count }
     }
 
     /// After an error, the next call tries the same lines again.
@@ -78,19 +78,19 @@ impl Writer {
         if new.is_empty() {
             return Ok(());
         }
-        if self.whole_bytes + new.len() as u64 > FILE_BYTES_MAX {
+        if self.valid_bytes + new.len() as u64 > FILE_BYTES_MAX {
             let (all, last) = after(history, 0);
             write_durably(&self.path, all.as_bytes())?;
-            (self.whole_bytes, self.written) = (all.len() as u64, last);
+            (self.valid_bytes, self.written) = (all.len() as u64, last);
             return Ok(());
         }
         let mut options = OpenOptions::new();
         let file = options.write(true).create(true).truncate(false).mode(0o600).open(&self.path)?;
         // Somebody may have removed the file.
-        let end = self.whole_bytes.min(file.metadata()?.len());
+        let end = self.valid_bytes.min(file.metadata()?.len());
         file.set_len(end)?;
         file.write_all_at(new.as_bytes(), end)?;
-        (self.whole_bytes, self.written) = (end + new.len() as u64, last);
+        (self.valid_bytes, self.written) = (end + new.len() as u64, last);
         Ok(())
     }
 }

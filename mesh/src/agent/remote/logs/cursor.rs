@@ -48,7 +48,7 @@ impl Cursor {
         self.files.last().map(|(_, mark)| *mark)
     }
 
-    /// The next whole line, and the position after it.
+    /// The next complete line, and the position after it.
     pub(super) fn next(&mut self) -> io::Result<Option<(String, Mark)>> {
         let Some((mut line, mut mark)) = self.piece()? else { return Ok(None) };
         let mut is_cut = line.len() > HEAD_BYTES + LINE_BYTES_MAX;

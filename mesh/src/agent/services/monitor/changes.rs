@@ -1,6 +1,6 @@
 //! The differences between two states of the mesh, as lines of the history.
 //!
-//! The first state after a start of the agent is only noted: what happened while this board was off is not reported.
+//! The first state after a start of the agent is only recorded: what happened while this board was off is not reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 

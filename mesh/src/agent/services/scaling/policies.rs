@@ -1,4 +1,4 @@
-//! Each policy has a thread of its own. So one that panics or hangs stops neither the node nor another policy.
+//! Each policy has a dedicated thread. So one that panics or hangs stops neither the node nor another policy.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

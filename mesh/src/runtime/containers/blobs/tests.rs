@@ -140,7 +140,7 @@ async fn a_board_that_sends_something_else_or_dies_is_replaced_by_the_next_one()
     });
     let mut dies = others.pop().unwrap();
     let death = tokio::spawn(async move {
-        // The first request may have come to nothing, because the other board was faster.
+        // The first request may have had no result, because the other board was faster.
         loop {
             let (mut incoming, mut outgoing) = halves(dies.stream().await);
             let _: Option<BlobRequest> = incoming.receive(TIMEOUT).await.unwrap();

@@ -1,7 +1,7 @@
 //! The kernel's switch for forwarding, and who has turned it on.
 //!
 //! Each value but 0 turns it on. Hedgerow writes 2, and Docker, VPNs and administrators write 1. So the value tells whether
-//! somebody else wants forwarding, also if they come later. This note lasts exactly as long as the setting does: it survives the
+//! somebody else wants forwarding, even if they come later. This note lasts exactly as long as the setting does: it survives the
 //! agent and a flush of the firewall, and ends with a reboot.
 
 use std::fs;

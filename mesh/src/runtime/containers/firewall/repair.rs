@@ -52,7 +52,7 @@ impl Repairer {
         {
             return None;
         }
-        let _turn = take_turn();
+        let _turn = lock_namespace();
         if !is_running() {
             return None;
         }
@@ -82,7 +82,7 @@ impl Repairer {
 
     /// Returns the rules as they are afterwards.
     fn repair(&mut self) -> Result<Ruleset, FirewallError> {
-        // Containers need the table also if `nft` cannot list the others.
+        // Containers need the table even if `nft` cannot list the others.
         let mut rules = Ruleset::read().unwrap_or_default();
         Forwarding::inherit(&rules)?;
         let forwarding = Forwarding::read();
@@ -116,7 +116,7 @@ pub(super) fn remove() -> Result<(), FirewallError> {
     if !has_traces() || !within(VETH_REMOVAL_TIMEOUT, || !has_veths()) {
         return Ok(());
     }
-    let _turn = take_turn();
+    let _turn = lock_namespace();
     let rules = Ruleset::read().ok();
     Forwarding::inherit(rules.as_ref().unwrap_or(&Ruleset::default()))?;
     // The guard stays for as long as packets are forwarded.
@@ -133,7 +133,7 @@ fn ours(rules: &Ruleset) -> Listed {
 }
 
 /// Keeps two agents from adding the same rule. They lock the network namespace that they share.
-fn take_turn() -> Option<File> {
+fn lock_namespace() -> Option<File> {
     let network = File::open("/proc/thread-self/ns/net").ok()?;
     within(TURN_WAIT_MAX, || flock(&network, FlockOperation::NonBlockingLockExclusive).is_ok());
     Some(network)
