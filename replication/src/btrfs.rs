@@ -1,7 +1,7 @@
 //! Snapshots: a folder is copied at one instant, and the copy tells what has changed since the last one.
 //!
 //! For [`capture`](crate::capture()), a service is paused while its files are read. On btrfs it is paused
-//! for a snapshot only, a few milliseconds for any size. The snapshot is read while the service runs on, and
+//! for a snapshot only, a few milliseconds for any size. The snapshot is read while the service keeps running, and
 //! [`changes`] names the files, and the parts of files, that differ from the snapshot before.
 //!
 //! ```text
@@ -85,14 +85,14 @@ pub enum Unsupported {
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum BtrfsError {
-    /// The system refused.
+    /// A system call failed.
     #[error("could not {doing} {path}: {source}", path = path.display())]
     Io {
-        /// Verb of the sentence.
+        /// The operation that failed, as a verb for the message.
         doing: &'static str,
         /// Which file.
         path: PathBuf,
-        /// The system's words.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// `mkfs.btrfs` failed.
@@ -100,7 +100,7 @@ pub enum BtrfsError {
     Mkfs {
         /// Which image.
         path: PathBuf,
-        /// Its last words.
+        /// The end of the program's error output.
         said: String,
     },
     /// The disk below the image has no space.
@@ -130,7 +130,7 @@ pub enum BtrfsError {
         /// Which image.
         path: PathBuf,
     },
-    /// The kernel's list of changes makes no sense.
+    /// The kernel's list of changes is malformed.
     #[error("the kernel's list of changes cannot be read: {0}")]
     Stream(&'static str),
 }

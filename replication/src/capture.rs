@@ -13,7 +13,7 @@
 //! [`capture_changes`] is for snapshots of [`btrfs`](crate::btrfs), which need no hints. Neither does
 //! [`TrackedFolder::scan_logged`], for a folder with a [write log](crate::log).
 //!
-//! If the service runs on, a file that changes while it is read is noticed by its size and times. It is read
+//! If the service keeps running, a file that changes while it is read is noticed by its size and times. It is read
 //! again a few times, and then listed as unsettled: its content may be a mixture.
 //!
 //! No link in the folder is followed, and only plain files are opened, also if the service swaps them meanwhile.
@@ -116,14 +116,14 @@ struct Hints {
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum CaptureError {
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("could not {doing} {path}: {source}", path = path.display())]
     Io {
-        /// Verb of the sentence.
+        /// The operation that failed, as a verb for the message.
         doing: &'static str,
         /// Which file.
         path: PathBuf,
-        /// The system's words.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// A path longer than a state may have.
@@ -132,7 +132,7 @@ pub enum CaptureError {
     /// More entries, attributes or bytes than a manifest may have.
     #[error("the folder does not fit a manifest: {0}; split it into layers")]
     Manifest(#[from] ManifestError),
-    /// The sink refused.
+    /// The sink returned an error.
     #[error(transparent)]
     Store(#[from] StoreError),
 }

@@ -5,7 +5,7 @@
 //! | make and apply a delta file between two files or folders | [`files`] |
 //! | make a delta of two states in memory | [`Delta`] |
 //! | send a delta while it is made | [`Encoder`], and a [`Governor`] for its [`Effort`] |
-//! | receive a delta into a [`Store`](crate::Store), and resume it after a cut | [`DeltaReceiver`] |
+//! | receive a delta into a [`Store`](crate::Store), and resume it after a disconnect | [`DeltaReceiver`] |
 //! | receive a delta into chunks of your own | [`Decoder`] |
 //!
 //! ```

@@ -40,13 +40,13 @@ pub use self::writer::{Writer, is_lost_and_found};
 pub use crate::capture::is_copied_xattr;
 use crate::manifest::CkptId;
 
-/// Most bytes of one [`Change::Write`].
+/// The maximum size of one [`Change::Write`].
 pub const WRITE_BYTES_MAX: usize = 1 << 20;
 /// Longest record, with its length and its checksum.
 pub const RECORD_BYTES_MAX: usize = WRITE_BYTES_MAX + (8 << 10);
 /// How much of a segment can be sent. Behind that, the log continues for the next capture only.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
-/// Most bytes of all segments of an [`Inbox`] together.
+/// The maximum size of all segments of an [`Inbox`] together.
 pub const INBOX_BYTES_MAX: u64 = 2 << 30;
 
 /// A place between two records. Of two positions of one lineage the greater is the later.

@@ -35,9 +35,9 @@ const MAGIC: Magic = *b"HGM\x01";
 
 /// Longest manifest, in bytes. 32 bytes a chunk of 16 KiB: enough for 16 GB of state.
 pub const MANIFEST_BYTES_MAX: usize = 32 << 20;
-/// Most entries of a manifest. A Debian root filesystem has about 30,000.
+/// The maximum number of entries of a manifest. A Debian root filesystem has about 30,000.
 pub const ENTRIES_MAX: usize = 1 << 19;
-/// Most extended attributes of an entry that are replicated.
+/// The maximum number of extended attributes of an entry that are replicated.
 pub const XATTRS_MAX: usize = 32;
 /// Longest value of an extended attribute, in bytes: Linux's limit.
 pub const XATTR_BYTES_MAX: usize = 64 << 10;
@@ -74,7 +74,7 @@ pub enum Layer {
     Instance,
 }
 
-/// What a state consists of. See the module's head; [`SealedManifest`] is the checked form.
+/// What a state consists of. See the module documentation; [`SealedManifest`] is the checked form.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Manifest {

@@ -31,7 +31,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-/// The attribute by which the owner of a folder knows it again. It belongs to the folder in its place and is not part of a state:
+/// The attribute by which the owner of a folder recognises it. It belongs to the folder in its place and is not part of a state:
 /// a capture leaves it out, and [`Place::put`] gives it to the next folder.
 pub const MARK: &str = "user.hedgerow";
 /// The maximum number of bytes of that attribute.
@@ -72,7 +72,7 @@ impl Place {
         self.inside
     }
 
-    /// The folder for the next content. [`Place::put`] expects it whole and synced.
+    /// The folder for the next content. [`Place::put`] expects it complete and synced.
     pub fn next(&self) -> &Path {
         &self.next
     }
@@ -80,7 +80,7 @@ impl Place {
     /// Finishes what a crash has interrupted in [`Place::put`]. Call it before you use the folder.
     ///
     /// # Errors
-    /// The file system refuses.
+    /// An I/O error occurs.
     pub fn settle(&self) -> io::Result<()> {
         let (above, name) = match open_above(&self.folder) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -109,7 +109,7 @@ impl Place {
     /// Puts the next content in its place, durably. Returns whether the old content is at [`Place::next`] now.
     ///
     /// # Errors
-    /// The file system refuses. Call [`Place::settle`] before you use the folder.
+    /// An I/O error occurs. Call [`Place::settle`] before you use the folder.
     pub fn put(&self) -> io::Result<bool> {
         let (above, name) = open_above(&self.folder)?;
         if self.inside {
@@ -187,7 +187,7 @@ fn is_fixed(folder: &Path) -> bool {
 /// then. Both must be in one folder.
 ///
 /// # Errors
-/// The file system refuses. `target` is still a complete folder: the old one, or the new one if only the last sync failed.
+/// An I/O error occurs. `target` is still a complete folder: the old one, or the new one if only the last sync failed.
 pub fn put(new: &Path, target: &Path) -> io::Result<bool> {
     let (from, new) = open_above(new)?;
     let (folder, target) = open_above(target)?;
@@ -210,7 +210,7 @@ pub fn put(new: &Path, target: &Path) -> io::Result<bool> {
 /// Finishes what a crash has interrupted in [`put`]. Call it with the same names before you use either folder.
 ///
 /// # Errors
-/// The file system refuses.
+/// An I/O error occurs.
 pub fn settle(new: &Path, target: &Path) -> io::Result<()> {
     let (folder, target) = match open_above(target) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),

@@ -35,7 +35,7 @@ use crate::store::StoreError;
 /// How to restore.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RestoreOptions {
-    /// Leaves all files to the user who restores: for rehearsals and tests without privileges.
+    /// Leaves all files to the user who restores: for dry runs and tests without privileges.
     pub ignore_owners: bool,
 }
 
@@ -43,14 +43,14 @@ pub struct RestoreOptions {
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum RestoreError {
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("could not {doing} {path}: {source}; the target is unchanged", path = path.display())]
     Io {
-        /// Verb of the sentence.
+        /// The operation that failed, as a verb for the message.
         doing: &'static str,
         /// Which file.
         path: PathBuf,
-        /// The system's words.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// A chunk is missing or corrupt.
@@ -58,10 +58,10 @@ pub enum RestoreError {
     Content {
         /// Which file of the state.
         path: RelPath,
-        /// The store's words.
+        /// The error of the store.
         source: Box<StoreError>,
     },
-    /// A chunk is sound but not as long as its place.
+    /// A chunk is intact but not as long as its place.
     #[error("could not restore {path}: a chunk has the wrong length; report the sender")]
     ChunkLength {
         /// Which file of the state.
@@ -73,7 +73,7 @@ pub enum RestoreError {
         /// The target.
         path: PathBuf,
     },
-    /// The new content is whole, and could not get to its place.
+    /// The new content is complete, and could not get to its place.
     #[error(
         "could not put the restored files in place in {path}: {source}; the next start tries that again",
         path = path.display()
@@ -81,7 +81,7 @@ pub enum RestoreError {
     Unfinished {
         /// The folder that was to be replaced.
         path: PathBuf,
-        /// The system's words.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// The state is in place; only the folder it replaced could not be removed.
@@ -89,7 +89,7 @@ pub enum RestoreError {
     OldStays {
         /// Where the old content is.
         path: PathBuf,
-        /// The system's words.
+        /// The error of the operating system.
         source: io::Error,
     },
 }
@@ -134,7 +134,7 @@ pub fn restore(
 /// that is on any file system.
 ///
 /// # Errors
-/// The file system refuses.
+/// An I/O error occurs.
 pub fn settle(target: &Path) -> io::Result<()> {
     Place::find(target)?.settle()
 }

@@ -11,9 +11,9 @@
 //! <instance>/<transfer>.head .part  a transfer that can be resumed, see crate::receive
 //! ```
 //!
-//! **What is durable** is exactly what [`Store::states`] lists: the manifest is whole, and every chunk that
+//! **What is durable** is exactly what [`Store::states`] lists: the manifest is intact, and every chunk that
 //! it names is in the index with the right length. [`Durable`] proves this for one state, and an
-//! acknowledgement needs that proof. The key is (instance, [`CkptId`]). The caller decides *which* states
+//! acknowledgement needs that token. The key is (instance, [`CkptId`]). The caller decides *which* states
 //! belong to a row's lineage.
 //!
 //! Not here: which states are needed besides the newest two (the caller pins them for [`Store::gc`]),
@@ -74,7 +74,7 @@ pub struct State {
     pub hash: ManifestHash,
 }
 
-/// Proof that a state is on the disk, whole and synced. Only this crate makes it, and only after the last
+/// A token that guarantees that a state is on the disk, complete and synced. Only this crate makes it, and only after the last
 /// sync. Every acknowledgement needs it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use = "this is what an acknowledgement is made from"]
@@ -112,7 +112,7 @@ pub struct OpenReport {
     pub foreign: Vec<String>,
 }
 
-/// The states of all instances on this board. See the module's head.
+/// The states of all instances on this board. See the module documentation.
 #[derive(Debug)]
 pub struct Store {
     disk: Disk,
@@ -190,7 +190,7 @@ impl Store {
         pack_set.map(|pack_set| pack_set.states().keys().copied().collect()).unwrap_or_default()
     }
 
-    /// Proof that a state is durable, for acknowledging it again after a restart.
+    /// A token that guarantees that a state is durable, for acknowledging it again after a restart.
     pub fn durable(&self, instance: &str, ckpt: CkptId) -> Option<Durable> {
         let state = self.states(instance).into_iter().find(|state| state.ckpt == ckpt)?;
         Some(Durable { instance: instance.to_owned(), state })

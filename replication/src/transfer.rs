@@ -27,7 +27,7 @@ pub use crate::hash::{SegmentId, TransferId};
 pub const SEGMENT_PACKED_BYTES_MAX: u32 = 255 << 10;
 /// Longest plain text of a segment, in bytes: what a receiver allocates for one.
 pub const SEGMENT_PLAIN_BYTES_MAX: u32 = 1 << 20;
-/// Most segments of a transfer: 16 GB of compressed state.
+/// The maximum number of segments of a transfer: 16 GB of compressed state.
 pub const SEGMENTS_MAX: usize = 1 << 16;
 /// Longest header, in bytes.
 pub const HEADER_BYTES_MAX: usize = 4 << 20;

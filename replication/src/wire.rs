@@ -41,7 +41,7 @@ pub enum WireError {
     /// Not decodable; the text says where the decoder stopped.
     #[error("does not decode ({why}): refuse it and ask for it again")]
     Malformed {
-        /// The decoder's words.
+        /// The error of the decoder.
         why: String,
     },
     /// Decodes, but bytes are left over.

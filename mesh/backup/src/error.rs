@@ -22,7 +22,7 @@ pub enum Error {
     /// A new passphrase is empty.
     #[error("the passphrase is empty. Give a longer one")]
     EmptyPassphrase,
-    /// No key file is whole.
+    /// No key file is intact.
     #[error(
         "the key files in {0} are missing or damaged. No backup can be read without one: restore a copy"
     )]
@@ -49,14 +49,14 @@ pub enum Error {
     /// A limit of the format is reached.
     #[error("the backup is too large: {0}")]
     TooLarge(&'static str),
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("cannot {doing} {path}: {source}")]
     Io {
-        /// The verb of the sentence.
+        /// The operation that failed, as a verb for the message.
         doing: &'static str,
         /// The file or folder.
         path: PathBuf,
-        /// The words of the system.
+        /// The error of the operating system.
         source: io::Error,
     },
 }

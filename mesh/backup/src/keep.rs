@@ -30,9 +30,9 @@ pub struct Keep {
 /// The copies of one service, newest first.
 #[derive(Default)]
 struct Series<'a> {
-    /// Those that were complete when they were made.
+    /// The copies that were complete when they were made.
     complete: Vec<&'a Backup>,
-    /// Those of them that are whole.
+    /// The complete copies that are still intact.
     good: Vec<&'a Backup>,
     /// The newest one that has anything.
     newest: Option<&'a Backup>,

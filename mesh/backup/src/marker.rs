@@ -1,4 +1,4 @@
-//! Marks: the empty files in `running/` that say who uses the repository.
+//! Markers: the empty files in `running/` that say who uses the repository.
 //!
 //! A marker is not a lock: it only keeps a prune from deleting. Any process may remove a marker that seems stale, and may be
 //! wrong. So a backup checks its marker after its last write, and fails if the marker is gone.
@@ -120,7 +120,7 @@ impl Drop for Marker {
             drop(stop);
             let _ = thread.join();
         }
-        // A marker that stays is found dead.
+        // A leftover marker is later detected as stale.
         let _ = fs::remove_file(self.path());
     }
 }

@@ -131,7 +131,7 @@ impl PackSet {
         Ok(())
     }
 
-    /// Reads the first copy of a blob that is whole.
+    /// Reads the first copy of a blob that is intact.
     pub(crate) fn read(&mut self, id: BlobId) -> Result<Vec<u8>> {
         let mut failure = Error::Missing(self.path());
         for at in self.copies(id) {
@@ -184,7 +184,7 @@ impl PackSet {
         self.entries[self.copies(id)].iter().any(is_intact)
     }
 
-    /// Notes the blobs that an item needs. It reads only its lists, and the blobs that only retired packs have.
+    /// Records the blobs that an item needs. It reads only its lists, and the blobs that only retired packs have.
     pub(crate) fn survey(&mut self, item: &Item) -> Result<Health> {
         item.lists()
             .try_fold(Health::Whole, |worst, list| Ok(worst.max(self.survey_list(list, 2)?)))

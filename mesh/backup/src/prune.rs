@@ -87,7 +87,7 @@ impl Repository {
         let (mut going, mut kept): (Vec<_>, Vec<_>) =
             listing.backups.into_iter().partition(|it| remove.contains(&it.id));
         if !keep.is_all() {
-            let whole = self.whole_items(&kept)?;
+            let whole = self.intact_items(&kept)?;
             let chosen =
                 keep.choose(&kept, |it| whole.contains(&(&it.shelf, it.content, it.chunks)));
             let chosen: BTreeSet<_> = chosen.into_iter().map(str::to_owned).collect();
@@ -128,7 +128,7 @@ impl Repository {
         pack_sets
     }
 
-    fn whole_items<'a>(
+    fn intact_items<'a>(
         &self,
         backups: &'a [Backup],
     ) -> Result<BTreeSet<(&'a String, BlobId, Option<BlobId>)>> {

@@ -21,7 +21,7 @@ pub(crate) const BACKUPS: &str = "backups";
 /// The longest JSON in the file of a backup or an inventory.
 const DOCUMENT_BYTES_MAX: usize = 32 << 20;
 /// What file systems put into an empty disk.
-const OF_THE_DISK: [&str; 3] = ["lost+found", "System Volume Information", "$RECYCLE.BIN"];
+const FILE_SYSTEM_ENTRIES: [&str; 3] = ["lost+found", "System Volume Information", "$RECYCLE.BIN"];
 
 /// A folder with backups, and its key. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ pub struct Repository(Arc<(PathBuf, MasterKey)>);
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Listing {
-    /// Those that can be read, oldest first.
+    /// The backups that can be read, oldest first.
     pub backups: Vec<Backup>,
     /// The files of the others.
     pub faults: Vec<Fault>,
@@ -49,7 +49,8 @@ impl Repository {
         if !path.parent().is_none_or(Path::is_dir) {
             return Err(Error::NoParent(path));
         }
-        let is_empty = folder::names(&path)?.iter().all(|name| OF_THE_DISK.contains(&&**name));
+        let is_empty =
+            folder::names(&path)?.iter().all(|name| FILE_SYSTEM_ENTRIES.contains(&&**name));
         if is_empty || Self::exists(&path) { Ok(()) } else { Err(Error::NotEmpty(path)) }
     }
 

@@ -140,7 +140,7 @@ impl<'a> PackSetWriter<'a> {
         }
     }
 
-    /// Stores an item whose content is at hand.
+    /// Stores an item whose content is in memory.
     pub fn item(&mut self, name: &str, content: &[u8]) -> Result<Item> {
         let mut writer = self.content();
         writer.write(content)?;

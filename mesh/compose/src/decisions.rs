@@ -105,7 +105,7 @@ pub enum Reason {
     Client,
     /// The file is pasted, so nothing is known about the path.
     Pasted,
-    /// Nothing speaks against a copy.
+    /// The default: no rule prevents a copy.
     Default,
 }
 

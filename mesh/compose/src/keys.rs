@@ -12,17 +12,17 @@ pub(crate) struct Keys {
     pub(crate) no_effect: &'static [(&'static str, &'static str)],
 }
 
-/// Those of the whole file.
+/// The top-level keys.
 pub(crate) const FILE: Keys = Keys {
     known: &["version", "name", "services", "volumes", "networks", "secrets", "configs", "include"],
     no_effect: &[("models", "Hedgerow runs containers only")],
 };
 
-/// Those of an item of `include`.
+/// The keys of an item of `include`.
 pub(crate) const INCLUDE: Keys =
     Keys { known: &["path", "project_directory", "env_file"], no_effect: &[] };
 
-/// Those of a service.
+/// The keys of a service.
 pub(crate) const SERVICE: Keys = Keys {
     known: &[
         "annotations",
@@ -125,13 +125,13 @@ pub(crate) const SERVICE: Keys = Keys {
 const NO_DISK_LIMITS: &str = "Hedgerow does not limit the use of disks";
 const OWN_NAMESPACES: &str = "each container is on its own";
 
-/// Those of `healthcheck`.
+/// The keys of `healthcheck`.
 pub(crate) const HEALTH: Keys = Keys {
     known: &["test", "interval", "timeout", "retries", "start_period", "start_interval", "disable"],
     no_effect: &[],
 };
 
-/// Those of `deploy`.
+/// The keys of `deploy`.
 pub(crate) const DEPLOY: Keys = Keys {
     known: &[
         "labels",
@@ -148,10 +148,10 @@ pub(crate) const DEPLOY: Keys = Keys {
     ],
 };
 
-/// Those of `deploy.resources.limits`.
+/// The keys of `deploy.resources.limits`.
 pub(crate) const LIMITS: Keys = Keys { known: &["cpus", "memory", "pids"], no_effect: &[] };
 
-/// Those of an item of `volumes`.
+/// The keys of an item of `volumes`.
 pub(crate) const MOUNT: Keys = Keys {
     known: &[
         "type",
@@ -169,7 +169,7 @@ pub(crate) const MOUNT: Keys = Keys {
     no_effect: &[],
 };
 
-/// Those of an item of `ports`.
+/// The keys of an item of `ports`.
 pub(crate) const PORT: Keys = Keys {
     known: &["target", "published", "host_ip", "protocol", "mode", "name", "app_protocol"],
     no_effect: &[],

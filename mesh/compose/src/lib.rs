@@ -70,7 +70,7 @@ pub struct Compose {
     pub placement: Placement,
     /// The images that docker or podman can build, each after those of the containers that start before its own.
     pub builds: Vec<Build>,
-    /// What stands below `x-hedgerow`. The other fields do not contain it.
+    /// The settings under `x-hedgerow`. The other fields do not contain it.
     pub settings: Option<Settings>,
     /// One sentence for each key that has no effect, with its line.
     pub warnings: Vec<String>,

@@ -30,7 +30,7 @@ struct Entry {
 /// The ports of all containers.
 #[derive(Default)]
 struct Ports {
-    /// Those that every board answers on.
+    /// The ports that every board answers on.
     open: Vec<Port>,
     /// The names of those that speak HTTP.
     http: BTreeSet<String>,

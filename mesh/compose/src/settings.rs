@@ -30,7 +30,7 @@ const ELSEWHERE: [(&str, &str); 15] = [
 /// The values below these keys are texts, also if they look like numbers.
 const TEXTS: [&str; 2] = ["about", "place"];
 
-/// What stands below `x-hedgerow`.
+/// The settings under `x-hedgerow`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
     toml: String,
@@ -57,7 +57,7 @@ impl Settings {
         at.unwrap_or(&self.at).error(problem)
     }
 
-    /// The keys of a service file that cannot stand here.
+    /// The keys of a service file that are not allowed here.
     pub fn refused_keys() -> impl Iterator<Item = &'static str> {
         ELSEWHERE.iter().map(|(key, _)| *key)
     }

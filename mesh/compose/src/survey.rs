@@ -48,7 +48,7 @@ const SYSTEM_TOPS: &[&str] = &["/", "/etc", "/tmp", "/usr", "/var", "/var/lib"];
 /// The places of the system at which an empty folder does no harm.
 const MAY_BE_EMPTY: &[&str] = &["/usr/src", "/var/lib/docker", "/var/log"];
 /// Folders in `/run` that the system creates. That could fail if root has created them earlier.
-const RUN_OF_SYSTEM: &[&str] =
+const SYSTEM_RUN_FOLDERS: &[&str] =
     &["containerd", "dbus", "docker", "podman", "systemd", "udev", "user"];
 
 /// Folders of the system with keys.
@@ -85,7 +85,7 @@ pub(crate) fn is_special(path: &Path) -> bool {
 pub(crate) fn may_be_made(path: &Path) -> bool {
     let in_run = ["/run", "/var/run"].iter().find_map(|run| path.strip_prefix(run).ok());
     let is_free = match in_run.and_then(|rest| rest.iter().next()) {
-        Some(first) => !RUN_OF_SYSTEM.iter().any(|name| first == *name),
+        Some(first) => !SYSTEM_RUN_FOLDERS.iter().any(|name| first == *name),
         None => is_below(path, MAY_BE_EMPTY),
     };
     !is_special(path) && (!is_system(path) || is_free && !is_one_of(SYSTEM_FILES, &name(path)))

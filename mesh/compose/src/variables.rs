@@ -15,7 +15,7 @@ pub(crate) const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
 /// The variables that a compose file can use.
 pub(crate) struct Variables<'a> {
-    /// Those of the caller. They override those of the file.
+    /// The variables of the caller. They override those of the file.
     caller: &'a dyn Fn(&str) -> Option<String>,
     file: BTreeMap<String, String>,
     /// The value of `COMPOSE_PROJECT_NAME`, as soon as the name is decided.

@@ -2,7 +2,7 @@
 
 use crate::error::Place;
 
-/// Nobody reads more.
+/// The maximum number of warnings.
 const WARNINGS_MAX: usize = 200;
 
 /// The warnings so far.

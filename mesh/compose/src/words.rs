@@ -1,4 +1,4 @@
-//! Commands that stand in one line.
+//! Commands that are written as one line.
 
 use crate::error::{ComposeError, Place};
 use crate::warnings::Warnings;

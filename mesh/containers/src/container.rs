@@ -27,13 +27,13 @@ use super::runc::{Runc, Streams};
 /// A single container that fails within this time at its first start cannot run.
 const AT_ONCE: Duration = Duration::from_secs(1);
 /// A container is checked at least this often until it passes: other containers may wait for that.
-const FIRST_EVERY: Duration = Duration::from_secs(1);
+const STARTUP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The operator learns after this time that a container has not passed its first check.
 const LATE_AFTER: Duration = Duration::from_secs(5);
 /// The exit code of a container that cannot be started, as with docker.
 const NOT_STARTED: u8 = 127;
 /// The maximum number of characters of a reason for a failure. The reports about all containers have one limit together.
-const WHY_CHARS_MAX: usize = 200;
+const REASON_CHARS_MAX: usize = 200;
 
 /// What a container is doing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Debug, Serialize, Deserialize)]
@@ -76,7 +76,7 @@ pub(super) struct Group {
     pub(super) states: watch::Sender<States>,
     /// The containers that keep failing or have failed permanently, with a sentence for users.
     pub(super) failing: watch::Sender<BTreeMap<String, String>>,
-    /// Those of them that fail so quickly that they do not count as working.
+    /// The containers that fail so quickly that they do not count as working.
     broken: watch::Sender<BTreeSet<String>>,
     pub(super) runs: watch::Sender<BTreeMap<String, Runs>>,
     /// A checkpoint locks this for writing, so that no container and no health check starts meanwhile.
@@ -149,7 +149,7 @@ impl Group {
     }
 
     /// Whether a container runs that does not keep failing.
-    fn one_works(&self) -> bool {
+    fn is_any_working(&self) -> bool {
         let broken = self.broken.borrow();
         self.states.borrow().iter().any(|(name, state)| state.runs() && !broken.contains(name))
     }
@@ -242,7 +242,7 @@ impl End {
             Self::NotStarted(why) => format!("it could not be started: {why}"),
             Self::Stopped | Self::Restarted => "it was stopped".to_owned(),
         };
-        text.chars().take(WHY_CHARS_MAX).collect()
+        text.chars().take(REASON_CHARS_MAX).collect()
     }
 }
 
@@ -346,7 +346,7 @@ impl Container {
         let name = &self.runc.name;
         let is_only = !self.group.has_several();
         let is_needed = is_only || self.group.dependents(name).next().is_some();
-        let none_works = !self.group.one_works();
+        let none_works = !self.group.is_any_working();
         let gives_up = failures.is_crash_looping() && (is_needed || none_works);
         let at_once = is_only && failures.is_first() && worked < AT_ONCE;
         match end {
@@ -509,7 +509,7 @@ impl Container {
         let mut healthy = Duration::ZERO;
         loop {
             let starts = self.state() == State::Runs;
-            sleep(if starts { every.min(FIRST_EVERY) } else { every }).await;
+            sleep(if starts { every.min(STARTUP_CHECK_INTERVAL) } else { every }).await;
             let _no_checkpoint = self.group.starts.read().await;
             match self.runc.check(&health.command, longest).await {
                 Ok(()) => {

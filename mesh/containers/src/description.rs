@@ -17,7 +17,7 @@ const NAME_LABEL: &str = "hedgerow.container_name";
 /// The maximum number of bytes of the labels of all images of a service. With the labels of the file, they fit into one answer to
 /// a neighbour.
 const IMAGE_LABELS_BYTES_MAX: usize = 64 * 1024;
-/// The maximum number of labels of a container, and the most of its ports.
+/// The maximum number of labels of a container, and of its ports.
 const ENTRIES_MAX: usize = 1024;
 /// The longest name of a container or of an image.
 const NAME_BYTES_MAX: usize = 512;
@@ -37,7 +37,7 @@ pub(super) struct Description {
     pub(super) condition: Condition,
 }
 
-/// How a container does.
+/// The status of a container.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Condition {
@@ -140,7 +140,7 @@ pub(super) fn of(group: &Group, networks: &[String]) -> io::Result<Descriptions>
     Ok(all)
 }
 
-/// How each container does, for `ps`.
+/// The status of each container, for `ps`.
 pub(super) fn views(group: &Group) -> Vec<ContainerView> {
     let view = |planned: &Planned| {
         let name = &planned.container.name;

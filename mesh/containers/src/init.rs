@@ -1,7 +1,7 @@
 //! `init: true`: a first process that passes on signals and collects ended processes.
 //!
 //! It is a static program of a few kilobytes, `init/init.c`, and part of this one. So a board needs no package for it. It is
-//! written into the root of the container, and is no mount: saved memory can only be restored with the very same file, and
+//! written into the root of the container, and is no mount: saved memory can only be restored with exactly the same file, and
 //! the root travels with the memory, also to a board of another release.
 
 use super::plan::Planned;

@@ -155,7 +155,7 @@ impl Memory {
             if agent.write_all(answer).await.is_ok() && written.is_ok() {
                 // The agent disconnects when it has read the files, or when it dies.
                 while timeout(POLL_INTERVAL, agent.read(&mut [0; 1])).await.is_err()
-                    && all_hold(&mut dumps)
+                    && are_all_paused(&mut dumps)
                 {}
             }
             // An agent that still reads learns from this that its files are not of one moment.
@@ -173,7 +173,7 @@ impl Memory {
         fs::write(self.hold(), "")?;
         let written = join_all(dumps.iter_mut().map(|dump| self.write_one(dump))).await;
         written.into_iter().collect::<Result<(), _>>()?;
-        if !all_hold(dumps) {
+        if !are_all_paused(dumps) {
             return Err(DumpError::Killed);
         }
         let whole = serde_json::json!(Consistent { settings: self.settings, states }).to_string();
@@ -237,7 +237,7 @@ fn lock(service: &Path, how: FlockOperation) -> io::Result<File> {
 type Dump = (Runc, Option<Child>);
 
 /// Whether all containers are still paused. The processes continue if their CRIU dies.
-fn all_hold(dumps: &mut [Dump]) -> bool {
+fn are_all_paused(dumps: &mut [Dump]) -> bool {
     let mut commands = dumps.iter_mut().filter_map(|(_, child)| child.as_mut());
     commands.all(|runc| matches!(runc.try_wait(), Ok(None)))
 }

@@ -45,7 +45,7 @@ pub(super) const BOARD: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
 const FIRST_BRIDGE: u32 = 1000;
 const FIRST_VETH: u32 = 2000;
 const FIRST_INSIDE: u32 = 100;
-/// The most called ports that are remembered. A scan of all ports must not fill the memory.
+/// The maximum number of called ports that are remembered. A scan of all ports must not fill the memory.
 const VISITED_MAX: usize = 1024;
 /// The states in `/proc/net/tcp` of a connection that may wait for an answer: `ESTABLISHED`, `FIN_WAIT1`, `FIN_WAIT2`, `CLOSE_WAIT`.
 const OPEN: [&str; 4] = ["01", "04", "05", "08"];

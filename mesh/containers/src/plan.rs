@@ -50,7 +50,7 @@ pub struct Planned {
     pub container: Container,
     /// The unpacked image.
     pub root: PathBuf,
-    /// What the image sets where the order is silent.
+    /// What the image sets where the order has no value.
     pub image: Defaults,
 }
 

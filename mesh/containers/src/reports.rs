@@ -38,7 +38,7 @@ pub enum Failure {
 pub struct Reports(PathBuf);
 
 impl Reports {
-    /// The news in the folder of a service.
+    /// The reports in the folder of a service.
     pub fn of(service: &Path) -> Self {
         Self(service.join(FOLDER))
     }

@@ -24,7 +24,7 @@ pub(super) struct Runc {
     pub(super) name: String,
     /// The folder with `config.json`.
     pub(super) bundle: PathBuf,
-    /// The folder in which runc keeps its notes.
+    /// The folder in which runc keeps its state files.
     notes: PathBuf,
 }
 
@@ -51,7 +51,7 @@ impl Runc {
         streams: Streams,
     ) -> Result<Child, RuncError> {
         if self.notes.join(&self.name).exists() {
-            // A runc that was killed has left its notes.
+            // A runc that was killed has left its state files.
             self.run_quietly(&["delete", "--force", &self.name]).await;
         }
         let started = self.bundle.join("pid");

@@ -22,7 +22,7 @@ use super::network::{Interceptor, Peer, Router};
 /// How long a call waits for an agent, which may be restarting.
 const AGENT_MAX: Duration = Duration::from_secs(10);
 /// The time in which a new agent learns the table, and gets the orders and the descriptions of the neighbours.
-const LEARNS_FOR: Duration = Duration::from_secs(10);
+const AGENT_WARM_UP: Duration = Duration::from_secs(10);
 /// The maximum number of calls that wait for an agent. Further ones wait in the kernel.
 const WAITING_MAX: usize = 256;
 /// The pause when no file descriptor is free.
@@ -153,7 +153,7 @@ impl AgentLink {
     /// Applies the updates from an agent. A new agent knows little, so at first no neighbour is removed.
     async fn follow(&self, mut updates: Neighbours) -> io::Result<()> {
         let (before, until) =
-            (self.neighbours.borrow().clone().unwrap_or_default(), Instant::now() + LEARNS_FOR);
+            (self.neighbours.borrow().clone().unwrap_or_default(), Instant::now() + AGENT_WARM_UP);
         loop {
             let is_learning = Instant::now() < until;
             if let Some(mut all) = updates.borrow_and_update().clone() {

@@ -18,7 +18,7 @@ pub const NOTES: &str = ".hedgerow-files.json";
 /// The volumes that had other files when they got their first texts. An order can change a text there, but never remove it.
 const WITH_DATA: &str = ".hedgerow-data.json";
 /// The texts of many orders.
-const NOTES_BYTES_MAX: u64 = 4 << 20;
+const HISTORY_BYTES_MAX: u64 = 4 << 20;
 
 type Texts = BTreeMap<String, String>;
 
@@ -26,13 +26,13 @@ type Texts = BTreeMap<String, String>;
 pub(super) fn write(service: &Path, texts: &Texts) -> Result<(), TextError> {
     let failed = |name: &str, source| TextError { path: service.join(VOLUMES).join(name), source };
     let volumes = state_folder(service).map_err(|source| failed("", source))?;
-    let noted = volumes.read(NOTES, NOTES_BYTES_MAX).unwrap_or_default();
+    let noted = volumes.read(NOTES, HISTORY_BYTES_MAX).unwrap_or_default();
     let noted: Texts = serde_json::from_slice(&noted).unwrap_or_default();
     if noted == *texts {
         return Ok(());
     }
     let with_data =
-        note_volumes_with_data(&volumes, &noted, texts).map_err(|it| failed(WITH_DATA, it))?;
+        record_volumes_with_data(&volumes, &noted, texts).map_err(|it| failed(WITH_DATA, it))?;
     for (name, text) in texts.iter().filter(|(name, text)| noted.get(*name) != Some(*text)) {
         let written = write_one(&volumes, name, text, has_volume_of(&noted, name));
         written.map_err(|source| failed(name, source))?;
@@ -50,12 +50,12 @@ pub(super) fn write(service: &Path, texts: &Texts) -> Result<(), TextError> {
     volumes.replace(NOTES, new_notes.as_bytes(), 0o600).map_err(|source| failed(NOTES, source))
 }
 
-fn note_volumes_with_data(
+fn record_volumes_with_data(
     volumes: &Folder,
     noted: &Texts,
     texts: &Texts,
 ) -> io::Result<BTreeSet<String>> {
-    let known = volumes.read(WITH_DATA, NOTES_BYTES_MAX).unwrap_or_default();
+    let known = volumes.read(WITH_DATA, HISTORY_BYTES_MAX).unwrap_or_default();
     let mut all: BTreeSet<String> = serde_json::from_slice(&known).unwrap_or_default();
     let count = all.len();
     let first = texts.keys().filter(|name| !has_volume_of(noted, name));

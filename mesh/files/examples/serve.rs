@@ -1,6 +1,6 @@
 //! `cargo run -p hedgerow-files --example serve -- STATE WORK`, as root. It prints `ready N`.
 //!
-//! Mounts over the folder `STATE` until stdin closes, and plays an agent that answers each fsync at once. The log and the
+//! Mounts over the folder `STATE` until stdin closes, and simulates an agent that answers each fsync at once. The log and the
 //! socket are in the folder `WORK`. It is for trying outside tools on the mount.
 
 use std::io::{self, ErrorKind};

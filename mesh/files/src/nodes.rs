@@ -98,7 +98,7 @@ impl Nodes {
         self.aliases.get(&id).into_iter().flatten().filter_map(|name| self.path_of(name))
     }
 
-    /// Notes that `name` leads to this node, and counts `uses` for it.
+    /// Records that `name` leads to this node, and counts `uses` for it.
     pub(crate) fn add_name(&mut self, id: u64, sort: NodeKind, name: Name, uses: u64) {
         let node = self.by_id.entry(id).or_insert(Node { uses: 0, name: None, sort });
         node.uses += uses;
@@ -119,7 +119,7 @@ impl Nodes {
         }
     }
 
-    /// Notes that `name` no longer leads to this node. Returns the nodes that are gone by that.
+    /// Records that `name` no longer leads to this node. Returns the nodes that are gone by that.
     pub(crate) fn remove_name(&mut self, id: u64, name: &Name) -> Vec<u64> {
         let Some(node) = self.by_id.get_mut(&id) else { return Vec::new() };
         let mut aliases = self.aliases.remove(&id).unwrap_or_default();

@@ -25,7 +25,7 @@ impl Blobs for () {
     }
 }
 
-/// The name of a download that is not complete yet ends so.
+/// The suffix of an incomplete download.
 const INCOMPLETE: &str = "part";
 
 /// The folder with the blobs that are here.

@@ -9,12 +9,12 @@ use crate::free_space::RESERVED_BYTES;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ImageError {
-    /// The name cannot be one.
+    /// The name is invalid.
     #[error(
         "{name:?} is not the name of an image: {cause}. Write it like `redis:7` or `ghcr.io/owner/program:1.2`"
     )]
     Name {
-        /// What was given.
+        /// The input.
         name: String,
         /// What is wrong with it.
         cause: String,
@@ -89,7 +89,7 @@ pub enum ImageError {
         /// What is wrong with it.
         cause: String,
     },
-    /// The digest cannot be one.
+    /// The digest is invalid.
     #[error("{0:?} is not a digest: write `sha256:` and 64 hexadecimal digits")]
     Digest(String),
     /// The registry answers, but it does not have the image.

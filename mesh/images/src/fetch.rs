@@ -17,10 +17,10 @@ use crate::store::{Access, Folder, Image};
 use crate::unpack::Unpacker;
 use crate::{ImageError, compression};
 
-/// How far a fetch is.
+/// The progress of a fetch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Progress {
-    /// The layers come.
+    /// The layers are being downloaded.
     Loading {
         /// The bytes that are here.
         bytes: u64,

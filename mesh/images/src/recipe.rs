@@ -14,7 +14,7 @@ pub const MANIFEST_BYTES_MAX: u64 = 4 * 1024 * 1024;
 pub const LAYERS_MAX: usize = 4096;
 /// The maximum number of values in a manifest or configuration. Three bytes of JSON can take hundreds in memory.
 const VALUES_MAX: usize = 100_000;
-/// How many indexes can lie one in the other.
+/// The deepest nesting of indexes.
 pub(crate) const INDEXES_MAX: usize = 3;
 
 /// A blob of an image.

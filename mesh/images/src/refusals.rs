@@ -27,7 +27,7 @@ impl Refusals {
         all.get(manifest).and_then(|(error, _)| copy(error)).map_or(Ok(()), Err)
     }
 
-    /// Notes an attempt that has failed after this time.
+    /// Records an attempt that has failed after this time.
     pub(crate) fn note(&self, manifest: &Digest, error: &ImageError, took: Duration) {
         let pause = match error {
             ImageError::Damaged { .. } | ImageError::TooLarge { .. } => PAUSE_MAX,

@@ -105,7 +105,7 @@ struct Asked {
     is_anonymous: bool,
 }
 
-/// How a download went.
+/// The result of a download.
 enum Pause {
     /// The download was interrupted, and can be resumed.
     Broken(String),

@@ -29,11 +29,11 @@ const ARCHIVE_BYTES_MAX: u64 = UNPACKED_BYTES_MAX + ENTRIES_MAX * 2048;
 const TIMES_MAX: usize = 10_000;
 const TIMES_BYTES_MAX: usize = 2 << 20;
 
-/// A name that starts so removes a name of the layers below.
+/// A name with this prefix removes a name of the layers below.
 const WHITEOUT: &[u8] = b".wh.";
 /// This name removes all that the layers below have in its folder.
 const OPAQUE: &[u8] = b".wh..wh..opq";
-/// Other names that start so are notes of an old file system.
+/// Other names with this prefix are metadata of an old file system.
 const NOTE: &[u8] = b".wh..wh.";
 
 /// The folder into which an image is unpacked.

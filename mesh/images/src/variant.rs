@@ -54,7 +54,7 @@ pub(crate) fn rank(os: &Os, architecture: &Arch, variant: Option<&str>) -> Optio
     runnable(ARCH).iter().position(|known| *known == wanted).filter(|_| *os == Os::Linux)
 }
 
-/// Whether an entry of an index is an image or an index, and no note about one, such as an attestation or a signature.
+/// Whether an entry of an index is an image or an index, and not metadata about one, such as an attestation or a signature.
 pub(crate) fn is_image(entry: &Descriptor) -> bool {
     let is_marked = entry.annotations().iter().flatten().any(|(key, _)| NOTES.contains(&&**key));
     let runs_nowhere = entry.platform().as_ref().is_some_and(|it| it.os().to_string() == "unknown");

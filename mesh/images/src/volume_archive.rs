@@ -18,7 +18,7 @@ use crate::{ImageError, Packed, compression};
 const CANDIDATES_MAX: usize = 256;
 /// The maximum number of runs of data in a sparse file: one for every other chunk of the largest state.
 const RUNS_MAX: u64 = 1 << 20;
-/// Hedgerow's own notes in a state, and its own attributes, begin so.
+/// The prefixes of Hedgerow's own files and attributes in a state.
 const OWN_NAME: &[u8] = b".hedgerow";
 const OWN_ATTRIBUTE: &[u8] = b"user.hedgerow";
 

@@ -29,7 +29,7 @@ const QUESTION_TIME: Duration = Duration::from_millis(300);
 const PROBE_PAUSE: Duration = Duration::from_millis(500);
 /// For this long, an answer may come from the service's former board, or from a cache in an access point. Later the name is left
 /// alone: a probe while its owner restarts would take it away.
-const PROBES_FOR: Duration = Duration::from_secs(TTL_SECONDS as u64 + 5);
+const PROBE_WINDOW: Duration = Duration::from_secs(TTL_SECONDS as u64 + 5);
 
 /// Answers for the names of services until it is dropped.
 #[derive(Debug)]
@@ -165,7 +165,7 @@ impl Holder {
         let (host, began) = (format!("{}.local.", label(service)), Instant::now());
         while let Some(owner) = responder.probe(&host).await? {
             responder.conflicts.note(service, &format!("the machine at {owner}"));
-            if began.elapsed() > PROBES_FOR {
+            if began.elapsed() > PROBE_WINDOW {
                 return Ok(());
             }
             sleep(PROBE_PAUSE).await;

@@ -94,13 +94,13 @@ impl Pace {
         self.sent
     }
 
-    /// Notes that this many bytes are sent now.
+    /// Records that this many bytes are sent now.
     pub fn on_sent(&mut self, bytes: u64, now_ns: u64) {
         self.sent += bytes;
         self.pieces.push_back((self.sent, now_ns));
     }
 
-    /// Notes that the peer has consumed `total` bytes of this transfer.
+    /// Records that the peer has consumed `total` bytes of this transfer.
     pub fn on_consumed(&mut self, total: u64, now_ns: u64) -> Result<(), TooMuch> {
         if total > self.sent {
             return Err(TooMuch);

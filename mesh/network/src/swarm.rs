@@ -214,7 +214,7 @@ pub enum SwarmEvent {
     Tunnel { peer: NodeId, stream: BulkStream },
     /// An admitted peer has a question about paths. The swarm task answers, and does not pass this on.
     Asked { peer: NodeId, stream: BulkStream },
-    /// News for the core.
+    /// A path event for the core.
     Paths(PathNews),
     /// The reachability, the need for relays or the outside addresses in [`Swarm::seen`] have changed.
     Reachability,

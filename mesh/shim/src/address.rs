@@ -42,7 +42,7 @@ const RETRY_FAULT_NS: u64 = 3 * SECOND;
 /// When the address is announced on the LAN, counted from the start. Wireless networks lose such messages.
 const ANNOUNCE_AT_NS: [u64; 6] = [0, 100 * MS, 500 * MS, 1500 * MS, 4000 * MS, 8000 * MS];
 /// The time between two questions whether another machine has taken the address meanwhile.
-const ASK_AGAIN_NS: u64 = 10 * SECOND;
+const CONFLICT_CHECK_NS: u64 = 10 * SECOND;
 /// A keeper whose service does not start ends after this time.
 const ABANDONED_NS: u64 = 30 * SECOND;
 
@@ -158,7 +158,7 @@ impl AddressState {
                 }
                 self.taken_since = None;
                 self.fault = None;
-                let ask_at = now + ASK_AGAIN_NS;
+                let ask_at = now + CONFLICT_CHECK_NS;
                 self.stage = Stage::Here { link, since: now, renew_at: 0, announced: 0, ask_at };
                 self.stay(now, valid_until)
             }
@@ -201,7 +201,7 @@ impl AddressState {
         }
         if now >= *ask_at {
             lan::ask_for_owner(link, ip)?;
-            *ask_at = now + ASK_AGAIN_NS;
+            *ask_at = now + CONFLICT_CHECK_NS;
         }
         if ANNOUNCE_AT_NS.get(*announced).is_some_and(|after| now >= *since + after) {
             *announced += 1;
@@ -307,7 +307,7 @@ fn keep_with(
     shim.call(Request::Subscribe, ANSWER_WAIT)?;
     let (mut ran, mut last_fault) = (false, String::new());
     loop {
-        // A lease that cannot be read is none.
+        // A lease that cannot be read counts as expired.
         let valid_until = lease.read().map_or(0, |lease| lease.valid_until_ns);
         let now = clock::now_ns();
         let next = floating.step(now, valid_until);

@@ -32,7 +32,7 @@ pub(super) fn main(dir: &Path, shim: &str) -> ExitCode {
 }
 
 fn check(dir: &Path, shim: &str) -> Result<(), Box<dyn std::error::Error>> {
-    // The death of the service is confirmed only when this process has reaped the command. So a signal that pauses the
+    // The exit of the service is confirmed only when this process has reaped the command. So a signal that pauses the
     // agent's group must not reach this process.
     let _ = setsid();
     let files = Files::find(dir)?;

@@ -92,7 +92,7 @@ pub enum ClientError {
     Io {
         /// Where.
         socket: PathBuf,
-        /// What it said.
+        /// The error message.
         source: io::Error,
     },
 }
@@ -358,7 +358,7 @@ fn name(request: &Request) -> &'static str {
     }
 }
 
-/// Most bytes that wait for a shim to read them: over a thousand `Extend`s.
+/// The maximum number of bytes that wait for a shim to read them: over a thousand `Extend`s.
 pub const OUT_BYTES_MAX: usize = 64 * 1024;
-/// Most notices that `call` keeps.
+/// The maximum number of notices that `call` keeps.
 pub const NOTICES_MAX: usize = 256;

@@ -97,7 +97,7 @@ impl Own {
 }
 
 impl Containment {
-    /// Notes what the init got.
+    /// Records what the init got.
     pub(crate) fn add(&mut self, own: Own) {
         self.own_proc = own.proc;
         // Through the board's `/proc`, root could reach the folders that other processes see. A user namespace

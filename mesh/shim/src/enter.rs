@@ -70,7 +70,7 @@ fn report(result: Result<(), Box<dyn Error>>) -> ExitCode {
 }
 
 fn enter(dir: &Path, shim: &str) -> Result<(), Box<dyn Error>> {
-    // The death of the service is confirmed only when this process has reaped its child. So a signal that pauses the agent's
+    // The exit of the service is confirmed only when this process has reaped its child. So a signal that pauses the agent's
     // group must not reach it, and it stays outside of the cgroup, which may be frozen.
     let _ = setsid();
     let init = init_of(Pid::from_raw(shim.parse()?).ok_or("no shim")?)?;

@@ -138,7 +138,7 @@ pub enum InstanceError {
     Io {
         /// Which file.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// The file is not an instance.
@@ -477,9 +477,9 @@ fn yes() -> bool {
 pub const NAME_BYTES_MAX: usize = 64;
 /// Largest kill bound: a minute.
 pub const KILL_BOUND_MS_MAX: u32 = 60_000;
-/// Most ports of one instance.
+/// The maximum number of ports of one instance.
 pub const PORTS_MAX: usize = 64;
-/// Most bytes of command and environment together.
+/// The maximum size of command and environment together.
 pub const COMMAND_BYTES_MAX: usize = 32 * 1024;
 /// Longest instance folder: Unix socket paths have 108 bytes, `/control.sock` and a NUL take 14.
 pub const DIR_BYTES_MAX: usize = 94;

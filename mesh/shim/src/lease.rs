@@ -38,7 +38,7 @@ pub enum LeaseError {
     Io {
         /// Which file.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// Every read in a row met a checksum that does not match.

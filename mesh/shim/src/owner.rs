@@ -54,7 +54,7 @@ pub enum OwnerError {
         what: &'static str,
         /// The name that was looked up.
         name: String,
-        /// What the system said.
+        /// The error of the operating system.
         source: nix::Error,
     },
     /// This board has no such user or group.

@@ -21,9 +21,9 @@ use super::wire::{
     Call, FRAME_BYTES_MAX, Message, Notice, Refusal, Reply, Request, VERSION, VERSION_OLDEST,
 };
 
-/// Most agents at once.
+/// The maximum number of agents at once.
 pub(crate) const PEERS_MAX: usize = 8;
-/// Most bytes that wait for one agent to read them.
+/// The maximum number of bytes that wait for one agent to read them.
 pub(crate) const OUT_BYTES_MAX: usize = 64 * 1024;
 
 /// Names a connection within one shim; never used twice.

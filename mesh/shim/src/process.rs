@@ -95,7 +95,7 @@ pub enum Found {
         /// What was to run.
         instance: Instance,
     },
-    /// A shim is there but does not answer, or its files make no sense.
+    /// A shim is there but does not answer, or its files are malformed.
     Unclear {
         /// Where.
         files: Files,
@@ -108,7 +108,7 @@ pub enum Found {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RuntimeError {
-    /// The instance is not fit to run.
+    /// The instance is invalid.
     #[error(transparent)]
     Instance(#[from] InstanceError),
     /// The shim refused or does not answer.
@@ -129,7 +129,7 @@ pub enum RuntimeError {
     Launch {
         /// The program.
         program: PathBuf,
-        /// What it said.
+        /// The error message.
         what: String,
     },
     /// Another program has the port.
@@ -147,7 +147,7 @@ pub enum RuntimeError {
     Io {
         /// Which.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the operating system.
         source: io::Error,
     },
 }
@@ -292,7 +292,7 @@ impl ProcessRuntime {
         Self { containers, ..self }
     }
 
-    /// Notes how the services that are started from now on are checked, for an agent that adopts them.
+    /// Records how the services that are started from now on are checked, for an agent that adopts them.
     #[must_use]
     pub fn with_health(self, health: Health) -> Self {
         Self { health, ..self }
@@ -449,5 +449,5 @@ fn with_end(error_text: String) -> String {
 pub const LAUNCH_WAIT: Duration = Duration::from_secs(10);
 /// How long the processes that an old shim left may take to die.
 pub const SWEEP_WAIT: Duration = Duration::from_secs(1);
-/// Most instances on one board.
+/// The maximum number of instances on one board.
 pub const INSTANCES_MAX: usize = 1_024;

@@ -45,7 +45,7 @@ pub enum ProgramError {
         command: String,
         /// The folder in which a relative path was looked up.
         folder: Option<PathBuf>,
-        /// What the system said.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// The program is a script without an interpreter.

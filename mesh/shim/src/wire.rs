@@ -172,7 +172,7 @@ pub enum Refusal {
     /// The service could not be started.
     #[error("{what}; fix that on the board that runs the service, or in the service file")]
     CannotStart {
-        /// What was tried and what the system said.
+        /// What was tried and the error of the operating system.
         what: String,
     },
     /// Some process did not stop. All processes continue.

@@ -123,7 +123,7 @@ impl Timer {
         self.settime(0)
     }
 
-    /// Takes note of an expiry, and returns by how much the wake-up was late. `None` if nothing expired.
+    /// Consumes an expiry, and returns by how much the wake-up was late. `None` if nothing expired.
     ///
     /// The lateness says how long this process could not run, because of the scheduler, a page fault,
     /// `SIGSTOP` or suspend. It is measured on the timer's own clock, so slew does not count. Call it on

@@ -11,7 +11,7 @@ pub const IMAGES: &str = "images";
 /// The folders of a data folder that services see and cannot change: the control socket, and released files.
 pub const READ_ONLY: [&str; 2] = ["api", "files"];
 
-/// Names in a data folder that begin so belong to Hedgerow, also those of later releases. Services do not see them.
+/// Names in a data folder with this prefix belong to Hedgerow, also those of later releases. Services do not see them.
 pub const RESERVED: &str = ".hedgerow";
 
 /// Writes a whole file. After a crash, either the old file or the new one is there. In a folder that a service can

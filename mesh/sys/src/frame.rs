@@ -57,7 +57,7 @@ impl Assembler {
     }
 
     /// Takes from the front of `bytes` what belongs to the current frame, and returns that frame if
-    /// it is now whole. Call again until `bytes` is empty and `None` comes back.
+    /// it is now complete. Call again until `bytes` is empty and `None` comes back.
     pub fn take(&mut self, bytes: &mut &[u8]) -> Result<Option<Vec<u8>>, Oversize> {
         let missing = (PREFIX_BYTES - self.prefix_len).min(bytes.len());
         let (head, rest) = bytes.split_at(missing);

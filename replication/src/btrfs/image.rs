@@ -148,10 +148,10 @@ impl Image {
     /// of what the disk below can give. Call this periodically.
     ///
     /// # Errors
-    /// The disk below has no space. The image works on as it is.
+    /// The disk below has no space. The image remains usable.
     pub fn ensure_free_space(&self, spare: u64) -> Result<(), BtrfsError> {
         let Capacity { total, free } = self.capacity()?;
-        let most = to_spare(&self.file)?.0 / 2;
+        let most = spare_bytes(&self.file)?.0 / 2;
         let wanted = spare.min(most).max(total / 3);
         if free >= wanted {
             return Ok(());
@@ -202,7 +202,7 @@ impl Image {
             true => fallocate(&locked.content, FallocateFlags::empty(), 0, used),
             false => Ok(()),
         };
-        let (spare, kept) = to_spare(&self.file)?;
+        let (spare, kept) = spare_bytes(&self.file)?;
         let bytes = ((reserved(&inspect()?) + spare) & !(MIB - 1)).max(used);
         let is_last_step = spare == 0 && bytes < total;
         if bytes.abs_diff(total) > kept / STEP_SHARE || is_last_step {
@@ -288,7 +288,7 @@ impl Image {
     }
 }
 
-/// Makes an image under another name first, so that `file` is whole if it is there.
+/// Makes an image under another name first, so that `file` is complete if it exists.
 fn make(file: &Path, bytes: u64) -> Result<(), BtrfsError> {
     clear(file)?;
     // The `mkfs.btrfs` of a process that was killed may still run: it must not write to this file.
@@ -326,7 +326,7 @@ fn format(file: &Path) -> Result<(), BtrfsError> {
 
 /// Makes `content` `bytes` long, with space on the disk for all of them, unless the disk gets too full.
 fn reserve(content: &File, file: &Path, before: u64, bytes: u64) -> Result<(), BtrfsError> {
-    let (free_bytes, _) = to_spare(file)?;
+    let (free_bytes, _) = spare_bytes(file)?;
     let needed_bytes = bytes - before;
     if needed_bytes > free_bytes {
         return Err(BtrfsError::DiskFull { path: file.to_owned(), needed_bytes, free_bytes });
@@ -336,7 +336,7 @@ fn reserve(content: &File, file: &Path, before: u64, bytes: u64) -> Result<(), B
 }
 
 /// What the disk below an image can give it, and what it keeps for others.
-fn to_spare(file: &Path) -> Result<(u64, u64), BtrfsError> {
+fn spare_bytes(file: &Path) -> Result<(u64, u64), BtrfsError> {
     let disk = space(above(file))?;
     let kept = (disk.f_blocks * disk.f_frsize / RESERVE_SHARE).min(RESERVE_BYTES_MAX);
     Ok(((disk.f_bavail * disk.f_frsize).saturating_sub(kept), kept))

@@ -46,7 +46,7 @@ struct Held(Folder);
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
-    /// btrfs refused.
+    /// A btrfs operation failed.
     #[error(transparent)]
     Btrfs(#[from] BtrfsError),
     /// The snapshot could not be read.
@@ -150,7 +150,7 @@ impl Snapshots {
     /// nothing is read again, if it is a snapshot here. The service may run.
     ///
     /// # Errors
-    /// The state is no snapshot here, a file cannot be read, or the sink refuses.
+    /// The state is no snapshot here, a file cannot be read, or the sink returns an error.
     pub fn read(
         &self,
         options: &CaptureOptions<'_>,

@@ -19,7 +19,7 @@ use crate::path::RelPath;
 /// snapshot, and `changes` is how they differ. The result is the same as that of [`capture`](super::capture()).
 ///
 /// # Errors
-/// A file cannot be read, the sink refuses, or the snapshot is too large for a state.
+/// A file cannot be read, the sink returns an error, or the snapshot is too large for a state.
 pub fn capture_changes(
     root: &Path,
     ckpt: CkptId,
@@ -73,7 +73,7 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
-    /// Takes over entries that have the same name as before.
+    /// Reuses entries that have the same name as before.
     fn keep_unchanged(&mut self) {
         let mut left = BTreeSet::new();
         for entry in &self.before.entries {
@@ -92,7 +92,7 @@ impl Job<'_> {
         }
     }
 
-    /// Takes over what came along in folders that moved.
+    /// Reuses the entries of folders that moved.
     fn follow_moved_folders(&mut self) -> Result<(), CaptureError> {
         let moved = |(path, was): (&RelPath, &Option<RelPath>)| {
             let was = was.clone().filter(|was| was != path)?;
@@ -120,7 +120,7 @@ impl Job<'_> {
                             folders.push((path, was));
                         }
                     }
-                    // A socket, say.
+                    // For example, a socket.
                     None => self.to_inspect.push((path, None)),
                 }
             }
@@ -128,7 +128,7 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// Takes over an unchanged entry, if the sink still has its content.
+    /// Reuses an unchanged entry, if the sink still has its content.
     fn keep(&mut self, path: RelPath, entry: &Entry) {
         let complete = match &entry.kind {
             Kind::File(body) => self.holds(body),
@@ -201,7 +201,7 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// The content of a file: as before, but for what was written.
+    /// The content of a file: as before, except for what was written.
     fn read(
         &mut self,
         path: &RelPath,

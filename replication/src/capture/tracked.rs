@@ -7,7 +7,7 @@
 //! - a process has it open for writing, or mapped. Writes through memory are not reported;
 //! - it has several names, since the kernel reports a change under one of them only.
 //!
-//! A file of these is read again, unless its times prove that nothing was written. They are no proof
+//! A file of these is read again, unless its times prove that nothing was written. The times are unreliable
 //!
 //! - if a write was reported. The times change before the data does, and a slow disk may come in between;
 //! - if the file was mapped when it was read. The first store into a page of a fresh mapping changes the times, and
@@ -173,7 +173,7 @@ impl TrackedFolder {
     /// Scans everything that may have changed since the last scan, and stores the chunks that `sink` lacks.
     ///
     /// # Errors
-    /// A file cannot be read, or the sink refuses. Call [`TrackedFolder::doubt`] then.
+    /// A file cannot be read, or the sink returns an error. Call [`TrackedFolder::doubt`] then.
     pub fn scan(&mut self, scan: Scan<'_>, sink: &mut dyn ChunkSink) -> Result<(), CaptureError> {
         self.scan_in(open(&self.root)?, scan, sink)
     }

@@ -24,7 +24,7 @@ pub(super) struct Watch {
     folders: BTreeMap<i32, Option<RelPath>>,
 }
 
-/// What has changed since the last question.
+/// What has changed since the last poll.
 pub(super) enum Changes {
     /// Anything may have changed.
     Unknown,
@@ -34,7 +34,7 @@ pub(super) enum Changes {
         folders: BTreeSet<RelPath>,
         /// Single entries.
         paths: BTreeSet<RelPath>,
-        /// Those of them that were written to.
+        /// The entries that were written to.
         written: BTreeSet<RelPath>,
     },
 }

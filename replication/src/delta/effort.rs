@@ -13,7 +13,7 @@ const MEMORY_BYTES: f64 = 256.0 * 1024.0;
 /// The time for a shorter frame is mostly a fixed cost, such as a round trip.
 const SAMPLE_BYTES_MIN: usize = 16 << 10;
 
-/// More effort gives a smaller delta, and takes longer. The receiver need not know the effort.
+/// The compression level. A higher level gives a smaller delta, and takes longer. The receiver need not know the level.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Effort {
     /// For a LAN.
@@ -28,7 +28,7 @@ pub enum Effort {
 }
 
 impl Effort {
-    /// All efforts, ascending.
+    /// All compression levels, ascending.
     pub const ALL: [Self; 4] = [Self::Fastest, Self::Fast, Self::Normal, Self::Smallest];
 
     /// The name in lower case.
@@ -77,7 +77,7 @@ impl fmt::Display for Effort {
     }
 }
 
-/// Chooses the effort for each frame. Keep one governor for each receiver.
+/// Chooses the compression level for each frame. Keep one governor for each receiver.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Governor {
     /// Bytes for each second of the link.
@@ -89,14 +89,14 @@ pub struct Governor {
 }
 
 impl Governor {
-    /// Notes that the link needed `busy` for a frame of this many bytes. Time in which it had nothing to carry does not count.
+    /// Records that the link needed `busy` for a frame of this many bytes. Time in which it had nothing to carry does not count.
     pub fn on_delivered(&mut self, bytes: u64, busy: Duration) {
         if bytes >= SAMPLE_BYTES_MIN as u64 {
             self.link.add(bytes as f64, bytes as f64, busy.as_secs_f64());
         }
     }
 
-    /// Notes that a frame of this many bytes took `cpu` of processor time, and `wall` by the clock.
+    /// Records that a frame of this many bytes took `cpu` of processor time, and `wall` by the clock.
     pub fn on_frame(&mut self, effort: Effort, bytes: usize, cpu: Duration, wall: Duration) {
         if bytes >= SAMPLE_BYTES_MIN {
             let (bytes, cpu) = (bytes as f64, cpu.as_secs_f64());
@@ -105,7 +105,7 @@ impl Governor {
         }
     }
 
-    /// The effort for the next frame. It is the default until the link and the processor are measured.
+    /// The compression level for the next frame. It is the default until the link and the processor are measured.
     pub fn effort(&self) -> Effort {
         let (Some(link), Some(speed), Some(share)) =
             (self.link.value(), self.speed.value(), self.share.value())

@@ -1,6 +1,6 @@
 //! Makes a delta, one frame at a time.
 //!
-//! The hash maps here serve only for look-ups. The same states, index and efforts give the same bytes.
+//! The hash maps here serve only for look-ups. The same states, index and compression levels give the same bytes.
 
 mod gaps;
 
@@ -19,7 +19,7 @@ use crate::chunk::ChunkSource;
 use crate::manifest::{Manifest, SealedManifest};
 use crate::store::StoreError;
 
-/// The usual length of a frame. A cut loses the frame that is in flight.
+/// The usual length of a frame. A disconnect loses the frame that is in flight.
 const FRAME_BYTES: usize = 64 << 10;
 /// A frame covers at most this many bytes of new chunks, so that one call takes a short time.
 const READ_BYTES_MAX: usize = 16 << 20;

@@ -30,7 +30,7 @@ pub enum DeltaError {
         /// The number of chunks before the frame.
         chunk: u32,
     },
-    /// The checksum of a frame is right, but its content makes no sense.
+    /// The checksum of a frame is right, but its content is malformed.
     #[error("the delta {why} at chunk {chunk}: its sender is faulty")]
     Malformed {
         /// The number of the chunk in the new state.

@@ -57,14 +57,14 @@ pub struct Summary {
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum FileError {
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("could not {doing} {}: {error}", path.display())]
     Io {
-        /// The verb of the sentence.
+        /// The operation that failed, as a verb for the message.
         doing: &'static str,
         /// The file.
         path: PathBuf,
-        /// The words of the system.
+        /// The error of the operating system.
         error: io::Error,
     },
     /// The output is there already.

@@ -28,9 +28,9 @@ const LONE_BYTES_MIN: usize = 20;
 /// The search for an anchor advances by this many bytes.
 const WINDOW_BYTES: usize = 256;
 /// Following a hint of the index costs as much as this many look-ups.
-const HINT_WORK: usize = 100;
+const HINT_COST: usize = 100;
 /// A byte of a long copy is worth this many look-ups.
-const BYTE_WORTH: usize = 32;
+const BYTE_CREDIT: usize = 32;
 /// So much [`Debt`] makes look-ups rarer.
 const DEBT_LEVEL: usize = 32 << 10;
 
@@ -60,7 +60,7 @@ impl Debt {
     }
 
     fn pay(&mut self, copied_bytes: usize) {
-        self.0 = self.0.saturating_sub(copied_bytes.saturating_sub(LONG_BYTES_MIN) * BYTE_WORTH);
+        self.0 = self.0.saturating_sub(copied_bytes.saturating_sub(LONG_BYTES_MIN) * BYTE_CREDIT);
     }
 }
 
@@ -146,7 +146,7 @@ impl Matcher<'_> {
             if alternatives.contains(&shift) {
                 continue;
             }
-            self.debt.add(HINT_WORK);
+            self.debt.add(HINT_COST);
             let found = self.grow(at, shift, 0..self.new.len());
             if found.end >= at + BLOCK_BYTES
                 && found.end - found.start >= FAR_BYTES_MIN

@@ -1,4 +1,4 @@
-//! Receives a delta into a store, and resumes it after a cut or a crash.
+//! Receives a delta into a store, and resumes it after a disconnect or a crash.
 //!
 //! Frames are appended to a file, each behind its length. Progress needs no other record: the frames are checked again, and the
 //! delta continues behind the last good frame. The last frame stays in memory. So a delta of one frame, which is the usual case,

@@ -12,24 +12,24 @@ use crate::manifest::CkptId;
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum LogError {
-    /// The disk of the log refused.
+    /// The disk of the log returned an error.
     #[error("could not {doing} segment {segment} of the write log: {source}")]
     Io {
-        /// Verb of the sentence.
+        /// The operation that failed, as a verb for the message.
         doing: &'static str,
         /// Which segment.
         segment: CkptId,
-        /// The system's words.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// The folder of the log, or the one to replay on, cannot be used.
     #[error("could not {doing} {path}: {source}", path = path.display())]
     Folder {
-        /// Verb of the sentence.
+        /// The operation that failed, as a verb for the message.
         doing: &'static str,
         /// Which folder.
         path: PathBuf,
-        /// The system's words.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// Bytes that are not the record of this position.
@@ -71,7 +71,7 @@ pub enum LogError {
         at: Position,
         /// Which file.
         path: PathBuf,
-        /// The system's words.
+        /// The error of the operating system.
         source: io::Error,
     },
 }

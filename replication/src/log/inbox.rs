@@ -52,7 +52,7 @@ impl Inbox {
     /// of what is contiguous from that state, and makes all that durable.
     ///
     /// # Errors
-    /// The disk refuses, or a segment has an unknown format.
+    /// The disk returns an error, or a segment has an unknown format.
     pub fn open(folder: &Path, held: CkptId) -> Result<Self, LogError> {
         let failed = |source| LogError::Folder { doing: "create", path: folder.to_owned(), source };
         create_durably(folder).map_err(failed)?;
@@ -94,7 +94,7 @@ impl Inbox {
     /// Verifies and appends whole records that begin at `at`. Those before the end of the inbox are ignored.
     ///
     /// # Errors
-    /// The records leave a gap or are damaged, the inbox is full, or the disk refuses. Open the inbox again then.
+    /// The records leave a gap or are damaged, the inbox is full, or the disk returns an error. Open the inbox again then.
     pub fn append(&mut self, mut at: Position, mut bytes: &[u8]) -> Result<(), LogError> {
         loop {
             if at > self.end {
@@ -126,7 +126,7 @@ impl Inbox {
     /// Makes all that was appended durable, and returns the position behind it.
     ///
     /// # Errors
-    /// The disk refuses. Open the inbox again then.
+    /// The disk returns an error. Open the inbox again then.
     pub fn sync(&mut self) -> Result<Position, LogError> {
         self.on_disk(|inbox| {
             if inbox.tail.as_ref().is_some_and(Tail::wants_zeros) {
@@ -300,7 +300,7 @@ fn create_durably(folder: &Path) -> io::Result<()> {
 const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 /// No zeros are written ahead of a sync of this size.
 const BULK_BYTES_MIN: usize = 128 << 10;
-/// Most zeros that are written at once. One fsync of the service waits for them.
+/// The maximum number of zeros that are written at once. One fsync of the service waits for them.
 const AHEAD_BYTES_MAX: u64 = 1 << 20;
 /// A segment counts as at least this long, which limits the number of files.
 const FILE_BYTES_MIN: u64 = 256 << 10;

@@ -21,7 +21,7 @@ use crate::vfs::{Vfs, VfsFile};
 /// `None` if nothing continues at `from`: the segment was removed or is full, or the log broke there.
 ///
 /// # Errors
-/// The disk refuses.
+/// The disk returns an error.
 pub fn read(
     folder: &Path,
     from: Position,
@@ -70,7 +70,7 @@ fn read_in(
 /// The segments in a folder, ascending, each with the length of its file. A missing folder has none.
 ///
 /// # Errors
-/// The disk refuses.
+/// The disk returns an error.
 pub fn segments(folder: &Path) -> io::Result<Vec<(CkptId, u64)>> {
     let mut all = Vec::new();
     let Some(entries) = unless_missing(fs::read_dir(folder))? else { return Ok(all) };
@@ -89,7 +89,7 @@ pub fn segments(folder: &Path) -> io::Result<Vec<(CkptId, u64)>> {
 /// Removes the segments of all states before `id`.
 ///
 /// # Errors
-/// The disk refuses.
+/// The disk returns an error.
 pub fn remove_before(folder: &Path, id: CkptId) -> io::Result<()> {
     for (old, _) in segments(folder)?.into_iter().take_while(|(old, _)| *old < id) {
         unless_missing(fs::remove_file(folder.join(old.to_string())))?;
@@ -195,5 +195,5 @@ impl Segment {
     }
 }
 
-/// So much is read at once.
+/// The size of one read.
 const BUFFER_BYTES: usize = 256 << 10;

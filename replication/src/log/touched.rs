@@ -155,11 +155,11 @@ impl Ranges {
 }
 
 const WHOLE: Range<u64> = 0..u64::MAX;
-/// Most files whose content has changed. Each costs about 250 bytes.
+/// The maximum number of files whose content has changed. Each costs about 250 bytes.
 const FILES_MAX: usize = 1 << 17;
-/// Most ranges of all files together. Beyond that, a file that gets one more counts as changed everywhere.
+/// The maximum number of ranges of all files together. Beyond that, a file that gets one more counts as changed everywhere.
 const RANGES_MAX: usize = 1 << 19;
-/// Most memory for names.
+/// The maximum memory for names.
 const NAMES_BYTES_MAX: usize = 16 << 20;
 /// What a name costs beside its bytes.
 const NAME_OVERHEAD_BYTES: usize = 64;

@@ -36,7 +36,7 @@ impl Writer {
     /// A log that is broken until its first cut. It creates the folder, and removes the segments of earlier writers.
     ///
     /// # Errors
-    /// The disk refuses.
+    /// The disk returns an error.
     pub fn new(folder: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         for (id, _) in segments(folder)? {

@@ -6,7 +6,7 @@
 //! | name | meaning |
 //! |---|---|
 //! | [`NEXT`] | the next content is being written, and worth nothing after a crash |
-//! | `COMPLETE` | it is whole and durable; the old content moves to `OLD` |
+//! | `COMPLETE` | it is complete and durable; the old content moves to `OLD` |
 //! | `MOVING_UP` | the old content is away; the next one moves up |
 //!
 //! Each file moves by a rename, so at every moment it is in exactly one of these folders.
@@ -35,7 +35,7 @@ pub(super) fn put(folder: &Folder) -> io::Result<()> {
     settle(folder)
 }
 
-/// Finishes a replacement that a crash has interrupted, or forgets it if the next content was not whole.
+/// Finishes a replacement that a crash has interrupted, or forgets it if the next content was incomplete.
 pub(super) fn settle(folder: &Folder) -> io::Result<()> {
     // The service can use these names, too. Anything but a folder is not ours.
     for name in [COMPLETE, MOVING_UP, OLD] {

@@ -11,14 +11,14 @@ use crate::manifest::{CkptId, ManifestError};
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// The disk refused.
+    /// A disk operation failed.
     #[error("could not {doing} {path}: {source}")]
     Io {
-        /// Verb of the sentence.
+        /// The operation that failed, as a verb for the message.
         doing: &'static str,
         /// File or folder, relative to the store.
         path: String,
-        /// The disk's words.
+        /// The error of the disk.
         source: io::Error,
     },
     /// No space left. Nothing acknowledged is touched.
@@ -95,7 +95,7 @@ pub enum StoreError {
         /// Which.
         id: ChunkId,
     },
-    /// A chunk's bytes are not what its name says.
+    /// A chunk's bytes do not match its hash.
     #[error("chunk {id:.12} in {place} is rotten: repair it from a peer, and suspect the disk")]
     ChunkRotten {
         /// Which.
@@ -103,7 +103,7 @@ pub enum StoreError {
         /// File, relative to the store.
         place: String,
     },
-    /// A stored manifest is not what its name says.
+    /// A stored manifest does not match its hash.
     #[error("the manifest in {place} is rotten ({source}): fetch the state from a peer")]
     ManifestRotten {
         /// File, relative to the store.

@@ -8,7 +8,7 @@
 //!            length u32 | footer offset u64 | BLAKE3 of footer and trailer so far (32) | "HEDGEND1"
 //! ```
 //! All numbers are little-endian. A pack is written under a temporary name, synced and renamed, and its
-//! folder is synced. So a file with a pack's name is whole, unless the disk is faulty. Records contain their
+//! folder is synced. So a file with a pack's name is complete, unless the disk is faulty. Records contain their
 //! own id, so that a pack with a damaged footer can still be read by hand. Bytes are stored uncompressed:
 //! they are the ancestor of the next delta, and must be compared fast.
 //!

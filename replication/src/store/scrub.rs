@@ -19,7 +19,7 @@ pub struct ScrubCursor {
     after: Option<ChunkId>,
 }
 
-/// A chunk that is not what its name says.
+/// A chunk that does not match its hash.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rotten {
     /// Whose.

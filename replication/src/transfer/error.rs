@@ -58,7 +58,7 @@ pub enum TransferError {
         /// Hash found.
         found: SegmentId,
     },
-    /// The right bytes, but they make no sense: the sender is broken or hostile.
+    /// The right bytes, but they are malformed: the sender is broken or hostile.
     #[error("segment {index} {why}; abandon the transfer and report the sender")]
     SegmentContent {
         /// Which.
@@ -66,7 +66,7 @@ pub enum TransferError {
         /// What is wrong.
         why: &'static str,
     },
-    /// A chunk came out as something else: the two sides' ancestors differ, or the sender is
+    /// A chunk has the wrong hash: the two sides' ancestors differ, or the sender is
     /// broken.
     #[error(
         "segment {index} gives a chunk that is not {id:.12}; abandon it, send without ancestor"
@@ -77,7 +77,7 @@ pub enum TransferError {
         /// Which chunk.
         id: ChunkId,
     },
-    /// The manifest came out as something else.
+    /// The manifest has the wrong hash.
     #[error("the manifest is {found:.12}, not {expected:.12}; abandon it, send without ancestor")]
     WrongManifest {
         /// Hash declared.
@@ -85,7 +85,7 @@ pub enum TransferError {
         /// Hash found.
         found: ManifestHash,
     },
-    /// The manifest is not one.
+    /// The manifest is invalid.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
     /// Segments are still to come.
@@ -103,7 +103,7 @@ pub enum TransferError {
     /// zstd failed while compressing.
     #[error("could not compress: {0}")]
     Compress(#[source] io::Error),
-    /// The store refused; see there.
+    /// The store returned an error.
     #[error(transparent)]
     Store(#[from] StoreError),
 }

@@ -16,7 +16,7 @@ use super::{Listed, Vfs, VfsFile};
 /// How often the packs are listed until none is added or removed meanwhile. A busy store has one new pack a second.
 const ATTEMPTS: u32 = 20;
 
-/// A disk that cannot be written. See the module's head.
+/// A disk that cannot be written. See the module documentation.
 #[derive(Debug)]
 pub(crate) struct ReadOnlyVfs {
     /// Packs by their paths.

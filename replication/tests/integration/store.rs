@@ -1,4 +1,4 @@
-//! The store's other promises: quota, rot, discarding, collecting.
+//! The store's other promises: quota, corruption, discarding, collecting.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -66,7 +66,7 @@ fn is_restored(repository: &Repository, backup: &Backup) -> bool {
 }
 
 #[track_caller]
-fn assert_whole(repository: &Repository, backups: usize) {
+fn assert_intact(repository: &Repository, backups: usize) {
     let listed = repository.list().unwrap().backups;
     assert_eq!(listed.len(), backups);
     assert!(listed.iter().all(|it| is_restored(repository, it)));
@@ -117,7 +117,7 @@ fn the_committed_repository_of_format_1_is_read() {
         fs::copy(file, to).unwrap();
     }
     let repository = Repository::open(copy.path(), PASSPHRASE).unwrap();
-    assert_whole(&repository, 2);
+    assert_intact(&repository, 2);
     assert_eq!(
         service(&repository.begin().unwrap(), "orchard", 2..5).1,
         0,
@@ -144,7 +144,7 @@ fn a_second_backup_writes_only_the_changes_and_no_file_shows_anything() {
     });
     assert!(written[0][0] < 2000 * CHUNK_BYTES as u64 * 6 / 10, "half of it is compressed");
     assert!((0..2).all(|it| written[1][it] < written[0][it] / 20), "{written:?}");
-    assert_whole(&repository, 2);
+    assert_intact(&repository, 2);
     let names = ["orchard", "harvest"].map(|it| it.as_bytes().to_vec());
     for file in files(folder.path()) {
         let bytes = [file.to_str().unwrap().as_bytes(), &fs::read(&file).unwrap()].concat();
@@ -163,7 +163,7 @@ fn a_wrong_passphrase_differs_from_a_damaged_key_and_can_be_changed() {
     assert!(matches!(open(PASSPHRASE), Err(Error::WrongPassphrase(_))));
     flip(files(&keys).first().unwrap(), |length| length - 9);
     back_up(&open("new").unwrap(), 0..3);
-    assert_whole(&repository, 2);
+    assert_intact(&repository, 2);
     files(&keys).iter().for_each(|file| flip(file, |length| length - 9));
     assert!(matches!(open("new"), Err(Error::NoKey(_))));
     fs::remove_dir_all(&keys).unwrap();
@@ -179,7 +179,7 @@ fn only_the_last_folder_is_created_and_two_that_create_it_share_one_key() {
         [0, 1].map(|_| scope.spawn(|| create("backups").unwrap())).map(|it| it.join().unwrap())
     });
     both.iter().for_each(|repository| drop(back_up(repository, 0..3)));
-    assert_whole(&both[0], 2);
+    assert_intact(&both[0], 2);
     assert!(matches!(create(""), Err(Error::NotEmpty(_))));
 }
 
@@ -236,7 +236,7 @@ fn a_later_backup_does_not_build_on_damaged_or_missing_data_and_heals_the_earlie
         assert!(!is_restored(&repository, &first));
         back_up(&repository, 0..10);
         repository.prune(Keep::default(), &[]).unwrap();
-        assert_whole(&repository, fault + 2);
+        assert_intact(&repository, fault + 2);
     }
 }
 
@@ -251,11 +251,11 @@ fn a_prune_frees_space_and_merges_small_packs() {
     assert_eq!(repository.prune(Keep::default(), &[]).unwrap().removed_bytes, 0);
     assert_eq!(repository.prune(last(1), &[]).unwrap().removed.len(), 2);
     assert!(size(&data) < before / 4, "{} of {before}", size(&data));
-    assert_whole(&repository, 1);
+    assert_intact(&repository, 1);
     (901..917).for_each(|end| drop(back_up(&repository, 700..end)));
     repository.prune(Keep::default(), &[]).unwrap();
     assert_eq!(files(&data).len(), 1);
-    assert_whole(&repository, 17);
+    assert_intact(&repository, 17);
 }
 
 #[test]
@@ -286,7 +286,7 @@ fn old_backups_outlast_the_absence_of_a_pack_that_they_share() {
     back_up(&repository, 10..20);
     assert_eq!(repository.prune(last(3), &[]).unwrap().removed, [""; 0]);
     fs::write(&pack, bytes).unwrap();
-    assert_whole(&repository, 3);
+    assert_intact(&repository, 3);
 }
 
 #[test]
@@ -301,7 +301,7 @@ fn the_data_of_a_missing_backup_stays_until_a_prune_names_it() {
     assert_eq!(repository.list().unwrap().backups, [old[1].clone(), newest]);
     let pruned = repository.prune(Keep::default(), &[old[0].id.clone()]).unwrap();
     assert!(pruned.postponed.is_none() && pruned.removed_bytes > 0, "{pruned:?}");
-    assert_whole(&repository, 2);
+    assert_intact(&repository, 2);
 }
 
 #[test]
@@ -337,12 +337,12 @@ fn a_backup_that_begins_at_the_worst_moment_of_a_prune_loses_nothing() {
         };
         assert!(repository.prune_watched(last(1), &[], &mut begin).unwrap().postponed.is_some());
         running.map(|(draft, service)| commit(draft, vec![service]).unwrap());
-        assert_whole(&repository, 2);
+        assert_intact(&repository, 2);
         assert_eq!(repository.prune(Keep::default(), &[]).unwrap().postponed, None);
         assert!(
             files(folder.path()).iter().all(|it| it.extension().is_none_or(|it| it != "retired"))
         );
-        assert_whole(&repository, 2);
+        assert_intact(&repository, 2);
     }
 }
 
@@ -361,11 +361,11 @@ fn two_backups_at_once_are_whole_and_a_prune_keeps_one_verified_copy() {
         let services = vec![service(&draft, "orchard", 0..10).0];
         commit(draft, services).unwrap();
     }
-    assert_whole(&repository, 2);
+    assert_intact(&repository, 2);
     // The prune would keep this one.
     flip(copies.first().unwrap(), |length| length / 2);
     (0..2).for_each(|_| drop(repository.prune(Keep::default(), &[]).unwrap()));
-    assert_whole(&repository, 2);
+    assert_intact(&repository, 2);
     assert!(size(&folder.path().join("data")) < 7 * CHUNK_BYTES as u64);
 }
 
@@ -384,7 +384,7 @@ fn a_prune_does_not_count_on_a_pack_that_another_prune_has_taken() {
     let mut other = || fs::rename(kept, kept.with_extension("retired")).unwrap();
     repository.prune_watched(Keep::default(), &[], &mut other).unwrap();
     fs::remove_file(kept.with_extension("retired")).unwrap();
-    assert_whole(&repository, 1);
+    assert_intact(&repository, 1);
 }
 
 #[test]
@@ -401,5 +401,5 @@ fn a_backup_that_another_computer_took_for_dead_fails() {
     fs::File::options().write(true).open(&foreign).unwrap().set_modified(long_ago).unwrap();
     assert!(repository.prune(last(1), &[]).unwrap().removed_bytes > 0);
     assert!(matches!(commit(draft, services), Err(Error::GivenUp)));
-    assert_whole(&repository, 1);
+    assert_intact(&repository, 1);
 }

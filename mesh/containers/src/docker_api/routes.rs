@@ -161,7 +161,7 @@ fn steps(path: &str) -> Vec<&str> {
     steps.collect()
 }
 
-/// The container with this name, or else the only one whose id begins so.
+/// The container with this name, or else the only one whose id has this prefix.
 fn find<'a>(view: &'a [Shown], name: &str) -> Option<&'a Shown> {
     let mut by_id = view.iter().filter(|it| it.id.starts_with(name));
     let by_id = by_id.next().filter(|_| by_id.next().is_none());

@@ -18,7 +18,7 @@ use crate::description::{Condition, Description};
 use crate::network::{Net, Peer};
 use crate::supervisor_socket::AgentLink;
 
-/// The first view waits this long for neighbours that are not up. They may be starting too, after the death of the same board.
+/// The first view waits this long for neighbours that are not up. They may be starting too, after the failure of the same board.
 /// Traefik takes a second list only two seconds after the first.
 const NEIGHBOURS_MAX: Duration = Duration::from_secs(2);
 /// The maximum number of containers of neighbours in one view.

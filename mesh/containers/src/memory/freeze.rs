@@ -13,14 +13,14 @@ const ANSWER_BYTES_MAX: usize = 4096;
 #[derive(Debug)]
 pub struct Frozen(UnixStream);
 
-/// Why the containers of a service run on.
+/// Why the containers of a service were not paused.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FreezeError {
     /// The supervisor does not listen yet.
     #[error("it is being started")]
     BeingStarted,
-    /// The supervisor has hung up.
+    /// The supervisor has closed the connection.
     #[error("its containers have ended")]
     Ended,
     /// The supervisor could not write the memory. The text is its answer.
@@ -35,7 +35,7 @@ impl Frozen {
     /// Stops the containers of a service, and returns when their memory is in the state folder.
     ///
     /// # Errors
-    /// They run on, for users.
+    /// The containers keep running. The message is for users.
     pub fn new(service: &Path) -> Result<Self, FreezeError> {
         let connected = at_socket(service, UnixStream::connect);
         let mut supervisor = connected.map_err(|_| FreezeError::BeingStarted)?;

@@ -51,11 +51,11 @@ pub enum ProbeError {
     },
 }
 
-/// Tries it in `folder`. A success is noted there, and counts until the next boot or the next CRIU: an agent that restarts must
+/// Tries it in `folder`. A success is cached there until the next boot or the next CRIU: an agent that restarts must
 /// be back before the leases of its services end.
 ///
 /// # Errors
-/// This board cannot keep memory, for users.
+/// This board cannot keep memory. The message is for users.
 pub fn probe(folder: &Path) -> Result<(), ProbeError> {
     if !geteuid().is_root() {
         return Err(ProbeError::NotRoot);

@@ -13,7 +13,7 @@ pub(super) const MEMORY: &str = ".hedgerow-memory";
 /// Marks the images as consistent with the files around them. No container name starts with a dot.
 pub(super) const CONSISTENT: &str = ".whole";
 /// The mark has a line for each container.
-const WHOLE_BYTES_MAX: u64 = 64 << 10;
+const MARKER_BYTES_MAX: u64 = 64 << 10;
 
 /// The folder with the images of a container.
 pub(super) fn images(service: &Path, container: &str) -> io::Result<Folder> {
@@ -22,7 +22,7 @@ pub(super) fn images(service: &Path, container: &str) -> io::Result<Folder> {
 
 /// The content of [`CONSISTENT`].
 pub(super) fn mark(service: &Path) -> io::Result<Vec<u8>> {
-    state_folder(service)?.folder(MEMORY)?.read(CONSISTENT, WHOLE_BYTES_MAX)
+    state_folder(service)?.folder(MEMORY)?.read(CONSISTENT, MARKER_BYTES_MAX)
 }
 
 pub(super) fn set_mark(service: &Path, text: &str) -> io::Result<()> {

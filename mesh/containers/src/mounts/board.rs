@@ -122,7 +122,7 @@ fn writable(plan: &Plan) -> Vec<PathBuf> {
     paths.collect()
 }
 
-/// The real path of a part that [`split`] trusts. It can are in a `writable` folder under another name, and a link in such a
+/// The real path of a part that [`split`] trusts. The part can be in a `writable` folder under another name, and a link in such a
 /// folder must not lead out of it. Each folder counts, because a container can redirect one that is in another.
 fn resolve(writable: &[PathBuf], top: &Path) -> Result<PathBuf, SetupError> {
     let path = || top.to_string_lossy().into_owned();

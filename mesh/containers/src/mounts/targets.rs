@@ -17,7 +17,7 @@ use super::{PRIVATE, Placed, detach};
 use crate::error::SetupError;
 
 /// runc writes into these folders, and takes what it finds there for the kernel's files.
-const OF_THE_KERNEL: [&str; 3] = ["/dev", "/proc", "/sys"];
+const KERNEL_FOLDERS: [&str; 3] = ["/dev", "/proc", "/sys"];
 /// runc reads these files, and would wait forever at a pipe.
 const READ_BY_RUNC: [&str; 2] = ["/etc/passwd", "/etc/group"];
 /// As many links as the kernel follows in one path.
@@ -34,7 +34,7 @@ pub(super) fn prepare(root: &Path, view: &Path, mounts: &[Placed]) -> Result<boo
 
 fn prepare_in(view: &Path, mounts: &[Placed]) -> Result<bool, SetupError> {
     let view = Folder::open_root(view)?;
-    for path in OF_THE_KERNEL {
+    for path in KERNEL_FOLDERS {
         if view.status(path).is_ok_and(|it| !it.is_folder()) {
             view.remove_file(path)?;
         }
@@ -64,7 +64,7 @@ fn prepare_in(view: &Path, mounts: &[Placed]) -> Result<bool, SetupError> {
 /// Whether a mount at this path would replace something that runc relies on.
 pub(crate) fn is_of_runc(path: &Path) -> bool {
     path == Path::new("/")
-        || OF_THE_KERNEL.iter().any(|it| path.starts_with(it)) && !path.starts_with("/dev/shm")
+        || KERNEL_FOLDERS.iter().any(|it| path.starts_with(it)) && !path.starts_with("/dev/shm")
 }
 
 fn make_point(view: &Folder, placed: &Placed) -> io::Result<Pinned> {

@@ -25,7 +25,7 @@ use crate::supervisor_socket::AgentLink;
 const TTL_S: u32 = 10;
 /// The maximum number of addresses in an answer. They fit into the 512 bytes that each client takes.
 const ADDRESSES_MAX: usize = 12;
-/// The maximum number of queries of one container that wait for other servers, and the most of its TCP connections.
+/// The maximum number of queries of one container that wait for other servers, and of its TCP connections.
 const WAITING_MAX: usize = 256;
 const QUESTION_BYTES_MAX: usize = 4096;
 /// Programs such as nginx end if a name is unknown at their start. So after its start, the server waits this long for the agent's

@@ -19,7 +19,7 @@ use crate::network::{NAME_SERVER, Namespace};
 
 const PORT: u16 = 53;
 /// The board's file is read again after this time: DHCP may write it after a container has started.
-const READ_AGAIN: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for one server. Clients ask again after 5 s.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
 /// The next server is asked, too, if no answer has come after this time.
@@ -83,7 +83,7 @@ impl Upstream {
 
     fn of_board(&self) -> Vec<SocketAddr> {
         let mut known = self.of_board.lock().unwrap_or_else(PoisonError::into_inner);
-        known.take_if(|(read, _)| read.elapsed() >= READ_AGAIN);
+        known.take_if(|(read, _)| read.elapsed() >= RELOAD_INTERVAL);
         let read = || (Instant::now(), servers(&fs::read(RESOLV_CONF).unwrap_or_default()));
         known.get_or_insert_with(read).1.clone()
     }

@@ -15,8 +15,8 @@ pub(crate) const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 pub(super) const UPLINK: &str = "uplink";
 /// Marks the connections that the router makes in the name of a client. Their replies are for the router.
 pub(super) const MARK: u32 = 1;
-/// The most `nft` processes at once.
-const AT_ONCE_MAX: usize = 8;
+/// The maximum number of `nft` processes at once.
+const PARALLEL_MAX: usize = 8;
 
 /// Loads all rules.
 pub(super) fn load(
@@ -29,7 +29,7 @@ pub(super) fn load(
     let catch = catch(router, interceptor).map_err(NetworkError::Create)?;
     let own = start(&router.namespace, &format!("{plain}{catch}"))?;
     let inside: Vec<_> = router.spaces.iter().zip(names).collect();
-    for some in inside.chunks(AT_ONCE_MAX) {
+    for some in inside.chunks(PARALLEL_MAX) {
         let start = |(namespace, sockets): &(&Namespace, &NameSockets)| {
             start(namespace, &of_container(sockets).map_err(NetworkError::Create)?)
         };

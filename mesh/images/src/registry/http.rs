@@ -17,9 +17,9 @@ use crate::recipe::MANIFEST_BYTES_MAX;
 
 /// The largest answer with a token, bytes. A token can carry a chain of certificates.
 const TOKEN_BYTES_MAX: u64 = 256 * 1024;
-/// So much of an error is read, bytes.
+/// The maximum number of bytes that are read of an error.
 const ERROR_BYTES_MAX: u64 = 16 * 1024;
-/// So much of an error is shown, characters.
+/// The maximum number of characters that are shown of an error.
 const ERROR_CHARS_MAX: usize = 300;
 /// This many redirects of one request are followed.
 const REDIRECTS_MAX: usize = 10;
@@ -41,7 +41,7 @@ pub(super) enum HttpError {
     /// The registry wants other credentials.
     Refused,
     NotFound,
-    /// Another error of the registry, in its words.
+    /// Another error of the registry, with its message.
     Status(StatusCode, String),
     /// The answer has more than this many bytes.
     TooLarge(u64),
@@ -53,7 +53,7 @@ impl From<reqwest::Error> for HttpError {
     }
 }
 
-/// How a registry wants to know who asks.
+/// The authentication method that a registry requires.
 enum Challenge {
     None,
     Password,

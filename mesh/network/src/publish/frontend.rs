@@ -21,7 +21,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 /// still be closing its own socket.
 const TAKEN_AFTER: Duration = Duration::from_millis(500);
 /// The time between two checks of the addresses of the board, for a port that is opened on each of them.
-const ADDRESSES_AGAIN: Duration = Duration::from_secs(2);
+const ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// One port on one address, for one protocol. It is closed when this is dropped.
 pub(super) struct Frontend {
@@ -142,7 +142,7 @@ async fn each_address(
             };
             frontends.entry(host).or_insert_with(open);
         }
-        if let Ok(Err(_board_ends)) = timeout(ADDRESSES_AGAIN, upstream.places.changed()).await {
+        if let Ok(Err(_board_ends)) = timeout(ADDRESS_POLL_INTERVAL, upstream.places.changed()).await {
             return;
         }
     }

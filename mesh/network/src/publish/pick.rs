@@ -138,7 +138,7 @@ impl Picker {
         Some(state.best[chosen].0)
     }
 
-    /// Notes how long an instance has needed to answer a request.
+    /// Records how long an instance has needed to answer a request.
     pub fn observe(&self, place: Place, latency: Duration) {
         self.state().weights.answered(place, latency, Instant::now());
     }
@@ -198,7 +198,7 @@ impl Picker {
         }
     }
 
-    /// Notes that an instance has failed.
+    /// Records that an instance has failed.
     pub(super) fn skip(&self, choice: &impl Choice) {
         self.state().skipped.insert(choice.place(), Instant::now() + SKIP_FOR);
     }

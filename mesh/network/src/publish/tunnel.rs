@@ -44,7 +44,7 @@ const OPEN_MAX: Duration = Duration::from_secs(4);
 const DATAGRAM_CLIENTS_MAX: usize = 1024;
 /// The same for the tunnels to boards of wire version 3, which take fewer clients.
 const OLD_DATAGRAM_CLIENTS_MAX: usize = 128;
-/// The least and the most TCP clients in the tunnels from and to this board. Each one that stalls holds a window of 256 KiB, so
+/// The limits for TCP clients in the tunnels from and to this board. Each one that stalls holds a window of 256 KiB, so
 /// the memory of the board decides.
 const CONNECTIONS_MIN: usize = 512;
 const CONNECTIONS_MAX: usize = 2048;
@@ -68,7 +68,7 @@ pub struct Tunnels {
     sessions: Mutex<BTreeMap<NodeId, Session>>,
     /// The loopback ports that `resolve` has given out, the most recent one last.
     local_proxies: Mutex<Vec<(u16, [Frontend; 2])>>,
-    /// For the clients of entrances.
+    /// For the clients of local proxies.
     pub(super) capacity: Capacity,
     /// For the connections of containers to their neighbours.
     pub(super) calls: Semaphore,

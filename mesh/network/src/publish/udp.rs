@@ -32,7 +32,7 @@ use super::{Capacity, Picker, Task, addresses, allow_absent};
 /// A session without datagrams ends after this time (RFC 4787, REQ-5).
 const IDLE_MAX: Duration = Duration::from_secs(120);
 /// A session ends this long after its instance has withdrawn: answers may be in flight, and no client signals its end.
-const LAST_ANSWERS: Duration = Duration::from_millis(250);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 /// The longest datagram, bytes.
 const DATAGRAM_MAX: usize = 64 * 1024;
 /// The number of datagrams that are forwarded before the task yields.
@@ -207,7 +207,7 @@ async fn open(
         };
         let has_finished = async {
             upstream.withdrawn(&route).await;
-            sleep(LAST_ANSWERS).await;
+            sleep(DRAIN_TIMEOUT).await;
         };
         tokio::select! {
             _ = carry => {}

@@ -8,7 +8,7 @@
 //!                            punch: from a relayed connection to a direct one
 //! ```
 //!
-//! Events of libp2p only note facts. [`Paths::tick`] makes the decisions. A mesh that is in one network has no relay, and then
+//! Events of libp2p only record facts. [`Paths::tick`] makes the decisions. A mesh that is in one network has no relay, and then
 //! nothing here changes a connection.
 
 mod dials;
@@ -214,7 +214,7 @@ impl Paths {
         });
     }
 
-    /// Notes what an event of libp2p says about paths.
+    /// Records what an event of libp2p says about paths.
     pub(super) fn on_event(
         &mut self,
         swarm: &mut libp2p::Swarm<Behaviour>,

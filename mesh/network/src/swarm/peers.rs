@@ -227,7 +227,7 @@ impl Peer {
         self.wake_all(state);
     }
 
-    /// Notes that a stranger says that it is a client. False if it is a member, or has said so before.
+    /// Records that a stranger says that it is a client. False if it is a member, or has said so before.
     pub(super) fn claim_client(&self) -> bool {
         let mut state = self.lock();
         let is_first = !state.admitted && state.client.is_none();
@@ -502,7 +502,7 @@ impl State {
         }
     }
 
-    /// The inbound bulk substreams for these kind, and their maximum.
+    /// The inbound bulk substreams of this kind, and their maximum.
     fn inbound(&mut self, kind: StreamKind) -> (&mut usize, usize) {
         let most = match kind {
             StreamKind::States | StreamKind::Updates => BULK_INBOUND_MAX,

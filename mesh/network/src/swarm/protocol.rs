@@ -1,6 +1,6 @@
 //! The names of the protocols, and which of them an inbound substream may choose.
 //!
-//! Negotiation is libp2p's multistream-select; nothing more happens here than handing the naked
+//! Negotiation is libp2p's multistream-select; nothing more happens here than handing the raw
 //! substream on together with the name that was agreed on.
 
 use std::convert::Infallible;

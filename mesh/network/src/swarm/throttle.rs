@@ -52,7 +52,7 @@ impl Throttle {
         Poll::Ready(level.as_ref().map_or(wanted, |level| wanted.min(burst(level) as usize + 1)))
     }
 
-    /// Notes that this many bytes have passed.
+    /// Records that this many bytes have passed.
     pub(super) fn pay(&mut self, bytes: usize) {
         let mut level = self.limit.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (now, Some(level)) = (Instant::now(), level.as_mut()) else { return };

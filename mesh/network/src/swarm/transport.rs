@@ -1,6 +1,6 @@
 //! The two network transports: QUIC, and TCP with Noise and Yamux. Both prove the peer's key.
 //!
-//! [`FreshPorts`] corrects two habits of libp2p's TCP transport. First, it dials from the port on which it
+//! [`FreshPorts`] corrects two behaviours of libp2p's TCP transport. First, it dials from the port on which it
 //! listens: two nodes that dial each other at once then collide in a TCP simultaneous open, and a dial soon
 //! after a close fails because of `TIME_WAIT`. Second, it listens with `SO_REUSEPORT`: a second process of
 //! the same user then binds the same port without an error, and gets half of the connections.
@@ -33,9 +33,9 @@ use super::limits::Backoff;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(8);
 /// TCP to another network waits this long. Only a QUIC connection tells the outside port that a hole punch needs.
 const QUIC_HEAD_START: Duration = Duration::from_millis(300);
-/// A QUIC connection without a sign of life for this long is dead.
+/// A QUIC connection without any packet for this long is dead.
 const QUIC_IDLE_TIMEOUT: Duration = Duration::from_secs(12);
-/// QUIC sends a sign of life this often; at least two fit into the idle timeout.
+/// QUIC sends a keep-alive this often; at least two fit into the idle timeout.
 const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(4);
 /// Bytes that a peer may have sent us on one QUIC stream, and that we have not read yet.
 const QUIC_STREAM_WINDOW_BYTES: u32 = 512 * 1024;

@@ -1,6 +1,6 @@
 //! How a shim starts: detached from the agent, alone in its folder, listening.
 //!
-//! `shim --dir FOLDER` makes a session of its own. There it starts the shim proper (`--serve`), the process that writes to
+//! `shim --dir FOLDER` makes a session of its own. There it starts the main shim process (`--serve`), the process that writes to
 //! the disk (`--write`), and the one that keeps the floating addresses, if there are any (`--address`). It waits until the
 //! shim listens, and ends. So the agent is not the shim's parent and need not reap it, and an exit code tells the agent
 //! whether the shim is there.
@@ -50,14 +50,14 @@ enum LaunchError {
     Locked { dir: PathBuf },
     #[error("the shim died at once; see {}", complaints.display())]
     Died { complaints: PathBuf },
-    /// The error of the shim proper, as that process has printed it.
+    /// The error of the main shim process, as that process has printed it.
     #[error("{0}")]
     Reported(String),
     #[error("shim: {0}")]
     Serve(#[source] io::Error),
 }
 
-/// `shim --dir FOLDER`: starts the shim proper and returns when it listens.
+/// `shim --dir FOLDER`: starts the main shim process and returns when it listens.
 pub(crate) fn launch_main(dir: &Path) -> ExitCode {
     match launch(dir) {
         Ok(()) => ExitCode::SUCCESS,
@@ -68,7 +68,7 @@ pub(crate) fn launch_main(dir: &Path) -> ExitCode {
     }
 }
 
-/// `shim --dir FOLDER --serve`: the shim proper.
+/// `shim --dir FOLDER --serve`: the main shim process.
 pub(crate) fn serve_main(dir: &Path) -> ExitCode {
     let served = Shim::open(dir).and_then(|shim| {
         println!("{READY}");

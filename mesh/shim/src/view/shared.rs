@@ -48,7 +48,7 @@ impl Shared {
         let Ok(all) = Folder::open_root("/") else { return };
         let put = all.make_folders(&self.place, 0o700).and_then(|it| attach(&self.copy, &it));
         if put.is_err() {
-            // An empty folder would pass for the copy.
+            // An empty folder would be mistaken for the copy.
             let _ = all.remove_folder(&self.place);
         }
     }

@@ -78,7 +78,8 @@ async fn views(
     let mut views = client.query(|_, node| node.scaling_views(Time(now_ns()))).await?;
     views.values_mut().for_each(|view| metrics::measure(view, &telemetry));
     let services = views.values().flat_map(|view| &view.services);
-    client.record_demand(services.filter_map(|it| Some((it.name.clone(), it.demand_millicores()?))));
+    client
+        .record_demand(services.filter_map(|it| Some((it.name.clone(), it.demand_millicores()?))));
     Ok(views)
 }
 

@@ -19,18 +19,27 @@ use crate::api::schema::{Imported, Pull, Pulled};
 
 type BodyResult = Result<Bytes, BytesRejection>;
 
-pub(super) async fn image(State(board): State<Board>, body: BodyResult) -> Result<Response, Problem> {
+pub(super) async fn image(
+    State(board): State<Board>,
+    body: BodyResult,
+) -> Result<Response, Problem> {
     let digest = board.node.import_image(path(&board, body)?).await;
     let digest = digest.map_err(|why| Problem::bad_request("image", why))?;
     answer(&Imported { digest })
 }
 
-pub(super) async fn files(State(board): State<Board>, body: BodyResult) -> Result<Response, Problem> {
+pub(super) async fn files(
+    State(board): State<Board>,
+    body: BodyResult,
+) -> Result<Response, Problem> {
     let seed = board.node.import_files(path(&board, body)?).await;
     answer(&seed.map_err(|why| Problem::bad_request("import", why))?)
 }
 
-pub(super) async fn pull(State(board): State<Board>, body: BodyResult) -> Result<Response, Problem> {
+pub(super) async fn pull(
+    State(board): State<Board>,
+    body: BodyResult,
+) -> Result<Response, Problem> {
     refuse_services(&board)?;
     let Pull { image, logins } = serde_json::from_slice(&whole(body, CONTAINERS_BYTES_MAX)?)
         .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;

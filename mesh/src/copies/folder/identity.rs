@@ -100,13 +100,13 @@ impl StateFolder {
         let advice =
             format!("; to continue without it, remove {}", self.service.join(NOTE).display());
         match (note.elsewhere, self.device) {
-            (false, Some(_)) if empty => {
-                FolderMatch::Empty(format!("its state folder {shown} is empty, and had files{advice}"))
-            }
+            (false, Some(_)) if empty => FolderMatch::Empty(format!(
+                "its state folder {shown} is empty, and had files{advice}"
+            )),
             (false, _) => FolderMatch::Same,
-            (true, None) => {
-                FolderMatch::Missing(format!("its disk is not mounted: {shown} is not there{advice}"))
-            }
+            (true, None) => FolderMatch::Missing(format!(
+                "its disk is not mounted: {shown} is not there{advice}"
+            )),
             (true, Some(_)) if empty && !same_disk => {
                 FolderMatch::New(format!("the disk that is mounted at {shown} is empty{advice}"))
             }

@@ -1,6 +1,6 @@
 //! Proves that a folder is unchanged while its service keeps running.
 //!
-//! A folder is *idle* after a scan that found no change, if the times of each file are a proof and no process has one of them
+//! A folder is *idle* after a scan that found no change, if the times of each file are reliable and no process has one of them
 //! mapped. From then on each change leaves a trace that stays: a system call is reported, and the first store into a new mapping
 //! changes the times of the file. So no freeze is needed to see all traces, and no list of open files.
 
@@ -15,7 +15,7 @@ use crate::path::RelPath;
 const ENTRIES_MAX: usize = 1_000;
 
 impl TrackedFolder {
-    /// Marks the folder as idle, if possible. Call it after a look for which the service was paused, and before the service
+    /// Marks the folder as idle, if possible. Call it after a scan for which the service was paused, and before the service
     /// continues. `mappings` gives its [`shared_mappings`](crate::capture::shared_mappings).
     pub fn rest(&mut self, now_ns: i64, mappings: impl FnOnce() -> Option<BTreeSet<u64>>) {
         let is_known = !self.changed && self.postponed.is_empty() && self.watch.is_some();

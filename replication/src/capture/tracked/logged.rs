@@ -44,7 +44,7 @@ struct Job<'s> {
     still: bool,
     chunk_bytes: u32,
     sink: &'s mut dyn ChunkSink,
-    /// The entries that are in doubt, as they were.
+    /// The entries that may have changed, with their previous values.
     before: BTreeMap<RelPath, Known>,
     /// For each file among them: one of its names there, and the parts to read again.
     stale: BTreeMap<Inode, (RelPath, Ranges)>,
@@ -73,7 +73,7 @@ impl TrackedFolder {
     /// them, unless [`TrackedFolder::doubt`] was called in between.
     ///
     /// # Errors
-    /// A file cannot be read, or the sink refuses.
+    /// A file cannot be read, or the sink returns an error.
     pub fn scan_logged(
         &mut self,
         root: &Folder,
@@ -330,7 +330,7 @@ impl<'s> Job<'s> {
         Self { still, chunk_bytes, sink, before, stale, lost, hard_links }
     }
 
-    /// Notes which parts of the dirty files must be read again.
+    /// Records which parts of the dirty files must be read again.
     fn mark_stale(&mut self, touched: &Touched, checks_sink: bool) {
         let mark = |inode: Inode, body: &FileBody, parts: &mut Ranges| {
             let written = touched.files.get(&inode.1).into_iter().flat_map(Ranges::ranges);

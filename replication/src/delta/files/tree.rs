@@ -1,4 +1,4 @@
-//! Ordinary files and folders as states. Their chunks are read where they lie.
+//! Ordinary files and folders as states. Their chunks are read in place.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ pub struct FileChunks {
 }
 
 impl FileChunks {
-    /// Reads a folder as a state with all its metadata, and notes the place of each chunk.
+    /// Reads a folder as a state with all its metadata, and records the place of each chunk.
     pub fn capture(&mut self, folder: &Path) -> Result<SealedManifest, FileError> {
         let options = CaptureOptions {
             ckpt: FOLDER,

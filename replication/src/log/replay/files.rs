@@ -110,7 +110,7 @@ pub(super) fn punch(file: &File, offset: u64, length: u64) -> io::Result<()> {
     (offset..end).step_by(ZEROS_BYTES).try_for_each(write)
 }
 
-/// Most files that are open at once: well below the usual limit of 1,024 descriptors.
+/// The maximum number of files that are open at once: well below the usual limit of 1,024 descriptors.
 const OPEN_MAX: usize = 128;
 /// This many zeros are written at once where the file system has no holes.
 const ZEROS_BYTES: usize = 64 << 10;

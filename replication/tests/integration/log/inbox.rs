@@ -1,4 +1,4 @@
-//! The inbox on a disk that loses power, fails and rots.
+//! The inbox on a disk that loses power, fails and corrupts data.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ fn open(disk: &MemVfs) -> Result<Inbox, LogError> {
     Inbox::open_on(Arc::new(disk.clone()), ckpt(1))
 }
 
-/// Sends everything, and syncs after every few pieces. Notes each receipt.
+/// Sends everything, and syncs after every few pieces. Records each receipt.
 fn send(disk: &MemVfs, all: &Pieces, every: usize, receipt: &mut Position) -> Result<(), LogError> {
     let mut inbox = open(disk)?;
     assert!(inbox.end() >= *receipt, "{} is before the receipt {receipt}", inbox.end());

@@ -91,7 +91,7 @@ impl IdleTimer {
         !self.is_busy.get() && !self.is_blocked.get()
     }
 
-    fn note_write<T>(&self, written: Poll<T>) -> Poll<T> {
+    fn record_write<T>(&self, written: Poll<T>) -> Poll<T> {
         // The client's time begins with the first write that must wait.
         let was_blocked = self.is_blocked.replace(written.is_pending());
         if written.is_ready() || !was_blocked {
@@ -141,7 +141,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Watched<'_, T> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.0).poll_write(cx, bytes);
-        self.1.note_write(written)
+        self.1.record_write(written)
     }
 
     fn poll_write_vectored(
@@ -150,7 +150,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Watched<'_, T> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.0).poll_write_vectored(cx, slices);
-        self.1.note_write(written)
+        self.1.record_write(written)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -41,7 +41,7 @@ pub(super) struct Port {
     pub(super) counters: RefCell<Arc<Counters>>,
     /// False if the port is gone or does not speak HTTP.
     pub(super) is_open: Cell<bool>,
-    /// Those that take requests.
+    /// The instances that take requests.
     instances: RefCell<Vec<Rc<Instance>>>,
     /// The ordinals of all instances, also of those that another board is taking over.
     ordinals: RefCell<Vec<u16>>,
@@ -59,7 +59,7 @@ type Turn = (Instant, u64);
 #[derive(Clone)]
 pub(super) struct Selector {
     pub(super) shard: Option<u16>,
-    /// Those to which it is connecting already.
+    /// The instances to which the request is connecting already.
     pub(super) except: Vec<Place>,
 }
 
@@ -130,7 +130,7 @@ impl Port {
         }
     }
 
-    /// Takes the present places.
+    /// Updates the locations of the instances.
     fn update(self: &Rc<Self>, upstream: &mut Upstream, traffic: &Traffic) {
         let (routes, mut old) = (upstream.routes(), self.instances.take());
         let places = upstream.places.borrow().clone();
@@ -252,7 +252,7 @@ impl Port {
         Some(give)
     }
 
-    /// Notes that an instance has not taken a connection. Waiting requests try it again after a pause.
+    /// Records that an instance has not taken a connection. Waiting requests try it again after a pause.
     pub(super) fn backoff(self: &Rc<Self>, instance: &Rc<Instance>) {
         self.picker.skip(instance);
         instance.counters.borrow().failures.add(1);

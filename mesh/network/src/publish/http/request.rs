@@ -25,7 +25,7 @@ use crate::publish::tcp::HOLD;
 /// The maximum number of attempts for a GET or HEAD. The request itself may be what kills the instances.
 const SENDS_MAX: u32 = 3;
 /// For the weights, a response with 5xx has taken at least this time. An instance that fails fast must not attract requests.
-const FAILURE_TAKES: Duration = Duration::from_secs(5);
+const FAILURE_LATENCY_MIN: Duration = Duration::from_secs(5);
 /// A request whose client has left before the response counts with this status, as in nginx.
 const ABANDONED: u16 = 499;
 
@@ -106,7 +106,7 @@ impl Drop for Exchange<'_> {
             None => self.status == ABANDONED && self.caller.idle_timer.awaits_body.get(),
         };
         if let Some((instance, at)) = sent.as_ref().filter(|_| !has_waited_for_client) {
-            let least = if self.status >= 500 { FAILURE_TAKES } else { Duration::ZERO };
+            let least = if self.status >= 500 { FAILURE_LATENCY_MIN } else { Duration::ZERO };
             port.picker.observe(instance.place(), least.max(now - *at));
         }
         let counters = sent.as_ref().map_or(&port.counters, |(it, _)| &it.counters).borrow();

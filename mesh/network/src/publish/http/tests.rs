@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 type Stream = BufReader<TcpStream>;
 
-/// The published port of `web`. The tests play its instances.
+/// The published port of `web`. The tests simulate its instances.
 struct Web {
     address: SocketAddr,
     instances: Vec<TcpListener>,

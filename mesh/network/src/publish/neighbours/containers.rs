@@ -22,8 +22,8 @@ use crate::publish::{Picker, Task, Tunnels, tcp, udp};
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
 /// The longest pause between two polls for a supervisor. Its name server waits for the first list of neighbours.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(400);
-/// The longest time between two questions for the descriptions of a neighbour. Its health changes without a report.
-const DESCRIBE_AGAIN: Duration = Duration::from_secs(2);
+/// The longest time between two requests for the descriptions of a neighbour. Its health changes without a report.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of bytes of the descriptions of all neighbours. They must fit into a frame of the supervisor socket.
 const DESCRIBED_BYTES_MAX: usize = 8 << 20;
 
@@ -115,7 +115,7 @@ async fn describe(tunnels: Arc<Tunnels>, (own, other): (String, String), describ
             sleep(pause).await;
         };
         pause = tokio::select! {
-            () = ask => (pause * 2).min(DESCRIBE_AGAIN),
+            () = ask => (pause * 2).min(REFRESH_INTERVAL),
             () = upstream.moved(route.as_ref()) => POLL_INTERVAL_MIN,
         };
     }

@@ -78,7 +78,7 @@ struct Instance {
 }
 
 impl Weights {
-    /// Notes that a client could go to these instances, and makes a step if one is due.
+    /// Records that a client could go to these instances, and makes a step if one is due.
     pub(super) fn offer(&mut self, choices: &[impl Choice], cpu: Option<&FreeCpu>, now: Instant) {
         let mut has_changed = false;
         for choice in choices {

@@ -48,7 +48,7 @@ impl Handshakes {
         Some(lost)
     }
 
-    /// Among equals, only a slow handshake is displaced. Otherwise no handshake would finish in a crowd.
+    /// Among equals, only a slow handshake is displaced. Otherwise no handshake would finish under high load.
     fn displaced_by(&self, source: Source, now: Instant) -> Option<usize> {
         let at = Source::first_of_busiest(&self.open)?;
         let (busiest, oldest) = &self.open[at];

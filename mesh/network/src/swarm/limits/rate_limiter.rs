@@ -79,7 +79,7 @@ impl RateLimiter {
     pub(in crate::swarm) fn note_garbled(&mut self, member: NodeId, now: Instant) {
         if !self.is_banned(&member, now) {
             let account = self.account(member, now);
-            account.is_garbling |= !account.garbled.take(GARBLED, 1, now);
+            account.is_garbling |= !account.garbled.take(MALFORMED, 1, now);
         }
     }
 
@@ -112,7 +112,7 @@ const OWN: Rate = Rate { per_second: 4096, burst: 16_384 };
 /// The burst holds the records of the largest mesh.
 const GOSSIP: Rate = Rate { per_second: 512, burst: 8192 };
 const TOPICS: Rate = Rate { per_second: 4096, burst: 8192 };
-const GARBLED: Rate = Rate { per_second: 4, burst: 32 };
+const MALFORMED: Rate = Rate { per_second: 4, burst: 32 };
 const ACCOUNTS_MAX: usize = 4096;
 
 #[cfg(test)]

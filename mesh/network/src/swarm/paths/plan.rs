@@ -39,7 +39,7 @@ pub struct Plan {
     pub is_public: bool,
     /// The members that can relay, the best one first. This board may be one of them.
     pub relays: Vec<NodeId>,
-    /// An active gets its lease from the master or from its standby. If the master also relays between the two, its death
+    /// An active gets its lease from the master or from its standby. If the master also relays between the two, its failure
     /// stops both grants. So relayed connections avoid the master.
     pub master: Option<NodeId>,
     /// The members to which this board has a link.

@@ -62,7 +62,7 @@ impl Reach {
         for (peer, (ip, _)) in observed_addresses {
             helpers.entry(*ip).or_default().push(*peer);
         }
-        // A relay stays one while all its guests are away.
+        // A board remains a relay while all members that use it are disconnected.
         self.hosts.retain(|ip, _| helpers.is_empty() || helpers.contains_key(ip));
         let mut ports = self.ports(turn.plan);
         if !ports.iter().all(|port| port.is_quic()) {

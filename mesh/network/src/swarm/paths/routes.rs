@@ -22,7 +22,7 @@ use crate::swarm::gate::without_peer;
 use crate::swarm::peers::Peer;
 
 /// The time for two rounds of hole punches.
-const PUNCHES_TAKE: Duration = Duration::from_secs(30);
+const PUNCH_DURATION: Duration = Duration::from_secs(30);
 
 /// The connections of all peers.
 #[derive(Default)]
@@ -181,7 +181,7 @@ impl Routes {
     /// Whether a connection is still relayed after its first hole punches.
     pub(super) fn stays_relayed(&self, now: Instant) -> bool {
         let mut carriers = self.0.values().filter_map(Bundle::carrier);
-        carriers.any(|(_, it)| it.relay.is_some() && now >= it.since + PUNCHES_TAKE)
+        carriers.any(|(_, it)| it.relay.is_some() && now >= it.since + PUNCH_DURATION)
     }
 
     /// Whether a member answers directly, and has said where it sees this board. DCUtR takes the addresses for a punch
