@@ -39,7 +39,7 @@ pub struct Summary {
     pub runs: u64,
     /// The failures: the line that repeats each run, and its findings.
     pub failures: Vec<(Replay, Vec<Finding>)>,
-    /// Faults injected and felt.
+    /// How many faults were injected, and how many had an effect.
     pub tally: Tally,
     /// For each percentage of loss, the number of runs that had it from the beginning.
     pub losses: BTreeMap<u8, u64>,

@@ -36,7 +36,7 @@ pub struct Disk {
     /// Records that are written but not synced.
     waiting: VecDeque<Waiting>,
     /// Everything before this offset is safe, according to a frame that is safe itself.
-    vouched: usize,
+    confirmed_bytes: usize,
     /// The failure that writes meet at present.
     failure: Option<Failure>,
     /// The current process wrote half of a record. Nothing after it counts.
@@ -122,7 +122,7 @@ impl Disk {
             unwritten_sectors: BTreeMap::new(),
             snapshot_bytes: 0,
             waiting: VecDeque::new(),
-            vouched: 0,
+            confirmed_bytes: 0,
             failure: None,
             short: false,
             failed: false,
@@ -175,7 +175,7 @@ impl Disk {
                 {
                     self.waiting.pop_front();
                     answered.push((op, Ok(())));
-                    self.vouched = vouches;
+                    self.confirmed_bytes = vouches;
                 }
             }
             Some(Doing::Replace { file }) => {
@@ -258,7 +258,7 @@ impl Disk {
     /// Damages safe bytes that are followed by a frame which states that they are safe. Returns false if
     /// there are none: damage in the last frames looks the same as a torn end.
     pub fn damage(&mut self, damage: Damage) -> bool {
-        let (from, upto) = (journal::MAGIC.len(), self.vouched.min(self.file.len()));
+        let (from, upto) = (journal::MAGIC.len(), self.confirmed_bytes.min(self.file.len()));
         if upto <= from {
             return false;
         }
@@ -318,7 +318,8 @@ impl Disk {
 
     /// Replaces the file by a new one, which is safe.
     fn put(&mut self, file: Vec<u8>) {
-        (self.synced, self.snapshot_bytes, self.vouched) = (file.len(), file.len() as u64, 0);
+        (self.synced, self.snapshot_bytes, self.confirmed_bytes) =
+            (file.len(), file.len() as u64, 0);
         self.file = file;
         self.unwritten_sectors.clear();
     }

@@ -34,9 +34,9 @@ pub struct Evidence {
     pub masters: Vec<Master>,
     /// The real state of every instance of the plan, by its name.
     pub services: BTreeMap<String, ServiceEvidence>,
-    /// Why some service would not run again after the death of one board. `None`: all would.
+    /// Why some service would not run again after the failure of one board. `None`: all would.
     pub would_fail: Option<String>,
-    /// Which board has run more heavy instances than it has slots, or would after one death.
+    /// Which board has run more heavy instances than it has slots, or would after one failure.
     pub too_heavy: Option<String>,
     /// Boards that are drained or leaving according to the newest table of any running board, in order.
     pub drained: Vec<NodeId>,

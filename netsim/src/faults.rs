@@ -429,18 +429,18 @@ pub enum Fault {
         back: usize,
     },
     /// The operator lets this board run a service with the state that it has. Boards with newer states are
-    /// said to be gone for ever.
+    /// declared gone forever.
     Recover {
         /// The name of the service.
         service: String,
         /// The board.
         node: BoardIndex,
     },
-    /// The operator lets this board decide alone, by force. Most of the voters are said to be gone for ever.
+    /// The operator lets this board decide alone, by force. Most of the voters are declared gone forever.
     RecoverMesh {
         /// The board.
         node: BoardIndex,
-        /// The boards that are said to be gone.
+        /// The boards that are declared gone.
         dead: Vec<BoardIndex>,
     },
     /// The operator revokes the identity of the board. Its agent stops when it hears of the revocation. When

@@ -71,7 +71,7 @@ impl Ledger<'_> {
         kill(hardware, &self.own(board), &Vec::from_iter(sent), deaths)
     }
 
-    /// How many instances a board would run after the death of `dead`.
+    /// How many instances a board would run after the failure of `dead`.
     pub fn count_without(&self, board: NodeId, dead: NodeId) -> u64 {
         let comes =
             |row: &Row| row.active == dead && [row.standby, row.fill].contains(&Some(board));

@@ -96,7 +96,7 @@ pub struct Outcome {
     pub bytes: u64,
     /// Segments lost.
     pub lost: u64,
-    /// Faults injected and felt.
+    /// How many faults were injected, and how many had an effect.
     pub tally: Tally,
     /// Time from `heal_at` until all boards agreed.
     pub settled_after: Option<Nanos>,

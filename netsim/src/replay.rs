@@ -219,7 +219,7 @@ mod tests {
         }
         let drawn: Replay = "swarm/1 seed=42".parse().unwrap();
         assert_eq!(drawn.to_string(), format!("swarm/1 nodes={} seed=42", swarm::boards(42)));
-        for (line, said) in [
+        for (line, expected) in [
             ("", "not a replay line"),
             ("swarm/2 seed=1", "not a replay line"),
             ("swarm/1 sed=1", "unknown key `sed`"),
@@ -234,7 +234,7 @@ mod tests {
             ("plan/1 { nodes = 1, horizon = \"1s\" }\nmore = 1", "is not a plan"),
         ] {
             let error = line.parse::<Replay>().unwrap_err().to_string();
-            assert!(error.contains(said), "{line}: {error}");
+            assert!(error.contains(expected), "{line}: {error}");
         }
         let dropped: Replay = "swarm/1 nodes=3 seed=1 drop=100000".parse().unwrap();
         assert!(dropped.plan().unwrap_err().to_string().contains("counted from 0"));

@@ -109,7 +109,7 @@ pub struct World {
     watch: Watch,
     /// Faults of the schedule that have begun, made a difference and not ended.
     begun: BTreeSet<u32>,
-    felt: BTreeSet<u32>,
+    effective: BTreeSet<u32>,
     active: BTreeSet<u32>,
     /// Faults that still wait for their cue.
     waiting: Vec<u32>,
@@ -132,7 +132,7 @@ pub struct World {
     master_after: Option<Nanos>,
     voters_after: Option<Nanos>,
     /// True if so many voters are lost forever that nobody can be elected.
-    bereft: bool,
+    quorum_lost: bool,
     /// Comparisons of views since the faults: when, by which board and with which member.
     compared: Vec<(Nanos, BoardIndex, NodeId)>,
     /// What was still wrong at the last check whether the mesh has converged.
@@ -185,7 +185,7 @@ impl World {
             protected_after: None,
             watch,
             begun: BTreeSet::new(),
-            felt: BTreeSet::new(),
+            effective: BTreeSet::new(),
             active: BTreeSet::new(),
             waiting: Vec::new(),
             images: BTreeMap::new(),
@@ -198,7 +198,7 @@ impl World {
             settled_after: None,
             master_after: None,
             voters_after: None,
-            bereft: false,
+            quorum_lost: false,
             compared: Vec::new(),
             unsettled: None,
             over: false,
@@ -298,7 +298,7 @@ impl World {
             }
         }
         let (trace, findings, mut deeds) = self.watch.finish(self.now);
-        deeds.judged(self.master_after, self.voters_after, self.bereft);
+        deeds.judged(self.master_after, self.voters_after, self.quorum_lost);
         deeds.served(self.serving_after, self.protected_after, self.orphans);
         Outcome {
             findings,
@@ -309,7 +309,7 @@ impl World {
             messages: self.messages,
             bytes: self.bytes,
             lost: self.net.lost,
-            tally: Tally::of(&self.plan.schedule, &self.begun, &self.felt),
+            tally: Tally::of(&self.plan.schedule, &self.begun, &self.effective),
             settled_after: self.settled_after,
             deeds,
         }

@@ -80,7 +80,7 @@
 //! **Not covered**: liveness; states of services (`ready`, lineage, commits), because the service here has
 //! none; replacing a standby (rule `former-standby-ignored`) or a voter (rule `joint-majority`), growth,
 //! planned moves and `Release`, a master that hands its role over, `rm`, `recover --force`; boards that are
-//! master and worker at once (except for that death), and more than one service; a crash of the master together
+//! master and worker at once (except for that failure), and more than one service; a crash of the master together
 //! with a takeover from an active that has grants (its silence and its step-down are covered); more than one
 //! crash in a run, more than two terms with workers or three without; presets that differ; disks that return
 //! wrong data. The model is kept equal to the core manually. It does not notice a change there. The mutants of

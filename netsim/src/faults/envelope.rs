@@ -27,7 +27,7 @@ const BROKEN_BY_CLONE: &[&str] = &[
     "what-is-chosen-is-kept",
 ];
 
-/// Boards that were said to be gone forever still exist, and continue to decide.
+/// Boards that were declared gone forever still exist, and continue to decide.
 const BROKEN_BY_FALSE_RECOVERY: &[&str] = &[
     "acknowledged-commits-are-kept",
     "acknowledged-states-are-durable",

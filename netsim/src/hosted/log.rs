@@ -29,7 +29,7 @@ pub struct Note<E> {
     pub board: BoardIndex,
     /// The epoch of the service.
     pub epoch: u64,
-    /// What the service noted.
+    /// What the service logged.
     pub event: E,
 }
 

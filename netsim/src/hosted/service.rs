@@ -70,7 +70,7 @@ impl Running {
             fenced: watch::channel(false).0,
             ended: AtomicBool::new(false),
             deeds: Mutex::default(),
-            news: Notify::new(),
+            changed: Notify::new(),
             answers: Mutex::default(),
             tickets,
         });
@@ -121,7 +121,7 @@ impl Running {
             let present = Present { since: Some(self.granted.since), ..self.present(spot) };
             let now = present.during(|| {
                 self.runtime.block_on(async {
-                    let _time_is_over = timeout_at(until, self.granted.news.notified()).await;
+                    let _time_is_over = timeout_at(until, self.granted.changed.notified()).await;
                     Instant::now()
                 })
             });
@@ -266,7 +266,7 @@ struct Granted {
     /// Its actions and wishes that the world has not handled.
     deeds: Mutex<Vec<Deed>>,
     /// Wakes the runtime when there is such an action.
-    news: Notify,
+    changed: Notify,
     answers: Mutex<BTreeMap<u64, oneshot::Sender<CommitOutcome>>>,
     tickets: Arc<AtomicU64>,
 }
@@ -279,7 +279,7 @@ impl Granted {
 
     fn does(&self, deed: Deed) {
         locked(&self.deeds).push(deed);
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 }
 

@@ -45,7 +45,7 @@ pub(super) struct NPlusK {
 
 /// The new roles of one board in one table.
 #[derive(Default)]
-struct Given {
+struct Assigned {
     /// The highest `spare` of the instances that keep the spare capacity free. 0: there is none.
     deaths: usize,
     /// The actives of those instances that ask for nothing.
@@ -73,8 +73,8 @@ impl NPlusK {
     }
 
     /// The boards that the master has chosen for a role.
-    fn given(&self, before: &Table, after: &Table, now: Nanos) -> BTreeMap<NodeId, Given> {
-        let mut given: BTreeMap<NodeId, Given> = BTreeMap::new();
+    fn given(&self, before: &Table, after: &Table, now: Nanos) -> BTreeMap<NodeId, Assigned> {
+        let mut given: BTreeMap<NodeId, Assigned> = BTreeMap::new();
         for row in &after.rows {
             let old = before.row(&row.instance());
             let is_new =

@@ -1,7 +1,7 @@
 //! At most one container of an instance runs at any moment of true time.
 //!
 //! A container counts from its first instruction to the last one that it could have run, frozen or not. It
-//! lives under its shim, so the end of the agent changes nothing here. While the whole board sleeps, the
+//! runs under its shim, so the end of the agent changes nothing here. While the whole board sleeps, the
 //! container does not count, because the shim checks its clock first when the board wakes up. A container
 //! that continues without a lease under `on-isolation = "keep-running"` does not count either, because its
 //! owner accepts that another board may run the service too.

@@ -24,7 +24,7 @@ use crate::time::{Nanos, SECOND};
 
 /// The longest time between two packets on an open connection, while the processes at its ends run.
 pub(crate) const KEEP_ALIVE: Nanos = 4 * SECOND;
-/// How long a mapping lives without a packet outward, unless the fault sets another time. It is the least
+/// How long a mapping lasts without a packet outward, unless the fault sets another time. It is the least
 /// that RFC 4787 (REQ-5) requires. Many devices use 30 s.
 pub const EXPIRES: Nanos = 120 * SECOND;
 
@@ -69,7 +69,7 @@ struct Nat {
     /// For each peer, the time when the board last sent to it.
     sent: BTreeMap<BoardIndex, Nanos>,
     /// The NAT has held a packet back, or a mapping has ended.
-    felt: bool,
+    had_effect: bool,
 }
 
 /// The effect of a packet outward.
@@ -134,7 +134,7 @@ impl Nats {
             return false;
         }
         let sent = peers.iter().map(|peer| (*peer, now)).collect();
-        self.0.insert(board, Nat { kind, sent, felt: false });
+        self.0.insert(board, Nat { kind, sent, had_effect: false });
         true
     }
 
@@ -150,7 +150,7 @@ impl Nats {
 
     /// Whether the NAT has made a difference since the last call.
     pub(crate) fn take_felt(&mut self, board: BoardIndex) -> bool {
-        self.0.get_mut(&board).is_some_and(|nat| std::mem::take(&mut nat.felt))
+        self.0.get_mut(&board).is_some_and(|nat| std::mem::take(&mut nat.had_effect))
     }
 
     /// Whether a packet of an existing connection comes in.
@@ -186,7 +186,7 @@ impl Net {
     ) {
         let Some(nat) = self.nats.0.get_mut(&from) else { return };
         let does = nat.outward(now, to);
-        nat.felt |= matches!(does, Outward::Moves(_));
+        nat.had_effect |= matches!(does, Outward::Moves(_));
         let ends = match does {
             Outward::Refreshes => return,
             Outward::Opens | Outward::Moves(_) => self.ends_of(from),
@@ -203,12 +203,12 @@ impl Net {
         }
     }
 
-    /// Whether the receiver's NAT holds back the packets of a connection. If so, the NAT counts as felt.
+    /// Whether the receiver's NAT holds back the packets of a connection. If so, the NAT counts as effective.
     pub(super) fn nat_blocks(&mut self, now: Nanos, conn: ConnIndex, direction: u8) -> bool {
         let (from, to) = (self.hop(conn, 1 - direction), self.end(conn, 1 - direction).board);
         let nat_blocks = !self.nats.lets_in(now, from, to);
         if nat_blocks && let Some(nat) = self.nats.0.get_mut(&to) {
-            nat.felt = true;
+            nat.had_effect = true;
         }
         nat_blocks
     }

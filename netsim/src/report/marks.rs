@@ -32,25 +32,27 @@ pub(super) fn mark(words: &Words, seen: &Observation<'_>) -> Option<Mark> {
     let of_mesh = matches!(seen.what, What::Fault(..) | What::Healed);
     let (kind, weight, label, text) = match seen.what {
         What::Boot(boot) if boot.life == 1 => {
-            said("boot", 3, "starts", "starts for the first time")
+            caption("boot", 3, "starts", "starts for the first time")
         }
         What::Boot(boot) => {
-            said("boot", 3, "restarts", &format!("starts again as process {}", boot.life))
+            caption("boot", 3, "restarts", &format!("starts again as process {}", boot.life))
         }
-        What::Gone { how } => said("gone", 3, how, &format!("its process has ended: {how}")),
-        What::DiskLost => said("gone", 3, "disk lost", "its disk is lost"),
-        What::SetBack => said("gone", 3, "set back", "an old journal was put back"),
-        What::Paused(true) => said("pause", 2, "paused", "its process is paused"),
-        What::Paused(false) => said("pause", 2, "continues", "its process continues"),
+        What::Gone { how } => caption("gone", 3, how, &format!("its process has ended: {how}")),
+        What::DiskLost => caption("gone", 3, "disk lost", "its disk is lost"),
+        What::SetBack => caption("gone", 3, "set back", "an old journal was put back"),
+        What::Paused(true) => caption("pause", 2, "paused", "its process is paused"),
+        What::Paused(false) => caption("pause", 2, "continues", "its process continues"),
         What::Fault(fault, true) => fault_begins(fault),
-        What::Fault(fault, false) => said("fault", 2, "ends", &format!("{} ends", describe(fault))),
-        What::Healed => said("fault", 3, "healed", "all faults have ended"),
+        What::Fault(fault, false) => {
+            caption("fault", 2, "ends", &format!("{} ends", describe(fault)))
+        }
+        What::Healed => caption("fault", 3, "healed", "all faults have ended"),
         What::Service(event) => service(event)?,
         What::Effect(Effect::Event(event)) => self::event(words, event)?,
         What::Effect(Effect::Persist { record, .. }) => self::record(words, record)?,
         What::Effect(Effect::Stop { instance, kill }) => {
             let how = if *kill { "kills" } else { "stops" };
-            said("ends", 2, &format!("{how} {instance}"), &format!("{how} {instance}"))
+            caption("ends", 2, &format!("{how} {instance}"), &format!("{how} {instance}"))
         }
         _ => return None,
     };
@@ -60,18 +62,18 @@ pub(super) fn mark(words: &Words, seen: &Observation<'_>) -> Option<Mark> {
 /// A board has started to believe that it is master.
 pub(super) fn on_elected(board: BoardIndex, term: u64) -> Mark {
     let (kind, weight, label, text) =
-        said("master", 3, &format!("master {term}"), &format!("becomes master in term {term}"));
+        caption("master", 3, &format!("master {term}"), &format!("becomes master in term {term}"));
     Mark { board: Some(board), kind, weight, label, text }
 }
 
-fn said(kind: &'static str, weight: u8, label: &str, text: &str) -> Said {
+fn caption(kind: &'static str, weight: u8, label: &str, text: &str) -> Said {
     (kind, weight, label.to_owned(), text.to_owned())
 }
 
 fn fault_begins(fault: &Fault) -> Said {
     let text = describe(fault);
     let begins = if fault.is_moment() { text.clone() } else { format!("{text} begins") };
-    said("fault", 3, fault.name(), &begins)
+    caption("fault", 3, fault.name(), &begins)
 }
 
 fn point(point: &Option<Point>) -> String {
@@ -87,7 +89,7 @@ fn service(event: &ServiceEvent) -> Option<Said> {
 
 fn about_runs(event: &ServiceEvent) -> Option<Said> {
     Some(match event {
-        ServiceEvent::Begins { instance, epoch, run, from, .. } => said(
+        ServiceEvent::Begins { instance, epoch, run, from, .. } => caption(
             "runs",
             3,
             &format!("{instance} runs, e{epoch}"),
@@ -96,7 +98,7 @@ fn about_runs(event: &ServiceEvent) -> Option<Said> {
                 point(from)
             ),
         ),
-        ServiceEvent::Ends { instance, run, left, how } => said(
+        ServiceEvent::Ends { instance, run, left, how } => caption(
             "ends",
             3,
             &format!("{instance} ends"),
@@ -104,23 +106,23 @@ fn about_runs(event: &ServiceEvent) -> Option<Said> {
         ),
         ServiceEvent::Sleeps { instance, run } => {
             let text = format!("{instance} sleeps with its board: run {run}");
-            said("ends", 3, &format!("{instance} sleeps"), &text)
+            caption("ends", 3, &format!("{instance} sleeps"), &text)
         }
         ServiceEvent::Wakes { instance, run, epoch } => {
             let text = format!("{instance} wakes up with its board: epoch {epoch}, run {run}");
-            said("runs", 3, &format!("{instance} wakes"), &text)
+            caption("runs", 3, &format!("{instance} wakes"), &text)
         }
         ServiceEvent::Isolated { instance, run } => {
             let text = format!(
                 "{instance} continues without a lease, as its `on-isolation` says: run {run}"
             );
-            said("runs", 3, &format!("{instance} isolated"), &text)
+            caption("runs", 3, &format!("{instance} isolated"), &text)
         }
         ServiceEvent::Connected { instance, run, epoch } => {
             let text = format!("{instance} gets a lease again: epoch {epoch}, run {run}");
-            said("runs", 3, &format!("{instance} leased"), &text)
+            caption("runs", 3, &format!("{instance} leased"), &text)
         }
-        ServiceEvent::Works { instance, due, number } => said(
+        ServiceEvent::Works { instance, due, number } => caption(
             "runs",
             2,
             &format!("{instance} #{number}"),
@@ -128,7 +130,7 @@ fn about_runs(event: &ServiceEvent) -> Option<Said> {
         ),
         ServiceEvent::Answered { instance, .. } => {
             let text = format!("the operator has the answer to the order about {instance}");
-            said("order", 2, &format!("{instance} answered"), &text)
+            caption("order", 2, &format!("{instance} answered"), &text)
         }
         _ => return None,
     })
@@ -142,26 +144,26 @@ fn about_data(event: &ServiceEvent) -> Option<Said> {
             let text = format!(
                 "a client of {instance} gets the answer that everything up to {upto} is kept"
             );
-            said("ack", 1, &format!("{instance} ack"), &text)
+            caption("ack", 1, &format!("{instance} ack"), &text)
         }
         ServiceEvent::Kept { instance, id, point: state } => {
             let (id, state) = (format!("{}/{}", id.epoch.0, id.seq), point(state));
             let text = format!("keeps state {id} of {instance} on its disk: {state}");
-            said("kept", 1, &format!("keeps {id}"), &text)
+            caption("kept", 1, &format!("keeps {id}"), &text)
         }
-        ServiceEvent::StateLost => said("gone", 3, "states lost", "all states on it are lost"),
+        ServiceEvent::StateLost => caption("gone", 3, "states lost", "all states on it are lost"),
         ServiceEvent::Anew { instance } => {
             let text = format!("a new service has the name {instance} from now on");
-            said("fault", 2, "new service", &text)
+            caption("fault", 2, "new service", &text)
         }
         ServiceEvent::Forgiven { instance, .. } => {
             let text = format!("the operator lets {instance} start here from an older state");
-            said("fault", 2, "forgiven", &text)
+            caption("fault", 2, "forgiven", &text)
         }
         ServiceEvent::Spoilt { instance, id } => {
             let (epoch, seq) = (id.epoch.0, id.seq);
             let text = format!("its copy {epoch}/{seq} of {instance} can no longer be read");
-            said("spoilt", 2, &format!("spoilt {epoch}/{seq}"), &text)
+            caption("spoilt", 2, &format!("spoilt {epoch}/{seq}"), &text)
         }
         _ => return None,
     })
@@ -175,46 +177,46 @@ fn about_members(words: &Words, event: &Event) -> Option<Said> {
     Some(match event {
         Event::MemberUp { node, .. } => {
             let who = words.who(node);
-            said("up", 1, &format!("{who} up"), &format!("sees {who} up"))
+            caption("up", 1, &format!("{who} up"), &format!("sees {who} up"))
         }
         Event::MemberDown { node, alerters, .. } => {
             let who = words.who(node);
             let text = format!("declares {who} down ({alerters} lost contact with it)");
-            said("down", 2, &format!("{who} down"), &text)
+            caption("down", 2, &format!("{who} down"), &text)
         }
         Event::MemberLeft { node, .. } => {
             let who = words.who(node);
-            said("down", 2, &format!("{who} left"), &format!("sees that {who} has left"))
+            caption("down", 2, &format!("{who} left"), &format!("sees that {who} has left"))
         }
         Event::Suspected { node, by } => {
             let (who, by) = (words.who(node), words.who(by));
             let text = format!("hears that {by} has lost contact with {who}");
-            said("suspect", 1, &format!("{who}?"), &text)
+            caption("suspect", 1, &format!("{who}?"), &text)
         }
         Event::Refuted { node } => {
             let who = words.who(node);
-            said("up", 1, &format!("{who} answers"), &format!("hears from {who} again"))
+            caption("up", 1, &format!("{who} answers"), &format!("hears from {who} again"))
         }
         Event::MasterIs { node, term, .. } => {
             let who = words.who(node);
             let text = format!("follows {who} as master, term {term}");
-            said("follow", 1, &format!("follows {who}"), &text)
+            caption("follow", 1, &format!("follows {who}"), &text)
         }
         Event::Admitted { node, .. } => {
             let who = words.who(node);
-            said("up", 1, &format!("admits {who}"), &format!("lets {who} in"))
+            caption("up", 1, &format!("admits {who}"), &format!("lets {who} in"))
         }
         Event::Refused { node, reason } => {
             let text = format!("refuses {}: {reason:?}", words.who(node));
-            said("down", 2, "refuses", &text)
+            caption("down", 2, "refuses", &text)
         }
         Event::RefusedBy { node, reason, .. } => {
             let text = format!("is refused by {}: {reason:?}", words.who(node));
-            said("down", 2, "refused", &text)
+            caption("down", 2, "refused", &text)
         }
         Event::Misbehaved { node, what } => {
             let text = format!("{} breaks the protocol: {what}", words.who(node));
-            said("down", 3, "misbehaved", &text)
+            caption("down", 3, "misbehaved", &text)
         }
         _ => return None,
     })
@@ -225,49 +227,49 @@ fn about_rights(words: &Words, event: &Event) -> Option<Said> {
         Event::Takes { instance, epoch } => {
             let text =
                 format!("asks to take {instance} over: its active is silent (epoch {epoch})");
-            said("takes", 3, &format!("takes {instance}"), &text)
+            caption("takes", 3, &format!("takes {instance}"), &text)
         }
         Event::Unable { instance, why } => {
             let text = format!("is the standby of {instance} but could not start it: {why}");
-            said("unable", 2, &format!("unable for {instance}"), &text)
+            caption("unable", 2, &format!("unable for {instance}"), &text)
         }
         Event::Appointed { instance, epoch } => {
             let text = format!("may run {instance} from now on, epoch {epoch}");
-            said("appointed", 3, &format!("gets {instance} e{epoch}"), &text)
+            caption("appointed", 3, &format!("gets {instance} e{epoch}"), &text)
         }
         Event::Protected { instance, standby: Some(standby), .. } => {
             let who = words.who(standby);
             let text = format!("{who} is the ready standby of {instance}");
-            said("protected", 2, &format!("standby {who}"), &text)
+            caption("protected", 2, &format!("standby {who}"), &text)
         }
         Event::Protected { instance, standby: None, .. } => {
             let text = format!("{instance} has no ready standby");
-            said("protected", 2, "no standby", &text)
+            caption("protected", 2, "no standby", &text)
         }
         Event::Copied { instance, epoch, seq, by } => {
             let who = words.who(by);
             let text = format!("{who} confirms state {epoch}/{seq} of {instance}");
-            said("kept", 1, &format!("{who} has {epoch}/{seq}"), &text)
+            caption("kept", 1, &format!("{who} has {epoch}/{seq}"), &text)
         }
         Event::TableChosen { term, number, voters } => {
             let text =
                 format!("its table {term}/{number} is chosen: {voters} voters have it on disk");
-            said("table", 2, &format!("table {term}/{number}"), &text)
+            caption("table", 2, &format!("table {term}/{number}"), &text)
         }
         Event::VotersChanged { voters } => {
             let text = format!("the voters are {} from now on", voters.join(", "));
-            said("table", 2, "new voters", &text)
+            caption("table", 2, "new voters", &text)
         }
         Event::Adopted { instance, epoch } => {
             let text = format!("finds {instance} still running, epoch {epoch}");
-            said("runs", 2, &format!("finds {instance}"), &text)
+            caption("runs", 2, &format!("finds {instance}"), &text)
         }
         Event::SplitRan { instance, old, new, .. } => {
             let text =
                 format!("{instance} ran here under epoch {old} while the table had epoch {new}");
-            said("ends", 3, "ran apart", &text)
+            caption("ends", 3, "ran apart", &text)
         }
-        Event::Orphaned { instance } => said(
+        Event::Orphaned { instance } => caption(
             "gone",
             3,
             "orphan",
@@ -275,7 +277,7 @@ fn about_rights(words: &Words, event: &Event) -> Option<Said> {
         ),
         Event::CopyFailed { instance, why } => {
             let text = format!("a state of {instance} was not copied: {why}");
-            said("down", 1, "no copy", &text)
+            caption("down", 1, "no copy", &text)
         }
         _ => return None,
     })
@@ -285,23 +287,23 @@ fn about_self(event: &Event) -> Option<Said> {
     Some(match event {
         Event::Isolated { silent, of, isolated: true } => {
             let text = format!("is isolated: {silent} of {of} are silent");
-            said("isolated", 2, "isolated", &text)
+            caption("isolated", 2, "isolated", &text)
         }
         Event::Isolated { isolated: false, .. } => {
-            said("isolated", 2, "not isolated", "is no longer isolated")
+            caption("isolated", 2, "not isolated", "is no longer isolated")
         }
         Event::SteppedDown { term, why } => {
             let text = format!("steps down as master of term {term}: {why}");
-            said("stepped", 3, "steps down", &text)
+            caption("stepped", 3, "steps down", &text)
         }
         Event::Stalled { late_ms, .. } => {
-            said("pause", 2, "stalled", &format!("was called {late_ms} ms too late"))
+            caption("pause", 2, "stalled", &format!("was called {late_ms} ms too late"))
         }
         Event::RecoveredTwice { .. } => {
-            said("gone", 3, "recovered twice", "follows another recovery of the mesh")
+            caption("gone", 3, "recovered twice", "follows another recovery of the mesh")
         }
-        Event::Left => said("gone", 3, "leaves", "leaves the mesh"),
-        Event::Halted { why } => said("gone", 3, "halts", &format!("halts: {why}")),
+        Event::Left => caption("gone", 3, "leaves", "leaves the mesh"),
+        Event::Halted { why } => caption("gone", 3, "halts", &format!("halts: {why}")),
         _ => return None,
     })
 }
@@ -311,16 +313,16 @@ fn record(words: &Words, record: &Record) -> Option<Said> {
         Record::Term { term, vote: Some(node), .. } => {
             let who = words.who(node);
             let text = format!("writes its vote for {who} in term {}", term.0);
-            said("vote", 2, &format!("votes {who}"), &text)
+            caption("vote", 2, &format!("votes {who}"), &text)
         }
         Record::Released { instance, to, .. } => {
             let to = words.who(to);
             let text = format!("gives {instance} up in favour of {to}");
-            said("ends", 3, &format!("gives {instance} up"), &text)
+            caption("ends", 3, &format!("gives {instance} up"), &text)
         }
         Record::Switching { instance, .. } => {
             let text = format!("replaces the standby of {instance}");
-            said("protected", 2, "switching", &text)
+            caption("protected", 2, "switching", &text)
         }
         _ => return None,
     })

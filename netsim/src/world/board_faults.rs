@@ -68,9 +68,9 @@ impl World {
         if awake
             && self.services_end(node, "it was killed for its memory", Exit::Signal { signal: 9 })
         {
-            self.felt.insert(number);
+            self.effective.insert(number);
         } else if awake && runs {
-            self.felt.insert(number);
+            self.effective.insert(number);
             self.fail(node, process, "it was killed for its memory", RESTART_DELAY);
         }
         self.later(self.now + STARVES_EVERY, Task::Starve(number));
@@ -224,7 +224,7 @@ impl World {
     }
 
     /// Starts a copy of a board's card, without the states of services, on a board that was never on. Returns
-    /// false, because the fault is felt only when a board meets both.
+    /// false, because the fault has an effect only when a board meets both.
     pub(super) fn copy_card(&mut self, from: BoardIndex, onto: BoardIndex) -> bool {
         let original = &self.boards[usize::from(from)];
         let (keypair, image, has_run) =

@@ -1,4 +1,4 @@
-//! The memory that instances use, and whether the mesh really survives the next death.
+//! The memory that instances use, and whether the mesh really survives the next failure.
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::Report;
@@ -58,7 +58,7 @@ impl World {
         ledger.check(board.id, &board.hardware, ledger.deaths()).is_ok()
     }
 
-    /// Whether each running standby could run all that one death would send it.
+    /// Whether each running standby could run all that one failure would send it.
     fn check_standbys(&self, ledger: &Ledger<'_>) -> Result<(), String> {
         for board in ledger.standbys().iter().filter_map(|node| self.running(node)) {
             let checked = ledger.check(board.id, &board.hardware, 1);
@@ -67,7 +67,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether no board has run too many heavy instances, and, while all boards run, none would after one death.
+    /// Whether no board has run too many heavy instances, and, while all boards run, none would after one failure.
     pub(super) fn judge_slots(&self) -> Result<(), String> {
         self.too_heavy.clone().map_or(Ok(()), Err)?;
         if self.boards.iter().any(|board| board.wanted && board.node.is_none()) {
@@ -79,7 +79,7 @@ impl World {
         self.check_standbys(&ledger)
     }
 
-    /// Calculates the effect of each board's death, and says why a service would not run again.
+    /// Calculates the effect of each board's failure, and says why a service would not run again.
     pub(super) fn judge_survival(&self) -> Result<(), String> {
         let ledger = self.ledger();
         let runs = |node: &NodeId| self.running(node).is_some();

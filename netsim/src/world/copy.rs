@@ -71,7 +71,7 @@ enum Failure {
     /// The other board or the network failed.
     Refused(String),
     /// This board's store failed.
-    Own(TransferError),
+    Local(TransferError),
 }
 
 impl World {
@@ -267,7 +267,7 @@ impl World {
             Stage::Synced if self.uses_deltas(&fetch) => return self.finish_delta(fetch),
             Stage::Synced => {
                 let finished = self.board(board).host.store.finish(&fetch.instance);
-                return self.fetch_ends(fetch, finished.map_err(Failure::Own));
+                return self.fetch_ends(fetch, finished.map_err(Failure::Local));
             }
             Stage::Asks(_) | Stage::Arrives(_) | Stage::Flows(_) => {}
         }
@@ -368,7 +368,7 @@ impl World {
         let host = &mut self.board(board).host;
         let count = if whole { all } else { host.draws.below(all as u64 + 1) as usize };
         match host.store.receive(&fetch.instance, packed, count) {
-            Err(error) => self.fetch_ends(fetch, Err(Failure::Own(error))),
+            Err(error) => self.fetch_ends(fetch, Err(Failure::Local(error))),
             Ok(()) if !whole => self.fetch_refused(fetch, "the connection broke"),
             Ok(()) => {
                 let takes = self.fsync_of_state(board);
@@ -392,7 +392,7 @@ impl World {
                 Ok(Transferred { wire_bytes: state_bytes, state_bytes, full: true })
             }
             Err(Failure::Refused(why)) => Err(NotFetched { why, own_disk: false }),
-            Err(Failure::Own(error)) => {
+            Err(Failure::Local(error)) => {
                 self.note_refusal(board, &instance, id, &error);
                 let why = error.to_string();
                 Err(NotFetched { why, own_disk: is_own_disk(&error) })
@@ -516,7 +516,7 @@ impl World {
         self.note_store_effect(board, error);
     }
 
-    /// A store of a board has failed. Marks the fault that caused it as felt.
+    /// A store of a board has failed. Marks the fault that caused it as effective.
     fn note_store_effect(&mut self, board: BoardIndex, error: &TransferError) {
         self.note_effect(|fault| match error {
             TransferError::Store(StoreError::DiskFull { .. }) => {

@@ -256,7 +256,7 @@ impl World {
             Event::Topic { body, .. } => {
                 *self.delivered.entry(board).or_default() += 1;
                 let number: Option<[u8; 4]> = (&**body).try_into().ok();
-                self.felt.extend(number.map(u32::from_le_bytes));
+                self.effective.extend(number.map(u32::from_le_bytes));
             }
             Event::TableChosen { term, number, .. } => self.deciders.chosen(*term, *number),
             Event::Left => {

@@ -24,9 +24,9 @@ impl World {
             self.watch.excuse(fault.may_break());
         }
         self.see(fault.boards().first().copied().unwrap_or(0), What::Fault(&fault, true));
-        let felt = self.apply(number, &fault);
-        if felt {
-            self.felt.insert(number);
+        let effective = self.apply(number, &fault);
+        if effective {
+            self.effective.insert(number);
         }
         if fault.is_moment() {
             self.active.remove(&number);
@@ -204,7 +204,7 @@ impl World {
             Fault::RevokeOperator => self.replace_operator(number),
             Fault::RestoredSnapshot { node } => {
                 if self.put_image_back(number, *node) {
-                    self.felt.insert(number);
+                    self.effective.insert(number);
                 }
                 self.switch_on_if_wanted(*node);
             }
@@ -218,13 +218,13 @@ impl World {
             Fault::Suspend { node } => {
                 let still = self.other(number, |other| other == fault);
                 if !still && self.wake_up(*node) {
-                    self.felt.insert(number);
+                    self.effective.insert(number);
                 }
             }
             Fault::Pause { node } => {
                 let state = &self.boards[usize::from(*node)];
                 if !state.inbox.is_empty() {
-                    self.felt.insert(number);
+                    self.effective.insert(number);
                 }
                 let pauses = state.pauses;
                 if !self.other(number, |other| other == fault) {
@@ -343,8 +343,9 @@ impl World {
 
     pub(super) fn note_effect(&mut self, is_it: impl Fn(&Fault) -> bool) {
         let schedule = &self.plan.schedule;
-        let felt = self.active.iter().filter(|number| is_it(&schedule[**number as usize].fault));
-        self.felt.extend(felt);
+        let effective =
+            self.active.iter().filter(|number| is_it(&schedule[**number as usize].fault));
+        self.effective.extend(effective);
     }
 
     /// A message was held back.

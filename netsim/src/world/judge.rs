@@ -119,8 +119,8 @@ impl World {
 
     /// What must be true after the faults, each with its own time limit.
     fn requirements(&mut self, evidence: &Evidence, within: Nanos) -> [Requirement; 8] {
-        self.bereft = !self.can_elect();
-        let exempt = self.bereft;
+        self.quorum_lost = !self.can_elect();
+        let exempt = self.quorum_lost;
         let or_exempt = |verdict: Result<(), String>| if exempt { Ok(()) } else { verdict };
         let requirement = |rule, within, verdict| Requirement { rule, within, verdict };
         let view = Expect::AllUp.judge(evidence).and_then(|()| Expect::SameView.judge(evidence));
@@ -165,7 +165,7 @@ impl World {
             *pairs.entry((*from, *to)).or_default() += 1;
         }
         match pairs.into_iter().find(|(_, times)| *times >= COMPARED_OFTEN) {
-            Some(((from, to), _)) if !self.bereft => {
+            Some(((from, to), _)) if !self.quorum_lost => {
                 Err(format!("n{from} compares its view with {} again and again", to.short()))
             }
             _ => Ok(()),
@@ -176,7 +176,7 @@ impl World {
     fn note_requirements(&mut self, requirements: &[Requirement; 8], after: Nanos) {
         let [_, _, named, voters, serving, protected, ..] = requirements;
         let keep = |requirement: &Requirement, since: Option<Nanos>| {
-            (requirement.verdict.is_ok() && !self.bereft).then(|| since.unwrap_or(after))
+            (requirement.verdict.is_ok() && !self.quorum_lost).then(|| since.unwrap_or(after))
         };
         let (master, voters) = (keep(named, self.master_after), keep(voters, self.voters_after));
         (self.master_after, self.voters_after) = (master, voters);

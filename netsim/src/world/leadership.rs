@@ -4,7 +4,7 @@
 //! Three things must be true some time after the last fault. There is exactly one master
 //! ([`Plan::master_bound`](crate::plan::Plan::master_bound)). Every member names it. And if three boards are
 //! up, three living boards are voters ([`Plan::voters_bound`](crate::plan::Plan::voters_bound)). If so many
-//! voters were lost forever that nobody can be elected, only an operator can help. Such a run is *bereft*:
+//! voters were lost forever that nobody can be elected, only an operator can help. Such a run has lost its quorum:
 //! it is counted, and these rules do not apply.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +39,7 @@ impl Deciders {
         self.written.entry(table.version).or_insert_with(sides);
     }
 
-    /// A master has said that this table is chosen.
+    /// A master has announced that this table is chosen.
     pub(super) fn chosen(&mut self, term: u64, number: u64) {
         let is_it = |version: &&Version| version.term.0 == term && version.number == number;
         let Some(version) = self.written.keys().rev().find(is_it).copied() else { return };

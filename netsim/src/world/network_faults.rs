@@ -69,7 +69,7 @@ impl World {
 
     fn note_nat_effect(&mut self, number: u32, board: BoardIndex) {
         if self.net.nats.take_felt(board) {
-            self.felt.insert(number);
+            self.effective.insert(number);
         }
     }
 
@@ -141,7 +141,7 @@ impl World {
         had_any
     }
 
-    /// A message leaves. Marks the faults that delay it as felt.
+    /// A message leaves. Marks the faults that delay it as effective.
     pub(super) fn note_delay_effect(&mut self, from: BoardIndex, to: BoardIndex) {
         if !self.is_rough {
             return;

@@ -69,7 +69,7 @@ pub(super) enum What {
 }
 
 impl World {
-    /// The operator wants to give an order. The fault is felt when the order is carried out, so this returns
+    /// The operator wants to give an order. The fault has an effect when the order is carried out, so this returns
     /// false.
     pub(super) fn order_by_fault(&mut self, number: u32, fault: &Fault) -> bool {
         if let Fault::Revoke { node } = fault
@@ -381,14 +381,14 @@ impl World {
         match reply {
             Reply::Done => {
                 wanted.outcome = Some(true);
-                self.felt.extend(wanted.fault);
+                self.effective.extend(wanted.fault);
                 if let Some(fault) = wanted.fault {
                     self.judge_recovery(fault);
                 }
             }
             Reply::Error(error) => {
                 // An order with an unknown result may have been carried out, and one that lost against
-                // another change may have begun. So both are felt, and so is a refusal that the scenario
+                // another change may have begun. So both have an effect, and so has a refusal that the scenario
                 // expects.
                 let is_expected = |(_, expect): &(_, Expect)| {
                     matches!(expect, Expect::Answered { service, code }
@@ -398,7 +398,7 @@ impl World {
                     || matches!(wanted.what, What::Power(..))
                     || self.plan.expects.iter().any(is_expected)
                 {
-                    self.felt.extend(wanted.fault);
+                    self.effective.extend(wanted.fault);
                 }
                 // An earlier try was carried out, but its answer was lost.
                 if wanted.what == What::Remove && wanted.tries > 1 && *error.code == *"not-found" {

@@ -77,7 +77,7 @@ impl World {
                 Fault::HooksFail { node, hangs } if node == board && is_hook => Some((*it, hangs)),
                 _ => None,
             });
-        self.felt.extend(fault.map(|(number, _)| number));
+        self.effective.extend(fault.map(|(number, _)| number));
         let takes = if fault.is_some_and(|(_, hangs)| hangs) { HOOK_TIMEOUT } else { HOOK_TAKES };
         let process = self.boards[usize::from(board)].process;
         self.later(

@@ -3,7 +3,7 @@
 //! When a thousand boards join one by one, they check each other's chains repeatedly. This takes a
 //! quarter of an hour of processor time and is not what a measurement is about. Here all boards start as
 //! after a power cut of the whole mesh. Each journal holds the board's own admission and every other member
-//! with the incarnation that it is about to use, so no board has news for another one.
+//! with the incarnation that it is about to use, so no board has an update for another one.
 
 use std::collections::BTreeMap;
 

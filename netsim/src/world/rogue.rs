@@ -114,7 +114,7 @@ impl World {
     }
 
     /// Sends the next wave of a flood.
-    pub(super) fn flood(&mut self, number: u32, said: u64) {
+    pub(super) fn flood(&mut self, number: u32, sent_count: u64) {
         let Fault::Flood { node, to, per_second } = self.plan.schedule[number as usize].fault
         else {
             return;
@@ -127,13 +127,13 @@ impl World {
         });
         let frames = if full { Vec::new() } else { self.net.recent(node, to) };
         let due = (per_second * FLOOD_EVERY).div_ceil(SECOND);
-        let wave =
-            (said..said + due).filter_map(|nth| frames.get(nth as usize % frames.len().max(1)));
+        let wave = (sent_count..sent_count + due)
+            .filter_map(|nth| frames.get(nth as usize % frames.len().max(1)));
         let wave: Vec<Vec<u8>> = wave.cloned().collect();
         if !wave.is_empty() && !self.net.paused[usize::from(node)] && self.say(node, to, wave) {
-            self.felt.insert(number);
+            self.effective.insert(number);
         }
-        self.later(self.now + FLOOD_EVERY, Task::Flood(number, said + due));
+        self.later(self.now + FLOOD_EVERY, Task::Flood(number, sent_count + due));
     }
 
     /// The operator's last order, as a master would pass it on for the present epoch of the service.

@@ -152,7 +152,7 @@ impl World {
             Some(Task::Flap(fault, cut)) => self.flap(fault, cut),
             Some(Task::KeepAlive(fault)) => self.keep_alive(fault),
             Some(Task::Starve(fault)) => self.starve(fault),
-            Some(Task::Flood(fault, said)) => self.flood(fault, said),
+            Some(Task::Flood(fault, sent_count)) => self.flood(fault, sent_count),
             Some(Task::Switch(by, process, it, works)) => {
                 self.end_switch((by, process), &it, works)
             }

@@ -25,7 +25,7 @@ pub(crate) enum DeltaCommand {
         #[command(flatten)]
         target: Target,
         /// More effort gives a smaller delta, and takes longer.
-        #[arg(long, default_value_t, value_parser = efforts())]
+        #[arg(long, default_value_t, value_parser = effort_parser())]
         effort: Effort,
     },
     /// Make the new file or folder from OLD and a delta. OLD stays as it is.
@@ -93,7 +93,7 @@ fn describe(summary: &Summary) -> String {
     lines.map(|(name, value)| format!("{name:<13}{value}")).join("\n")
 }
 
-fn efforts() -> impl TypedValueParser<Value = Effort> {
+fn effort_parser() -> impl TypedValueParser<Value = Effort> {
     PossibleValuesParser::new(Effort::ALL.map(Effort::name)).map(|name| {
         Effort::ALL.into_iter().find(|effort| effort.name() == name).unwrap_or_default()
     })

@@ -142,7 +142,9 @@ async fn each_address(
             };
             frontends.entry(host).or_insert_with(open);
         }
-        if let Ok(Err(_board_ends)) = timeout(ADDRESS_POLL_INTERVAL, upstream.places.changed()).await {
+        if let Ok(Err(_board_ends)) =
+            timeout(ADDRESS_POLL_INTERVAL, upstream.places.changed()).await
+        {
             return;
         }
     }

@@ -89,8 +89,8 @@ impl Rules {
     }
 }
 
-/// Whether an event fits the death of master and standby: the dead board takes no part in it. Nor does the
-/// service start, so a service that runs has never stopped since the death.
+/// Whether an event fits the failure of master and standby: the dead board takes no part in it. Nor does the
+/// service start, so a service that runs has never stopped since the failure.
 pub(super) fn fits_death(before: &State, after: &State) -> bool {
     let mut masters = before.masters.iter().zip(&after.masters);
     masters.all(|(before, after)| before.board != Board::Dead || before == after)

@@ -123,7 +123,7 @@ impl World {
 
     fn not_received(&mut self, fetch: Fetch, error: DeltaError) {
         match error {
-            DeltaError::Store(error) => self.fetch_ends(fetch, Err(Failure::Own(error.into()))),
+            DeltaError::Store(error) => self.fetch_ends(fetch, Err(Failure::Local(error.into()))),
             DeltaError::Damaged { .. } => {
                 self.note_effect(|fault| *fault == Fault::StoreRot { node: fetch.board });
                 self.fetch_refused(fetch, &error.to_string());

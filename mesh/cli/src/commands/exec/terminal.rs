@@ -12,7 +12,7 @@ use crate::base::exit::{Failure, Outcome};
 /// Rows and columns if there is no terminal.
 const DEFAULT_SIZE: (u16, u16) = (24, 80);
 
-/// While this lives, each key goes to the program unchanged, also Ctrl-C.
+/// While this value exists, each key goes to the program unchanged, also Ctrl-C.
 pub(super) struct RawMode(());
 
 impl RawMode {

@@ -68,7 +68,7 @@ pub(super) fn marked(node: &NodeView, status: &Status) -> String {
     unique_name(node, &status.nodes) + mark(node.me, " *") + mark(is_master, " M")
 }
 
-/// Whether the mesh survives the next death.
+/// Whether the mesh survives the next failure.
 fn survival(status: &Status) -> String {
     match status.survives {
         None => String::new(),

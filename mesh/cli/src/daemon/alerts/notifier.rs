@@ -14,7 +14,7 @@ use crate::base::settings::alerts::Target;
 
 /// A board that has become the sender waits this long for the ledgers of the others.
 const SETTLE: Duration = Duration::from_secs(2);
-/// A board counts as new for this multiple of `after`. So the board that has reported its death also reports its
+/// A board counts as new for this multiple of `after`. So the board that has reported its failure also reports its
 /// return.
 const NEW_FOR: u32 = 3;
 /// After this many failed tries, the next board has its turn.
@@ -67,14 +67,16 @@ impl<'a> Snapshot<'a> {
     /// Whether a problem that the status does not list may still be there.
     fn is_unknown(&self, key: &Key) -> bool {
         let (code, subject) = key;
-        let is_noted =
-            |noted| self.status.notices.iter().any(|it| it.code == noted && it.subject == *subject);
+        let is_noted = |wanted| {
+            self.status.notices.iter().any(|it| it.code == wanted && it.subject == *subject)
+        };
         let lacks_master = self.present.keys().any(|(code, _)| code == "no-master");
         let is_of_subject = |instance: &String| {
             instance == subject || instance.rsplit_once('.').is_some_and(|it| it.0 == subject)
         };
-        let deaths = self.status.problems.iter().flatten().filter(|it| it.code == "board-down");
-        let is_harmed = deaths.flat_map(|it| &it.instances).any(is_of_subject);
+        let boards_down =
+            self.status.problems.iter().flatten().filter(|it| it.code == "board-down");
+        let is_harmed = boards_down.flat_map(|it| &it.instances).any(is_of_subject);
         match &**code {
             _ if !matches!(self.status.view, ViewState::Whole | ViewState::Alone) => true,
             "board-down" => is_noted("suspect"),
@@ -151,8 +153,8 @@ impl Notifier {
             keys(true).filter_map(|key| snapshot.present.get(key).cloned()).collect();
         let well: Vec<Key> = keys(false).cloned().collect();
         let open = self.ledger.wrong().count() + wrong.len() - well.len();
-        let news = format!("{} {} {:?}", snapshot.status.mesh, self.ledger.digest(), self.due);
-        let id = blake3::hash(news.as_bytes()).to_hex()[..16].to_owned();
+        let id_input = format!("{} {} {:?}", snapshot.status.mesh, self.ledger.digest(), self.due);
+        let id = blake3::hash(id_input.as_bytes()).to_hex()[..16].to_owned();
         Some((Message::new(snapshot.status, id, (wrong, well), open), entries))
     }
 

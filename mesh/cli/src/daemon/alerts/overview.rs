@@ -17,7 +17,7 @@ pub(crate) struct TargetView {
     pub(crate) name: String,
     /// The boards that have it, in the order in which they send.
     pub(crate) boards: Vec<SenderView>,
-    /// Why the death of one board would not be reported.
+    /// Why the failure of one board would not be reported.
     pub(crate) warning: Option<String>,
 }
 

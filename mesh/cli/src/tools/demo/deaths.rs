@@ -1,4 +1,4 @@
-//! The death of the board that runs the service, and its measurement. Script and trials use it.
+//! The failure of the board that runs the service, and its measurement. Script and trials use it.
 
 use std::time::Instant;
 
@@ -20,7 +20,7 @@ use crate::tools::kv::CommitArg;
 pub(super) struct Death {
     /// The board.
     pub(super) board: usize,
-    /// The time of the death, Unix microseconds.
+    /// The time of the failure, Unix microseconds.
     pub(super) at_us: u64,
     /// The same time, to measure how long the other boards take.
     pub(super) at: Instant,
@@ -41,9 +41,9 @@ pub(super) struct Loss {
     pub(super) checked: usize,
     /// How many are lost.
     pub(super) lost: usize,
-    /// The age of the oldest lost write at the death, milliseconds.
+    /// The age of the oldest lost write at the failure, milliseconds.
     pub(super) age_ms: Option<u64>,
-    /// The age of the newest state that another board held at the death, milliseconds.
+    /// The age of the newest state that another board held at the failure, milliseconds.
     pub(super) bound_ms: Option<u64>,
     /// Whether the loss is within the promise.
     pub(super) held: bool,
@@ -84,7 +84,7 @@ pub(super) async fn taken_over(session: &Session, death: &Death) -> Option<Takeo
     })
 }
 
-/// Reads back the acknowledged writes from number `from` until the death.
+/// Reads back the acknowledged writes from number `from` until the failure.
 ///
 /// # Errors
 /// The service does not return them in time.

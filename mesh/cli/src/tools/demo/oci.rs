@@ -1,4 +1,4 @@
-//! `hedgerow demo --oci`: the service runs in a container, moves, and survives the death of its board.
+//! `hedgerow demo --oci`: the service runs in a container, moves, and survives the failure of its board.
 //!
 //! With CRIU, the memory of the container is kept, too. The service knows its start time only in its memory, so an unchanged start
 //! time proves that the same process continues.
@@ -88,7 +88,7 @@ async fn run(session: &mut Session, memory: bool) -> Outcome<bool> {
     image::write(&session.testbed.folder().join("image")).map_err(|error| {
         Failure::failed(format!("cannot create an image of this program: {error}"))
     })?;
-    // The demo measures what a death loses without the write log.
+    // The demo measures what a failure loses without the write log.
     let (keep, engine) = if memory { ("memory", "") } else { ("volumes", ", engine = \"folder\"") };
     session.timeline.now(&format!("kv gets an image of this program, and `keep = \"{keep}\"`"))?;
     let text = format!(

@@ -1,7 +1,7 @@
 //! The processes of a board besides its agent: its shims and their services. They are found by the board's
 //! folder and signalled by their id.
 //!
-//! A service survives the death of its agent on purpose. A power cut ends all processes at once, and a demo
+//! A service survives the failure of its agent on purpose. A power cut ends all processes at once, and a demo
 //! that ends early must leave none of them.
 
 use std::collections::BTreeMap;

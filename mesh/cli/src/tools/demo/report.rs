@@ -42,7 +42,7 @@ pub(crate) struct Report {
 /// Metrics that belong to no single step. Null if the script ended earlier.
 #[derive(Clone, Default, Debug, Serialize)]
 pub(crate) struct Measured {
-    /// From the death of the active's board until every other board had declared it down, milliseconds.
+    /// From the failure of the active's board until every other board had declared it down, milliseconds.
     pub(crate) detection_ms: Option<u64>,
     /// The takeover.
     pub(crate) takeover: Option<Takeover>,
@@ -54,7 +54,7 @@ pub(crate) struct Measured {
     pub(crate) acknowledged: Option<u64>,
     /// How many of them are lost.
     pub(crate) lost: Option<u64>,
-    /// The age of the oldest lost write at the death, milliseconds.
+    /// The age of the oldest lost write at the failure, milliseconds.
     pub(crate) lost_age_ms: Option<u64>,
     /// The planned move: from the last answer of the old board to the first answer of the new one,
     /// milliseconds.

@@ -132,7 +132,7 @@ async fn kept(session: &mut Session) -> Outcome<bool> {
         copies.delta_bytes_max
     );
     session.timeline.now(&what)?;
-    // Losses by a death were judged when it happened.
+    // Losses by a failure were judged when it happened.
     let known = audit.lost.iter().all(|ack| session.lost.contains(&(ack.connection, ack.count)));
     let held = known && (lost == 0 || session.commit == CommitArg::Async);
     let what = format!("{lost} of all {} acknowledged writes are lost", audit.all);

@@ -90,7 +90,7 @@ pub(super) async fn run(session: &mut Session) -> Outcome<bool> {
             format!("\"sh\", \"-c\", {fill:?}, \"sh\", ")
         }
     };
-    // The demo measures what a death loses without the write log.
+    // The demo measures what a failure loses without the write log.
     let engine = match (commit, session.size) {
         ("async", ..64) => ", engine = \"folder\"",
         ("async", _) => ", engine = \"snapshots\"",

@@ -1,4 +1,4 @@
-//! The steps about the service: it runs with a standby, survives the death of its agent, its board and the master, and
+//! The steps about the service: it runs with a standby, survives the failure of its agent, its board and the master, and
 //! moves on request.
 
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::tools::kv::CommitArg;
 const LOAD_VALUES: u64 = 256;
 /// How long nothing happens, so that several copies are made.
 const STEADY: Duration = Duration::from_secs(3);
-/// How many acknowledged writes are read back at once after a death. At the end, all are read back.
+/// How many acknowledged writes are read back at once after a failure. At the end, all are read back.
 const WRITES_CHECKED: usize = 3000;
 
 /// Starts the service, waits for a standby with its state, and starts a client that knows only its name.

@@ -35,7 +35,7 @@ impl Timeouts {
         (promised(self.0.lease) + WORK) * SLACK
     }
 
-    /// From the death of an active, perhaps together with the master, to the first answer of its standby.
+    /// From the failure of an active, perhaps together with the master, to the first answer of its standby.
     pub(super) fn takeover(self) -> Duration {
         (promised(self.0.lease) * 2 + self.0.grace + self.0.heartbeat + WORK) * SLACK
     }

@@ -104,35 +104,35 @@ impl Narrator {
     /// # Errors
     /// Standard output cannot be written.
     pub(super) async fn poll(&mut self, session: &mut Session) -> Outcome {
-        let mut news = Vec::new();
+        let mut updates = Vec::new();
         for (board, switched) in session.testbed.boards.iter_mut().zip(&mut self.switched) {
             if let Some(status) = board.ended() {
                 *switched = Instant::now();
                 let again = format!("`hedgerow demo plug {}` starts it again", board.name);
                 let what = format!("its agent has ended ({status}); {again}.");
-                news.push(("ended", board.broken(&what).message));
+                updates.push(("ended", board.broken(&what).message));
             }
         }
-        news.extend(self.ask(session).await);
-        news.extend(self.check_writes(session));
-        news.into_iter().try_for_each(|news| self.announce(session, news))
+        updates.extend(self.ask(session).await);
+        updates.extend(self.check_writes(session));
+        updates.into_iter().try_for_each(|it| self.announce(session, it))
     }
 
     async fn ask(&mut self, session: &Session) -> Vec<Announcement> {
         let running = session.testbed.boards.iter().zip(&self.switched).filter(|(it, _)| it.runs());
         let Some((oldest, _)) = running.min_by_key(|(_, since)| **since) else { return Vec::new() };
         let Some(status) = oldest.status().await else { return Vec::new() };
-        let mut news = self.about_boards(session, &status);
+        let mut updates = self.about_boards(session, &status);
         self.places.retain(|name, _| status.workloads.iter().any(|it| it.instance == *name));
         for instance in &status.workloads {
-            news.extend(self.about_instance(session, instance));
+            updates.extend(self.about_instance(session, instance));
         }
         self.status = Some(status);
-        news
+        updates
     }
 
     fn about_boards(&mut self, session: &Session, status: &Status) -> Vec<Announcement> {
-        let mut news = Vec::new();
+        let mut updates = Vec::new();
         for node in status.nodes.iter().filter(|it| it.board_state() != BoardState::Suspect) {
             let (name, state) = (&node.name, node.board_state());
             // A board that has just started may not know yet who is off.
@@ -142,7 +142,7 @@ impl Narrator {
             if self.boards.insert(name.clone(), state) == Some(state) {
                 continue;
             }
-            news.push(match state {
+            updates.push(match state {
                 BoardState::Up => ("up", format!("{name} is up again.")),
                 BoardState::Down => {
                     ("down", format!("{name} is declared down{}.", self.after(session, name)))
@@ -153,22 +153,22 @@ impl Narrator {
         if let Some(master) = &status.master
             && self.master.replace(master.name.clone()).as_ref() != Some(&master.name)
         {
-            news.push(("master", format!("{} is elected master.", master.name)));
+            updates.push(("master", format!("{} is elected master.", master.name)));
         }
-        news
+        updates
     }
 
     fn about_instance(&mut self, session: &Session, instance: &InstanceView) -> Vec<Announcement> {
         let InstanceView { instance: name, active, epoch, .. } = instance;
         let is_up = matches!(instance.service_state(), ServiceState::Running | ServiceState::Idle);
-        let mut news = Vec::new();
+        let mut updates = Vec::new();
         let is_older = self.places.get(name).is_some_and(|(_, known)| known > epoch);
         if !is_up || is_off(session, active).is_some() || is_older {
-            return news;
+            return updates;
         }
         let before = self.places.insert(name.clone(), (active.clone(), *epoch));
         if let Some((old, _)) = before.filter(|(old, _)| old != active) {
-            news.push((
+            updates.push((
                 "moved",
                 format!("{name} continues on {active}{}.", self.after(session, &old)),
             ));
@@ -179,14 +179,14 @@ impl Narrator {
                 .clone()
                 .filter(|it| instance.ready && is_off(session, it).is_none());
             if let Some(new) = standby.as_ref().filter(|_| standby != self.standby) {
-                news.push((
+                updates.push((
                     "protected",
                     format!("{name} is protected: {new} has a copy of its data."),
                 ));
             }
             self.standby = standby;
         }
-        news
+        updates
     }
 
     /// Reads the newest writes back, once kv works again after a power cut.

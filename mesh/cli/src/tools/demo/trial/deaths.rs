@@ -17,7 +17,7 @@ const KILL_DELAYS: [Duration; 2] = [Duration::from_millis(500), Duration::from_s
 const SETTLING: Duration = Duration::from_secs(20);
 /// How many earlier acknowledged writes are read back, too: two seconds of writing.
 const WRITES_CHECKED: usize = 1000;
-/// The rate of writes is measured in this time up to the death.
+/// The rate of writes is measured in this time up to the failure.
 const RATE_OVER: Duration = Duration::from_millis(500);
 
 /// Measures how long it takes until the standby answers.

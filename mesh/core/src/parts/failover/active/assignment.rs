@@ -244,7 +244,7 @@ impl Assignment {
             |standby| row.fill.is_none() && (row.ready || !ctx.members.is_up(&standby));
         // An instance that does not run well here goes back to that standby.
         let since = self.learnt.max(self.workload.runs_since);
-        let (runs, since) = match self.is_on_duty() {
+        let (runs, since) = match self.is_prepared_job() {
             true => (true, self.learnt),
             false => (self.run == Run::Running, since),
         };

@@ -142,13 +142,13 @@ impl JobState {
 
 impl Assignment {
     /// Whether this is a job that is ready for its due times. To other boards, it runs all that time.
-    pub(super) fn is_on_duty(&self) -> bool {
+    pub(super) fn is_prepared_job(&self) -> bool {
         self.job.prepared == Some(self.row.spec) && self.should_run()
     }
 
     /// Whether this is a job between two runs.
     pub(in crate::parts::failover) fn rests(&self) -> bool {
-        self.is_on_duty() && !self.has_shim()
+        self.is_prepared_job() && !self.has_shim()
     }
 
     fn runner(&mut self, ctx: &CallContext<'_>) -> Runner {
@@ -313,7 +313,11 @@ impl Failover {
                 record.and_then(|record| assignment.begin_step(ctx, &record))
             }
         };
-        if self.assignments.get(instance).is_some_and(|it| it.job.is_announced != it.is_on_duty()) {
+        if self
+            .assignments
+            .get(instance)
+            .is_some_and(|it| it.job.is_announced != it.is_prepared_job())
+        {
             self.announce_serving(ctx, instance, &List::new());
             self.notify_copies(instance);
         }

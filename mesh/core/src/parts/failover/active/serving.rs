@@ -94,7 +94,7 @@ impl Failover {
         let runs = self
             .assignments
             .get(instance)
-            .is_some_and(|it| it.run == Run::Running || it.is_on_duty());
+            .is_some_and(|it| it.run == Run::Running || it.is_prepared_job());
         let reported = ctx.directory.serving(instance);
         let Some(reported) = reported.filter(|reported| runs && reported.node == ctx.me.id())
         else {
@@ -115,7 +115,7 @@ impl Failover {
         ports: &List<(Name, u16), PORTS_MAX>,
     ) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
-        assignment.job.is_announced = assignment.is_on_duty();
+        assignment.job.is_announced = assignment.is_prepared_job();
         let host = host_of(ctx);
         let endpoints = ports.iter().map(|(name, port)| Endpoint {
             name: name.clone(),
@@ -139,10 +139,10 @@ impl Failover {
             life: ctx.me.record().incarnation,
             stamp: ctx.now.0,
             node: ctx.me.id(),
-            runs: assignment.run == Run::Running || assignment.is_on_duty(),
+            runs: assignment.run == Run::Running || assignment.is_prepared_job(),
             spec: assignment.workload.started_by,
             why: match &assignment.last_exit {
-                _ if assignment.workload.finishes_clients || assignment.is_on_duty() => {
+                _ if assignment.workload.finishes_clients || assignment.is_prepared_job() => {
                     Text::default()
                 }
                 Some(Exit::Stopped) if assignment.is_moving() => Text::default(),
