@@ -17,6 +17,8 @@ import sys
 import time
 from pathlib import Path
 
+from test_load import wait_for_free_processor
+
 PR_SET_CHILD_SUBREAPER = 36
 RESULT = re.compile(rb"^test (\S+) .*<([\d.]+)s>$")
 WHOLE_PROGRAM = "*"
@@ -58,8 +60,11 @@ def run(command: list[str]) -> int:
     if not target or "--list" in command:
         os.execv(command[0], command)
     program = f"{os.environ['CARGO_PKG_NAME']}::{target[1]}"
+    is_one_test = "NEXTEST" in os.environ
+    if is_one_test:
+        wait_for_free_processor()
     start = time.monotonic()
-    if "NEXTEST" in os.environ:
+    if is_one_test:
         code, test = run_one(command), command[command.index("--exact") + 1]
     else:
         code, test = run_all(command, program), WHOLE_PROGRAM
