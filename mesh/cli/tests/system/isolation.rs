@@ -7,6 +7,7 @@ use hedgerow_testkit::{Board, Lan, until};
 use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
+use crate::set_aside::content;
 
 /// The service ends by itself, in case the test is killed.
 const GOES_ON: &str = r#"
@@ -73,12 +74,13 @@ fn a_service_that_ran_in_isolation_stops_when_its_board_is_connected_again() {
     until("its board reports that the service ran twice", || {
         boards[alone].events().contains("split-ran")
     });
-    let aside = || {
-        let folders = fs::read_dir(boards[alone].home.join("services")).unwrap().flatten();
-        folders.map(|entry| entry.path()).find(|path| path.join(".hedgerow-split").exists())
-    };
-    until("the data of the isolated service is kept, with a note", || aside().is_some());
-    let written = fs::read_to_string(aside().unwrap().join("state/log")).unwrap();
+    let mut aside = None;
+    until("the data of the isolated service is set aside", || {
+        let items = boards[alone].json(&["prune", "--dry-run"])["items"].take();
+        aside = items.as_array().unwrap().iter().find(|it| it["reason"] == "split").cloned();
+        aside.is_some()
+    });
+    let written = content(aside.unwrap()["path"].as_str().unwrap().as_ref());
     assert!(written.len() > length + 50, "all its data is kept");
     boards[0].json(&["rm", "goes-on"]);
 }

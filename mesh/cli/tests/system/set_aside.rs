@@ -108,7 +108,7 @@ fn set_aside(board: &Board, reason: Option<&str>) -> String {
 }
 
 /// The content of all files at and below a path.
-fn content(path: &Path) -> String {
+pub(crate) fn content(path: &Path) -> String {
     match fs::read_dir(path) {
         Ok(all) => all.map(|entry| content(&entry.unwrap().path())).collect(),
         Err(_) => fs::read_to_string(path).unwrap_or_default(),
