@@ -46,7 +46,11 @@ fn released_field_names_of_the_program_remain() {
             }
             if let Some((_, rest)) = attribute.split_once("rename = \"") {
                 names.extend(rest.split('"').next());
-            } else if !attribute.contains("flatten") && !attribute.contains("skip)") {
+            }
+            // The attribute of a variant does not apply to the fields in its line.
+            let is_variant = line.starts_with(char::is_uppercase);
+            let hides_name = |word: &&str| attribute.contains(word);
+            if is_variant || !["rename = ", "flatten", "skip)"].iter().any(hides_name) {
                 let heads = line.match_indices(": ").map(|(at, _)| &line[..at]);
                 names.extend(heads.filter_map(|head| head.rsplit(|it| !is_in_name(it)).next()));
             }
