@@ -347,6 +347,10 @@ impl Driver {
             if let Input::Disconnected { peer, .. } = &input {
                 self.admitted.remove(peer);
             }
+            // A timeout that was due may have closed the connection.
+            if matches!(&input, Input::Received { from, .. } if !self.connected.contains(from)) {
+                continue;
+            }
             self.node.handle_input(self.now, input, &mut self.out);
             self.carry_out();
         }
