@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use hedgerow_testkit::until;
+use hedgerow_testkit::{form_mesh, until, until_formed};
 use rustix::process::Signal;
 
-use crate::harness::loopback::mesh_of;
+use crate::harness::program::HEDGEROW;
 use crate::harness::writers::Writers;
 
 const KV: &str = r#"
@@ -18,9 +18,10 @@ replicate = { commit = "standby" }
 
 #[test]
 fn the_standby_continues_with_every_acknowledged_write() {
-    let mut boards = mesh_of(3);
+    let mut boards = form_mesh(HEDGEROW, 3, |board, number| board.up(&format!("pi-{number}")));
+    until_formed(&boards);
     let file = boards[0].home.join("kv.toml");
-    fs::write(&file, KV.replace("PROGRAM", env!("CARGO_BIN_EXE_hedgerow"))).unwrap();
+    fs::write(&file, KV.replace("PROGRAM", HEDGEROW)).unwrap();
     boards[0].json(&["run", file.to_str().unwrap()]);
     until("the standby is ready", || boards[0].ps()[0]["ready"] == true);
     let writers = Writers::start(boards.iter().map(|board| board.home.clone()).collect());
