@@ -10,12 +10,12 @@ from pathlib import Path
 FREE_SHARE_MIN = 0.3
 SAMPLE_SECONDS = 0.7
 # After so many samples the test starts anyway: the load may come from other programs.
-SAMPLES_MAX = 40
+SAMPLES_MAX = 20
 
 
 def ticks() -> tuple[int, int]:
     """Returns the free and the total processor time. The time of low-priority programs, such as the lints, is free."""
-    fields = [int(it) for it in Path("/proc/stat").read_text(encoding="ascii").split()[1:9]]
+    fields = [int(it) for it in Path("/proc/stat").read_text(encoding="ascii").split()[1:8]]
     _user, nice, _system, idle, iowait = fields[:5]
     return nice + idle + iowait, sum(fields)
 
