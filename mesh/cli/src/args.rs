@@ -46,7 +46,7 @@ use crate::tools::demo::args::{DemoArgs, TrialArgs};
 use crate::tools::experiment::ExperimentArgs;
 use crate::tools::kv::CommitArg;
 
-/// The options of `run` that say nothing about the service, or that count only once.
+/// The options of `run` that do not describe the service, or that apply only to one call.
 const NOT_RECORDED: [&str; 7] =
     ["detach", "file", "build", "set-aside", "dry-run", "json", "import"];
 
@@ -418,22 +418,22 @@ pub(crate) enum Shell {
     Fish,
 }
 
-/// The options with which this process was given `run`, as far as another `run` needs them to order the same.
+/// The options of this `run` command that a later `run` needs to order the same service.
 pub(crate) fn recorded_options() -> Vec<String> {
     let command = Args::command();
     let matches = command.clone().get_matches();
-    let (Some(run), Some(("run", given))) = (command.find_subcommand("run"), matches.subcommand())
+    let (Some(run), Some(("run", run_matches))) = (command.find_subcommand("run"), matches.subcommand())
     else {
         return Vec::new();
     };
     let mut words = Vec::new();
     for arg in run.get_arguments() {
         let id = arg.get_id().as_str();
-        if given.value_source(id) != Some(ValueSource::CommandLine) {
+        if run_matches.value_source(id) != Some(ValueSource::CommandLine) {
             continue;
         }
         let values =
-            given.get_raw(id).into_iter().flatten().map(|it| it.to_string_lossy().into_owned());
+            run_matches.get_raw(id).into_iter().flatten().map(|it| it.to_string_lossy().into_owned());
         match arg.get_long().filter(|long| !NOT_RECORDED.contains(long)) {
             Some(long) if arg.get_action().takes_values() => {
                 words.extend(values.map(|value| format!("--{long}={value}")));

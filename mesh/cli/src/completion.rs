@@ -72,7 +72,7 @@ pub(crate) fn script(shell: Shell) -> Outcome<String> {
 
 fn with_names(command: Command) -> Command {
     let with_completer = |arg: Arg| match NameKinds::of(&arg) {
-        Some(takes) => arg.add(ArgValueCompleter::new(move |typed: &OsStr| takes.complete(typed))),
+        Some(kinds) => arg.add(ArgValueCompleter::new(move |typed: &OsStr| kinds.complete(typed))),
         None => arg,
     };
     command.mut_args(with_completer).mut_subcommands(with_names)
@@ -82,24 +82,24 @@ impl NameKinds {
     fn of(arg: &Arg) -> Option<Self> {
         let names = arg.get_value_names().unwrap_or_default();
         let has = |word: &str| names.iter().any(|name| name.contains(word));
-        let takes = Self {
+        let kinds = Self {
             services: has("SERVICE") || has("INSTANCE"),
             containers: has("CONTAINER"),
             boards: has("BOARD") || has("NODE"),
             files: has("FILE") || has("PATH"),
         };
-        (arg.get_action().takes_values() && (takes.services || takes.boards)).then_some(takes)
+        (arg.get_action().takes_values() && (kinds.services || kinds.boards)).then_some(kinds)
     }
 
     fn complete(self, typed: &OsStr) -> Vec<CompletionCandidate> {
         let typed = typed.to_string_lossy().into_owned();
         let (found, names) = mpsc::channel();
-        let begun = typed.clone();
+        let prefix = typed.clone();
         // On a thread of its own, nothing can make the shell wait: not even a data folder on a disk that hangs.
         let ask = move || {
             runtime::block_on(async {
                 let context = context_of(env::args_os().collect())?;
-                found.send(self.names(&context, &begun).await?).map_err(|_| Failure::reader_gone())
+                found.send(self.names(&context, &prefix).await?).map_err(|_| Failure::reader_gone())
             })
         };
         // Without the thread, or after any failure in it, there are no names.
@@ -138,7 +138,7 @@ impl NameKinds {
     }
 }
 
-/// The context that the options of every command give, wherever they stand among these words.
+/// Builds the context from the global options, at any position in `words`.
 fn context_of(words: Vec<OsString>) -> Outcome<Context> {
     let root = Args::command();
     // The name after `--via` may be the word that is not complete yet.
@@ -189,7 +189,7 @@ mod tests {
     /// These take a new name, or that of a mesh or a package.
     const OTHER_NAMES: [&str; 7] = ["init", "join", "up", "run", "update", "delta", "mesh"];
 
-    fn forgotten(command: &Command) -> Vec<String> {
+    fn without_completer(command: &Command) -> Vec<String> {
         let is_name = |arg: &&Arg| {
             let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
             let is_described = ["The service", "Services", "The board", "The name of the board"]
@@ -208,16 +208,16 @@ mod tests {
             .get_subcommands()
             .filter(|it| !it.is_hide_set() && !OTHER_NAMES.contains(&it.get_name()));
         own.map(|arg| format!("{} {}", command.get_name(), arg.get_id()))
-            .chain(below.flat_map(forgotten))
+            .chain(below.flat_map(without_completer))
             .collect()
     }
 
     #[test]
     fn every_argument_that_names_a_service_or_a_board_is_completed() {
-        let forgotten = forgotten(&with_names(Args::command()));
+        let without_completer = without_completer(&with_names(Args::command()));
         assert!(
-            forgotten.is_empty(),
-            "give these a value name with SERVICE or BOARD: {forgotten:?}"
+            without_completer.is_empty(),
+            "give these a value name with SERVICE or BOARD: {without_completer:?}"
         );
     }
 

@@ -50,7 +50,7 @@ fn repository() -> PathBuf {
 
 fn program() -> Command {
     let mut root = Args::command().disable_help_subcommand(true);
-    // Only then do subcommands know their full names and the global flags.
+    // Subcommands get their full names and the global flags only when the command is built.
     root.build();
     root
 }

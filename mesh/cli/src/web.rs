@@ -48,12 +48,12 @@ use crate::base::settings::api::Settings;
 
 /// On a busy core, the threads that renew leases come first.
 const NICENESS: i32 = 5;
-/// The most connections that wait to be accepted, as in the standard library.
+/// The maximum number of connections that wait to be accepted, as in the standard library.
 const BACKLOG: i32 = 128;
 /// How long the agent waits for the thread of the server to end.
 const STOP_WAIT: Duration = Duration::from_secs(1);
 
-/// A server that has its port, and does not answer yet.
+/// A server that has bound its port, and does not answer yet.
 pub(crate) struct Server {
     pub(crate) served: Served,
     listener: TcpListener,
@@ -68,10 +68,11 @@ pub(crate) struct Background {
 }
 
 impl Server {
-    /// Takes the port, and makes the certificate if one is needed. `setting` is the place where the user chooses the address.
+    /// Binds the port, and makes the certificate if one is needed. `setting` names the option for the address, for
+    /// error messages.
     ///
     /// # Errors
-    /// The address cannot be used, or the certificate is unfit.
+    /// The address or the certificate cannot be used.
     pub(crate) fn bind(
         context: &Context,
         address: SocketAddr,
@@ -109,7 +110,7 @@ impl Server {
     /// Serves on one thread with a runtime of its own, so no request takes a thread from the node.
     ///
     /// # Errors
-    /// The system gives no thread.
+    /// The thread cannot be created.
     pub(crate) fn spawn(self, context: Context) -> Outcome<Background> {
         let refused = |error| runtime::runtime_failure(&error);
         let Served { url, certificate, fingerprint } = &self.served;

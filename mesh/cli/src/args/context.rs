@@ -43,7 +43,7 @@ impl Args {
 /// The folder of the client that a command uses. None: the command uses the data folder itself.
 ///
 /// # Errors
-/// The choice is not clear, or the command is not for clients.
+/// The choice of the mesh is ambiguous, or the command is not for clients.
 fn client_for(meshes: &Meshes, command: &Command) -> Outcome<Option<PathBuf>> {
     match command {
         Command::Join { client: true, .. } | Command::Mesh(_) => Ok(None),
@@ -55,7 +55,7 @@ fn client_for(meshes: &Meshes, command: &Command) -> Outcome<Option<PathBuf>> {
         Command::Federation(_) => only_for_boards(meshes, meshes.typed().is_some()),
         Command::Clusters if meshes.federation().is_some() => Ok(None),
         Command::Clusters if meshes.chosen().is_none() => Ok(meshes.client().unwrap_or_default()),
-        Command::Update(it) if !it.means_one_mesh() => Ok(meshes.client().unwrap_or_default()),
+        Command::Update(it) if !it.targets_one_mesh() => Ok(meshes.client().unwrap_or_default()),
         // `HEDGEROW_MESH` counts too: a user who has set it does not expect the local board to leave.
         Command::Leave { .. } => only_for_boards(meshes, !matches!(meshes.client(), Ok(None))),
         Command::Version => Ok(meshes.client().unwrap_or_default()),

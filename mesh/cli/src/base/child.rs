@@ -7,7 +7,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::task::spawn_blocking;
 
-/// The agent's other variables are settings of the agent and of its systemd unit.
+/// The variables that a child inherits. The other variables configure the agent and its systemd unit.
 const INHERITED: [&str; 5] = ["PATH", "HOME", "USER", "LANG", "TZ"];
 
 /// Kills the process group of a command that is dropped before its end.

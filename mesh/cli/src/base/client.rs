@@ -64,7 +64,7 @@ pub(crate) struct Client {
 #[derive(Debug)]
 pub(crate) struct Lines {
     body: Incoming,
-    kept: Vec<u8>,
+    buffer: Vec<u8>,
     follow: Option<Box<Follow>>,
 }
 
@@ -145,9 +145,9 @@ impl Client {
     pub(crate) async fn stream(&self, path: &str) -> Outcome<Lines> {
         let open = || self.open(Method::GET, path, Vec::new());
         let response = self.with_default_timeout(self.retry_once(open)).await?;
-        let goes_on = self.gateway.is_some() && path == follow::EVENTS;
-        let follow = goes_on.then(|| Box::new(Follow::new(self.clone())));
-        Ok(Lines { body: response.into_body(), kept: Vec::new(), follow })
+        let resumes = self.gateway.is_some() && path == follow::EVENTS;
+        let follow = resumes.then(|| Box::new(Follow::new(self.clone())));
+        Ok(Lines { body: response.into_body(), buffer: Vec::new(), follow })
     }
 
     /// Posts `body` to `path`, and gets a stream of lines.
@@ -156,7 +156,7 @@ impl Client {
     /// As for [`Client::get`].
     pub(crate) async fn post_for_stream(&self, path: &str, body: Vec<u8>) -> Outcome<Lines> {
         let response = self.with_default_timeout(self.open(Method::POST, path, body)).await?;
-        Ok(Lines { body: response.into_body(), kept: Vec::new(), follow: None })
+        Ok(Lines { body: response.into_body(), buffer: Vec::new(), follow: None })
     }
 
     /// Turns a connection into a stream in both directions.
@@ -171,7 +171,7 @@ impl Client {
         };
         let open = || self.send(head(), full(Vec::new()));
         let response = self.with_timeout(UPGRADE_TIMEOUT, self.retry_once(open)).await?;
-        hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|error| broken(&error))
+        hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|error| connection_lost(&error))
     }
 
     async fn with_default_timeout<T>(&self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
@@ -235,14 +235,14 @@ impl Client {
     async fn send(&self, head: request::Builder, body: Body) -> Outcome<Response<Incoming>> {
         let stream = self.connect().await?;
         let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|error| broken(&error))?;
+            http1::handshake(TokioIo::new(stream)).await.map_err(|error| connection_lost(&error))?;
         // The task ends with the connection, and its errors also reach the request.
         tokio::spawn(connection.with_upgrades());
         let request = head
             .header("host", "hedgerow")
             .body(body)
             .map_err(|error| Failure::failed(format!("cannot make the request: {error}")))?;
-        let response = sender.send_request(request).await.map_err(|error| broken(&error))?;
+        let response = sender.send_request(request).await.map_err(|error| connection_lost(&error))?;
         if response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response);
         }
@@ -285,32 +285,32 @@ impl Lines {
     /// # Errors
     /// The connection broke, or a line is too long.
     pub(crate) async fn next(&mut self) -> Outcome<Option<String>> {
-        let Some(mut follow) = self.follow.take() else { return self.next_here().await };
+        let Some(mut follow) = self.follow.take() else { return self.next_on_connection().await };
         let line = follow.next(self).await;
         self.follow = Some(follow);
         line.map(Some)
     }
 
     /// The next line of the present connection, without reconnecting.
-    async fn next_here(&mut self) -> Outcome<Option<String>> {
+    async fn next_on_connection(&mut self) -> Outcome<Option<String>> {
         loop {
-            while let Some(end) = self.kept.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.kept.drain(..=end).collect();
+            while let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = self.buffer.drain(..=end).collect();
                 let line = String::from_utf8_lossy(&line).trim_end().to_owned();
                 if !line.is_empty() {
                     return Ok(Some(line));
                 }
             }
-            if self.kept.len() > LINE_BYTES_MAX {
+            if self.buffer.len() > LINE_BYTES_MAX {
                 return Err(Failure::failed("the agent sent a line that never ends"));
             }
             match self.body.frame().await {
                 Some(Ok(frame)) => {
                     if let Some(bytes) = frame.data_ref() {
-                        self.kept.extend_from_slice(bytes);
+                        self.buffer.extend_from_slice(bytes);
                     }
                 }
-                Some(Err(error)) => return Err(broken(&error)),
+                Some(Err(error)) => return Err(connection_lost(&error)),
                 None => return Ok(None),
             }
         }
@@ -345,11 +345,11 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Outcome<T> {
 async fn read_all(response: Response<Incoming>) -> Outcome<Bytes> {
     match Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await {
         Ok(body) => Ok(body.to_bytes()),
-        Err(error) => Err(broken(&*error)),
+        Err(error) => Err(connection_lost(&*error)),
     }
 }
 
-fn broken(error: &dyn std::error::Error) -> Failure {
+fn connection_lost(error: &dyn std::error::Error) -> Failure {
     let message = format!(
         "the agent closed the connection in the middle of its answer ({error}); \
          it may have been stopped just now"

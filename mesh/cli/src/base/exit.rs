@@ -1,4 +1,4 @@
-//! The end of a command: the exit codes, and the failure that has one of them.
+//! The exit codes, and the error type of all commands.
 //!
 //! Scripts use the exit code, programs use `code`, and people read the sentence. The function that detects a
 //! fault creates the [`Failure`], and its callers pass it on unchanged.
@@ -141,7 +141,7 @@ fn with_flag(error: &impl Display, flag: Option<&str>) -> String {
     flag.map_or_else(|| error.to_string(), |flag| format!("{error} with {flag}"))
 }
 
-/// `--home` if the advice for this error of a file is another folder.
+/// Returns `--home` if another data folder would avoid this I/O error.
 fn home_flag(error: &io::Error) -> Option<&'static str> {
     use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
     matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem).then_some("--home")
@@ -247,7 +247,7 @@ impl From<RunError> for Failure {
     }
 }
 
-/// A file of the data folder that cannot be used.
+/// The error for a file in the data folder that cannot be used.
 pub(crate) fn fault(what: &str, path: &Path, error: &io::Error) -> Failure {
     let advice = match error.kind() {
         io::ErrorKind::PermissionDenied => {

@@ -28,7 +28,7 @@ pub(crate) struct Membership {
     pub(crate) mesh: MeshId,
     /// Whether the board has left that mesh on purpose.
     pub(crate) left: bool,
-    /// Whether a member has let the board in.
+    /// Whether a member has admitted the board to the mesh.
     pub(crate) admitted: bool,
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn not_ready(path: &Path) -> Option<(&'static str, String)> {
     }
 }
 
-/// Makes sure that a board can live in this folder, before anything is written there.
+/// Checks that the folder is usable as a data folder, before anything is written there.
 ///
 /// # Errors
 /// See [`unfit`].
@@ -99,8 +99,8 @@ pub(crate) fn refuse_if_unfit(home: &Home) -> Outcome {
     }
 }
 
-/// Why no board can live in this folder, if its disk has no sockets. Such disks have no owners and modes either, so
-/// they cannot keep keys secret.
+/// Returns an error message if the file system of the folder supports no sockets. Such file systems have no owners and
+/// modes either, so they cannot keep keys secret.
 pub(crate) fn unfit(folder: &Path) -> Option<String> {
     let path = folder.join("trial.sock");
     let _ = fs::remove_file(&path);
@@ -108,7 +108,7 @@ pub(crate) fn unfit(folder: &Path) -> Option<String> {
     // exFAT can leave a file even after an error.
     let _ = fs::remove_file(&path);
     let error = bound.err()?;
-    // For these, the next write has a better message.
+    // For these errors, the next write gives a better message.
     let is_usual = matches!(
         Errno::from_io_error(&error),
         Some(Errno::ACCESS | Errno::ROFS | Errno::NOSPC | Errno::DQUOT)
@@ -122,7 +122,7 @@ pub(crate) fn unfit(folder: &Path) -> Option<String> {
     })
 }
 
-/// Marks the folder while an agent waits for its board, see [`is_awaited`].
+/// Takes the lock that shows that an agent waits for `init` or `join` in this folder. See [`is_awaited`].
 ///
 /// # Errors
 /// Another agent waits, or the folder cannot be written.

@@ -14,7 +14,7 @@ use crate::base::child::Running;
 #[serde(try_from = "String")]
 pub(crate) struct Line(String);
 
-/// Why a hook has not done its work.
+/// Why a hook failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HookError {
     #[error("cannot be run: {0}")]

@@ -1,7 +1,7 @@
 //! The meshes of which this computer is a client, and the choice between them.
 //!
-//! Each has a folder below the data folder, where no service of a board there can see it. A data folder that `--home` names may
-//! itself be the folder of a client.
+//! Each mesh has a folder below the data folder, which the services of a local board cannot see. A data folder that
+//! `--home` names may itself be the folder of a client.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -19,7 +19,7 @@ pub(crate) const GLOBAL: &str = "Options of every command";
 pub(crate) const MESH: &str = "federation";
 /// The folder with one folder for each mesh. Its name begins with [`hedgerow_sys::files::RESERVED`].
 pub(crate) const FOLDER: &str = ".hedgerow-meshes";
-/// The file there with the name of the default mesh.
+/// The file in `FOLDER` that holds the name of the default mesh.
 const DEFAULT: &str = ".default";
 
 /// The options of every command that are for clients.
@@ -79,7 +79,7 @@ impl Meshes {
     /// The name and the folder for a client of the mesh with this name.
     ///
     /// # Errors
-    /// The name after `--mesh` is none for a folder.
+    /// The name after `--mesh` is not a valid folder name.
     pub(crate) fn folder_for(&self, mesh_name: &str) -> Outcome<(String, PathBuf)> {
         let name = self.chosen().unwrap_or_else(|| name_of(mesh_name));
         if name.starts_with('.') {
@@ -120,7 +120,7 @@ impl Meshes {
         }
     }
 
-    /// Whether a board lives in the data folder.
+    /// Whether the data folder belongs to a board.
     fn has_board(&self) -> bool {
         let home = Home::at(&self.base);
         home.journal().exists() || self.base.join("ticket").exists()
@@ -173,7 +173,7 @@ pub(crate) fn connect_options() -> Wishes {
     connect_options
 }
 
-/// A ticket may have any text as the name of its mesh.
+/// Converts the name of a mesh to a folder name. A ticket may have any text as the name of its mesh.
 fn name_of(mesh_name: &str) -> String {
     let name = ShortName::sanitize(mesh_name).to_string();
     if name.starts_with('.') { format!("mesh{name}") } else { name }

@@ -29,9 +29,9 @@ pub(crate) const LIFETIME_MAX_SECONDS: u64 = 3650 * 86_400;
 /// How long boards can join with a ticket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Lifetime {
-    /// That many seconds.
+    /// A number of seconds.
     Seconds(u64),
-    /// Without an end.
+    /// The ticket never expires.
     Never,
 }
 

@@ -61,7 +61,7 @@ pub(crate) struct Prepared {
     pub(crate) warnings: Vec<String>,
 }
 
-/// `hedgerow up`, once the board takes part.
+/// `hedgerow up`, once the board runs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Running {
     /// The board.
@@ -115,7 +115,7 @@ pub(crate) enum Output {
     Json,
 }
 
-/// Where a server answers.
+/// The address and certificate of a server.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Served {
     /// Such as `https://192.168.1.5:4712`.
@@ -129,10 +129,10 @@ pub(crate) struct Served {
 impl Served {
     /// The lines about the certificate, for people. Empty without TLS.
     pub(crate) fn trust(&self) -> String {
-        let (Some(path), Some(print)) = (&self.certificate, &self.fingerprint) else {
+        let (Some(path), Some(fingerprint)) = (&self.certificate, &self.fingerprint) else {
             return String::new();
         };
-        let (first, second) = print.split_at(print.len().div_ceil(2));
+        let (first, second) = fingerprint.split_at(fingerprint.len().div_ceil(2));
         format!("\nIts certificate: {}\n  SHA-256 {first}\n          {second}", path.display())
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn missing_in(path: &Path) -> String {
     format!("the first line of {} is empty; write the passphrase there", path.display())
 }
 
-/// What to add to the sentence about a wrong passphrase.
+/// A hint to append to the error message for a wrong passphrase.
 pub(crate) fn remark(wrong: &str) -> &'static str {
     match wrong.trim() == wrong {
         true => "",

@@ -189,12 +189,12 @@ struct File {
 pub(crate) fn resolve(home: &Home, flags: UpArgs, ticket: Option<Ticket>) -> Outcome<Settings> {
     let file = read(&home.path().join(FILE))?;
     let name = flags.name.or(file.name).unwrap_or_else(host_name);
-    let listen = given(flags.listen).or(file.listen);
+    let listen = non_empty(flags.listen).or(file.listen);
     let labels = match flags.labels.is_empty() {
         true => file.labels.unwrap_or_default().into_iter().collect(),
         false => flags.labels.into_iter().map(|label| (label.key, label.value)).collect(),
     };
-    let announce = given(flags.announce).or(file.announce).unwrap_or_default();
+    let announce = non_empty(flags.announce).or(file.announce).unwrap_or_default();
     let entries = announce.iter().filter(|it| !it.is_empty());
     let announce: Result<Vec<_>, _> = entries.map(|it| announce::addresses(it)).collect();
     Ok(Settings {
@@ -241,7 +241,7 @@ pub(crate) fn nat(home: &Home) -> Outcome<NatSettings> {
     Ok(nat)
 }
 
-/// The remote commands that this board accepts. Only the file can say that.
+/// The remote commands that this board accepts. Only the file has this setting.
 ///
 /// # Errors
 /// As for [`resolve`].
@@ -258,19 +258,19 @@ pub(crate) fn web(
     flags: Option<&UpArgs>,
 ) -> Outcome<(Option<SocketAddr>, api::Settings)> {
     let path = home.join(FILE);
-    let wrong =
+    let config_error =
         |what: &str| Failure::new(Exit::Config, "config", format!("{}: {what}", path.display()));
     let file = read(&path)?;
     let certificate = match (file.api_cert, file.api_key) {
         (Some(certificate), Some(key)) => Some((home.join(certificate), home.join(key))),
         (None, None) => None,
-        _ => return Err(wrong("give both `api_cert` and `api_key`, or neither")),
+        _ => return Err(config_error("give both `api_cert` and `api_key`, or neither")),
     };
     let name = |host: &String| {
         let what = format!(
             "{host:?} in `api_hosts` is not a valid host name, such as \"mesh.example.org\""
         );
-        api::name_in(host).ok_or_else(|| wrong(&what))
+        api::name_in(host).ok_or_else(|| config_error(&what))
     };
     let hosts = file.api_hosts.iter().flatten().map(name).collect::<Outcome<_>>()?;
     let board = flags.and_then(|it| it.name.clone()).or(file.name).unwrap_or_else(host_name);
@@ -298,8 +298,8 @@ pub(crate) fn alerts(home: &Home) -> Outcome<(Targets, Limits)> {
 pub(crate) fn power(home: &Home) -> Outcome<Power> {
     let path = home.path().join(FILE);
     let power = read(&path)?.power;
-    let wrong = |what| Failure::new(Exit::Config, "config", format!("{}: {what}", path.display()));
-    power.check().map_err(wrong).map(|()| power)
+    let config_error = |what| Failure::new(Exit::Config, "config", format!("{}: {what}", path.display()));
+    power.check().map_err(config_error).map(|()| power)
 }
 
 /// Writes the file with all settings as comments, unless it exists.
@@ -318,7 +318,7 @@ fn host_name() -> ShortName {
     ShortName::sanitize(&rustix::system::uname().nodename().to_string_lossy())
 }
 
-fn given(list: Vec<String>) -> Option<Vec<String>> {
+fn non_empty(list: Vec<String>) -> Option<Vec<String>> {
     (!list.is_empty()).then_some(list)
 }
 

@@ -69,8 +69,8 @@ fn wrap_to(text: &str, width: usize, indent: usize) -> Vec<String> {
     lines
 }
 
-/// The parts of `text` between which a line may break. A command in backquotes is one part if it fits into
-/// `width` columns, so that it can be copied. One with quoted words always is: their spaces count.
+/// The parts of `text` between which a line may break. A command in backquotes is one part if it fits into `width`
+/// columns, so that it can be copied. A command with quoted words is never broken, because its spaces matter.
 fn words(text: &str, width: usize) -> Vec<&str> {
     let mut words = Vec::new();
     let mut rest = text.trim_start();
@@ -78,8 +78,8 @@ fn words(text: &str, width: usize) -> Vec<&str> {
         let space = rest.find(char::is_whitespace).unwrap_or(rest.len());
         let command = rest[..space].find('`').and_then(|from| {
             let to = from + 1 + rest[from + 1..].find('`')? + 1;
-            let whole = length(&rest[..to]) < width || rest[from..to].contains('\'');
-            whole.then(|| to + rest[to..].find(char::is_whitespace).unwrap_or(rest.len() - to))
+            let is_unbreakable = length(&rest[..to]) < width || rest[from..to].contains('\'');
+            is_unbreakable.then(|| to + rest[to..].find(char::is_whitespace).unwrap_or(rest.len() - to))
         });
         let (word, more) = rest.split_at(command.map_or(space, |end| end.max(space)));
         words.push(word);
@@ -222,7 +222,7 @@ mod tests {
             assert!(text.contains(&format!("{command};")), "{text}");
             assert!(text.lines().all(|line| line.len() <= WIDTH), "{text}");
         }
-        // An odd backquote is a letter like others, and a long command without quoted words may be broken.
+        // An unpaired backquote is a normal character, and a long command without quoted words may be broken.
         let long =
             format!("an odd ` and {}", "`hedgerow recover --dead one --dead two` ".repeat(5));
         assert!(wrap(&long, 2).lines().all(|line| line.len() <= WIDTH));

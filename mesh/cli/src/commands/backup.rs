@@ -20,10 +20,11 @@ use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
 use crate::base::passphrase::{self, Passphrase};
 use crate::base::text;
-use crate::operations::backup::make::{Made, Options, make};
+use crate::operations::backup::make::{BackupReport, Options, make};
 use crate::operations::backup::{counted, open_failure};
 
-/// The file, in the data folder or in the state of the job, with the folders that have had a backup, one in each line.
+/// The file that lists the folders of earlier backups, one in each line. It is in the data folder, or in the state
+/// folder of the backup job.
 const KNOWN_FOLDERS: &str = "backup-folders";
 
 /// The arguments of `backup`.
@@ -118,10 +119,10 @@ pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
         return schedule::order(context, &args, &dir, file).await;
     }
     let job = args.schedule.job(context)?;
-    let notes = job.as_ref().map_or(&*context.home, |_| Path::new(schedule::STATE));
+    let list_dir = job.as_ref().map_or(&*context.home, |_| Path::new(schedule::STATE));
     let is_new = !Repository::exists(&dir);
     if is_new {
-        check_new(context, (&dir, notes), args.existing, args.new)?;
+        check_new(context, (&dir, list_dir), args.existing, args.new)?;
     }
     let mesh = context.client().status().await?.mesh.to_string();
     let (orders, passphrase) = match job {
@@ -146,27 +147,27 @@ pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
         must_exist: !is_new,
         keep: args.keep.rule(),
     };
-    let made = make(&orders, &passphrase, &options, &progress::printer(context.clone())).await?;
+    let report = make(&orders, &passphrase, &options, &progress::printer(context.clone())).await?;
     if is_new {
         context.note(
             "Keep the passphrase outside the mesh. Without it, nobody can read these backups.",
         );
     }
-    remember(notes, &dir);
-    context.show(&made, |made| to_text(made, &dir))?;
-    let has_content = made.keys || made.services.iter().any(|it| it.failure.is_none());
+    remember(list_dir, &dir);
+    context.show(&report, |report| to_text(report, &dir))?;
+    let has_content = report.keys || report.services.iter().any(|it| it.failure.is_none());
     if let Some(cluster) = args.copy_to.as_ref().filter(|_| has_content) {
         // Nothing is pruned while a backup of the folder is missing or damaged.
-        let (board, prunes) = (args.schedule.client(context)?, !made.pruned.removed.is_empty());
+        let (board, prunes) = (args.schedule.client(context)?, !report.pruned.removed.is_empty());
         copy::send(context, &board, (&dir, cluster), prunes).await?;
     }
-    made.outcome()
+    report.outcome()
 }
 
 /// A folder without backups may be the mount point of a disk that is not mounted.
 fn check_new(
     context: &Context,
-    (dir, notes): (&Path, &Path),
+    (dir, list_dir): (&Path, &Path),
     must_exist: bool,
     begins_again: bool,
 ) -> Outcome {
@@ -174,7 +175,7 @@ fn check_new(
     if must_exist {
         return Err(gone);
     }
-    if !begins_again && is_known(notes, dir) {
+    if !begins_again && is_known(list_dir, dir) {
         let message =
             format!("{} It had backups before. To begin again there, add --new", gone.message);
         return Err(Failure { message, ..gone });
@@ -190,32 +191,32 @@ fn check_new(
     Ok(())
 }
 
-fn is_known(notes: &Path, dir: &Path) -> bool {
-    let known = fs::read_to_string(notes.join(KNOWN_FOLDERS)).unwrap_or_default();
+fn is_known(list_dir: &Path, dir: &Path) -> bool {
+    let known = fs::read_to_string(list_dir.join(KNOWN_FOLDERS)).unwrap_or_default();
     known.lines().any(|line| line == dir.to_string_lossy())
 }
 
-fn remember(notes: &Path, dir: &Path) {
-    if !is_known(notes, dir) {
-        let file = fs::File::options().append(true).create(true).open(notes.join(KNOWN_FOLDERS));
-        // The backup is made. Only a later warning needs the note.
+fn remember(list_dir: &Path, dir: &Path) {
+    if !is_known(list_dir, dir) {
+        let file = fs::File::options().append(true).create(true).open(list_dir.join(KNOWN_FOLDERS));
+        // The backup has succeeded, so an error is ignored. The list is only needed for a later warning.
         let _ = file.and_then(|mut file| writeln!(file, "{}", dir.display()));
     }
 }
 
-fn to_text(made: &Made, dir: &Path) -> String {
-    let saved = made.services.iter().filter(|it| it.failure.is_none()).count();
+fn to_text(report: &BackupReport, dir: &Path) -> String {
+    let saved = report.services.iter().filter(|it| it.failure.is_none()).count();
     let mut text = format!(
         "Backup {} in {} has {}{}, {}. It added {}.",
-        made.backup,
+        report.backup,
         dir.display(),
         counted(saved, "service"),
-        if made.keys { " and the keys" } else { "" },
-        HumanBytes(made.bytes),
-        HumanBytes(made.written_bytes)
+        if report.keys { " and the keys" } else { "" },
+        HumanBytes(report.bytes),
+        HumanBytes(report.written_bytes)
     );
-    if !made.pruned.removed.is_empty() {
-        text += &format!(" {}", maintenance::removed(&made.pruned));
+    if !report.pruned.removed.is_empty() {
+        text += &format!(" {}", maintenance::removed(&report.pruned));
     }
     text::wrap(&text, 2)
 }
@@ -231,24 +232,24 @@ fn open(dir: &Path, file: Option<&Path>) -> Outcome<Repository> {
 
 fn old_passphrase(file: Option<&Path>, dir: &Path) -> Outcome<Passphrase> {
     file.map_or_else(
-        || passphrase::ask(&format!("Passphrase for {dir:?}")).map_err(no_terminal),
+        || passphrase::ask(&format!("Passphrase for {dir:?}")).map_err(passphrase_failure),
         read,
     )
 }
 
 fn new_passphrase(file: Option<&Path>, question: &str) -> Outcome<Passphrase> {
-    file.map_or_else(|| passphrase::ask_new(question).map_err(no_terminal), read)
+    file.map_or_else(|| passphrase::ask_new(question).map_err(passphrase_failure), read)
 }
 
 fn read(file: &Path) -> Outcome<Passphrase> {
     match passphrase::read(file) {
-        Ok(line) if line.is_empty() => Err(no_terminal(passphrase::missing_in(file))),
+        Ok(line) if line.is_empty() => Err(passphrase_failure(passphrase::missing_in(file))),
         read => {
-            read.map_err(|error| no_terminal(format!("cannot read {}: {error}", file.display())))
+            read.map_err(|error| passphrase_failure(format!("cannot read {}: {error}", file.display())))
         }
     }
 }
 
-fn no_terminal(why: String) -> Failure {
+fn passphrase_failure(why: String) -> Failure {
     Failure::new(Exit::Failed, "passphrase", why)
 }

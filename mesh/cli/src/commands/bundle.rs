@@ -40,9 +40,9 @@ const ROUTES: [&str; 9] = [
     "updates",
     "alerts",
 ];
-/// The lines of each log.
+/// The maximum number of lines of each log.
 const LOG_LINES_MAX: usize = 1000;
-/// All logs together. The archive is made in memory.
+/// The size limit for all logs together, because the archive is built in memory.
 const LOGS_BYTES_MAX: usize = 32 << 20;
 const EVENTS_MAX: usize = 10_000;
 /// The most that is read of a file in the data folder.
@@ -104,12 +104,12 @@ pub(crate) async fn bundle(context: &Context, args: BundleArgs) -> Outcome {
     for service in services {
         bundle.add_service(context, &service, args.logs).await;
     }
-    let cannot =
+    let write_error =
         |error: io::Error| Failure::failed(format!("cannot write {}: {error}", path.display()));
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
-    if let Err(error) = bundle.write(file.map_err(cannot)?) {
+    if let Err(error) = bundle.write(file.map_err(write_error)?) {
         let _ = fs::remove_file(&path);
-        return Err(cannot(error));
+        return Err(write_error(error));
     }
     let parts = bundle.parts.into_iter().map(|(name, _)| name).collect();
     context.show(&Written { file: path, parts, missing: bundle.missing }, |it| {
@@ -134,16 +134,16 @@ impl Bundle {
 
     /// Adds the answers of the board, and returns the names of the services.
     async fn ask_board(&mut self, context: &Context) -> BTreeSet<String> {
-        let (client, mut services, mut silence) = (context.client(), None, None::<String>);
+        let (client, mut services, mut connect_error) = (context.client(), None, None::<String>);
         for route in ROUTES {
             // Each request to a board that hangs would take long.
-            let answer: Outcome<Value> = match &silence {
+            let answer: Outcome<Value> = match &connect_error {
                 Some(why) => Err(Failure::failed(why)),
                 None => client.get(&format!("/v1/{route}")).await,
             };
             match &answer {
                 Err(failure) if failure.exit == Exit::NoDaemon => {
-                    silence = Some(failure.message.clone())
+                    connect_error = Some(failure.message.clone())
                 }
                 Ok(all) if route == "instances" => {
                     let all: Vec<InstanceView> =
@@ -154,7 +154,7 @@ impl Bundle {
             }
             self.add(&format!("{route}.json"), answer.map(Content::Json));
         }
-        let lines = match silence {
+        let lines = match connect_error {
             None => live_events(context).await,
             Some(why) if context.is_client() => Err(Failure::failed(why)),
             Some(_) => {

@@ -1,4 +1,4 @@
-//! `cp`: copies files between a service and this computer. They travel as a [tar stream](hedgerow_images::copy).
+//! `cp`: copies files between a service and this computer, as a [tar stream](hedgerow_images::copy).
 
 use std::io::{self, BufReader, BufWriter, IsTerminal as _};
 use std::os::fd::OwnedFd;
@@ -23,7 +23,7 @@ use crate::operations::target::{self, Target};
 /// The bytes that are read or written at once.
 const BUFFER_BYTES: usize = 4 * CHUNK_BYTES_MAX;
 /// No further frame is added to a write of this size.
-const GATHERED_BYTES_MAX: usize = 16 * CHUNK_BYTES_MAX;
+const BATCH_BYTES_MAX: usize = 16 * CHUNK_BYTES_MAX;
 
 /// The arguments of `cp`.
 #[derive(Debug, clap::Args)]
@@ -53,8 +53,8 @@ pub(crate) async fn cp(context: &Context, args: CpArgs) -> Outcome {
         in_service(&args.source),
         in_service(&args.destination),
     ) {
-        (Some(far), None) => (Verb::GetFiles, far, &args.destination),
-        (None, Some(far)) => (Verb::PutFiles, far, &args.source),
+        (Some(remote_path), None) => (Verb::GetFiles, remote_path, &args.destination),
+        (None, Some(remote_path)) => (Verb::PutFiles, remote_path, &args.source),
         _ => {
             return Err(usage(
                 "one of the two paths needs the form SERVICE:PATH, and the other one not; begin a local path with `./`",
@@ -126,8 +126,8 @@ async fn get(
     keeps_owners: bool,
 ) -> Outcome {
     let mut signals = Signals::catch()?;
-    let (from, to) = io::pipe().map_err(no_pipe)?;
-    let to = pipe::Sender::from_owned_fd(OwnedFd::from(to)).map_err(no_pipe)?;
+    let (from, to) = io::pipe().map_err(pipe_error)?;
+    let to = pipe::Sender::from_owned_fd(OwnedFd::from(to)).map_err(pipe_error)?;
     let unpacked = on_thread(move |root| {
         let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
         copy::unpack(root, &path, (Shape::One(&name), keeps_owners), &mut from)?;
@@ -147,21 +147,21 @@ async fn get(
 
 /// Writes the output of the task. Frames that have arrived are written together, because each write waits for another thread.
 async fn receive(channel: &Channel, board: &NodeView, mut to: impl AsyncWrite + Unpin) -> Outcome {
-    let mut gathered = Vec::new();
+    let mut batch = Vec::new();
     loop {
         let mut next = Some(channel.receive().await);
         while let Some(Ok(Frame::Output(bytes))) = &next {
-            gathered.extend_from_slice(bytes);
-            let has_capacity = gathered.len() < GATHERED_BYTES_MAX;
+            batch.extend_from_slice(bytes);
+            let has_capacity = batch.len() < BATCH_BYTES_MAX;
             next = has_capacity.then(|| channel.receive().now_or_never()).flatten();
         }
-        if !gathered.is_empty() {
-            remote::write(&mut to, &gathered).await?;
-            gathered.clear();
+        if !batch.is_empty() {
+            remote::write(&mut to, &batch).await?;
+            batch.clear();
         }
         let Some(last) = next else { continue };
         match last {
-            Ok(Frame::Exit(0)) => return to.shutdown().await.map_err(no_pipe),
+            Ok(Frame::Exit(0)) => return to.shutdown().await.map_err(pipe_error),
             other => return Err(remote::connection_lost(board, other)),
         }
     }
@@ -178,7 +178,7 @@ async fn put(channel: &Channel, board: &NodeView, input: impl Future<Output = Ou
 
 /// Sends local files. After a failure, no end marker is sent, so the board discards the incomplete input.
 async fn send(channel: &Channel, (path, name): (String, String), follow: bool) -> Outcome {
-    let (from, to) = io::pipe().map_err(no_pipe)?;
+    let (from, to) = io::pipe().map_err(pipe_error)?;
     let packed = on_thread(move |root| {
         copy::pack(root, (&path, &name), follow, BufWriter::with_capacity(BUFFER_BYTES, to))
     });
@@ -189,7 +189,7 @@ async fn send(channel: &Channel, (path, name): (String, String), follow: bool) -
     Ok(())
 }
 
-/// Starts work with the files of this computer at once. The thread does not keep the process from ending.
+/// Starts `work` on the local files in a new thread. The thread does not keep the process from ending.
 fn on_thread(
     work: impl FnOnce(&Folder) -> Result<(), CopyError> + Send + 'static,
 ) -> impl Future<Output = Outcome> {
@@ -224,6 +224,6 @@ fn usage(message: &str) -> Failure {
     Failure::new(Exit::Usage, "usage", message)
 }
 
-fn no_pipe(error: io::Error) -> Failure {
+fn pipe_error(error: io::Error) -> Failure {
     Failure::failed(format!("cannot pass the files on: {error}"))
 }

@@ -10,7 +10,7 @@ use crate::base::context::{Context, print};
 use crate::base::exit::{Failure, Outcome};
 use crate::base::output::Served;
 use crate::base::runtime;
-use crate::web::access::CODE_LIFE;
+use crate::web::access::CODE_TTL;
 use crate::web::dashboard::Dashboard;
 use crate::web::tokens::Role;
 
@@ -30,7 +30,7 @@ pub(crate) struct DashboardArgs {
 
 #[derive(Serialize)]
 struct Link {
-    /// Its `url` has the code.
+    /// The `url` includes the login code.
     #[serde(flatten)]
     served: Served,
     role: Role,
@@ -59,7 +59,7 @@ pub(crate) async fn dashboard(context: &Context, args: DashboardArgs) -> Outcome
             "The dashboard runs until Ctrl-C.{}\nThis link logs in once, within {} minutes. Enter \
              prints a new one.",
             served.trust(),
-            CODE_LIFE.as_secs() / 60
+            CODE_TTL.as_secs() / 60
         ))?;
     }
     link()?;
@@ -70,7 +70,7 @@ pub(crate) async fn dashboard(context: &Context, args: DashboardArgs) -> Outcome
 /// Calls `print_link` for each line of input.
 ///
 /// # Errors
-/// The system gives no thread.
+/// The thread cannot be created.
 pub(crate) fn on_enter(print_link: impl Fn() -> Outcome + Send + 'static) -> Outcome {
     let keyboard = move || while has_line() && print_link().is_ok() {};
     std::thread::Builder::new()
@@ -82,11 +82,11 @@ pub(crate) fn on_enter(print_link: impl Fn() -> Outcome + Send + 'static) -> Out
 /// Waits for a line of input. False at the end of the input.
 fn has_line() -> bool {
     // The shell would stop a job that reads the terminal from the background.
-    let is_behind = || {
-        let front = rustix::termios::tcgetpgrp(stdin());
-        stdin().is_terminal() && front.is_ok_and(|it| it != rustix::process::getpgrp())
+    let is_in_background = || {
+        let foreground = rustix::termios::tcgetpgrp(stdin());
+        stdin().is_terminal() && foreground.is_ok_and(|it| it != rustix::process::getpgrp())
     };
-    while is_behind() {
+    while is_in_background() {
         std::thread::sleep(FOREGROUND_POLL_INTERVAL);
     }
     std::io::BufRead::skip_until(&mut stdin().lock(), b'\n').is_ok_and(|bytes| bytes > 0)

@@ -50,7 +50,8 @@ pub(crate) struct Target {
     /// Where to write the result. It must not exist yet.
     #[arg(short, long, value_name = "PATH")]
     out: PathBuf,
-    // This stands in for the option of every command, which would take `-o`. clap passes its value up.
+    // This option replaces the global `--output`, which would take `-o`. clap propagates its value to the global
+    // option.
     /// How to print: for people, or for programs.
     #[arg(long, value_enum, default_value_t = Output::Text)]
     output: Output,

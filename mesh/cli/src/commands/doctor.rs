@@ -171,8 +171,8 @@ impl Board {
             .collect()
     }
 
-    /// The data folder, or the folder in which it would be made.
-    fn place(&self) -> PathBuf {
+    /// The data folder or, if it does not exist, its nearest existing ancestor.
+    fn nearest_folder(&self) -> PathBuf {
         let mut folders = self.context.home.ancestors();
         folders.find(|folder| folder.exists()).unwrap_or(Path::new("/")).to_owned()
     }

@@ -1,4 +1,4 @@
-//! `events`: what has happened, as the board remembers it.
+//! `events`: prints the events that the board has recorded.
 
 use hedgerow::control::schema::{EventLine, NodeView};
 use jiff::Timestamp;
@@ -68,7 +68,7 @@ pub(crate) async fn events(context: &Context, args: EventsArgs) -> Outcome {
     };
     while let Some(line) = live.next().await? {
         match filter.choose(&line)? {
-            // The last line of the past may be among those that were missed.
+            // After `lagged`, the last past event may be among the dropped ones, so skipping stops.
             Some(event) if last.is_none() || event.event == "lagged" => {
                 last = None;
                 show(context, &line, &event)?;

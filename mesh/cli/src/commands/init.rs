@@ -67,7 +67,7 @@ pub(crate) fn create_mesh(home: &Home, name: &ShortName) -> Outcome<MeshId> {
     log::append(home, &ticket)?;
     Operator::appoint(home, &ticket)?;
     settings::write_template(home)?;
-    // The last step: from here on the folder counts as taken.
+    // This is the last step, because the ticket marks the folder as belonging to a mesh.
     folder::keep_ticket(home, &ticket)?;
     Ok(MeshId::of_root(&root.public()))
 }

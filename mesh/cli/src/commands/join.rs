@@ -22,12 +22,12 @@ use crate::operations::join::keep;
 /// If a ticket seems to come from further in the future, one of the two clocks is wrong.
 const CLOCK_SLACK_SECONDS: u64 = 3_600;
 
-/// Stores the ticket `given`. With `-`, reads it from standard input.
+/// Stores the ticket `ticket_arg`. With `-`, reads it from standard input.
 ///
 /// # Errors
-/// The text is no ticket, the folder belongs to another mesh, or it cannot be written.
-pub(crate) fn join(context: &Context, given: &str, starter: Starter) -> Outcome {
-    let ticket = read(given)?;
+/// The text is not a ticket, the folder belongs to another mesh, or the folder cannot be written.
+pub(crate) fn join(context: &Context, ticket_arg: &str, starter: Starter) -> Outcome {
+    let ticket = read(ticket_arg)?;
     let body = ticket.body();
     let home = Home::open(&context.home)?;
     let _lock = home.lock().map_err(|error| {
@@ -44,7 +44,7 @@ pub(crate) fn join(context: &Context, given: &str, starter: Starter) -> Outcome 
         failure
     })?;
     keep(&home, &ticket)?;
-    let known = folder::membership(&home)?.is_some_and(|known| known.admitted && !known.left);
+    let is_member = folder::membership(&home)?.is_some_and(|it| it.admitted && !it.left);
     let node = home.node_id()?;
     let prepared = Prepared {
         mesh: body.mesh,
@@ -59,7 +59,7 @@ pub(crate) fn join(context: &Context, given: &str, starter: Starter) -> Outcome 
             "The ticket for the mesh {} ({}) is stored.",
             prepared.mesh_name, prepared.mesh
         )];
-        if known {
+        if is_member {
             let what = "This board is a member already. At its next start it will try to reach the \
                         boards that the ticket names, in case it has lost their addresses.";
             lines.push(text::wrap(what, 0));
@@ -73,12 +73,12 @@ pub(crate) fn join(context: &Context, given: &str, starter: Starter) -> Outcome 
     })
 }
 
-/// The ticket `given`. With `-`, the one on standard input.
+/// Parses the ticket `ticket_arg`. With `-`, reads it from standard input.
 ///
 /// # Errors
-/// The text is no ticket.
-pub(crate) fn read(given: &str) -> Outcome<Ticket> {
-    let text = if given == "-" { read_stdin()? } else { given.to_owned() };
+/// The text is not a ticket.
+pub(crate) fn read(ticket_arg: &str) -> Outcome<Ticket> {
+    let text = if ticket_arg == "-" { read_stdin()? } else { ticket_arg.to_owned() };
     Ok(Ticket::parse(strip_command(&text))?)
 }
 
@@ -104,7 +104,7 @@ fn warnings(body: &TicketBody, now: u64) -> Vec<String> {
     warnings
 }
 
-/// Users also paste the whole line.
+/// Removes a leading `hedgerow join`, because users may paste the whole command line.
 fn strip_command(text: &str) -> &str {
     let text = text.trim();
     let mut commands = ["hedgerow join ", "hedgerow federation join "].into_iter();

@@ -19,7 +19,7 @@ const EXPLAIN_AFTER: Duration = Duration::from_secs(2);
 /// Leaves the mesh.
 ///
 /// # Errors
-/// No agent answers, or it does not take part.
+/// No agent answers, or the agent refuses to leave.
 pub(crate) async fn leave(context: &Context, force: bool) -> Outcome {
     let client = context.client();
     let status: Status = client.get("/v1/status").await?;

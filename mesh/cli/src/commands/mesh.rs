@@ -137,7 +137,7 @@ fn remove(context: &Context, name: String, force: bool) -> Outcome {
             .iter()
             .try_for_each(|file| remove_file(&folder.join(file)))?,
     }
-    // Its tokens must not count for the next mesh in this folder.
+    // The API tokens must not stay valid for the next mesh in this folder.
     let api = folder.join(tokens::FOLDER);
     if api.exists() {
         fs::remove_dir_all(&api).map_err(|error| fault("remove", &api, &error))?;

@@ -1,4 +1,4 @@
-//! What the mesh remembers of a service: `show`, `history`, `diff`, `rollback` and `pull`.
+//! The commands for the stored revisions of a service: `show`, `history`, `diff`, `rollback` and `pull`.
 
 mod diff;
 mod folder;
@@ -66,7 +66,7 @@ pub(crate) struct PullArgs {
 /// # Errors
 /// There is no such service or revision, no board of the service answers, or this folder has no operator's key.
 pub(crate) async fn show(context: &Context, args: ShowArgs) -> Outcome {
-    let (name, number) = meant(context, args.name, args.revision).await?;
+    let (name, number) = service_and_revision(context, args.name, args.revision).await?;
     let all = context.orders().revisions(&name).await?;
     let revision = choose(context, &all, number)?;
     if let Some(folder) = &args.to {
@@ -108,7 +108,7 @@ pub(crate) async fn history(context: &Context, HistoryArgs { name }: HistoryArgs
 /// # Errors
 /// As for [`show`], and as for `run`.
 pub(crate) async fn rollback(context: &Context, args: RollbackArgs) -> Outcome {
-    let (name, number) = meant(context, args.name, args.revision).await?;
+    let (name, number) = service_and_revision(context, args.name, args.revision).await?;
     let done = context.orders().rollback(&name, number, args.set_aside).await;
     let (number, started) = show_stuck(context, done)?;
     context.note(&rolled_back(&name, number));
@@ -118,7 +118,7 @@ pub(crate) async fn rollback(context: &Context, args: RollbackArgs) -> Outcome {
 /// Gives services the newest images for their tags. A failure of one service does not stop the others.
 ///
 /// # Errors
-/// That of the last service that has failed.
+/// The error of the last service that has failed.
 pub(crate) async fn pull(context: &Context, PullArgs { names }: PullArgs) -> Outcome {
     let mut names: Vec<String> = names.iter().map(ToString::to_string).collect();
     if names.is_empty() {
@@ -148,7 +148,7 @@ fn project() -> Outcome<String> {
 }
 
 /// The service and the revision. A number alone is a revision of the project, unless a service has that name.
-async fn meant(
+async fn service_and_revision(
     context: &Context,
     name: Option<ShortName>,
     revision: Option<u32>,

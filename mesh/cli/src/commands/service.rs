@@ -1,7 +1,7 @@
 //! The commands for services. This file has `run`.
 //!
-//! A change is an order, which [`hedgerow::orders`] gives. This module prints the results. Requests go only to the local
-//! daemon, so they also work on an isolated board.
+//! Each change is an order, which [`hedgerow::orders`] sends. This module prints the results. Requests go only to the
+//! local daemon, so they also work on an isolated board.
 
 mod files;
 pub(crate) mod image;

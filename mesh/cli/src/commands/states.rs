@@ -26,7 +26,7 @@ pub(crate) async fn states(context: &Context, name: &ShortName) -> Outcome {
 
 fn to_text(listed: &StatesView) -> String {
     let mut rows: BTreeMap<usize, (&StateView, Vec<String>)> = BTreeMap::new();
-    for (place, state) in listed.states.iter().enumerate() {
+    for (index, state) in listed.states.iter().enumerate() {
         let board = match &*state.role {
             "other" => state.board.clone(),
             role => format!("{} ({role})", state.board),
@@ -35,7 +35,7 @@ fn to_text(listed: &StatesView) -> String {
         let known = rows.values_mut().find(|(first, _)| first.state == state.state);
         match known {
             Some((_, boards)) => boards.push(board + kept),
-            None => drop(rows.insert(place, (state, vec![board + kept]))),
+            None => drop(rows.insert(index, (state, vec![board + kept]))),
         }
     }
     let mut table = Table::new(&["STATE", "TIME", "BOARDS"]);
@@ -66,7 +66,7 @@ struct Exported {
     object: String,
     /// The state.
     state: String,
-    /// When the state came to its board by that board's clock, unix seconds.
+    /// When the board stored the state, in unix seconds by the clock of that board.
     at: Option<u64>,
     /// The archive.
     file: PathBuf,

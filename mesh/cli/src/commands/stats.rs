@@ -31,9 +31,9 @@ pub(crate) struct StatsArgs {
     boards: bool,
 }
 
-/// What the names on the command line mean. Empty lists stand for all.
+/// The boards and services that the command line selects. An empty list selects all.
 #[derive(Default)]
-struct Wanted {
+struct Selection {
     boards: Vec<NodeId>,
     targets: Vec<Target>,
 }
@@ -47,10 +47,10 @@ pub(crate) async fn stats(context: &Context, args: StatsArgs) -> Outcome {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks.tick().await;
     let mut all = fetch(context).await?;
-    let wanted = Wanted::of(context, &args, &all).await?;
+    let selection = Selection::of(context, &args, &all).await?;
     let table = if args.boards { tables::boards } else { tables::services };
     loop {
-        wanted.select(&mut all);
+        selection.select(&mut all);
         if args.no_stream {
             return context.show(&all, table);
         }
@@ -76,17 +76,18 @@ async fn fetch(context: &Context) -> Outcome<Telemetry> {
     })
 }
 
-impl Wanted {
+impl Selection {
     async fn of(context: &Context, args: &StatsArgs, all: &Telemetry) -> Outcome<Self> {
-        let mut wanted = Self::default();
+        let mut selection = Self::default();
         for name in &args.names {
             if args.boards {
-                wanted.boards.push(board_lookup::board(context, name).await?.node);
+                selection.boards.push(board_lookup::board(context, name).await?.node);
                 continue;
             }
             let mut target: Target =
                 name.parse().map_err(|why: String| Failure::new(Exit::Usage, "usage", why))?;
-            // A board lists a service with `everywhere` only if it runs it, but it has the values of all.
+            // A board lists a service with `everywhere` only if the service runs there, but its telemetry covers all
+            // services.
             if !all.services.contains_key(&target.instance) {
                 let known = target.known(context).await?;
                 if known.container != target.container {
@@ -95,9 +96,9 @@ impl Wanted {
                 }
             }
             check_container(&target, all)?;
-            wanted.targets.push(target);
+            selection.targets.push(target);
         }
-        Ok(wanted)
+        Ok(selection)
     }
 
     fn select(&self, all: &mut Telemetry) {
@@ -105,17 +106,17 @@ impl Wanted {
         if self.targets.is_empty() {
             return;
         }
-        let naming = |names: [&str; 2]| -> Vec<&Target> {
-            // The first instance has the name of its service, and `NAME.0` means it alone.
+        let matching = |names: [&str; 2]| -> Vec<&Target> {
+            // The first instance has the name of its service. `NAME.0` selects only that instance.
             let is_first =
                 |it: &str| names[0] == names[1] && it.strip_suffix(".0") == Some(names[0]);
             let fits = |it: &&Target| names.contains(&&*it.instance) || is_first(&it.instance);
             self.targets.iter().filter(fits).collect()
         };
         for board in &mut all.boards {
-            board.traffic.retain(|it| !naming([&it.service, &it.instance]).is_empty());
+            board.traffic.retain(|it| !matching([&it.service, &it.instance]).is_empty());
             board.instances.retain(|name, it| {
-                let targets = naming([name, &it.service]);
+                let targets = matching([name, &it.service]);
                 it.containers.retain(|name, _| {
                     targets.iter().any(|it| it.container.as_ref().is_none_or(|it| it == name))
                 });

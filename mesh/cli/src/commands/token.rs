@@ -48,7 +48,7 @@ pub(crate) struct NewArgs {
 }
 
 #[derive(Serialize)]
-struct Made {
+struct NewToken {
     token: String,
     #[serde(flatten)]
     entry: Entry,
@@ -98,7 +98,7 @@ fn new(context: &Context, store: &Store, args: NewArgs) -> Outcome {
          `Authorization: Bearer TOKEN`, or paste it into the dashboard.",
         entry.role.name()
     ));
-    context.show(&Made { token, entry }, |made| made.token.clone())
+    context.show(&NewToken { token, entry }, |made| made.token.clone())
 }
 
 fn list(context: &Context, store: &Store) -> Outcome {
@@ -129,12 +129,12 @@ fn list(context: &Context, store: &Store) -> Outcome {
 }
 
 fn remove(context: &Context, store: &Store, which: &str) -> Outcome {
-    let is_meant = |(path, entry): &(PathBuf, Entry)| {
+    let is_match = |(path, entry): &(PathBuf, Entry)| {
         entry.id == which
             || entry.name.as_deref() == Some(which)
             || path.ends_with(Hash::of(which).0)
     };
-    let (path, entry) = store.all()?.into_iter().find(is_meant).ok_or_else(|| {
+    let (path, entry) = store.all()?.into_iter().find(is_match).ok_or_else(|| {
         let message =
             format!("there is no such token; `{}` lists them", context.command("token ls"));
         Failure::new(Exit::NotFound, "not-found", message)

@@ -27,9 +27,9 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// False if it works on a repository, or on all clusters.
-    pub(crate) fn means_one_mesh(&self) -> bool {
-        matches!(self, Self::Fleet(command) if command.means_one_mesh())
+    /// Whether the command targets one mesh. False if it works on a repository, or on all clusters.
+    pub(crate) fn targets_one_mesh(&self) -> bool {
+        matches!(self, Self::Fleet(command) if command.targets_one_mesh())
     }
 }
 

@@ -7,10 +7,10 @@
 //!                                  ledger
 //! ```
 //!
-//! The master takes no part, because it may be the board that has died. Each board that has a target tracks all
+//! The master is not involved, because it may be the board that has failed. Each board that has a target tracks all
 //! problems, and the first of those boards that is up sends. Sent messages go into a [`ledger`] that these boards share
-//! and store. A message is recorded after its delivery. So it is never lost, but may arrive twice if the sender dies in
-//! between.
+//! and store. A message is recorded after its delivery. So it is never lost, but may arrive twice if the sender fails
+//! in between.
 
 mod deliver;
 mod ledger;

@@ -1,7 +1,8 @@
-//! The part of the agent that runs the second node of a gateway, for as long as the folder of the federation has one.
+//! Runs the second node of a gateway board: the node that is a member of the federation. It runs while the folder of
+//! the federation exists.
 //!
-//! The node has a thread of its own, so that the traffic of a large federation delays no lease of the cluster. No fault of it stops
-//! the board.
+//! The node has a thread of its own, so that the traffic of a large federation delays no lease of the cluster. A
+//! failure of this node does not stop the board.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -148,7 +149,7 @@ async fn settings(board: &Board, home: &Home) -> Outcome<Settings> {
     };
     let mut settings = settings::resolve(home, UpArgs::default(), folder::pending_ticket(home)?)?;
     settings.name = Name::capped(&format!("{}.{}", status.mesh_name, status.name));
-    // The founder must be reachable, and its board is reached under the same names.
+    // The node that has created the federation must be reachable. It has the same host names as its board.
     if settings.announce.is_empty() && home.key_path(KeyFile::Root).exists() {
         settings.announce = on_other_ports(&board.announce, &settings.listen);
     }

@@ -1,4 +1,5 @@
-//! Runs the version of the program that an update has brought, and ends its trial if it fails.
+//! Runs the version of the program that an update has installed, and rolls that version back if it fails during its
+//! trial period.
 //!
 //! A board that has no such version runs without a launcher. Otherwise the installed program stays as the parent of the agent, so
 //! systemd keeps its main process. The environment variables and the exit code below are a contract with all later versions.
@@ -20,7 +21,7 @@ use crate::daemon::systemd;
 
 /// Users filter the log by this name.
 const LOG_TARGET: &str = "hedgerow::launcher";
-/// The process id of the launcher, and its file.
+/// The environment variables with the process id of the launcher, and with the path of its program.
 const PID: &str = "HEDGEROW_LAUNCHER_PID";
 const FILE: &str = "HEDGEROW_LAUNCHER";
 /// The exit code by which an agent asks the launcher to start the next version.
@@ -33,7 +34,7 @@ const SHUTDOWN_WAIT: Duration = Duration::from_secs(3600);
 const FAILURES_MAX: u32 = 3;
 const EARLY: Duration = Duration::from_secs(60);
 
-/// It is read once, since the kernel changes the name when a package replaces the file.
+/// The path is read once, since the kernel changes it when a package replaces the file.
 static INSTALLED: LazyLock<PathBuf> = LazyLock::new(|| {
     let given = parent().and_then(|_| env::var_os(FILE)).map(PathBuf::from);
     given.or_else(|| env::current_exe().ok()).unwrap_or_default()
@@ -46,12 +47,12 @@ pub(crate) fn installed() -> PathBuf {
 
 /// The launcher, if it has started this process. Services and hooks inherit its variables.
 pub(crate) fn parent() -> Option<u32> {
-    named().filter(|id| *id == std::os::unix::process::parent_id())
+    launcher_pid().filter(|id| *id == std::os::unix::process::parent_id())
 }
 
-/// Whether an earlier process has carried out `init` or `join` of this command line.
+/// Whether an earlier process has already executed the `init` or `join` of this command line.
 pub(crate) fn is_repeated() -> bool {
-    parent().is_some() || named() == Some(process::id())
+    parent().is_some() || launcher_pid() == Some(process::id())
 }
 
 /// Whether this process must be the launcher.
@@ -77,7 +78,7 @@ pub(crate) async fn run(home: &Path, signals: &mut Signals) -> Outcome {
     let lock = std::fs::File::open(home.join("program")).map_err(fault)?;
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive)
         .map_err(|_| hedgerow::net::HomeError::Locked(home.to_owned()))?;
-    // The cause may have been a wrong setting, or a port in use.
+    // A version that is marked as broken is retried: the cause may have been a wrong setting, or a port in use.
     if programs.broken().is_some() {
         programs.set_broken(None).map_err(fault)?;
     }
@@ -114,7 +115,7 @@ pub(crate) async fn run(home: &Path, signals: &mut Signals) -> Outcome {
     }
 }
 
-/// None: a signal has stopped the board.
+/// Runs one agent, and returns its exit status. None: a signal has stopped the board.
 async fn watch(
     programs: &Programs,
     launch: &Launch,
@@ -165,6 +166,6 @@ fn command(program: &Path) -> Command {
     command
 }
 
-fn named() -> Option<u32> {
+fn launcher_pid() -> Option<u32> {
     env::var(PID).ok()?.parse().ok()
 }

@@ -23,7 +23,7 @@ use crate::base::settings::power::Power;
 const LOG_TARGET: &str = "hedgerow::power";
 /// The time between two measurements of the processors.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
-/// The network of this board may come late, or change.
+/// How often the power features are announced. The network of this board may come up late, or change.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(30);
 /// The pause before the hook `shutdown_notice` is run again.
 const NOTICE_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,16 +47,16 @@ impl PowerTasks {
         if settings.suspend.is_some() && settings.sleep_after.0.is_some() {
             tasks.spawn(measure(node.clone()));
         }
-        let (every, asked) = (settings.heartbeat_every.0, node.clone());
+        let (every, client) = (settings.heartbeat_every.0, node.clone());
         // A node that hangs never returns from this request.
-        let answers = move || {
-            let node = asked.clone();
+        let is_responsive = move || {
+            let node = client.clone();
             async move { node.ask(Command::Revocations).await.is_ok() }
         };
         let watchdog = settings.watchdog.clone().map(|path| Arc::new(Watchdog::new(path)));
         if let Some(watchdog) = watchdog.clone() {
             let feed = move || std::future::ready(watchdog.feed());
-            tasks.spawn(heartbeat::beat(every, answers.clone(), feed));
+            tasks.spawn(heartbeat::beat(every, is_responsive.clone(), feed));
         }
         if let Some(line) = settings.heartbeat.clone() {
             let limit = settings.hook_timeout.0;
@@ -64,12 +64,12 @@ impl PowerTasks {
                 let line = line.clone();
                 async move { line.run(None, Some(limit)).await.map_err(|it| it.of("heartbeat")) }
             };
-            tasks.spawn(heartbeat::beat(every, answers, run));
+            tasks.spawn(heartbeat::beat(every, is_responsive, run));
         }
         Self { settings, watchdog, switching, _tasks: tasks }
     }
 
-    /// Returns when the hook `shutdown_notice` says that the power is about to go.
+    /// Returns when the hook `shutdown_notice` reports that the power is about to fail.
     pub(crate) async fn notice(&self) {
         let Some(line) = &self.settings.shutdown_notice else {
             return std::future::pending().await;
@@ -78,8 +78,8 @@ impl PowerTasks {
         loop {
             match line.run(None, None).await {
                 Ok(()) => return,
-                Err(HookError::Failed(status)) if status.code() == Some(1) => failures.note(Ok(())),
-                Err(error) => failures.note(Err(error.of("shutdown_notice"))),
+                Err(HookError::Failed(status)) if status.code() == Some(1) => failures.record(Ok(())),
+                Err(error) => failures.record(Err(error.of("shutdown_notice"))),
             }
             sleep(NOTICE_POLL_INTERVAL).await;
         }
@@ -96,7 +96,7 @@ impl PowerTasks {
     /// Waits for the hooks that switch other boards. One that is killed between off and on would leave its board off.
     pub(crate) async fn finish(self) {
         let switching = self.switching.clone();
-        let _alone = switching.write().await;
+        let _exclusive = switching.write().await;
         drop(self);
     }
 
@@ -159,7 +159,7 @@ async fn measure(node: Client) {
             (busy_now.saturating_sub(busy) * 100).checked_div(all_now.saturating_sub(all))
         });
         before = now;
-        // What cannot be measured is not idle.
+        // If the load cannot be measured, the board counts as busy.
         let percent = percent.and_then(|it| u8::try_from(it).ok()).map_or(100, |it| it.min(100));
         node.tell_power(PowerNews::Used(percent)).await;
     }

@@ -9,7 +9,7 @@ use crate::daemon::systemd;
 /// The signal by which a system without systemd says that the computer shuts down.
 const POWER: &str = "SIGPWR";
 
-/// Whether the whole computer stops with this signal. Otherwise only the agent does, and the services run on.
+/// Whether the whole computer stops with this signal. Otherwise only the agent stops, and the services keep running.
 pub(crate) async fn is_shutdown(signal: &str) -> bool {
     signal == POWER || systemd::is_shutting_down().await
 }

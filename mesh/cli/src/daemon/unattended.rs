@@ -1,7 +1,7 @@
 //! Boards that join without a user: `up --ticket-file FILE`.
 //!
-//! Such a board waits until it belongs to a mesh. Either somebody runs `init` or `join`, or a ticket lies in one
-//! of the files. The file is removed when a member has let the board in, unless a reboot deletes the data folder.
+//! Such a board waits until it belongs to a mesh. Either somebody runs `init` or `join`, or one of the files contains a
+//! ticket. The file is removed when a member has admitted the board, unless a reboot deletes the data folder.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -29,7 +29,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// The most bytes of a ticket file that are read. Text in UTF-16 with an explanation fits.
 const FILE_BYTES_MAX: u64 = 4 * TICKET_TEXT_BYTES_MAX as u64;
 
-/// The files in which a ticket may lie.
+/// The files that may contain a ticket.
 #[derive(Debug)]
 pub(crate) struct TicketFiles {
     paths: Vec<PathBuf>,
@@ -37,7 +37,7 @@ pub(crate) struct TicketFiles {
     tried: Option<Digest16>,
     /// The file that this board joins with, if it will not need that file again.
     used: Option<PathBuf>,
-    /// What is wrong with each file, so that the log has it once.
+    /// The last error of each file, so that each error is logged once.
     faults: BTreeMap<PathBuf, String>,
 }
 
@@ -72,7 +72,7 @@ impl TicketFiles {
     /// Prepares the board with the first ticket that can be used.
     fn take(&mut self, home: &Home) {
         let Some((path, ticket)) = self.find() else { return };
-        // `init` or `join` runs at this moment, or another agent: that is noticed elsewhere.
+        // If the lock is taken, `init`, `join` or another agent is running. Other checks handle these cases.
         let Ok(_lock) = home.lock() else { return };
         self.tried = Some(ticket.id());
         match join::keep(home, &ticket) {
@@ -153,7 +153,7 @@ pub(crate) async fn monitor(node: &Client, files: &mut TicketFiles) {
     every.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         every.tick().await;
-        // A node that hangs does not answer. Then systemd hears nothing and restarts the board.
+        // A node that hangs does not answer. Then systemd gets no heartbeat and restarts the board.
         let Ok(Reply::Status(status)) = node.ask(Command::Status).await else { continue };
         systemd::alive(&status_line(&status));
         match status.view {
@@ -183,7 +183,7 @@ fn read(path: &Path) -> io::Result<Option<String>> {
     Ok(Some(bytes.into_iter().filter(is_text).map(char::from).collect()))
 }
 
-/// The text from the ticket on. People also save the whole text that `ticket new` prints.
+/// The part of `text` that starts with the ticket. Users may save the whole output of `ticket new`.
 fn ticket_in(text: &str) -> &str {
     // The encoding after the prefix has no digit 1, so the last match is the beginning.
     let begin = text.to_ascii_lowercase().rfind("hedge1");

@@ -1,7 +1,7 @@
 //! `hedgerow up`: the daemon, in the foreground.
 //!
 //! Starts the node and the control socket, and waits until a signal comes, the board leaves its mesh, or the node halts.
-//! Logs go to standard error. Standard output gets one answer when the board takes part.
+//! Logs go to standard error. Standard output gets one message when the node has started.
 
 use std::io::IsTerminal as _;
 use std::pin::pin;
@@ -139,13 +139,14 @@ async fn serve(
     Ok(again)
 }
 
-/// None: the API is off, or the one of the settings file cannot start. A board that boots unattended must still join its mesh.
+/// None: the API is off, or it is configured in the settings file and cannot start. A board that boots unattended must
+/// still join its mesh.
 fn bind_api(context: &Context, home: &Home, flags: &UpArgs) -> Outcome<Option<web::Server>> {
     let (Some(address), settings) = settings::web(home.path(), Some(flags))? else {
         return Ok(None);
     };
     let bound = web::Server::bind(context, address, &settings, "--api, or `api` in hedgerow.toml");
-    // The board of this folder may be the program that has the port.
+    // An agent that already runs in this folder may hold the port. The error of the lock explains that better.
     if bound.is_err() {
         home.lock()?;
     }

@@ -12,41 +12,41 @@ const LISTED_MAX: usize = 8;
 ///
 /// # Errors
 /// No agent answers, or not exactly one board matches.
-pub(crate) async fn board(context: &Context, given: &str) -> Outcome<NodeView> {
-    one(context, given, best_matches(all(context).await?, given))
+pub(crate) async fn board(context: &Context, query: &str) -> Outcome<NodeView> {
+    one(context, query, best_matches(all(context).await?, query))
 }
 
 /// As [`board`], for an action that cannot be undone: boards that have left count, too.
 ///
 /// # Errors
 /// As for [`board`].
-pub(crate) async fn board_including_left(context: &Context, given: &str) -> Outcome<NodeView> {
-    one(context, given, matching(all(context).await?, given))
+pub(crate) async fn board_including_left(context: &Context, query: &str) -> Outcome<NodeView> {
+    one(context, query, matching(all(context).await?, query))
 }
 
 /// As [`board`], for a board that is gone. Its successor may have the same name, so boards that are up come last.
 ///
 /// # Errors
 /// As for [`board`].
-pub(crate) async fn absent_board(context: &Context, given: &str) -> Outcome<NodeView> {
-    let is_there =
+pub(crate) async fn absent_board(context: &Context, query: &str) -> Outcome<NodeView> {
+    let is_present =
         |node: &NodeView| matches!(node.board_state(), BoardState::Up | BoardState::Suspect);
-    let (there, gone): (Vec<NodeView>, Vec<NodeView>) =
-        matching(all(context).await?, given).into_iter().partition(is_there);
+    let (present, gone): (Vec<NodeView>, Vec<NodeView>) =
+        matching(all(context).await?, query).into_iter().partition(is_present);
     // The beginning of an id must fit one board only.
-    let is_name = gone.first().is_some_and(|node| node.name == given);
-    one(context, given, if is_name { gone } else { [there, gone].concat() })
+    let is_name = gone.first().is_some_and(|node| node.name == query);
+    one(context, query, if is_name { gone } else { [present, gone].concat() })
 }
 
 async fn all(context: &Context) -> Outcome<Vec<NodeView>> {
     context.client().get("/v1/nodes").await
 }
 
-fn one(context: &Context, given: &str, mut found: Vec<NodeView>) -> Outcome<NodeView> {
+fn one(context: &Context, query: &str, mut found: Vec<NodeView>) -> Outcome<NodeView> {
     match found.len() {
         0 => {
             let message = format!(
-                "no board has the name `{given}` or an id that begins with it; `{}` lists the boards",
+                "no board has the name `{query}` or an id that begins with it; `{}` lists the boards",
                 context.command("nodes")
             );
             Err(Failure::new(Exit::NotFound, "not-found", message))
@@ -55,7 +55,7 @@ fn one(context: &Context, given: &str, mut found: Vec<NodeView>) -> Outcome<Node
         _ => {
             let ids = found.iter().map(|it| format!("{} ({})", it.node, it.state)).take(LISTED_MAX);
             let message = format!(
-                "several boards match `{given}`: give the id of one, {}",
+                "several boards match `{query}`: give the id of one, {}",
                 ids.collect::<Vec<_>>().join(" or ")
             );
             Err(Failure::new(Exit::NotFound, "ambiguous", message))
@@ -64,18 +64,18 @@ fn one(context: &Context, given: &str, mut found: Vec<NodeView>) -> Outcome<Node
 }
 
 /// A name can look like the beginning of an id, so names come first.
-fn matching(nodes: Vec<NodeView>, given: &str) -> Vec<NodeView> {
+fn matching(nodes: Vec<NodeView>, query: &str) -> Vec<NodeView> {
     let (named, others): (Vec<NodeView>, Vec<NodeView>) =
-        nodes.into_iter().partition(|node| node.name == given);
-    let begins = |node: &NodeView| node.node.to_string().starts_with(given);
+        nodes.into_iter().partition(|node| node.name == query);
+    let begins = |node: &NodeView| node.node.to_string().starts_with(query);
     if named.is_empty() { others.into_iter().filter(begins).collect() } else { named }
 }
 
 /// Another board may have the name of a board that left, so boards that are present come first.
-fn best_matches(nodes: Vec<NodeView>, given: &str) -> Vec<NodeView> {
-    let (gone, there): (Vec<NodeView>, Vec<NodeView>) =
-        matching(nodes, given).into_iter().partition(|node| node.board_state() == BoardState::Left);
-    if there.is_empty() { gone } else { there }
+fn best_matches(nodes: Vec<NodeView>, query: &str) -> Vec<NodeView> {
+    let (gone, present): (Vec<NodeView>, Vec<NodeView>) =
+        matching(nodes, query).into_iter().partition(|node| node.board_state() == BoardState::Left);
+    if present.is_empty() { gone } else { present }
 }
 
 #[cfg(test)]
@@ -109,8 +109,8 @@ mod tests {
         let id = first.node.to_string();
         // This name is the beginning of the other board's id.
         let nodes = vec![first, node(2, &id[..1], "up"), node(3, "barn", "left")];
-        let ids = |given: &str| -> Vec<String> {
-            best_matches(nodes.clone(), given)
+        let ids = |query: &str| -> Vec<String> {
+            best_matches(nodes.clone(), query)
                 .into_iter()
                 .map(|node| node.name + "/" + node.state)
                 .collect()

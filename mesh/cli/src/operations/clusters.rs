@@ -27,16 +27,16 @@ pub(crate) fn required(context: &Context) -> Outcome<Context> {
 /// # Errors
 /// There is no federation, or it does not answer.
 pub(crate) async fn all(context: &Context) -> Outcome<Vec<Cluster>> {
-    let asked = context.federation().unwrap_or_else(|| context.clone());
-    asked.client().get(PATH).await.map_err(|failure| match &*failure.code {
+    let source = context.federation().unwrap_or_else(|| context.clone());
+    source.client().get(PATH).await.map_err(|failure| match &*failure.code {
         "no-federation" | "no-such-path" => required(context).err().unwrap_or(failure),
         _ if context.federation().is_none()
             && (context.is_client() || folder::not_ready(&context.home).is_some()) =>
         {
             required(context).err().unwrap_or(failure)
         }
-        "no-daemon" if context.federation().is_some() && !asked.is_client() => {
-            let why = std::fs::read_to_string(asked.home.join(hedgerow::federation::FAULT));
+        "no-daemon" if context.federation().is_some() && !source.is_client() => {
+            let why = std::fs::read_to_string(source.home.join(hedgerow::federation::FAULT));
             let start = |_| format!("start the board with `{}`", context.command("up"));
             Failure {
                 message: format!("the gateway does not run: {}", why.unwrap_or_else(start)),

@@ -11,7 +11,7 @@ use crate::base::names::ShortName;
 use crate::base::output::{Done, OrderResult};
 use crate::operations::{backup, board_lookup};
 
-/// Drains a board, so that it hosts and decides nothing, or ends that.
+/// Drains a board, so that it hosts no service and does not vote. With `drained` false, undoes that.
 ///
 /// # Errors
 /// There is no such board, this folder has no operator's key, or the master refuses.

@@ -1,4 +1,4 @@
-//! `hedgerow power BOARD sleep|wake|cycle`: gives the order, and follows the board until it is done.
+//! `hedgerow power BOARD sleep|wake|cycle`: gives the order, and polls until the board has reached that state.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use crate::operations::board_lookup;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the table with the order may take to reach this board.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(5);
-/// A board says that it sleeps before it runs its hook. Most hooks that fail do so within this time.
-const HOOK_AWAITED: Duration = Duration::from_secs(3);
+/// A board reports that it sleeps before it runs its hook. Most hooks that fail do so within this time.
+const HOOK_WAIT: Duration = Duration::from_secs(3);
 /// Longer than the timeout of each step of the master.
 const TIMEOUT: Duration = Duration::from_secs(660);
 
@@ -46,7 +46,8 @@ pub(crate) enum Verb {
 /// Orders a change of a board's power.
 ///
 /// # Errors
-/// There is no such board, this folder has no operator's key, the master refuses, or the board does not get there.
+/// There is no such board, this folder has no operator's key, the master refuses, or the board does not reach the
+/// requested state.
 pub(crate) async fn order(context: &Context, args: &PowerArgs) -> Outcome<OrderResult<Done>> {
     let board = board_lookup::board(context, &args.board).await?;
     let (verb, done, state) = match args.action {
@@ -66,22 +67,22 @@ pub(crate) async fn order(context: &Context, args: &PowerArgs) -> Outcome<OrderR
         let hint = context.hint(" `{}` shows the progress.", &format!("why {}", board.name));
         ("asked", format!("The master has accepted the order for {}.{hint}", board.name))
     } else {
-        follow(context, &board, args.action).await?;
+        wait_for_state(context, &board, args.action).await?;
         (done, format!("{} {state}.", board.name))
     };
     Ok(OrderResult { value: Done { done: done.to_owned(), object: board.name }, sentence })
 }
 
-async fn follow(context: &Context, before: &NodeView, verb: Verb) -> Outcome {
+async fn wait_for_state(context: &Context, before: &NodeView, verb: Verb) -> Outcome {
     let (began, mut reported) = (Instant::now(), before.power.clone());
     let mut asleep_at = None;
     loop {
         let board = board_lookup::board(context, &before.node.to_string()).await?;
-        let is_news = board.power != before.power || began.elapsed() >= ARRIVES_WITHIN;
+        let is_current = board.power != before.power || began.elapsed() >= ARRIVES_WITHIN;
         let phase = board.power.as_ref().map_or(PowerPhase::Awake, |it| it.phase);
         let has_failed = match (verb, phase) {
             (Verb::Sleep, PowerPhase::Asleep) => {
-                if asleep_at.get_or_insert_with(Instant::now).elapsed() >= HOOK_AWAITED {
+                if asleep_at.get_or_insert_with(Instant::now).elapsed() >= HOOK_WAIT {
                     return Ok(());
                 }
                 false
@@ -92,7 +93,7 @@ async fn follow(context: &Context, before: &NodeView, verb: Verb) -> Outcome {
                 return Ok(());
             }
             (Verb::Sleep, PowerPhase::Awake | PowerPhase::Waking) | (_, PowerPhase::Lost) => {
-                is_news
+                is_current
             }
             _ => false,
         };

@@ -44,7 +44,7 @@ pub(crate) struct Pruned {
     pub(crate) done: &'static str,
     /// What was listed or removed.
     pub(crate) items: Vec<Item>,
-    /// The size of all that.
+    /// The total size of `items`.
     pub(crate) bytes: u64,
     /// The boards that were not asked, or did not answer.
     pub(crate) skipped: Vec<Skipped>,
@@ -90,7 +90,7 @@ pub(crate) async fn find(
     Ok((boards, found))
 }
 
-/// Removes what [`find`] has found. `found` then has what is gone.
+/// Removes what [`find`] has found. Afterwards, `found` lists only the removed items.
 ///
 /// # Errors
 /// Something cannot be removed.
@@ -100,11 +100,11 @@ pub(crate) async fn remove(context: &Context, boards: &[NodeView], found: &mut P
     for (asked, board) in boards.iter().enumerate() {
         let here = found.items.iter().filter(|it| it.asked == asked);
         let ids: Vec<&str> = here.map(|it| &*it.left.id).collect();
-        let stay = orders.prune(board, &ids).await.unwrap_or_else(|error| {
+        let failed = orders.prune(board, &ids).await.unwrap_or_else(|error| {
             ids.iter().map(|id| ((*id).to_owned(), error.to_string())).collect()
         });
-        found.items.retain(|it| it.asked != asked || stay.iter().all(|(id, _)| *id != it.left.id));
-        faults.extend(stay.iter().map(|(_, why)| format!("{}: {why}", board.name)));
+        found.items.retain(|it| it.asked != asked || failed.iter().all(|(id, _)| *id != it.left.id));
+        faults.extend(failed.iter().map(|(_, why)| format!("{}: {why}", board.name)));
     }
     (found.done, found.bytes) = ("pruned", bytes_of(&found.items));
     faults.dedup();

@@ -79,13 +79,13 @@ pub(crate) async fn begin(context: &Context, board: &NodeView, task: Task) -> Ou
     }
 }
 
-/// The failure for what a board has answered.
+/// Converts the error reply of a board.
 pub(crate) fn refusal(error: ReplyError) -> Failure {
     hedgerow::orders::Error::Refused(error).into()
 }
 
 async fn receive_soon(channel: &Channel) -> Result<Frame, Closed> {
-    timeout(SILENCE_MAX, channel.receive()).await.unwrap_or(Err(Closed))
+    timeout(READ_TIMEOUT, channel.receive()).await.unwrap_or(Err(Closed))
 }
 
 /// Sends the input of a task, and its end. A closed channel is not an error here: the reader of the output reports it.
@@ -179,8 +179,8 @@ fn clean(value: Value) -> Value {
     }
 }
 
-/// The most chunks of input that are read ahead of the channel.
+/// The maximum number of input chunks that are read ahead of the channel.
 const CHUNKS_AHEAD_MAX: usize = 8;
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// More than the largest status, and more than all log files of a service.
 const ANSWER_BYTES_MAX: usize = 64 << 20;

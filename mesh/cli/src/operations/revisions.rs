@@ -51,7 +51,8 @@ pub(crate) struct ShownFile {
 
 /// What a revision has changed, in a few words. None for the first one.
 pub(crate) fn changes(all: &[Revision], revision: &Revision) -> Option<String> {
-    // A restored revision repeats the one above it, and keeps the predecessor of that one.
+    // A restored revision repeats the revision with the next lower number, and has the same predecessor as that
+    // revision.
     let above = Revision::numbered(all, revision.number.saturating_sub(1));
     let before = above
         .filter(|above| above.settings() == revision.settings())

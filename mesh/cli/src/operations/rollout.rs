@@ -6,7 +6,7 @@ use hedgerow_updates::{Release, Statement, Status};
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 
-/// Lets no further board begin with a release of this package.
+/// Pauses the rollouts of a package: no further board starts to install its releases.
 ///
 /// # Errors
 /// There is no such package, or this folder has no operator's key.

@@ -51,7 +51,8 @@ pub(crate) struct Found {
 impl Target {
     /// The instance, and the board that runs it. The name of a service means its first instance.
     ///
-    /// `board` is the value of `--board`. A service with `everywhere` is otherwise that of the board behind the API.
+    /// `board` is the value of `--board`. Without it, a service with `everywhere` resolves to the board that serves the
+    /// API.
     ///
     /// # Errors
     /// There is no such service, it is stopped, or its board is down.
@@ -78,8 +79,8 @@ impl Target {
         Ok(Found { instance: instance.instance, container, board })
     }
 
-    /// The instances that this names. In the folder of a compose file, the name of one of its containers is enough.
-    /// A `container_name` is enough in every folder.
+    /// The instances that this target names. In the folder of a compose file, the name of one of its containers is
+    /// enough. A `container_name` is enough in every folder.
     ///
     /// # Errors
     /// No agent answers, or there is no such service.
@@ -102,7 +103,7 @@ impl Target {
             }
             return Ok(Known { instances, container: Some(self.instance.clone()) });
         }
-        // The project of this folder never means a container of another service.
+        // The name of the project in this folder is never resolved to a container of another service.
         if project.is_some_and(|it| it.name == self.instance) {
             return Err(unknown(context, &self.instance).await);
         }
@@ -127,7 +128,7 @@ impl Target {
     }
 }
 
-/// The present order of a service. None: no board answers in time, or this folder has no operator's key.
+/// The current specification of a service. None: no board answers in time, or this folder has no operator's key.
 pub(crate) async fn ordered(context: &Context, service: &str) -> Option<ServiceSpec> {
     let revision = timeout(ORDER_WAIT, context.orders().present_revision(service)).await;
     Some(revision.ok()?.ok()?.spec)
@@ -166,7 +167,7 @@ pub(crate) fn project() -> Outcome<Option<Outline>> {
 /// These targets, or else the compose project of the current folder.
 ///
 /// # Errors
-/// There is neither.
+/// There is no target and no compose project.
 pub(crate) fn or_project(targets: Vec<Target>) -> Outcome<Vec<Target>> {
     if !targets.is_empty() {
         return Ok(targets);
@@ -176,7 +177,8 @@ pub(crate) fn or_project(targets: Vec<Target>) -> Outcome<Vec<Target>> {
     Ok(vec![Target { instance: project.name, container: None }])
 }
 
-/// The details of the instances of one service, or of all. They are missing for a board that is silent or too old.
+/// The details of the instances of one service, or of all. They are missing for a board that does not answer or runs an
+/// older version.
 pub(crate) async fn details(context: &Context, service: Option<&str>) -> BTreeMap<String, Detail> {
     let query = service.map(|name| format!("?service={}", segment(name))).unwrap_or_default();
     context.client().get(&format!("/v1/details{query}")).await.unwrap_or_default()
@@ -239,11 +241,11 @@ pub(crate) async fn board_of(context: &Context, it: &InstanceView) -> Outcome<No
         let message = format!("no master has told this board yet where {} runs", it.instance);
         return Err(Failure::new(Exit::Failed, "no-master", message));
     }
-    let is_meant = |node: &&NodeView| match it.is_everywhere() {
+    let is_match = |node: &&NodeView| match it.is_everywhere() {
         true => node.me,
         false => node.name == it.active,
     };
-    if let [only] = nodes.iter().filter(is_meant).collect::<Vec<_>>()[..] {
+    if let [only] = nodes.iter().filter(is_match).collect::<Vec<_>>()[..] {
         return Ok(only.clone());
     }
     // Boards may have the same name. Only the view of a running service has the id of its board.

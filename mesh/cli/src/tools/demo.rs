@@ -54,11 +54,11 @@ const LOAD: Load = Load { connections: 8, every: Duration::from_millis(20) };
 /// Runs the demo.
 ///
 /// # Errors
-/// A step did not hold, or could not be tried.
+/// A check has failed, or a step could not be run.
 pub(crate) async fn demo(context: &Context, args: DemoArgs) -> Outcome {
     let DemoArgs { command, stay, port, oci, update, size, mesh: mut args } = args;
     if let Some(command) = command {
-        // clap would refuse the options of every command, too.
+        // Checked here, because a conflict rule in clap would also reject the global options.
         if stay || oci || update {
             let message = "`unplug` and `plug` act on a demo that runs already; leave out --stay, --oci and --update";
             return Err(Failure::new(Exit::Usage, "usage", message));
@@ -93,18 +93,18 @@ pub(crate) async fn demo(context: &Context, args: DemoArgs) -> Outcome {
             script::run_steps(&mut session).await
         }
     };
-    let played = tokio::select! {
+    let result = tokio::select! {
         played = script => played,
         interrupted = interrupted() => interrupted,
     };
     // Before the report, because the report says that nothing is left behind.
-    let keep = args.keep || !session.timeline.not_held().is_empty();
+    let keep = args.keep || !session.timeline.failures().is_empty();
     let (timeline, kept) = session.end(keep);
     let report = timeline.finish(kept);
-    if played.is_ok() || !report.steps.is_empty() {
+    if result.is_ok() || !report.steps.is_empty() {
         context.show(&report, report::verdict)?;
     }
-    played?;
+    result?;
     match report.held {
         true => Ok(()),
         false => Err(Failure::new(
@@ -121,13 +121,13 @@ pub(crate) async fn demo(context: &Context, args: DemoArgs) -> Outcome {
 /// Repeats one step of the demo, and measures it.
 ///
 /// # Errors
-/// A run did not hold, or could not be tried.
+/// A check has failed, or a run could not be started.
 pub(crate) async fn trial(context: &Context, args: TrialArgs) -> Outcome {
     let seed = args.mesh.seed.unwrap_or_else(random);
     let mut session = Session::new(&args.mesh, seed, trial::load(args.kind), false)?;
     session.size = args.size;
     eprintln!("trial {:?}, {} runs, seed {seed}", args.kind, args.runs);
-    let played = tokio::select! {
+    let result = tokio::select! {
         played = trial::run_steps(&mut session, args.kind, args.runs) => played,
         interrupted = interrupted() => interrupted.map(|()| trial::Summary::default()),
     };
@@ -135,16 +135,16 @@ pub(crate) async fn trial(context: &Context, args: TrialArgs) -> Outcome {
     if let Some(folder) = kept {
         eprintln!("the boards' folders are in {folder}");
     }
-    let failed = timeline.not_held();
-    let summary = played?.seal(seed, args.kind, &args.mesh, failed);
+    let failed = timeline.failures();
+    let summary = result?.seal(seed, args.kind, &args.mesh, failed);
     context.show(&summary, trial::to_text)?;
     match summary.held {
         true => Ok(()),
-        false => Err(not_held()),
+        false => Err(check_failed()),
     }
 }
 
-fn not_held() -> Failure {
+fn check_failed() -> Failure {
     Failure::new(
         Exit::Failed,
         "not-held",

@@ -1,6 +1,7 @@
 //! `experiment`: puts a load on services, changes the mesh meanwhile, and records what happens.
 //!
-//! This is Galileo of Rausch et al., "A System for Operating Energy-Aware Cloudlets". The boards need no part of it in their agents:
+//! The design follows the tool Galileo of Rausch et al., "A System for Operating Energy-Aware Cloudlets". The agents of
+//! the boards need no code for it:
 //!
 //! ```text
 //! script, shell ─▶ session ─▶ clients ── as `exec` ──▶ worker ─▶ the published port of its board
@@ -59,7 +60,8 @@ struct Script {
 /// Runs a script or the shell, and writes the results.
 ///
 /// # Errors
-/// The script is wrong: then nothing has run. Or the experiment did not go as written: then the results so far are written.
+/// The script is invalid: then nothing has run. Or the experiment has failed partway: then the results so far are
+/// written.
 pub(crate) async fn experiment(context: &Context, args: ExperimentArgs) -> Outcome {
     let name = args.file.as_deref().and_then(Path::file_stem);
     let name = name.map_or("experiment".into(), |it| it.to_string_lossy());
@@ -104,7 +106,7 @@ async fn run_session(
     // The counters of the boards must be known before the first request.
     let _ = timeout(FINAL_REPORT_TIMEOUT, sampler.sample()).await;
     let mut stopped_at = None;
-    let whole = async {
+    let work = async {
         let lines = async {
             match script {
                 Some(script) => script.run(&mut session).await,
@@ -117,14 +119,14 @@ async fn run_session(
         ended
     };
     let ended = tokio::select! {
-        ended = whole => ended,
+        ended = work => ended,
         never = sampler.run() => match never {},
         _ = signals.next() => {
             Err(Failure::new(Exit::Failed, "interrupted", "the experiment was interrupted"))
         }
     };
     record.lock().seconds = stopped_at.unwrap_or_else(|| record.now()).as_secs_f64();
-    if timeout(FINAL_REPORT_TIMEOUT, session.stop(Clients::cut)).await.is_err() {
+    if timeout(FINAL_REPORT_TIMEOUT, session.stop(Clients::abort)).await.is_err() {
         record.note_flaw("some clients have not reported their last requests");
     }
     let _ = timeout(FINAL_REPORT_TIMEOUT, sampler.sample()).await;
@@ -133,7 +135,7 @@ async fn run_session(
 
 /// Returns when the experiment has become too long or too large.
 async fn limit(record: &Recorder) -> Failure {
-    // A script may sleep for the longest time, and its orders take some, too.
+    // A script may sleep for `DURATION_MAX`, and its orders need additional time.
     while record.now() < DURATION_MAX + Duration::from_secs(3600) && !record.lock().is_full() {
         sleep(SAMPLE_INTERVAL).await;
     }
@@ -142,11 +144,11 @@ async fn limit(record: &Recorder) -> Failure {
 
 impl Script {
     async fn load(context: &Context, file: &Path, declared: &Recorder) -> Outcome<Self> {
-        let (shown, text) = (file.display().to_string(), script::read(file).map_err(wrong)?);
+        let (shown, text) = (file.display().to_string(), script::read(file).map_err(invalid_script)?);
         let lines = script::parse(&text, file.parent().unwrap_or(file))
-            .map_err(|(number, why)| at_line(&shown, number)(wrong(why)))?;
+            .map_err(|(number, why)| at_line(&shown, number)(invalid_script(why)))?;
         if lines.is_empty() {
-            return Err(wrong(format!("{shown} has no line with a verb")));
+            return Err(invalid_script(format!("{shown} has no line with a verb")));
         }
         for line in &lines {
             let checked = session::check(context, &line.verb, declared).await;
@@ -157,7 +159,7 @@ impl Script {
             && *rate != rate::Rate::constant(0.0)
         {
             let why = "the experiment would end before this rate begins: add `sleep TIME` below";
-            return Err(at_line(&shown, *number)(wrong(why)));
+            return Err(at_line(&shown, *number)(invalid_script(why)));
         }
         Ok(Self { shown, lines })
     }
@@ -180,7 +182,7 @@ impl Script {
     }
 }
 
-fn wrong(why: impl Into<String>) -> Failure {
+fn invalid_script(why: impl Into<String>) -> Failure {
     Failure::new(Exit::Config, "script", why)
 }
 

@@ -46,7 +46,7 @@ use crate::base::exit::{self, Exit, Failure, Outcome};
 /// The header with the epoch of the store that answered.
 pub(crate) const EPOCH_HEADER: &str = "hedgerow-epoch";
 
-/// The most connections at once. Further ones wait in the kernel.
+/// The maximum number of concurrent connections. Further connections wait in the kernel's backlog.
 const CONNECTIONS_MAX: usize = 64;
 
 #[derive(Clone)]
@@ -69,9 +69,9 @@ struct Leased {
 pub(crate) async fn serve(data: &Path, at: (Ipv4Addr, u16), commit: CommitArg) -> Outcome {
     let (log, map) =
         Log::open(data).map_err(|error| exit::fault("open the store in", data, &error))?;
-    let (broken, mut failed) = mpsc::channel(1);
+    let (disk_errors, mut failed) = mpsc::channel(1);
     let control = (commit == CommitArg::Standby).then(control).transpose()?;
-    let writer = Writer::start(log, map, control, broken)
+    let writer = Writer::start(log, map, control, disk_errors)
         .map_err(|error| Failure::failed(format!("cannot start a thread: {error}")))?;
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let service = Service {
@@ -79,13 +79,13 @@ pub(crate) async fn serve(data: &Path, at: (Ipv4Addr, u16), commit: CommitArg) -
         lease: lease()?.map(Arc::new),
         started_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX),
     };
-    let cannot = |error: io::Error| {
+    let listen_error = |error: io::Error| {
         Failure::new(Exit::Listen, "cannot-listen", format!("{}:{}: {error}", at.0, at.1))
     };
-    let listener = TcpListener::bind(at).await.map_err(cannot)?;
-    println!("serving {} on {}", data.display(), listener.local_addr().map_err(cannot)?);
+    let listener = TcpListener::bind(at).await.map_err(listen_error)?;
+    println!("serving {} on {}", data.display(), listener.local_addr().map_err(listen_error)?);
     tokio::select! {
-        error = accept(listener, router(service)) => Err(cannot(error)),
+        error = accept(listener, router(service)) => Err(listen_error(error)),
         Some(error) = failed.recv() => Err(exit::fault("write the store in", data, &error)),
     }
 }
@@ -163,23 +163,23 @@ async fn write(
     if key.len() > KEY_BYTES_MAX {
         return StatusCode::URI_TOO_LONG.into_response();
     }
-    made(service.writer.make(Change::Put(key, value.into())).await)
+    to_response(service.writer.make(Change::Put(key, value.into())).await)
 }
 
 async fn remove(
     State(service): State<Service>,
     extract::Path(key): extract::Path<String>,
 ) -> Response {
-    made(service.writer.make(Change::Delete(key)).await)
+    to_response(service.writer.make(Change::Delete(key)).await)
 }
 
-fn made(outcome: writer::Outcome) -> Response {
-    let sorry = |text: &'static str| (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
+fn to_response(outcome: writer::Outcome) -> Response {
+    let unavailable = |text: &'static str| (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
     match outcome {
-        writer::Outcome::Kept => StatusCode::NO_CONTENT.into_response(),
+        writer::Outcome::Stored => StatusCode::NO_CONTENT.into_response(),
         writer::Outcome::NotThere => StatusCode::NOT_FOUND.into_response(),
-        writer::Outcome::Unprotected => sorry("stored on this board only; no standby is ready\n"),
-        writer::Outcome::Unknown => sorry("it is unknown whether this was stored; read it again\n"),
+        writer::Outcome::Unprotected => unavailable("stored on this board only; no standby is ready\n"),
+        writer::Outcome::Unknown => unavailable("it is unknown whether this was stored; read it again\n"),
     }
 }
 
@@ -203,10 +203,10 @@ fn lease() -> Outcome<Option<Leased>> {
     let Some(path) = std::env::var_os("HEDGEROW_LEASE_FILE").map(PathBuf::from) else {
         return Ok(None);
     };
-    let wrong = |what: String| Failure::new(Exit::Config, "lease", what);
-    let file = LeaseFile::open(&path).map_err(|error| wrong(error.to_string()))?;
+    let config_error = |what: String| Failure::new(Exit::Config, "lease", what);
+    let file = LeaseFile::open(&path).map_err(|error| config_error(error.to_string()))?;
     let epoch = std::env::var("HEDGEROW_EPOCH").ok().and_then(|epoch| epoch.parse().ok());
-    let epoch = epoch.ok_or_else(|| wrong("HEDGEROW_EPOCH says no number".to_owned()))?;
+    let epoch = epoch.ok_or_else(|| config_error("HEDGEROW_EPOCH says no number".to_owned()))?;
     Ok(Some(Leased { file, epoch }))
 }
 

@@ -18,8 +18,8 @@ use super::tokens::{Hash, Role, Store, new_token, random};
 use crate::base::context::Context;
 
 /// How long a link can be used.
-pub(crate) const CODE_LIFE: Duration = Duration::from_secs(15 * 60);
-/// The most unused links, and the most logins. A further one displaces the oldest.
+pub(crate) const CODE_TTL: Duration = Duration::from_secs(15 * 60);
+/// The maximum number of unused links, and of logins. A new entry evicts the oldest.
 const LOGINS_MAX: usize = 64;
 
 pub(super) struct Access {
@@ -81,9 +81,9 @@ impl Access {
 
     fn redeem(&self, code: &str) -> Option<String> {
         let (code, mut logins) = (Hash::of(code), self.logins());
-        let is_it = |(hash, made): &(Hash, Instant)| *hash == code && made.elapsed() < CODE_LIFE;
-        let place = logins.codes.iter().position(is_it)?;
-        logins.codes.remove(place);
+        let is_it = |(hash, made): &(Hash, Instant)| *hash == code && made.elapsed() < CODE_TTL;
+        let index = logins.codes.iter().position(is_it)?;
+        logins.codes.remove(index);
         let token = new_token();
         push(&mut logins.tokens, Hash::of(&token));
         Some(token)

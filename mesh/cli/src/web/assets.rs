@@ -20,9 +20,9 @@ const INDEX: &str = "index.html";
 struct Asset {
     media: &'static str,
     plain: &'static [u8],
-    /// It is weak, because both encodings have it.
+    /// A weak ETag, because the plain and the gzip encoding share it.
     etag: String,
-    /// It is made when a browser first asks.
+    /// The gzip encoding, created at the first request.
     packed: OnceLock<Option<Bytes>>,
 }
 
@@ -42,7 +42,7 @@ pub(super) fn routes() -> Router<Context> {
 }
 
 impl Asset {
-    fn answer(&self, asked: &HeaderMap) -> Response {
+    fn answer(&self, request: &HeaderMap) -> Response {
         // The browser asks each time, so it gets the page of an update at once.
         let headers = [
             (header::CONTENT_TYPE, self.media),
@@ -50,10 +50,10 @@ impl Asset {
             (header::CACHE_CONTROL, "no-cache"),
             (header::VARY, "accept-encoding"),
         ];
-        if items(asked, header::IF_NONE_MATCH).any(|it| it == self.etag) {
+        if items(request, header::IF_NONE_MATCH).any(|it| it == self.etag) {
             return (StatusCode::NOT_MODIFIED, headers).into_response();
         }
-        let takes_gzip = items(asked, header::ACCEPT_ENCODING).any(|it| match it.split_once(';') {
+        let takes_gzip = items(request, header::ACCEPT_ENCODING).any(|it| match it.split_once(';') {
             Some((coding, weight)) => {
                 coding == "gzip" && weight.contains(|it| ('1'..='9').contains(&it))
             }

@@ -19,15 +19,15 @@ use tokio_rustls::TlsAcceptor;
 
 use super::tls::Tls;
 
-/// The most connections at once. Further ones wait in the kernel.
+/// The maximum number of concurrent connections. Further connections wait in the kernel's backlog.
 const CONNECTIONS_MAX: usize = 256;
-/// At the connection limit, a connection that has shown no token within this time is closed.
+/// At the connection limit, a connection that has sent no valid token within this time is closed.
 const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest time for the handshake of TLS, and from there or from the last answer to the end of the next header.
 const HEADER_WAIT: Duration = Duration::from_secs(10);
 /// The longest request line with header, bytes. Cookies of other programs on the same host count, too.
 const HEADER_BYTES_MAX: usize = 32 * 1024;
-/// The longest time in which a client takes no byte of its answer, milliseconds.
+/// How long a client may read nothing of its response, milliseconds.
 const STALL_MS_MAX: u32 = 30_000;
 /// How long, and for how many bytes, the rest of a refused request is read. Unread bytes would reset the connection, and the
 /// client could lose the answer.
@@ -40,17 +40,17 @@ const HANDSHAKE: u8 = 0x16;
 const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\n\
     connection: close\r\n\r\n{\"code\":\"use-https\",\"message\":\"this port needs https://\"}";
 
-/// Whether a connection has shown a token. Each request has it as an extension.
+/// Whether a connection has sent a valid token. Each request has this flag as an extension.
 #[derive(Clone, Default)]
-pub(super) struct Known(Arc<AtomicBool>);
+pub(super) struct AuthFlag(Arc<AtomicBool>);
 
 struct Open {
     since: Instant,
-    known: Known,
+    auth: AuthFlag,
     task: AbortHandle,
 }
 
-impl Known {
+impl AuthFlag {
     pub(super) fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -68,9 +68,9 @@ pub(super) async fn accept(listener: TcpListener, mut tls: Option<Tls>, router: 
         while !free_slot(&mut open) {
             let _ = timeout(PAUSE, tasks.join_next()).await;
         }
-        let (acceptor, known) = (tls.as_mut().map(Tls::acceptor), Known::default());
-        let task = tasks.spawn(accept_tls(stream, acceptor, router.clone(), known.clone()));
-        open.push_back(Open { since: Instant::now(), known, task });
+        let (acceptor, auth) = (tls.as_mut().map(Tls::acceptor), AuthFlag::default());
+        let task = tasks.spawn(accept_tls(stream, acceptor, router.clone(), auth.clone()));
+        open.push_back(Open { since: Instant::now(), auth, task });
     }
 }
 
@@ -80,16 +80,16 @@ fn free_slot(open: &mut VecDeque<Open>) -> bool {
     if open.len() < CONNECTIONS_MAX {
         return true;
     }
-    let is_stranger =
-        |it: &Open| !it.known.0.load(Ordering::Relaxed) && it.since.elapsed() >= ANONYMOUS_TIMEOUT;
-    let oldest = open.iter().position(is_stranger).and_then(|place| open.remove(place));
+    let is_anonymous =
+        |it: &Open| !it.auth.0.load(Ordering::Relaxed) && it.since.elapsed() >= ANONYMOUS_TIMEOUT;
+    let oldest = open.iter().position(is_anonymous).and_then(|index| open.remove(index));
     oldest.inspect(|it| it.task.abort()).is_some()
 }
 
-async fn accept_tls(mut stream: TcpStream, tls: Option<TlsAcceptor>, router: Router, known: Known) {
+async fn accept_tls(mut stream: TcpStream, tls: Option<TlsAcceptor>, router: Router, auth: AuthFlag) {
     let _ = stream.set_nodelay(true);
     let _ = set_tcp_user_timeout(&stream, STALL_MS_MAX);
-    let Some(tls) = tls else { return serve(stream, router, known).await };
+    let Some(tls) = tls else { return serve(stream, router, auth).await };
     let handshake = async {
         let mut first = [0];
         stream.peek(&mut first).await.ok()?;
@@ -101,14 +101,14 @@ async fn accept_tls(mut stream: TcpStream, tls: Option<TlsAcceptor>, router: Rou
         None
     };
     if let Ok(Some(stream)) = timeout(HEADER_WAIT, handshake).await {
-        serve(stream, router, known).await;
+        serve(stream, router, auth).await;
     }
 }
 
-async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, router: Router, known: Known) {
+async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, router: Router, auth: AuthFlag) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
-        request.extensions_mut().insert(known.clone());
+        request.extensions_mut().insert(auth.clone());
         router.call(request)
     });
     let served = http1::Builder::new()

@@ -12,7 +12,7 @@ use crate::base::context::Context;
 use crate::base::exit::Outcome;
 use crate::base::settings;
 
-/// A dashboard that has its port, and does not answer yet.
+/// A dashboard that has bound its port, and does not answer yet.
 pub(crate) struct Dashboard {
     pub(crate) server: Server,
     access: Arc<Access>,
@@ -20,7 +20,7 @@ pub(crate) struct Dashboard {
 }
 
 impl Dashboard {
-    /// Takes the port.
+    /// Binds the port.
     ///
     /// # Errors
     /// No board answers, or the address cannot be used.

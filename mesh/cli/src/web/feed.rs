@@ -1,7 +1,7 @@
 //! The pollers behind the event streams.
 //!
-//! All streams share one poller for each topic, so many pages cost the board no more than one. A poller starts with its
-//! first listener and ends with its last one.
+//! All streams share one poller for each topic, so many open pages put no more load on the board than one. A poller
+//! starts with its first listener and ends with its last listener.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -26,13 +26,13 @@ use crate::base::client::Client;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::operations::events;
 
-/// The pause between two requests for the status. It grows up to [`AGAIN`] if the board answers slowly.
+/// The pause between two requests for the status. It grows up to [`POLL_INTERVAL`] if the board answers slowly.
 const STATUS_PAUSE: Duration = Duration::from_millis(300);
 /// An unchanged status is sent after this time, and so is an error if the board takes that long.
 const HEARTBEAT: Duration = Duration::from_secs(4);
 /// The time between two requests for telemetry, and between two tries to follow the events.
-const AGAIN: Duration = Duration::from_secs(2);
-/// The most events that wait for a slow listener.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The maximum number of events that are buffered for a slow listener.
 const EVENTS_LAG_MAX: usize = 256;
 /// This many events are recognized when a board replays its past events. A board keeps fewer.
 const EVENTS_KNOWN_MAX: usize = 4096;
@@ -50,7 +50,7 @@ pub(super) struct Feed {
 /// One answer about telemetry.
 pub(super) struct TelemetryUpdate {
     pub(super) telemetry: Telemetry,
-    /// The event with all of it.
+    /// The server-sent event with the complete telemetry.
     pub(super) frame: Bytes,
 }
 
@@ -154,12 +154,12 @@ async fn poll_status(client: Client, sender: watch::Sender<Option<Polled<Bytes>>
     loop {
         let began = Instant::now();
         let answer = ask(&client, "/v1/status", &sender).await;
-        let essence = answer.clone().ok().map(without_times);
-        if sent.as_ref().is_none_or(|(last, at)| *last != essence || at.elapsed() >= HEARTBEAT) {
+        let stable = answer.clone().ok().map(without_times);
+        if sent.as_ref().is_none_or(|(last, at)| *last != stable || at.elapsed() >= HEARTBEAT) {
             sender.send_replace(Some(answer.map(|status| frame("status", &status))));
-            sent = Some((essence, Instant::now()));
+            sent = Some((stable, Instant::now()));
         }
-        sleep(began.elapsed().clamp(STATUS_PAUSE, AGAIN)).await;
+        sleep(began.elapsed().clamp(STATUS_PAUSE, POLL_INTERVAL)).await;
     }
 }
 
@@ -174,7 +174,7 @@ async fn poll_telemetry(
             telemetry: serde_json::from_value(all).unwrap_or_default(),
         });
         sender.send_replace(Some(update.map(Arc::new)));
-        sleep_until((began + AGAIN).max(Instant::now() + STATUS_PAUSE)).await;
+        sleep_until((began + POLL_INTERVAL).max(Instant::now() + STATUS_PAUSE)).await;
     }
 }
 
@@ -184,9 +184,9 @@ async fn ask<T>(
     path: &str,
     sender: &watch::Sender<Option<Polled<T>>>,
 ) -> Polled<Value> {
-    let mut question = pin!(client.get::<Value>(path));
+    let mut request = pin!(client.get::<Value>(path));
     loop {
-        if let Ok(answer) = timeout(HEARTBEAT, &mut question).await {
+        if let Ok(answer) = timeout(HEARTBEAT, &mut request).await {
             return answer.map_err(|failure| frame("error", &Problem::from(failure)));
         }
         let late =
@@ -218,11 +218,12 @@ async fn poll_events(client: Client, sender: broadcast::Sender<Polled<Bytes>>) {
     loop {
         let Err(failure) = follow(&client, &sender, &mut known).await;
         let _ = sender.send(Err(frame("error", &Problem::from(failure))));
-        sleep(AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The board's stream begins with its past, and does not mark the end of it. So `known` has the hashes of the events so far.
+/// The board's stream first replays past events, and does not mark where they end. So `known` has the hashes of the
+/// events so far.
 async fn follow(
     client: &Client,
     sender: &broadcast::Sender<Polled<Bytes>>,

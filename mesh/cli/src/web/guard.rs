@@ -16,17 +16,17 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
 use super::access::Access;
-use super::connections::Known;
+use super::connections::AuthFlag;
 use super::hosts::Hosts;
 use super::problem::Problem;
 use super::tokens::{Hash, Role};
 use super::{assets, feed};
 
-/// The most streams of events and logs at once. They leave most connections to other requests.
+/// The maximum number of concurrent streams of events and logs. Most connections stay free for other requests.
 const STREAMS_MAX: usize = 64;
-/// The most callers of orders at once, with their bodies and their streams of progress.
+/// The maximum number of concurrent order requests, including their bodies and their progress streams.
 const ORDERS_MAX: usize = 16;
-/// The most read requests that are sent to the board at once. Further ones wait.
+/// The maximum number of concurrent read requests to the board. Further requests wait.
 const READS_MAX: usize = 8;
 /// The largest body of an order, and of a request without a token, bytes.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -56,7 +56,7 @@ pub(super) struct Guard {
     access: Arc<Access>,
     streams: Arc<Semaphore>,
     orders: Arc<Semaphore>,
-    questions: Semaphore,
+    reads: Semaphore,
 }
 
 /// Whether a route answers without a token.
@@ -88,7 +88,7 @@ impl Guard {
             access,
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             orders: Arc::new(Semaphore::new(ORDERS_MAX)),
-            questions: Semaphore::new(READS_MAX),
+            reads: Semaphore::new(READS_MAX),
         }
     }
 
@@ -96,11 +96,11 @@ impl Guard {
         self.hosts.check(request.headers())?;
         // Without a route, the answer is 404.
         if request.extensions().get::<MatchedPath>().is_none_or(|it| is_open(it.as_str())) {
-            return Ok(next.run(whole(request, OPEN_BODY_BYTES_MAX).await?).await);
+            return Ok(next.run(buffered(request, OPEN_BODY_BYTES_MAX).await?).await);
         }
         let token = bearer(request.headers()).map(Hash::of).ok_or_else(no_token)?;
         let role = self.access.role(&token).ok_or_else(bad_token)?;
-        request.extensions().get::<Known>().inspect(|known| known.set());
+        request.extensions().get::<AuthFlag>().inspect(|auth| auth.set());
         request.extensions_mut().insert(role);
         if [Method::GET, Method::HEAD].contains(request.method()) {
             return self.ask(request, next, token).await;
@@ -110,30 +110,30 @@ impl Guard {
             return Err(Problem::new(StatusCode::FORBIDDEN, "read-only", message));
         }
         // The slot is taken first: an order that has begun cannot be refused.
-        let place = self.orders.clone().try_acquire_owned();
-        let place =
-            place.map_err(|_| busy("too-many-orders", ORDERS_MAX, "orders are under way"))?;
-        let response = next.run(whole(request, BODY_BYTES_MAX).await?).await;
-        Ok(if is_stream(&response) { self.watched(response, token, place) } else { response })
+        let permit = self.orders.clone().try_acquire_owned();
+        let permit =
+            permit.map_err(|_| busy("too-many-orders", ORDERS_MAX, "orders are under way"))?;
+        let response = next.run(buffered(request, BODY_BYTES_MAX).await?).await;
+        Ok(if is_stream(&response) { self.watched(response, token, permit) } else { response })
     }
 
     async fn ask(&self, request: Request, next: Next, token: Hash) -> Result<Response, Problem> {
-        let turn = timeout(WAIT, self.questions.acquire()).await;
-        let _turn = turn.map_err(|_| busy("busy", READS_MAX, "requests wait for the board"))?;
+        let slot = timeout(WAIT, self.reads.acquire()).await;
+        let _slot = slot.map_err(|_| busy("busy", READS_MAX, "requests wait for the board"))?;
         let response = next.run(request).await;
         if !is_stream(&response) {
             return Ok(response);
         }
-        let place = self.streams.clone().try_acquire_owned();
-        let place = place.map_err(|_| busy("too-many-streams", STREAMS_MAX, "streams are open"))?;
-        Ok(self.watched(response, token, place))
+        let permit = self.streams.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| busy("too-many-streams", STREAMS_MAX, "streams are open"))?;
+        Ok(self.watched(response, token, permit))
     }
 
     /// Holds the slot of a stream while it lasts, and ends the stream when its token becomes invalid.
-    fn watched(&self, response: Response, token: Hash, place: OwnedSemaphorePermit) -> Response {
+    fn watched(&self, response: Response, token: Hash, permit: OwnedSemaphorePermit) -> Response {
         let access = self.access.clone();
         let removed = Box::pin(async move {
-            let _place = place;
+            let _permit = permit;
             while access.role(&token).is_some() {
                 sleep(TOKEN_CHECK_INTERVAL).await;
             }
@@ -153,7 +153,7 @@ impl Guard {
 }
 
 /// Reads the body, so that no handler waits for a slow client.
-async fn whole(request: Request, bytes_max: usize) -> Result<Request, Problem> {
+async fn buffered(request: Request, bytes_max: usize) -> Result<Request, Problem> {
     let too_large = || {
         let message = format!("the body exceeds {bytes_max} bytes");
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", message)

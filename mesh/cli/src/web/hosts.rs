@@ -1,7 +1,7 @@
-//! The names by which this server may be asked.
+//! The host names that this server accepts.
 //!
-//! A foreign site can point its own name at this computer (DNS rebinding), or send requests from its pages. The headers `Host` and
-//! `Origin` show both. An address as `Host` is always right: nobody can point it elsewhere.
+//! A foreign site can point its own name at this computer (DNS rebinding), or send requests from its pages. The headers
+//! `Host` and `Origin` reveal both attacks. An IP address as `Host` is always accepted, because it cannot be rebound.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -14,7 +14,7 @@ use crate::base::settings::api::{Settings, name_in};
 pub(super) struct Hosts {
     /// The names of this computer.
     own: Vec<String>,
-    /// Those of the setting `api_hosts`.
+    /// The names in the setting `api_hosts`.
     pub(super) named: Vec<String>,
 }
 
@@ -34,7 +34,7 @@ impl Hosts {
     pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
         let text = |value: &HeaderValue| value.to_str().unwrap_or_default().to_lowercase();
         let refuse = |code, message| Err(Problem::new(StatusCode::FORBIDDEN, code, message));
-        // Only programs leave it out.
+        // Browsers always send `Host`, so a request without it comes from a program.
         let host = headers.get(header::HOST).map(text);
         if host.as_ref().is_some_and(|host| !self.is_own(host)) {
             let message = "this server does not know that host name; if it is yours, add it to \

@@ -31,7 +31,7 @@ pub(super) type Answer<T> = Result<axum::Json<T>, Problem>;
 
 /// A body of JSON.
 pub(super) struct Body<T>(pub(super) T);
-/// The parameters behind `?`.
+/// The query parameters of the URL.
 pub(super) struct Query<T>(pub(super) T);
 /// The parameters in the path, as a struct.
 pub(super) struct Path<T>(pub(super) T);

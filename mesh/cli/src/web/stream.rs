@@ -71,9 +71,9 @@ async fn open(
         sources.push(feed.telemetry().map(move |it| Ok(topics.choose(&*it?))).boxed());
     }
     // Only the first topic reports errors: a board that is too old for telemetry still answers.
-    let frames = sources.into_iter().enumerate().map(|(place, source)| {
+    let frames = sources.into_iter().enumerate().map(|(index, source)| {
         source.filter_map(move |it| {
-            ready(it.map_or_else(|error| (place == 0).then_some(error), Some))
+            ready(it.map_or_else(|error| (index == 0).then_some(error), Some))
         })
     });
     let comments = stream::unfold(Duration::ZERO, |pause| async move {
@@ -115,13 +115,13 @@ impl Topics {
         if self.metrics.is_empty() {
             return update.frame.clone();
         }
-        let whole = self.telemetry.then(|| update.frame.clone());
+        let full = self.telemetry.then(|| update.frame.clone());
         let boards = update.telemetry.boards.iter().flat_map(|it| {
             self.of_board(&it.name, &it.node.to_string(), it.stale.as_ref(), || it.topics())
         });
         let services =
             self.of_board(Telemetry::MESH, "", None, || update.telemetry.service_topics());
-        whole.into_iter().chain(boards).chain(services).collect::<Vec<_>>().concat().into()
+        full.into_iter().chain(boards).chain(services).collect::<Vec<_>>().concat().into()
     }
 
     fn of_board(

@@ -1,7 +1,7 @@
 //! The certificate of the server: the user's own, or a self-signed one that is made once.
 //!
-//! The self-signed one is no authority, so a client that trusts it trusts no other site. It does not expire, since many boards
-//! have no clock.
+//! The self-signed certificate is not a CA, so a client that trusts it trusts no other site. It does not expire, since
+//! many boards have no clock.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -86,15 +86,15 @@ impl Tls {
         let modified = modified(certificate, key);
         let chain = CertificateDer::pem_file_iter(certificate)
             .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-            .map_err(|error| unfit(certificate, error))?;
+            .map_err(|error| unusable(certificate, error))?;
         let leaf =
-            chain.first().ok_or_else(|| unfit(certificate, "it has no certificate"))?.clone();
-        let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| unfit(key, error))?;
+            chain.first().ok_or_else(|| unusable(certificate, "it has no certificate"))?.clone();
+        let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| unusable(key, error))?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .and_then(|it| it.with_no_client_auth().with_single_cert(chain, secret))
-            .map_err(|error| unfit(certificate, error))?;
+            .map_err(|error| unusable(certificate, error))?;
         let hash = digest(&SHA256, &leaf);
         let pairs: Vec<String> = hash.as_ref().iter().map(|byte| format!("{byte:02X}")).collect();
         Ok(Self {
@@ -116,14 +116,14 @@ impl Tls {
 
 fn make(certificate: &Path, key: &Path, board: &str, mut names: BTreeSet<String>) -> Outcome {
     let failed = |error| Failure::failed(format!("cannot make a certificate: {error}"));
-    // Clients may refuse the whole certificate for one name that is none in DNS.
+    // Clients may reject the whole certificate if one name is not a valid DNS name.
     names.retain(|name| ServerName::try_from(name.as_str()).is_ok());
     let mut params = CertificateParams::new(Vec::from_iter(names)).map_err(failed)?;
     params.distinguished_name.push(DnType::CommonName, format!("Hedgerow on {board}"));
     params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     let pair = KeyPair::generate().map_err(failed)?;
     let signed = params.self_signed(&pair).map_err(failed)?;
-    // The certificate comes last: it says that both files are complete.
+    // The certificate is written last, because its existence means that both files are complete.
     [(key, pair.serialize_pem()), (certificate, signed.pem())].iter().try_for_each(
         |(path, text)| {
             write_durably(path, text.as_bytes()).map_err(|error| fault("write", path, &error))
@@ -135,7 +135,7 @@ fn modified(certificate: &Path, key: &Path) -> [Option<SystemTime>; 2] {
     [certificate, key].map(|path| fs::metadata(path).and_then(|it| it.modified()).ok())
 }
 
-fn unfit(path: &Path, why: impl Display) -> Failure {
+fn unusable(path: &Path, why: impl Display) -> Failure {
     let message = format!(
         "the API cannot use {} ({why}): it needs a certificate and its key, both as PEM",
         path.display()

@@ -38,7 +38,7 @@ const HEALTH_CACHE_TIME: Duration = Duration::from_secs(1);
 const HEALTH_WAIT: Duration = Duration::from_secs(5);
 const EVENTS_TAIL: u32 = 200;
 
-/// The board's own bytes, so the fields of a newer board stay. `T` describes them.
+/// The raw JSON of the board, so that unknown fields of a newer board are preserved. `T` provides the schema.
 struct Relayed<T>(Box<RawValue>, PhantomData<fn() -> T>);
 
 type View<T> = Result<Relayed<T>, Problem>;
@@ -193,11 +193,11 @@ async fn health(
         *last = Some((Instant::now(), matches!(answer, Ok(Ok(_)))));
     }
     // A caller without a token does not get the reason, which names paths.
-    let silent =
+    let no_answer =
         || Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no-answer", "the board does not answer");
     last.is_some_and(|(_, answers)| answers)
         .then_some(Json(Healthy { status: "ok" }))
-        .ok_or_else(silent)
+        .ok_or_else(no_answer)
 }
 
 fn with_query(path: &str, pairs: &[(&str, Option<String>)]) -> String {

@@ -106,12 +106,12 @@ impl Board for Client {
         progress: Box<dyn Fn(u64, u64) + Send>,
     ) -> Answer<'_, ()> {
         Box::pin(async move {
-            let garbled = |error: serde_json::Error| Error::Failed(error.to_string());
-            let body = serde_json::to_vec(&Pull { image, logins }).map_err(garbled)?;
+            let json_error = |error: serde_json::Error| Error::Failed(error.to_string());
+            let body = serde_json::to_vec(&Pull { image, logins }).map_err(json_error)?;
             let mut lines = self.post_for_stream("/v1/pull", body).await.map_err(update_first)?;
             let mut last = Pulled::default();
             while let Some(line) = lines.next().await? {
-                last = serde_json::from_str(&line).map_err(garbled)?;
+                last = serde_json::from_str(&line).map_err(json_error)?;
                 progress(last.bytes, last.of);
             }
             last.error.map_or(Ok(()), |why| Err(Error::Download(why)))
@@ -137,13 +137,13 @@ impl Board for Client {
 
     fn data(&self, task: DataTask) -> Answer<'_, Vec<u8>> {
         Box::pin(async move {
-            let garbled = |error: serde_json::Error| Error::Failed(error.to_string());
-            let body = serde_json::to_vec(&task).map_err(garbled)?;
+            let json_error = |error: serde_json::Error| Error::Failed(error.to_string());
+            let body = serde_json::to_vec(&task).map_err(json_error)?;
             match self.post_with_timeout::<serde_json::Value>("/v1/data", body, IMPORT_WAIT).await {
                 Err(failure) if failure.code == "no-such-path" => {
                     Err(Error::UpdateFirst { cannot: "list data that is set aside" })
                 }
-                answer => serde_json::to_vec(&answer?).map_err(garbled),
+                answer => serde_json::to_vec(&answer?).map_err(json_error),
             }
         })
     }

@@ -14,7 +14,7 @@ use super::Client;
 #[derive(Debug)]
 struct FederationDetour(Client);
 
-/// A detour over the API of the federation.
+/// Creates an indirect route to boards, through the API of the federation.
 pub(crate) fn detour(federation: Client) -> Arc<dyn Detour> {
     Arc::new(FederationDetour(federation))
 }

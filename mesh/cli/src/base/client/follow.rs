@@ -1,4 +1,4 @@
-//! A client that follows the events continues with another board when its gateway has gone.
+//! Resumes the event stream of a client on another board when the connection to its entry board is lost.
 
 use hedgerow::control::schema::EventLine;
 
@@ -26,7 +26,7 @@ impl Follow {
     /// The next line. It fails only if no board serves the client.
     pub(super) async fn next(&mut self, lines: &mut Lines) -> Outcome<String> {
         loop {
-            let line = match lines.next_here().await {
+            let line = match lines.next_on_connection().await {
                 Ok(Some(line)) => line,
                 Err(failure) if failure.code != "hung-up" => return Err(failure),
                 _ => {
@@ -46,5 +46,5 @@ impl Follow {
     }
 }
 
-/// A board that stops ends its streams a moment before its connections.
+/// The delay before reconnecting. A board that stops closes its streams shortly before its connections.
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(200);

@@ -1,4 +1,4 @@
-//! A client packs the files that a command on a board gives as a path, and uploads them to its gateway.
+//! Uploads files from a client to its entry board. A command that runs on a board passes only their path.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -24,7 +24,7 @@ use super::{Client, parse, read_all};
 use crate::base::exit::{Failure, Outcome, fault};
 
 /// The bytes that are read at once.
-const PIECE_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 
 impl Client {
     /// Returns the digest of the image in an archive or folder.
@@ -77,30 +77,30 @@ impl Client {
         self.upload("update", self.pack(write).await?).await
     }
 
-    /// Fills an anonymous temporary file, because the board needs the length before the first byte.
+    /// Writes an anonymous temporary file, because the board needs the length before the first byte.
     async fn pack(&self, write: impl FnOnce(&File) -> Outcome + Send + 'static) -> Outcome<File> {
         let home = self.home.clone();
         let packed = spawn_blocking(move || {
-            let unwritten = |error| fault("write into", &home, &error);
-            let mut file = tempfile::tempfile_in(&home).map_err(unwritten)?;
+            let write_error = |error| fault("write into", &home, &error);
+            let mut file = tempfile::tempfile_in(&home).map_err(write_error)?;
             write(&file)?;
-            file.rewind().map_err(unwritten)?;
+            file.rewind().map_err(write_error)?;
             Ok(file)
         });
         packed.await.map_err(|error| Failure::failed(error.to_string()))?
     }
 
-    /// Needs no timeout: the gateway ends a stalled upload, and the client drops a silent gateway.
+    /// Needs no timeout: the entry board ends a stalled upload, and the client disconnects from an unresponsive board.
     async fn upload<T: DeserializeOwned>(&self, kind: &str, file: File) -> Outcome<T> {
         let bytes = file.metadata().map_err(|error| Failure::failed(error.to_string()))?.len();
         let source = tokio::fs::File::from_std(file).take(bytes);
-        let pieces = stream::try_unfold(source, |mut source| async {
-            let mut piece = Vec::with_capacity(PIECE_BYTES);
-            let count = source.read_buf(&mut piece).await?;
-            io::Result::Ok((count > 0).then(|| (Frame::data(Bytes::from(piece)), source)))
+        let chunks = stream::try_unfold(source, |mut source| async {
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+            let count = source.read_buf(&mut chunk).await?;
+            io::Result::Ok((count > 0).then(|| (Frame::data(Bytes::from(chunk)), source)))
         });
         let head = Request::post(format!("/v1/upload/{kind}")).header("content-length", bytes);
-        parse(&read_all(self.send(head, StreamBody::new(pieces).boxed_unsync()).await?).await?)
+        parse(&read_all(self.send(head, StreamBody::new(chunks).boxed_unsync()).await?).await?)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Shows on standard error how an order continues. Bars are not shown without a terminal, or with JSON output.
+//! Shows the progress of an order on standard error. Bars are not shown without a terminal, or with JSON output.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

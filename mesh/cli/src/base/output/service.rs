@@ -38,7 +38,7 @@ pub(crate) struct Scaled {
     pub(crate) object: String,
     /// How many instances run.
     pub(crate) count: u64,
-    /// These, and the shards that are stopped.
+    /// The running instances, and the shards that are stopped.
     pub(crate) instances: Vec<InstanceView>,
 }
 
@@ -74,12 +74,12 @@ pub(crate) struct Logs {
     pub(crate) lines: Vec<String>,
 }
 
-/// The name of the board that runs it, if this board knows it.
+/// The name of the board that runs the instance, or `-` if that is unknown.
 pub(crate) fn active(instance: &InstanceView) -> &str {
     if instance.active.is_empty() { "-" } else { &instance.active }
 }
 
-/// Whether its file says `spare = 0`. Every other instance that runs without a standby has a reason for that.
+/// Whether the service file has `spare = 0`. Every other instance that runs without a standby has a reason in `why`.
 pub(crate) fn wants_no_standby(it: &InstanceView) -> bool {
     it.is_up() && it.standby.is_none() && it.why.is_empty() && !it.is_everywhere()
 }
@@ -95,7 +95,8 @@ pub(crate) fn copy(instance: &InstanceView) -> String {
         (false, true) => "standby cannot start it",
         (false, false) => "standby not ready",
     };
-    // Without a ready standby, a service with the write log has only the age of its last whole state, which promises nothing.
+    // Without a ready standby, a service with the write log reports only the age of its last full state. That age does
+    // not bound the data loss.
     let age = instance.copy_age_ms.filter(|_| instance.ready || instance.fsync_state().is_none());
     let age = age.map(|ms| format!(", {} old", text::age(ms)));
     let next = instance.fill.as_ref().map(|next| format!(", {next} is filling"));
@@ -103,7 +104,8 @@ pub(crate) fn copy(instance: &InstanceView) -> String {
     ready.to_owned() + &parts.into_iter().flatten().collect::<String>()
 }
 
-/// What the death of the active would lose now. Only for a running service with the write log: for others, that is the age of the copy.
+/// Describes the data that would be lost if the active board failed now. Only for a running service with the write log:
+/// for other services, the age of the copy shows the loss.
 pub(crate) fn loss(instance: &InstanceView) -> Option<String> {
     let age = instance.copy_age_ms.filter(|_| instance.ready).map(text::age);
     let behind = |unknown: &str| age.map_or(unknown.to_owned(), |age| format!("the last {age}"));

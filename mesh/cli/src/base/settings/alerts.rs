@@ -12,7 +12,7 @@ use toml::Value;
 
 use crate::base::names::ShortName;
 
-/// The targets of one board.
+/// The maximum number of alert targets on one board.
 pub(crate) const TARGETS_MAX: usize = 8;
 /// How long a problem must last by default. A restart of a service or of an agent takes less.
 const AFTER: Duration = Duration::from_secs(30);
@@ -29,7 +29,7 @@ pub(crate) struct Targets(pub(crate) Vec<Target>);
 pub(crate) struct Target {
     name: Option<String>,
     pub(crate) receiver: Receiver,
-    /// For how long a problem must last, and for how long it must be over.
+    /// How long a problem must last before an alert is sent, and how long it must be absent to count as resolved.
     pub(crate) after: Duration,
 }
 
@@ -86,7 +86,8 @@ struct Degrees(Threshold);
 struct Age(Threshold);
 
 impl Target {
-    /// By this hash, boards see that they have the same target. The header does not count: each board may have its own token.
+    /// A hash that identifies the same target on different boards. It excludes the header, because each board may have
+    /// its own token.
     pub(crate) fn id(&self, mesh: &MeshId) -> String {
         let what = match &self.receiver {
             Receiver::Webhook { url, .. } => serde_json::json!([mesh, url.as_str()]),
@@ -129,10 +130,10 @@ impl TryFrom<Vec<Target>> for Targets {
         if all.len() > TARGETS_MAX {
             return Err(format!("a board has at most {TARGETS_MAX} entries [[alert]]"));
         }
-        let is_twice = |(at, it): (usize, &Target)| {
+        let is_duplicate = |(at, it): (usize, &Target)| {
             all[..at].iter().any(|old| old.is_same(it) || old.name.is_some() && old.name == it.name)
         };
-        if all.iter().enumerate().any(is_twice) {
+        if all.iter().enumerate().any(is_duplicate) {
             return Err("two entries [[alert]] have the same name, url or command".to_owned());
         }
         Ok(Self(all))
@@ -224,15 +225,15 @@ impl TryFrom<Value> for Age {
     }
 }
 
-/// A number from 1 to `most`, with or without its unit.
-fn number(value: &Value, unit: &str, most: f64) -> Option<Threshold> {
+/// A number from 1 to `max`, with or without its unit.
+fn number(value: &Value, unit: &str, max: f64) -> Option<Threshold> {
     let number = match value {
         Value::String(text) if text == "off" => return Some(Threshold::Off),
         Value::String(text) => text.trim_end_matches(unit).trim().parse().ok()?,
         Value::Integer(number) => i32::try_from(*number).ok()?.into(),
         other => other.as_float()?,
     };
-    (1.0..=most).contains(&number).then_some(Threshold::At(number))
+    (1.0..=max).contains(&number).then_some(Threshold::At(number))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ const DEFAULT_PORT: u16 = 4711;
 /// The multiaddrs that one entry means.
 ///
 /// # Errors
-/// What to write instead.
+/// The entry is invalid. The message has examples.
 pub(super) fn addresses(entry: &str) -> Result<Vec<String>, String> {
     on_port(entry, DEFAULT_PORT)
 }
@@ -17,7 +17,7 @@ pub(super) fn addresses(entry: &str) -> Result<Vec<String>, String> {
 /// As [`addresses`], with another default port.
 ///
 /// # Errors
-/// What to write instead.
+/// The entry is invalid. The message has examples.
 pub(crate) fn on_port(entry: &str, port: u16) -> Result<Vec<String>, String> {
     if entry.starts_with('/') {
         return Ok(vec![entry.to_owned()]);

@@ -47,7 +47,7 @@ pub(crate) struct Other {
     pub(crate) cycle: Option<Line>,
 }
 
-/// Whole seconds, or "off".
+/// A delay in seconds, or "off".
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(try_from = "Value")]
 pub(crate) struct Wait(pub(crate) Option<u32>);
@@ -91,7 +91,7 @@ impl Power {
     /// Checks the rules that involve several keys.
     ///
     /// # Errors
-    /// What to change.
+    /// A rule is violated. The message says what to change.
     pub(crate) fn check(&self) -> Result<(), String> {
         let idle = self.of.iter().find(|(_, it)| it.on.is_none() && it.cycle.is_none());
         Err(if let Some((name, _)) = idle {

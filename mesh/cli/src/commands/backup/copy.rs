@@ -15,7 +15,7 @@ use crate::base::text;
 use crate::operations::backup::counted;
 use crate::operations::clusters;
 
-/// Brings the copy in `cluster` up to date. `board` leads to a gateway of this cluster.
+/// Updates the copy in `cluster`. The requests go through `board` to a gateway of the local cluster.
 pub(super) async fn send(
     context: &Context,
     board: &Client,
@@ -54,7 +54,7 @@ pub(super) async fn fetch(context: &Context, cluster: &str, dir: &Path) -> Outco
     })
 }
 
-/// Also returns the name of the cluster.
+/// Opens a stream to the backup store of `cluster`. Also returns the name of the cluster.
 async fn open(board: &Client, cluster: &str) -> Outcome<(Box<dyn Stream>, String)> {
     let all: Vec<Cluster> = board.get("/v1/clusters").await?;
     let Cluster { mesh, name, .. } = clusters::named(&all, cluster)?;

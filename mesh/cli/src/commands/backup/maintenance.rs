@@ -1,4 +1,5 @@
-//! The commands that need only the repository: `backup list`, `check`, `prune` and `passphrase`. `fetch` fills one.
+//! The commands that need only the repository: `backup list`, `check`, `prune` and `passphrase`. `fetch` downloads a
+//! repository.
 
 use std::path::{Path, PathBuf};
 
@@ -71,6 +72,7 @@ struct Row {
     at: u64,
     mesh: String,
     complete: bool,
+    /// Why the backup may lack services.
     doubt: Option<String>,
     whole_mesh: bool,
     services: Vec<Saved>,
@@ -147,7 +149,7 @@ fn list(context: &Context, repository: &Repository) -> Outcome {
                 row.backup.clone(),
                 local(row.at),
                 HumanBytes(row.bytes).to_string(),
-                row.holds(),
+                row.contents_text(),
             ]);
         }
         if listed.backups.is_empty() {
@@ -174,23 +176,23 @@ impl Row {
         }
     }
 
-    fn holds(&self) -> String {
+    fn contents_text(&self) -> String {
         let names = |has_failed: bool| {
             let services = self.services.iter().filter(|it| it.failure.is_some() == has_failed);
             services.map(|it| it.service.clone()).collect::<Vec<_>>()
         };
-        let mut held = if self.whole_mesh {
+        let mut parts = if self.whole_mesh {
             vec![counted(names(false).len(), "service")]
         } else {
             names(false)
         };
-        held.extend(self.images.then(|| "images".to_owned()));
-        held.extend(self.keys.then(|| "keys".to_owned()));
+        parts.extend(self.images.then(|| "images".to_owned()));
+        parts.extend(self.keys.then(|| "keys".to_owned()));
         let lacking = names(true);
-        held.extend((!lacking.is_empty()).then(|| format!("lacks {}", lacking.join(", "))));
+        parts.extend((!lacking.is_empty()).then(|| format!("lacks {}", lacking.join(", "))));
         let old = self.services.iter().filter(|it| it.failure.is_none() && it.doubt.is_some());
-        held.extend(old.map(|it| format!("{} may be old", it.service)));
-        held.extend(self.doubt.as_ref().map(|_| "may lack services".to_owned()));
-        held.join(", ")
+        parts.extend(old.map(|it| format!("{} may be old", it.service)));
+        parts.extend(self.doubt.as_ref().map(|_| "may lack services".to_owned()));
+        parts.join(", ")
     }
 }

@@ -56,17 +56,18 @@ pub(crate) struct RestoreArgs {
 struct Done {
     /// `restored`.
     done: &'static str,
-    /// The services that are back.
+    /// The services that were restored.
     services: Vec<Chosen>,
-    /// Why each of the others is not.
+    /// The error for each service that was not restored.
     failed: BTreeMap<String, String>,
 }
 
 /// The progress of a restore. A repeated restore skips the finished services, because they may have written new data.
 #[derive(Default, Serialize, Deserialize)]
 struct Unfinished {
-    asked: Asked,
-    /// The id of the newest backup that counts. A later one may show the mesh half restored. None: the restore has not begun.
+    asked: RestoreId,
+    /// The id of the newest backup that this restore may use. A later backup may contain the half-restored mesh. None:
+    /// the restore has not begun.
     backup: Option<String>,
     /// The services that the mesh did not have, and that get their history back.
     new: BTreeSet<String>,
@@ -75,7 +76,7 @@ struct Unfinished {
 
 /// The arguments that identify a restore.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
-struct Asked {
+struct RestoreId {
     mesh: String,
     from: String,
     names: BTreeSet<String>,
@@ -96,7 +97,7 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
             .show_result(&states::restore(context, name, at.parse().map_err(usage)?).await?);
     };
     let progress = progress::printer(context.clone());
-    // A wrong time is refused before the question for the passphrase.
+    // An invalid time is rejected before the passphrase prompt.
     time_of(args.at.as_deref())?;
     let repository = open(dir, args.passphrase_file.as_deref())?;
     let _held = repository.hold();
@@ -194,7 +195,7 @@ async fn into_mesh(
         let Description { present, others, .. } = Description::read(repository, &chosen.copy)?;
         ordered.push((others.first().unwrap_or(&present).at, chosen));
     }
-    // A service may need one that was there before it.
+    // Services are restored oldest first, because a service may depend on an older one.
     ordered.sort_by_key(|(first_run, _)| *first_run);
     for (_, chosen) in ordered {
         if !existing.contains(&chosen.name) {
@@ -224,10 +225,10 @@ fn names<'a>(services: impl Iterator<Item = &'a Chosen>) -> String {
 }
 
 impl Unfinished {
-    /// What an earlier run of the same command has left, or a new beginning.
+    /// Loads the progress of an earlier run of the same command, or starts with no progress.
     async fn of(context: &Context, repository: &Repository, args: &RestoreArgs) -> Outcome<Self> {
         let from = fs::canonicalize(repository.path());
-        let asked = Asked {
+        let asked = RestoreId {
             mesh: context.client().status().await?.mesh.to_string(),
             from: from.as_deref().unwrap_or(repository.path()).display().to_string(),
             names: args.names.iter().map(ToString::to_string).collect(),
@@ -258,7 +259,7 @@ impl Unfinished {
 
     fn store(&self, context: &Context) {
         let json = serde_json::to_vec(self).expect("all keys are texts");
-        // Without the note, a repeated restore asks before it replaces these services.
+        // An error is ignored: without the file, a repeated restore asks before it replaces these services.
         let _ = write_durably(&context.home.join(UNFINISHED), &json);
     }
 }

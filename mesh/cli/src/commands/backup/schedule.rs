@@ -27,7 +27,7 @@ use crate::operations::{board_lookup, clusters};
 pub(super) const STATE: &str = "state";
 /// A service is started by the program of its board, so this path means `hedgerow` there, wherever it is installed.
 const THIS_PROGRAM: &str = "/proc/self/exe";
-/// The data folder, from the folder of a service.
+/// The data folder, relative to the folder of a service.
 const HOME: &str = "../..";
 /// The secret of the job with the passphrase.
 const PASSPHRASE: &str = "BACKUP_PASSPHRASE";
@@ -99,14 +99,14 @@ pub(super) async fn order(
     dir: &Path,
     file: Option<&Path>,
 ) -> Outcome {
-    let (given, orders) = (&args.schedule, context.orders());
-    let name = given.job.to_name();
-    let cron = given.schedule.as_deref().unwrap_or_default();
-    let schedule = hedgerow::orders::schedule(cron, given.time_zone.as_deref())?;
-    let board = board(context, given).await?;
+    let (flags, orders) = (&args.schedule, context.orders());
+    let name = flags.job.to_name();
+    let cron = flags.schedule.as_deref().unwrap_or_default();
+    let schedule = hedgerow::orders::schedule(cron, flags.time_zone.as_deref())?;
+    let board = board(context, flags).await?;
     let seed = blake3::derive_key("hedgerow/reader-token/1", &*orders.operator().await?.key.seed());
     let existing = existing(context, &name, board.as_deref()).await?;
-    let is_here = !context.is_client() && given.board.is_none();
+    let is_here = !context.is_client() && flags.board.is_none();
     let passphrase = if is_here && Repository::exists(dir) {
         let passphrase = old_passphrase(file, dir)?;
         Repository::open(dir, &passphrase).map_err(|error| open_failure(error, &passphrase))?;
@@ -174,7 +174,7 @@ pub(super) async fn order(
 enum Existing {
     Nothing,
     Job(Box<Revision>),
-    /// A job on this board, which is down. Only that board could hand it over, so it has to be removed.
+    /// A job on the named board, which is down. Only that board could hand the job over, so the job has to be removed.
     Stranded(String),
 }
 
@@ -213,10 +213,10 @@ async fn existing(context: &Context, name: &str, target: Option<&str>) -> Outcom
 }
 
 /// The id of the board that makes the backups. None: any.
-async fn board(context: &Context, given: &ScheduleArgs) -> Outcome<Option<String>> {
-    Ok(match &given.board {
+async fn board(context: &Context, flags: &ScheduleArgs) -> Outcome<Option<String>> {
+    Ok(match &flags.board {
         Some(name) => Some(board_lookup::board(context, name).await?.node.to_string()),
-        None if given.any_board => None,
+        None if flags.any_board => None,
         None if context.is_client() => {
             let message = "a board makes scheduled backups, because a client has no agent: name the one that has the folder with \
                            --board BOARD, or give --any-board for a share. For a folder of this computer, let its cron run \

@@ -38,7 +38,7 @@ impl Secrets {
         self.0.extend(secrets.filter(|it| it.len() >= SECRET_BYTES_MIN).map(str::to_owned));
     }
 
-    /// Learns all values of a file such as `.env`.
+    /// Records all values of a file such as `.env` as secrets.
     pub(super) fn of_variables(&mut self, text: &str) {
         let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
         let values = lines.map(|line| line.split_once('=').map_or(line, |(_, value)| value));
@@ -46,7 +46,7 @@ impl Secrets {
         self.add(plain.map(|it| it.trim().trim_matches(['"', '\''])));
     }
 
-    /// Learns the secrets of `hedgerow.toml`, and returns the file without them and without its comments.
+    /// Records the secrets of `hedgerow.toml`, and returns the file without them and without its comments.
     pub(super) fn of_settings(&mut self, text: &str) -> Outcome<String> {
         let Ok(mut table) = text.trim_start_matches('\u{feff}').parse::<toml::Table>() else {
             // `doctor` may quote the invalid line.
@@ -101,7 +101,7 @@ impl Secrets {
     }
 }
 
-/// Hides the rest of each word behind `mark`, if that has at least this many bytes.
+/// Hides the rest of each word after `mark`, if that rest has at least `bytes_min` bytes.
 fn without_words(text: &str, mark: &str, bytes_min: usize) -> String {
     let (mut shown, mut rest) = (String::new(), text);
     while let Some((before, after)) = rest.split_once(mark) {

@@ -19,23 +19,23 @@ const BLOCK: usize = 4096;
 
 /// Writes to the data folder, or to the folder in which it would be made.
 pub(super) fn folder(board: &Board) -> Vec<Finding> {
-    let place = board.place();
-    let shown = place.display();
-    let mut times = match write(&place) {
+    let dir = board.nearest_folder();
+    let shown = dir.display();
+    let mut times = match write(&dir) {
         Ok(times) => times,
         Err(error) if error.kind() == ErrorKind::Unsupported => {
-            return vec![match unfit(&place) {
+            return vec![match unfit(&dir) {
                 Some(why) => Finding::missing(format!("{why}: choose another folder with --home")),
                 None => Finding::ok(format!("the speed of {shown} cannot be measured: {error}")),
             }];
         }
-        Err(error) => return vec![Finding::fault(faults::unwritable(&place, &error))],
+        Err(error) => return vec![Finding::fault(faults::unwritable(&dir, &error))],
     };
     times.sort_unstable();
-    let (usual, worst) = (times[WRITES / 2], times[WRITES - 1]);
+    let (median, worst) = (times[WRITES / 2], times[WRITES - 1]);
     let speed = format!(
         "a write to {shown} is on the disk after {:.1} ms, at worst after {:.1} ms",
-        usual.as_secs_f64() * 1e3,
+        median.as_secs_f64() * 1e3,
         worst.as_secs_f64() * 1e3
     );
     let preset = board.settings.as_ref().ok().map(|settings| settings.preset);
@@ -48,8 +48,8 @@ pub(super) fn folder(board: &Board) -> Vec<Finding> {
         )),
         None => Finding::ok(speed),
     }];
-    found.extend(faults::volatile(&place).map(Finding::fault));
-    found.push(match (faults::disk_space(&place), faults::free(&place)) {
+    found.extend(faults::volatile(&dir).map(Finding::fault));
+    found.push(match (faults::disk_space(&dir), faults::free(&dir)) {
         (Some(fault), _) => Finding::fault(fault),
         (None, Some(free)) => Finding::ok(format!("{} MiB are free in {shown}", free >> 20)),
         (None, None) => Finding::ok(format!("the free space in {shown} is unknown")),
@@ -60,7 +60,7 @@ pub(super) fn folder(board: &Board) -> Vec<Finding> {
 /// Whether large states can be held as snapshots.
 pub(super) fn snapshots(board: &Board) -> Vec<Finding> {
     let without = "without snapshots, a service with a large state is paused longer for each copy";
-    vec![match support(&board.place()) {
+    vec![match support(&board.nearest_folder()) {
         Ok(_) => Finding::ok("this board can hold large states as snapshots"),
         // Snapshots cause more writes, so the operator decides.
         Err(Unsupported::NoMkfs) => Finding::ok(format!("{without}: btrfs-progs is not installed"))
@@ -77,7 +77,7 @@ pub(super) fn write_log(_: &Board) -> Vec<Finding> {
     })]
 }
 
-/// How long each block needs until it is on the disk. The file has no name, so nothing stays behind.
+/// Measures the time to write and sync each block. The file is anonymous, so it needs no cleanup.
 fn write(folder: &Path) -> io::Result<Vec<Duration>> {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     let mut file = File::from(rustix::fs::open(folder, flags, Mode::RUSR | Mode::WUSR)?);

@@ -15,8 +15,8 @@ const VIRTUAL_INTERFACES: [&str; 6] = ["docker", "br-", "veth", "virbr", "lxc", 
 
 /// Whether other boards can reach this one.
 pub(super) fn addresses(board: &Board) -> Vec<Finding> {
-    let is_inside = |address: &String| ["/127.", "/::1/"].iter().any(|own| address.contains(own));
-    if !board.listens.is_empty() && board.listens.iter().all(is_inside) {
+    let is_loopback = |address: &String| ["/127.", "/::1/"].iter().any(|own| address.contains(own));
+    if !board.listens.is_empty() && board.listens.iter().all(is_loopback) {
         let text = "the board listens only for this computer, so boards elsewhere cannot reach it";
         return vec![Finding::weak(text)];
     }
@@ -26,13 +26,13 @@ pub(super) fn addresses(board: &Board) -> Vec<Finding> {
             return vec![Finding::weak(format!("the system does not report them: {error}"))];
         }
     };
-    let leads_out = |it: &&if_addrs::Interface| {
+    let is_external = |it: &&if_addrs::Interface| {
         !it.is_loopback()
             && !it.is_link_local()
             && !VIRTUAL_INTERFACES.iter().any(|name| it.name.starts_with(name))
     };
     let out: Vec<String> =
-        all.iter().filter(leads_out).map(|it| format!("{} ({})", it.ip(), it.name)).collect();
+        all.iter().filter(is_external).map(|it| format!("{} ({})", it.ip(), it.name)).collect();
     vec![match out.is_empty() {
         false => Finding::ok(format!("other boards can try {}", out.join(", "))),
         true => Finding::missing("this board has none for other boards: it is in no network")
@@ -49,7 +49,7 @@ pub(super) fn ports(board: &Board) -> Vec<Finding> {
         }];
     }
     let Ok(settings) = &board.settings else { return Vec::new() };
-    let tried: Vec<Finding> = settings.listen.iter().filter_map(|address| busy(address)).collect();
+    let tried: Vec<Finding> = settings.listen.iter().filter_map(|address| bind_problem(address)).collect();
     match tried.is_empty() {
         false => tried,
         true => {
@@ -58,8 +58,9 @@ pub(super) fn ports(board: &Board) -> Vec<Finding> {
     }
 }
 
-/// What is wrong with an address to listen on. An address of another form is left to `up`.
-fn busy(address: &str) -> Option<Finding> {
+/// Tries to bind a listen address, and returns the problem. Addresses that are neither UDP nor TCP are left for `up` to
+/// check.
+fn bind_problem(address: &str) -> Option<Finding> {
     let mut parts = address.split('/').skip(2);
     let (ip, kind, port) = (parts.next()?, parts.next()?, parts.next()?);
     let at: (IpAddr, u16) = (ip.parse().ok()?, port.parse().ok()?);

@@ -25,24 +25,24 @@ const CGROUPS: &str = "/sys/fs/cgroup";
 /// Finds out in a child process which containment services would get.
 pub(super) fn probe() -> Result<Containment, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
-    // The runtime wants a folder that exists, and does not use it for this.
+    // The runtime requires an existing folder, but the probe does not use it.
     let runtime = ProcessRuntime::new(&program, Path::new("/"));
     runtime.and_then(|runtime| runtime.probe()).map_err(|error| error.to_string())
 }
 
 /// Whether all processes of a service end with it, and whether it sees the keys of the board.
 pub(super) fn containment(board: &Board) -> Vec<Finding> {
-    let can = match &board.containment {
-        Ok(can) => can,
+    let support = match &board.containment {
+        Ok(support) => support,
         Err(why) => return vec![Finding::missing(format!("no service can be started: {why}"))],
     };
-    let held = match can.holds_descendants() {
+    let held = match support.holds_descendants() {
         true => Finding::ok("all processes of a service end together with it"),
         false => allow_namespaces(Finding::weak(
             "a process that a service leaves behind can survive the end of the service",
         )),
     };
-    let hidden = match can.exposure() {
+    let hidden = match support.exposure() {
         None => Finding::ok("services cannot see the keys of this board"),
         Some(why) => allow_namespaces(Finding::weak(format!("about every service: {why}"))),
     };
@@ -69,14 +69,14 @@ fn allow_namespaces(found: Finding) -> Finding {
 
 /// Whether `[limits]` in a service file has an effect.
 pub(super) fn limits(board: &Board) -> Vec<Finding> {
-    let can = match &board.containment {
-        Ok(can) if can.memory_limited && can.pids_limited => {
+    let support = match &board.containment {
+        Ok(support) if support.memory_limited && support.pids_limited => {
             return vec![Finding::ok("limits of memory and processes are enforced")];
         }
-        Ok(can) => can,
+        Ok(support) => support,
         Err(_) => return Vec::new(),
     };
-    let what = match (can.memory_limited, can.pids_limited) {
+    let what = match (support.memory_limited, support.pids_limited) {
         (false, true) => "memory",
         (true, false) => "processes",
         _ => "memory and processes",

@@ -17,12 +17,12 @@ pub(super) struct RawMode(());
 
 impl RawMode {
     pub(super) fn begin() -> Outcome<Self> {
-        terminal::enable_raw_mode().map_err(cannot("use the terminal"))?;
-        // A program that aborts at a panic drops nothing.
-        let usual = std::panic::take_hook();
+        terminal::enable_raw_mode().map_err(io_failure("use the terminal"))?;
+        // A panic that aborts runs no destructor, so the panic hook restores the terminal.
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             let _ = terminal::disable_raw_mode();
-            usual(panic);
+            previous_hook(panic);
         }));
         Ok(Self(()))
     }
@@ -42,7 +42,7 @@ impl Signals {
     pub(crate) fn catch() -> Outcome<Self> {
         // SIGHUP, SIGINT, SIGQUIT and SIGTERM have these numbers on every Unix.
         let all = [1, 2, 3, 15].map(|it: u8| Ok((it, signal(SignalKind::from_raw(it.into()))?)));
-        all.into_iter().collect::<io::Result<_>>().map(Self).map_err(cannot("get signals"))
+        all.into_iter().collect::<io::Result<_>>().map(Self).map_err(io_failure("get signals"))
     }
 
     /// Waits for a signal, and returns its number.
@@ -60,7 +60,7 @@ pub(super) fn size() -> (u16, u16) {
 
 /// Sends the size of the terminal, and each change of it, until the channel closes.
 pub(super) async fn send_sizes(channel: &Channel) -> Outcome {
-    let mut changes = signal(SignalKind::window_change()).map_err(cannot("get signals"))?;
+    let mut changes = signal(SignalKind::window_change()).map_err(io_failure("get signals"))?;
     loop {
         let (rows, columns) = size();
         if channel.send(Frame::Resize { rows, columns }).await.is_err() {
@@ -70,6 +70,6 @@ pub(super) async fn send_sizes(channel: &Channel) -> Outcome {
     }
 }
 
-fn cannot(what: &str) -> impl FnOnce(io::Error) -> Failure {
+fn io_failure(what: &str) -> impl FnOnce(io::Error) -> Failure {
     move |error| Failure::failed(format!("cannot {what}: {error}"))
 }

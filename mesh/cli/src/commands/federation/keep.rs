@@ -90,7 +90,7 @@ fn make(dir: &Path) -> Outcome<PathBuf> {
     made.map_err(|error| fault("make", dir, &error))
 }
 
-/// The cluster may have left the federation, so only the list counts.
+/// The cluster may have left the federation, so the name is looked up only in `all`.
 fn remove(all: &mut Vec<Kept>, name: &str) -> Outcome {
     let before = all.len();
     all.retain(|it| {

@@ -1,4 +1,7 @@
 //! `federation init`, `join` and `leave`.
+//!
+//! The agent of a gateway runs two nodes. The first node is a member of the cluster, and the second node is a member of
+//! the federation.
 
 use std::fs;
 use std::path::PathBuf;
@@ -26,7 +29,7 @@ use crate::operations::join;
 
 /// The port of the second node. 4711 is that of the board, and 4712 the usual one of its API.
 const PORT: u16 = 4713;
-/// How long a command waits until the second node has met the federation.
+/// How long a command waits for the second node to join the federation.
 const JOIN_WAIT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -72,11 +75,11 @@ pub(super) async fn init(context: &Context, name: &ShortName, addresses: &Addres
     })
 }
 
-pub(super) async fn join(context: &Context, given: &str, addresses: &Addresses) -> Outcome {
-    let (ticket, settings) = (commands::join::read(given)?, addresses.settings()?);
+pub(super) async fn join(context: &Context, ticket_arg: &str, addresses: &Addresses) -> Outcome {
+    let (ticket, settings) = (commands::join::read(ticket_arg)?, addresses.settings()?);
     let board = running_board(context).await?;
     let folder = context.meshes.base.join(FOLDER);
-    refuse_if_unfit(context, &ticket, false)?;
+    check_ticket(context, &ticket, false)?;
     let expires = ticket.body().expires;
     if (1..=clock::now()).contains(&expires) {
         let message = format!(
@@ -99,14 +102,14 @@ pub(super) async fn join(context: &Context, given: &str, addresses: &Addresses) 
     })
 }
 
-pub(super) async fn join_as_client(context: &Context, given: &str) -> Outcome {
-    let ticket = commands::join::read(given)?;
+pub(super) async fn join_as_client(context: &Context, ticket_arg: &str) -> Outcome {
+    let ticket = commands::join::read(ticket_arg)?;
     if ticket.body().role != Role::Operator {
         let message = "this ticket lets only gateways in. A client needs the ticket of an operator: \
                        `hedgerow federation ticket --role operator`";
         return Err(Failure::new(Exit::Ticket, "not-an-operator", message));
     }
-    refuse_if_unfit(context, &ticket, true)?;
+    check_ticket(context, &ticket, true)?;
     let home = Home::at(&context.meshes.base.join(FOLDER));
     let joined = match client::join(home.path(), &ticket, &meshes::connect_options()).await {
         Err(error @ client::Error::Refused { .. }) => {
@@ -163,10 +166,10 @@ pub(super) async fn leave(context: &Context, force: bool) -> Outcome {
         }
     }
     // The second node may still write, so the folder is renamed first.
-    let gone = folder.with_extension("left");
-    let _ = fs::remove_dir_all(&gone);
-    fs::rename(folder, &gone).map_err(|error| fault("remove", folder, &error))?;
-    fs::remove_dir_all(&gone).map_err(|error| fault("remove", &gone, &error))?;
+    let renamed = folder.with_extension("left");
+    let _ = fs::remove_dir_all(&renamed);
+    fs::rename(folder, &renamed).map_err(|error| fault("remove", folder, &error))?;
+    fs::remove_dir_all(&renamed).map_err(|error| fault("remove", &renamed, &error))?;
     let done = Done { done: "left".to_owned(), object: meshes::MESH.to_owned() };
     context.show(&done, |_| "This computer has left the federation.".to_owned())
 }
@@ -232,7 +235,7 @@ fn mesh_in(home: &Home) -> Outcome<Option<MeshId>> {
     Ok(folder::membership(home)?.map(|it| it.mesh).or(pending).or(of_client))
 }
 
-fn refuse_if_unfit(context: &Context, ticket: &Ticket, as_client: bool) -> Outcome {
+fn check_ticket(context: &Context, ticket: &Ticket, as_client: bool) -> Outcome {
     let (base, mesh) = (&context.meshes.base, ticket.body().mesh);
     let home = Home::at(&base.join(FOLDER));
     let of_clients = context.meshes.all().into_iter().filter_map(|it| Profile::read(&it.1).ok());

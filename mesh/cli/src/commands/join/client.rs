@@ -28,16 +28,16 @@ struct Joined {
     warnings: Vec<String>,
 }
 
-/// Stores the ticket `given`, unless a board refuses it. With `-`, reads it from standard input.
+/// Stores the ticket `ticket_arg`, unless a board refuses it. With `-`, reads it from standard input.
 ///
 /// # Errors
-/// It is no valid ticket of an operator, another mesh has the name, or the folder cannot be written.
-pub(crate) async fn join(context: &Context, given: &str, flags: &UpArgs) -> Outcome {
+/// The text is not a valid operator ticket, another mesh has the name, or the folder cannot be written.
+pub(crate) async fn join(context: &Context, ticket_arg: &str, flags: &UpArgs) -> Outcome {
     flags.none_typed("a client is not a board. Leave the flag out. For a board,")?;
-    let ticket = super::read(given)?;
+    let ticket = super::read(ticket_arg)?;
     let mesh_name = text::clean(&ticket.body().mesh_name);
     let (name, home) = context.meshes.folder_for(&mesh_name)?;
-    refuse_if_unfit(&ticket, &name, Profile::read(&home).ok())?;
+    check_ticket(&ticket, &name, Profile::read(&home).ok())?;
     let joined = match client::join(&home, &ticket, &context.connect_options()).await {
         Err(error @ client::Error::Refused { .. }) => {
             return Err(Failure::new(Exit::Ticket, "refused", error.to_string()));
@@ -56,12 +56,12 @@ pub(crate) async fn join(context: &Context, given: &str, flags: &UpArgs) -> Outc
         warnings: unchecked.iter().map(|why| format!("Warning: at present {why}")).collect(),
         gateway: joined.gateway.ok().map(|board| board.name.to_string()),
     };
-    let is_usual =
+    let is_default =
         context.meshes.default_folder().is_ok_and(|default_folder| default_folder == Some(home));
-    context.show(&answer, |answer| to_text(context, answer, is_usual))
+    context.show(&answer, |answer| to_text(context, answer, is_default))
 }
 
-fn refuse_if_unfit(ticket: &Ticket, name: &str, earlier: Option<Profile>) -> Outcome {
+fn check_ticket(ticket: &Ticket, name: &str, earlier: Option<Profile>) -> Outcome {
     let body = ticket.body();
     let (code, message) = if body.role != Role::Operator {
         let message = "this ticket lets only boards in. A client needs the ticket of an operator: \
@@ -79,7 +79,7 @@ fn refuse_if_unfit(ticket: &Ticket, name: &str, earlier: Option<Profile>) -> Out
     Err(Failure::new(Exit::Ticket, code, message))
 }
 
-fn to_text(context: &Context, joined: &Joined, is_usual: bool) -> String {
+fn to_text(context: &Context, joined: &Joined, is_default: bool) -> String {
     let Joined { name, mesh, home, .. } = joined;
     let mut lines = vec![
         text::wrap(&format!("This computer is a client of the mesh {name} ({mesh})."), 2),
@@ -99,7 +99,7 @@ fn to_text(context: &Context, joined: &Joined, is_usual: bool) -> String {
         );
     }
     lines.extend(joined.warnings.iter().map(|warning| text::wrap(warning, 2)));
-    let status = match is_usual || context.meshes.typed().is_some() {
+    let status = match is_default || context.meshes.typed().is_some() {
         true => context.command("status"),
         false => context.command(&format!("--mesh {name} status")),
     };

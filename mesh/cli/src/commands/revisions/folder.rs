@@ -22,16 +22,16 @@ const VARIABLES: &str = "variables.sh";
 #[derive(Serialize)]
 struct Wrote {
     folder: PathBuf,
-    /// Runs the files, in that folder.
+    /// The command that runs the service from that folder.
     command: String,
     warnings: Vec<String>,
 }
 
-/// Writes the files into a new folder in `above`. A project without a name is named like its folder.
+/// Writes the files into a new folder in `parent`. A project without a name is named like its folder.
 ///
 /// # Errors
 /// The revision has no files, the folder exists, or it cannot be written.
-pub(super) async fn write(context: &Context, revision: &Revision, above: &Path) -> Outcome {
+pub(super) async fn write(context: &Context, revision: &Revision, parent: &Path) -> Outcome {
     let (service, written) = (&revision.service, &revision.written);
     if written.files.is_empty() {
         let message = format!(
@@ -42,14 +42,14 @@ pub(super) async fn write(context: &Context, revision: &Revision, above: &Path) 
         );
         return Err(Failure::new(Exit::NotFound, "no-files", message));
     }
-    let folder = above.join(service);
+    let folder = parent.join(service);
     let made =
-        fs::create_dir_all(above).and_then(|()| DirBuilder::new().mode(0o700).create(&folder));
-    made.map_err(|error| unwritten(&folder, &error))?;
+        fs::create_dir_all(parent).and_then(|()| DirBuilder::new().mode(0o700).create(&folder));
+    made.map_err(|error| write_failure(&folder, &error))?;
     let mut warnings = Vec::new();
-    let filled = fill(context, revision, &folder, &mut warnings).await;
-    let filled = filled.and_then(|()| Ok(context.orders().note_copy(service, &folder)?));
-    filled.inspect_err(|_| drop(fs::remove_dir_all(&folder)))?;
+    let result = write_files(context, revision, &folder, &mut warnings).await;
+    let result = result.and_then(|()| Ok(context.orders().note_copy(service, &folder)?));
+    result.inspect_err(|_| drop(fs::remove_dir_all(&folder)))?;
     let wrote = Wrote { command: command(context, revision, &folder), folder, warnings };
     context.show(&wrote, |it| {
         let warnings = it.warnings.iter().map(|warning| text::wrap(warning, 2));
@@ -64,7 +64,7 @@ pub(super) async fn write(context: &Context, revision: &Revision, above: &Path) 
     })
 }
 
-async fn fill(
+async fn write_files(
     context: &Context,
     revision: &Revision,
     folder: &Path,
@@ -107,7 +107,7 @@ async fn fill(
     Ok(())
 }
 
-/// The place of a file below the new folder.
+/// The path of a file, relative to the new folder.
 fn inside(path: &Path) -> PathBuf {
     let names = path.components().filter(|part| matches!(part, Component::Normal(_)));
     let is_inside =
@@ -126,20 +126,20 @@ fn append(path: &Path, text: &str) -> Outcome {
             .open(path)?
             .write_all(text.as_bytes())
     };
-    write().map_err(|error| unwritten(path, &error))
+    write().map_err(|error| write_failure(path, &error))
 }
 
 fn command(context: &Context, revision: &Revision, folder: &Path) -> String {
     let written = &revision.written;
-    let given =
+    let main_files =
         written.files.iter().filter(|it| matches!(it.kind, FileKind::Compose | FileKind::Service));
-    let given: Vec<PathBuf> = given.map(|it| inside(&it.path)).collect();
+    let main_files: Vec<PathBuf> = main_files.map(|it| inside(&it.path)).collect();
     let found = ComposeFiles::at(folder, &|_| None);
     let is_found =
-        found.is_ok_and(|it| it.paths().iter().cloned().eq(given.iter().map(|it| folder.join(it))));
+        found.is_ok_and(|it| it.paths().iter().cloned().eq(main_files.iter().map(|it| folder.join(it))));
     let is_compose = written.files[0].kind == FileKind::Compose;
     let mut words = vec!["run".to_owned()];
-    for path in given.iter().filter(|_| !is_found) {
+    for path in main_files.iter().filter(|_| !is_found) {
         words.extend(is_compose.then(|| "-f".to_owned()));
         words.push(path.display().to_string());
     }
@@ -152,7 +152,7 @@ fn command(context: &Context, revision: &Revision, folder: &Path) -> String {
     }
 }
 
-fn unwritten(path: &Path, error: &io::Error) -> Failure {
+fn write_failure(path: &Path, error: &io::Error) -> Failure {
     let message = match error.kind() {
         io::ErrorKind::AlreadyExists => {
             format!("{} exists: name another folder, or move that one away", path.display())

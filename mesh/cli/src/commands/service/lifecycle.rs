@@ -99,7 +99,8 @@ pub(crate) async fn restart(context: &Context, args: RestartArgs) -> Outcome {
     .await
 }
 
-/// With Docker, a restart makes a program read an edited file. Here it reads its copy.
+/// Warns if files were edited since the last `run`. With Docker, a restarted program reads the edited file. Here the
+/// program reads the copy that `run` has sent.
 async fn warn_of_edits(context: &Context, target: &Target) {
     let Ok(Known { instances, .. }) = target.known(context).await else { return };
     let Some(first) = instances.first() else { return };

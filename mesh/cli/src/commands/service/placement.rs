@@ -10,7 +10,7 @@ use crate::base::output::OrderResult;
 use crate::base::text::{Table, wrap};
 use crate::operations::service::placement::{all_moved, execute, plan, scale_by, scale_to};
 
-/// Gives a service this many instances, another policy, or both. `name` may be `NAME=COUNT`.
+/// Sets the number of instances of a service, its scaling policy, or both. `name` may be `NAME=COUNT`.
 ///
 /// # Errors
 /// The count is wrong, the master refuses, or an instance does not run.
@@ -49,10 +49,10 @@ fn name_and_count(name: &str, count: Option<&str>) -> Result<(ShortName, u64), S
     Ok((name.parse()?, count.parse().map_err(wrong)?))
 }
 
-/// Lists the moves that would spread the services better, and carries them out one by one.
+/// Lists the moves that would spread the services better, and executes them one by one.
 ///
 /// # Errors
-/// No master answers, this folder has no operator's key, or a move has failed. The other moves are tried all the same.
+/// No master answers, this folder has no operator's key, or a move has failed. The other moves are still tried.
 pub(crate) async fn rebalance(context: &Context, dry_run: bool) -> Outcome {
     let plan = plan(context, dry_run).await?;
     if !dry_run && !plan.is_empty() && !context.json {

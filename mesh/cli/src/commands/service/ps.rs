@@ -206,7 +206,7 @@ fn detailed(
         let containers = detail.map_or(&[][..], |it| &it.containers);
         let width = containers.iter().map(|it| it.name.len()).max().unwrap_or(0);
         let shown = containers.iter().filter(|it| it.state != ContainerState::Stopped);
-        for it in shown.filter(|it| !(is_brief && is_well(it))) {
+        for it in shown.filter(|it| !(is_brief && is_healthy(it))) {
             table.below(&format!("{}/{:width$}  {}", instance.instance, it.name, condition(it)));
         }
     }
@@ -219,7 +219,7 @@ fn is_published(instance: &InstanceView, endpoint: &str) -> bool {
     ports.any(|port| port.split('=').next() == endpoint.split('=').next())
 }
 
-/// Whether its standby is ready, and nothing about its copy needs attention.
+/// Whether the standby of the instance is ready, and nothing about its copy needs attention.
 fn is_protected(it: &InstanceView) -> bool {
     it.ready
         && it.fill.is_none()
@@ -227,7 +227,7 @@ fn is_protected(it: &InstanceView) -> bool {
         && matches!(it.fsync_state(), Some(FsyncState::Protected) | None)
 }
 
-fn is_well(it: &ContainerView) -> bool {
+fn is_healthy(it: &ContainerView) -> bool {
     let runs = it.state == ContainerState::Running && it.healthy != Some(false);
     let is_done = it.state == ContainerState::Exited && it.exit_code.unwrap_or(0) == 0;
     (runs || is_done) && !it.failing && it.restarts == 0
@@ -306,7 +306,7 @@ mod tests {
 
     #[test]
     fn a_healthy_service_takes_one_line_and_a_faulty_one_shows_its_fault() {
-        let well = InstanceView {
+        let healthy = InstanceView {
             instance: "shop".to_owned(),
             state: "running",
             active: "barn".to_owned(),
@@ -319,10 +319,10 @@ mod tests {
             addresses: Vec::new(),
             ..with_long_names()
         };
-        let unable = [InstanceView { ready: false, unable: true, ..well.clone() }];
-        let well = [well];
-        assert_eq!(shown(&well, true, 80).lines().count(), 2);
-        let wide = shown(&well, false, 160);
+        let unable = [InstanceView { ready: false, unable: true, ..healthy.clone() }];
+        let healthy = [healthy];
+        assert_eq!(shown(&healthy, true, 80).lines().count(), 2);
+        let wide = shown(&healthy, false, 160);
         assert!(wide.lines().count() == 2 && wide.contains("loses nothing"), "{wide}");
         let text = shown(&unable, true, 160);
         assert!(text.contains("cannot start it") && !text.contains("loses nothing"), "{text}");

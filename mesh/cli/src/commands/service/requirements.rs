@@ -18,7 +18,7 @@ pub(super) fn lines(spec: &ServiceSpec) -> Vec<String> {
     devices.chain(addresses).chain(reads).collect()
 }
 
-/// A hint for a service with the network of its board, which clients lose when it moves.
+/// A hint for a service with host networking: its clients cannot reach it after it moves to another board.
 pub(super) fn host_network(spec: &ServiceSpec) -> Option<String> {
     let is_lost = spec.later.addresses.is_empty()
         && spec.later.job.is_none()

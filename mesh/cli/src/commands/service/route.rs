@@ -21,7 +21,7 @@ pub(crate) struct RouteArgs {
 /// Prints the table, or sets a policy or weights.
 ///
 /// # Errors
-/// There is no such service, the words are wrong, or the master refuses.
+/// There is no such service, the arguments are invalid, or the master refuses.
 pub(crate) async fn route(context: &Context, args: RouteArgs) -> Outcome {
     let Some(name) = args.service else {
         return context.show(&routes(context, None).await?, |all| table(all));

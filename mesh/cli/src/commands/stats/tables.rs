@@ -6,7 +6,7 @@ use hedgerow::control::schema::{BoardTelemetry, InstanceTelemetry, Readings, Tel
 
 use crate::base::text::{self, Table, wrap};
 
-/// The most names in one reason below a table.
+/// The maximum number of names in one reason below a table.
 const NAMED_MAX: usize = 4;
 
 /// For each reason: the metrics that are missing, and their boards or instances.
@@ -34,11 +34,11 @@ pub(super) fn services(all: &Telemetry) -> String {
             let last =
                 if board.stale.is_some() { stale(board) } else { std::mem::take(&mut clients) };
             table.row(row(name, &board.name, &it.readings, last));
-            reasons.note(name, &it.readings, &["cpu", "memory", "restarts", "copy_age"]);
+            reasons.record(name, &it.readings, &["cpu", "memory", "restarts", "copy_age"]);
             for (container, readings) in &it.containers {
                 let name = format!("{name}/{container}");
                 table.row(row(&format!("  {name}"), "", readings, String::new()));
-                reasons.note(&name, readings, &["cpu", "memory", "restarts"]);
+                reasons.record(&name, readings, &["cpu", "memory", "restarts"]);
             }
         }
     }
@@ -78,7 +78,7 @@ pub(super) fn boards(all: &Telemetry) -> String {
             last.into_iter().flatten().collect::<Vec<_>>().join(", "),
         ]);
         let shown = ["cpu", "memory", "disk", "temperature", "network_in", "disk_write", "power"];
-        reasons.note(&board.name, &board.readings, &shown);
+        reasons.record(&board.name, &board.readings, &shown);
     }
     table.render() + &reasons.render(all)
 }
@@ -142,7 +142,7 @@ fn short(value: f64) -> String {
 }
 
 impl Reasons {
-    fn note(&mut self, name: &str, readings: &Readings, shown: &[&str]) {
+    fn record(&mut self, name: &str, readings: &Readings, shown: &[&str]) {
         for (metric, why) in readings.missing.iter().filter(|(it, _)| shown.contains(&&***it)) {
             let lists = self.0.entry(why.clone()).or_default();
             for (list, word) in lists.iter_mut().zip([metric, name]) {

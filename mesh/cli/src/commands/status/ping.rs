@@ -39,9 +39,9 @@ pub(crate) async fn ping(context: &Context, board: &str, count: u32, pause_ms: u
         let message = format!("{name} does not answer; `hedgerow why {name}` says what was tried");
         return Err(Failure::new(Exit::Failed, "no-answer", message));
     };
-    let [least, median, most] = [0, last / 2, last].map(|at| round_trip(sorted[at]));
+    let [min, median, max] = [0, last / 2, last].map(|at| round_trip(sorted[at]));
     context.show(&all, |all| {
-        format!("{count} sent, {} lost; min {least}, median {median}, max {most}", all.lost)
+        format!("{count} sent, {} lost; min {min}, median {median}, max {max}", all.lost)
     })?;
     context.show_gateway().await
 }

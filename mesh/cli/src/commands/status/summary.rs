@@ -1,4 +1,4 @@
-//! `status`: one screen that begins with what is wrong. The board decides what that is.
+//! `status`: a summary on one screen, with the problems first. The board decides what counts as a problem.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,7 @@ pub(crate) async fn status(context: &Context, args: StatusArgs) -> Outcome {
     let screen = Screen { status: &status, program: context.command("") };
     let shown = context.show(&status, |_| screen.text(context.verbose > 0));
     context.show_gateway().await?;
-    // The verdict counts also if the reader of the output has gone away.
+    // `--check` sets the exit code even if standard output was closed.
     if args.check { check(&status).and(shown) } else { shown }
 }
 
@@ -68,7 +68,7 @@ struct Screen<'a> {
 }
 
 /// Entries with the same code and text.
-struct Folded<'a> {
+struct ProblemGroup<'a> {
     first: &'a MeshProblem,
     names: Vec<&'a str>,
 }
@@ -83,7 +83,7 @@ impl Screen<'_> {
                 tables::details(status)
             );
         };
-        let (problems, notices) = (fold(problems), fold(&status.notices));
+        let (problems, notices) = (group_problems(problems), group_problems(&status.notices));
         let mut top = vec![head];
         top.extend(problems.is_empty().then(|| wrap(all_is_well(status), 2)));
         if is_verbose {
@@ -100,8 +100,8 @@ impl Screen<'_> {
         top.join("\n")
     }
 
-    /// As many entries as fit into this many lines, and a line that counts the others.
-    fn fitting(&self, heading: &str, all: &[Folded<'_>], lines: usize) -> Vec<String> {
+    /// As many entries as fit into `lines` lines, and a line that counts the others.
+    fn fitting(&self, heading: &str, all: &[ProblemGroup<'_>], lines: usize) -> Vec<String> {
         let mut shown: Vec<String> =
             all.iter().map(|it| self.entry(heading, it, NAMED_MAX)).collect();
         if height(&shown) <= lines {
@@ -121,9 +121,9 @@ impl Screen<'_> {
         shown
     }
 
-    fn entry(&self, heading: &str, it: &Folded<'_>, named_max: usize) -> String {
+    fn entry(&self, heading: &str, it: &ProblemGroup<'_>, named_max: usize) -> String {
         let MeshProblem { code, text, next, .. } = it.first;
-        // A board inside an application names the option itself.
+        // A board that is embedded in an application puts a placeholder for `--home` into its advice.
         let next = next.replace("`hedgerow --home DATA_DIR ", "`hedgerow ");
         let next = match FIXED_ON_THEIR_BOARD.contains(&code.as_str()) {
             true => next,
@@ -142,8 +142,8 @@ fn all_is_well(status: &Status) -> &'static str {
     }
 }
 
-fn fold(all: &[MeshProblem]) -> Vec<Folded<'_>> {
-    let mut folded: Vec<Folded<'_>> = Vec::new();
+fn group_problems(all: &[MeshProblem]) -> Vec<ProblemGroup<'_>> {
+    let mut groups: Vec<ProblemGroup<'_>> = Vec::new();
     for it in all {
         // The entry of a service names the replicas that it is about.
         let is_own = |name: &String| {
@@ -153,12 +153,12 @@ fn fold(all: &[MeshProblem]) -> Vec<Folded<'_>> {
             true => it.instances.iter().map(String::as_str).collect(),
             false => vec![&*it.subject],
         };
-        match folded.iter_mut().find(|old| old.first.code == it.code && old.first.text == it.text) {
+        match groups.iter_mut().find(|old| old.first.code == it.code && old.first.text == it.text) {
             Some(old) => old.names.extend(names),
-            None => folded.push(Folded { first: it, names }),
+            None => groups.push(ProblemGroup { first: it, names }),
         }
     }
-    folded
+    groups
 }
 
 /// `pi-1 * M up, pi-2 up, pi-3 down`.
@@ -183,8 +183,8 @@ fn services(instances: &[InstanceView]) -> String {
     let mut by_state: BTreeMap<(bool, &str), Vec<&str>> = BTreeMap::new();
     for it in instances {
         let state = if it.failing { "failing" } else { it.state };
-        let is_well = !it.failing && it.service_state() == ServiceState::Running;
-        by_state.entry((!is_well, state)).or_default().push(&it.instance);
+        let is_healthy = !it.failing && it.service_state() == ServiceState::Running;
+        by_state.entry((!is_healthy, state)).or_default().push(&it.instance);
     }
     let parts = by_state.iter().map(|((_, state), names)| match names.len() {
         count if count <= NAMED_MAX && instances.len() <= NAMED_MAX || count == 1 => {
@@ -196,8 +196,8 @@ fn services(instances: &[InstanceView]) -> String {
     tables::section("SERVICES", [text.unwrap_or_else(|| "none".to_owned())]).trim_end().to_owned()
 }
 
-fn named(names: &[&str], most: usize) -> String {
-    match names.split_at_checked(most) {
+fn named(names: &[&str], max: usize) -> String {
+    match names.split_at_checked(max) {
         Some((first, more @ [_, ..])) => format!("{} and {} more", first.join(", "), more.len()),
         _ => names.join(", "),
     }

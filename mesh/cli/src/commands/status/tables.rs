@@ -86,7 +86,7 @@ pub(super) fn section(mut heading: &str, lines: impl IntoIterator<Item = String>
     })
 }
 
-/// The effort of delta encoding for each copy that this board sends, and the reason for it.
+/// The compression level (`effort`) of the deltas for each copy that this board sends, and the reason for that level.
 fn deltas(status: &Status) -> String {
     let lines = status.deltas.iter().map(|view| {
         format!("{} to {}: effort {}; {}", view.instance, view.to, view.effort, view.why)

@@ -16,7 +16,7 @@ pub(super) async fn make(context: &Context, role: RoleArg, lifetime: Lifetime) -
     context.show(&new, |new| to_text(&mesh_name, new))
 }
 
-/// The command with the ticket may be longer than the screen, because users must paste it whole.
+/// The command with the ticket is not wrapped, because users must paste it as one line.
 fn to_text(mesh_name: &str, new: &NewTicket) -> String {
     let until = match new.entry.expires {
         0 => "It never expires".to_owned(),

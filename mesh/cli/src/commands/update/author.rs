@@ -173,14 +173,14 @@ fn sign(context: &Context, args: &Sign) -> Outcome {
     }
     let wanted: Vec<_> = draft.repository.roles().into_iter().flat_map(|role| role.keys).collect();
     // A scheduled job must notice that it renews nothing. A draft may also need a key that it retires.
-    let held = draft.keyring.keys()?;
-    if !held.iter().any(|key| !draft.approved || wanted.contains(&key.public())) {
+    let own_keys = draft.keyring.keys()?;
+    if !own_keys.iter().any(|key| !draft.approved || wanted.contains(&key.public())) {
         let folder = draft.keyring.folder.display();
         let message =
             format!("{folder} holds no key of this repository; give the folder with --keys");
         return Err(Failure::new(Exit::Failed, "signing-key", message));
     }
-    drop(held);
+    drop(own_keys);
     draft.valid = match args.valid {
         Some(Lifetime::Never) => {
             return Err(usage("a timestamp must expire; give a time such as 365d"));
@@ -215,9 +215,9 @@ fn rotate(context: &Context, Rotate { role, only, signers, location }: &Rotate) 
 
 fn keys(context: &Context, location: &Location) -> Outcome {
     let draft = location.edit()?;
-    let held = draft.keyring.keys()?;
+    let own_keys = draft.keyring.keys()?;
     let file =
-        |key: &PublicKey| held.iter().find(|it| it.public() == *key).map(|it| name_of(&it.path));
+        |key: &PublicKey| own_keys.iter().find(|it| it.public() == *key).map(|it| name_of(&it.path));
     let mut table = Table::new(&["ROLE", "SIGNERS", "EXPIRES", "KEY", "YOUR FILE"]);
     let mut roles = Vec::new();
     for role in draft.repository.roles() {

@@ -24,7 +24,8 @@ use crate::operations::rollout::ask;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A gateway stores releases once it has seen that its cluster trusts their repository.
 const TRUST_WAIT: Duration = Duration::from_secs(3);
-/// A cluster that is behind may not know yet that the canary has succeeded. After this idle time, it must know.
+/// How long to wait for a cluster that is behind while no rollout is in progress. By then, that cluster must have
+/// learned that the canary has succeeded.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 /// This many polls in a row may fail, because the program of a gateway restarts when it is updated.
 const MISSES_MAX: u32 = 200;
@@ -35,7 +36,7 @@ struct Followed {
     releases: Vec<Release>,
 }
 
-/// The clusters with these names. A whole id needs no federation, so releases can be signed offline.
+/// The clusters with these names. A full mesh id needs no lookup in the federation, so releases can be signed offline.
 pub(super) async fn canaries(context: &Context, names: &[String]) -> Outcome<Vec<Canary>> {
     let mut canaries = Vec::new();
     for name in names {
@@ -108,7 +109,7 @@ pub(super) async fn status(context: &Context, name: Option<&str>, wait: bool) ->
 fn refuse_other_canaries(releases: &[(Release, Vec<Canary>)], all: &[Cluster]) -> Outcome {
     let knows =
         |it: &Cluster, target: &str| it.summary.releases.iter().any(|it| it.target == target);
-    let is_open = |(release, canaries): &&(Release, Vec<Canary>)| {
+    let is_pending = |(release, canaries): &&(Release, Vec<Canary>)| {
         let target = release.target();
         let has_passed = |canary: &Canary| {
             let there = all.iter().filter(|it| whole_id(it.mesh) == canary.mesh);
@@ -123,7 +124,7 @@ fn refuse_other_canaries(releases: &[(Release, Vec<Canary>)], all: &[Cluster]) -
             && !all.iter().filter(is_other).any(|it| knows(it, &target))
     };
     let ids = |canaries: &[Canary]| BTreeSet::from_iter(canaries.iter().map(|it| it.mesh.clone()));
-    let mut open = releases.iter().filter(is_open);
+    let mut open = releases.iter().filter(is_pending);
     let Some((first, canaries)) = open.next() else { return Ok(()) };
     let Some((other, _)) = open.find(|it| ids(&it.1) != ids(canaries)) else { return Ok(()) };
     let message = format!(
@@ -135,7 +136,8 @@ fn refuse_other_canaries(releases: &[(Release, Vec<Canary>)], all: &[Cluster]) -
     Err(Failure::new(Exit::Config, "release", message))
 }
 
-/// Lets a cluster without a repository trust this one, if this computer has the key of its operator. Returns whether it did.
+/// Makes a cluster without a repository trust `root`, if this computer has the key of its operator. Returns whether the
+/// trust is new.
 async fn trust(context: &Context, cluster: &Cluster, root: &str) -> Outcome<bool> {
     let base = &context.meshes.base;
     let is_own = folder::membership(&Home::at(base))?.is_some_and(|it| it.mesh == cluster.mesh)
@@ -155,7 +157,7 @@ async fn trust(context: &Context, cluster: &Cluster, root: &str) -> Outcome<bool
 }
 
 async fn follow(context: &Context, followed: &Followed) -> Outcome {
-    let (mut shown, mut worked, mut misses) = (BTreeSet::new(), Instant::now(), 0);
+    let (mut shown, mut last_active, mut misses) = (BTreeSet::new(), Instant::now(), 0);
     let all = loop {
         let all = match clusters::all(context).await {
             Ok(all) if !all.is_empty() => all,
@@ -173,12 +175,12 @@ async fn follow(context: &Context, followed: &Followed) -> Outcome {
         let is_working = up()
             .flat_map(|it| followed.rollouts(it))
             .any(|it| it.rollout_state() == RolloutState::Spreading);
-        worked = if is_working { Instant::now() } else { worked };
+        last_active = if is_working { Instant::now() } else { last_active };
         let is_behind = up().any(|it| followed.is_awaited(it));
         let has_halted = up()
             .flat_map(|it| followed.rollouts(it))
             .any(|it| it.rollout_state() == RolloutState::Halted);
-        if !is_working && (!is_behind || has_halted || worked.elapsed() >= IDLE_MAX) {
+        if !is_working && (!is_behind || has_halted || last_active.elapsed() >= IDLE_MAX) {
             break all;
         }
         sleep(POLL_INTERVAL).await;
@@ -205,7 +207,8 @@ impl Followed {
         })
     }
 
-    /// A cluster that has never taken a release and gives a reason, such as a hub, has opted out.
+    /// Whether the command still waits for this cluster. A cluster that trusts no repository, such as a hub, has opted
+    /// out.
     fn is_awaited(&self, Cluster { summary, .. }: &Cluster) -> bool {
         summary.timestamp < self.timestamp && summary.why_behind != NO_REPOSITORY
     }

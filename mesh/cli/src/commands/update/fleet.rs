@@ -94,7 +94,7 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    pub(super) fn means_one_mesh(&self) -> bool {
+    pub(super) fn targets_one_mesh(&self) -> bool {
         match self {
             Self::Add(_) | Self::Remove { .. } | Self::Resume { .. } | Self::Revoke { .. } => false,
             Self::Push { all_clusters, .. } | Self::Status { all_clusters, .. } => !all_clusters,

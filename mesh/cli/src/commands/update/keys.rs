@@ -57,7 +57,7 @@ impl Keyring {
     fn refuse_empty_file(&self, given: Option<&Passphrase>) -> Result<(), AuthorError> {
         match (&self.passphrase_file, given) {
             (Some(file), Some(given)) if given.is_empty() => {
-                Err(signer(passphrase::missing_in(file)))
+                Err(signer_error(passphrase::missing_in(file)))
             }
             _ => Ok(()),
         }
@@ -79,7 +79,7 @@ impl Keyring {
     pub(super) fn generate(&self, name: &str, encrypt: bool) -> Outcome<(PublicKey, PathBuf)> {
         hedgerow_tuf::author::check_name(name)?;
         if encrypt && self.passphrase.borrow().is_none() {
-            let passphrase = passphrase::ask_new("Passphrase for the new keys").map_err(signer)?;
+            let passphrase = passphrase::ask_new("Passphrase for the new keys").map_err(signer_error)?;
             self.passphrase.replace(Some(passphrase));
         }
         self.refuse_empty_file(self.passphrase.borrow().as_ref())?;
@@ -96,7 +96,7 @@ impl Keyring {
         Ok((stored.public.clone(), path))
     }
 
-    /// Ties the keys to the first repository that they see. Otherwise a stranger could replace the whole
+    /// Binds the keys to the first repository that they are used with. Otherwise an attacker could replace the whole
     /// repository, and get a signature for targets that look published and so appear in no list of changes.
     pub(super) fn bind(&self, first_root: Option<&Vec<u8>>) -> Outcome {
         let path = self.folder.join("root.json");
@@ -126,7 +126,7 @@ impl KeyFile<'_> {
             return self
                 .stored
                 .open("")
-                .ok_or_else(|| signer(format!("{path} is damaged; restore it")));
+                .ok_or_else(|| signer_error(format!("{path} is damaged; restore it")));
         }
         let mut key = last.as_ref().and_then(|passphrase| self.stored.decrypt(passphrase));
         if key.is_none() && !io::stdin().is_terminal() {
@@ -134,11 +134,11 @@ impl KeyFile<'_> {
         }
         if key.is_none() && (last.is_none() || io::stdin().is_terminal()) {
             let asked = passphrase::ask(&format!("Passphrase for {:?}", self.path));
-            key = self.stored.decrypt(last.insert(asked.map_err(signer)?));
+            key = self.stored.decrypt(last.insert(asked.map_err(signer_error)?));
         }
         key.ok_or_else(|| {
             let remark = last.as_ref().map_or("", |it| passphrase::remark(it));
-            signer(format!("the passphrase for {path} is wrong, or the file is damaged{remark}"))
+            signer_error(format!("the passphrase for {path} is wrong, or the file is damaged{remark}"))
         })
     }
 }
@@ -159,13 +159,13 @@ impl Stored {
         let (mut secret, mut argon2id_salt) = (Zeroizing::new(seed.to_vec()), None);
         if let Some(passphrase) = passphrase {
             if passphrase.is_empty() {
-                return Err(signer("the passphrase is empty; give a longer one"));
+                return Err(signer_error("the passphrase is empty; give a longer one"));
             }
             cipher(passphrase, argon2id_salt.insert(HEXLOWER.encode(&random()?)))
                 .and_then(|(key, nonce)| {
                     key.seal_in_place_append_tag(nonce, Aad::empty(), &mut *secret).ok()
                 })
-                .ok_or_else(|| signer("cannot encrypt the key: Argon2 needs 64 MiB of memory"))?;
+                .ok_or_else(|| signer_error("cannot encrypt the key: Argon2 needs 64 MiB of memory"))?;
         }
         Ok(Self {
             public: Key::from_seed(*seed).public(),
@@ -220,10 +220,10 @@ fn cipher(passphrase: &str, salt: &str) -> Option<(LessSafeKey, Nonce)> {
 
 fn random() -> Result<[u8; 32], AuthorError> {
     let random = ring::rand::generate(&ring::rand::SystemRandom::new());
-    Ok(random.map_err(|_| signer("the operating system gives no random bytes"))?.expose())
+    Ok(random.map_err(|_| signer_error("the operating system gives no random bytes"))?.expose())
 }
 
-fn signer(why: impl Into<String>) -> AuthorError {
+fn signer_error(why: impl Into<String>) -> AuthorError {
     AuthorError::Signer(why.into())
 }
 

@@ -19,7 +19,7 @@ use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::operations::rollout::found;
 
-/// The versions of one package that a repository lists, beside the revoked ones and the removals.
+/// How many versions of one package a repository lists, in addition to revoked versions and removals.
 const VERSIONS_LISTED: usize = 6;
 const SERVICE_FILE: &str = "service.toml";
 
@@ -75,7 +75,7 @@ pub(super) fn add(context: &Context, add: &Add, canaries: &[Canary]) -> Outcome 
     if let Some(inner) =
         secrets.find(|it| it.canonicalize().is_ok_and(|it| it.starts_with(&source)))
     {
-        return Err(wrong(format!(
+        return Err(invalid_release(format!(
             "{} contains {}: put the release into a folder of its own",
             source.display(),
             inner.display()
@@ -90,12 +90,12 @@ pub(super) fn add(context: &Context, add: &Add, canaries: &[Canary]) -> Outcome 
     });
     release.version =
         add.number.unwrap_or(older.last().map_or(1, |it| it.version.saturating_add(1)));
-    release.check().map_err(wrong)?;
+    release.check().map_err(invalid_release)?;
     older.retain(|it| it.channel == release.channel);
     if older.iter().any(|it| {
         it.version == release.version || it.version > release.version && it.safe.is_none()
     }) {
-        return Err(wrong(format!(
+        return Err(invalid_release(format!(
             "{} has version {} or a higher one already: leave --number out",
             release.name, release.version
         )));
@@ -117,7 +117,8 @@ pub(super) fn add(context: &Context, add: &Add, canaries: &[Canary]) -> Outcome 
     let index = File::open(content).and_then(Index::of).map_err(fault("read", content))?;
     (release.content, release.bytes) = (index.id(), index.len_bytes());
     draft.add(&release.target(), content, custom(&release, canaries))?;
-    // A board that was off for long needs the removal to take a later version of another kind.
+    // Removals stay listed: a board that was offline for long needs the removal to accept a later version of another
+    // kind.
     for old in older
         .iter()
         .rev()
@@ -137,23 +138,24 @@ fn custom(release: &Release, canaries: &[Canary]) -> serde_json::Value {
     custom
 }
 
-/// The boards would refuse such a release. Other channels may reach other boards.
+/// Rejects a release that conflicts with an existing package, as the boards would. Only the same channel is checked,
+/// because other channels may reach other boards.
 fn refuse_conflicts(new: &Release, all: &[Release]) -> Outcome {
-    let meets = |it: &&Release| {
+    let may_conflict = |it: &&Release| {
         it.channel == new.channel
             && it.arch == new.arch
             && !it.is_revoked_in(all)
             && !it.is_removed_in(all)
     };
-    for old in all.iter().filter(meets) {
+    for old in all.iter().filter(may_conflict) {
         let has_moved = matches!(new.kind, Kind::File | Kind::Folder) && old.path != new.path;
         if old.overlaps(new) {
-            return Err(wrong(format!(
+            return Err(invalid_release(format!(
                 "{} belongs to the package {}: choose another --to",
                 old.path, old.name
             )));
         } else if old.name == new.name && (old.kind != new.kind || has_moved) {
-            return Err(wrong(format!(
+            return Err(invalid_release(format!(
                 "{} has another kind or path ({}): give this package another name",
                 old.target(),
                 old.path
@@ -176,12 +178,12 @@ pub(super) fn remove(context: &Context, location: &Location, name: &str, channel
     let is_service = |it: &Release| it.kind == Kind::Service;
     for other in present().filter(|it| it.channel != last.channel) {
         if is_service(&last) && is_service(other) && !is_covered(&other) {
-            return Err(wrong(format!(
+            return Err(invalid_release(format!(
                 "the mesh has one service {name}, and the channel {} has it too: leave --channel out to remove it",
                 other.channel
             )));
         } else if is_service(&last) != is_service(other) && channel == "all" {
-            return Err(wrong(format!(
+            return Err(invalid_release(format!(
                 "{} and {} differ in their kind: remove one of them first, with --channel",
                 other.target(),
                 last.target()
@@ -189,7 +191,7 @@ pub(super) fn remove(context: &Context, location: &Location, name: &str, channel
         }
     }
     if last.kind == Kind::Program {
-        return Err(wrong(
+        return Err(invalid_release(
             "the program cannot be removed: `update revoke` goes back to an earlier version"
                 .to_owned(),
         ));
@@ -203,7 +205,7 @@ pub(super) fn remove(context: &Context, location: &Location, name: &str, channel
         rollout: Rollout { at_once: (last.kind == Kind::Service).into(), ..Rollout::default() },
         ..Release::default()
     };
-    // Each target has a content.
+    // Each TUF target needs a file, so a removal gets a placeholder.
     let content = temp_content(location)?;
     let index = fs::write(&content, release.target()).and_then(|()| File::open(&content));
     let index = index.and_then(Index::of).map_err(fault("write", &content))?;
@@ -244,7 +246,7 @@ pub(super) fn revoke(
                 && (it.channel == release.channel || it.channel == "all" || is_covered)
         };
         if safe != 0 && !all.iter().any(|it| is_alike(&it) && is_safe(&it)) {
-            return Err(wrong(format!(
+            return Err(invalid_release(format!(
                 "{} has no version {safe} to go to: add a good one, or withdraw the package with --to 0",
                 release.target()
             )));
@@ -266,7 +268,7 @@ pub(super) fn revoke(
     finish(draft, context, &format!("Revoked {name} {version}: {effect}"))
 }
 
-/// Begins a new round of the newest releases of a package.
+/// Starts a new rollout attempt (`round`) for the newest releases of a package.
 pub(super) fn resume(context: &Context, location: &Location, name: &str, channel: &str) -> Outcome {
     let mut draft = location.edit()?;
     let listed = releases(draft.targets());
@@ -289,7 +291,7 @@ impl Add {
         let text = |given: &Option<String>| given.clone().unwrap_or_default();
         let mut release = match &self.to {
             Some(to) if to.trim_end_matches('/').is_empty() => {
-                return Err(wrong("--to needs a path, such as /srv/site".to_owned()));
+                return Err(invalid_release("--to needs a path, such as /srv/site".to_owned()));
             }
             Some(to) => {
                 let (path, found) = (
@@ -365,7 +367,7 @@ fn service(context: &Context, source: &Path) -> Outcome<Release> {
             (spec, is_everywhere, path)
         }
         _ => {
-            return Err(wrong(format!(
+            return Err(invalid_release(format!(
                 "{} is not a service file, a compose file, or a folder with {SERVICE_FILE} or compose.yaml: give --to PATH for other files, or --program",
                 source.display()
             )));
@@ -376,7 +378,7 @@ fn service(context: &Context, source: &Path) -> Outcome<Release> {
         let is_inside = image.starts_with("./")
             && source.join(image).canonicalize().is_ok_and(|it| it.starts_with(source));
         if !is_inside && !image.contains("@sha256:") {
-            return Err(wrong(format!(
+            return Err(invalid_release(format!(
                 "the signature would not cover the image {image}: name it with @sha256:…, or add a folder with its archive, and name that as ./ARCHIVE"
             )));
         }
@@ -392,7 +394,7 @@ fn service(context: &Context, source: &Path) -> Outcome<Release> {
     Ok(release)
 }
 
-/// The processor in the header of an ELF file, as boards name theirs.
+/// The architecture in the header of an ELF file, with the name that boards use for it.
 fn arch_of(program: &Path) -> io::Result<&'static str> {
     let mut head = Vec::new();
     File::open(program)?.take(20).read_to_end(&mut head)?;
@@ -418,7 +420,7 @@ fn releases<'a>(targets: impl IntoIterator<Item = (&'a str, &'a Target)>) -> Vec
     all
 }
 
-fn wrong(message: String) -> Failure {
+fn invalid_release(message: String) -> Failure {
     Failure::new(Exit::Config, "release", message)
 }
 

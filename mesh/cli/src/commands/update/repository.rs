@@ -94,7 +94,7 @@ impl Location {
         let store = self.store()?;
         let files = store.documents(METADATA)?;
         let contents = |drafts| Some(self.contents(&Repository::open(&files, &drafts).ok()?));
-        // A damaged draft must go, too. Its content is unknown.
+        // A damaged draft is dropped, too. Its content files are unknown, so they stay.
         let drafted = store.documents(DRAFTS).ok().and_then(contents);
         let published = contents(Files::new());
         store.save(files, Files::new())?;
@@ -104,7 +104,8 @@ impl Location {
         Ok(())
     }
 
-    /// A stranger may have written the draft, and a link beside it. So only files that are really in `targets` go.
+    /// Removes only files that resolve to a path inside `targets`. An attacker may have written the draft, and a
+    /// symbolic link beside it.
     fn remove_contents<'a>(&self, files: impl Iterator<Item = &'a PathBuf>) {
         let Ok(targets) = self.repo.canonicalize().map(|it| it.join("targets")) else { return };
         for file in files.filter(|it| it.canonicalize().is_ok_and(|it| it.starts_with(&targets))) {
@@ -199,7 +200,7 @@ impl Draft {
         Ok(self.repository.remove(path).map(drop)?)
     }
 
-    /// Signs with the keys at hand, publishes what is complete, and prints the result.
+    /// Signs with the available keys, publishes what is complete, and prints the result.
     pub(super) fn finish(mut self, context: &Context) -> Outcome {
         let keys = if self.approved { self.keyring.keys()? } else { Vec::new() };
         let waiting = self.repository.sign_for(&keys, now(), self.valid)?;
@@ -257,7 +258,8 @@ impl From<AuthorError> for Failure {
     }
 }
 
-/// The time as a board sees it: a signature from before the build could be expired at once.
+/// The current time, but not earlier than the build time, as on boards. Otherwise a new signature could be expired at
+/// once.
 fn now() -> u64 {
     UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs()).max(hedgerow_tuf::BUILD_TIME)
 }

@@ -24,7 +24,7 @@ pub(crate) struct Signers {
     pub(super) passphrase: bool,
 }
 
-/// `M/N`.
+/// `M/N`: M of N keys must sign.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Share {
     threshold: u64,
@@ -94,5 +94,5 @@ pub(super) fn usage(message: impl Into<String>) -> Failure {
     Failure::new(Exit::Usage, "usage", message)
 }
 
-/// The most keys of one role.
+/// The maximum number of keys of one role.
 const KEYS_MAX: usize = 16;

@@ -17,7 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// This many polls in a row may fail, because the program of this board restarts when it is updated.
 const MISSES_MAX: u32 = 400;
 
-/// With `wait`, it follows the rollouts that are not in that list. If there are none, it follows all.
+/// Prints the status. With `wait`, first waits for the rollouts that are not in that list. If there are none, waits for
+/// all.
 pub(super) async fn show(
     context: &Context,
     first: Status,
@@ -35,7 +36,7 @@ pub(super) async fn show(
     let is_new = |it: &ReleaseStatus| wait.is_some_and(|old| !old.contains(&it.release));
     let follows_all = wait.is_some() && !status.releases.iter().any(is_new);
     let is_followed = |it: &&ReleaseStatus| follows_all || is_new(it);
-    let mut most = BTreeMap::new();
+    let mut highest = BTreeMap::new();
     loop {
         let open = status
             .releases
@@ -47,7 +48,7 @@ pub(super) async fn show(
         if lines.is_empty() {
             break;
         }
-        if !has_forgotten(&status, &mut most) {
+        if !has_lost_results(&status, &mut highest) {
             lines.iter().filter(|line| !shown.contains(*line)).for_each(|line| context.note(line));
             shown = lines;
         }
@@ -77,16 +78,16 @@ pub(super) async fn show(
     }
 }
 
-/// Whether this board counts fewer commits than before. After the restart of its program, it must hear the results again.
-/// `most` has the highest count of each rollout, for each number of its boards.
-fn has_forgotten(status: &Status, most: &mut BTreeMap<(String, usize), usize>) -> bool {
+/// Whether this board counts fewer commits than before. After its program restarts, the board must receive the results
+/// again. `highest` has the highest count of each rollout, for each number of its boards.
+fn has_lost_results(status: &Status, highest: &mut BTreeMap<(String, usize), usize>) -> bool {
     let fewer = status.releases.iter().filter(|it| {
-        let (now, most) = (
+        let (now, highest) = (
             count(it, Phase::Committed),
-            most.entry((it.release.target(), it.boards.len())).or_default(),
+            highest.entry((it.release.target(), it.boards.len())).or_default(),
         );
-        *most = now.max(*most);
-        now < *most
+        *highest = now.max(*highest);
+        now < *highest
     });
     fewer.count() > 0
 }
@@ -94,7 +95,7 @@ fn has_forgotten(status: &Status, most: &mut BTreeMap<(String, usize), usize>) -
 /// Sentences about the package or the board with this name.
 pub(crate) async fn findings(context: &Context, name: &str) -> Vec<String> {
     let mut findings = Vec::new();
-    // An older daemon knows no updates.
+    // An older daemon has no such route.
     let status: Status = context.client().get("/v1/updates").await.unwrap_or_default();
     if let Some(runs) = status.decrees.get(name) {
         let order = if *runs { "run" } else { "stop" };

@@ -100,7 +100,7 @@ pub(super) fn read(path: &Path, bytes_max: usize) -> Outcome<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Writes a whole file or nothing, durably.
+/// Writes a file atomically and durably.
 pub(super) fn write(path: &Path, mut content: impl Read, mode: u32) -> Outcome {
     let (folder, part) = (path.with_file_name("."), path.with_file_name(".part"));
     let mut write = || {

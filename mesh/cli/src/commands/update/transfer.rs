@@ -31,8 +31,8 @@ const ENTRIES_MAX: usize = 8192;
 /// For each content: its file, and where it begins there.
 type Contents = BTreeMap<Id, (PathBuf, u64)>;
 
-/// Returns the rollouts that the board knew before, and its answer. That is the last request, since a new program may
-/// restart the board at once.
+/// Returns the rollouts that the board knew before, and its status after the import. The import is the last request,
+/// since a new program may restart the board at once.
 pub(super) async fn push(
     context: &Context,
     location: &Location,
@@ -49,7 +49,7 @@ pub(super) async fn push(
     let is_anchor =
         fs::read_to_string(context.home.join(FOLDER).join("root.json")).is_ok_and(|it| it == root);
     if !is_first && is_anchor && Home::open(&context.home)?.key_path(KeyFile::Operator).exists() {
-        // The signatures count without an operator.
+        // The releases are valid by their own signatures, so a failure here is only a warning.
         if let Err(failure) = context.orders().announce(Statement::Anchor(root)).await {
             context.note(&format!("New boards may not learn of this repository: {failure}"));
         }
@@ -179,18 +179,18 @@ fn read_repository(location: &Location) -> Outcome<(Files, Contents)> {
 
 fn read_archive(file: &Path) -> io::Result<(Files, Contents)> {
     let file = file.canonicalize()?;
-    let wrong = || io::Error::other("it is damaged, or `hedgerow update export` did not write it");
+    let damaged = || io::Error::other("it is damaged, or `hedgerow update export` did not write it");
     let (mut files, mut contents, mut bytes_left) =
         (Files::new(), Contents::new(), METADATA_BYTES_MAX as u64);
     for entry in tar::Archive::new(File::open(&file)?).entries_with_seek()?.take(ENTRIES_MAX) {
-        let mut entry = entry.map_err(|_| wrong())?;
+        let mut entry = entry.map_err(|_| damaged())?;
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         if let Some(id) = name.strip_prefix("content/").and_then(Id::parse) {
             contents.insert(id, (file.clone(), entry.raw_file_position()));
         } else if let Some(name) = name.strip_prefix("metadata/") {
-            bytes_left = bytes_left.checked_sub(entry.size()).ok_or_else(wrong)?;
+            bytes_left = bytes_left.checked_sub(entry.size()).ok_or_else(damaged)?;
             entry.read_to_end(files.entry(name.to_owned()).or_default())?;
         }
     }
-    files.contains_key("timestamp.json").then_some((files, contents)).ok_or_else(wrong)
+    files.contains_key("timestamp.json").then_some((files, contents)).ok_or_else(damaged)
 }

@@ -22,13 +22,13 @@ use crate::base::child::Running;
 use crate::base::settings::alerts::Receiver;
 
 /// The longest time for one delivery.
-pub(super) const DELIVERY_MAX: Duration = Duration::from_secs(15);
+pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Why a message has not arrived.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DeliveryError {
-    #[error("the webhook has not answered within {} s", DELIVERY_MAX.as_secs())]
-    Silent,
+    #[error("the webhook has not answered within {} s", DELIVERY_TIMEOUT.as_secs())]
+    WebhookTimeout,
     #[error("the webhook cannot be reached: {0}")]
     Unreachable(String),
     #[error("the webhook has answered {0}")]
@@ -37,8 +37,8 @@ pub(super) enum DeliveryError {
     NotRun(#[from] io::Error),
     #[error("the command has ended with {0}; the log of the board has its errors")]
     Failed(std::process::ExitStatus),
-    #[error("the command has not ended within {} s, and was killed", DELIVERY_MAX.as_secs())]
-    Hangs,
+    #[error("the command has not ended within {} s, and was killed", DELIVERY_TIMEOUT.as_secs())]
+    CommandTimeout,
 }
 
 pub(super) async fn deliver(receiver: Receiver, message: Message) -> Result<(), DeliveryError> {
@@ -55,11 +55,11 @@ pub(super) async fn deliver(receiver: Receiver, message: Message) -> Result<(), 
                 let status = request.send().await.map_err(|it| unreachable(&it, &url))?.status();
                 if status.is_success() { Ok(()) } else { Err(DeliveryError::Refused(status)) }
             };
-            timeout(DELIVERY_MAX, post).await.unwrap_or(Err(DeliveryError::Silent))
+            timeout(DELIVERY_TIMEOUT, post).await.unwrap_or(Err(DeliveryError::WebhookTimeout))
         }
         Receiver::Command { program, arguments } => {
             let run = run(&program, &arguments, &message);
-            timeout(DELIVERY_MAX, run).await.unwrap_or(Err(DeliveryError::Hangs))
+            timeout(DELIVERY_TIMEOUT, run).await.unwrap_or(Err(DeliveryError::CommandTimeout))
         }
     }
 }

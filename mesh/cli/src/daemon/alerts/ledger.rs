@@ -8,15 +8,16 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-/// The most open problems of a target. Further ones are reported when others end.
+/// The maximum number of open problems of a target. Further problems are reported when others are resolved.
 const OPEN_MAX: usize = 512;
-/// The problems that are remembered after their end.
+/// The maximum number of resolved problems that are kept.
 const RESOLVED_MAX: usize = 64;
 /// The longest code or subject, bytes.
 pub(super) const WORD_BYTES_MAX: usize = 96;
-/// A problem that comes back within this time flaps.
+/// A problem that recurs within this time counts as flapping.
 const FLAP_SECONDS: u64 = 3600;
-/// Each flap doubles the time for which a problem must be over, this many times at most.
+/// Each flap doubles the time for which a problem must be absent to count as resolved. This limits the number of
+/// doublings.
 const FLAPS_MAX: u8 = 6;
 
 /// The code and the subject of a problem.
@@ -27,6 +28,7 @@ pub(super) type Key = (String, String);
 pub(super) struct Entry {
     /// The number of the message. It is higher than all that its sender knew.
     number: u64,
+    /// True: the problem is open. False: it is resolved.
     pub(super) is_wrong: bool,
     flaps: u8,
     /// Unix seconds.
@@ -37,7 +39,7 @@ pub(super) struct Entry {
 #[serde(from = "Vec<(Key, Entry)>", into = "Vec<(Key, Entry)>")]
 pub(super) struct Ledger(BTreeMap<Key, Entry>);
 
-/// Since when this board sees that problems differ from the ledger.
+/// Tracks for how long the current problems have differed from the ledger.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     /// The first and the last time at which each problem was there.
@@ -52,18 +54,18 @@ impl Ledger {
         for (key, new) in entries.into_iter().filter(|(key, _)| fits(key)) {
             self.0.entry(key).and_modify(|old| *old = new.max(*old)).or_insert(new);
         }
-        for (is_wrong, most) in [(true, OPEN_MAX), (false, RESOLVED_MAX)] {
+        for (is_wrong, max) in [(true, OPEN_MAX), (false, RESOLVED_MAX)] {
             let alike = self.0.iter().filter(|(_, it)| it.is_wrong == is_wrong);
             let mut alike: Vec<(Entry, Key)> = alike.map(|(key, it)| (*it, key.clone())).collect();
             alike.sort();
-            for (_, key) in &alike[..alike.len().saturating_sub(most)] {
+            for (_, key) in &alike[..alike.len().saturating_sub(max)] {
                 self.0.remove(key);
             }
         }
     }
 
     /// The problems that the target considers open.
-    pub(super) fn wrong(&self) -> impl Iterator<Item = &Key> {
+    pub(super) fn open_problems(&self) -> impl Iterator<Item = &Key> {
         self.0.iter().filter(|(_, it)| it.is_wrong).map(|(key, _)| key)
     }
 
@@ -75,7 +77,7 @@ impl Ledger {
     /// The entries that switch each of these problems from open to resolved, or the reverse.
     pub(super) fn toggled(&self, keys: Vec<Key>, unix: u64) -> Vec<(Key, Entry)> {
         let number = self.0.values().map(|it| it.number).max().unwrap_or(0).saturating_add(1);
-        let turn = |key: Key| {
+        let toggle = |key: Key| {
             let (is_wrong, flaps) = match self.0.get(&key) {
                 Some(old) if old.is_wrong => (false, old.flaps),
                 Some(old) if unix.abs_diff(old.at) < FLAP_SECONDS => {
@@ -85,7 +87,7 @@ impl Ledger {
             };
             (key, Entry { number, is_wrong, flaps, at: unix })
         };
-        keys.into_iter().map(turn).collect()
+        keys.into_iter().map(toggle).collect()
     }
 }
 
@@ -104,8 +106,8 @@ impl From<Ledger> for Vec<(Key, Entry)> {
 }
 
 impl Timers {
-    /// Notes the present problems, and returns those whose beginning or end is due. `is_unknown`: this board cannot tell whether
-    /// a problem is over.
+    /// Records the present problems, and returns those that must now be reported as open or resolved. `is_unknown`:
+    /// this board cannot tell whether a problem is resolved.
     pub(super) fn due(
         &mut self,
         ledger: &Ledger,
@@ -118,22 +120,22 @@ impl Timers {
         for key in present {
             self.seen.entry(key.clone()).or_insert((now, now)).1 = now;
         }
-        let gone = ledger.wrong().filter(|key| !present.contains(key) && !is_unknown(key));
+        let gone = ledger.open_problems().filter(|key| !present.contains(key) && !is_unknown(key));
         self.gone = gone.map(|key| (key.clone(), *self.gone.get(key).unwrap_or(&now))).collect();
 
         let begun = present.iter().filter(|key| ledger.0.get(*key).is_none_or(|it| !it.is_wrong));
-        let begun = begun.take(OPEN_MAX.saturating_sub(ledger.wrong().count()));
+        let begun = begun.take(OPEN_MAX.saturating_sub(ledger.open_problems().count()));
         let begun = begun.map(|key| (key, now - self.seen[key].0, after));
-        let over = self.gone.iter().map(|(key, since)| {
+        let resolved = self.gone.iter().map(|(key, since)| {
             (key, now - *since, after * (1 << ledger.0[key].flaps.min(FLAPS_MAX)))
         });
-        let changes: Vec<(&Key, Duration, Duration)> = begun.chain(over).collect();
-        if !changes.iter().any(|(_, held, needed)| held >= needed) {
+        let changes: Vec<(&Key, Duration, Duration)> = begun.chain(resolved).collect();
+        if !changes.iter().any(|(_, elapsed, needed)| elapsed >= needed) {
             return Vec::new();
         }
-        // The effects of one cause begin within some seconds, and belong into one message.
-        let along = changes.into_iter().filter(|(_, held, needed)| *held + after / 2 >= *needed);
-        along.map(|(key, ..)| key.clone()).collect()
+        // The effects of one cause begin within some seconds. Changes that are almost due therefore join this message.
+        let batch = changes.into_iter().filter(|(_, elapsed, needed)| *elapsed + after / 2 >= *needed);
+        batch.map(|(key, ..)| key.clone()).collect()
     }
 }
 
@@ -192,7 +194,7 @@ mod tests {
         left.merge(Vec::from(right.clone()));
         right.merge(Vec::from(before));
         assert_eq!(left, right);
-        assert_eq!(left.wrong().collect::<Vec<_>>(), [&key("a"), &key("b")]);
+        assert_eq!(left.open_problems().collect::<Vec<_>>(), [&key("a"), &key("b")]);
     }
 
     #[test]
@@ -201,6 +203,6 @@ mod tests {
         let many = (0..2000).map(|it| key(&it.to_string())).chain([key(&"x".repeat(999))]);
         ledger.merge(ledger.toggled(many.collect(), 0));
         assert_eq!(ledger.0.len(), OPEN_MAX);
-        assert!(ledger.wrong().all(|key| key.1.len() <= WORD_BYTES_MAX));
+        assert!(ledger.open_problems().all(|key| key.1.len() <= WORD_BYTES_MAX));
     }
 }

@@ -28,8 +28,9 @@ pub(super) struct Message {
     pub(super) title: String,
     pub(super) text: String,
     wrong: Vec<MeshProblem>,
+    /// The resolved problems. `wrong` has the new problems.
     well: Vec<Resolved>,
-    /// The number of problems that the target knows after this message.
+    /// The number of problems that are open for the target after this message.
     open: usize,
 }
 
@@ -49,25 +50,25 @@ impl Message {
     pub(super) fn new(
         status: &Status,
         id: String,
-        (wrong, well): (Vec<MeshProblem>, Vec<Key>),
+        (opened, resolved): (Vec<MeshProblem>, Vec<Key>),
         open: usize,
     ) -> Self {
-        let over = |(code, subject): Key| Resolved { code: clean(&code), subject: clean(&subject) };
-        let well: Vec<Resolved> = well.into_iter().map(over).collect();
-        let headline = match (&wrong[..], open) {
+        let to_resolved = |(code, subject): Key| Resolved { code: clean(&code), subject: clean(&subject) };
+        let resolved: Vec<Resolved> = resolved.into_iter().map(to_resolved).collect();
+        let headline = match (&opened[..], open) {
             ([one], _) => format!("{} {}", one.subject, one.code),
             ([], 0) => "all is well again".to_owned(),
-            ([], _) => format!("{} over, {open} still wrong", well.len()),
+            ([], _) => format!("{} over, {open} still wrong", resolved.len()),
             (many, _) => format!("{} problems", many.len()),
         };
-        let begun = wrong.iter().map(|it| match &*it.next {
+        let begun = opened.iter().map(|it| match &*it.next {
             "" => format!("WRONG {}: {}", it.subject, it.text),
             next => format!("WRONG {}: {} → {next}", it.subject, it.text),
         });
-        let ended = well.iter().map(|it| format!("WELL {}: {} is over", it.subject, it.code));
+        let ended = resolved.iter().map(|it| format!("WELL {}: {} is over", it.subject, it.code));
         let text = lines(&begun.chain(ended).collect::<Vec<_>>());
-        let state = if wrong.is_empty() { "well" } else { "wrong" };
-        Self { wrong, well, open, ..Self::plain(status, id, state, &headline, text) }
+        let state = if opened.is_empty() { "well" } else { "wrong" };
+        Self { wrong: opened, well: resolved, open, ..Self::plain(status, id, state, &headline, text) }
     }
 
     pub(super) fn test(status: &Status, id: String) -> Self {
@@ -84,8 +85,8 @@ impl Message {
     ) -> Self {
         let (mesh, board) = (clean(&status.mesh_name), clean(&status.name));
         let title = format!("{mesh}: {}", clean(headline));
-        let (wrong, well) = (Vec::new(), Vec::new());
-        Self { id, state, mesh, board, at: unix_now(), title, text, wrong, well, open: 0 }
+        let (opened, resolved) = (Vec::new(), Vec::new());
+        Self { id, state, mesh, board, at: unix_now(), title, text, wrong: opened, well: resolved, open: 0 }
     }
 
     pub(super) fn json(&self) -> String {
@@ -120,7 +121,7 @@ impl Message {
     }
 }
 
-/// One line of at most this many bytes, without control characters.
+/// One line of at most `bytes` bytes, without control characters.
 pub(super) fn cut(text: &str, bytes: usize) -> String {
     let mut text = clean(text);
     if text.len() > bytes {
@@ -159,14 +160,14 @@ mod tests {
 
     use super::*;
 
-    fn message(wrong: Vec<MeshProblem>) -> Message {
+    fn message(opened: Vec<MeshProblem>) -> Message {
         let id = Keypair::from_seed(&[1; 32]).public();
         let status = serde_json::json!({
             "node": id, "name": "pi", "mesh": MeshId::of_root(&id), "mesh_name": "home",
             "incarnation": 1, "view": "whole", "view_why": "", "up": 1, "suspect": 0, "down": 0,
             "left": 0, "master": null, "nodes": [],
         });
-        Message::new(&serde_json::from_value(status).unwrap(), String::new(), (wrong, vec![]), 1)
+        Message::new(&serde_json::from_value(status).unwrap(), String::new(), (opened, vec![]), 1)
     }
 
     #[test]

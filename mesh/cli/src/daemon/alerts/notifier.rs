@@ -9,7 +9,7 @@ use hedgerow_sys::clock::unix_now;
 use super::ledger::{Entry, Key, Ledger, Timers};
 use super::message::Message;
 use super::overview::FAILED;
-use super::reports::{self, Offer, Reports, key};
+use super::reports::{self, SenderState, Reports, key};
 use crate::base::settings::alerts::Target;
 
 /// A board that has become the sender waits this long for the ledgers of the others.
@@ -17,8 +17,8 @@ const SETTLE: Duration = Duration::from_secs(2);
 /// A board counts as new for this multiple of `after`. So the board that has reported its failure also reports its
 /// return.
 const NEW_FOR: u32 = 3;
-/// After this many failed tries, the next board has its turn.
-const ROUND: u32 = 3;
+/// After this many failed attempts, the next board becomes the sender.
+const ATTEMPTS_PER_ROUND: u32 = 3;
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
@@ -41,7 +41,8 @@ pub(super) struct Notifier {
 pub(super) struct Snapshot<'a> {
     status: &'a Status,
     present: BTreeMap<Key, MeshProblem>,
-    /// The last faults of the boards that do not answer. Those of their services have moved on with the services.
+    /// The last reported faults of unreachable boards. Faults of their services are excluded, because the services move
+    /// to other boards.
     unconfirmed: BTreeSet<Key>,
 }
 
@@ -67,7 +68,7 @@ impl<'a> Snapshot<'a> {
     /// Whether a problem that the status does not list may still be there.
     fn is_unknown(&self, key: &Key) -> bool {
         let (code, subject) = key;
-        let is_noted = |wanted| {
+        let has_notice = |wanted| {
             self.status.notices.iter().any(|it| it.code == wanted && it.subject == *subject)
         };
         let lacks_master = self.present.keys().any(|(code, _)| code == "no-master");
@@ -76,14 +77,14 @@ impl<'a> Snapshot<'a> {
         };
         let boards_down =
             self.status.problems.iter().flatten().filter(|it| it.code == "board-down");
-        let is_harmed = boards_down.flat_map(|it| &it.instances).any(is_of_subject);
+        let is_on_dead_board = boards_down.flat_map(|it| &it.instances).any(is_of_subject);
         match &**code {
             _ if !matches!(self.status.view, ViewState::Whole | ViewState::Alone) => true,
-            "board-down" => is_noted("suspect"),
+            "board-down" => has_notice("suspect"),
             // The status counts the minutes from the start of this board.
-            "service-stuck" if is_noted("under-way") => true,
+            "service-stuck" if has_notice("under-way") => true,
             // Without a master, or with a dead board, the faults of services are part of that entry.
-            _ => lacks_master || is_harmed || self.unconfirmed.contains(key),
+            _ => lacks_master || is_on_dead_board || self.unconfirmed.contains(key),
         }
     }
 }
@@ -104,11 +105,11 @@ impl Notifier {
         }
     }
 
-    pub(super) fn offer(&self, id: &str, now: Instant) -> Offer {
-        Offer {
+    pub(super) fn offer(&self, id: &str, now: Instant) -> SenderState {
+        SenderState {
             name: self.target.name(id),
             is_new: now - self.begun < self.target.after * NEW_FOR,
-            rounds: self.failures / ROUND,
+            rounds: self.failures / ATTEMPTS_PER_ROUND,
             failure: self.failure.clone(),
             is_stuck: self.failure.is_some() && !self.due.is_empty(),
             digest: self.ledger.digest(),
@@ -120,8 +121,8 @@ impl Notifier {
         self.sends_since = None;
     }
 
-    /// Follows the problems. Every board with the target does that, so that it can take over at once.
-    pub(super) fn follow(&mut self, id: &str, snapshot: &Snapshot<'_>, now: Instant) {
+    /// Updates the timers of the problems. Every board with the target does that, so that it can take over at once.
+    pub(super) fn track(&mut self, id: &str, snapshot: &Snapshot<'_>, now: Instant) {
         let own = (FAILED.to_owned(), self.target.name(id));
         let present = snapshot.present.keys().filter(|key| **key != own).cloned().collect();
         let time = (now, self.target.after);
@@ -133,7 +134,7 @@ impl Notifier {
         }
     }
 
-    /// The message to deliver now, and the entries for the ledger afterwards. Call it right after [`Notifier::follow`].
+    /// The message to deliver now, and the entries for the ledger afterwards. Call it right after [`Notifier::track`].
     pub(super) fn begin(
         &mut self,
         snapshot: &Snapshot<'_>,
@@ -149,16 +150,16 @@ impl Notifier {
         let entries = self.ledger.toggled(self.due.clone(), unix_now());
         let keys =
             |is_wrong| entries.iter().filter(move |it| it.1.is_wrong == is_wrong).map(|it| &it.0);
-        let wrong: Vec<_> =
+        let opened: Vec<_> =
             keys(true).filter_map(|key| snapshot.present.get(key).cloned()).collect();
-        let well: Vec<Key> = keys(false).cloned().collect();
-        let open = self.ledger.wrong().count() + wrong.len() - well.len();
+        let resolved: Vec<Key> = keys(false).cloned().collect();
+        let open = self.ledger.open_problems().count() + opened.len() - resolved.len();
         let id_input = format!("{} {} {:?}", snapshot.status.mesh, self.ledger.digest(), self.due);
         let id = blake3::hash(id_input.as_bytes()).to_hex()[..16].to_owned();
-        Some((Message::new(snapshot.status, id, (wrong, well), open), entries))
+        Some((Message::new(snapshot.status, id, (opened, resolved), open), entries))
     }
 
-    /// The end of a delivery that [`Notifier::begin`] has begun.
+    /// Records the result of a delivery that [`Notifier::begin`] has started.
     pub(super) fn end(
         &mut self,
         entries: Vec<(Key, Entry)>,
@@ -173,7 +174,7 @@ impl Notifier {
             self.failure = failure;
         } else {
             self.ledger.merge(entries);
-            // What begins meanwhile goes into one message.
+            // Problems that begin during this pause are batched into one message.
             (self.next_try, self.failures, self.failure) = (now + self.target.after / 2, 0, None);
         }
     }

@@ -4,7 +4,7 @@ use hedgerow::control::schema::{MeshProblem, Status};
 use hedgerow_core::base::id::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::reports::{Reports, answers, members};
+use super::reports::{Reports, is_alive, members};
 
 /// The code of the entry for a message that has not arrived.
 pub(super) const FAILED: &str = "alert-failed";
@@ -39,7 +39,7 @@ pub(super) fn targets(status: &Status, reports: &Reports) -> Vec<TargetView> {
         let boards = senders.iter().map(|(board, offer)| SenderView {
             node: board.node,
             name: board.name.clone(),
-            up: answers(status, board),
+            up: is_alive(status, board),
             failure: offer.failure.clone(),
             tested: false,
         });
@@ -74,7 +74,7 @@ pub(super) fn entries(status: &Status, reports: &Reports) -> (Vec<MeshProblem>, 
             entry
         };
         let senders = reports.senders(status, &target.id);
-        let up = senders.iter().filter(|(board, _)| answers(status, board));
+        let up = senders.iter().filter(|(board, _)| is_alive(status, board));
         let failed =
             up.filter_map(|(board, it)| Some((it.is_stuck, &board.name, it.failure.as_ref()?)));
         match failed.max_by_key(|(is_stuck, ..)| *is_stuck) {
@@ -88,8 +88,8 @@ pub(super) fn entries(status: &Status, reports: &Reports) -> (Vec<MeshProblem>, 
             }
             None => {}
         }
-        // With fewer boards that are up, there is nothing to do about it.
-        let has_others = members(status).filter(|it| answers(status, it)).count() > 1;
+        // With only one board up, the user cannot add a second sender.
+        let has_others = members(status).filter(|it| is_alive(status, it)).count() > 1;
         if let Some(warning) = target.warning.clone().filter(|_| has_others) {
             notices.push(entry("alert-senders", warning, "give more boards the same [[alert]]"));
         }

@@ -1,7 +1,7 @@
 //! The reports that boards exchange on the topic for alerts, and the choice of the sender.
 //!
 //! A topic neither stores nor retransmits messages. So a board repeats each change a few times, and publishes its
-//! report again when a board arrives. Otherwise the topic is silent.
+//! report again when a board comes up. Otherwise nothing is published.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -46,15 +46,16 @@ const FAULTS_BYTES_MAX: usize = 9 << 10;
 const TEXT_BYTES_MAX: usize = 400;
 const FAILURE_BYTES_MAX: usize = 200;
 const INSTANCES_MAX: usize = 8;
-/// The boards that one publication asks.
+/// The maximum number of boards whose reports one publication requests.
 const ASKED_MAX: usize = 32;
-/// The entries of a ledger in one publication.
+/// The maximum number of ledger entries in one publication.
 pub(super) const ENTRIES_MAX: usize = 32;
 /// The times after a change at which it is published.
 const REPEATS: [Duration; 4] =
     [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(10), Duration::from_secs(60)];
-/// An isolated board declares nobody down. It counts only on boards that it has heard within this time.
-const HEARD_MS_MAX: u64 = 5000;
+/// An isolated board declares no board down. It treats a board as alive only if it has received a message from that
+/// board within this time.
+const LAST_SEEN_MS_MAX: u64 = 5000;
 
 /// One publication. A board skips kinds that it does not know.
 #[derive(Debug, Serialize, Deserialize)]
@@ -75,17 +76,17 @@ pub(super) enum Publication {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Report {
-    /// The incarnation of the board, and a count. Publications may overtake each other.
+    /// The incarnation of the board, and a sequence number. Publications may arrive out of order.
     pub(super) stamp: (u64, u64),
     pub(super) faults: Vec<MeshProblem>,
-    /// By the id of the target.
-    pub(super) offers: BTreeMap<String, Offer>,
+    /// The state of this board as a sender, by the id of the target.
+    pub(super) offers: BTreeMap<String, SenderState>,
 }
 
 /// The state of one target on one board.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Offer {
+pub(super) struct SenderState {
     pub(super) name: String,
     /// The board has just started. A board in a restart loop would never see a problem for long enough.
     pub(super) is_new: bool,
@@ -99,7 +100,8 @@ pub(super) struct Offer {
     pub(super) digest: String,
 }
 
-/// The newest report of each board, also of this one. Empty reports of this run stay, for their stamps.
+/// The newest report of each board, including this board. Empty reports are kept until a restart, so that their stamps
+/// can reject older reports.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Reports(pub(super) BTreeMap<NodeId, Report>);
 
@@ -143,10 +145,10 @@ impl Reports {
         &'a self,
         status: &'a Status,
         target: &str,
-    ) -> Vec<(&'a NodeView, &'a Offer)> {
+    ) -> Vec<(&'a NodeView, &'a SenderState)> {
         let offer = |it: &'a NodeView| Some((it, self.0.get(&it.node)?.offers.get(target)?));
         let mut all: Vec<_> = members(status).filter_map(offer).collect();
-        all.sort_by_key(|(it, offer)| (!answers(status, it), offer.rounds, offer.is_new, it.node));
+        all.sort_by_key(|(it, offer)| (!is_alive(status, it), offer.rounds, offer.is_new, it.node));
         all
     }
 
@@ -157,8 +159,8 @@ impl Reports {
     }
 
     /// The faults of the other boards: of those that answer, or of those that do not.
-    pub(super) fn faults(&self, status: &Status, of_answering: bool) -> Vec<MeshProblem> {
-        let others = members(status).filter(|it| !it.me && answers(status, it) == of_answering);
+    pub(super) fn faults(&self, status: &Status, of_alive: bool) -> Vec<MeshProblem> {
+        let others = members(status).filter(|it| !it.me && is_alive(status, it) == of_alive);
         let of = |board: &NodeView| {
             let faults = self.0.get(&board.node).map_or(&[][..], |it| &it.faults);
             faults.iter().map(|it| seen_on(&board.name, it.clone())).collect::<Vec<_>>()
@@ -176,7 +178,7 @@ impl Schedule {
         self.times = REPEATS.iter().map(|wait| now + *wait).collect();
     }
 
-    /// One more publication soon, however many boards want it.
+    /// Schedules one more publication soon. Requests of several boards share that publication.
     pub(super) fn once(&mut self, now: Instant) {
         let at = now + REPEATS[1] / 4;
         if self.next().is_none_or(|next| next > at) {
@@ -209,13 +211,13 @@ pub(super) fn members(status: &Status) -> impl Iterator<Item = &NodeView> {
 }
 
 /// Whether `board` is known to be alive.
-pub(super) fn answers(status: &Status, board: &NodeView) -> bool {
+pub(super) fn is_alive(status: &Status, board: &NodeView) -> bool {
     match status.view {
         _ if board.me => true,
         ViewState::Whole => matches!(board.board_state(), BoardState::Up | BoardState::Suspect),
         _ => {
             board.board_state() == BoardState::Up
-                && board.seen_ms.is_some_and(|ms| ms < HEARD_MS_MAX)
+                && board.seen_ms.is_some_and(|ms| ms < LAST_SEEN_MS_MAX)
         }
     }
 }
@@ -259,7 +261,7 @@ mod tests {
     #[test]
     fn the_largest_report_fits_a_publication() {
         let long = "x".repeat(9999);
-        let offer = Offer { name: long.clone(), failure: Some(long.clone()), ..Offer::default() };
+        let offer = SenderState { name: long.clone(), failure: Some(long.clone()), ..SenderState::default() };
         let report = Report {
             stamp: (u64::MAX, u64::MAX),
             faults: vec![MeshProblem::new("disk", "pi", long); 500],

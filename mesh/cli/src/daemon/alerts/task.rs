@@ -23,7 +23,7 @@ use super::deliver::deliver;
 use super::ledger::{Entry, Key, Ledger};
 use super::notifier::{Notifier, Snapshot};
 use super::overview;
-use super::reports::{self, ENTRIES_MAX, Publication, Report, Reports, Schedule, answers, members};
+use super::reports::{self, ENTRIES_MAX, Publication, Report, Reports, Schedule, is_alive, members};
 use crate::base::exit::Outcome;
 use crate::base::settings;
 use crate::base::settings::alerts::{Limits, Targets};
@@ -48,7 +48,7 @@ struct Alerts {
     status: Status,
     thresholds: Thresholds,
     /// What is wrong with the settings file.
-    mistake: Option<String>,
+    settings_error: Option<String>,
     /// A read of the settings file that has not ended in time.
     reading: Option<JoinHandle<Outcome<(Targets, Limits)>>>,
     /// The ledgers of an earlier run, until their targets are read.
@@ -102,7 +102,7 @@ async fn run(
             }
             observed = events.next() => match observed {
                 Some(Observed::Event(stamped)) => alerts.observe(stamped.event).await?,
-                // As if all boards had just arrived, so that they are asked.
+                // Events were dropped. The next poll treats all boards as newly arrived, and requests their reports.
                 Some(Observed::Lagged(_)) => alerts.present.clear(),
                 None => return Ok(()),
             },
@@ -119,7 +119,7 @@ impl Alerts {
             client,
             home,
             thresholds: Thresholds::default(),
-            mistake: None,
+            settings_error: None,
             reading: None,
             stored_ledgers: ledgers,
             notifiers: BTreeMap::new(),
@@ -142,7 +142,7 @@ impl Alerts {
         let now = Instant::now();
         self.handle_arrivals(now);
         let snapshot = Snapshot::new(&self.status, &self.reports);
-        self.notifiers.iter_mut().for_each(|(id, notifier)| notifier.follow(id, &snapshot, now));
+        self.notifiers.iter_mut().for_each(|(id, notifier)| notifier.track(id, &snapshot, now));
         let report = self.report(now);
         let known = self.reports.0.entry(self.status.node).or_default();
         let is_stale = known.faults != report.faults && now - self.reported >= NUMBERS_AGE_MAX;
@@ -166,7 +166,7 @@ impl Alerts {
         self.announce(now).await?;
         self.show();
         self.finish_tests(now);
-        self.store.keep(&self.reports, &self.notifiers);
+        self.store.save(&self.reports, &self.notifiers);
         self.next_poll = now + self.interval();
         Ok(())
     }
@@ -183,7 +183,7 @@ impl Alerts {
         self.next_poll = self.next_poll.min(Instant::now() + POLL_INTERVAL_MIN);
     }
 
-    /// A file with a mistake changes nothing.
+    /// Reloads the settings. If the file is invalid, the previous settings stay.
     async fn read_settings(&mut self) -> Result<(), AskError> {
         let (home, pending) = (self.home.clone(), self.reading.take());
         let mut reading =
@@ -193,11 +193,11 @@ impl Alerts {
             return Ok(());
         };
         let Ok(read) = ended else { return Ok(()) };
-        let mistake = read.as_ref().err().map(|it| it.message.clone());
-        if let Some(new) = mistake.as_ref().filter(|_| mistake != self.mistake) {
+        let settings_error = read.as_ref().err().map(|it| it.message.clone());
+        if let Some(new) = settings_error.as_ref().filter(|_| settings_error != self.settings_error) {
             tracing::warn!(target: LOG_TARGET, "the former alerts and thresholds stay: {new}");
         }
-        self.mistake = mistake;
+        self.settings_error = settings_error;
         let Ok((Targets(targets), limits)) = read else { return Ok(()) };
         let mut before = std::mem::take(&mut self.notifiers);
         for target in targets {
@@ -224,16 +224,16 @@ impl Alerts {
     /// Boards that arrive have missed the reports, and this board may have missed theirs.
     fn handle_arrivals(&mut self, now: Instant) {
         let status = &self.status;
-        let present = members(status).filter(|it| answers(status, it));
+        let present = members(status).filter(|it| is_alive(status, it));
         let present: BTreeSet<_> = present.map(|it| (it.node, it.incarnation)).collect();
         let before = std::mem::replace(&mut self.present, present);
         // The incarnation of this board rises when it returns after it was declared down.
         let is_back = !before.contains(&(status.node, status.incarnation));
         let arrived = self.present.iter().filter(|it| is_back || !before.contains(it));
         let arrived: Vec<NodeId> = arrived.map(|it| it.0).filter(|it| *it != status.node).collect();
-        let has_news = |node: &NodeId| self.reports.0.get(node).is_some_and(|it| !it.is_empty());
-        if !arrived.is_empty() && (has_news(&status.node) || arrived.iter().any(has_news)) {
-            self.schedule.asks.extend(arrived.into_iter().filter(has_news));
+        let has_report = |node: &NodeId| self.reports.0.get(node).is_some_and(|it| !it.is_empty());
+        if !arrived.is_empty() && (has_report(&status.node) || arrived.iter().any(has_report)) {
+            self.schedule.asks.extend(arrived.into_iter().filter(has_report));
             self.schedule.repeat(now);
             self.notifiers.values_mut().for_each(Notifier::settle);
         }
@@ -242,7 +242,7 @@ impl Alerts {
         }
     }
 
-    /// Updates the report of this board.
+    /// Builds the current report of this board.
     fn report(&self, now: Instant) -> Report {
         let found = self.status.problems.iter().flatten();
         let faults = found.filter(|it| reports::is_local(&self.status, it)).cloned().collect();
@@ -255,9 +255,10 @@ impl Alerts {
     async fn announce(&mut self, now: Instant) -> Result<(), AskError> {
         let Some(asks) = self.schedule.take_due(now) else { return Ok(()) };
         if self.schedule.next().is_none() {
-            // Such a board runs a program without alerts, so it must not stay the sender.
+            // A live board that has never sent the requested report runs a version without alerts, so it must not stay
+            // the sender.
             let silent = members(&self.status).filter(|it| asks.contains(&it.node));
-            for board in silent.filter(|it| answers(&self.status, it)) {
+            for board in silent.filter(|it| is_alive(&self.status, it)) {
                 self.reports.0.remove(&board.node);
             }
         }
@@ -268,7 +269,7 @@ impl Alerts {
         for (id, notifier) in &self.notifiers {
             let (digest, senders) =
                 (notifier.ledger.digest(), self.reports.senders(&self.status, id));
-            if senders.iter().any(|(it, offer)| answers(&self.status, it) && offer.digest != digest)
+            if senders.iter().any(|(it, offer)| is_alive(&self.status, it) && offer.digest != digest)
             {
                 for entries in Vec::from(notifier.ledger.clone()).chunks(ENTRIES_MAX) {
                     self.publish(&Publication::Entries {
@@ -282,7 +283,7 @@ impl Alerts {
         self.publish(&Publication::Report { report, asks }).await
     }
 
-    /// A node that does not take part refuses. Its report follows when boards arrive.
+    /// A node that has not joined the mesh rejects the publication. Its report is published later, when boards arrive.
     async fn publish(&self, publication: &Publication) -> Result<(), AskError> {
         let Ok(body) = serde_json::to_vec(publication).unwrap_or_default().try_into() else {
             tracing::warn!(target: LOG_TARGET, "a publication about alerts is too long");
@@ -297,7 +298,7 @@ impl Alerts {
         let (mut problems, notices) = overview::entries(&self.status, &self.reports);
         problems.extend(self.reports.faults(&self.status, true));
         // The message of the parser may quote a secret.
-        problems.extend(self.mistake.as_ref().map(|_| {
+        problems.extend(self.settings_error.as_ref().map(|_| {
             let text = "its hedgerow.toml has a mistake, so the board would not start again";
             let mut problem = MeshProblem::new("settings", &self.status.name, text);
             "`hedgerow doctor` on that board names it".clone_into(&mut problem.next);
@@ -328,7 +329,7 @@ impl Alerts {
                 if from == self.status.node || report.stamp <= known.stamp {
                     return Ok(());
                 }
-                let is_behind = |(id, offer): (&String, &reports::Offer)| {
+                let is_behind = |(id, offer): (&String, &reports::SenderState)| {
                     self.notifiers.get(id).is_some_and(|it| it.ledger.digest() != offer.digest)
                 };
                 let has_changed = report.faults != known.faults || report.offers != known.offers;
@@ -356,7 +357,7 @@ impl Alerts {
             }
             Publication::Test { .. } => {}
             Publication::Tested { call, target, failure } => {
-                self.note_test(call, &target, from, failure)
+                self.record_test(call, &target, from, failure)
             }
         }
         Ok(())
@@ -375,7 +376,7 @@ impl Alerts {
             Purpose::Alert(entries) => notifier.end(entries, failure, Instant::now()),
             Purpose::Test { call } => {
                 notifier.tested(failure.clone(), Instant::now());
-                self.note_test(call, &target, self.status.node, failure.clone());
+                self.record_test(call, &target, self.status.node, failure.clone());
                 self.publish(&Publication::Tested { call, target, failure }).await?;
             }
         }

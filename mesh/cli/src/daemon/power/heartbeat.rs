@@ -13,7 +13,8 @@ use tokio::time::{MissedTickBehavior, interval};
 /// Users filter the log by this name.
 const LOG_TARGET: &str = "hedgerow::power::pulse";
 
-/// A device with the interface of `/dev/watchdog`. Opening it starts its timer, and each write begins that again.
+/// A device with the interface of `/dev/watchdog`. Opening the device starts its timer, and each write resets the
+/// timer.
 pub(super) struct Watchdog {
     path: PathBuf,
     device: Mutex<Device>,
@@ -32,15 +33,15 @@ pub(super) struct FailureLog(Option<String>);
 /// Sends a heartbeat each time the node has answered.
 pub(super) async fn beat<A: Future<Output = bool>, S: Future<Output = Result<(), String>>>(
     every: Duration,
-    answers: impl Fn() -> A,
-    sign: impl Fn() -> S,
+    is_responsive: impl Fn() -> A,
+    send: impl Fn() -> S,
 ) {
     let (mut ticks, mut failures) = (interval(every), FailureLog::default());
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        if answers().await {
-            failures.note(sign().await);
+        if is_responsive().await {
+            failures.record(send().await);
         }
     }
 }
@@ -78,7 +79,7 @@ impl Watchdog {
 }
 
 impl FailureLog {
-    pub(super) fn note(&mut self, result: Result<(), String>) {
+    pub(super) fn record(&mut self, result: Result<(), String>) {
         let before = replace(&mut self.0, result.err());
         if let Some(fault) = self.0.as_ref().filter(|it| before.as_ref() != Some(it)) {
             tracing::error!(target: LOG_TARGET, "{fault}");
@@ -97,7 +98,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let (watchdog, asked) = (Watchdog::new(file.path().to_owned()), Cell::new(0));
         let hangs = tokio::sync::Notify::new();
-        let answers = || async {
+        let is_responsive = || async {
             match asked.replace(asked.get() + 1) {
                 0..2 => true,
                 2 => false,
@@ -108,7 +109,7 @@ mod tests {
             }
         };
         tokio::select! {
-            () = beat(Duration::from_millis(1), answers, || async { watchdog.feed() }) => {}
+            () = beat(Duration::from_millis(1), is_responsive, || async { watchdog.feed() }) => {}
             () = hangs.notified() => {}
         }
         watchdog.disarm();

@@ -52,12 +52,12 @@ pub(crate) struct Description {
     /// Why `present` was not to be trusted at the time of the backup.
     #[serde(default)]
     pub(super) distrust: Option<Distrust>,
-    /// For `present`, and then for each of `others`: the revocations that would end the right of its signer.
+    /// For `present`, and then for each of `others`: the revocations that would invalidate its signer.
     #[serde(default)]
     pub(super) ended_by: Vec<Vec<String>>,
 }
 
-/// Why a restore does not sign a revision by itself (rule `revisions-are-signed`).
+/// Why a restore does not sign a revision without `--trust` (rule `revisions-are-signed`).
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Distrust {
@@ -74,8 +74,9 @@ impl Description {
         json(repository, service.item(DESCRIPTION).ok_or_else(lacking)?)
     }
 
-    /// Applies the revocations of a mesh, which may be newer than the backup. Drops the other revisions that they end.
-    pub(super) fn judge(mut self, revocations: &[String]) -> Self {
+    /// Applies the revocations of a mesh, which may be newer than the backup. Drops each of `others` whose signer is
+    /// revoked.
+    pub(super) fn apply_revocations(mut self, revocations: &[String]) -> Self {
         let ended_by = std::mem::take(&mut self.ended_by);
         let mut revoked = ended_by.iter().map(|all| all.iter().any(|it| revocations.contains(it)));
         if revoked.next() == Some(true) {
@@ -121,15 +122,15 @@ pub(super) fn parts(service: &Service) -> impl Iterator<Item = (Part, &Item)> {
 pub(crate) fn state(repository: &Repository, item: &Item) -> Outcome<(SealedManifest, Chunks)> {
     let mut packs = repository.pack_set(&item.shelf)?;
     let manifest = SealedManifest::open(packs.content(item, MANIFEST_BYTES_MAX)?);
-    let manifest = manifest.map_err(|error| newer(item, &error))?;
+    let manifest = manifest.map_err(|error| unknown_format(item, &error))?;
     Ok((manifest, Chunks(Mutex::new(packs))))
 }
 
 pub(super) fn json<T: DeserializeOwned>(repository: &Repository, item: &Item) -> Outcome<T> {
     let bytes = Zeroizing::new(repository.pack_set(&item.shelf)?.content(item, JSON_BYTES_MAX)?);
-    // The whole error may quote a secret.
+    // Only the column is reported, because the full error may quote a secret.
     serde_json::from_slice(&bytes)
-        .map_err(|error| newer(item, &format!("column {}", error.column())))
+        .map_err(|error| unknown_format(item, &format!("column {}", error.column())))
 }
 
 /// The size of the data of a service.
@@ -143,7 +144,7 @@ pub(super) fn instance(service: &str, ordinal: u16) -> String {
 }
 
 /// The bytes are intact but cannot be parsed, so another release has written them.
-fn newer(item: &Item, why: &dyn fmt::Display) -> Failure {
+fn unknown_format(item: &Item, why: &dyn fmt::Display) -> Failure {
     unreadable(format!(
         "this release cannot read `{}` of the backup ({why}). Update hedgerow",
         item.shelf

@@ -6,7 +6,8 @@ use hedgerow::orders::Revision;
 pub(crate) const AS_JOB: &str = "--as-job";
 pub(crate) const ABOUT: &str = "makes backups of the mesh";
 
-/// As [`is_backup_job`], by what every board knows. The revisions are gone with the board of the job.
+/// As [`is_backup_job`], but uses only data that every board has. The revisions are lost if the board of the job is
+/// lost.
 pub(crate) fn looks_like_backup_job(view: &InstanceView) -> bool {
     view.job.is_some() && view.about == ABOUT
 }

@@ -1,4 +1,4 @@
-//! Makes a backup. Nothing here needs a terminal or a key: the [`Orders`] say in whose name the boards are asked.
+//! Makes a backup. Nothing here needs a terminal or a key: [`Orders`] authenticates the requests to the boards.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -41,9 +41,9 @@ pub(crate) struct Options {
     pub(crate) keep: Keep,
 }
 
-/// `hedgerow backup`.
+/// The result of `hedgerow backup`.
 #[derive(Debug, Serialize)]
-pub(crate) struct Made {
+pub(crate) struct BackupReport {
     /// The short id of the backup.
     pub(crate) backup: String,
     /// When it began, unix seconds.
@@ -89,13 +89,13 @@ struct Maker<'a> {
 }
 
 /// Why an item was not saved.
-enum Stop {
+enum SaveError {
     /// The other services continue.
     Service(String),
     Backup(Error),
 }
 
-/// Writes a blob into the repository, and keeps the error that `io::Write` cannot carry.
+/// Writes a blob into the repository, and keeps the typed error that `io::Write` cannot return.
 struct BlobWriter<'a, 'b> {
     content: ContentWriter<'a, 'b>,
     progress: &'b (dyn Fn(Progress<'_>) + Sync),
@@ -105,7 +105,7 @@ struct BlobWriter<'a, 'b> {
 }
 
 /// Makes a backup, and applies the retention. It blocks while it writes. An incomplete backup is not an error: see
-/// [`Made::outcome`].
+/// [`BackupReport::outcome`].
 ///
 /// # Errors
 /// The repository cannot be opened or written, no board answers, or a named service does not exist.
@@ -114,7 +114,7 @@ pub(crate) async fn make(
     passphrase: &str,
     options: &Options,
     progress: &(dyn Fn(Progress<'_>) + Sync),
-) -> Outcome<Made> {
+) -> Outcome<BackupReport> {
     let (names, doubt) = chosen(orders, options).await?;
     let keys = options.keys.as_deref().map(read_keys).transpose()?;
     let open = if options.must_exist { Repository::open } else { Repository::create };
@@ -123,29 +123,30 @@ pub(crate) async fn make(
     let written = write(orders, &repository, options, (&names, doubt, keys), progress).await;
     progress(Progress::Ended);
     if let Err(Error::Full(_)) = written {
-        // The packs of this attempt would keep the disk full. The error of the backup says more than that of the prune.
+        // The packs of this attempt would keep the disk full. An error of the prune is ignored, because the error of
+        // the backup is more useful.
         let _ = repository.prune(Keep::default(), &[]);
     }
-    let mut made = written?;
+    let mut report = written?;
     progress(Progress::Began("freeing space"));
     let pruned = repository.prune(options.keep, &[]);
     progress(Progress::Ended);
     let left = match pruned {
         Ok(pruned) => {
-            made.pruned = pruned;
-            made.pruned.postponed.clone()
+            report.pruned = pruned;
+            report.pruned.postponed.clone()
         }
         Err(error) => Some(error.to_string()),
     };
     if let Some(why) = left {
         let warning = format!("not all space was freed: {why}");
         progress(Progress::Warning(&warning));
-        made.warnings.push(warning);
+        report.warnings.push(warning);
     }
-    Ok(made)
+    Ok(report)
 }
 
-impl Made {
+impl BackupReport {
     /// Fails if the backup is incomplete.
     pub(crate) fn outcome(&self) -> Outcome {
         let line = |it: &Saved| match (&it.failure, &it.doubt) {
@@ -186,7 +187,7 @@ async fn chosen(orders: &Orders, options: &Options) -> Outcome<(BTreeSet<String>
             all.remove(&name);
         }
     }
-    // Such a service has no data and no signed order. Its repository brings it back.
+    // A released service with `everywhere` has no data and no signed order. It is restored from its update repository.
     for name in orders.released_everywhere().await {
         if !options.services.contains(&name)
             && orders.find(&name).await?.is_none_or(|it| it.epoch == 0)
@@ -232,7 +233,7 @@ async fn write(
     options: &Options,
     (names, doubt, keys): (&BTreeSet<String>, Option<String>, Option<KeyBytes>),
     progress: &(dyn Fn(Progress<'_>) + Sync),
-) -> Result<Made, Error> {
+) -> Result<BackupReport, Error> {
     let (draft, mut backup) = (repository.begin()?, Backup::default());
     (backup.time, backup.mesh) = (unix_now(), options.mesh.clone());
     backup.is_whole_mesh = options.services.is_empty() && !names.is_empty() && doubt.is_none();
@@ -244,13 +245,13 @@ async fn write(
     for name in names {
         let mut service = Service::new(name);
         let saved = maker.service(&mut service).await;
-        note_failure(&mut service, saved)?;
+        record_failure(&mut service, saved)?;
         backup.services.push(service);
     }
     backup.keys = keys.map(|keys| maker.small_item(KEYS, KEYS, &keys)).transpose()?;
     let Maker { written_bytes, warnings, .. } = maker;
     let written_bytes = written_bytes + draft.commit(&mut backup)?;
-    Ok(Made {
+    Ok(BackupReport {
         backup: backup.short_id().to_owned(),
         at: backup.time,
         complete: backup.is_complete(),
@@ -264,17 +265,17 @@ async fn write(
     })
 }
 
-fn note_failure(service: &mut Service, saved: Result<(), Stop>) -> Result<(), Error> {
+fn record_failure(service: &mut Service, saved: Result<(), SaveError>) -> Result<(), Error> {
     match saved {
         Ok(()) => {}
-        Err(Stop::Service(why)) => _ = service.failure.get_or_insert(why),
-        Err(Stop::Backup(error)) => return Err(error),
+        Err(SaveError::Service(why)) => _ = service.failure.get_or_insert(why),
+        Err(SaveError::Backup(error)) => return Err(error),
     }
     Ok(())
 }
 
 impl Maker<'_> {
-    async fn service(&mut self, service: &mut Service) -> Result<(), Stop> {
+    async fn service(&mut self, service: &mut Service) -> Result<(), SaveError> {
         let name = service.name.clone();
         (self.progress)(Progress::Began(&format!("reading {name}")));
         let views = self.orders.instances_of(&name).await?;
@@ -288,7 +289,7 @@ impl Maker<'_> {
             ));
         }
         let json = Zeroizing::new(
-            serde_json::to_vec(&description).map_err(|it| Stop::Service(it.to_string()))?,
+            serde_json::to_vec(&description).map_err(|it| SaveError::Service(it.to_string()))?,
         );
         service.items.push(self.small_item(&format!("service {name}"), DESCRIPTION, &json)?);
         let Revision { spec, is_everywhere, .. } = &description.present;
@@ -302,7 +303,7 @@ impl Maker<'_> {
         for view in views.iter().filter(has_state).filter(|_| !is_everywhere) {
             let saved = self.state(view, &mut service.doubt).await;
             let saved = saved.map(|item| service.items.extend(item));
-            note_failure(service, saved)?;
+            record_failure(service, saved)?;
         }
         self.parts_of(service, &description.present).await
     }
@@ -318,7 +319,7 @@ impl Maker<'_> {
         &mut self,
         view: &InstanceView,
         doubt: &mut Option<String>,
-    ) -> Result<Option<Item>, Stop> {
+    ) -> Result<Option<Item>, SaveError> {
         let Some(mut reader) = self.orders.read_state(&view.instance, StateAt::Present).await?
         else {
             return Ok(None);
@@ -342,7 +343,7 @@ impl Maker<'_> {
         &self,
         reader: &mut StateReader,
         packs: &mut PackSetWriter<'_>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), SaveError> {
         let (mut lacking, mut of, mut seen) = (Vec::new(), 0, BTreeSet::new());
         for (id, bytes) in reader.manifest().chunks() {
             if !packs.has_chunk(&id.0) && seen.insert(id) {
@@ -362,16 +363,17 @@ impl Maker<'_> {
         read.map_err(|error| orders::Error::Refused(error).into())
     }
 
-    /// What a board has sent before it failed is kept for the next backup.
-    fn finish<T>(&mut self, packs: PackSetWriter<'_>, copied: Result<T, Stop>) -> Result<T, Stop> {
-        if !matches!(copied, Err(Stop::Backup(_))) {
+    /// Finishes the packs even if the board has failed, so that the next backup can reuse the received data.
+    fn finish<T>(&mut self, packs: PackSetWriter<'_>, copied: Result<T, SaveError>) -> Result<T, SaveError> {
+        if !matches!(copied, Err(SaveError::Backup(_))) {
             self.written_bytes += packs.finish()?;
         }
         copied
     }
 
-    /// The data can be restored without an image, and without the archive of a volume that is in a saved state.
-    async fn parts_of(&mut self, service: &mut Service, revision: &Revision) -> Result<(), Stop> {
+    /// Saves the images and imports of a service. A missing image is only a warning, and so is the missing archive of a
+    /// volume that is in a saved state: the data can be restored without them.
+    async fn parts_of(&mut self, service: &mut Service, revision: &Revision) -> Result<(), SaveError> {
         let Some(all) = revision.spec.containers() else { return Ok(()) };
         let images: BTreeSet<_> =
             all.containers.iter().map(|it| (&it.image.name, &it.image.digest)).collect();
@@ -382,7 +384,7 @@ impl Maker<'_> {
                     Ok(parts) => self.parts(service, &parts).await,
                     Err(error) => Err(error.into()),
                 };
-                if let Err(Stop::Service(why)) = saved {
+                if let Err(SaveError::Service(why)) = saved {
                     service.has_images = false;
                     self.warn(format!(
                         "the image {name} of {} is not in the backup: {why}",
@@ -401,9 +403,9 @@ impl Maker<'_> {
         let has_state = contents::states(service).any(|(ordinal, _)| ordinal == 0);
         for (volume, seed) in &all.seeds {
             match self.parts(service, &[Part::new(seed.digest.clone(), seed.bytes)]).await {
-                // Boards do not keep this archive: the volume has begun with it, and has changed since.
-                Err(Stop::Service(_)) if has_state && all.can_write(volume) => {}
-                Err(Stop::Service(why)) if has_state => self.warn(format!(
+                // Boards do not keep this archive: it was only the initial content of a writable volume.
+                Err(SaveError::Service(_)) if has_state && all.can_write(volume) => {}
+                Err(SaveError::Service(why)) if has_state => self.warn(format!(
                     "the backup has the volume {volume} of {}, but not the archive with which further instances begin. \
                      Run its file again: {why}",
                     service.name
@@ -414,7 +416,7 @@ impl Maker<'_> {
         Ok(())
     }
 
-    async fn parts(&mut self, service: &mut Service, parts: &[Part]) -> Result<(), Stop> {
+    async fn parts(&mut self, service: &mut Service, parts: &[Part]) -> Result<(), SaveError> {
         let mut packs = self.draft.pack_set(PARTS)?;
         let copied = async {
             for part in parts {
@@ -435,7 +437,7 @@ impl Maker<'_> {
         service: &str,
         part: &Part,
         packs: &mut PackSetWriter<'_>,
-    ) -> Result<Item, Stop> {
+    ) -> Result<Item, SaveError> {
         let name = format!("{PART}{}", part.digest);
         let earlier = self.draft.earlier().backups.iter().rev().flat_map(Backup::items);
         let known =
@@ -463,8 +465,8 @@ impl Maker<'_> {
     }
 }
 
-fn describe(mut others: Vec<Revision>, views: &[InstanceView]) -> Result<Description, Stop> {
-    let unknown = || Stop::Service("no board that is up knows its present revision".to_owned());
+fn describe(mut others: Vec<Revision>, views: &[InstanceView]) -> Result<Description, SaveError> {
+    let unknown = || SaveError::Service("no board that is up knows its present revision".to_owned());
     let present = others.remove(others.iter().position(|it| it.is_present).ok_or_else(unknown)?);
     // A restore signs the revisions again.
     others.retain(|it| !it.is_revoked);
@@ -503,7 +505,7 @@ impl io::Write for BlobWriter<'_, '_> {
     }
 }
 
-impl From<Error> for Stop {
+impl From<Error> for SaveError {
     fn from(error: Error) -> Self {
         match error {
             Error::TooLarge(_) => Self::Service(error.to_string()),
@@ -512,7 +514,7 @@ impl From<Error> for Stop {
     }
 }
 
-impl From<orders::Error> for Stop {
+impl From<orders::Error> for SaveError {
     fn from(error: orders::Error) -> Self {
         Self::Service(error.to_string())
     }

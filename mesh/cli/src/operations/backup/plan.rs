@@ -12,17 +12,17 @@ use super::damage;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::operations::states::{At, local};
 
-/// The fewest digits that name a backup.
+/// The minimum length of an id prefix that selects a backup.
 const ID_DIGITS_MIN: usize = 8;
 
-/// What to bring back.
+/// What to restore.
 pub(crate) struct Plan {
-    /// The id of the newest backup that counts.
+    /// The id of the newest backup that the restore may use.
     pub(crate) newest: String,
     pub(crate) services: Vec<Chosen>,
     /// The newest keys. Only a restore of everything has them.
     pub(crate) keys: Option<Item>,
-    /// The services of which no complete copy is there, each with the reason.
+    /// The services without a complete copy, each with the reason.
     pub(crate) lacking: Vec<(String, String)>,
     pub(crate) warnings: Vec<String>,
 }
@@ -57,8 +57,8 @@ impl Plan {
             return Err(damage(repository, &faults, advice));
         }
         if let Some(id) = id {
-            let place = index_of(&Vec::from_iter(backups.iter().map(|it| &*it.id)), id)?;
-            backups.truncate(place + 1);
+            let index = index_of(&Vec::from_iter(backups.iter().map(|it| &*it.id)), id)?;
+            backups.truncate(index + 1);
         } else if let Some(time) = time_of(at)? {
             backups.retain(|it| it.time <= time);
         }
@@ -123,7 +123,7 @@ impl Plan {
             ));
         }
         if let Some(why) = &copy.doubt {
-            let sure = copies.clone().find(|(_, it)| it.is_complete()).map(|(it, _)| {
+            let advice = copies.clone().find(|(_, it)| it.is_complete()).map(|(it, _)| {
                 format!(
                     " The last complete copy is of {}: `--at {}` takes it.",
                     local(it.time),
@@ -133,7 +133,7 @@ impl Plan {
             self.warnings.push(format!(
                 "{name} in the backup {} may lack the newest writes: {why}.{}",
                 backup.short_id(),
-                sure.unwrap_or_default()
+                advice.unwrap_or_default()
             ));
         }
         let mut copy = copy.clone();
@@ -198,7 +198,7 @@ pub(crate) fn index_of(ids: &[&str], id: &str) -> Outcome<usize> {
     let mut fitting =
         (0..ids.len()).filter(|at| id.len() >= ID_DIGITS_MIN && ids[*at].starts_with(id));
     match (fitting.next(), fitting.next()) {
-        (Some(place), None) => Ok(place),
+        (Some(index), None) => Ok(index),
         _ => Err(not_found(format!("there is no backup `{id}`"))),
     }
 }

@@ -1,4 +1,4 @@
-//! Brings the services of a backup into the mesh.
+//! Restores the services of a backup into the mesh.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,8 +13,8 @@ use super::plan::{Chosen, Plan};
 use crate::base::context::Context;
 use crate::base::exit::Outcome;
 
-/// An order cannot create a job as finished or stopped, so a restore could run such a job again. The verification
-/// reports descriptions that cannot be read.
+/// Removes finished and stopped jobs from the plan. An order cannot create a job as finished or stopped, so a restore
+/// could run such a job again. The verification reports descriptions that cannot be read.
 pub(crate) fn skip_jobs(context: &Context, repository: &Repository, plan: &mut Plan) {
     plan.services.retain(|Chosen { name, copy, .. }| {
         let Ok(saved) = Description::read(repository, copy) else { return true };
@@ -42,11 +42,11 @@ pub(crate) fn skip_untrusted(
     plan: &mut Plan,
     (revocations, trusts): (&[String], bool),
 ) -> BTreeMap<String, String> {
-    let mut left = BTreeMap::new();
+    let mut skipped = BTreeMap::new();
     plan.services.retain(|Chosen { name, copy, backup, .. }| {
         // If a description cannot be read, the verification says why.
         let Ok(saved) = Description::read(repository, copy) else { return true };
-        let Some(why) = saved.judge(revocations).distrust else { return true };
+        let Some(why) = saved.apply_revocations(revocations).distrust else { return true };
         if trusts {
             context.note(&format!("warning: {name} gets your signature, although {why}."));
         } else {
@@ -55,11 +55,11 @@ pub(crate) fn skip_untrusted(
             let advice = format!(
                 "{why}. Read its revisions.json with `{command} --to FOLDER`. If it is right, give --trust in place of --to"
             );
-            left.insert(name.clone(), advice);
+            skipped.insert(name.clone(), advice);
         }
         trusts
     });
-    left
+    skipped
 }
 
 pub(crate) async fn service(
@@ -70,18 +70,18 @@ pub(crate) async fn service(
     revocations: &[String],
 ) -> Outcome {
     let Description { present, mut others, count, stopped, .. } =
-        Description::read(repository, &chosen.copy)?.judge(revocations);
-    let mut with = Restored::default();
+        Description::read(repository, &chosen.copy)?.apply_revocations(revocations);
+    let mut restored = Restored::default();
     for (ordinal, item) in contents::states(&chosen.copy) {
         let (manifest, chunks) = contents::state(repository, item)?;
-        with.states.push(GivenState::new(ordinal, manifest, Arc::new(chunks)));
+        restored.states.push(GivenState::new(ordinal, manifest, Arc::new(chunks)));
     }
-    with.parts = parts(repository, chosen);
+    restored.parts = parts(repository, chosen);
     let mut revision = present.clone();
     if !revision.is_everywhere && revision.spec.later.placement.instances() != count {
         revision.spec.later.placement.count = count;
     }
-    let started = orders.restore_revision(&revision, &with).await;
+    let started = orders.restore_revision(&revision, &restored).await;
     // The order is stored even if the service does not start.
     if started.is_err() && (!is_new || orders.instances_of(&chosen.name).await?.is_empty()) {
         return Ok(started.map(drop)?);

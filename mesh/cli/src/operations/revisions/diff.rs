@@ -11,13 +11,13 @@ use crate::base::exit::{Exit, Failure, Outcome};
 
 /// The unchanged lines of a file that are shown around a change.
 const CONTEXT_LINES: usize = 3;
-/// After this time, the difference may be longer than it must be.
+/// The time limit of the diff algorithm. After this time, the result may not be minimal.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
 /// The name under which the settings are compared.
 const SETTINGS: &str = "settings";
-/// The most changes that `history` names for one revision.
+/// The maximum number of changes that `history` names for one revision.
 const NAMED_MAX: usize = 3;
-/// The most mounted files that are named without their content.
+/// The maximum number of mounted files that are named without their content.
 const FILES_MAX: usize = 20;
 /// `pull` sets this for its own order. If a user sets it, a file or an option shows that.
 const SET_BY_PULL: &str = "update_by_move";
@@ -28,7 +28,7 @@ type Lines = Vec<(String, String)>;
 /// The revision that `new` has replaced.
 ///
 /// # Errors
-/// The mesh knows none.
+/// The mesh has no earlier revision.
 pub(crate) fn previous<'a>(all: &'a [Revision], new: &Revision) -> Outcome<&'a Revision> {
     new.previous.and_then(|number| Revision::numbered(all, number)).ok_or_else(|| {
         let message =
@@ -80,7 +80,7 @@ fn settings(revision: &Revision) -> Lines {
     lines.retain(|(line, _)| {
         let name = line.split(" = ").next().unwrap_or_default();
         let is_mounted = |volume| revision.written.imports.contains_key(volume);
-        name != SET_BY_PULL && !filled_volume(name).is_some_and(is_mounted)
+        name != SET_BY_PULL && !seeded_volume(name).is_some_and(is_mounted)
     });
     lines
 }
@@ -91,7 +91,7 @@ pub(super) fn summary(old: &Revision, new: &Revision) -> String {
         .map(|it| it.settings().into_iter().map(|(line, _)| line).collect::<BTreeSet<_>>());
     let name = |line: &String| {
         let name = line.split(" = ").next().unwrap_or_default();
-        if let Some(volume) = filled_volume(name) {
+        if let Some(volume) = seeded_volume(name) {
             return match [new, old].iter().find_map(|it| it.written.imports.get(volume)) {
                 Some(path) => format!("content of {}", path.display()),
                 None => format!("import into {volume}"),
@@ -109,7 +109,7 @@ pub(super) fn summary(old: &Revision, new: &Revision) -> String {
 }
 
 /// The volume whose first content a setting describes: `seeds.VOLUME.bytes` or `files.VOLUME/PATH`.
-fn filled_volume(setting: &str) -> Option<&str> {
+fn seeded_volume(setting: &str) -> Option<&str> {
     match setting.split_once('.')? {
         ("seeds", rest) => Some(rest.rsplit_once('.')?.0),
         ("files", rest) => rest.split('/').next(),
@@ -132,7 +132,7 @@ fn texts(revision: &Revision) -> BTreeMap<String, Lines> {
     files.chain([("options".to_owned(), options)]).collect()
 }
 
-/// Compares the lines as they are, so a changed secret shows although both of its values are hidden.
+/// Compares the real lines, so a changed secret appears as a change although both of its values are hidden.
 fn unified(
     old: &[(String, String)],
     new: &[(String, String)],

@@ -35,12 +35,12 @@ impl RecordedOptions {
     /// # Errors
     /// An option is wrong.
     pub(crate) fn apply(words: Vec<String>, run: &mut Run) -> Outcome {
-        let wrong = |why: &str| Failure::new(Exit::Usage, "usage", format!("in `options`: {why}"));
+        let usage = |why: &str| Failure::new(Exit::Usage, "usage", format!("in `options`: {why}"));
         if let Some(word) = words.iter().find(|word| !word.starts_with("--")) {
-            return Err(wrong(&format!("write `{word}` with its option, such as `--keep=disk`")));
+            return Err(usage(&format!("write `{word}` with its option, such as `--keep=disk`")));
         }
         let Self { state, local, choices } = Self::try_parse_from(&words).map_err(|error| {
-            wrong(
+            usage(
                 error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: "),
             )
         })?;
@@ -116,18 +116,18 @@ enum UpdateBy {
 }
 
 impl From<Choices> for orders::Choices {
-    fn from(given: Choices) -> Self {
+    fn from(flags: Choices) -> Self {
         let mut choices = Self::default();
-        choices.keep = given.keep.map(|keep| match keep {
+        choices.keep = flags.keep.map(|keep| match keep {
             Keep::Volumes => orders::Keep::Volumes,
             Keep::Disk => orders::Keep::Disk,
             Keep::Memory => orders::Keep::Memory,
         });
-        choices.update = given.update.map(|by| match by {
+        choices.update = flags.update.map(|by| match by {
             UpdateBy::Restart => orders::UpdateBy::Restart,
             UpdateBy::Move => orders::UpdateBy::Move,
         });
-        (choices.memory, choices.drill) = (given.memory, given.drill);
+        (choices.memory, choices.drill) = (flags.memory, flags.drill);
         choices
     }
 }

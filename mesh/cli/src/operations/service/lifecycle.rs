@@ -17,11 +17,11 @@ use crate::operations::remote;
 use crate::operations::target::{self, Found, Known, Target};
 
 /// A board that restarts a service sends a byte each second.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Starts a stopped service, and waits until it runs. A job that is not stopped runs now.
 pub(crate) async fn start_one(context: &Context, target: &Target) -> Outcome<OrderResult<Done>> {
-    let name = whole(context, target, "start").await?;
+    let name = order_name(context, target, "start").await?;
     if context.orders().find(&name).await?.is_some_and(|it| it.job.is_some()) {
         let it = context.orders().start_job(&name).await?;
         return Ok(OrderResult::done("started", &name, job::sentence(&it)));
@@ -45,7 +45,7 @@ pub(crate) async fn start_one(context: &Context, target: &Target) -> Outcome<Ord
 
 /// Stops a service or an instance.
 pub(crate) async fn stop_one(context: &Context, target: &Target) -> Outcome<OrderResult<Done>> {
-    let name = whole(context, target, "stop").await?;
+    let name = order_name(context, target, "stop").await?;
     let (word, is) = match context.orders().stop(&name).await? {
         Stopped::Everywhere => return Ok(stops_everywhere("stopping", &name)),
         Stopped::Done => ("stopped", "is stopped"),
@@ -69,16 +69,16 @@ pub(crate) async fn restart_target(
     if let [it] = &instances[..]
         && it.job.is_some()
     {
-        let name = whole(context, target, "restart").await?;
+        let name = order_name(context, target, "restart").await?;
         let it = context.orders().restart_job(&name).await?;
         return on_restarted(OrderResult::done("restarted", &name, job::sentence(&it)));
     }
-    // Shards that `scale` has stopped stay so.
+    // Shards that `scale` has stopped stay stopped.
     if instances.iter().any(|it| it.service_state() != ServiceState::Stopped) {
         instances.retain(|it| it.service_state() != ServiceState::Stopped);
     }
     for it in instances {
-        // It may have moved while the others were restarted.
+        // The instance may have moved while the others were restarted.
         let it = context.orders().find(&it.instance).await?.unwrap_or(it);
         let (board, container) = (target::running_board(context, &it).await?, container.clone());
         on_restarted(
@@ -98,7 +98,7 @@ async fn restart_one(
     let (name, channel) =
         (Target { instance, container }, remote::begin(context, &board, task).await?);
     let why = loop {
-        match timeout(SILENCE_MAX, channel.next_output()).await {
+        match timeout(READ_TIMEOUT, channel.next_output()).await {
             Ok(Ok(Some(_))) => {}
             Ok(Ok(None)) => {
                 let sentence = format!("{name} runs again on {}.", board.name);
@@ -123,7 +123,7 @@ pub(crate) async fn remove_one(
     target: &Target,
     force: bool,
 ) -> Outcome<OrderResult<Done>> {
-    let name = whole(context, target, "remove").await?;
+    let name = order_name(context, target, "remove").await?;
     if context.orders().remove(&name, force).await? == Stopped::Everywhere {
         return Ok(stops_everywhere("removed", &name));
     }
@@ -141,8 +141,9 @@ fn stops_everywhere(word: &str, name: &str) -> OrderResult<Done> {
     OrderResult::done(word, name, sentence)
 }
 
-/// The name for an order about a whole service or instance. The master judges a name that this board does not know.
-async fn whole(context: &Context, target: &Target, verb: &str) -> Outcome<Name> {
+/// The name for an order about a service or instance. Fails for a single container. A name that this board does not
+/// know is left for the master to check.
+async fn order_name(context: &Context, target: &Target, verb: &str) -> Outcome<Name> {
     let (service, container) = match target.known(context).await {
         Ok(Known { instances, container }) => (instances[0].service().to_owned(), container),
         Err(_) => (target.instance.clone(), target.container.clone()),

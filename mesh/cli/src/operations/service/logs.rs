@@ -1,7 +1,7 @@
 //! `logs`: the output of services, as `docker compose logs` shows it.
 //!
-//! First all boards are asked for what they have, and that is merged by time. With `--follow`, each instance is then followed
-//! from there.
+//! First the stored lines of all boards are fetched, and merged by time. With `--follow`, each instance is then
+//! followed from its last line.
 
 mod follow;
 mod print;
@@ -66,7 +66,7 @@ pub(crate) struct LogsArgs {
 /// One instance whose lines are shown.
 struct Chosen {
     origin: Origin,
-    /// None if the table does not choose the board.
+    /// None if the board does not come from the placement: `--board` is given, or the mesh does not list the service.
     view: Option<InstanceView>,
     /// Whether further instances of its service are wanted, too.
     with_siblings: bool,
@@ -105,10 +105,10 @@ pub(crate) async fn read(
     let query = args.query(form);
     let mut logs: Vec<_> =
         all.iter().map(|it| LogReader::new(&it.origin, it.board.clone(), &query)).collect();
-    let table = MeshView::new(context);
+    let mesh = MeshView::new(context);
     let printer = Printer::new(form, all.iter().map(|it| it.origin.clone()).collect()).to(reader);
     let work = async {
-        let past = join_all(logs.iter_mut().map(|log| table.read_all(log))).await;
+        let past = join_all(logs.iter_mut().map(|log| mesh.read_all(log))).await;
         let (lines, mut failures) = merged(past);
         if form == Format::Object {
             return failures.pop().map_or_else(|| show_object(context, &logs[0], lines), Err);
@@ -135,7 +135,7 @@ pub(crate) async fn read(
             .for_each(|it| context.note(&it.message));
         let followers = all.into_iter().zip(logs).enumerate();
         let followers = followers.map(|(origin, (it, log))| Follower::new(origin, it, log));
-        let following = follow::all(followers.collect(), (&table, &printer), &query, began);
+        let following = follow::all(followers.collect(), (&mesh, &printer), &query, began);
         let Some(until) = args.until else { return following.await };
         let left = Duration::try_from(until.duration_since(Timestamp::now())).unwrap_or_default();
         tokio::time::timeout(left + LAST_LINES_WAIT, following).await.unwrap_or(Ok(()))
@@ -143,7 +143,7 @@ pub(crate) async fn read(
     tokio::select! {
         biased;
         done = work => done.map_err(reader::for_scripts),
-        never = table.keep_fresh() => match never {},
+        never = mesh.keep_fresh() => match never {},
     }
 }
 
@@ -160,9 +160,9 @@ pub(crate) async fn last_lines(
     query.tail = Some(count);
     let mut logs: Vec<_> =
         all.iter().map(|it| LogReader::new(&it.origin, it.board.clone(), &query)).collect();
-    let table = MeshView::new(context);
+    let mesh = MeshView::new(context);
     let (lines, mut failures) =
-        merged(join_all(logs.iter_mut().map(|it| table.read_all(it))).await);
+        merged(join_all(logs.iter_mut().map(|it| mesh.read_all(it))).await);
     let named = |(origin, line): &(usize, String)| format!("{} {line}", all[*origin].origin);
     match failures.pop() {
         Some(failure) if lines.is_empty() => Err(failure),
@@ -171,7 +171,7 @@ pub(crate) async fn last_lines(
 }
 
 impl LogsArgs {
-    /// Scripts read what release 0.3.0 printed for its command lines.
+    /// Command lines that release 0.3.0 accepted keep their output format, because scripts parse it.
     fn form(&self, context: &Context, has_container: bool) -> Format {
         let has_time = self.timestamps || self.since.or(self.until).is_some();
         let has_flag = has_time || self.follow || self.tail.is_some() || self.no_log_prefix;
@@ -235,7 +235,7 @@ async fn choose(
     Ok(all)
 }
 
-/// A service that no table lists may have left its output on a board.
+/// A service that the mesh does not list may still have log files on a board.
 async fn unlisted(
     context: &Context,
     target: &Target,
@@ -295,7 +295,7 @@ fn count(text: &str) -> Result<usize, String> {
     }
 }
 
-/// The forms of Docker, and those of `restore --at`.
+/// Parses a time in one of the formats of Docker, or of `restore --at`.
 pub(crate) fn time(text: &str) -> Result<Timestamp, String> {
     let unix = || {
         let seconds = SignedDuration::try_from_secs_f64(text.parse().ok()?).ok()?;

@@ -31,7 +31,7 @@ pub(crate) async fn on_board(context: &Context, service: &str, standby: &str) ->
     })
 }
 
-/// What would become of the service.
+/// Describes how the order would change the service.
 pub(crate) fn head(it: &Preview) -> String {
     let is = match it.change {
         "new" => "is a new service".to_owned(),

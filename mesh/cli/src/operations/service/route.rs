@@ -12,7 +12,7 @@ use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
 use crate::base::output::OrderResult;
 
-/// The answer of the master may overtake its new table. The command waits this long for that table.
+/// The reply of the master may arrive before the updated routes. The command waits this long for the routes.
 const TABLE_WAIT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -33,7 +33,7 @@ pub(crate) async fn steer(
 ) -> Outcome<OrderResult<Routed>> {
     context.orders().route(&name.to_name(), steering.clone()).await?;
     let (begun, mut all) = (Instant::now(), routes(context, Some(name)).await?);
-    while !all.iter().all(|it| shows(it, &steering)) && begun.elapsed() < TABLE_WAIT {
+    while !all.iter().all(|it| is_applied(it, &steering)) && begun.elapsed() < TABLE_WAIT {
         sleep(POLL_INTERVAL).await;
         all = routes(context, Some(name)).await?;
     }
@@ -51,7 +51,7 @@ pub(crate) async fn steer(
 /// The order for `equal`, `cpu`, `latency` or `auto`.
 ///
 /// # Errors
-/// It is another word.
+/// `word` is none of these.
 pub(crate) fn policy(word: &str) -> Outcome<Steering> {
     match word.parse() {
         Ok(policy) => Ok(Steering::Policy(policy)),
@@ -65,7 +65,7 @@ pub(crate) fn policy(word: &str) -> Outcome<Steering> {
 /// The order for a policy or for weights.
 ///
 /// # Errors
-/// The words are neither.
+/// `words` are neither a policy nor valid weights.
 pub(crate) fn steering(name: &ShortName, words: &[String]) -> Outcome<Steering> {
     if let [word] = words
         && !word.contains('=')
@@ -88,7 +88,7 @@ fn usage(message: String) -> Failure {
     Failure::new(Exit::Usage, "usage", message)
 }
 
-fn shows(route: &RouteView, steering: &Steering) -> bool {
+fn is_applied(route: &RouteView, steering: &Steering) -> bool {
     match steering {
         Steering::Policy(policy) => route.policy == policy.to_string(),
         Steering::Weights(named) => route.targets.iter().all(|target| {

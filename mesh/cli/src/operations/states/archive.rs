@@ -11,15 +11,15 @@ use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::manifest::{Entry, FileBody, Kind, Meta, SealedManifest};
 use tar::{Builder, EntryType, Header};
 
-/// A file whose holes have fewer bytes is written with its zeros. So programs can unpack it that do not know sparse
-/// files.
+/// A file with fewer bytes of holes is written with its zeros, so that programs without support for sparse files can
+/// unpack it.
 const HOLES_MIN: u64 = 1 << 20;
 /// Zeros that are written at once.
 const ZEROS: usize = 16 << 10;
 /// The size of a block of an archive.
 const BLOCK: usize = 512;
 
-/// The further headers of an entry.
+/// The PAX extension headers of an entry.
 type Extensions = Vec<(String, Vec<u8>)>;
 
 /// Writes all files of a state. The names are relative to its folder.
@@ -35,30 +35,30 @@ pub(super) fn write(
     let root = header(EntryType::Directory, &state.root);
     put(&mut archive, root, b"./", extensions(&state.root), io::empty())?;
     for Entry { path, meta, kind } in &state.entries {
-        let (name, mut more) = (path.as_bytes(), extensions(meta));
+        let (name, mut pax) = (path.as_bytes(), extensions(meta));
         match kind {
             Kind::File(body) => file(&mut archive, (name, meta), body, state.chunk_bytes, chunks)?,
             Kind::Folder => {
                 let name = [name, b"/"].concat();
-                put(&mut archive, header(EntryType::Directory, meta), &name, more, io::empty())?;
+                put(&mut archive, header(EntryType::Directory, meta), &name, pax, io::empty())?;
             }
             Kind::Symlink(text) => {
                 let mut header = header(EntryType::Symlink, meta);
-                link(&mut header, &mut more, &text.0);
-                put(&mut archive, header, name, more, io::empty())?;
+                link(&mut header, &mut pax, &text.0);
+                put(&mut archive, header, name, pax, io::empty())?;
             }
             Kind::HardLink(target) => {
                 // A hard link has no metadata of its own. That of its target counts.
                 let target_meta = state.entry(target).map_or(meta, |entry| &entry.meta);
-                let (mut header, mut more) = (header(EntryType::Link, target_meta), Vec::new());
-                link(&mut header, &mut more, target.as_bytes());
-                put(&mut archive, header, name, more, io::empty())?;
+                let (mut header, mut pax) = (header(EntryType::Link, target_meta), Vec::new());
+                link(&mut header, &mut pax, target.as_bytes());
+                put(&mut archive, header, name, pax, io::empty())?;
             }
             Kind::Whiteout => {
                 let mut header = header(EntryType::Char, meta);
                 header.set_device_major(0)?;
                 header.set_device_minor(0)?;
-                put(&mut archive, header, name, more, io::empty())?;
+                put(&mut archive, header, name, pax, io::empty())?;
             }
             _ => {
                 let what =
@@ -77,13 +77,13 @@ fn file(
     chunk_bytes: u32,
     chunks: &dyn ChunkSource,
 ) -> io::Result<()> {
-    let (mut header, mut more) = (header(EntryType::Regular, meta), extensions(meta));
+    let (mut header, mut pax) = (header(EntryType::Regular, meta), extensions(meta));
     let runs = runs(body, chunk_bytes);
     let data: u64 = runs.iter().map(|(_, length)| length).sum();
     if body.size - data < HOLES_MIN {
         header.set_size(body.size);
         let content = Content::new(body, chunk_bytes, chunks, true);
-        return put(archive, header, name, more, content);
+        return put(archive, header, name, pax, content);
     }
     // GNU tar's format 1.0 for sparse files: a list of the runs precedes the data.
     let end = Some((body.size, 0)).filter(|_| runs.last().is_none_or(|(at, l)| at + l < body.size));
@@ -93,15 +93,15 @@ fn file(
     list.resize(list.len().next_multiple_of(BLOCK), 0);
     header.set_size(list.len() as u64 + data);
     let key = |key: &str| format!("GNU.sparse.{key}");
-    more.push((key("major"), b"1".to_vec()));
-    more.push((key("minor"), b"0".to_vec()));
-    more.push((key("name"), name.to_vec()));
-    more.push((key("realsize"), body.size.to_string().into_bytes()));
+    pax.push((key("major"), b"1".to_vec()));
+    pax.push((key("minor"), b"0".to_vec()));
+    pax.push((key("name"), name.to_vec()));
+    pax.push((key("realsize"), body.size.to_string().into_bytes()));
     let content = list.chain(Content::new(body, chunk_bytes, chunks, false));
-    put(archive, header, name, more, content)
+    put(archive, header, name, pax, content)
 }
 
-/// Offset and length of each part of a file that is no hole.
+/// Offset and length of each part of a file that is not a hole.
 fn runs(body: &FileBody, chunk_bytes: u32) -> Vec<(u64, u64)> {
     let mut runs: Vec<(u64, u64)> = Vec::new();
     for chunk in body.chunks(chunk_bytes) {
@@ -137,10 +137,10 @@ fn extensions(meta: &Meta) -> Extensions {
     [("mtime".to_owned(), time.into_bytes())].into_iter().chain(xattrs).collect()
 }
 
-fn link(header: &mut Header, more: &mut Extensions, target: &[u8]) {
-    let place = &mut header.as_old_mut().linkname;
-    if !fill(place, target) {
-        more.push(("linkpath".to_owned(), target.to_vec()));
+fn link(header: &mut Header, pax: &mut Extensions, target: &[u8]) {
+    let field = &mut header.as_old_mut().linkname;
+    if !copy_truncated(field, target) {
+        pax.push(("linkpath".to_owned(), target.to_vec()));
     }
 }
 
@@ -148,28 +148,28 @@ fn put(
     archive: &mut Builder<impl Write>,
     mut header: Header,
     name: &[u8],
-    mut more: Extensions,
+    mut pax: Extensions,
     content: impl Read,
 ) -> io::Result<()> {
-    if !fill(&mut header.as_old_mut().name, name) {
-        more.push(("path".to_owned(), name.to_vec()));
+    if !copy_truncated(&mut header.as_old_mut().name, name) {
+        pax.push(("path".to_owned(), name.to_vec()));
     }
     header.set_cksum();
-    archive.append_pax_extensions(more.iter().map(|(key, value)| (&**key, &**value)))?;
+    archive.append_pax_extensions(pax.iter().map(|(key, value)| (&**key, &**value)))?;
     archive.append(&header, content)
 }
 
 /// Writes as much of `bytes` as fits. Returns whether all of it did.
-fn fill(place: &mut [u8], bytes: &[u8]) -> bool {
-    let length = bytes.len().min(place.len());
-    place[..length].copy_from_slice(&bytes[..length]);
+fn copy_truncated(field: &mut [u8], bytes: &[u8]) -> bool {
+    let length = bytes.len().min(field.len());
+    field[..length].copy_from_slice(&bytes[..length]);
     length == bytes.len()
 }
 
 /// The bytes of a file, with or without the zeros of its holes.
 struct Content<'a> {
     chunks: &'a dyn ChunkSource,
-    /// What is still to come.
+    /// The pieces that are not read yet.
     pieces: Box<dyn Iterator<Item = Piece> + 'a>,
     piece: Vec<u8>,
     taken: usize,

@@ -1,6 +1,7 @@
 //! `export`: writes a state to an archive.
 //!
-//! The state comes through the mesh. If that gives none, it comes from the store of this board, which needs no daemon and no key.
+//! The state is fetched through the mesh. If that fails, it is read from the store of this board, which needs no daemon
+//! and no key.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -53,25 +54,25 @@ pub(crate) async fn from_mesh(
     })
 }
 
-/// Whether the mesh gives this command no state at all.
+/// Whether the failure means that this command has no access to states through the mesh.
 pub(crate) fn is_locked_out(failure: &Failure) -> bool {
     failure.exit == Exit::NoDaemon
         || matches!(&*failure.code, "no-operator" | "remote-off" | "refused")
 }
 
-/// Writes a state from the store of this board. Returns its name, and when it came here.
+/// Writes a state from the store of this board. Returns its name, and when this board stored it.
 pub(crate) async fn from_store(
     context: &Context,
     name: &ShortName,
     wanted: Option<At>,
     file: &Path,
 ) -> Outcome<(CkptId, Option<u64>)> {
-    let place = Home::at(&context.home).store_of(&name.to_string());
-    let store = match Store::open_to_read(&place) {
+    let store_dir = Home::at(&context.home).store_of(&name.to_string());
+    let store = match Store::open_to_read(&store_dir) {
         Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
             return Err(elsewhere(context, name, wanted).await);
         }
-        Err(StoreError::Io { source, .. }) => return Err(exit::fault("read", &place, &source)),
+        Err(StoreError::Io { source, .. }) => return Err(exit::fault("read", &store_dir, &source)),
         opened => opened.map_err(|error| unreadable(&error))?,
     };
     let Some(instance) = store.instances().next().map(str::to_owned) else {
@@ -82,7 +83,7 @@ pub(crate) async fn from_store(
     };
     let state = store.manifest(&instance, ckpt).map_err(|error| unreadable(&error))?;
     if wanted.is_none() {
-        has_newest(context, name).await?;
+        check_newest(context, name).await?;
         let (home, name) = (Home::at(&context.home), name.to_string());
         if home.writes_log(&name) {
             context.note(
@@ -116,7 +117,7 @@ pub(crate) fn write(state: &SealedManifest, chunks: &dyn ChunkSource, file: &Pat
 
 /// Refuses on a board that is neither active nor standby, because its newest state is outdated. This check needs the
 /// daemon.
-async fn has_newest(context: &Context, name: &ShortName) -> Outcome {
+async fn check_newest(context: &Context, name: &ShortName) -> Outcome {
     let (Ok(listed), Ok(status)) =
         (ask(context, name).await, context.client().get::<Status>("/v1/status").await)
     else {
@@ -138,7 +139,7 @@ async fn has_newest(context: &Context, name: &ShortName) -> Outcome {
     Err(Failure::new(Exit::Failed, "older-states", message))
 }
 
-/// The wanted state among the complete ones, and when it came here.
+/// The wanted state among the complete ones, and when this board stored it.
 fn choose(store: &Store, instance: &str, wanted: Option<At>) -> Option<(CkptId, Option<u64>)> {
     let states = store.states(instance).into_iter().map(|state| {
         let arrived = store.arrived(instance, state.ckpt)?.duration_since(UNIX_EPOCH).ok();
@@ -169,19 +170,20 @@ fn into_file(
     let name = path.file_name().ok_or(io::ErrorKind::IsADirectory)?;
     let (folder, mut part) = (Folder::open(path.parent().unwrap_or(path))?, name.to_owned());
     part.push(".part");
-    // An earlier export may have left it. In a folder such as `/tmp`, it may also be a link or a pipe of a service.
+    // An earlier export may have left this file. In a folder such as `/tmp`, it may also be a link or a pipe that a
+    // service has created.
     let _ = folder.remove_file(&part);
     let file = folder.create(&part, 0o600)?;
     let written = write(BufWriter::new(&file)).and_then(|()| file.sync_all());
     let named = written.and_then(|()| folder.rename(&part, &folder, name));
     if named.is_err() {
-        // The first error counts.
+        // The earlier error is the one to report.
         let _ = folder.remove_file(&part);
     }
     named
 }
 
-/// Says which boards have states, if the daemon knows.
+/// The error for a state that is not on this board. It names the boards that have states, if the daemon knows them.
 async fn elsewhere(context: &Context, name: &ShortName, wanted: Option<At>) -> Failure {
     let what = if wanted.is_some() { "such a state" } else { "a state" };
     let mut message = format!("this board does not have {what} of {name}");

@@ -17,7 +17,7 @@ use crate::base::names::ShortName;
 use crate::base::output::OrderResult;
 
 /// The service is not moved for a state that is newer by only this many seconds.
-const NOT_WORTH_A_MOVE: u64 = 60;
+const MOVE_THRESHOLD_S: u64 = 60;
 
 /// `hedgerow restore`.
 #[derive(Serialize)]
@@ -28,7 +28,7 @@ pub(crate) struct Restored {
     object: String,
     /// The state.
     pub(crate) state: String,
-    /// When the state came to its board by that board's clock, unix seconds.
+    /// When the board stored the state, in unix seconds by the clock of that board.
     at: Option<u64>,
 }
 
@@ -112,7 +112,7 @@ pub(super) fn choose(listed: &StatesView, time: u64) -> Result<StateView, Option
     };
     let [active, standby, other] = ["active", "standby", "other"].map(newest);
     let better = |old: Option<(u64, _)>, new: Option<(u64, _)>| match (old, new) {
-        (Some((old_at, _)), Some((at, _))) if at <= old_at + NOT_WORTH_A_MOVE => old,
+        (Some((old_at, _)), Some((at, _))) if at <= old_at + MOVE_THRESHOLD_S => old,
         (old, new) => new.or(old),
     };
     let best = better(better(active, standby), other);

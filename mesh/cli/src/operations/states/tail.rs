@@ -33,18 +33,18 @@ impl WithTail {
         chunks: &dyn ChunkSource,
         log: &Path,
     ) -> Result<Self, Box<dyn Error>> {
-        let (user, place) = (geteuid(), env::var_os("TMPDIR").unwrap_or("/var/tmp".into()));
+        let (user, tmp_dir) = (geteuid(), env::var_os("TMPDIR").unwrap_or("/var/tmp".into()));
         if !user.is_root() && state.entries.iter().any(|it| is_foreign(it, user.as_raw())) {
             return Err("only root can keep the owners of its files".into());
         }
-        let (disk, bytes) = (statvfs(&place)?, state.files().map(|(_, body)| body.size));
+        let (disk, bytes) = (statvfs(&tmp_dir)?, state.files().map(|(_, body)| body.size));
         let needed = bytes.fold(0, u64::saturating_add).saturating_mul(2);
         if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
-            let (mib, place) = (needed >> 20, place.display());
-            return Err(format!("{place} lacks {mib} MiB: let TMPDIR name a larger disk").into());
+            let (mib, tmp_dir) = (needed >> 20, tmp_dir.display());
+            return Err(format!("{tmp_dir} lacks {mib} MiB: let TMPDIR name a larger disk").into());
         }
         let private = Permissions::from_mode(0o700);
-        let scratch = Builder::new().prefix("hedgerow-").permissions(private).tempdir_in(place)?;
+        let scratch = Builder::new().prefix("hedgerow-").permissions(private).tempdir_in(tmp_dir)?;
         let [folder, packs] = ["folder", "packs"].map(|name| scratch.path().join(name));
         let options = RestoreOptions { ignore_owners: !user.is_root() };
         restore(state, chunks, &folder, options)?;
@@ -64,7 +64,7 @@ impl WithTail {
     }
 }
 
-/// A hard link has no owner of its own.
+/// Whether another user owns the entry. A hard link has no owner of its own.
 fn is_foreign(entry: &Entry, user: u32) -> bool {
     entry.meta.uid != user && !matches!(entry.kind, Kind::HardLink(_))
 }

@@ -52,8 +52,8 @@ pub(crate) async fn issue(
     Ok((NewTicket { ticket: ticket.to_string(), entry }, status.mesh_name.clone()))
 }
 
-/// A board without a clock battery may believe that it is 1970. Other boards judge its tickets by the real
-/// time, so a ticket that can expire would be invalid at once.
+/// The clock of a board without a battery may show 1970. Other boards check its tickets against the real time, so a
+/// ticket that can expire would be invalid at once.
 fn refuse_if_already_expired(now: u64, lifetime: Lifetime) -> Outcome {
     if now >= BUILD_UNIX || lifetime == Lifetime::Never {
         return Ok(());

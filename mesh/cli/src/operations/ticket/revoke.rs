@@ -72,46 +72,47 @@ pub(crate) async fn revoke(context: &Context, what: RevokeArgs) -> Outcome<Order
     Ok(OrderResult { sentence: format!("Revoked: {object}. {effect}"), value: done })
 }
 
-fn which_ticket(context: &Context, given: &str) -> Outcome<Digest16> {
-    if given.starts_with("hedge") {
-        return Ok(Ticket::parse(given)?.id());
+fn which_ticket(context: &Context, input: &str) -> Outcome<Digest16> {
+    if input.starts_with("hedge") {
+        return Ok(Ticket::parse(input)?.id());
     }
-    let given = given.to_ascii_lowercase();
-    if let Some(id) = Digest16::parse(&given) {
+    let input = input.to_ascii_lowercase();
+    if let Some(id) = Digest16::parse(&input) {
         return Ok(id);
     }
     let (entries, _) = log::read(&context.home)?;
     let mut found: Vec<Digest16> = entries
         .iter()
         .map(|entry| entry.id)
-        .filter(|id| id.to_string().starts_with(&given))
+        .filter(|id| id.to_string().starts_with(&input))
         .collect();
     found.dedup();
     match found[..] {
         [id] => Ok(id),
         [] => Err(not_found(format!(
-            "no ticket made here has an id that begins with `{given}`; `hedgerow ticket ls` lists \
+            "no ticket made here has an id that begins with `{input}`; `hedgerow ticket ls` lists \
              them. One that was made elsewhere is named by its full id or by the ticket itself"
         ))),
-        _ => Err(not_found(format!("{} tickets begin with `{given}`; give more", found.len()))),
+        _ => Err(not_found(format!("{} tickets begin with `{input}`; give more", found.len()))),
     }
 }
 
 /// A board that the mesh has forgotten is named by its full id.
-async fn which_node(context: &Context, given: &str) -> Outcome<NodeId> {
-    if let Some(id) = NodeId::parse(given) {
+async fn which_node(context: &Context, input: &str) -> Outcome<NodeId> {
+    if let Some(id) = NodeId::parse(input) {
         return Ok(id);
     }
-    let id = board_lookup::board_including_left(context, given).await?.node;
+    let id = board_lookup::board_including_left(context, input).await?.node;
     let Some(gateway) = &context.gateway else { return Ok(id) };
-    // The gateway may be the stolen board, and give the id of another one. So a second board confirms the id, if there is one.
+    // The entry board may be the stolen board, and return the id of another board. So a second board confirms the id,
+    // if there is one.
     let first = gateway.board().await?.node;
     gateway.avoid(&[first, id]).await;
     if gateway.board().await.is_ok()
-        && board_lookup::board_including_left(context, given).await?.node != id
+        && board_lookup::board_including_left(context, input).await?.node != id
     {
         let message = format!(
-            "two boards give different ids for `{given}`, so nothing is revoked. Take the id from `{}` with `--via` and a board \
+            "two boards give different ids for `{input}`, so nothing is revoked. Take the id from `{}` with `--via` and a board \
              that you trust",
             context.command("nodes")
         );
@@ -120,19 +121,19 @@ async fn which_node(context: &Context, given: &str) -> Outcome<NodeId> {
     Ok(id)
 }
 
-fn which_operator(given: &str) -> Outcome<PublicKey> {
-    PublicKey::parse(given).ok_or_else(|| {
+fn which_operator(input: &str) -> Outcome<PublicKey> {
+    PublicKey::parse(input).ok_or_else(|| {
         not_found(format!(
-            "`{given}` is not a key of an operator; `hedgerow why SERVICE` shows the whole key of the \
+            "`{input}` is not a key of an operator; `hedgerow why SERVICE` shows the whole key of the \
              operator who ordered the service"
         ))
     })
 }
 
-fn which_delegate(given: &str) -> Outcome<Digest16> {
-    let id = match given.starts_with("hedge") {
-        true => Ticket::parse(given)?.delegate(),
-        false => Digest16::parse(&given.to_ascii_lowercase()),
+fn which_delegate(input: &str) -> Outcome<Digest16> {
+    let id = match input.starts_with("hedge") {
+        true => Ticket::parse(input)?.delegate(),
+        false => Digest16::parse(&input.to_ascii_lowercase()),
     };
     id.ok_or_else(|| {
         not_found(

@@ -76,7 +76,7 @@ impl Board {
         self.recordings = Some(folder.to_owned());
     }
 
-    /// Creates its data folder, with settings that keep the board away from the router.
+    /// Creates its data folder, with UPnP disabled.
     ///
     /// # Errors
     /// The folder cannot be written.
@@ -85,7 +85,7 @@ impl Board {
             .mode(0o700)
             .create(&self.home)
             .and_then(|()| fs::write(self.home.join("hedgerow.toml"), "upnp = false\n"))
-            .map_err(|error| self.broken(&format!("cannot create its folder: {error}")))
+            .map_err(|error| self.failure(&format!("cannot create its folder: {error}")))
     }
 
     /// Runs one command of this program with this board's folder and reads its JSON.
@@ -122,14 +122,14 @@ impl Board {
             let problem = printed.lines().rev().find_map(|line| serde_json::from_str(line).ok());
             let printed = text::clean(printed.trim());
             let mut failure =
-                self.broken(&format!("`hedgerow {}` failed: {printed}", words.join(" ")));
+                self.failure(&format!("`hedgerow {}` failed: {printed}", words.join(" ")));
             if let Some(Problem { code, .. }) = problem {
                 failure.code = code.into();
             }
             return Err(failure);
         }
         serde_json::from_slice(&output.stdout)
-            .map_err(|error| self.broken(&format!("`hedgerow {}`: {error}", words.join(" "))))
+            .map_err(|error| self.failure(&format!("`hedgerow {}`: {error}", words.join(" "))))
     }
 
     /// Starts its daemon. Must be called on the main thread: the kernel ends the daemon together with
@@ -138,7 +138,7 @@ impl Board {
     /// # Errors
     /// The process cannot be started.
     pub(super) fn start(&mut self) -> Outcome {
-        let fault = |error: io::Error| self.broken(&format!("cannot start it: {error}"));
+        let fault = |error: io::Error| self.failure(&format!("cannot start it: {error}"));
         let log = OpenOptions::new().create(true).append(true).open(self.log()).map_err(fault)?;
         let out: File = log.try_clone().map_err(fault)?;
         let quic = format!("/ip4/{}/udp/0/quic-v1", self.host);
@@ -197,7 +197,7 @@ impl Board {
     }
 
     /// Kills all processes of the board at once, as a power cut does. Returns their number.
-    pub(super) fn cut(&mut self) -> usize {
+    pub(super) fn cut_power(&mut self) -> usize {
         let all = self.processes();
         processes::signal(&all, Signal::KILL);
         self.kill();
@@ -205,7 +205,7 @@ impl Board {
         all.len()
     }
 
-    /// Kills its agent and waits until it is gone. The services run on.
+    /// Kills its agent and waits until it has exited. The services keep running.
     pub(super) fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             // An error means that the process has already ended.
@@ -215,7 +215,7 @@ impl Board {
     }
 
     /// A failure of this board, with the end of its log.
-    pub(super) fn broken(&self, what: &str) -> Failure {
+    pub(super) fn failure(&self, what: &str) -> Failure {
         let log = fs::read_to_string(self.log()).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         let shown = lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n");
@@ -243,7 +243,7 @@ impl Board {
 /// The file of this program.
 ///
 /// # Errors
-/// The system does not tell it.
+/// The operating system cannot provide the path.
 pub(super) fn this_program() -> Outcome<PathBuf> {
     // After a build has replaced the file, the system returns a name that does not exist.
     static FIRST: OnceLock<io::Result<PathBuf>> = OnceLock::new();

@@ -78,7 +78,7 @@ impl Caller {
     /// # Errors
     /// The file cannot be made.
     pub(super) fn new(plan: Plan) -> Outcome<Self> {
-        let ledger = Ledger::new(plan.file.clone()).map_err(|error| account(&error))?;
+        let ledger = Ledger::new(plan.file.clone()).map_err(|error| ledger_error(&error))?;
         let resolver = Arc::new(Resolver::new(plan.name, plan.homes.clone(), plan.fixed.clone()));
         Ok(Self { plan, resolver, ledger: Arc::new(ledger), writers: JoinSet::new() })
     }
@@ -93,8 +93,7 @@ impl Caller {
         &self.ledger
     }
 
-    /// Writes this many different values of 4 KiB, so that there is a state to copy. Returns false if that
-    /// takes too long.
+    /// Writes `values` different values of 4 KiB, so that there is a state to copy. Returns false on a timeout.
     pub(super) async fn load(&mut self, values: u64, timeout: Duration) -> bool {
         let mut work = JoinSet::new();
         for part in 0..READERS as u64 {
@@ -202,11 +201,11 @@ impl Caller {
     pub(super) async fn finish(&mut self, timeout: Duration) -> Outcome<Audit> {
         self.writers.shutdown().await;
         let empty = self.plan.file.with_extension("end");
-        let fresh = Ledger::new(empty).map_err(|error| account(&error))?;
+        let fresh = Ledger::new(empty).map_err(|error| ledger_error(&error))?;
         let ledger = std::mem::replace(&mut self.ledger, Arc::new(fresh));
         let ledger = Arc::try_unwrap(ledger)
             .map_err(|_| Failure::failed("a writer still runs; this is a bug in the demo"))?;
-        let acks = ledger.close().map_err(|error| account(&error))?;
+        let acks = ledger.close().map_err(|error| ledger_error(&error))?;
         self.audit(acks, timeout).await
     }
 }
@@ -322,6 +321,6 @@ fn value_of(number: usize, count: u64) -> Bytes {
     numbers.flatten().take(LOAD_BYTES).collect()
 }
 
-fn account(error: &std::io::Error) -> Failure {
+fn ledger_error(error: &std::io::Error) -> Failure {
     Failure::failed(format!("the demo cannot record its writes: {error}"))
 }

@@ -11,7 +11,7 @@ use super::caller::ledger::unix_us;
 use super::report::{Copies, Takeover};
 use super::service;
 use super::session::Session;
-use super::testbed::Since;
+use super::testbed::Timer;
 use crate::base::exit::{Failure, Outcome};
 use crate::tools::kv::CommitArg;
 
@@ -45,23 +45,23 @@ pub(super) struct Loss {
     pub(super) age_ms: Option<u64>,
     /// The age of the newest state that another board held at the failure, milliseconds.
     pub(super) bound_ms: Option<u64>,
-    /// Whether the loss is within the promise.
-    pub(super) held: bool,
+    /// Whether the loss is within the guarantee of the commit mode.
+    pub(super) passed: bool,
 }
 
 /// Kills all processes of a board at once.
 ///
 /// # Errors
 /// No board knows where the service is.
-pub(super) async fn cut(session: &mut Session, board: usize) -> Outcome<Death> {
-    let seen = service::seen(&session.testbed).await;
-    let seen = seen.ok_or_else(|| Failure::failed("no board knows where the service is"))?;
+pub(super) async fn cut_power(session: &mut Session, board: usize) -> Outcome<Death> {
+    let current = service::locate(&session.testbed).await;
+    let current = current.ok_or_else(|| Failure::failed("no board knows where the service is"))?;
     let status = session.testbed.boards[board].status().await;
     let with_master = status.and_then(|status| status.seen.master).is_some_and(|it| it.reigns);
     let (at, at_us) = (Instant::now(), unix_us());
-    let processes = session.testbed.boards[board].cut();
+    let processes = session.testbed.boards[board].cut_power();
     session.killed.push(board);
-    let (epoch, ran) = (seen.epoch, seen.active == board);
+    let (epoch, ran) = (current.epoch, current.active == board);
     Ok(Death { board, at_us, at, epoch, ran, with_master, processes })
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn cut(session: &mut Session, board: usize) -> Outcome<Death> {
 pub(super) async fn taken_over(session: &Session, death: &Death) -> Option<Takeover> {
     let timeouts = session.testbed.timeouts;
     let answered = session.caller.read_after(death.epoch, timeouts.takeover()).await?;
-    let first = session.caller.answered_after(death.epoch, timeouts.fill()).await?;
+    let first = session.caller.answered_after(death.epoch, timeouts.standby()).await?;
     let from_ms = death.at_us / 1000;
     Some(Takeover {
         // This event names the epoch that ends.
@@ -93,7 +93,7 @@ pub(super) async fn loss(session: &mut Session, death: &Death, from: usize) -> O
     let Audit { all, lost } = session.audit(from, |ack| ack.epoch <= epoch).await?;
     let captured = session.events.captured_us(epoch);
     let before_death = |at_us: u64| death.at_us.saturating_sub(at_us) / 1000;
-    let held = match session.commit {
+    let passed = match session.commit {
         // A write that was acknowledged earlier than the capture is part of the captured state.
         CommitArg::Async if death.ran => {
             lost.iter().all(|ack| captured.is_some_and(|at| ack.at_us >= at))
@@ -105,7 +105,7 @@ pub(super) async fn loss(session: &mut Session, death: &Death, from: usize) -> O
         lost: lost.len(),
         age_ms: lost.first().map(|ack| before_death(ack.at_us)),
         bound_ms: captured.map(before_death),
-        held,
+        passed,
     })
 }
 
@@ -118,12 +118,12 @@ pub(super) async fn heal(session: &mut Session, board: usize) -> Outcome<bool> {
     if !session.testbed.boards[board].runs() {
         session.testbed.boards[board].start()?;
     }
-    // A restarted voter first stays silent, because of promises that it may have forgotten. If another voter
-    // died in this time, there would be no master, which is another fault than the one to measure.
-    let has_a_voice = Instant::now() + promised(session.testbed.timeouts.0.lease);
-    let well = healthy(session).await?;
-    sleep_until(has_a_voice.into()).await;
-    Ok(well)
+    // A restarted voter does not vote at first, because it may have forgotten leases that it has granted. If another
+    // voter died in this time, there would be no master, which is not the fault to measure.
+    let can_vote_at = Instant::now() + promised(session.testbed.timeouts.0.lease);
+    let is_healthy = healthy(session).await?;
+    sleep_until(can_vote_at.into()).await;
+    Ok(is_healthy)
 }
 
 /// Waits until the mesh is complete, as after [`heal`].
@@ -133,11 +133,11 @@ pub(super) async fn heal(session: &mut Session, board: usize) -> Outcome<bool> {
 pub(super) async fn healthy(session: &mut Session) -> Outcome<bool> {
     let timeouts = session.testbed.timeouts;
     let all = u32::try_from(session.testbed.boards.len()).unwrap_or(u32::MAX);
-    let well = |status: &Status| {
+    let is_healthy = |status: &Status| {
         status.up == all && service::three_voters(status, &[]) && service::protected(status)
     };
-    let since = Since::now(timeouts.voters() + timeouts.fill());
-    Ok(session.testbed.watch(since, None, well).await?.held())
+    let since = Timer::now(timeouts.voters() + timeouts.standby());
+    Ok(session.testbed.watch(since, None, is_healthy).await?.in_time())
 }
 
 /// The copies so far, from the events of the boards that fetched them.

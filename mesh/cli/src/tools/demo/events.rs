@@ -1,8 +1,8 @@
 //! Collects the events of all boards while they happen.
 //!
-//! This module follows the event stream of each board, and connects again after a board has died. Only the
-//! board that runs the service knows the age of the newest state on another board, so it is asked again and
-//! again. All boards are on this computer and have the same clock.
+//! This module follows the event stream of each board, and connects again after a board has died. Only the board that
+//! runs the service knows the age of the newest state on another board, so that board is polled. All boards are on this
+//! computer and have the same clock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -21,13 +21,13 @@ use crate::base::exit::Outcome;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The time between two requests for the age of the state.
 const AGE_EVERY: Duration = Duration::from_millis(100);
-/// More events than a board repeats for a new listener.
+/// How many events are kept to detect duplicates. A board replays fewer events to a new listener.
 const REPEATED_MAX: usize = 512;
 
 /// The event streams of all boards.
 #[derive(Debug)]
 pub(super) struct EventLog {
-    heard: Arc<Mutex<Vec<BoardEvent>>>,
+    received: Arc<Mutex<Vec<BoardEvent>>>,
     captured: Arc<Mutex<BTreeMap<u64, u64>>>,
     // Dropping the set ends its tasks.
     _tasks: JoinSet<()>,
@@ -55,14 +55,14 @@ impl BoardEvent {
 impl EventLog {
     /// Listens to the boards with these folders, and asks for the state of the service `name`.
     pub(super) fn new(homes: &[PathBuf], name: &'static str) -> Self {
-        let heard = Arc::new(Mutex::new(Vec::new()));
+        let received = Arc::new(Mutex::new(Vec::new()));
         let captured = Arc::new(Mutex::new(BTreeMap::new()));
         let mut tasks = JoinSet::new();
         for home in homes {
-            tasks.spawn(listen(home.clone(), heard.clone()));
+            tasks.spawn(listen(home.clone(), received.clone()));
             tasks.spawn(ask_for_age(home.clone(), name, captured.clone()));
         }
-        Self { heard, captured, _tasks: tasks }
+        Self { received, captured, _tasks: tasks }
     }
 
     /// When the newest state of an epoch that another board holds was captured, at the latest. Unix
@@ -73,14 +73,14 @@ impl EventLog {
 
     /// All events of that kind from that Unix millisecond on, in order of time.
     pub(super) fn since(&self, from_ms: u64, event: &str) -> Vec<BoardEvent> {
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let received = self.received.lock().unwrap_or_else(PoisonError::into_inner);
         let wanted = |it: &&BoardEvent| it.line.event == event && it.line.at_ms >= from_ms;
-        let mut found: Vec<BoardEvent> = heard.iter().filter(wanted).cloned().collect();
+        let mut found: Vec<BoardEvent> = received.iter().filter(wanted).cloned().collect();
         found.sort_by_key(|it| it.line.at_ms);
         found
     }
 
-    /// Milliseconds from then to the first event of that kind about a later epoch than `epoch`.
+    /// Milliseconds from `from_ms` to the first event of that kind about a later epoch than `epoch`.
     pub(super) fn until_first(&self, from_ms: u64, event: &str, epoch: u64) -> Option<u64> {
         let later = |it: &BoardEvent| it.number("epoch").is_some_and(|reported| reported > epoch);
         let first = self.since(from_ms, event).into_iter().find(later)?;
@@ -88,12 +88,12 @@ impl EventLog {
     }
 }
 
-async fn listen(home: PathBuf, heard: Arc<Mutex<Vec<BoardEvent>>>) {
+async fn listen(home: PathBuf, received: Arc<Mutex<Vec<BoardEvent>>>) {
     let client = Client::new(home, String::new());
-    let mut lately = VecDeque::new();
+    let mut recent = VecDeque::new();
     loop {
         // An error means that the board does not run now.
-        let _ = follow(&client, &heard, &mut lately).await;
+        let _ = follow(&client, &received, &mut recent).await;
         sleep(RETRY_DELAY).await;
     }
 }
@@ -116,21 +116,21 @@ async fn ask_for_age(home: PathBuf, name: &'static str, captured: Arc<Mutex<BTre
 
 async fn follow(
     client: &Client,
-    heard: &Mutex<Vec<BoardEvent>>,
-    lately: &mut VecDeque<String>,
+    received: &Mutex<Vec<BoardEvent>>,
+    recent: &mut VecDeque<String>,
 ) -> Outcome {
     let mut lines = client.stream("/v1/events?follow=true").await?;
     while let Some(line) = lines.next().await? {
         let Ok(event) = serde_json::from_str::<EventLine>(&line) else { continue };
-        if lately.contains(&line) {
+        if recent.contains(&line) {
             continue;
         }
-        lately.push_back(line);
-        if lately.len() > REPEATED_MAX {
-            lately.pop_front();
+        recent.push_back(line);
+        if recent.len() > REPEATED_MAX {
+            recent.pop_front();
         }
-        let mut heard = heard.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.push(BoardEvent { line: event });
+        let mut received = received.lock().unwrap_or_else(PoisonError::into_inner);
+        received.push(BoardEvent { line: event });
     }
     Ok(())
 }

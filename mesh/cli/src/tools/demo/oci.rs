@@ -35,18 +35,18 @@ const VALUES: usize = 100;
 /// # Errors
 /// This computer cannot run containers.
 pub(super) fn enter_own_network() -> Outcome {
-    let cannot = |why: String| Err(Failure::new(Exit::Failed, "no-containers", why));
+    let unsupported = |why: String| Err(Failure::new(Exit::Failed, "no-containers", why));
     if env::var_os(OWN_NETWORK).is_some() {
         return Ok(());
     }
     if !rustix::process::geteuid().is_root() {
-        return cannot(
+        return unsupported(
             "containers need root: run this demo with sudo, or without --oci".to_owned(),
         );
     }
     if let Some((program, package)) = NEEDED.iter().find(|(program, _)| version(program).is_none())
     {
-        return cannot(format!(
+        return unsupported(format!(
             "this demo needs the program `{program}`: install the package {package}"
         ));
     }
@@ -54,13 +54,13 @@ pub(super) fn enter_own_network() -> Outcome {
     again
         .args(["--net", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"])
         .args(env::args_os());
-    cannot(format!("cannot create a network for the demo: {}", again.env(OWN_NETWORK, "1").exec()))
+    unsupported(format!("cannot create a network for the demo: {}", again.env(OWN_NETWORK, "1").exec()))
 }
 
 /// Runs all steps.
 ///
 /// # Errors
-/// A step could not be tried. Steps that did not hold are in the timeline.
+/// A step could not be run. Failed checks are recorded in the timeline.
 pub(super) async fn run_steps(session: &mut Session) -> Outcome {
     let memory = has_criu();
     if !memory {
@@ -68,7 +68,7 @@ pub(super) async fn run_steps(session: &mut Session) -> Outcome {
             .timeline
             .announce("CRIU 4.1 or newer is not installed, so only the volume is kept.")?;
     }
-    let held = script::gather(session).await?
+    let passed = script::form_mesh(session).await?
         && steps::voters_again(session).await?
         && run(session, memory).await?
         && steps::standby(session, "ready").await?
@@ -78,7 +78,7 @@ pub(super) async fn run_steps(session: &mut Session) -> Outcome {
         && steps::voters_again(session).await?
         && steps::standby(session, "standby").await?
         && service::remove(session).await?;
-    if held {
+    if passed {
         session.timeline.complete(session.testbed.round());
     }
     Ok(())
@@ -90,7 +90,7 @@ async fn run(session: &mut Session, memory: bool) -> Outcome<bool> {
     })?;
     // The demo measures what a failure loses without the write log.
     let (keep, engine) = if memory { ("memory", "") } else { ("volumes", ", engine = \"folder\"") };
-    session.timeline.now(&format!("kv gets an image of this program, and `keep = \"{keep}\"`"))?;
+    session.timeline.log(&format!("kv gets an image of this program, and `keep = \"{keep}\"`"))?;
     let text = format!(
         "name = \"{NAME}\"\nimage = \"./image\"\nkeep = \"{keep}\"\nvolumes = [\"data:/data\"]\n\
          command = [\"kv\", \"--data\", \"/data\", \"--port\", \"80\", \"--listen\", \"0.0.0.0\", \"--commit\", \"async\"]\n\
@@ -103,14 +103,14 @@ async fn run(session: &mut Session, memory: bool) -> Outcome<bool> {
 
 async fn planned_move(session: &mut Session, memory: bool) -> Outcome<bool> {
     let before = write(session, "move").await?;
-    session.timeline.now("the operator orders `failover kv`")?;
+    session.timeline.log("the operator orders `failover kv`")?;
     let ordered = Instant::now();
     let to = service::order_move(&session.testbed).await?.to;
     ask(session, Method::GET, "/healthz").await?;
     let to = to.as_deref().unwrap_or("its standby");
     session
         .timeline
-        .now(&format!("kv answers from {to}, {} ms after the order", ms(ordered.elapsed())))?;
+        .log(&format!("kv answers from {to}, {} ms after the order", ms(ordered.elapsed())))?;
     let result = format!("kv answered from {to} after {}.", seconds(ordered.elapsed()));
     session.timeline.sum_up("Moved the container of kv", &result);
     check(session, "move", memory.then_some(before)).await
@@ -118,7 +118,7 @@ async fn planned_move(session: &mut Session, memory: bool) -> Outcome<bool> {
 
 async fn active_dies(session: &mut Session, memory: bool) -> Outcome<bool> {
     let before = write(session, "takeover").await?;
-    if !session.timeline.fact(
+    if !session.timeline.check(
         "takeover",
         None,
         is_copied(session).await?,
@@ -126,14 +126,14 @@ async fn active_dies(session: &mut Session, memory: bool) -> Outcome<bool> {
     )? {
         return Ok(false);
     }
-    let active = service::seen(&session.testbed).await.ok_or_else(steps::nowhere)?.active;
+    let active = service::locate(&session.testbed).await.ok_or_else(steps::no_placement)?.active;
     let (died, board) = (Instant::now(), &mut session.testbed.boards[active]);
-    let processes = board.cut();
+    let processes = board.cut_power();
     session
         .timeline
-        .now(&format!("{} runs kv and dies: kill -9 of its {processes} processes", board.name))?;
+        .log(&format!("{} runs kv and dies: kill -9 of its {processes} processes", board.name))?;
     ask(session, Method::GET, "/healthz").await?;
-    session.timeline.now(&format!("kv answers again after {} ms", ms(died.elapsed())))?;
+    session.timeline.log(&format!("kv answers again after {} ms", ms(died.elapsed())))?;
     let result = format!("kv answered from its standby after {}.", seconds(died.elapsed()));
     session.timeline.sum_up("Killed the board that ran kv", &result);
     let kept = if memory { "All were kept, and so was the memory." } else { "All were kept." };
@@ -145,7 +145,7 @@ async fn active_dies(session: &mut Session, memory: bool) -> Outcome<bool> {
 async fn is_copied(session: &Session) -> Outcome<bool> {
     let (operator, begun) = (service::operator(&session.testbed)?, Instant::now());
     operator.command::<Value>(&["checkpoint", NAME], "").await?;
-    while begun.elapsed() < session.testbed.timeouts.fill() {
+    while begun.elapsed() < session.testbed.timeouts.standby() {
         let StatesView { states, .. } = operator.command(&["states", NAME], "").await?;
         let number = |it: &StateView| {
             let (epoch, sequence) = it.state.split_once('.')?;
@@ -167,7 +167,7 @@ async fn write(session: &Session, step: &str) -> Outcome<u64> {
     for path in paths(step) {
         ask(session, Method::PUT, &path).await?;
     }
-    session.timeline.now(&format!("a client has written {VALUES} values"))?;
+    session.timeline.log(&format!("a client has written {VALUES} values"))?;
     started(session).await
 }
 
@@ -177,7 +177,7 @@ async fn check(session: &mut Session, step: &'static str, start: Option<u64>) ->
     for path in paths(step) {
         lost += usize::from(ask(session, Method::GET, &path).await? != path);
     }
-    let kept = session.timeline.fact(
+    let kept = session.timeline.check(
         step,
         None,
         lost == 0,
@@ -185,7 +185,7 @@ async fn check(session: &mut Session, step: &'static str, start: Option<u64>) ->
     )?;
     let Some(start) = start else { return Ok(kept) };
     let is_same = started(session).await? == start;
-    Ok(session.timeline.fact("memory", None, is_same, "kv is the same process, with its memory")?
+    Ok(session.timeline.check("memory", None, is_same, "kv is the same process, with its memory")?
         && kept)
 }
 
@@ -193,7 +193,7 @@ fn paths(step: &str) -> impl Iterator<Item = String> {
     (0..VALUES).map(move |number| format!("/k/{step}-{number}"))
 }
 
-/// What a program says about its version. None: it is not installed.
+/// The output of `PROGRAM --version`. None: the program is not installed.
 fn version(program: &str) -> Option<String> {
     let output = Command::new(program).arg("--version").output().ok()?;
     Some(String::from_utf8_lossy(&output.stdout).into_owned())

@@ -30,7 +30,7 @@ pub(super) fn shims(folder: &Path) -> Vec<Pid> {
         .filter(|id| {
             let command = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
             let words: Vec<&[u8]> = command.split(|byte| *byte == 0).collect();
-            // An emulator puts its own words before those of the program.
+            // An emulator puts its own arguments before those of the program.
             words.windows(3).any(|words| {
                 matches!(words, [b"shim", b"--dir", dir] if inside.iter().any(|path| dir.starts_with(path)))
             })
@@ -72,7 +72,7 @@ pub(super) fn signal(processes: &[Pid], signal: Signal) {
 }
 
 /// Whether a process still runs.
-pub(super) fn lives(process: Pid) -> bool {
+pub(super) fn is_alive(process: Pid) -> bool {
     stat(process.as_raw_nonzero().get()).is_some_and(|(state, _)| !matches!(state, 'Z' | 'X'))
 }
 

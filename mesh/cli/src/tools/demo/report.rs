@@ -21,7 +21,7 @@ pub(crate) struct Report {
     pub(crate) nodes: u16,
     /// The seed of the random choices.
     pub(crate) seed: u64,
-    /// Whether every step held and the script came to its end.
+    /// Whether every check passed and the script ran to its end.
     pub(crate) held: bool,
     /// When writes are acknowledged: `async` or `standby`.
     pub(crate) commit: &'static str,
@@ -48,7 +48,7 @@ pub(crate) struct Measured {
     pub(crate) takeover: Option<Takeover>,
     /// The data that was sent to copy the state.
     pub(crate) copies: Option<Copies>,
-    /// Acknowledged writes in one second of a quiet time.
+    /// Acknowledged writes per second while there is no fault.
     pub(crate) writes_per_second: Option<u64>,
     /// All acknowledged writes.
     pub(crate) acknowledged: Option<u64>,
@@ -83,7 +83,7 @@ pub(crate) struct Takeover {
 /// The data that was sent to copy states.
 #[derive(Clone, Copy, Default, Debug, Serialize)]
 pub(crate) struct Copies {
-    /// Whole states, sent to boards without an older state to compare with.
+    /// The number of full copies, sent to boards without an older state to compare with.
     pub(crate) full: u64,
     /// The largest of them, bytes on the network.
     pub(crate) full_bytes: u64,
@@ -97,7 +97,7 @@ pub(crate) struct Copies {
     pub(crate) delta_bytes_max: u64,
 }
 
-/// One condition that had to hold.
+/// One check and its result.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Step {
     /// For programs: `gather`, `voters`, `run`, `ready`, `agent`, `steady`, `death`, `takeover`,
@@ -105,11 +105,11 @@ pub(crate) struct Step {
     pub(crate) step: &'static str,
     /// The board that it is about, if there is one.
     pub(crate) board: Option<String>,
-    /// Whether it held.
+    /// Whether the check passed.
     pub(crate) held: bool,
-    /// Until the first board knew it, milliseconds.
+    /// The time until the first board reported the expected status, milliseconds.
     pub(crate) first_ms: Option<u64>,
-    /// Until the last board knew it, milliseconds. Null if a board never did.
+    /// The time until the last board reported the expected status, milliseconds. Null if a board never did.
     pub(crate) last_ms: Option<u64>,
     /// The time limit, milliseconds. 0 if the step takes no time.
     pub(crate) limit_ms: u64,
@@ -180,18 +180,18 @@ impl Timeline {
     ///
     /// # Errors
     /// Standard output cannot be written.
-    pub(super) fn now(&self, sentence: &str) -> Outcome {
+    pub(super) fn log(&self, sentence: &str) -> Outcome {
         let at = self.begun.elapsed().as_secs_f64();
         let line = format!("{at:>7.2} s {sentence}");
         if self.prints { print(&wrap(&line, TIME_WIDTH)) } else { Ok(()) }
     }
 
-    /// Adds a row to the summary, which is shown only if every step has held.
+    /// Adds a row to the summary, which is shown only if every check has passed.
     pub(super) fn sum_up(&mut self, done: &str, result: &str) {
         self.report.summary.push([done.to_owned(), result.to_owned()]);
     }
 
-    /// Prints and keeps the result of a step. Returns whether it held.
+    /// Prints and records the result of a step. Returns whether it passed.
     ///
     /// # Errors
     /// Standard output cannot be written.
@@ -202,7 +202,7 @@ impl Timeline {
         times: &Times,
         what: &str,
     ) -> Outcome<bool> {
-        let held = times.held();
+        let passed = times.in_time();
         let first = times.all.iter().filter_map(|(_, time)| *time).min();
         let text = match times.last() {
             Some(last) => format!("{what} ({})", seconds(last)),
@@ -213,10 +213,10 @@ impl Timeline {
                 format!("FAILED: {what}; timeout after {timeout} on {}", late.join(", "))
             }
         };
-        self.keep(Step {
+        self.record_step(Step {
             step,
             board: board.map(str::to_owned),
-            held,
+            held: passed,
             first_ms: first.map(ms),
             last_ms: times.last().map(ms),
             limit_ms: ms(times.timeout),
@@ -225,51 +225,51 @@ impl Timeline {
         })
     }
 
-    /// Prints and keeps a condition that takes no time.
+    /// Prints and records a check that needs no waiting.
     ///
     /// # Errors
     /// Standard output cannot be written.
-    pub(super) fn fact(
+    pub(super) fn check(
         &mut self,
         step: &'static str,
         board: Option<&str>,
-        held: bool,
+        passed: bool,
         what: &str,
     ) -> Outcome<bool> {
-        self.record_fact(step, board, held, None, what)
+        self.record_check(step, board, passed, None, what)
     }
 
-    /// As [`Timeline::fact`], with what the client saw meanwhile.
+    /// As [`Timeline::check`], with what the client saw meanwhile.
     ///
     /// # Errors
     /// Standard output cannot be written.
-    pub(super) fn called(
+    pub(super) fn check_client(
         &mut self,
         step: &'static str,
-        held: bool,
+        passed: bool,
         metrics: Metrics,
         what: &str,
     ) -> Outcome<bool> {
-        let called = ClientMetrics::from(metrics);
+        let client = ClientMetrics::from(metrics);
         let what = format!(
             "{what}: {} writes acknowledged, {} requests retried, longest pause {} ms",
-            called.acknowledged, called.failed, called.longest_ms
+            client.acknowledged, client.failed, client.longest_ms
         );
-        self.record_fact(step, None, held, Some(called), &what)
+        self.record_check(step, None, passed, Some(client), &what)
     }
 
-    fn record_fact(
+    fn record_check(
         &mut self,
         step: &'static str,
         board: Option<&str>,
-        held: bool,
+        passed: bool,
         caller: Option<ClientMetrics>,
         what: &str,
     ) -> Outcome<bool> {
-        let text = if held { what.to_owned() } else { format!("FAILED: {what}") };
+        let text = if passed { what.to_owned() } else { format!("FAILED: {what}") };
         let board = board.map(str::to_owned);
         let (first_ms, last_ms, limit_ms) = (None, None, 0);
-        self.keep(Step { step, board, held, first_ms, last_ms, limit_ms, caller, text })
+        self.record_step(Step { step, board, held: passed, first_ms, last_ms, limit_ms, caller, text })
     }
 
     /// Marks the script as complete. All times are exact to within `resolution`.
@@ -278,8 +278,8 @@ impl Timeline {
         self.report.resolution_ms = ms(resolution);
     }
 
-    /// The conditions that did not hold, one sentence each.
-    pub(super) fn not_held(&self) -> Vec<String> {
+    /// The failed checks, one sentence each.
+    pub(super) fn failures(&self) -> Vec<String> {
         let failed = self.report.steps.iter().filter(|step| !step.held);
         failed.map(|step| step.text.clone()).collect()
     }
@@ -291,11 +291,11 @@ impl Timeline {
         self.report
     }
 
-    fn keep(&mut self, step: Step) -> Outcome<bool> {
-        self.now(&step.text)?;
-        let held = step.held;
+    fn record_step(&mut self, step: Step) -> Outcome<bool> {
+        self.log(&step.text)?;
+        let passed = step.held;
         self.report.steps.push(step);
-        Ok(held)
+        Ok(passed)
     }
 }
 

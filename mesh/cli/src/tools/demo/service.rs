@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::board::{self, this_program};
 use super::processes;
 use super::session::Session;
-use super::testbed::{Since, Testbed};
+use super::testbed::{Timer, Testbed};
 use crate::base::exit::{Failure, Outcome};
 use crate::base::output::{Done, Moved};
 
@@ -42,7 +42,7 @@ pub(super) fn share_operator(testbed: &Testbed) -> Outcome {
     for board in &testbed.boards[1..] {
         for file in OPERATOR {
             let copied = fs::copy(testbed.boards[0].home.join(file), board.home.join(file));
-            copied.map_err(|error| board.broken(&format!("cannot copy {file}: {error}")))?;
+            copied.map_err(|error| board.failure(&format!("cannot copy {file}: {error}")))?;
         }
     }
     Ok(())
@@ -84,10 +84,10 @@ pub(super) async fn run(session: &mut Session) -> Outcome<bool> {
     let before = match session.size {
         0 => String::new(),
         mib => {
-            let fill = format!(
+            let create_file = format!(
                 "[ -e state/large ] || head -c {mib}M /dev/urandom > state/large; exec \"$@\""
             );
-            format!("\"sh\", \"-c\", {fill:?}, \"sh\", ")
+            format!("\"sh\", \"-c\", {create_file:?}, \"sh\", ")
         }
     };
     // The demo measures what a failure loses without the write log.
@@ -106,7 +106,7 @@ pub(super) async fn run(session: &mut Session) -> Outcome<bool> {
     run_file(session, &text).await
 }
 
-/// The key of the service's port that makes every board answer, if they do.
+/// The `publish` key for the port in the service file. Empty if the port is not published.
 pub(super) fn published(testbed: &Testbed) -> String {
     testbed.published.map(|port| format!(", publish = {port}")).unwrap_or_default()
 }
@@ -116,10 +116,10 @@ pub(super) fn published(testbed: &Testbed) -> String {
 /// # Errors
 /// The step could not be tried.
 pub(super) async fn run_file(session: &mut Session, text: &str) -> Outcome<bool> {
-    let since = Since::now(session.testbed.timeouts.work());
+    let since = Timer::now(session.testbed.timeouts.work());
     order_run(&session.testbed, NAME, text).await?;
     // `run` has its own limit, which includes the time for an image.
-    let since = Since { timeout: since.start.elapsed() + since.timeout, ..since };
+    let since = Timer { timeout: since.start.elapsed() + since.timeout, ..since };
     let runs = |status: &Status| {
         status
             .workloads
@@ -127,8 +127,8 @@ pub(super) async fn run_file(session: &mut Session, text: &str) -> Outcome<bool>
             .any(|it| it.service_state() == ServiceState::Running && !it.endpoints.is_empty())
     };
     let times = session.testbed.watch(since, None, runs).await?;
-    let active = match seen(&session.testbed).await {
-        Some(seen) => session.testbed.boards[seen.active].name.clone(),
+    let active = match locate(&session.testbed).await {
+        Some(current) => session.testbed.boards[current.active].name.clone(),
         None => "no board".to_owned(),
     };
     let what = format!("`run kv.toml`: the key-value store kv runs on {active}");
@@ -144,8 +144,8 @@ pub(super) async fn order_run(testbed: &Testbed, name: &str, text: &str) -> Outc
     fs::write(&file, text)
         .map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))?;
     let (begun, path) = (Instant::now(), file.display().to_string());
-    // On a busy computer, the master may change meanwhile, or the service starts later than `run` waits. An order
-    // that was carried out may be repeated.
+    // On a busy computer, the master may change meanwhile, or the service starts later than `run` waits. It is safe to
+    // repeat an order that has succeeded.
     while let Err(failure) =
         operator(testbed)?.command_with_code::<Value>(&["run", &path], "").await
     {
@@ -168,7 +168,7 @@ pub(super) async fn order_move(testbed: &Testbed) -> Outcome<Moved> {
         let moved = operator(testbed)?.command_with_code(&["failover", NAME], "").await;
         // The master may choose a better standby at any time, and refuses a move until that board has the state.
         let is_early = |failure: &Failure| failure.code == "not-ready";
-        if !moved.as_ref().is_err_and(is_early) || begun.elapsed() > testbed.timeouts.fill() {
+        if !moved.as_ref().is_err_and(is_early) || begun.elapsed() > testbed.timeouts.standby() {
             return moved.map_err(|failure| Failure::failed(failure.message));
         }
         sleep(testbed.round()).await;
@@ -181,7 +181,7 @@ pub(super) async fn order_move(testbed: &Testbed) -> Outcome<Moved> {
 /// The step could not be tried.
 pub(super) async fn remove(session: &mut Session) -> Outcome<bool> {
     let Session { testbed, timeline, .. } = session;
-    let since = Since::now(testbed.timeouts.work());
+    let since = Timer::now(testbed.timeouts.work());
     let _: Done = operator(testbed)?.command(&["stop", NAME], "").await?;
     let stopped = |status: &Status| {
         status.workloads.iter().all(|it| it.service_state() == ServiceState::Stopped)
@@ -195,16 +195,16 @@ pub(super) async fn remove(session: &mut Session) -> Outcome<bool> {
     if !timeline.step("remove", None, &times, "`rm kv`: no board lists kv any more")? {
         return Ok(false);
     }
-    let waits = Since::now(testbed.timeouts.work());
+    let waits = Timer::now(testbed.timeouts.work());
     while !processes::shims(testbed.folder()).is_empty() && waits.start.elapsed() < waits.timeout {
         sleep(testbed.round()).await;
     }
     let gone = processes::shims(testbed.folder()).is_empty();
-    timeline.fact("remove", None, gone, "no process of kv is left")
+    timeline.check("remove", None, gone, "no process of kv is left")
 }
 
 /// Where the service is now.
-pub(super) async fn seen(testbed: &Testbed) -> Option<Placement> {
+pub(super) async fn locate(testbed: &Testbed) -> Option<Placement> {
     let mut newest: Option<InstanceView> = None;
     for board in testbed.boards.iter().filter(|board| board.runs()) {
         let Some(status) = board.status().await else { continue };

@@ -55,7 +55,7 @@ impl Session {
     /// # Errors
     /// The folder of the boards cannot be created.
     pub(super) fn new(args: &MeshArgs, seed: u64, load: Load, prints: bool) -> Outcome<Self> {
-        // A person sees what a browser would see. A trial measures the service itself.
+        // The demo connects through published ports, as a browser would. A trial measures the service directly.
         Self::on(Testbed::new(args, seed, prints)?, args, seed, load, prints)
     }
 
@@ -79,7 +79,7 @@ impl Session {
             connections: load.connections,
             every: load.every,
             timeout: testbed.timeouts.request(),
-            read_timeout: testbed.timeouts.question(),
+            read_timeout: testbed.timeouts.read(),
         })?;
         let events = EventLog::new(&testbed.homes(), NAME);
         Ok(Self {
@@ -108,7 +108,7 @@ impl Session {
     ) -> Outcome<Audit> {
         let mut acks = self.caller.ledger().since(from);
         acks.retain(|ack| wanted(ack) && !self.lost.contains(&(ack.connection, ack.count)));
-        let audit = self.caller.audit(acks, self.testbed.timeouts.fill()).await?;
+        let audit = self.caller.audit(acks, self.testbed.timeouts.standby()).await?;
         self.lost.extend(audit.lost.iter().map(|ack| (ack.connection, ack.count)));
         Ok(audit)
     }

@@ -107,13 +107,13 @@ async fn run(
         .timeline
         .announce(&format!("Starting {} boards on this computer.", session.testbed.boards.len()))?;
     let (kv, web) = (proxy.kv.number, proxy.web.number);
-    let has_started = script::gather(session).await?
+    let has_started = script::form_mesh(session).await?
         && steps::voters_again(session).await?
         && services::run(session, web).await?;
     if !has_started {
         return Err(Failure::failed(format!(
             "the mesh did not start ({}); on a slow or busy computer, add `--preset wan --nodes 3`",
-            session.timeline.not_held().join("; ")
+            session.timeline.failures().join("; ")
         )));
     }
     let home = join_client(&session.testbed).await?;
@@ -160,7 +160,7 @@ async fn join_client(testbed: &Testbed) -> Outcome<PathBuf> {
     Ok(client.home.clone())
 }
 
-fn cannot(what: &str, path: &Path, error: impl std::fmt::Display) -> Failure {
+fn folder_error(what: &str, path: &Path, error: impl std::fmt::Display) -> Failure {
     let message =
         format!("cannot {what} {}: {error}; set TMPDIR to another folder", path.display());
     Failure::new(Exit::Folder, "data-folder", message)

@@ -11,7 +11,7 @@ use super::deaths::{self, Death};
 use super::report::{ms, seconds};
 use super::service;
 use super::session::Session;
-use super::testbed::Since;
+use super::testbed::Timer;
 use crate::base::exit::{Failure, Outcome};
 use crate::tools::kv::CommitArg;
 
@@ -29,26 +29,26 @@ pub(super) async fn begin(session: &mut Session) -> Outcome<bool> {
         return Ok(false);
     }
     let timeouts = session.testbed.timeouts;
-    let loaded = session.caller.load(LOAD_VALUES, timeouts.fill()).await;
+    let loaded = session.caller.load(LOAD_VALUES, timeouts.standby()).await;
     session.caller.start();
-    let on = loaded && session.caller.makes_progress(timeouts.takeover()).await;
+    let works = loaded && session.caller.makes_progress(timeouts.takeover()).await;
     let metrics = session.caller.metrics(from);
-    session.timeline.called("run", on, metrics, "a client writes to kv")
+    session.timeline.check_client("run", works, metrics, "a client writes to kv")
 }
 
 /// Kills the agent of the active and starts it again. The service must not notice.
 pub(super) async fn agent(session: &mut Session) -> Outcome<bool> {
-    let seen = service::seen(&session.testbed).await.ok_or_else(nowhere)?;
-    let (active, epoch, timeouts) = (seen.active, seen.epoch, session.testbed.timeouts);
+    let current = service::locate(&session.testbed).await.ok_or_else(no_placement)?;
+    let (active, epoch, timeouts) = (current.active, current.epoch, session.testbed.timeouts);
     let name = session.testbed.boards[active].name.clone();
     let before = service::started(session).await?;
     let status = session.testbed.boards[active].status().await;
     let incarnation_before = status.map(|status| status.incarnation);
     let (from, at) = (session.caller.ledger().len(), unix_us());
-    let since = Since::now(timeouts.work());
+    let since = Timer::now(timeouts.work());
     session.killed.push(active);
     session.testbed.boards[active].kill();
-    session.timeline.now(&format!("the agent of {name} is killed (kill -9) and started again"))?;
+    session.timeline.log(&format!("the agent of {name} is killed (kill -9) and started again"))?;
     session.testbed.boards[active].start()?;
     // The new agent has a lease for the service, or it knows that the standby has taken over.
     let is_back = move |status: &Status| {
@@ -60,35 +60,35 @@ pub(super) async fn agent(session: &mut Session) -> Outcome<bool> {
     if !session.timeline.step("agent", Some(&name), &times, &what)? {
         return Ok(false);
     }
-    let on = session.caller.makes_progress(timeouts.takeover()).await;
+    let works = session.caller.makes_progress(timeouts.takeover()).await;
     let same = before == service::started(session).await?;
     let metrics = session.caller.metrics(at);
-    // On a busy computer, the lease may end first. The service is then killed as it should be, and runs on
-    // somewhere.
-    let fenced = !same && times.last() > Some(timeouts.absence());
+    // On a busy computer, the lease may end first. The service is then killed as it should be, and is restarted on some
+    // board.
+    let fenced = !same && times.last() > Some(timeouts.agent_downtime());
     let what = match fenced {
         true => format!(
             "kv started again: the agent was down for longer than the {} that the preset allows",
-            seconds(timeouts.absence())
+            seconds(timeouts.agent_downtime())
         ),
         false => "kv is the same process as before".to_owned(),
     };
     let result = if fenced { "kv was restarted." } else { "kv ran on without a restart." };
     session.timeline.sum_up(&format!("Killed the agent on {name}"), result);
     // Later steps do not depend on these results, so the demo continues. The report has all of them.
-    session.timeline.fact("agent", Some(&name), same || fenced, &what)?;
+    session.timeline.check("agent", Some(&name), same || fenced, &what)?;
     let audit = session.audit(from.saturating_sub(WRITES_CHECKED), |_| true).await?;
     let what = format!("{} acknowledged writes read back, {} lost", audit.all, audit.lost.len());
     let taken_over = fenced && session.caller.ledger().first_after(epoch).is_some();
     let may_lose = taken_over && session.commit == CommitArg::Async;
-    session.timeline.fact("agent", None, audit.lost.is_empty() || may_lose, &what)?;
+    session.timeline.check("agent", None, audit.lost.is_empty() || may_lose, &what)?;
     // A commit waits for the agent. The client may wait, but not long.
     let short = metrics.longest < timeouts.request() * 2 || fenced;
-    session.timeline.called("agent", on && short, metrics, "the client meanwhile")?;
-    Ok(on && standby(session, "agent").await?)
+    session.timeline.check_client("agent", works && short, metrics, "the client meanwhile")?;
+    Ok(works && standby(session, "agent").await?)
 }
 
-/// Counts the acknowledged writes of a quiet time.
+/// Counts the acknowledged writes in a period without faults.
 pub(super) async fn steady(session: &mut Session) -> Outcome<bool> {
     let at = unix_us();
     sleep(STEADY).await;
@@ -96,18 +96,18 @@ pub(super) async fn steady(session: &mut Session) -> Outcome<bool> {
     let rate = metrics.acknowledged / STEADY.as_secs().max(1);
     session.timeline.metrics().writes_per_second = Some(rate);
     let what = format!("{rate} writes a second without a fault");
-    session.timeline.called("steady", metrics.acknowledged > 0, metrics, &what)
+    session.timeline.check_client("steady", metrics.acknowledged > 0, metrics, &what)
 }
 
 /// Kills the whole board of the active. Its standby must take over and get a new standby.
 pub(super) async fn active_dies(session: &mut Session) -> Outcome<bool> {
-    let active = service::seen(&session.testbed).await.ok_or_else(nowhere)?.active;
+    let active = service::locate(&session.testbed).await.ok_or_else(no_placement)?.active;
     let from = session.caller.ledger().len();
-    let death = cut(session, active, "which runs kv").await?;
+    let death = cut_power(session, active, "which runs kv").await?;
     if !(detection(session, &death).await? && takeover(session, &death, "takeover").await?) {
         return Ok(false);
     }
-    Ok(kept(session, &death, from, "takeover").await? && standby(session, "standby").await?)
+    Ok(check_loss(session, &death, from, "takeover").await? && standby(session, "standby").await?)
 }
 
 /// Waits until there are three living voters again: with a spare board, or with the dead one after its
@@ -119,40 +119,40 @@ pub(super) async fn voters_again(session: &mut Session) -> Outcome<bool> {
     let spare = session.testbed.boards.len() - dead.len() >= service::VOTERS;
     for at in dead.iter().filter(|_| !spare) {
         let name = session.testbed.boards[*at].name.clone();
-        session.timeline.now(&format!("{name} is started again: the mesh needs it as a voter"))?;
+        session.timeline.log(&format!("{name} is started again: the mesh needs it as a voter"))?;
         session.testbed.boards[*at].start()?;
     }
     let names: Vec<String> =
         dead.iter().map(|at| session.testbed.boards[*at].name.clone()).collect();
     // A dead board counts as a voter until it is declared down, so the old voters are not the result yet.
     let names = if spare { names } else { Vec::new() };
-    let since = Since::now(session.testbed.timeouts.voters());
-    let cured = |status: &Status| service::three_voters(status, &names);
-    let times = session.testbed.watch(since, None, cured).await?;
+    let since = Timer::now(session.testbed.timeouts.voters());
+    let has_voters = |status: &Status| service::three_voters(status, &names);
+    let times = session.testbed.watch(since, None, has_voters).await?;
     session
         .timeline
         .step("voters", None, &times, "three running boards are voters")
-        .map(|held| held && times.held())
+        .map(|passed| passed && times.in_time())
 }
 
 /// Kills the board of the master, with everything on it. Another master must be elected, and kv must answer.
 pub(super) async fn master_dies(session: &mut Session) -> Outcome<bool> {
     let Some(master) = service::master_board(&session.testbed).await else {
-        return session.timeline.fact("master", None, false, "a master is elected");
+        return session.timeline.check("master", None, false, "a master is elected");
     };
     let from = session.caller.ledger().len();
     let id = session.testbed.boards[master].id;
-    let seen = service::seen(&session.testbed).await.ok_or_else(nowhere)?;
-    let what = match (seen.active == master, seen.standby == Some(master)) {
+    let current = service::locate(&session.testbed).await.ok_or_else(no_placement)?;
+    let what = match (current.active == master, current.standby == Some(master)) {
         (true, _) => "the master, which also runs kv",
         (_, true) => "the master and the standby of kv",
         _ => "the master",
     };
-    let death = cut(session, master, what).await?;
+    let death = cut_power(session, master, what).await?;
     let name = session.testbed.boards[master].name.clone();
     let another =
         move |status: &Status| status.master.as_ref().is_some_and(|master| Some(master.node) != id);
-    let since = Since { start: death.at, timeout: session.testbed.timeouts.election() };
+    let since = Timer { start: death.at, timeout: session.testbed.timeouts.election() };
     let times = session.testbed.watch(since, Some(master), another).await?;
     let what = "a new master is elected";
     if !session.timeline.step("master", Some(&name), &times, what)? {
@@ -165,59 +165,58 @@ pub(super) async fn master_dies(session: &mut Session) -> Outcome<bool> {
         return Ok(false);
     }
     let timeouts = session.testbed.timeouts;
-    let on = session.caller.makes_progress(timeouts.takeover() + timeouts.fill()).await;
+    let works = session.caller.makes_progress(timeouts.takeover() + timeouts.standby()).await;
     let metrics = session.caller.metrics(death.at_us);
-    if !session.timeline.called("master", on, metrics, "kv still answers")? {
+    if !session.timeline.check_client("master", works, metrics, "kv still answers")? {
         return Ok(false);
     }
-    Ok(kept(session, &death, from, "master").await? && standby(session, "master").await?)
+    Ok(check_loss(session, &death, from, "master").await? && standby(session, "master").await?)
 }
 
-/// Moves the service as an operator does. Nothing may be lost, and the service may be silent only for a
-/// moment.
+/// Moves the service as an operator does. Nothing may be lost, and the service may be unavailable only for a moment.
 pub(super) async fn planned_move(session: &mut Session) -> Outcome<bool> {
-    let seen = service::seen(&session.testbed).await.ok_or_else(nowhere)?;
+    let current = service::locate(&session.testbed).await.ok_or_else(no_placement)?;
     let (from, at) = (session.caller.ledger().len(), unix_us());
-    session.timeline.now("the operator orders `failover kv`")?;
+    session.timeline.log("the operator orders `failover kv`")?;
     let moved = service::order_move(&session.testbed).await;
     let what = match &moved {
         Ok(moved) => format!("kv was moved to {}", moved.to.as_deref().unwrap_or("its standby")),
         Err(failure) => format!("kv was not moved: {}", failure.message),
     };
-    if !session.timeline.fact("move", None, moved.is_ok(), &what)? {
+    if !session.timeline.check("move", None, moved.is_ok(), &what)? {
         return Ok(false);
     }
     let first =
-        session.caller.answered_after(seen.epoch, session.testbed.timeouts.handover()).await;
-    let last = session.caller.ledger().last_of(seen.epoch);
+        session.caller.answered_after(current.epoch, session.testbed.timeouts.handover()).await;
+    let last = session.caller.ledger().last_of(current.epoch);
     let gap = first.zip(last).map(|(first, last)| first.at_us.saturating_sub(last.at_us) / 1000);
     session.timeline.metrics().move_ms = gap;
     let what = format!("the move paused the writes for {} ms", gap.unwrap_or_default());
     let pause = seconds(Duration::from_millis(gap.unwrap_or_default()));
     session.timeline.sum_up("Moved kv to another board", &format!("Writes paused for {pause}."));
-    if !session.timeline.fact("move", None, gap.is_some(), &what)? {
+    if !session.timeline.check("move", None, gap.is_some(), &what)? {
         return Ok(false);
     }
     let audit = session.audit(from.saturating_sub(WRITES_CHECKED), |_| true).await?;
     let metrics = session.caller.metrics(at);
     let what = format!("{} of {} acknowledged writes lost", audit.lost.len(), audit.all);
-    session.timeline.called("move", audit.lost.is_empty(), metrics, &what)?;
+    session.timeline.check_client("move", audit.lost.is_empty(), metrics, &what)?;
     standby(session, "move").await
 }
 
-async fn cut(session: &mut Session, board: usize, what: &str) -> Outcome<Death> {
+async fn cut_power(session: &mut Session, board: usize, what: &str) -> Outcome<Death> {
     let name = session.testbed.boards[board].name.clone();
-    let death = deaths::cut(session, board).await?;
+    let death = deaths::cut_power(session, board).await?;
     let processes = death.processes;
     let what = format!("{name}, {what}, loses power: kill -9 of its {processes} processes");
-    session.timeline.now(&what)?;
+    session.timeline.log(&what)?;
     Ok(death)
 }
 
 async fn detection(session: &mut Session, death: &Death) -> Outcome<bool> {
     let board = &session.testbed.boards[death.board];
     let (name, id) = (board.name.clone(), board.id);
-    let since = Since { start: death.at, timeout: session.testbed.timeouts.detection() };
+    let since = Timer { start: death.at, timeout: session.testbed.timeouts.detection() };
     let down = move |status: &Status| {
         status
             .nodes
@@ -235,7 +234,7 @@ async fn takeover(session: &mut Session, death: &Death, step: &'static str) -> O
     let Some(taken) = taken else {
         let limit = seconds(session.testbed.timeouts.takeover());
         let what = format!("its standby has not answered within {limit}");
-        return session.timeline.fact(step, None, false, &what);
+        return session.timeline.check(step, None, false, &what);
     };
     let metrics = session.timeline.metrics();
     if metrics.takeover.is_none() {
@@ -256,10 +255,10 @@ async fn takeover(session: &mut Session, death: &Death, step: &'static str) -> O
         taken.first_answer_ms,
         taken.first_write_ms
     );
-    session.timeline.fact(step, None, true, &what)
+    session.timeline.check(step, None, true, &what)
 }
 
-async fn kept(
+async fn check_loss(
     session: &mut Session,
     death: &Death,
     from: usize,
@@ -280,19 +279,19 @@ async fn kept(
         age.unwrap_or_default()
     );
     let metrics = session.caller.metrics(death.at_us);
-    session.timeline.called(step, loss.held, metrics, &what)
+    session.timeline.check_client(step, loss.passed, metrics, &what)
 }
 
 /// Waits until all boards know that the service runs and has a living standby that could take over.
 pub(super) async fn standby(session: &mut Session, step: &'static str) -> Outcome<bool> {
-    let since = Since::now(session.testbed.timeouts.fill());
+    let since = Timer::now(session.testbed.timeouts.standby());
     let times = session.testbed.watch(since, None, service::protected).await?;
-    let standby = service::seen(&session.testbed).await.and_then(|seen| seen.standby);
+    let standby = service::locate(&session.testbed).await.and_then(|current| current.standby);
     let name = standby.map(|at| session.testbed.boards[at].name.clone());
     let what = format!("the standby of kv, {}, is ready", name.as_deref().unwrap_or("none"));
     session.timeline.step(step, name.as_deref(), &times, &what)
 }
 
-pub(super) fn nowhere() -> Failure {
+pub(super) fn no_placement() -> Failure {
     Failure::failed("no board knows where the service is")
 }

@@ -39,7 +39,7 @@ pub(super) struct Testbed {
 
 /// The start and the time limit of a wait.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Since {
+pub(super) struct Timer {
     /// The start of the measurement.
     pub(super) start: Instant,
     /// The time limit.
@@ -55,7 +55,7 @@ pub(super) struct Times {
     pub(super) timeout: Duration,
 }
 
-impl Since {
+impl Timer {
     /// Starts now.
     pub(super) fn now(timeout: Duration) -> Self {
         Self { start: Instant::now(), timeout }
@@ -64,13 +64,13 @@ impl Since {
 
 impl Times {
     /// Whether every board was in time.
-    pub(super) fn held(&self) -> bool {
+    pub(super) fn in_time(&self) -> bool {
         self.all.iter().all(|(_, time)| time.is_some())
     }
 
     /// The time of the slowest board, if every board was in time.
     pub(super) fn last(&self) -> Option<Duration> {
-        self.all.iter().filter_map(|(_, time)| *time).max().filter(|_| self.held())
+        self.all.iter().filter_map(|(_, time)| *time).max().filter(|_| self.in_time())
     }
 }
 
@@ -82,12 +82,12 @@ pub(super) struct Folder {
 }
 
 impl Testbed {
-    /// Creates the folder for all boards. Starts none. `apart`: each board has an address of its own, so that all can answer on
-    /// one port.
+    /// Creates the folder for all boards. Starts none. With `own_ips`, each board has an IP address of its own, so that
+    /// all can answer on one port.
     ///
     /// # Errors
     /// The folder cannot be created.
-    pub(super) fn new(args: &MeshArgs, seed: u64, apart: bool) -> Outcome<Self> {
+    pub(super) fn new(args: &MeshArgs, seed: u64, own_ips: bool) -> Outcome<Self> {
         let prefix = format!("hedgerow-demo-{seed}-");
         let private = Permissions::from_mode(0o700);
         let made =
@@ -100,9 +100,9 @@ impl Testbed {
             Failure::new(Exit::Folder, "data-folder", message)
         })?;
         let names = (1..).map(|number| format!("pi-{number}"));
-        let mut testbed = Self::in_folder(Folder { path, keep: args.keep }, args, names, apart);
-        // Free on all addresses, so that no client gets to another program.
-        testbed.published = free_port(Ipv4Addr::UNSPECIFIED).filter(|_| apart);
+        let mut testbed = Self::in_folder(Folder { path, keep: args.keep }, args, names, own_ips);
+        // The port must be free on all addresses, so that no client reaches another program.
+        testbed.published = free_port(Ipv4Addr::UNSPECIFIED).filter(|_| own_ips);
         Ok(testbed)
     }
 
@@ -111,12 +111,12 @@ impl Testbed {
         folder: Folder,
         args: &MeshArgs,
         names: impl Iterator<Item = String>,
-        apart: bool,
+        own_ips: bool,
     ) -> Self {
         let preset = args.preset.preset().name;
         // All of 127.0.0.0/8 leads to this computer, and no two demos have the same part of it.
         let [.., a, b] = std::process::id().to_be_bytes();
-        let host = |number: u8| match apart {
+        let host = |number: u8| match own_ips {
             true => Ipv4Addr::new(127, a, b, number + 1),
             false => Ipv4Addr::LOCALHOST,
         };
@@ -169,14 +169,14 @@ impl Testbed {
         ROUND_PER_BOARD * u32::try_from(self.boards.len()).unwrap_or(u32::MAX)
     }
 
-    /// Asks every running board except `except` until its answer is as `awaited`. Measures each board from
-    /// its `start`.
+    /// Polls every running board except `except` until its status satisfies `awaited`. Measures the time of each board
+    /// from `since.start`.
     ///
     /// # Errors
     /// The process of a board ended.
     pub(super) async fn watch(
         &mut self,
-        since: Since,
+        since: Timer,
         except: Option<usize>,
         awaited: impl Fn(&Status) -> bool,
     ) -> Outcome<Times> {
@@ -192,7 +192,7 @@ impl Testbed {
     /// Its process ended.
     pub(super) async fn watch_one(
         &mut self,
-        since: Since,
+        since: Timer,
         at: usize,
         awaited: impl Fn(&Status) -> bool,
     ) -> Outcome<Times> {
@@ -201,16 +201,16 @@ impl Testbed {
 
     async fn watch_these(
         &mut self,
-        since: Since,
+        since: Timer,
         watched: &[usize],
         awaited: impl Fn(&Status) -> bool,
     ) -> Outcome<Times> {
-        let Since { start, timeout } = since;
+        let Timer { start, timeout } = since;
         let mut times: Vec<Option<Duration>> = vec![None; self.boards.len()];
         while start.elapsed() < timeout && watched.iter().any(|at| times[*at].is_none()) {
             for at in watched {
                 if let Some(status) = self.boards[*at].ended() {
-                    return Err(self.boards[*at].broken(&format!("ended unexpectedly, {status}")));
+                    return Err(self.boards[*at].failure(&format!("ended unexpectedly, {status}")));
                 }
             }
             let pending = watched.iter().filter(|at| times[**at].is_none());
@@ -242,7 +242,8 @@ impl Testbed {
     }
 }
 
-/// The folder in which a demo makes its own. A board whose files are in memory cannot vote, and `/tmp` often is in memory.
+/// The parent folder for the folder of a demo. A board whose files are in memory cannot vote, and `/tmp` often is in
+/// memory.
 ///
 /// # Errors
 /// Both usual folders are in memory.

@@ -1,5 +1,4 @@
-//! How long each step may take. The times follow from the preset of the leases, with reserve for a busy
-//! computer.
+//! How long each step may take. The times follow from the preset of the leases, with a margin for a busy computer.
 //!
 //! The product needs these times when nothing disturbs it. The demo waits [`SLACK`] times as long before a
 //! step counts as failed.
@@ -8,9 +7,9 @@ use std::time::Duration;
 
 use hedgerow_core::base::promises::{Preset, promised};
 
-/// The reserve for a debug build on a busy computer.
+/// The safety factor for a debug build on a busy computer.
 const SLACK: u32 = 6;
-/// Probes, the request to the other observers, and the wait for refutation.
+/// The time to detect a failure: probes, the request to the other observers, and the wait for refutation.
 const DETECTION: Duration = Duration::from_secs(8);
 /// Starting a process, a few fsyncs, a few round trips.
 const WORK: Duration = Duration::from_secs(2);
@@ -46,7 +45,7 @@ impl Timeouts {
     }
 
     /// Until a new standby was chosen and has the state.
-    pub(super) fn fill(self) -> Duration {
+    pub(super) fn standby(self) -> Duration {
         (DETECTION + WORK * 2) * SLACK
     }
 
@@ -61,13 +60,13 @@ impl Timeouts {
     }
 
     /// A read from the service, which answers at once or not at all.
-    pub(super) fn question(self) -> Duration {
+    pub(super) fn read(self) -> Duration {
         self.0.heartbeat * 2
     }
 
     /// An agent may be away for this long, and its services keep running. The time is shorter than a lease: a
     /// part of the lease is over when the agent dies, and the new agent must renew it.
-    pub(super) fn absence(self) -> Duration {
+    pub(super) fn agent_downtime(self) -> Duration {
         self.0.stall_max()
     }
 }

@@ -1,8 +1,8 @@
 //! `hedgerow trial`: repeats one step of the demo to measure it.
 //!
-//! The mesh and the service are started once. After each run the dead board is started again, and the next
-//! run begins when the mesh is complete. All choices follow from the printed seed. Each run prints one line
-//! to standard error, and the summary is the answer.
+//! The mesh and the service are started once. After each run the dead board is started again, and the next run begins
+//! when the mesh has recovered. All choices follow from the printed seed. Each run prints one line to standard error,
+//! and the summary goes to standard output.
 
 mod deaths;
 mod moves;
@@ -23,7 +23,7 @@ use crate::tools::demo;
 
 /// Enough connections to have several writes in progress at any moment: some hundred writes a second.
 const LOAD: Load = Load { connections: 16, every: Duration::from_millis(40) };
-/// With fewer writes, a trial of losses says little.
+/// At a lower write rate, a measurement of losses is not meaningful.
 const WRITES_PER_SECOND_MIN: u64 = 200;
 
 /// The results of a trial.
@@ -41,9 +41,9 @@ pub(crate) struct Summary {
     pub(crate) seed: u64,
     /// The number of runs.
     pub(crate) runs: u32,
-    /// Whether everything held in every run.
+    /// Whether every check passed in every run.
     pub(crate) held: bool,
-    /// The conditions that did not hold.
+    /// The failed checks.
     pub(crate) not_held: Vec<String>,
     /// The metrics, by name.
     #[serde(rename = "figures")]
@@ -91,7 +91,7 @@ impl Summary {
         }
     }
 
-    /// Records and prints a condition that did not hold.
+    /// Records and prints a failed check.
     fn fails(&mut self, what: String) {
         eprintln!("FAILED: {what}");
         self.not_held.push(what);
@@ -135,7 +135,7 @@ pub(super) async fn run_steps(
     kind: TrialKind,
     runs: u32,
 ) -> Outcome<Summary> {
-    let begun = script::gather(session).await?
+    let begun = script::form_mesh(session).await?
         && steps::voters_again(session).await?
         && steps::begin(session).await?
         && demo::deaths::healthy(session).await?;

@@ -1,4 +1,4 @@
-//! `demo --update`: good and bad releases of a service, and then of the program, while clients ask.
+//! `demo --update`: good and bad releases of a service, and then of the program, while clients send requests.
 
 mod page;
 mod visitors;
@@ -38,21 +38,21 @@ pub(super) async fn run_steps(session: &mut Session, size_mb: Option<u32>) -> Ou
         .for_each(|(board, c)| board.host = Ipv4Addr::new(127, a, b, c));
     session.testbed.boards[CANARY].label = Some("ring=canary");
     session.testbed.published = None;
-    if !script::gather(session).await? {
+    if !script::form_mesh(session).await? {
         return Ok(());
     }
     update(session, &["init"]).await?;
-    let held = match size_mb {
+    let passed = match size_mb {
         Some(size_mb) => spread(session, u64::from(size_mb) * 1_000_000).await?,
-        None => steps::voters_again(session).await? && story(session).await?,
+        None => steps::voters_again(session).await? && run_releases(session).await?,
     };
-    if held {
+    if passed {
         session.timeline.complete(POLL_INTERVAL);
     }
     Ok(())
 }
 
-async fn story(session: &mut Session) -> Outcome<bool> {
+async fn run_releases(session: &mut Session) -> Outcome<bool> {
     let port = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))
         .and_then(|it| it.local_addr())
         .map_err(fault)?
@@ -61,21 +61,21 @@ async fn story(session: &mut Session) -> Outcome<bool> {
     let visitors = Visitors::start(
         session.testbed.boards.iter().map(|board| (board.host, port).into()).collect(),
     );
-    let held = first.rollout_state() == RolloutState::Done && visitors.all_show("version 1").await;
-    if !session.timeline.fact("everywhere", None, held, "every board serves version 1")? {
+    let passed = first.rollout_state() == RolloutState::Done && visitors.all_show("version 1").await;
+    if !session.timeline.check("everywhere", None, passed, "every board serves version 1")? {
         return Ok(false);
     }
 
     let canary = session.testbed.boards[CANARY].name.clone();
-    session.timeline.now(&format!("version 2: first the canary {canary}, then 60%, then all"))?;
+    session.timeline.log(&format!("version 2: first the canary {canary}, then 60%, then all"))?;
     let second = release(session, port, Some("version 2"), &WAVES).await?;
-    let held = second.rollout_state() == RolloutState::Done
+    let passed = second.rollout_state() == RolloutState::Done
         && visitors.all_show("version 2").await
         && visitors.first_with("version 2") == Some(CANARY);
-    session.timeline.fact(
+    session.timeline.check(
         "waves",
         None,
-        held,
+        passed,
         "every board serves version 2, and the canary did so first",
     )?;
 
@@ -83,10 +83,10 @@ async fn story(session: &mut Session) -> Outcome<bool> {
         .timeline
         .sum_up("Released version 2 in waves", "The canary got it first, then all boards.");
 
-    session.timeline.now("version 3 is broken: it has no page")?;
+    session.timeline.log("version 3 is broken: it has no page")?;
     let third = release(session, port, None, &WAVES).await?;
     let why = third.boards.first().map(|it| it.why.clone()).unwrap_or_default();
-    session.timeline.fact(
+    session.timeline.check(
         "rollback",
         Some(&canary),
         third.rollout_state() == RolloutState::Halted,
@@ -95,7 +95,7 @@ async fn story(session: &mut Session) -> Outcome<bool> {
     session
         .timeline
         .sum_up("Released a broken version 3", "The canary rolled it back. No other board got it.");
-    tally(session, &visitors, "so far")?;
+    check_requests(session, &visitors, "so far")?;
 
     if !service::run(session).await? {
         return Ok(false);
@@ -105,18 +105,18 @@ async fn story(session: &mut Session) -> Outcome<bool> {
         .timeline
         .sum_up("Updated Hedgerow itself", "All boards got the new program. No service restarted.");
     let third = follow(session, "web").await?.0;
-    let held = third.boards.iter().skip(1).all(|it| it.phase == Phase::Waiting)
+    let passed = third.boards.iter().skip(1).all(|it| it.phase == Phase::Waiting)
         && visitors.all_show("version 2").await;
-    session.timeline.fact(
+    session.timeline.check(
         "halt",
         None,
-        held,
+        passed,
         "version 3 reached no other board, and every board serves version 2",
     )?;
     let counts = visitors.counts().0;
     let result = format!("{} of {} requests failed.", counts.failed, counts.requests);
     session.timeline.sum_up("Sent requests all the time", &result);
-    tally(session, &visitors, "in all")
+    check_requests(session, &visitors, "in all")
 }
 
 /// Releases the service `web` with this page.
@@ -144,7 +144,7 @@ async fn release(
 }
 
 async fn program(session: &mut Session) -> Outcome<bool> {
-    session.timeline.now("the program updates itself, board by board")?;
+    session.timeline.log("the program updates itself, board by board")?;
     let next = session.testbed.folder().join("hedgerow");
     std::env::current_exe().and_then(|this| fs::copy(this, &next)).map_err(fault)?;
     fs::File::options()
@@ -161,17 +161,17 @@ async fn program(session: &mut Session) -> Outcome<bool> {
         .boards
         .iter()
         .all(|board| processes::is_run(&board.home.join("program/hedgerow")));
-    session.timeline.fact(
+    session.timeline.check(
         "program",
         None,
         is_done && is_new,
         "every board runs the new program",
     )?;
-    let held = !before.is_empty() && processes::with_services(session.testbed.folder()) == before;
-    session.timeline.fact(
+    let passed = !before.is_empty() && processes::with_services(session.testbed.folder()) == before;
+    session.timeline.check(
         "no-restart",
         None,
-        held,
+        passed,
         &format!("all {} processes of web and kv have kept their ids", before.len()),
     )
 }
@@ -192,7 +192,7 @@ async fn spread(session: &mut Session, bytes: u64) -> Outcome<bool> {
         session.testbed.boards.len() - 1
     );
     session.timeline.sum_up("Released a large file", &format!("All boards had it after {all}."));
-    session.timeline.fact(
+    session.timeline.check(
         "spread",
         None,
         last.rollout_state() == RolloutState::Done && sent <= 3 * bytes,
@@ -200,7 +200,7 @@ async fn spread(session: &mut Session, bytes: u64) -> Outcome<bool> {
     )
 }
 
-/// Shows a rollout until it ends. Returns its end, and when half of the boards had committed.
+/// Shows a rollout until it ends. Returns its final status, and when half of the boards had committed.
 async fn follow(session: &mut Session, name: &str) -> Outcome<(ReleaseStatus, Instant)> {
     let (began, mut shown, mut half) = (Instant::now(), String::new(), None);
     while began.elapsed() < TIMEOUT {
@@ -209,7 +209,7 @@ async fn follow(session: &mut Session, name: &str) -> Outcome<(ReleaseStatus, In
             session.testbed.boards[0].client().get("/v1/updates").await.unwrap_or_default();
         if let Some(it) = status.releases.into_iter().find(|it| it.release.name == name) {
             if std::mem::replace(&mut shown, progress(&it)) != shown {
-                session.timeline.now(&shown)?;
+                session.timeline.log(&shown)?;
             }
             if 2 * it.boards.iter().filter(|board| board.phase == Phase::Committed).count()
                 >= it.boards.len()
@@ -222,16 +222,16 @@ async fn follow(session: &mut Session, name: &str) -> Outcome<(ReleaseStatus, In
         }
         sleep(POLL_INTERVAL).await;
     }
-    Err(session.testbed.boards[0].broken(&format!("the rollout does not end: {shown}")))
+    Err(session.testbed.boards[0].failure(&format!("the rollout does not end: {shown}")))
 }
 
-fn tally(session: &mut Session, visitors: &Visitors, when: &str) -> Outcome<bool> {
+fn check_requests(session: &mut Session, visitors: &Visitors, when: &str) -> Outcome<bool> {
     let (counts, per_second) = visitors.counts();
     let what = format!(
         "{when} {} requests, {per_second} a second: {} failed, {} needed a second board",
         counts.requests, counts.failed, counts.repeated
     );
-    session.timeline.fact("requests", None, counts.failed == 0 && per_second >= 50, &what)
+    session.timeline.check("requests", None, counts.failed == 0 && per_second >= 50, &what)
 }
 
 async fn add(session: &Session, source: &Path, options: &[&str]) -> Outcome {

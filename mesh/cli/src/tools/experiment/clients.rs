@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::protocol::{self, HEARTBEAT, Job, Order, REPORT_BYTES_MAX, Report, SILENCE_MAX};
+use super::protocol::{self, HEARTBEAT, Job, Order, REPORT_BYTES_MAX, Report, READ_TIMEOUT};
 use super::rate::{Rate, Share};
 use super::record::{Kind, Recorder};
 use super::script::Group;
@@ -77,8 +77,8 @@ impl Clients {
         self.orders.send_replace(Some(Order::Finish));
     }
 
-    /// The clients give up their open requests.
-    pub(super) fn cut(&self) {
+    /// The clients cancel their open requests.
+    pub(super) fn abort(&self) {
         self.orders.send_replace(None);
     }
 
@@ -150,7 +150,7 @@ impl Link {
         let task = Task::Exec(List::capped(COMMAND.map(Text::capped)));
         let channel = remote::begin(context, &board, task).await?;
         let mut reader = Reader { board, output: Vec::new(), stderr: Vec::new() };
-        // If the board has refused, its reason is still to be read.
+        // If the board has refused, the next read returns its reason.
         let _ = send(&channel, &Order::Prepare(job)).await;
         match reader.next(&channel).await? {
             Some(Report::Ready) => Ok(Self { channel, reader }),
@@ -165,11 +165,11 @@ impl Link {
         record: Recorder,
     ) {
         let Self { channel, mut reader } = self;
-        let talk = async {
+        let sending = async {
             let _ = forward(&channel, record.now(), orders).await;
             pending().await
         };
-        let listen = async {
+        let receiving = async {
             while let Some(report) = reader.next(&channel).await? {
                 match report {
                     Report::Second(second, tally) => record.count(&name, second, &tally),
@@ -183,7 +183,7 @@ impl Link {
             }
             Ok(())
         };
-        let ended: Outcome = tokio::select! { ended = talk => ended, ended = listen => ended };
+        let ended: Outcome = tokio::select! { ended = sending => ended, ended = receiving => ended };
         if let Err(failure) = ended {
             record.note_flaw(&format!("clients of {name} are lost: {}", failure.message));
         }
@@ -225,8 +225,8 @@ impl Reader {
                 return report.map(Some).map_err(|_| self.not_understood());
             }
             let name = &self.board.name;
-            let silent = |_| Failure::new(Exit::Failed, "unreachable", format!("{name} is silent"));
-            match timeout(SILENCE_MAX, channel.receive()).await.map_err(silent)? {
+            let timed_out = |_| Failure::new(Exit::Failed, "unreachable", format!("{name} is silent"));
+            match timeout(READ_TIMEOUT, channel.receive()).await.map_err(timed_out)? {
                 Ok(Frame::Output(bytes)) if self.output.len() <= REPORT_BYTES_MAX => {
                     self.output.extend_from_slice(&bytes);
                 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::record::{BoardSample, Record};
 
-/// The watts of a board. Between `idle` and `busy`, they follow its CPU in a straight line.
+/// The power model of a board, in watts. The power rises linearly with the CPU load from `idle` to `busy`.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct Model {
     pub(super) idle: f64,
@@ -18,8 +18,8 @@ pub(super) struct Model {
 
 #[derive(Debug, Default)]
 pub(super) struct Models {
-    /// For the boards without one of their own.
-    pub(super) usual: Option<Model>,
+    /// The model for boards without a model of their own.
+    pub(super) fallback: Option<Model>,
     pub(super) own: BTreeMap<NodeId, Model>,
 }
 
@@ -44,7 +44,7 @@ impl Models {
         if let Some(watts) = board.watts {
             return Watts::Measured(watts);
         }
-        let modelled = self.own.get(&board.node).or(self.usual.as_ref()).and_then(|it| {
+        let modelled = self.own.get(&board.node).or(self.fallback.as_ref()).and_then(|it| {
             let awake = it.idle + (it.busy - it.idle) * board.cpu.unwrap_or(0.0).clamp(0.0, 1.0);
             // A board that is down may be off, or may hang at full power.
             if board.is_asleep() { it.asleep } else { board.is_awake().then_some(awake) }
@@ -83,7 +83,7 @@ pub(super) fn so_far(record: &Record) -> impl Iterator<Item = Energy> {
     })
 }
 
-/// A sample says nothing about a longer time before it.
+/// If two samples are further apart, the energy between them counts as unknown.
 pub(super) const GAP_SECONDS: f64 = 10.0;
 
 #[cfg(test)]
@@ -99,7 +99,7 @@ mod tests {
         let node = |seed| Keypair::from_seed(&[seed; 32]).public();
         let board = |seed, state, cpu, watts| BoardSample { node: node(seed), state, cpu, watts };
         let mut record = Record::default();
-        record.models.usual = Some(Model { idle: 3.0, busy: 6.0, asleep: Some(0.5) });
+        record.models.fallback = Some(Model { idle: 3.0, busy: 6.0, asleep: Some(0.5) });
         record.models.own.insert(node(5), Model { idle: 10.0, busy: 20.0, asleep: None });
         for second in [0.0, 4.0, 9.0, 60.0] {
             let boards = vec![

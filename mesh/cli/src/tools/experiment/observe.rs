@@ -10,12 +10,12 @@ use hedgerow::control::schema::{
 use hedgerow_core::base::id::NodeId;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
-use super::record::{Balanced, BoardSample, Kind, Recorder, Sample, ServiceSample};
+use super::record::{BalancerStats, BoardSample, Kind, Recorder, Sample, ServiceSample};
 use crate::base::client::Client;
 use crate::base::exit::Outcome;
 use crate::operations::events::is_routine;
 
-/// Boards measure no more often.
+/// Boards do not update their metrics more often than this.
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct Sampler {
@@ -33,15 +33,15 @@ impl Sampler {
     pub(super) async fn run(&mut self) -> Infallible {
         let mut ticks = interval_at(Instant::now() + SAMPLE_INTERVAL, SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut is_blind = false;
+        let mut is_failing = false;
         loop {
             ticks.tick().await;
             let failure = self.sample().await.err();
-            if let Some(failure) = failure.as_ref().filter(|_| !is_blind) {
+            if let Some(failure) = failure.as_ref().filter(|_| !is_failing) {
                 let text = format!("the mesh gives no figures: {}", failure.message);
                 self.record.note(Kind::Warning, &text);
             }
-            is_blind = failure.is_some();
+            is_failing = failure.is_some();
         }
     }
 
@@ -81,12 +81,12 @@ impl Sampler {
     }
 
     /// Adds what the board has counted since its last answer. Its first answer has the requests before the experiment.
-    fn count_traffic(&mut self, board: &BoardTelemetry, sums: &mut BTreeMap<String, Balanced>) {
+    fn count_traffic(&mut self, board: &BoardTelemetry, sums: &mut BTreeMap<String, BalancerStats>) {
         let Some(before) = self.traffic.insert(board.node, board.traffic.clone()) else { return };
         let before = BTreeMap::from_iter(before.iter().map(|it| (key(it), it)));
         for now in &board.traffic {
-            let was = before.get(&key(now)).copied();
-            sums.entry(now.service.clone()).or_default().add(since(was, now));
+            let previous = before.get(&key(now)).copied();
+            sums.entry(now.service.clone()).or_default().add(since(previous, now));
         }
     }
 }
@@ -95,20 +95,20 @@ fn key(port: &PortTraffic) -> [&str; 3] {
     [&port.service, &port.instance, &port.port]
 }
 
-fn since(was: Option<&PortTraffic>, now: &PortTraffic) -> Balanced {
-    let sums = |it: &PortTraffic| Balanced {
+fn since(previous: Option<&PortTraffic>, now: &PortTraffic) -> BalancerStats {
+    let sums = |it: &PortTraffic| BalancerStats {
         requests: it.requests.iter().map(|count| *count as f64).sum(),
         latency_ms: it.latency_sum_us as f64 / 1e3,
         queue_ms: it.queue_sum_us as f64 / 1e3,
     };
     let now = sums(now);
-    // A counter that has become smaller has begun again.
-    let is_earlier = |was: &Balanced| was.requests <= now.requests && was.queue_ms <= now.queue_ms;
-    let was = was.map(sums).filter(is_earlier).unwrap_or_default();
-    Balanced {
-        requests: now.requests - was.requests,
-        latency_ms: now.latency_ms - was.latency_ms,
-        queue_ms: now.queue_ms - was.queue_ms,
+    // A counter that has become smaller was reset.
+    let is_earlier = |previous: &BalancerStats| previous.requests <= now.requests && previous.queue_ms <= now.queue_ms;
+    let previous = previous.map(sums).filter(is_earlier).unwrap_or_default();
+    BalancerStats {
+        requests: now.requests - previous.requests,
+        latency_ms: now.latency_ms - previous.latency_ms,
+        queue_ms: now.queue_ms - previous.queue_ms,
     }
 }
 
@@ -121,14 +121,14 @@ pub(super) async fn newest_event_ms(client: &Client) -> Outcome<u64> {
     Ok(newest)
 }
 
-/// Notes each event after `seen_ms` when it arrives.
+/// Records each event after `seen_ms` when it arrives.
 pub(super) async fn follow_events(
     client: &Client,
     record: &Recorder,
     mut seen_ms: u64,
 ) -> Infallible {
     loop {
-        // Each stream begins with the past. The sampler reports a board that does not answer.
+        // Each stream first replays past events. The sampler reports a board that does not answer.
         let past_ms = seen_ms;
         if let Ok(mut lines) = client.stream("/v1/events?follow=true").await {
             while let Ok(Some(line)) = lines.next().await {
@@ -155,10 +155,10 @@ mod tests {
             it.latency_sum_us = 3 * it.queue_sum_us;
             it
         };
-        let means = |it: Balanced| (it.mean_queue_ms(), it.mean_processing_ms());
-        let was = counted(100, 100);
-        assert_eq!(means(since(Some(&was), &counted(110, 150))), (Some(5.0), Some(10.0)));
-        assert_eq!(means(since(Some(&was), &counted(2, 8))), (Some(4.0), Some(8.0)));
-        assert_eq!(means(since(Some(&was), &was)), (None, None));
+        let means = |it: BalancerStats| (it.mean_queue_ms(), it.mean_processing_ms());
+        let previous = counted(100, 100);
+        assert_eq!(means(since(Some(&previous), &counted(110, 150))), (Some(5.0), Some(10.0)));
+        assert_eq!(means(since(Some(&previous), &counted(2, 8))), (Some(4.0), Some(8.0)));
+        assert_eq!(means(since(Some(&previous), &previous)), (None, None));
     }
 }

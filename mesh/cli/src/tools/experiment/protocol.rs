@@ -1,4 +1,4 @@
-//! What an experiment and its clients say to each other: one JSON value on each line of the clients' input and output.
+//! The messages between an experiment and its clients: one JSON value on each line of the clients' input and output.
 
 use std::io::{self, BufRead as _, Read as _};
 use std::net::IpAddr;
@@ -13,13 +13,13 @@ use super::tally::Tally;
 /// Each side sends a line at least this often.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
 /// Each side closes the connection after this time without a line.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// More than a rate with the longest trace.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The size limit of an order. A rate with the longest trace fits.
 pub(super) const ORDER_BYTES_MAX: usize = 2 << 20;
-/// More than a tally with all buckets.
+/// The size limit of a report. A `Tally` with all histogram buckets fits.
 pub(super) const REPORT_BYTES_MAX: usize = 64 << 10;
 
-/// To the clients. At the end of their input, they give up their open requests, report, and end.
+/// A message to the clients. At the end of their input, they cancel their open requests, report, and exit.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Order {
     /// The first order.
@@ -32,7 +32,7 @@ pub(super) enum Order {
     Finish,
 }
 
-/// From the clients.
+/// A message from the clients.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Report {
     Ready,
@@ -61,7 +61,7 @@ pub(super) struct Requests {
     pub(super) path: String,
     /// Counts from the time at which a request is due.
     pub(super) timeout: Duration,
-    /// The most connections of one board.
+    /// The maximum number of connections of one board.
     pub(super) connections: u16,
     pub(super) spacing: Spacing,
 }

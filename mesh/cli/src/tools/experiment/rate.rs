@@ -44,7 +44,7 @@ impl Rate {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Spacing {
     Even,
-    /// As from many users who know nothing of each other.
+    /// Random gaps, as with many independent users.
     Poisson,
 }
 
@@ -62,8 +62,8 @@ pub(super) struct Arrivals {
     /// None: the spacing is even.
     rng: Option<blake3::OutputReader>,
     second: f64,
-    /// The area below the rate from `second` to the next request.
-    lacking: f64,
+    /// The integral of the rate from `second` to the next request.
+    remaining: f64,
 }
 
 /// A time at which the sender must wake up, in seconds since the rate was set.
@@ -82,10 +82,10 @@ impl Arrivals {
         let rng = (spacing == Spacing::Poisson).then(|| hasher.finalize_xof());
         let boards = f64::from(share.of.max(1));
         // With even spacing, the boards take turns.
-        let lacking = (f64::from(share.index) + 0.5) / boards;
-        let mut arrivals = Self { rate, boards, rng, second: 0.0, lacking };
+        let remaining = (f64::from(share.index) + 0.5) / boards;
+        let mut arrivals = Self { rate, boards, rng, second: 0.0, remaining };
         if spacing == Spacing::Poisson {
-            arrivals.lacking = arrivals.gap();
+            arrivals.remaining = arrivals.gap();
         }
         arrivals
     }
@@ -93,18 +93,18 @@ impl Arrivals {
     pub(super) fn next(&mut self) -> Tick {
         for _ in 0..STEPS_AHEAD_MAX {
             let rate = self.rate.at(self.second + STEP_SECONDS / 2.0) / self.boards;
-            if rate * STEP_SECONDS > self.lacking {
-                self.second += self.lacking / rate;
-                self.lacking = self.gap();
+            if rate * STEP_SECONDS > self.remaining {
+                self.second += self.remaining / rate;
+                self.remaining = self.gap();
                 return Tick { second: self.second, is_due: true };
             }
-            self.lacking -= rate * STEP_SECONDS;
+            self.remaining -= rate * STEP_SECONDS;
             self.second += STEP_SECONDS;
         }
         Tick { second: self.second, is_due: false }
     }
 
-    /// The area between two requests. Its mean is 1.
+    /// The integral of the rate between two requests. Its mean is 1.
     fn gap(&mut self) -> f64 {
         let Some(rng) = &mut self.rng else { return 1.0 };
         let mut bytes = [0; 4];

@@ -1,4 +1,4 @@
-//! All that an experiment has seen. Times count from its beginning.
+//! All data that an experiment has collected. Times are relative to its start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
@@ -9,14 +9,14 @@ use hedgerow::control::schema::BoardState;
 use hedgerow_core::base::id::NodeId;
 
 use super::energy::Models;
-use super::protocol::SILENCE_MAX;
+use super::protocol::READ_TIMEOUT;
 use super::tally::Tally;
 use crate::base::text;
 
 #[derive(Debug, Default)]
 pub(super) struct Record {
     pub(super) title: String,
-    /// The latency that 95 % of the requests should keep.
+    /// The target for the 95th percentile of the latency.
     pub(super) target: Option<Duration>,
     pub(super) models: Models,
     /// The services that the script names. Only these are sampled.
@@ -61,16 +61,16 @@ pub(super) struct BoardSample {
 #[derive(Debug)]
 pub(super) struct ServiceSample {
     pub(super) name: String,
-    /// Those that run.
+    /// The number of running instances.
     pub(super) instances: usize,
     /// Cores, for all instances together.
     pub(super) cpu: Option<f64>,
-    pub(super) balanced: Balanced,
+    pub(super) balanced: BalancerStats,
 }
 
 /// What the balancers of all boards have counted.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
-pub(super) struct Balanced {
+pub(super) struct BalancerStats {
     pub(super) requests: f64,
     pub(super) latency_ms: f64,
     pub(super) queue_ms: f64,
@@ -91,7 +91,7 @@ pub(super) enum Kind {
     Sleep,
     /// The text of `mark`.
     Mark,
-    /// An order is carried out.
+    /// An order has completed.
     Done,
     /// An event of the mesh.
     Mesh,
@@ -120,7 +120,7 @@ impl BoardSample {
     }
 }
 
-impl Balanced {
+impl BalancerStats {
     pub(super) fn add(&mut self, other: Self) {
         self.requests += other.requests;
         self.latency_ms += other.latency_ms;
@@ -131,7 +131,7 @@ impl Balanced {
         (self.requests > 0.0).then(|| self.queue_ms / self.requests)
     }
 
-    /// From leaving the queue to the head of the answer.
+    /// The mean time from leaving the queue to the response header.
     pub(super) fn mean_processing_ms(&self) -> Option<f64> {
         (self.requests > 0.0).then(|| (self.latency_ms - self.queue_ms).max(0.0) / self.requests)
     }
@@ -169,7 +169,7 @@ impl Recorder {
     pub(super) fn count(&self, group: &str, second: u32, tally: &Tally) {
         let mut record = self.lock();
         // The second comes from another board, and decides how many rows there are.
-        if record.is_full() || u64::from(second) > (self.now() + SILENCE_MAX).as_secs() {
+        if record.is_full() || u64::from(second) > (self.now() + READ_TIMEOUT).as_secs() {
             return;
         }
         let Some(group) = record.groups.get_mut(group) else { return };
@@ -212,7 +212,7 @@ pub(super) fn print_note(text: &str) {
     let _ = writeln!(io::stderr(), "{}", text::for_terminal(text));
 }
 
-/// In units of about 16 bytes, as the next three. That is about 130 MB.
+/// The size limit of the record, about 130 MB. This constant and the next three are in units of about 16 bytes.
 const SIZE_MAX: usize = 8_000_000;
 const TALLY_SIZE: usize = 24;
 const SAMPLE_SIZE: usize = 6;

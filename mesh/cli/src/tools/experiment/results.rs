@@ -1,4 +1,4 @@
-//! The files that an experiment leaves: four tables, and one page.
+//! The result files of an experiment: four CSV tables, and one HTML page.
 
 mod charts;
 mod csv;
@@ -40,11 +40,11 @@ impl Folder {
     ///
     /// # Errors
     /// The folder cannot be written, or it has results already.
-    pub(super) fn make(given: Option<PathBuf>, name: &str) -> Outcome<Self> {
+    pub(super) fn make(requested: Option<PathBuf>, name: &str) -> Outcome<Self> {
         let begun = Timestamp::now();
         let time = begun.to_zoned_datetime(TimeZone::system());
         let path =
-            given.unwrap_or_else(|| format!("{name}-{}", time.strftime("%Y%m%d-%H%M%S")).into());
+            requested.unwrap_or_else(|| format!("{name}-{}", time.strftime("%Y%m%d-%H%M%S")).into());
         let mut files = TABLES.iter().map(|it| it.0).chain([PAGE]);
         if let Some(file) = files.find(|it| path.join(it).exists()) {
             let message = format!("{} has a {file} already: {ADVICE}", path.display());
@@ -66,10 +66,10 @@ impl Folder {
         Ok(summary)
     }
 
-    fn file(&self, name: &str, fill: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Outcome {
+    fn file(&self, name: &str, write_content: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Outcome {
         let path = self.path.join(name);
         let written = File::create(&path).map(BufWriter::new).and_then(|mut file| {
-            fill(&mut file)?;
+            write_content(&mut file)?;
             file.flush()
         });
         written.map_err(|error| cannot_write(&path, &error))

@@ -62,7 +62,7 @@ pub(super) enum Verb {
     Mark(String),
     Title(String),
     Target(Duration),
-    /// For these boards, or without any for all others.
+    /// The power model for these boards. With an empty list: for all boards without a model of their own.
     Watts(Vec<String>, Model),
 }
 
@@ -84,17 +84,17 @@ pub(super) struct Group {
     pub(super) requests: Requests,
 }
 
-/// Reads lines, and knows what the earlier ones have said.
+/// Parses lines, and keeps the state from earlier lines.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Parser {
-    /// Paths of traces begin here.
+    /// Paths of traces are relative to this folder.
     folder: PathBuf,
     groups: BTreeSet<ShortName>,
     slept: Duration,
     trace_rows: usize,
 }
 
-/// All lines of a script. `folder` is the one that it is in.
+/// Parses all lines of a script. `folder` contains the script.
 ///
 /// # Errors
 /// The number of the first wrong line, and what is wrong with it.
@@ -116,7 +116,7 @@ pub(super) fn read(path: &Path) -> Result<String, String> {
     decode(&shown, &bytes).map_err(|error| error.to_string())
 }
 
-/// With their numbers. Spreadsheets on a Mac end lines with CR alone.
+/// The lines with their numbers. Spreadsheets on a Mac end lines with CR alone.
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     (1..).zip(text.lines().flat_map(|line| line.split('\r')))
 }
@@ -133,7 +133,7 @@ fn without_comment(line: &str) -> &str {
 }
 
 impl Parser {
-    /// None: the line says nothing.
+    /// None: the line is empty or a comment.
     pub(super) fn line(&mut self, number: usize, text: &str) -> Result<Option<Line>, String> {
         let text = without_comment(text);
         if text.len() > LINE_BYTES_MAX {
@@ -146,7 +146,7 @@ impl Parser {
             "sleep" => Verb::Sleep(self.sleep(words.next("TIME")?)?),
             "scale" => {
                 let service = words.name("SERVICE")?;
-                Verb::Scale(service, whole(words.next("COUNT")?, INSTANCES_MAX)?.into())
+                Verb::Scale(service, integer(words.next("COUNT")?, INSTANCES_MAX)?.into())
             }
             "policy" => Verb::Policy(words.name("SERVICE")?, policy(words.next("POLICY")?)?),
             "power" => {
@@ -196,7 +196,7 @@ impl Parser {
             path: if path.is_empty() { "/" } else { path }.to_owned(),
             timeout: words.option("timeout").map_or(Ok(TIMEOUT), positive)?,
             connections: (words.option("connections"))
-                .map_or(Ok(CONNECTIONS), |it| whole(it, CONNECTIONS_MAX))?,
+                .map_or(Ok(CONNECTIONS), |it| integer(it, CONNECTIONS_MAX))?,
             spacing: match words.option("arrivals") {
                 None | Some("even") => Spacing::Even,
                 Some("poisson") => Spacing::Poisson,
@@ -305,7 +305,7 @@ fn positive(word: &str) -> Result<Duration, String> {
     Some(time(word)?).filter(|it| !it.is_zero()).ok_or_else(zero)
 }
 
-fn whole(word: &str, max: u16) -> Result<u16, String> {
+fn integer(word: &str, max: u16) -> Result<u16, String> {
     let count = word.parse().ok().filter(|it| (1..=max).contains(it));
     count.ok_or_else(|| format!("`{word}` is not a whole number from 1 to {max}"))
 }
@@ -313,7 +313,7 @@ fn whole(word: &str, max: u16) -> Result<u16, String> {
 pub(super) const DURATION_MAX: Duration = Duration::from_secs(24 * 3600);
 pub(super) const LINE_BYTES_MAX: usize = 4096;
 const FILE_BYTES_MAX: usize = 1 << 20;
-/// A board runs 24 remote commands of one operator at a time, and some must be left.
+/// A board runs 24 remote commands of one operator at a time, and some slots must stay free.
 const GROUPS_MAX: usize = 16;
 const TRACE_ROWS_MAX: usize = 500_000;
 const RATE_MAX: f64 = 100_000.0;

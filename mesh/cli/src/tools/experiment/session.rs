@@ -1,4 +1,4 @@
-//! Checks lines against the mesh, and carries them out. Scripts and the shell share all of it.
+//! Checks lines against the mesh, and executes them. Both scripts and the shell use this module.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::clients::{Clients, Site};
 use super::record::{Kind, Record, Recorder};
 use super::script::{Line, Verb};
-use super::wrong;
+use super::invalid_script;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
@@ -17,7 +17,8 @@ use crate::operations::board_lookup;
 use crate::operations::power::{self, PowerArgs};
 use crate::operations::service::{placement, route};
 
-/// Checks that the mesh has what the line names, and changes nothing in it. What holds for the whole experiment goes to `record`.
+/// Checks that the services and boards of a line exist, without changing the mesh. Settings for the whole experiment
+/// are stored in `record`.
 pub(super) async fn check(context: &Context, verb: &Verb, record: &Recorder) -> Outcome {
     match verb {
         Verb::Clients(group) => {
@@ -30,20 +31,20 @@ pub(super) async fn check(context: &Context, verb: &Verb, record: &Recorder) -> 
         Verb::Policy(service, _) => {
             if check_service(context, service, record).await?.scaling.is_none() {
                 let advice = "add `scale = { max = 4 }` to its file, and run that";
-                return Err(wrong(format!("{service} has no limits for a policy: {advice}")));
+                return Err(invalid_script(format!("{service} has no limits for a policy: {advice}")));
             }
         }
         Verb::Power(name, action) => {
             context.orders().operator().await?;
             if board_lookup::board(context, name).await?.me && *action == power::Verb::Sleep {
                 let why = format!("{name} gives the figures: run the experiment on another board");
-                return Err(wrong(why));
+                return Err(invalid_script(why));
             }
         }
         Verb::Title(title) => record.lock().title.clone_from(title),
         Verb::Target(target) => record.lock().target = Some(*target),
         Verb::Watts(boards, model) if boards.is_empty() => {
-            record.lock().models.usual = Some(*model)
+            record.lock().models.fallback = Some(*model)
         }
         Verb::Watts(boards, model) => {
             let mut own = Vec::new();
@@ -57,7 +58,7 @@ pub(super) async fn check(context: &Context, verb: &Verb, record: &Recorder) -> 
     Ok(())
 }
 
-/// Returns one of its instances. Each line about a service needs the operator's key.
+/// Returns one instance of the service. Each line about a service needs the operator's key.
 async fn check_service(
     context: &Context,
     name: &ShortName,
@@ -77,7 +78,7 @@ async fn check_service(
 
 /// An experiment that runs. Dropping it ends all clients at once.
 pub(super) struct Session {
-    /// It prints nothing by itself.
+    /// A context that prints nothing by itself.
     pub(super) context: Context,
     pub(super) record: Recorder,
     groups: BTreeMap<ShortName, Clients>,

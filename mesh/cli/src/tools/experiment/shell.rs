@@ -10,14 +10,14 @@ use super::results::summary::{Row, table};
 use super::script::{FORMS, LINE_BYTES_MAX, Parser};
 use super::session::{Session, check};
 use super::tally::Tally;
-use super::{at_line, wrong};
+use super::{at_line, invalid_script};
 use crate::base::exit::{Failure, Outcome};
 use crate::base::text;
 
 /// Reads lines until `quit` or the end of the input.
 ///
 /// # Errors
-/// A line fails, and the input is no terminal: a program would go on as if the line had worked.
+/// A line fails, and the input is not a terminal: a program would continue as if the line had worked.
 pub(super) async fn run(session: &mut Session) -> Outcome {
     let (mut lines, mut parser) = (input_lines(LINE_BYTES_MAX), Parser::default());
     let is_command_line = io::stdin().is_terminal();
@@ -44,7 +44,7 @@ pub(super) async fn run(session: &mut Session) -> Outcome {
                 continue;
             }
             Ok(text) => execute(session, &mut parser, number, text).await,
-            Err(_) => Err(wrong("the line is not in UTF-8")),
+            Err(_) => Err(invalid_script("the line is not in UTF-8")),
         };
         match done {
             Err(failure) if is_command_line => print_note(&text::wrap(&failure.message, 2)),
@@ -55,9 +55,9 @@ pub(super) async fn run(session: &mut Session) -> Outcome {
 }
 
 async fn execute(session: &mut Session, parser: &mut Parser, number: usize, text: &str) -> Outcome {
-    // A line that fails leaves no trace, so the name of its clients is free again.
+    // A line that fails does not change the parser, so the name of its clients is free again.
     let mut after = parser.clone();
-    let Some(line) = after.line(number, text).map_err(wrong)? else { return Ok(()) };
+    let Some(line) = after.line(number, text).map_err(invalid_script)? else { return Ok(()) };
     check(&session.context, &line.verb, &session.record).await?;
     if let Err(failure) = session.run(&line).await {
         session.record.note(Kind::Warning, &format!("`{}` has failed", line.text));
@@ -67,7 +67,7 @@ async fn execute(session: &mut Session, parser: &mut Parser, number: usize, text
     Ok(())
 }
 
-/// The last seconds.
+/// A summary of the last seconds.
 fn status(recorder: &Recorder) -> String {
     let since = (recorder.now().as_secs() as u32).saturating_sub(STATUS_SECONDS);
     let record = recorder.lock();

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 /// How a request has ended.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(super) enum Ending {
-    /// With a whole answer, and a status below 400.
+    /// With a complete response, and a status below 400.
     Ok,
-    /// With a status from 400 on.
+    /// With a status of 400 or higher.
     BadStatus,
     /// The connection was refused, or it broke.
     Broken,
@@ -88,7 +88,7 @@ impl Tally {
         slow.map(|(_, count)| count).sum::<u64>().max(self.failed())
     }
 
-    /// The latency that this share of the requests has kept, at most 2 % too high. None: there was no request.
+    /// The latency percentile for `share` (0 to 1), at most 2 % too high. None: there was no request.
     pub(super) fn percentile_ms(&self, share: f64) -> Option<f64> {
         let (rank, mut seen) = ((self.due() as f64 * share).ceil() as u64, 0);
         let (bucket, _) = self.buckets.iter().find(|(_, count)| {
@@ -102,7 +102,7 @@ impl Tally {
         (self.due() > 0).then(|| self.waited_us as f64 / 1e3 / self.due() as f64)
     }
 
-    /// The numbers that it holds, as a measure of its memory.
+    /// The number of buckets, as a measure of memory use.
     pub(super) fn size(&self) -> usize {
         self.buckets.len()
     }

@@ -1,9 +1,10 @@
 //! The clients on one board: the hidden command `experiment-clients`.
 //!
-//! It sends each request when it is due, whatever has become of the earlier ones, and counts its latency from that time. So the
-//! wait for a connection, or for a busy processor, is a part of the latency.
+//! The worker sends each request when it is due, even if earlier requests are still open, and counts its latency from
+//! that time. So the wait for a connection, or for a busy processor, is a part of the latency.
 //!
-//! It ends with its input, and after [`SILENCE_MAX`] without an order. So it also ends if the agent is killed, or the network is cut.
+//! The worker exits when its input ends, and after [`READ_TIMEOUT`] without an order. So it also exits if the agent is
+//! killed, or the network fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -20,7 +21,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep, sleep_until, timeout, timeout_at};
 
-use super::protocol::{self, HEARTBEAT, Job, ORDER_BYTES_MAX, Order, Report, SILENCE_MAX};
+use super::protocol::{self, HEARTBEAT, Job, ORDER_BYTES_MAX, Order, Report, READ_TIMEOUT};
 use super::rate::{Arrivals, Rate, Tick};
 use super::tally::{Ending, Tally};
 use crate::base::exit::{Failure, Outcome};
@@ -39,8 +40,8 @@ pub(crate) async fn serve() -> Outcome {
     let (mut last_order_at, mut reports, mut is_finishing) =
         (Instant::now(), interval(HEARTBEAT), false);
     while !(is_finishing && load.open.is_empty()) {
-        if last_order_at.elapsed() > SILENCE_MAX {
-            return Err(silent());
+        if last_order_at.elapsed() > READ_TIMEOUT {
+            return Err(timed_out());
         }
         load.send_due();
         tokio::select! {
@@ -74,12 +75,12 @@ impl Orders {
     /// None: the input has ended, perhaps within a line.
     async fn next(&mut self) -> Outcome<Option<Order>> {
         let line = self.0.recv().await.transpose().map_err(|_| not_understood())?;
-        let whole = line.filter(|it| it.ends_with(b"\n"));
-        whole.map(|it| serde_json::from_slice(&it).map_err(|_| not_understood())).transpose()
+        let complete = line.filter(|it| it.ends_with(b"\n"));
+        complete.map(|it| serde_json::from_slice(&it).map_err(|_| not_understood())).transpose()
     }
 
     async fn next_soon(&mut self) -> Outcome<Order> {
-        timeout(SILENCE_MAX, self.next()).await.map_err(|_| silent())??.ok_or_else(silent)
+        timeout(READ_TIMEOUT, self.next()).await.map_err(|_| timed_out())??.ok_or_else(timed_out)
     }
 }
 
@@ -87,7 +88,7 @@ impl Orders {
 struct Load {
     job: Job,
     sender: Arc<Sender>,
-    /// A moment, and the time of the experiment at it.
+    /// An instant, and the elapsed time of the experiment at that instant.
     clock: (Instant, Duration),
     rates_set: u64,
     /// When the present rate was set.
@@ -183,12 +184,12 @@ struct Sender {
 
 impl Sender {
     fn new(job: &Job, address: SocketAddr) -> Outcome<Self> {
-        let cannot = |error: &dyn Error| Failure::failed(format!("cannot make a client: {error}"));
-        // reqwest wants this also where it never speaks TLS.
+        let setup_error = |error: &dyn Error| Failure::failed(format!("cannot make a client: {error}"));
+        // reqwest needs a TLS configuration even for plain HTTP.
         let tls =
             ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
                 .with_safe_default_protocol_versions()
-                .map_err(|error| cannot(&error))?
+                .map_err(|error| setup_error(&error))?
                 .with_root_certificates(RootCertStore::empty())
                 .with_no_client_auth();
         // A redirect or a proxy would bring the load to another host.
@@ -199,8 +200,8 @@ impl Sender {
             .user_agent("hedgerow-experiment");
         let path = job.requests.path.strip_prefix('/').ok_or_else(not_understood)?;
         Ok(Self {
-            http: http.build().map_err(|error| cannot(&error))?,
-            url: Url::parse(&format!("http://{address}/{path}")).map_err(|error| cannot(&error))?,
+            http: http.build().map_err(|error| setup_error(&error))?,
+            url: Url::parse(&format!("http://{address}/{path}")).map_err(|error| setup_error(&error))?,
             timeout: job.requests.timeout,
             connections: Semaphore::new(job.requests.connections.into()),
             is_cancelled: watch::Sender::new(false),
@@ -260,10 +261,10 @@ fn not_understood() -> Failure {
     Failure::failed("an order is not understood: run the same release here as for the experiment")
 }
 
-fn silent() -> Failure {
+fn timed_out() -> Failure {
     Failure::failed("the experiment was silent for too long")
 }
 
-/// The most requests of one board that are sent or wait for a connection.
+/// The maximum number of requests of one board that are in flight or wait for a connection.
 const OPEN_MAX: usize = 10_000;
 const PORT_WAIT: Duration = Duration::from_secs(4);

@@ -1,8 +1,8 @@
 //! The service's side of `control.sock`. One line asks for a commit: the standby must hold everything that
 //! was written so far.
 //!
-//! The agent answers through the shim. Without an agent the line waits. If the shim ends, no answer comes,
-//! and it is unknown whether the state was kept.
+//! The agent answers through the shim. While no agent runs, the request waits. If the shim ends, no answer comes, and
+//! it is unknown whether the standby has stored the state.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
@@ -18,9 +18,9 @@ pub(super) struct Control {
 /// The result of a commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Committed {
-    /// The standby holds it.
-    Kept,
-    /// No other board holds it, and the service file says not to wait longer.
+    /// The standby has stored the state.
+    Stored,
+    /// No other board has the state, and the service file says not to wait longer.
     Unprotected,
     /// The epoch has ended, so another board may hold the state or not.
     Unknown,
@@ -51,7 +51,7 @@ impl Control {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(match line.split_whitespace().next() {
-            Some("ok") => Committed::Kept,
+            Some("ok") => Committed::Stored,
             Some("unprotected") => Committed::Unprotected,
             _ => Committed::Unknown,
         })

@@ -208,22 +208,22 @@ mod tests {
 
     #[test]
     fn a_torn_tail_is_cut_wherever_it_is_torn_and_nothing_before_it_is_lost() {
-        let place = hedgerow_testkit::temp_dir();
-        let (mut log, _) = Log::open(place.path()).unwrap();
+        let dir = hedgerow_testkit::temp_dir();
+        let (mut log, _) = Log::open(dir.path()).unwrap();
         log.append(&[put("a", "1"), put("b", "2")]).unwrap();
         log.append(&[Change::Delete("a".to_owned())]).unwrap();
         drop(log);
-        let good = fs::read(place.path().join(FILE)).unwrap();
+        let good = fs::read(dir.path().join(FILE)).unwrap();
         let last = record(&[put("c", "never"), put("e", "acknowledged")]).unwrap();
         for cut in 0..last.len() {
             for filler in [None, Some(0), Some(0xff)] {
                 let mut torn = [&good[..], &last[..cut]].concat();
                 torn.extend(filler.map_or(vec![], |byte| vec![byte; last.len() - cut]));
-                fs::write(place.path().join(FILE), torn).unwrap();
-                let (mut log, map) = Log::open(place.path()).unwrap();
+                fs::write(dir.path().join(FILE), torn).unwrap();
+                let (mut log, map) = Log::open(dir.path()).unwrap();
                 assert_eq!((map.len(), map["b"].as_slice()), (1, &b"2"[..]), "{cut}");
                 log.append(&[put("d", "4")]).unwrap();
-                let (_, map) = Log::open(place.path()).unwrap();
+                let (_, map) = Log::open(dir.path()).unwrap();
                 assert_eq!((map.len(), map["d"].as_slice()), (2, &b"4"[..]), "{cut}");
             }
         }
@@ -231,30 +231,30 @@ mod tests {
 
     #[test]
     fn damage_before_acknowledged_changes_is_reported_and_not_cut() {
-        let place = hedgerow_testkit::temp_dir();
-        let (mut log, _) = Log::open(place.path()).unwrap();
+        let dir = hedgerow_testkit::temp_dir();
+        let (mut log, _) = Log::open(dir.path()).unwrap();
         log.append(&[put("a", "1")]).unwrap();
         log.append(&[put("b", "2")]).unwrap();
-        let good = fs::read(place.path().join(FILE)).unwrap();
+        let good = fs::read(dir.path().join(FILE)).unwrap();
         for at in 0..good.len() / 2 {
             let mut bad = good.clone();
             bad[at] ^= 0x40;
-            fs::write(place.path().join(FILE), &bad).unwrap();
-            let error = Log::open(place.path()).unwrap_err();
+            fs::write(dir.path().join(FILE), &bad).unwrap();
+            let error = Log::open(dir.path()).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::InvalidData, "byte {at}");
-            assert_eq!(fs::read(place.path().join(FILE)).unwrap(), bad);
+            assert_eq!(fs::read(dir.path().join(FILE)).unwrap(), bad);
         }
     }
 
     #[test]
     fn what_is_too_long_changes_nothing() {
-        let place = hedgerow_testkit::temp_dir();
-        let (mut log, _) = Log::open(place.path()).unwrap();
+        let dir = hedgerow_testkit::temp_dir();
+        let (mut log, _) = Log::open(dir.path()).unwrap();
         let (key, value) = ("k".repeat(KEY_BYTES_MAX), "v".repeat(VALUE_BYTES_MAX));
         assert!(log.append(&[put(&format!("{key}k"), "")]).is_err());
         assert!(log.append(&[put("k", &format!("{value}v"))]).is_err());
         assert!(log.append(&[]).is_err());
         log.append(&[put(&key, &value)]).unwrap();
-        assert_eq!(Log::open(place.path()).unwrap().1.len(), 1);
+        assert_eq!(Log::open(dir.path()).unwrap().1.len(), 1);
     }
 }

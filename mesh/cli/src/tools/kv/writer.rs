@@ -20,9 +20,9 @@ use tokio::sync::{mpsc, oneshot};
 use super::control::{Committed, Control};
 use super::store::{BATCH_BYTES_MAX, Change, Log, Map};
 
-/// The most open commits at once.
+/// The maximum number of concurrent commits.
 const COMMITS: usize = 4;
-/// The most waiting changes. Further ones wait before the queue.
+/// The capacity of the queue of changes. If the queue is full, senders wait.
 const QUEUE_MAX: usize = 256;
 
 /// The handle through which requests read and change the store.
@@ -36,7 +36,7 @@ pub(super) struct Writer {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Outcome {
     /// The change is stored on every board that must have it.
-    Kept,
+    Stored,
     /// There was no key to remove.
     NotThere,
     /// The change is on the disk of this board, and no other board is known to have it.
@@ -70,7 +70,7 @@ struct Shared {
 
 impl Writer {
     /// Writes to `log`, whose content is `map`, and commits over `control` if it is given. After a disk error
-    /// it reports the error to `broken` and writes nothing more.
+    /// it reports the error to `disk_errors` and writes nothing more.
     ///
     /// # Errors
     /// A thread cannot be started.
@@ -78,17 +78,17 @@ impl Writer {
         log: Log,
         map: Map,
         control: Option<PathBuf>,
-        broken: mpsc::Sender<io::Error>,
+        disk_errors: mpsc::Sender<io::Error>,
     ) -> io::Result<Self> {
         let shared = Shared { map, pending: VecDeque::new(), number: 0 };
         let shared = Arc::new(Mutex::new(shared));
-        let (queue, wanted) = mpsc::channel(QUEUE_MAX);
+        let (queue, incoming) = mpsc::channel(QUEUE_MAX);
         let commits = control.map(|path| commit_all(&path, &shared)).transpose()?;
         let work = shared.clone();
         spawn("kv-writer", move || {
-            if let Err(error) = write_all(log, wanted, &work, commits.as_ref()) {
+            if let Err(error) = write_all(log, incoming, &work, commits.as_ref()) {
                 // If the channel is full, the process is already ending.
-                let _ = broken.try_send(error);
+                let _ = disk_errors.try_send(error);
             }
         })?;
         Ok(Self { queue, shared })
@@ -139,15 +139,15 @@ fn next(batch_numbers: &Mutex<SyncReceiver<u64>>) -> Option<u64> {
 /// Writes until all senders are gone or the disk fails.
 fn write_all(
     mut log: Log,
-    mut wanted: mpsc::Receiver<PendingChange>,
+    mut incoming: mpsc::Receiver<PendingChange>,
     shared: &Mutex<Shared>,
     commits: Option<&SyncSender<u64>>,
 ) -> io::Result<()> {
     // The change that did not fit into the last batch.
     let mut left = None;
-    while let Some(first) = left.take().or_else(|| wanted.blocking_recv()) {
-        let (batch, over) = lock(shared).batch(first, &mut wanted);
-        left = over;
+    while let Some(first) = left.take().or_else(|| incoming.blocking_recv()) {
+        let (batch, leftover) = lock(shared).batch(first, &mut incoming);
+        left = leftover;
         if batch.changes.is_empty() {
             continue;
         }
@@ -156,7 +156,7 @@ fn write_all(
         let settled = match commits {
             // An error means that the commit threads have ended with the process.
             Some(commits) => commits.send(number).map_err(|_| Committed::Unknown),
-            None => Err(Committed::Kept),
+            None => Err(Committed::Stored),
         };
         if let Err(committed) = settled {
             lock(shared).settle(number, committed);
@@ -170,7 +170,7 @@ impl Shared {
     fn batch(
         &self,
         first: PendingChange,
-        wanted: &mut mpsc::Receiver<PendingChange>,
+        incoming: &mut mpsc::Receiver<PendingChange>,
     ) -> (Batch, Option<PendingChange>) {
         let (mut batch, mut bytes) = (Batch::default(), 0);
         let mut next = Some(first);
@@ -187,7 +187,7 @@ impl Shared {
                 batch.changes.push(change);
                 batch.answers.push(answer);
             }
-            next = wanted.try_recv().ok();
+            next = incoming.try_recv().ok();
         }
         (batch, None)
     }
@@ -209,7 +209,7 @@ impl Shared {
     /// Ends a commit: makes its changes visible and answers the requests that wait for it.
     fn settle(&mut self, number: u64, committed: Committed) {
         let outcome = match committed {
-            Committed::Kept => Outcome::Kept,
+            Committed::Stored => Outcome::Stored,
             Committed::Unprotected => Outcome::Unprotected,
             Committed::Unknown => Outcome::Unknown,
         };
@@ -217,7 +217,7 @@ impl Shared {
         for batch in pending.iter_mut().take_while(|batch| batch.number <= number) {
             batch.changes.drain(..).for_each(|change| change.apply(map));
             // A successful commit covers all earlier batches.
-            if batch.number == number || outcome == Outcome::Kept {
+            if batch.number == number || outcome == Outcome::Stored {
                 for answer in batch.answers.drain(..) {
                     let _ = answer.send(outcome);
                 }
@@ -255,17 +255,17 @@ mod tests {
         shared.settle(second, Committed::Unknown);
         assert_eq!((shared.map.len(), two.try_recv()), (2, Ok(Outcome::Unknown)));
         assert!(one.try_recv().is_err() && three.try_recv().is_err());
-        shared.settle(third, Committed::Kept);
-        assert_eq!((one.try_recv(), three.try_recv()), (Ok(Outcome::Kept), Ok(Outcome::Kept)));
+        shared.settle(third, Committed::Stored);
+        assert_eq!((one.try_recv(), three.try_recv()), (Ok(Outcome::Stored), Ok(Outcome::Stored)));
         assert!(shared.pending.is_empty() && shared.map.len() == 3);
         // A late result has no effect.
-        shared.settle(1, Committed::Kept);
+        shared.settle(1, Committed::Stored);
     }
 
     #[test]
     fn what_waits_becomes_one_batch_and_a_removal_knows_what_was_written_before_it() {
         let shared = Shared { map: Map::new(), pending: VecDeque::new(), number: 0 };
-        let (queue, mut wanted) = mpsc::channel(8);
+        let (queue, mut incoming) = mpsc::channel(8);
         let ask = |change| {
             let (answer, answered) = oneshot::channel();
             queue.try_send(PendingChange { change, answer }).unwrap();
@@ -274,9 +274,9 @@ mod tests {
         let mut nothing = ask(Change::Delete("a".to_owned()));
         let _put = ask(Change::Put("a".to_owned(), vec![0; 60_000]));
         let mut gone = ask(Change::Delete("a".to_owned()));
-        let first = wanted.try_recv().unwrap();
-        let (batch, over) = shared.batch(first, &mut wanted);
-        assert_eq!((batch.changes.len(), over.is_none()), (2, true));
+        let first = incoming.try_recv().unwrap();
+        let (batch, leftover) = shared.batch(first, &mut incoming);
+        assert_eq!((batch.changes.len(), leftover.is_none()), (2, true));
         assert_eq!(nothing.try_recv(), Ok(Outcome::NotThere));
         assert!(gone.try_recv().is_err());
     }

@@ -28,8 +28,8 @@ impl Families {
         self.add(name, help, labels, Sample::Value(value));
     }
 
-    pub(super) fn flag(&mut self, name: &str, help: &'static str, labels: &Labels, is_so: bool) {
-        self.value(name, help, labels, u8::from(is_so).into());
+    pub(super) fn flag(&mut self, name: &str, help: &'static str, labels: &Labels, is_set: bool) {
+        self.value(name, help, labels, u8::from(is_set).into());
     }
 
     pub(super) fn histogram(

@@ -19,9 +19,9 @@ use crate::operations::service::logs::{self, LogsArgs, Sent};
 use crate::web::guard::busy;
 use crate::web::problem::{Path, Problem, Query};
 
-/// The most logs that are followed at a time.
+/// The maximum number of logs that are followed at a time.
 const FOLLOWED_MAX: usize = 16;
-/// The lines of each container from before the request.
+/// The default number of past lines of each container.
 const TAIL: u16 = 200;
 const TAIL_MAX: u16 = 5000;
 
@@ -70,10 +70,10 @@ async fn read(
         let (reader, lines) = mpsc::channel(EVENTS_MAX);
         let read = logs::read(context, args, Some(reader));
         let (read, lines) = tokio::join!(read, each(lines).collect::<Vec<_>>());
-        // The lines of the other instances are of use although one board is down.
+        // If one board is down, the lines of the other instances are still returned.
         if lines.is_empty() { read.map(|()| lines) } else { Ok(lines) }
     });
-    all.await.map(Reply::Whole)
+    all.await.map(Reply::Single)
 }
 
 async fn follow(context: &Context, args: LogsArgs) -> Result<Reply<Vec<Sent>>, Problem> {
@@ -97,7 +97,7 @@ async fn follow(context: &Context, args: LogsArgs) -> Result<Reply<Vec<Sent>>, P
         }
     });
     let lines = each(lines).map(|line| event("line", &line));
-    // A note such as "is stopped" belongs behind the lines that were sent before it.
+    // A note such as "is stopped" must follow the lines that were sent before it.
     let both =
         stream::select_with_strategy(lines, each(notes), |(): &mut ()| stream::PollNext::Left);
     let end = stream::once(result).filter_map(async |done| Some(event("error", &done.err()?)));

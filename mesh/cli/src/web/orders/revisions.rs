@@ -1,4 +1,5 @@
-//! What the mesh remembers of a service. Only `source` has secrets, so it is a `POST` and needs the role `operate`.
+//! The routes for the revisions of a service. Only `source` has secrets, so it is a `POST` and needs the role
+//! `operate`.
 
 use std::collections::BTreeMap;
 
@@ -137,10 +138,10 @@ async fn show(State(context): State<Context>, Path(path): Path<Numbered>) -> Ans
     of_all(&context, service, move |context, all| {
         let revision = choose(context, all, Some(number))?;
         let Shown { files, options, settings, .. } = Shown::of(revision, false);
-        let files = files.into_iter().enumerate().map(|(place, it)| RevisionFile {
+        let files = files.into_iter().enumerate().map(|(index, it)| RevisionFile {
             name: it.path.display().to_string(),
             text: it.text,
-            is_main: place == 0,
+            is_main: index == 0,
         });
         let (kind, files, settings) = (kind_of(revision), files.collect(), settings.join("\n"));
         Ok(RevisionText { number, kind, files, options, settings })
@@ -181,7 +182,7 @@ async fn source(
             return Err(Failure::new(Exit::NotFound, "no-files", message));
         };
         let mut env = String::new();
-        // A part of the variables would look like all of them.
+        // If some variables were not stored, none are returned, because a partial list would look complete.
         if kind == Kind::Compose && revision.written.withheld.is_empty() {
             env.extend(files.iter().find(|it| it.path.as_os_str() == ".env").map(|it| &*it.text));
             env += &variable_lines(revision);

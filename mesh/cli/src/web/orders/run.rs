@@ -73,50 +73,50 @@ pub(super) fn routes() -> ApiRouter<Context> {
         )
 }
 
-async fn create(order: Order, Body(given): Body<Description>) -> Ordered<Ran> {
-    order.give(async |context| run(context, given, None).await).await
+async fn create(order: Order, Body(body): Body<Description>) -> Ordered<Ran> {
+    order.give(async |context| run(context, body, None).await).await
 }
 
 async fn edit(
     order: Order,
     Path(path): Path<Service>,
-    Body(given): Body<Description>,
+    Body(body): Body<Description>,
 ) -> Ordered<Ran> {
     let name = path.service;
     let edit = async move |context: &Context| {
-        if given.name.as_ref().is_some_and(|it| *it != name) {
+        if body.name.as_ref().is_some_and(|it| *it != name) {
             let message = format!("an edit cannot rename {name}: leave `name` out");
             return Err(Failure::new(Exit::Usage, "usage", message));
         }
         let all = context.orders().revisions(&name.to_name()).await?;
         let base = choose(context, &all, None)?.clone();
-        if let Some(old) = given.replaces.filter(|it| *it != base.number) {
+        if let Some(old) = body.replaces.filter(|it| *it != base.number) {
             let message = format!(
                 "{name} has changed from revision {old} to {} during this edit: copy your changes, and begin the edit again",
                 base.number
             );
             return Err(Failure::new(Exit::Failed, "changed-meanwhile", message));
         }
-        run(context, Description { name: Some(name), ..given }, Some(base)).await
+        run(context, Description { name: Some(name), ..body }, Some(base)).await
     };
     order.give(edit).await
 }
 
 async fn run(
     context: &Context,
-    given: Description,
+    body: Description,
     base: Option<Revision>,
 ) -> Outcome<OrderResult<Ran>> {
     let kept = || base.as_ref().map(|it| RecordedOptions::among(&it.written.options));
-    let options = given.options.map(joined).or_else(kept).unwrap_or_default();
+    let options = body.options.map(joined).or_else(kept).unwrap_or_default();
     let mut pasted = Pasted::default();
-    (pasted.name, pasted.base) = (given.name.map(|it| it.to_string()), base);
+    (pasted.name, pasted.base) = (body.name.map(|it| it.to_string()), base);
     (pasted.is_compose, pasted.file, pasted.env) =
-        (given.kind == Kind::Compose, given.file, given.env);
+        (body.kind == Kind::Compose, body.file, body.env);
     let mut run = Run::new(Source::Pasted(Box::new(pasted)));
-    run.set_aside = given.set_aside;
+    run.set_aside = body.set_aside;
     RecordedOptions::apply(options, &mut run)?;
-    if !given.dry_run {
+    if !body.dry_run {
         return Ok(ran(context, context.orders().run(&run).await?));
     }
     let mut preview = context.orders().preview(&run).await?;
@@ -129,7 +129,7 @@ async fn run(
     Ok(OrderResult { value: Ran { service, instance: None, preview }, sentence })
 }
 
-/// Makes `--local=/srv` of `--local /srv`, in one word or two. A revision keeps each option with its value.
+/// Turns `--local /srv`, in one word or two, into `--local=/srv`. A revision keeps each option with its value.
 fn joined(words: Vec<String>) -> Vec<String> {
     let is_name = |word: &str| word.starts_with("--") && !word.contains('=');
     let mut all: Vec<String> = Vec::new();

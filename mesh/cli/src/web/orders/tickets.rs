@@ -126,14 +126,14 @@ async fn list(State(context): State<Context>) -> Answer<Vec<TicketLine>> {
 
 async fn revoke(order: Order, Body(what): Body<RevokeOrder>) -> Ordered {
     let mut args = RevokeArgs { ticket: None, node: None, operator: None, delegate: None };
-    let (field, given) = match what {
+    let (field, input) = match what {
         RevokeOrder::Ticket(it) => (&mut args.ticket, it),
         RevokeOrder::Node(it) => (&mut args.node, it),
         RevokeOrder::Operator(it) => (&mut args.operator, it),
         RevokeOrder::Delegate(it) => (&mut args.delegate, it),
     };
-    // An empty text is the beginning of every id.
-    if field.insert(given).trim().is_empty() {
+    // An empty string would match every id as a prefix.
+    if field.insert(input).trim().is_empty() {
         return Err(usage("name what is to be revoked").into());
     }
     order.urgent().give_plain(async |context| ticket::revoke(context, args).await).await

@@ -31,23 +31,24 @@ use crate::base::output::OrderResult;
 use crate::web::guard::{EVENT_STREAM, busy};
 use crate::web::problem::{Problem, object};
 
-/// The most orders that are worked on at a time. Unlike the guard, this also counts those whose callers have left.
+/// The maximum number of concurrent orders. Unlike the limit in `guard`, this also counts orders whose callers have
+/// disconnected.
 const ORDERS_MAX: usize = 8;
 /// Further slots for [urgent](Order::urgent) orders.
 const URGENT_MAX: usize = 4;
-/// The most requests about revisions and logs that are worked on at a time. Further ones wait.
+/// The maximum number of concurrent requests about revisions and logs. Further requests wait.
 const READS_MAX: usize = 4;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most events that wait for a slow caller. Further progress is dropped; the result never is.
+/// The maximum number of events that are buffered for a slow caller. Further progress is dropped; the result never is.
 pub(super) const EVENTS_MAX: usize = 256;
-/// The most warnings in one answer.
+/// The maximum number of warnings in one response.
 const WARNINGS_MAX: usize = 100;
-/// The least time between two events about a download.
+/// The minimum time between two events about a download.
 const DOWNLOAD_EVENT_INTERVAL: Duration = Duration::from_millis(200);
 
 static ORDERS: Semaphore = Semaphore::const_new(ORDERS_MAX);
 static URGENT: Semaphore = Semaphore::const_new(URGENT_MAX);
-static QUESTIONS: Semaphore = Semaphore::const_new(READS_MAX);
+static READS: Semaphore = Semaphore::const_new(READS_MAX);
 
 /// A request that gives an order.
 pub(super) struct Order {
@@ -77,7 +78,7 @@ pub(super) struct Plain {}
 
 /// One value, or server-sent events.
 pub(super) enum Reply<T> {
-    Whole(T),
+    Single(T),
     Events(Response),
 }
 
@@ -105,12 +106,13 @@ struct ProgressLog {
 }
 
 impl Order {
-    /// An order that stops or locks out something. It must get through while others wait, perhaps for just that.
+    /// Marks an order that stops or revokes something. It must get a slot even while other orders are waiting, because
+    /// it may be what ends their wait.
     pub(super) fn urgent(self) -> Self {
         Self { is_urgent: true, ..self }
     }
 
-    /// Runs an order. It continues if its caller leaves.
+    /// Runs an order. The order continues if its caller disconnects.
     pub(super) async fn give<T: Serialize + Send + 'static>(
         self,
         work: impl AsyncFnOnce(&Context) -> Outcome<OrderResult<T>> + Send + 'static,
@@ -121,9 +123,9 @@ impl Order {
             .map_err(|_| busy("too-many-orders", ORDERS_MAX, "orders are under way"))?;
         let (sender, steps) = mpsc::channel(EVENTS_MAX);
         let progress_log = Arc::new(Mutex::new(ProgressLog::default()));
-        let hearing = Arc::clone(&progress_log);
+        let shared_log = Arc::clone(&progress_log);
         let context = self.context.for_caller(move |progress| {
-            let step = hearing.lock().unwrap_or_else(PoisonError::into_inner).step(progress);
+            let step = shared_log.lock().unwrap_or_else(PoisonError::into_inner).step(progress);
             drop(step.map(|step| sender.try_send(step)));
         });
         let result = on_own_thread(permit, async move || {
@@ -133,7 +135,7 @@ impl Order {
             Ok(Done { done: sentence, warnings, rest: value })
         });
         if !self.wants_events {
-            return result.await.map(Reply::Whole);
+            return result.await.map(Reply::Single);
         }
         let end = async {
             match result.await {
@@ -162,13 +164,13 @@ pub(super) async fn ask<T: Send + 'static>(
     context: &Context,
     work: impl AsyncFnOnce(&Context) -> Outcome<T> + Send + 'static,
 ) -> Result<T, Problem> {
-    let permit = timeout(READ_TIMEOUT, QUESTIONS.acquire()).await.ok().and_then(Result::ok);
+    let permit = timeout(READ_TIMEOUT, READS.acquire()).await.ok().and_then(Result::ok);
     let permit = permit.ok_or_else(|| busy("busy", READS_MAX, "requests wait for boards"))?;
     let context = context.for_caller(|_| {});
     on_own_thread(permit, async move || work(&context).await).await
 }
 
-/// Begins the work at once. It ends early only with the runtime.
+/// Starts the work at once. The work is cancelled only when the runtime shuts down.
 pub(super) fn on_own_thread<T: Send + 'static, W: AsyncFnOnce() -> Outcome<T> + Send + 'static>(
     permit: SemaphorePermit<'static>,
     work: W,
@@ -248,7 +250,7 @@ impl<T> Reply<T> {
 impl<T: Serialize> IntoResponse for Reply<T> {
     fn into_response(self) -> Response {
         match self {
-            Self::Whole(value) => Json(value).into_response(),
+            Self::Single(value) => Json(value).into_response(),
             Self::Events(response) => response,
         }
     }

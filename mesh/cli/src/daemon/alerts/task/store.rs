@@ -1,6 +1,6 @@
 //! The file with the ledgers and the last reports, so that a restart of all boards repeats and forgets nothing.
 //!
-//! A mesh without a target has no such file. Nobody waits for the disk.
+//! A mesh without a target has no such file. Writes run in the background.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -29,15 +29,15 @@ pub(super) struct Store {
     path: PathBuf,
     /// What the file has, or will have. None: the last write has failed.
     written: Option<Stored>,
-    /// Its result is whether it has succeeded.
+    /// The write in progress. Its result is true on success.
     writing: Option<JoinHandle<bool>>,
 }
 
 impl Stored {
     /// Numbers and failures change often, and boards report them again after a restart. They are not worth a write to
     /// an SD card.
-    fn means_the_same(&self, other: &Self) -> bool {
-        fn essence(stored: &Stored) -> Vec<(&NodeId, Vec<Key>, Vec<&String>)> {
+    fn is_equivalent(&self, other: &Self) -> bool {
+        fn stable_fields(stored: &Stored) -> Vec<(&NodeId, Vec<Key>, Vec<&String>)> {
             let reports = stored.reports.0.iter();
             reports
                 .map(|(node, it)| {
@@ -45,7 +45,7 @@ impl Stored {
                 })
                 .collect()
         }
-        self.ledgers == other.ledgers && essence(self) == essence(other)
+        self.ledgers == other.ledgers && stable_fields(self) == stable_fields(other)
     }
 }
 
@@ -59,7 +59,7 @@ impl Store {
     }
 
     /// Writes the file if it differs. While a write is in progress, a later call does that.
-    pub(super) fn keep(&mut self, reports: &Reports, notifiers: &BTreeMap<String, Notifier>) {
+    pub(super) fn save(&mut self, reports: &Reports, notifiers: &BTreeMap<String, Notifier>) {
         match self.writing.as_mut().map(|it| it.now_or_never()) {
             Some(None) => return,
             Some(Some(Ok(true))) | None => {}
@@ -72,7 +72,7 @@ impl Store {
         reports.0.values_mut().for_each(|it| it.stamp = (0, 0));
         let ledgers = notifiers.iter().map(|(id, it)| (id.clone(), it.ledger.clone())).collect();
         let stored = Stored { reports, ledgers };
-        if self.written.as_ref().is_some_and(|it| it.means_the_same(&stored)) {
+        if self.written.as_ref().is_some_and(|it| it.is_equivalent(&stored)) {
             return;
         }
         let (path, bytes) = (self.path.clone(), serde_json::to_vec(&stored).unwrap_or_default());

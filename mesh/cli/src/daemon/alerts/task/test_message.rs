@@ -8,16 +8,16 @@ use hedgerow_core::base::id::NodeId;
 
 use super::{Alerts, Delivered, Purpose};
 use crate::base::settings::alerts::TARGETS_MAX;
-use crate::daemon::alerts::deliver::{DELIVERY_MAX, deliver};
+use crate::daemon::alerts::deliver::{DELIVERY_TIMEOUT, deliver};
 use crate::daemon::alerts::message::Message;
 use crate::daemon::alerts::overview::{self, TargetView};
 use crate::daemon::alerts::reports::{self, Publication};
 
-/// The most calls that wait for test messages. A further call replaces the oldest.
+/// The maximum number of calls that wait for test messages. A further call replaces the oldest.
 const PENDING_TESTS_MAX: usize = 8;
 /// With this many deliveries in progress, a board sends no test message.
 const DELIVERIES_MAX: usize = 3 * TARGETS_MAX;
-const ANSWER_TIMEOUT: Duration = DELIVERY_MAX.saturating_add(Duration::from_secs(3));
+const ANSWER_TIMEOUT: Duration = DELIVERY_TIMEOUT.saturating_add(Duration::from_secs(3));
 
 /// A call that waits for the results of its test messages.
 pub(super) struct PendingTest {
@@ -74,7 +74,7 @@ impl Alerts {
         });
     }
 
-    pub(super) fn note_test(
+    pub(super) fn record_test(
         &mut self,
         call: u64,
         target: &str,

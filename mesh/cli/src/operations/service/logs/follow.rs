@@ -21,13 +21,13 @@ use crate::base::exit::{Exit, Failure, Outcome};
 use crate::operations::target;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
-/// How long a board may be silent while it sends what it has. That includes finding a path to it.
-const SILENCE_MAX: Duration = Duration::from_secs(45);
-/// How long a followed board may be silent. The stream is then opened again.
-const FOLLOWED_SILENCE_MAX: Duration = SIGN_OF_LIFE.saturating_mul(4);
-/// How long a former board may be silent, while the lines of the new board wait.
-const FORMER_SILENCE_MAX: Duration = Duration::from_secs(3);
-/// The time until a former board that was silent is asked again.
+/// The read timeout while a board sends its stored lines. It includes the time to connect.
+const READ_TIMEOUT: Duration = Duration::from_secs(45);
+/// The read timeout while a log is followed. The stream is then opened again.
+const FOLLOW_TIMEOUT: Duration = SIGN_OF_LIFE.saturating_mul(4);
+/// The read timeout for a former board. The lines of the new board are delayed meanwhile.
+const FORMER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay before a retry on a former board that has timed out.
 const FORMER_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The time until a board that has too many followers is asked again.
 const BUSY_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -76,7 +76,7 @@ impl<'a> MeshView<'a> {
         };
         let (mut all, mut bytes) = (Vec::new(), 0);
         let read = async {
-            while let Some(lines) = log.next(self.context, false, SILENCE_MAX).await? {
+            while let Some(lines) = log.next(self.context, false, READ_TIMEOUT).await? {
                 bytes += lines.iter().map(String::len).sum::<usize>() + lines.len() + 1;
                 if bytes > PAST_BYTES_MAX {
                     return Err(Failure::failed("it sends more than a log can hold"));
@@ -93,8 +93,8 @@ impl<'a> MeshView<'a> {
         (all, done.map_err(|failure| log.explain(self.context, failure)))
     }
 
-    async fn until(&self, mut is_so: impl FnMut(&Status) -> bool) {
-        let _ = self.status.subscribe().wait_for(|it| it.as_ref().is_some_and(&mut is_so)).await;
+    async fn until(&self, mut condition: impl FnMut(&Status) -> bool) {
+        let _ = self.status.subscribe().wait_for(|it| it.as_ref().is_some_and(&mut condition)).await;
     }
 
     fn is_up(&self, log: &LogReader) -> bool {
@@ -109,11 +109,12 @@ fn is_up(status: &Status, log: &LogReader) -> bool {
 
 /// Follows one instance.
 pub(super) struct Follower {
-    /// Its number for the printer.
+    /// The index of its origin in the printer.
     number: usize,
     chosen: Chosen,
     current: LogReader,
-    /// The boards that ran it before, each with the time at which it is asked for its last lines. None: it has sent them.
+    /// The boards that ran the instance before, each with the time at which its last lines are requested. None: they
+    /// have been received.
     former: Vec<(LogReader, Option<Instant>)>,
     missing_since: Option<Instant>,
 }
@@ -144,7 +145,7 @@ impl Outage {
 /// What all followers share.
 #[derive(Clone, Copy)]
 struct Shared<'a> {
-    table: &'a MeshView<'a>,
+    mesh: &'a MeshView<'a>,
     printer: &'a Printer,
     query: &'a Query,
     /// Earlier lines on another board belong to an earlier run.
@@ -157,18 +158,18 @@ struct Shared<'a> {
 /// The output is closed, or a board refuses.
 pub(super) async fn all(
     followers: Vec<Follower>,
-    (table, printer): (&MeshView<'_>, &Printer),
+    (mesh, printer): (&MeshView<'_>, &Printer),
     query: &Query,
     began: Instant,
 ) -> Outcome {
     let shared =
-        Shared { table, printer, query, from: began.checked_sub(TABLE_LAG).unwrap_or(began) };
+        Shared { mesh, printer, query, from: began.checked_sub(TABLE_LAG).unwrap_or(began) };
     let with_siblings = followers.iter().map(|it| &it.chosen).filter(|it| it.with_siblings);
     let services: Vec<(String, Origin)> = with_siblings
         .filter_map(|it| Some((it.view.as_ref()?.service().to_owned(), it.origin.clone())))
         .collect();
     let mut running: FuturesUnordered<_> = followers.into_iter().map(|it| it.run(shared)).collect();
-    let (mut changes, mut ended, mut result) = (table.status.subscribe(), Vec::new(), Ok(()));
+    let (mut changes, mut ended, mut result) = (mesh.status.subscribe(), Vec::new(), Ok(()));
     loop {
         tokio::select! {
             done = running.next() => match done {
@@ -177,7 +178,7 @@ pub(super) async fn all(
                 Some(Err(failure)) if failure.exit == Exit::Ok => return Err(failure),
                 Some(Err(failure)) if running.is_empty() => return Err(failure),
                 Some(Err(failure)) => {
-                    table.context.note(&failure.message);
+                    mesh.context.note(&failure.message);
                     result = Err(Failure { message: "not all logs could be followed".to_owned(), ..failure });
                 }
             },
@@ -208,7 +209,7 @@ impl Follower {
         if shared.printer.has(&origin) {
             return None;
         }
-        let board = Some(target::board_of(shared.table.context, view).await.ok()?);
+        let board = Some(target::board_of(shared.mesh.context, view).await.ok()?);
         let mut log = LogReader::new(&origin, board.clone(), shared.query);
         log.from = Some(shared.from);
         let number = shared.printer.add(origin.clone());
@@ -221,12 +222,12 @@ impl Follower {
 
     /// Returns when the instance is stopped or removed.
     async fn run(mut self, shared: Shared<'_>) -> Outcome<Self> {
-        let context = shared.table.context;
+        let context = shared.mesh.context;
         let mut outage = Outage::default();
         loop {
             let Self { chosen, current, former, missing_since, .. } = &mut self;
             let mut change = None;
-            let has_news = |status: &Status| {
+            let has_changed = |status: &Status| {
                 change = chosen
                     .view
                     .as_ref()
@@ -235,8 +236,8 @@ impl Follower {
             };
             let read = tokio::select! {
                 biased;
-                () = shared.table.until(has_news) => None,
-                read = current.next(context, true, FOLLOWED_SILENCE_MAX) => Some(read),
+                () = shared.mesh.until(has_changed) => None,
+                read = current.next(context, true, FOLLOW_TIMEOUT) => Some(read),
             };
             match read {
                 Some(Ok(Some(lines))) => {
@@ -248,7 +249,7 @@ impl Follower {
                     return Err(current.explain(context, failure));
                 }
                 Some(Err(failure)) => {
-                    if outage.should_report(shared.table.is_up(current)) {
+                    if outage.should_report(shared.mesh.is_up(current)) {
                         let (name, board, why) =
                             (&current.instance, current.name(), failure.message);
                         context.note(&format!(
@@ -265,7 +266,7 @@ impl Follower {
             }
             current.close();
             match change {
-                Some(Change::Placed(view)) => self.go_to(shared, *view).await?,
+                Some(Change::Placed(view)) => self.switch_board(shared, *view).await?,
                 Some(Change::FormerIsBack) => self.read_former(shared).await?,
                 Some(Change::Ended(how)) => {
                     self.read_last(shared).await?;
@@ -282,11 +283,11 @@ impl Follower {
         let (began, log) = (Instant::now(), &mut self.current);
         sleep(WRITTEN_AFTER).await;
         while !read_rest(shared, self.number, log).await? {
-            if !shared.table.is_up(log) || began.elapsed() > LAST_LINES_MAX {
+            if !shared.mesh.is_up(log) || began.elapsed() > LAST_LINES_MAX {
                 let (name, board) = (&log.instance, log.name());
                 let note =
                     format!("The last lines of {name} may be missing: {board} does not answer.");
-                shared.table.context.note(&note);
+                shared.mesh.context.note(&note);
                 break;
             }
             sleep(POLL_INTERVAL).await;
@@ -295,8 +296,8 @@ impl Follower {
     }
 
     /// The instance has a new epoch, perhaps on another board.
-    async fn go_to(&mut self, shared: Shared<'_>, view: InstanceView) -> Outcome {
-        let context = shared.table.context;
+    async fn switch_board(&mut self, shared: Shared<'_>, view: InstanceView) -> Outcome {
+        let context = shared.mesh.context;
         sleep(WRITTEN_AFTER).await;
         // Without an answer, the next poll reports the same change again.
         let Ok(board) = target::board_of(context, &view).await else { return Ok(()) };
@@ -319,7 +320,7 @@ impl Follower {
 
     async fn read_former(&mut self, shared: Shared<'_>) -> Outcome {
         for (log, due) in &mut self.former {
-            if due.is_some_and(|at| at <= Instant::now()) && shared.table.is_up(log) {
+            if due.is_some_and(|at| at <= Instant::now()) && shared.mesh.is_up(log) {
                 let is_read = read_rest(shared, self.number, log).await?;
                 *due = (!is_read).then(|| Instant::now() + FORMER_RETRY_DELAY);
             }
@@ -355,12 +356,12 @@ fn change_of(
     }
 }
 
-/// Prints what a board has beyond the lines so far. False: it is worth asking again.
+/// Prints the remaining lines of a board. Returns false if the read has failed and a retry may succeed.
 async fn read_rest(shared: Shared<'_>, number: usize, log: &mut LogReader) -> Outcome<bool> {
     let is_read = loop {
         // A board of release 0.3.0 sends everything at once.
-        let next = log.next(shared.table.context, false, FORMER_SILENCE_MAX);
-        match timeout(FOLLOWED_SILENCE_MAX, next).await {
+        let next = log.next(shared.mesh.context, false, FORMER_TIMEOUT);
+        match timeout(FOLLOW_TIMEOUT, next).await {
             Ok(Ok(Some(lines))) => {
                 shared.printer.print(lines.iter().map(|it| (number, &**it))).await?
             }

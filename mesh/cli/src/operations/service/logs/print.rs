@@ -26,11 +26,11 @@ pub(super) enum Format {
     JsonLines,
 }
 
-/// Whose lines are shown.
+/// The instance or container whose lines are shown.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Origin {
     pub(super) instance: String,
-    /// None: all of them.
+    /// None: all containers.
     pub(super) container: Option<String>,
     /// All containers of the instance, if its board has reported them.
     pub(super) containers: Vec<String>,
@@ -66,13 +66,13 @@ pub(super) struct Printer {
     reader: Option<mpsc::Sender<Sent>>,
     form: Format,
     origins: RefCell<Vec<Origin>>,
-    /// Keeps the lines of two instances apart.
-    turn: Mutex<()>,
+    /// Keeps the lines of two instances from interleaving.
+    output_lock: Mutex<()>,
 }
 
 impl Printer {
     pub(super) fn new(form: Format, origins: Vec<Origin>) -> Self {
-        Self { reader: None, form, origins: RefCell::new(origins), turn: Mutex::new(()) }
+        Self { reader: None, form, origins: RefCell::new(origins), output_lock: Mutex::new(()) }
     }
 
     pub(super) fn to(self, reader: Option<mpsc::Sender<Sent>>) -> Self {
@@ -83,7 +83,7 @@ impl Printer {
         self.origins.borrow().iter().any(|it| it.covers(origin))
     }
 
-    /// Returns its number.
+    /// Adds an origin, and returns its number.
     pub(super) fn add(&self, origin: Origin) -> usize {
         self.origins.borrow_mut().push(origin);
         self.origins.borrow().len() - 1
@@ -94,7 +94,7 @@ impl Printer {
     /// # Errors
     /// The output cannot be written.
     pub(super) async fn print(&self, lines: impl Iterator<Item = (usize, &str)>) -> Outcome {
-        let _turn = self.turn.lock().await;
+        let _guard = self.output_lock.lock().await;
         if let Some(reader) = &self.reader {
             for (origin, stored) in lines {
                 let line = self.origins.borrow()[origin].sent(&Line::of(stored));
@@ -163,7 +163,7 @@ impl Origin {
         }
     }
 
-    /// Whether all lines of the other one are among its own.
+    /// Whether this origin includes all lines of `other`.
     pub(super) fn covers(&self, other: &Self) -> bool {
         self.instance == other.instance
             && (self.container.is_none() || self.container == other.container)

@@ -18,7 +18,7 @@ use crate::base::context::Context;
 use crate::base::exit::{self, Exit, Failure, Outcome};
 use crate::operations::remote;
 
-/// The longest batch as JSON, in which a byte may take six.
+/// The maximum size of a batch as JSON. Escaping can turn one byte into six.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// How often a board of release 0.3.0 is asked for new lines.
 const OLD_BOARD_POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -68,7 +68,7 @@ impl LogReader {
         }
     }
 
-    /// Ends the stream. The next call of [`LogReader::next`] continues behind the last line that it has returned.
+    /// Ends the stream. The next call of [`LogReader::next`] continues after the last line that it has returned.
     pub(super) fn close(&mut self) {
         self.source = None;
     }
@@ -146,27 +146,27 @@ impl LogReader {
         board: &NodeView,
         timeout: Duration,
     ) -> Outcome<Option<Batch>> {
-        let silent = |_| Failure::new(Exit::Failed, "unreachable", "it does not answer");
+        let timed_out = |_| Failure::new(Exit::Failed, "unreachable", "it does not answer");
         if self.source.is_none() {
             let task =
                 service_task(&self.instance, Verb::Logs, &self.query).map_err(remote::refusal)?;
             let channel = time::timeout(timeout, remote::begin(context, board, task)).await;
-            self.source = Some(Source::Board(channel.map_err(silent)??, Vec::new()));
+            self.source = Some(Source::Board(channel.map_err(timed_out)??, Vec::new()));
         }
         let Some(Source::Board(channel, json)) = &mut self.source else { return Ok(None) };
-        let garbled = |why: &str| {
+        let bad_answer = |why: &str| {
             Failure::new(Exit::Failed, "bad-answer", format!("its answer is not understood: {why}"))
         };
         // A board begins a new frame for each batch.
         while json.last() != Some(&b'\n') {
-            let piece = time::timeout(timeout, channel.next_output()).await.map_err(silent)?;
+            let piece = time::timeout(timeout, channel.next_output()).await.map_err(timed_out)?;
             let Some(piece) = piece.map_err(remote::refusal)? else { return Ok(None) };
             json.extend(piece);
             if json.len() > BATCH_BYTES_MAX {
-                return Err(garbled("it is too long"));
+                return Err(bad_answer("it is too long"));
             }
         }
-        serde_json::from_slice(&std::mem::take(json)).map_err(|error| garbled(&error.to_string()))
+        serde_json::from_slice(&std::mem::take(json)).map_err(|error| bad_answer(&error.to_string()))
     }
 
     async fn next_of_old(
@@ -181,7 +181,7 @@ impl LogReader {
         }
         let bytes = remote::fetch(context, board, Task::Logs(Name::capped(&self.instance))).await?;
         let text = String::from_utf8_lossy(&bytes);
-        // The last line may not be whole yet.
+        // The last line may be incomplete.
         let all: Vec<&str> = text[..text.rfind('\n').unwrap_or(0)].lines().collect();
         let last = all.last().copied().unwrap_or_default();
         let before =
@@ -226,7 +226,7 @@ pub(super) fn is_permanent(failure: &Failure) -> bool {
         && failure.exit != Exit::NoDaemon
 }
 
-/// Scripts know one code for each log that cannot be fetched.
+/// Scripts expect the code `elsewhere` for every log that cannot be fetched.
 pub(super) fn for_scripts(failure: Failure) -> Failure {
     match failure.code == "unreachable" {
         true => Failure { code: "elsewhere".into(), ..failure },

@@ -22,7 +22,7 @@ fn captured(folder: &Path, chunks: &mut MemChunks) -> SealedManifest {
 }
 
 /// A folder with everything that a state can have, and an archive can hold.
-fn fill(folder: &Path) {
+fn create_files(folder: &Path) {
     let long = "a-long-name-".repeat(15);
     fs::create_dir_all(folder.join(&long).join(&long)).unwrap();
     fs::write(folder.join(&long).join(&long).join("deep"), "deep").unwrap();
@@ -60,7 +60,7 @@ fn gnu_tar_unpacks_exactly_the_state() {
     let [from, to] = ["from", "to"].map(|name| home.join(name));
     fs::create_dir_all(&to).unwrap();
     fs::create_dir_all(&from).unwrap();
-    fill(&from);
+    create_files(&from);
     let mut chunks = MemChunks::default();
     let state = captured(&from, &mut chunks);
     let archive = home.join("state.tar");

@@ -23,8 +23,8 @@ use crate::tools::kv::EPOCH_HEADER;
 
 /// If a board takes longer, the next one is asked.
 const BOARD_WAIT: Duration = Duration::from_secs(1);
-/// All callers within this time share one answer.
-const FRESH: Duration = Duration::from_millis(10);
+/// How long a resolved address is cached.
+const CACHE_TTL: Duration = Duration::from_millis(10);
 
 /// Finds the service by asking boards.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub(in crate::tools::demo) struct Resolver {
     /// The addresses of the boards, if these clients know nothing else.
     fixed: Vec<String>,
     last: Mutex<Last>,
-    learnt: Lock<BTreeSet<String>>,
+    discovered: Lock<BTreeSet<String>>,
 }
 
 #[derive(Default, Debug)]
@@ -67,19 +67,19 @@ impl Resolver {
         homes: Vec<PathBuf>,
         fixed: Vec<String>,
     ) -> Self {
-        Self { name, homes, fixed, last: Mutex::default(), learnt: Lock::default() }
+        Self { name, homes, fixed, last: Mutex::default(), discovered: Lock::default() }
     }
 
     /// Every address that any board has named.
-    pub(in crate::tools::demo) fn learnt(&self) -> Vec<String> {
-        self.learnt.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+    pub(in crate::tools::demo) fn discovered(&self) -> Vec<String> {
+        self.discovered.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
     }
 
     /// The address of the service, from the first board that answers.
     pub(in crate::tools::demo) async fn locate(&self) -> Option<String> {
         let mut last = self.last.lock().await;
         if let Some((at, cached)) = &last.cached
-            && at.elapsed() < FRESH
+            && at.elapsed() < CACHE_TTL
         {
             return cached.clone();
         }
@@ -92,8 +92,8 @@ impl Resolver {
             last.board = (last.board + 1) % self.homes.len();
         }
         if let Some(address) = &found {
-            let mut learnt = self.learnt.lock().unwrap_or_else(PoisonError::into_inner);
-            learnt.insert(address.clone());
+            let mut discovered = self.discovered.lock().unwrap_or_else(PoisonError::into_inner);
+            discovered.insert(address.clone());
         }
         last.cached = Some((Instant::now(), found.clone()));
         found
@@ -103,7 +103,7 @@ impl Resolver {
     pub(in crate::tools::demo) async fn invalidate(&self) {
         let mut last = self.last.lock().await;
         if !self.fixed.is_empty()
-            || last.cached.as_ref().is_some_and(|(at, _)| at.elapsed() >= FRESH)
+            || last.cached.as_ref().is_some_and(|(at, _)| at.elapsed() >= CACHE_TTL)
         {
             last.board = (last.board + 1) % self.homes.len();
             last.cached = None;

@@ -28,13 +28,13 @@ pub(in crate::tools::demo) struct Ack {
 /// The record of acknowledged writes.
 #[derive(Debug)]
 pub(in crate::tools::demo) struct Ledger {
-    kept: Mutex<Kept>,
+    state: Mutex<State>,
     file: PathBuf,
     thread: Option<JoinHandle<io::Result<()>>>,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct State {
     acks: Vec<Ack>,
     /// The times of failed requests, Unix microseconds.
     failed: Vec<u64>,
@@ -64,78 +64,78 @@ impl Ledger {
         let out = File::create(&file)?;
         let thread =
             thread::Builder::new().name("ledger".to_owned()).spawn(|| write_all(out, all))?;
-        let kept = Kept {
+        let state = State {
             acks: Vec::new(),
             failed: Vec::new(),
             read: BTreeMap::new(),
             lines: Some(lines),
         };
-        Ok(Self { kept: Mutex::new(kept), file, thread: Some(thread) })
+        Ok(Self { state: Mutex::new(state), file, thread: Some(thread) })
     }
 
     /// Records an acknowledged write.
     pub(in crate::tools::demo) fn acknowledged(&self, connection: usize, count: u64, epoch: u64) {
-        let mut kept = self.kept();
+        let mut state = self.state();
         let ack = Ack { at_us: unix_us(), connection, count, epoch };
-        kept.acks.push(ack);
-        // The error shows when the file is closed.
-        let _ = kept.lines.as_ref().map(|lines| lines.send(ack));
+        state.acks.push(ack);
+        // A write error is reported when the file is closed.
+        let _ = state.lines.as_ref().map(|lines| lines.send(ack));
     }
 
     /// Records a failed request.
     pub(in crate::tools::demo) fn failed(&self) {
-        self.kept().failed.push(unix_us());
+        self.state().failed.push(unix_us());
     }
 
     /// Records an answer to a read.
     pub(in crate::tools::demo) fn was_read(&self, epoch: u64) {
         let now = unix_us();
-        self.kept().read.entry(epoch).or_insert((now, now)).1 = now;
+        self.state().read.entry(epoch).or_insert((now, now)).1 = now;
     }
 
     /// When a read was first answered under a later epoch than `epoch`, Unix microseconds.
     pub(in crate::tools::demo) fn first_read_after(&self, epoch: u64) -> Option<u64> {
-        self.kept().read.range(epoch + 1..).map(|(_, (first, _))| *first).min()
+        self.state().read.range(epoch + 1..).map(|(_, (first, _))| *first).min()
     }
 
     /// When a read was last answered under `epoch` or an earlier one, Unix microseconds.
     pub(in crate::tools::demo) fn last_read_of(&self, epoch: u64) -> Option<u64> {
-        self.kept().read.range(..=epoch).map(|(_, (_, last))| *last).max()
+        self.state().read.range(..=epoch).map(|(_, (_, last))| *last).max()
     }
 
     /// How many acknowledged writes there are.
     pub(in crate::tools::demo) fn len(&self) -> usize {
-        self.kept().acks.len()
+        self.state().acks.len()
     }
 
     /// All acknowledged writes from number `from` on, in order.
     pub(in crate::tools::demo) fn since(&self, from: usize) -> Vec<Ack> {
-        self.kept().acks.get(from..).unwrap_or_default().to_vec()
+        self.state().acks.get(from..).unwrap_or_default().to_vec()
     }
 
-    /// The first one under a later epoch than `epoch`.
+    /// The first acknowledged write under a later epoch than `epoch`.
     pub(in crate::tools::demo) fn first_after(&self, epoch: u64) -> Option<Ack> {
         // The newest are at the end, and epochs rise, except for a few writes during a takeover.
-        self.kept().acks.iter().find(|ack| ack.epoch > epoch).copied()
+        self.state().acks.iter().find(|ack| ack.epoch > epoch).copied()
     }
 
-    /// The last one under `epoch` or an earlier one.
+    /// The last acknowledged write under `epoch` or an earlier one.
     pub(in crate::tools::demo) fn last_of(&self, epoch: u64) -> Option<Ack> {
-        self.kept().acks.iter().rev().find(|ack| ack.epoch <= epoch).copied()
+        self.state().acks.iter().rev().find(|ack| ack.epoch <= epoch).copied()
     }
 
-    /// The metrics from then until now.
+    /// The metrics from `from_us` until now.
     pub(in crate::tools::demo) fn metrics(&self, from_us: u64) -> Metrics {
-        let kept = self.kept();
-        let first = kept.acks.partition_point(|ack| ack.at_us < from_us);
-        let within = &kept.acks[first..];
+        let state = self.state();
+        let first = state.acks.partition_point(|ack| ack.at_us < from_us);
+        let within = &state.acks[first..];
         // A pause that began earlier counts from `from_us`.
         let times = std::iter::once(from_us).chain(within.iter().map(|ack| ack.at_us));
         let ends = within.iter().map(|ack| ack.at_us).chain([unix_us()]);
         let longest = times.zip(ends).map(|(from, to)| to.saturating_sub(from)).max();
         Metrics {
             acknowledged: within.len() as u64,
-            failed: kept.failed.iter().filter(|at| **at >= from_us).count() as u64,
+            failed: state.failed.iter().filter(|at| **at >= from_us).count() as u64,
             longest: Duration::from_micros(longest.unwrap_or(0)),
         }
     }
@@ -146,7 +146,7 @@ impl Ledger {
     /// The file could not be written, or its content is wrong.
     pub(in crate::tools::demo) fn close(mut self) -> io::Result<Vec<Ack>> {
         let all = self.len();
-        self.kept().lines = None;
+        self.state().lines = None;
         if let Some(thread) = self.thread.take() {
             thread.join().map_err(|_| io::Error::other("its thread panicked"))??;
         }
@@ -157,8 +157,8 @@ impl Ledger {
         }
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -38,7 +38,7 @@ enum Reply {
 /// Sends a request to the demo, and prints the result.
 ///
 /// # Errors
-/// No demo runs, or it cannot carry out the request.
+/// No demo runs, or the request fails.
 pub(super) async fn send(context: &Context, request: &Request) -> Outcome {
     let Some(mut stream) = folder::connect().await else {
         let message = format!(
@@ -88,7 +88,7 @@ pub(super) async fn answer(
     };
     let reply = match (&request, session.testbed.boards[at].runs()) {
         (Request::Unplug(_), true) => {
-            session.testbed.boards[at].cut();
+            session.testbed.boards[at].cut_power();
             Reply::Done(narrator.unplugged(session, at)?)
         }
         (Request::Plug(_), false) => match session.testbed.boards[at].start() {

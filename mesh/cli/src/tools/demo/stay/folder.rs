@@ -14,7 +14,7 @@ use rustix::process::geteuid;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::sleep;
 
-use super::cannot;
+use super::folder_error;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::tools::demo::board::this_program;
 use crate::tools::demo::testbed::{Folder, base};
@@ -62,7 +62,7 @@ pub(super) async fn claim() -> Outcome<Claim> {
     let folder = Folder::at(path.clone());
     let control = ShortPath::of(&path.join(SOCKET))
         .and_then(|short| UnixListener::bind(short.path()))
-        .map_err(|error| cannot("make a socket in", &path, error))?;
+        .map_err(|error| folder_error("make a socket in", &path, error))?;
     let cleaner = Command::new(this_program()?)
         .args(["demo", "clean-up"])
         .process_group(0)
@@ -84,7 +84,7 @@ pub(super) async fn clean_up() -> Outcome {
     sleep(POLL_INTERVAL).await;
     let path = path()?;
     let _lock = lock_empty(&path).await?;
-    fs::remove_dir(&path).map_err(|error| cannot("remove", &path, error))
+    fs::remove_dir(&path).map_err(|error| folder_error("remove", &path, error))
 }
 
 /// Connects to the demo of this user. None: no demo runs.
@@ -97,17 +97,17 @@ pub(super) async fn connect() -> Option<UnixStream> {
 async fn lock_empty(path: &Path) -> Outcome<File> {
     let begun = Instant::now();
     while begun.elapsed() < REMOVED_WITHIN && connect().await.is_none() {
-        match try_lock(path).map_err(|error| cannot("use the folder", path, error))? {
+        match try_lock(path).map_err(|error| folder_error("use the folder", path, error))? {
             Some(_lock) if path.join(SOCKET).exists() => {
                 drop(Folder::at(path.to_owned()));
                 if path.join(SOCKET).exists() {
-                    return Err(cannot("use the folder", path, LEFT_OVER));
+                    return Err(folder_error("use the folder", path, LEFT_OVER));
                 }
             }
             Some(lock) if fs::read_dir(path).is_ok_and(|mut it| it.next().is_none()) => {
                 return Ok(lock);
             }
-            Some(_) => return Err(cannot("use the folder", path, LEFT_OVER)),
+            Some(_) => return Err(folder_error("use the folder", path, LEFT_OVER)),
             None => sleep(POLL_INTERVAL).await,
         }
     }

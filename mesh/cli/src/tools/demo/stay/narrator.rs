@@ -29,7 +29,7 @@ pub(super) struct Narrator {
     places: BTreeMap<String, (String, u64)>,
     /// The ready standby of kv.
     standby: Option<String>,
-    /// After a power cut: the number of acknowledged writes that shows that kv works.
+    /// After a power cut: the writes are checked when the ledger reaches this length, which shows that kv works again.
     audit_at: Option<usize>,
     audit: JoinSet<Outcome<Audit>>,
 }
@@ -110,7 +110,7 @@ impl Narrator {
                 *switched = Instant::now();
                 let again = format!("`hedgerow demo plug {}` starts it again", board.name);
                 let what = format!("its agent has ended ({status}); {again}.");
-                updates.push(("ended", board.broken(&what).message));
+                updates.push(("ended", board.failure(&what).message));
             }
         }
         updates.extend(self.ask(session).await);
@@ -195,7 +195,7 @@ impl Narrator {
         if self.audit_at.take_if(|at| written >= *at).is_some() {
             let mut acks = session.caller.ledger().since(written.saturating_sub(WRITES_CHECKED));
             acks.retain(|ack| !session.lost.contains(&(ack.connection, ack.count)));
-            self.audit.spawn(session.caller.audit(acks, session.testbed.timeouts.fill()));
+            self.audit.spawn(session.caller.audit(acks, session.testbed.timeouts.standby()));
         }
         let Audit { all, lost } = match self.audit.try_join_next()?.ok()? {
             Ok(audit) => audit,
@@ -220,7 +220,7 @@ impl Narrator {
     fn announce(&self, session: &Session, (event, text): Announcement) -> Outcome {
         match self.is_json {
             true => print(&json!({ "event": event, "text": text }).to_string()),
-            false => session.timeline.now(&text),
+            false => session.timeline.log(&text),
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 
 const DEFAULT_PORT: u16 = 8080;
-/// The most connections at once to one port. Further ones wait in the kernel.
+/// The maximum number of concurrent connections to one port. Further connections wait in the kernel's backlog.
 const CONNECTIONS_MAX: usize = 128;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -32,11 +32,11 @@ pub(super) struct Port {
 }
 
 impl Proxy {
-    /// Takes the port `given` for kv, and the next one for web. A port that the user has not chosen is replaced if it is in use.
+    /// Takes the port `requested` for kv, and the next one for web. A port that the user has not chosen is replaced if it is in use.
     ///
     /// # Errors
     /// The given port cannot be used.
-    pub(super) fn bind(context: &Context, given: Option<u16>) -> Outcome<Self> {
+    pub(super) fn bind(context: &Context, requested: Option<u16>) -> Outcome<Self> {
         let or_free = |preferred: u16, service: &str| {
             Port::bind(preferred).or_else(|_| {
                 let port = Port::bind(0)?;
@@ -47,8 +47,8 @@ impl Proxy {
                 Ok(port)
             })
         };
-        let kv = given.map_or_else(|| or_free(DEFAULT_PORT, "kv"), Port::bind)?;
-        let next = if given == Some(0) { 0 } else { given.unwrap_or(DEFAULT_PORT).wrapping_add(1) };
+        let kv = requested.map_or_else(|| or_free(DEFAULT_PORT, "kv"), Port::bind)?;
+        let next = if requested == Some(0) { 0 } else { requested.unwrap_or(DEFAULT_PORT).wrapping_add(1) };
         Ok(Self { kv, web: or_free(next, "web")? })
     }
 

@@ -12,13 +12,13 @@ use crate::base::exit::Outcome;
 use crate::tools::demo::board::this_program;
 use crate::tools::demo::caller::call::Connection;
 use crate::tools::demo::session::Session;
-use crate::tools::demo::testbed::Since;
+use crate::tools::demo::testbed::Timer;
 use crate::tools::demo::{service, steps};
 
 /// A service works in `BOARD/services/NAME`.
 const BOARD: &str = r#"board=$(basename "$(dirname "$(dirname "$PWD")")")"#;
 const REPLICAS: usize = 3;
-/// The visits of web rise and fall within this time, so that the charts move.
+/// The request rate of web rises and falls with this period, so that the charts move.
 const WAVE: Duration = Duration::from_secs(120);
 const VISIT_WAIT: Duration = Duration::from_secs(2);
 
@@ -31,7 +31,7 @@ pub(super) async fn run(session: &mut Session, web_port: u16) -> Outcome<bool> {
         return Ok(false);
     }
     let (web, report) = (web(web_port)?, report());
-    let since = Since::now(session.testbed.timeouts.work());
+    let since = Timer::now(session.testbed.timeouts.work());
     service::order_run(&session.testbed, "web", &web).await?;
     service::order_run(&session.testbed, "report", &report).await?;
     let all_run = |status: &Status| {
@@ -40,7 +40,7 @@ pub(super) async fn run(session: &mut Session, web_port: u16) -> Outcome<bool> {
             status.workloads.iter().filter(|it| it.service_state() == ServiceState::Running);
         running.filter(|it| is_web(&it.instance)).count() == REPLICAS
     };
-    let since = Since { timeout: since.start.elapsed() + since.timeout, ..since };
+    let since = Timer { timeout: since.start.elapsed() + since.timeout, ..since };
     let times = session.testbed.watch(since, None, all_run).await?;
     Ok(session.timeline.step("run", None, &times, "web and report are started")?
         && steps::standby(session, "ready").await?)

@@ -35,7 +35,7 @@ impl Welcome {
     ) -> Self {
         let boards: Vec<String> = session.testbed.boards.iter().map(|it| it.name.clone()).collect();
         let active =
-            boards[service::seen(&session.testbed).await.map_or(0, |it| it.active)].clone();
+            boards[service::locate(&session.testbed).await.map_or(0, |it| it.active)].clone();
         let url = |port| format!("http://127.0.0.1:{port}");
         Self { boards, active, dashboard, home, kv: url(kv), web: url(web) }
     }

@@ -30,7 +30,7 @@ pub(super) async fn takeover(session: &mut Session, runs: u32, summary: &mut Sum
         }
         // A random pause, so that the kill comes at different moments between heartbeats, copies and probes.
         sleep(session.rng.between(Duration::ZERO, Duration::from_secs(1))).await;
-        let Some((taken, lost, board)) = die(session, run, summary).await? else { break };
+        let Some((taken, lost, board)) = kill_active(session, run, summary).await? else { break };
         let ms = |ms: Option<u64>| ms.map_or_else(|| "-".to_owned(), |ms| ms.to_string());
         eprintln!(
             "{run:>3}  {:<6} {:<6} {:>7} {:>7} {:>7} {:>7} {:>7} {lost:>6}",
@@ -61,31 +61,31 @@ pub(super) async fn takeover(session: &mut Session, runs: u32, summary: &mut Sum
     audit(session, summary).await
 }
 
-/// Waits until the standby has its first snapshot, and the disk has everything. The boards of a trial share one disk, and
-/// it would be that disk that is measured.
+/// Waits until the standby has its first snapshot, and all writes are flushed. The boards of a trial share one disk,
+/// whose load would otherwise distort the measurement.
 async fn settle() {
     sleep(SETTLING).await;
     // An error means that this program is ending.
     let _ = tokio::task::spawn_blocking(rustix::fs::sync).await;
 }
 
-async fn die(
+async fn kill_active(
     session: &mut Session,
     run: u32,
     summary: &mut Summary,
 ) -> Outcome<Option<(Takeover, usize, usize)>> {
-    let Some(seen) = service::seen(&session.testbed).await else {
+    let Some(current) = service::locate(&session.testbed).await else {
         summary.fails(format!("run {run}: no board knows where the service is"));
         return Ok(None);
     };
     let from = session.caller.ledger().len().saturating_sub(WRITES_CHECKED);
-    let death = deaths::cut(session, seen.active).await?;
+    let death = deaths::cut_power(session, current.active).await?;
     let Some(taken) = deaths::taken_over(session, &death).await else {
         summary.fails(format!("run {run}: no board took over in time"));
         return Ok(None);
     };
     let loss = deaths::loss(session, &death, from).await?;
-    if !loss.held {
+    if !loss.passed {
         summary.fails(format!("run {run}: {} acknowledged writes are lost", loss.lost));
     }
     Ok(Some((taken, loss.lost, death.board)))
@@ -102,17 +102,17 @@ pub(super) async fn commit(session: &mut Session, runs: u32, summary: &mut Summa
         // older than this run.
         let from = session.caller.ledger().len().saturating_sub(WRITES_CHECKED);
         sleep(instant).await;
-        let Some(seen) = service::seen(&session.testbed).await else { break };
+        let Some(current) = service::locate(&session.testbed).await else { break };
         let before = unix_us() - u64::try_from(RATE_OVER.as_micros()).unwrap_or(0);
         let written = session.caller.metrics(before).acknowledged;
         let rate = written * 1000 / u64::try_from(RATE_OVER.as_millis()).unwrap_or(1);
-        let death = deaths::cut(session, seen.active).await?;
+        let death = deaths::cut_power(session, current.active).await?;
         let Some(taken) = deaths::taken_over(session, &death).await else {
             summary.fails(format!("run {run}: no board took over in time"));
             break;
         };
         let loss = deaths::loss(session, &death, from).await?;
-        if !loss.held {
+        if !loss.passed {
             let deaths::Loss { lost, age_ms, bound_ms, .. } = &loss;
             summary.fails(format!("run {run}: {lost} lost, age {age_ms:?}, bound {bound_ms:?}"));
         }
@@ -155,9 +155,9 @@ async fn heal(
     run: u32,
     summary: &mut Summary,
 ) -> Outcome<bool> {
-    let well = deaths::heal(session, board).await?;
-    if !well {
+    let is_healthy = deaths::heal(session, board).await?;
+    if !is_healthy {
         summary.fails(format!("run {run}: the mesh did not recover in time"));
     }
-    Ok(well)
+    Ok(is_healthy)
 }

@@ -49,37 +49,37 @@ pub(super) async fn pauses(session: &mut Session, runs: u32, summary: &mut Summa
     eprintln!("run  board  paused      epochs   answer ms  old dead after ms");
     for run in 1..=runs {
         sleep(session.rng.between(Duration::from_millis(200), Duration::from_secs(1))).await;
-        let Some(seen) = service::seen(&session.testbed).await else { break };
+        let Some(current) = service::locate(&session.testbed).await else { break };
         let all = run % 2 == 0;
-        let board = &session.testbed.boards[seen.active];
+        let board = &session.testbed.boards[current.active];
         let name = board.name.clone();
         let agent: Vec<Pid> = board.agent().into_iter().collect();
         let below = processes::with_services(&board.home);
         let paused = if all { [agent.clone(), below.clone()].concat() } else { agent };
-        session.killed.push(seen.active);
+        session.killed.push(current.active);
         let (from_us, lease) = (unix_us(), session.testbed.timeouts.0.lease);
         processes::signal(&paused, Signal::STOP);
         sleep(lease * 3).await;
-        let goes_on_us = unix_us();
+        let resumed_us = unix_us();
         processes::signal(&paused, Signal::CONT);
         let dead = until_dead(&below, session.testbed.timeouts.takeover()).await;
         let timeout = session.testbed.timeouts.takeover();
-        let answered = session.caller.read_after(seen.epoch, timeout).await;
+        let answered = session.caller.read_after(current.epoch, timeout).await;
         let (Some(dead), Some(answered)) = (dead, answered) else {
             summary.fails(format!("run {run}: the old service lives, or no new one answers"));
             break;
         };
         let answer_ms = answered.saturating_sub(from_us) / 1000;
-        let now = service::seen(&session.testbed).await.map_or(0, |seen| seen.epoch);
+        let now = service::locate(&session.testbed).await.map_or(0, |current| current.epoch);
         eprintln!(
             "{run:>3}  {name:<6} {:<10} {:>3} ->{now:>3} {answer_ms:>10} {:>18.1}",
             if all { "everything" } else { "the agent" },
-            seen.epoch,
+            current.epoch,
             dead.as_secs_f64() * 1000.0
         );
         if all {
             deaths_ms.push(u64::try_from(dead.as_millis()).unwrap_or(u64::MAX));
-            late_answers(&poll, session, (seen.epoch, goes_on_us), run, summary);
+            late_answers(&poll, session, (current.epoch, resumed_us), run, summary);
         }
         answers.push(answer_ms);
         summary.runs = run;
@@ -103,14 +103,14 @@ pub(super) async fn pauses(session: &mut Session, runs: u32, summary: &mut Summa
 fn late_answers(
     poll: &Poll,
     session: &Session,
-    (epoch, goes_on_us): (u64, u64),
+    (epoch, resumed_us): (u64, u64),
     run: u32,
     summary: &mut Summary,
 ) {
-    let late = |it: &&Answered| it.epoch == epoch && it.answered_us >= goes_on_us;
+    let late = |it: &&Answered| it.epoch == epoch && it.answered_us >= resumed_us;
     let answers = poll.all().iter().filter(late).count();
     let acks = session.caller.ledger().since(0);
-    let acks = acks.iter().filter(|ack| ack.epoch == epoch && ack.at_us >= goes_on_us).count();
+    let acks = acks.iter().filter(|ack| ack.epoch == epoch && ack.at_us >= resumed_us).count();
     if answers + acks > 0 {
         summary.fails(format!(
             "run {run}: after its pause the old service gave {answers} answers and acknowledged \
@@ -121,7 +121,7 @@ fn late_answers(
 
 async fn until_dead(processes: &[Pid], timeout: Duration) -> Option<Duration> {
     let begun = Instant::now();
-    while processes.iter().any(|process| processes::lives(*process)) {
+    while processes.iter().any(|process| processes::is_alive(*process)) {
         if begun.elapsed() > timeout {
             return None;
         }
@@ -162,7 +162,7 @@ async fn ask_all(resolver: Arc<Resolver>, timeout: Duration, answers: Arc<Mutex<
     let mut known = Vec::new();
     let mut tasks = JoinSet::new();
     loop {
-        for address in resolver.learnt() {
+        for address in resolver.discovered() {
             if !known.contains(&address) {
                 known.push(address.clone());
                 tasks.spawn(ask(address, timeout, answers.clone()));

@@ -3,7 +3,7 @@
 use super::plot::{Plot, Scale, Series};
 use super::summary::time;
 use crate::tools::experiment::energy::{self, Energy, GAP_SECONDS, Watts};
-use crate::tools::experiment::record::{Balanced, BoardSample, Record, Sample, ServiceSample};
+use crate::tools::experiment::record::{BalancerStats, BoardSample, Record, Sample, ServiceSample};
 use crate::tools::experiment::tally::Tally;
 
 /// The plots of the requests to one service. None: it has had no clients.
@@ -25,9 +25,9 @@ pub(super) fn of_clients(record: &Record, service: &str) -> Option<[Plot; 3]> {
         let ends = [0.0, f64::MAX].map(|second| (second, Some(ms)));
         series(&format!("target, {}", time(ms)), "red thin dashed", ends)
     }));
-    let balanced = |name: &str, style, mean: fn(&Balanced) -> Option<f64>| {
+    let balanced = |name: &str, style, mean: fn(&BalancerStats) -> Option<f64>| {
         sampled(record, name, style, |samples| {
-            let mut sum = Balanced::default();
+            let mut sum = BalancerStats::default();
             own(samples, service).for_each(|it| sum.add(it.balanced));
             mean(&sum)
         })
@@ -38,8 +38,8 @@ pub(super) fn of_clients(record: &Record, service: &str) -> Option<[Plot; 3]> {
     ];
     let queueing = vec![
         line("in the client", "amber thin", &|it| it.tally.mean_wait_ms()),
-        balanced("in the balancer", "blue", Balanced::mean_queue_ms),
-        balanced("processing", "green dashed", Balanced::mean_processing_ms),
+        balanced("in the balancer", "blue", BalancerStats::mean_queue_ms),
+        balanced("processing", "green dashed", BalancerStats::mean_processing_ms),
     ];
     Some([
         plot(
@@ -110,7 +110,7 @@ struct Span {
     tally: Tally,
 }
 
-/// The last second is left out unless it is whole: its rate would seem to fall.
+/// The last second is left out if it is incomplete: its rate would seem to fall.
 fn spans(record: &Record, service: &str) -> Vec<Span> {
     let end = (record.seconds as u32).max(1);
     let width = per_point(end as usize);
@@ -123,7 +123,7 @@ fn spans(record: &Record, service: &str) -> Vec<Span> {
     (0..end).step_by(width).map(span).collect()
 }
 
-/// A point for each few samples, and a gap where the mesh gave none.
+/// One point for each group of samples, and a gap where samples are missing.
 fn sampled(
     record: &Record,
     name: &str,
@@ -161,7 +161,7 @@ fn plot(title: &str, about: &str, scale: Scale, series: Vec<Series>) -> Plot {
     Plot { title: title.to_owned(), about: about.to_owned(), scale, series }
 }
 
-/// In a longer experiment, a point stands for several seconds.
+/// In a longer experiment, a point covers several seconds.
 const POINTS_MAX: usize = 400;
 const STYLES: [&str; 4] = ["green", "amber", "red", "blue"];
 const LATENCY: &str = "From the time at which a request was due to the end of its answer. A failure counts as its timeout.";

@@ -50,7 +50,7 @@ fn clients(summary: &Summary) -> String {
     if summary.clients.is_empty() { String::new() } else { table("figures", &HEADINGS, rows) }
 }
 
-/// The plots show these as lines. A `sleep` changes nothing.
+/// Whether the plots mark this note with a numbered line. A `sleep` changes nothing, so it gets no line.
 fn is_numbered(note: &Note) -> bool {
     matches!(note.kind, Kind::Mark | Kind::Step)
 }

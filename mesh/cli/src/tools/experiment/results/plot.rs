@@ -74,7 +74,7 @@ impl Series {
             let (x, y) =
                 (timeline.x(*second), value.filter(|it| it.is_finite()).map(|it| axis.y(it)));
             Some(match (std::mem::replace(&mut is_joined, y.is_some()), y?) {
-                // With its round ends, a line of no length shows a value between two gaps.
+                // With round line caps, a line of length zero shows a value between two gaps as a dot.
                 (false, y) => format!("M{x:.2} {y:.1}h0"),
                 (true, y) if axis.scale == Scale::Count => format!("H{x:.2}V{y:.1}"),
                 (true, y) => format!("L{x:.2} {y:.1}"),
@@ -165,7 +165,7 @@ fn round_step(least: f64) -> f64 {
     [1.0, 2.0, 5.0].map(|it| it * power).into_iter().find(|it| *it >= least).unwrap_or(10.0 * power)
 }
 
-/// Shorter times lie on the lower edge.
+/// Shorter times are drawn at the lower edge.
 const SHORTEST_MS: f64 = 0.1;
 const LONGEST_MS: f64 = 1e6;
 /// More lines would hide the plot.

@@ -129,7 +129,7 @@ pub(super) fn time(ms: f64) -> String {
     }
 }
 
-/// Three digits, without zeros behind the point at the end.
+/// Three significant digits, without trailing zeros after the decimal point.
 pub(super) fn format_number(value: f64) -> String {
     let decimals = (2.0 - value.abs().log10().floor()).clamp(0.0, 6.0) as usize;
     let text = format!("{value:.decimals$}");

@@ -18,7 +18,7 @@ fn record(seconds: u32) -> Record {
     record.services.insert(HOSTILE.into());
     record.boards.insert(node, HOSTILE.into());
     record.notes.push(Note { second: 1.0, kind: Kind::Mark, text: HOSTILE.into() });
-    record.models.usual = Some(Model { idle: 3.0, busy: 6.0, asleep: None });
+    record.models.fallback = Some(Model { idle: 3.0, busy: 6.0, asleep: None });
     let group = record.groups.entry(HOSTILE.into()).or_default();
     group.service = HOSTILE.into();
     for second in (0..seconds).step_by(2) {
@@ -31,9 +31,9 @@ fn record(seconds: u32) -> Record {
 }
 
 fn written(record: &Record) -> impl Fn(&str) -> String + use<> {
-    let place = hedgerow_testkit::temp_dir();
-    Folder::make(Some(place.path().join("new")), "").unwrap().write(record).unwrap();
-    move |name| fs::read_to_string(place.path().join("new").join(name)).unwrap()
+    let dir = hedgerow_testkit::temp_dir();
+    Folder::make(Some(dir.path().join("new")), "").unwrap().write(record).unwrap();
+    move |name| fs::read_to_string(dir.path().join("new").join(name)).unwrap()
 }
 
 #[test]
@@ -63,8 +63,8 @@ fn a_page_is_small_and_has_only_numbers_however_long_the_experiment_was() {
 
 #[test]
 fn earlier_results_are_not_overwritten() {
-    let place = hedgerow_testkit::temp_dir();
-    let make = || Folder::make(Some(place.path().into()), "");
+    let dir = hedgerow_testkit::temp_dir();
+    let make = || Folder::make(Some(dir.path().into()), "");
     make().unwrap().write(&Record::default()).unwrap();
     assert_eq!(make().err().unwrap().code, "exists");
 }

@@ -1,4 +1,4 @@
-//! The words after a verb: first those that have a fixed place, then `key=value` in any order.
+//! The words after a verb: first the positional arguments, then `key=value` in any order.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::base::names::ShortName;
 
 pub(super) struct Words<'a> {
     verb: &'a str,
-    /// The text that is not read yet, apart from the words at the places in `taken`.
+    /// The text that is not read yet, apart from the words whose indexes are in `taken`.
     rest: &'a str,
     taken: Vec<usize>,
 }
@@ -21,7 +21,7 @@ impl<'a> Words<'a> {
         Some((verb, Self { verb, rest, taken: Vec::new() }))
     }
 
-    /// An error calls the word `what`.
+    /// The next word. `what` names the word in the error message.
     pub(super) fn next(&mut self, what: &str) -> Result<&'a str, String> {
         let (word, rest) = split(self.rest).ok_or_else(|| self.lacks(what))?;
         self.rest = rest;
@@ -51,8 +51,8 @@ impl<'a> Words<'a> {
     pub(super) fn option(&mut self, key: &str) -> Option<&'a str> {
         let value = |word: &'a str| word.strip_prefix(key)?.strip_prefix('=');
         let mut words = self.rest.split_whitespace().enumerate();
-        let (place, value) = words.find_map(|(place, word)| Some((place, value(word)?)))?;
-        self.taken.push(place);
+        let (index, value) = words.find_map(|(index, word)| Some((index, value(word)?)))?;
+        self.taken.push(index);
         Some(value)
     }
 
@@ -63,7 +63,7 @@ impl<'a> Words<'a> {
     /// Checks that no word is left.
     pub(super) fn end(self) -> Result<(), String> {
         let mut words = self.rest.split_whitespace().enumerate();
-        match words.find(|(place, _)| !self.taken.contains(place)) {
+        match words.find(|(index, _)| !self.taken.contains(index)) {
             Some((_, word)) => Err(format!("`{word}` does not belong here: {}", self.advice())),
             None => Ok(()),
         }
