@@ -17,13 +17,13 @@ use crate::{Outcome, Running, TIMEOUT, TempDir, finish, temp_dir, until, without
 pub struct Board {
     /// The data folder.
     pub home: PathBuf,
-    /// The program that it runs.
+    /// The program that the board runs.
     pub program: PathBuf,
     /// The program that [`Board::new`] got. Guests and clients run it, also if this board runs an earlier release.
     default_program: PathBuf,
     /// The daemon. It is killed when the board is dropped.
     pub daemon: Option<Child>,
-    /// A program with arguments that starts each command inside a weak board. Empty for other boards.
+    /// A program with arguments that starts each command inside a board of a `WeakMesh`. Empty for other boards.
     pub(crate) wrapper: Vec<String>,
     log: PathBuf,
     pub(crate) dir: TempDir,
@@ -52,7 +52,7 @@ impl Board {
         board
     }
 
-    /// A running founder.
+    /// Creates a mesh, and starts its first board.
     pub fn founder(program: impl AsRef<Path>) -> Self {
         let mut board = Self::new(program);
         board.json(&["init", "home"]);
@@ -71,7 +71,7 @@ impl Board {
         board
     }
 
-    /// The folder of a client that has joined with a ticket of this board.
+    /// The folder of a client (an operator's computer without a daemon) that has joined with a ticket of this board.
     pub fn client(&self) -> Self {
         let client = Self::new(&self.default_program);
         client.json(&["join", "--client", &self.operator_ticket()]);
@@ -95,7 +95,7 @@ impl Board {
         outcome
     }
 
-    /// Joins the mesh of a running founder. Without one, creates the mesh `home`.
+    /// Joins the mesh of the running board `founder`. With None, creates the mesh `home`.
     pub fn init_or_join(&self, founder: Option<&Self>) {
         match founder {
             None => drop(self.json(&["init", "home"])),
@@ -103,7 +103,7 @@ impl Board {
         }
     }
 
-    /// A command for any program. On a weak board, it shares the board's memory, network and power.
+    /// A command for any program. In a `WeakMesh`, the program shares the board's memory, network and power.
     pub fn enter(&self, program: impl AsRef<Path>) -> Command {
         let mut line = self.wrapper.iter().map(Path::new).chain([program.as_ref()]);
         let mut command = without_settings(line.next().unwrap());
@@ -123,7 +123,7 @@ impl Board {
         finish(self.command(args), "")
     }
 
-    /// Runs a command with JSON output. It may fail.
+    /// Runs a command with JSON output. The command may fail.
     pub fn ask(&self, args: &[&str]) -> Outcome {
         let mut command = self.command(args);
         command.args(["-o", "json"]);
@@ -192,7 +192,8 @@ impl Board {
         });
     }
 
-    /// None if no daemon answers. This method and the next ones ask the socket, which costs far less than a command.
+    /// The board's status. None if no daemon answers. This method and the following methods query the control socket,
+    /// which costs far less than a command.
     pub fn status(&self) -> Option<Value> {
         get(&self.home, "/v1/status").map(|body| serde_json::from_str(&body).unwrap())
     }
@@ -207,7 +208,7 @@ impl Board {
         self.view("/v1/nodes")
     }
 
-    /// The stored states of a service.
+    /// The stored states (versions of the data) of a service.
     pub fn states(&self, service: &str) -> Value {
         self.view(&format!("/v1/states/{service}"))
     }
@@ -285,7 +286,8 @@ pub fn form_mesh(
     boards
 }
 
-/// Waits until each board sees all boards and all voters up. Before that, the mesh may not survive its founder.
+/// Waits until each board sees all boards and all voters up. Before that, the mesh may not survive the death of its
+/// first board.
 #[track_caller]
 pub fn until_formed(boards: &[Board]) {
     let voters = if boards.len() < 3 { 1 } else { 3 };
@@ -296,7 +298,7 @@ pub fn until_formed(boards: &[Board]) {
     });
 }
 
-/// Asks the socket of the board in this data folder. None if no daemon answers, or if the answer is an error.
+/// Sends a GET to the control socket in this data folder. None if no daemon answers, or if the answer is an error.
 pub fn get(home: &Path, path: &str) -> Option<String> {
     get_within(home, path, TIMEOUT)
 }

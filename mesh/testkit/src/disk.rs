@@ -11,9 +11,9 @@ use rustix::process::geteuid;
 use crate::process::run;
 use crate::{Board, Guard, TempDir, has_programs, has_root, skip, temp_dir};
 
-/// A file system that disappears with this value.
+/// A file system that is removed when this value is dropped.
 pub struct SmallDisk {
-    /// Its root folder.
+    /// The root folder of the file system.
     pub mount: PathBuf,
     guard: Guard,
     dir: TempDir,
@@ -36,7 +36,7 @@ impl SmallDisk {
         Some(disk)
     }
 
-    /// A disk on which a board votes and keeps states, unlike on a tmpfs. Needs root.
+    /// A disk with ext4. Unlike on a tmpfs, a board on this disk can vote and store service data. Needs root.
     pub fn ext4(mib: u32) -> Option<Self> {
         (has_root() && has_programs(&["mkfs.ext4"])).then_some(())?;
         let script = format!(

@@ -14,7 +14,7 @@ impl Guard {
     /// Starts the command, and waits until it prints a line to say that it is ready.
     pub(crate) fn spawn(command: &mut Command) -> Result<Self> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        // Ctrl-C and test runners signal a whole process group.
+        // The guard needs its own process group, because Ctrl-C and test runners signal the whole group of the test.
         let child = command.process_group(0).spawn();
         let mut child =
             child.with_context(|| format!("cannot start {:?}", command.get_program()))?;
@@ -24,7 +24,7 @@ impl Guard {
         bail!("{}", String::from_utf8_lossy(&child.wait_with_output()?.stderr).trim())
     }
 
-    /// A guard that removes this folder at its end.
+    /// A guard that removes this folder when the guard ends.
     pub fn remove_folder(path: &Path) -> Result<Self> {
         // Processes that are being killed may still create files.
         let script = r#"echo; exec 2>/dev/null; read -r _

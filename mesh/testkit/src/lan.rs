@@ -81,13 +81,13 @@ impl Lan {
         let (guard, target) = (self.hosts[host].id(), network(self.hosts[host].id()));
         let entries = std::fs::read_dir("/proc").unwrap().flatten();
         let all = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-        // After `go_to`, this process may be there, too.
+        // After `go_to`, the test process may be in that namespace, too.
         let spared = [guard, std::process::id()];
         let victims: Vec<u32> =
             all.filter(|id| !spared.contains(id) && network(*id) == target).collect();
         for id in victims {
             let process = rustix::process::Pid::from_raw(id.cast_signed()).unwrap();
-            // It may have ended together with another one.
+            // The process may have exited together with another process.
             let _ = rustix::process::kill_process(process, rustix::process::Signal::KILL);
         }
     }
@@ -114,12 +114,12 @@ impl Lan {
         command.spawn().unwrap()
     }
 
-    /// A command to which a program is added, which then runs on a host.
+    /// An `nsenter` command for a host. The caller appends the program and its arguments.
     pub fn enter(&self, host: usize) -> Command {
         self.hosts[host].enter_network()
     }
 
-    /// Runs a shell command that may fail on a host.
+    /// Runs a shell command on a host. The command may fail.
     pub fn output(&self, host: usize, line: &str) -> Output {
         self.hosts[host].enter_network().args(["sh", "-c", line]).output().unwrap()
     }

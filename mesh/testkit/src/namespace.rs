@@ -31,8 +31,8 @@ impl Namespace {
         Ok(network)
     }
 
-    /// Processes and mounts of their own, in this network. They get a new `/run` and a `/sys` without cgroups, so
-    /// a board leaves nothing in those of the computer.
+    /// Creates a PID namespace and a mount namespace in this network. They have a new `/run`, and a `/sys` without
+    /// cgroups, so a board leaves nothing in the computer's `/run` and `/sys`.
     pub fn processes(&self) -> Result<Self> {
         let mut unshare = self.command("unshare");
         unshare.args(["--pid", "--kill-child", "--mount-proc"]);
@@ -43,7 +43,7 @@ impl Namespace {
         Ok(Self { guard, has_processes: true })
     }
 
-    /// The number by which `ip` and `nsenter` find the namespace.
+    /// The process id by which `ip` and `nsenter` find the namespace.
     pub fn id(&self) -> u32 {
         self.guard.id()
     }
@@ -59,12 +59,12 @@ impl Namespace {
         enter
     }
 
-    /// Gives each line to `ip`.
+    /// Runs each line as a command of `ip`.
     pub fn ip(&self, lines: &str) -> Result<()> {
         self.feed("ip", "-batch", lines)
     }
 
-    /// Gives these rules to `nft`.
+    /// Loads these rules with `nft`.
     pub fn nft(&self, rules: &str) -> Result<()> {
         self.feed("nft", "-f", rules)
     }
@@ -94,7 +94,7 @@ impl Namespace {
         let mut command = self.enter_network();
         command.args([program, flag, "-"]).stdin(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().context("namespaces need `nsenter` of util-linux")?;
-        // If the program has ended already, its own message says more.
+        // If the program has exited already, its error message is more useful than the write error.
         let _ = child.stdin.take().map(|mut pipe| writeln!(pipe, "{input}"));
         let output = child.wait_with_output()?;
         ensure!(

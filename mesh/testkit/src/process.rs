@@ -1,4 +1,4 @@
-//! Commands that run to their end, and processes that run beside a test.
+//! Commands that run to completion, and processes that run in the background of a test.
 
 use std::ffi::OsStr;
 use std::io::Write as _;
@@ -39,7 +39,7 @@ impl Outcome {
     /// Returns the message.
     pub fn failure(&self, exit: i32, code: &str) -> String {
         assert_eq!(self.code, Some(exit), "{self:?}");
-        // A daemon has logged earlier lines.
+        // The error is the last line. A daemon may have logged other lines before it.
         let last = self.err.trim().lines().last().unwrap_or_default();
         let problem: Value = serde_json::from_str(last).unwrap();
         assert_eq!((&problem["code"], &problem["exit"]), (&code.into(), &exit.into()), "{self:?}");

@@ -1,4 +1,4 @@
-//! Temporary folders on a disk. A board whose data folder is in memory neither votes nor keeps a state.
+//! Temporary folders on a disk. A board whose data folder is in memory neither votes nor stores service data.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,4 +1,5 @@
-//! Weak boards: a slow SD card, little memory, a slow link, and true power cuts.
+//! Weak boards simulate cheap hardware: a slow SD card, little memory, a slow link, and power cuts that lose unsynced
+//! data.
 //!
 //! ```text
 //! program → page cache → ext4 → loop device → FUSE file → write cache → image
@@ -133,7 +134,8 @@ impl WeakMesh {
         self.up(index);
     }
 
-    /// Powers a board on without its daemon. It gets a new boot id, uptime, `/run` and network stack. Its card is healthy.
+    /// Powers a board on without its daemon. The board gets a new boot id, uptime, `/run` and network stack, and its
+    /// card is healthy.
     pub fn power_on(&mut self, index: usize) {
         assert!(self.machines[index].is_none(), "board {index} has power already");
         let (hardware, board) = (self.hardware[index], &mut self.boards[index]);

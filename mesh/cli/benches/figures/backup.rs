@@ -1,4 +1,5 @@
-//! A first and a second backup of one service, beside restic with the same files. Needs six times the size as free space.
+//! Measures a first and a second backup of one service, and of the same files with restic. The free disk space must be
+//! six times the size of the files.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -23,12 +24,12 @@ enum Change {
 }
 
 /// `--megabytes=N` sets the size of the state.
-pub(crate) fn beside_restic() {
+pub(crate) fn versus_restic() {
     if Command::new("restic").arg("version").output().is_err() {
         return eprintln!("restic is not installed");
     }
-    let given = std::env::args().find_map(|it| it.strip_prefix("--megabytes=")?.parse().ok());
-    let bytes = given.unwrap_or(1000_u64) * 1_000_000;
+    let megabytes = std::env::args().find_map(|it| it.strip_prefix("--megabytes=")?.parse().ok());
+    let bytes = megabytes.unwrap_or(1000_u64) * 1_000_000;
     measure("files", bytes, &[Change::Files]);
     measure("one file", bytes, &[16 << 10, 8 << 10, 4 << 10].map(Change::Pages));
 }
@@ -48,10 +49,10 @@ fn measure(layout: &str, bytes: u64, changes: &[Change]) {
     for number in 0..count {
         write(&state.join(number.to_string()), bytes / count, &mut random);
     }
-    let restic = |words: &[&str]| {
+    let restic = |args: &[&str]| {
         let mut restic = Command::new("restic");
         restic.args(["--repo", "restic", "--password-file", "passphrase", "--cache-dir", "cache"]);
-        restic.args(words);
+        restic.args(args);
         restic
     };
     run(restic(&["init"]), dir.path(), "restic");
@@ -97,7 +98,7 @@ impl Change {
     }
 }
 
-/// Random bytes, so that compression hides nothing.
+/// Random bytes, so that compression does not affect the result.
 fn content(bytes: u64, random: &mut blake3::OutputReader) -> Vec<u8> {
     let mut content = vec![0; bytes.try_into().unwrap()];
     random.fill(&mut content);
@@ -116,8 +117,8 @@ fn write(path: &Path, bytes: u64, random: &mut blake3::OutputReader) {
 fn run(mut command: Command, dir: &Path, repository: &str) -> (f64, u64) {
     command.current_dir(dir);
     let (before, begun) = (size(&dir.join(repository)), Instant::now());
-    let ended = finish_within(command, "", TIMEOUT);
-    assert_eq!(ended.code, Some(0), "{ended:?}");
+    let outcome = finish_within(command, "", TIMEOUT);
+    assert_eq!(outcome.code, Some(0), "{outcome:?}");
     (begun.elapsed().as_secs_f64(), size(&dir.join(repository)).saturating_sub(before))
 }
 

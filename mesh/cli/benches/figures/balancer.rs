@@ -1,7 +1,8 @@
-//! Requests a second through the HTTP balancer, beside HAProxy and nginx in front of the same two instances.
+//! Measures the requests per second of the HTTP balancer, of HAProxy and of nginx, in front of the same two instances.
 //!
-//! The instances are nginx with a short answer, on the first of three boards. All routes exist at once and take turns. A ratio is
-//! the median of the ratios within each round. Meanwhile each board holds a lease with the preset `lan`, the shortest one.
+//! The instances are nginx servers with a short response, on the first of three boards. All routes exist at once, and
+//! each round measures them one after the other. A ratio is the median of the ratios within each round. Meanwhile each
+//! board holds a lease with the preset `lan`, which has the shortest leases.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +16,7 @@ use crate::harness::program::HEDGEROW;
 
 const ROUNDS: usize = 5;
 const LOAD: [&str; 3] = ["--threads=1", "--connections=64", "--duration=3s"];
-/// The others are compared with the first one.
+/// The other routes are compared with the first route.
 const ROUTES: [(&str, &str); 4] = [
     ("HAProxy", "127.0.0.1:8081"),
     ("nginx", "127.0.0.1:8082"),
@@ -59,12 +60,12 @@ listen web
     server second SECOND
 ";
 
-/// A rival. It ends when this is dropped.
+/// A running HAProxy or nginx. The process stops when this value is dropped.
 struct Proxy(Child);
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        // nginx ends its workers only if it is asked.
+        // nginx stops its workers on SIGTERM, but not on SIGKILL.
         let id = rustix::process::Pid::from_child(&self.0);
         let _ = rustix::process::kill_process(id, rustix::process::Signal::TERM);
         let _ = self.0.wait();
@@ -78,8 +79,8 @@ fn mesh() -> Vec<Board> {
         board.init_or_join(boards.first());
         let listen = format!("/ip4/127.0.0.{}/udp/0/quic-v1", number + 1);
         let name = format!("pi-{number}");
-        let words = ["up", "--name", &name, "--no-mdns", "--preset", "lan", "--listen", &listen];
-        board.up_as(board.command(&words));
+        let args = ["up", "--name", &name, "--no-mdns", "--preset", "lan", "--listen", &listen];
+        board.up_as(board.command(&args));
         boards.push(board);
     }
     until("three boards vote", || boards[0].status().unwrap()["master"]["voters_up"] == 3);
@@ -91,21 +92,21 @@ fn instances(board: &Board, service: &str) -> Vec<Value> {
     all.into_iter().filter(|it| it["instance"].as_str().unwrap().starts_with(service)).collect()
 }
 
-fn rivals(folder: &Path, web: &[Value]) -> [Proxy; 2] {
+fn start_proxies(folder: &Path, web: &[Value]) -> [Proxy; 2] {
     let address = |at: usize| web[at]["endpoints"][0].as_str().unwrap().split_once('=').unwrap().1;
     let nginx = format!("worker_processes auto; {}", NGINX.replace("SERVER", NGINX_PROXY));
     [("haproxy -f", HAPROXY), ("nginx -e stderr -p . -c", &nginx)].map(|(line, text)| {
-        let words: Vec<&str> = line.split(' ').collect();
+        let args: Vec<&str> = line.split(' ').collect();
         let text = text.replace("FIRST", address(0)).replace("SECOND", address(1));
-        fs::write(folder.join(words[0]), text).unwrap();
-        let mut command = Command::new(words[0]);
-        command.args(&words[1..]).arg(words[0]).current_dir(folder).stdout(Stdio::null());
+        fs::write(folder.join(args[0]), text).unwrap();
+        let mut command = Command::new(args[0]);
+        command.args(&args[1..]).arg(args[0]).current_dir(folder).stdout(Stdio::null());
         Proxy(command.spawn().unwrap())
     })
 }
 
 /// None if a request has failed.
-fn requests_a_second(address: &str, load: &[&str]) -> Option<f64> {
+fn request_rate(address: &str, load: &[&str]) -> Option<f64> {
     let output = Command::new("wrk").args(load).arg(format!("http://{address}/")).output().unwrap();
     let report = String::from_utf8(output.stdout).unwrap();
     if report.contains("Non-2xx") || report.contains("Socket errors") {
@@ -115,7 +116,7 @@ fn requests_a_second(address: &str, load: &[&str]) -> Option<f64> {
     report.lines().find_map(|it| it.strip_prefix("Requests/sec:")?.trim().parse().ok())
 }
 
-pub(crate) fn beside_haproxy() {
+pub(crate) fn versus_haproxy() {
     let Some(lan) = Lan::new(1) else { return };
     if !lan.output(0, "command -v wrk && command -v haproxy && command -v nginx").status.success() {
         return skip("wrk, haproxy or nginx is not installed");
@@ -135,14 +136,14 @@ pub(crate) fn beside_haproxy() {
     };
     until("the instances run", || count("web", "state", "running".into()) == 2);
     until("each board holds a lease", || count("witness", "ready", true.into()) == 3);
-    let _rivals = rivals(folder, &instances(first, "web"));
+    let _proxies = start_proxies(folder, &instances(first, "web"));
     for (name, address) in ROUTES {
-        until(name, || requests_a_second(address, &["--duration=1s"]).is_some_and(|it| it > 0.0));
+        until(name, || request_rate(address, &["--duration=1s"]).is_some_and(|it| it > 0.0));
     }
-    // An instance that has lost its lease starts again, here or on its standby.
+    // An instance that has lost its lease starts again, on the same board or on its standby.
     let starts = || fs::read(folder.join("starts")).unwrap().len();
     let before = starts();
-    let round = |_| ROUTES.map(|(name, address)| requests_a_second(address, &LOAD).expect(name));
+    let round = |_| ROUTES.map(|(name, address)| request_rate(address, &LOAD).expect(name));
     let rounds: Vec<_> = (0..ROUNDS).map(round).collect();
     for (at, (name, _)) in ROUTES.iter().enumerate() {
         let speed = median(rounds.iter().map(|it| it[at]));

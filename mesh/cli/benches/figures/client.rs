@@ -1,4 +1,4 @@
-//! A client of redis on the phone. It writes all the time, and notes each answer.
+//! A Redis client on the host `PHONE`. The client writes continuously, and records the time of each reply.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -12,9 +12,9 @@ use crate::harness::site::{PHONE, SLOW_TIMEOUT, Site};
 
 /// About 120 writes a second.
 const WRITE_EVERY: Duration = Duration::from_millis(8);
-/// After these times, the client tries a new connection.
-const CONNECT_MAX: Duration = Duration::from_millis(50);
-const ANSWER_MAX: Duration = Duration::from_millis(500);
+/// After one of these timeouts, the client tries a new connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// A value takes about 1 KiB of the memory of redis.
 const VALUE_BYTES: usize = 1000;
 
@@ -30,12 +30,12 @@ pub(crate) struct Client<'a> {
 impl<'a> Client<'a> {
     /// Waits for redis, and fills it with random values.
     pub(crate) fn fill(site: &'a Site, address: &str, megabytes: u64) -> Self {
-        site.sees(PHONE, &format!("timeout 5 redis-cli -h {address} ping"), "PONG");
+        site.poll(PHONE, &format!("timeout 5 redis-cli -h {address} ping"), "PONG");
         let values = megabytes * 1000;
         let lines = format!(
             "base64 -w {VALUE_BYTES} /dev/urandom | head -n {values} | awk '{{ print \"SET\", NR - 1, $0 }}'"
         );
-        site.sees(
+        site.poll(
             PHONE,
             &format!("{lines} | redis-cli -h {address} --pipe"),
             &format!("errors: 0, replies: {values}"),
@@ -43,7 +43,8 @@ impl<'a> Client<'a> {
         Self { site, address: address.to_owned(), values, answers: Mutex::default() }
     }
 
-    /// Writes from before `work` until after it. Returns the seconds between the answers, the longest pause first.
+    /// Writes to Redis before, during and after `work`. Returns the seconds between the replies, the longest pause
+    /// first.
     pub(crate) fn pauses_during(&self, work: impl FnOnce() + Send) -> Vec<f64> {
         let count = || self.answers.lock().unwrap().len();
         let more_answers = || {
@@ -74,15 +75,15 @@ impl<'a> Client<'a> {
     /// Each write replaces a random value, and sets its own bit in `written`.
     fn write(&self, is_done: &dyn Fn() -> bool) -> io::Result<()> {
         let to = format!("{}:6379", self.address).parse().unwrap();
-        let mut stream = TcpStream::connect_timeout(&to, CONNECT_MAX)?;
-        stream.set_read_timeout(Some(ANSWER_MAX))?;
+        let mut stream = TcpStream::connect_timeout(&to, CONNECT_TIMEOUT)?;
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
         let mut lines = BufReader::new(stream.try_clone()?).lines();
         while !is_done() {
             let number = self.answers.lock().unwrap().len() as u64;
-            let mut noise = [0; VALUE_BYTES];
-            blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(&mut noise);
-            let key = u64::from_le_bytes(noise[..8].try_into().unwrap()) % self.values;
-            let value: String = noise.iter().map(|byte| char::from(b'0' + byte % 64)).collect();
+            let mut random = [0; VALUE_BYTES];
+            blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(&mut random);
+            let key = u64::from_le_bytes(random[..8].try_into().unwrap()) % self.values;
+            let value: String = random.iter().map(|byte| char::from(b'0' + byte % 64)).collect();
             stream.write_all(
                 format!("SET {key} {value}\r\nSETBIT written {number} 1\r\n").as_bytes(),
             )?;
@@ -103,7 +104,7 @@ impl<'a> Client<'a> {
     pub(crate) fn lost(&self) -> u64 {
         let ask = |what: &str| -> u64 {
             let line = format!("timeout 20 redis-cli -h {} {what}", self.address);
-            self.site.sees(PHONE, &line, "\n").trim().parse().unwrap()
+            self.site.poll(PHONE, &line, "\n").trim().parse().unwrap()
         };
         assert_eq!(ask("DBSIZE"), self.values + 1, "redis has lost its data");
         let acknowledged = self.answers.lock().unwrap().len() as u64;

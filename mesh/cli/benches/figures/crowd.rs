@@ -1,4 +1,5 @@
-//! A flash crowd wakes sleeping boards: `examples/experiment/crowd.experiment` on eight boards in network namespaces.
+//! A sudden load peak (a flash crowd) wakes sleeping boards. Runs `examples/experiment/crowd.experiment` on eight
+//! boards in network namespaces.
 
 use std::fs;
 use std::path::Path;
@@ -13,9 +14,9 @@ use crate::harness::results::{Row, rows};
 const BOARDS: usize = 8;
 /// The first boards vote, and never sleep.
 const AWAKE: usize = 3;
-/// From the start of the hook `on` until the agent goes on.
+/// The time from the start of the hook `on` until the agent resumes.
 const WAKE_SECONDS: u32 = 5;
-/// For p95 to return to its target, beside the time to wake.
+/// The goal: the p95 latency returns to its target within this time plus `WAKE_SECONDS`.
 const AIM_SECONDS: u32 = 30;
 
 pub(crate) fn flash() {
@@ -71,9 +72,9 @@ fn report(results: &Path, summary: &Value) {
     let begun = second(table("events.csv").iter().find(|it| it["text"].contains("ramp")).unwrap());
     let is_late = |row: &&Row| number(row, "p95_ms") > summary["target_ms"].as_f64();
     let requests = table("requests.csv");
-    let back = requests.iter().rfind(is_late).map_or(begun, |it| second(it) + 1.0);
-    let when = match back + 1.0 < summary["seconds"].as_f64().unwrap() {
-        true => format!("{:.0} s", back - begun),
+    let recovered = requests.iter().rfind(is_late).map_or(begun, |it| second(it) + 1.0);
+    let when = match recovered + 1.0 < summary["seconds"].as_f64().unwrap() {
+        true => format!("{:.0} s", recovered - begun),
         false => "never".to_owned(),
     };
     let instances = table("services.csv").pop().unwrap().remove("instances").unwrap();

@@ -1,5 +1,6 @@
-//! Measures how fast an address moves, and for how long two boards have it, beside keepalived on the same LAN. keepalived
-//! moves only the address: the service must run on all boards, and its state is not copied.
+//! Measures how fast a floating address moves, and for how long two boards have the address, with Hedgerow and with
+//! keepalived on the same LAN. keepalived moves only the address: the service must run on all boards, and its state is
+//! not copied.
 
 use std::fs;
 use std::process::{Child, Stdio};
@@ -8,24 +9,24 @@ use std::time::Duration;
 
 use hedgerow_testkit::{Board, Lan, TempDir, skip, temp_dir, until};
 
-use crate::harness::floating::{OTHER, PHONE, PUT, STORE, active, asks, boards, has, run, seen};
+use crate::harness::floating::{OTHER, PHONE, PUT, STORE, active, responds, boards, has_ip, run, ps_row};
 use crate::harness::program::hedgerow;
 
 const ADDRESS: &str = "192.0.2.50";
 const RUNS: usize = 3;
-/// The board is back after this time.
-const AWAY: Duration = Duration::from_secs(6);
+/// An unplugged board is plugged in again after this time.
+const OUTAGE: Duration = Duration::from_secs(6);
 
 /// What happens to the board that has the address.
 #[derive(Clone, Copy)]
 enum Fault {
-    /// All its processes are killed. Its kernel goes on.
+    /// All processes of the board are killed. The kernel keeps running.
     Killed,
-    /// Its cable is pulled, and plugged in again later.
+    /// The board's cable is unplugged, and plugged in again later.
     Unplugged,
 }
 
-/// The programs of one board. They end with this value.
+/// The processes of one board. They are killed when this value is dropped.
 struct Programs(Vec<Child>);
 
 impl Drop for Programs {
@@ -56,14 +57,15 @@ fn keepalived(lan: &Lan, dir: &TempDir, settings: &str) -> Vec<Programs> {
         let program = hedgerow().get_program().to_str().unwrap().to_owned();
         let data = files("data");
         let store = [&*program, "kv", "--data", &data, "--port", "28404", "--listen", "0.0.0.0"];
-        Programs([&mover[..], &store].map(|words| lan.spawn(number, words)).into())
+        Programs([&mover[..], &store].map(|args| lan.spawn(number, args)).into())
     };
     (0..3).map(start).collect()
 }
 
-/// Lets the fault happen to a board. Returns the seconds without an answer, and those with two owners.
+/// Injects the fault on the board `holder`. Returns the seconds without a response, and the seconds in which two boards
+/// had the address.
 fn measure(lan: &Lan, dir: &TempDir, holder: usize, fault: Fault) -> (f64, f64) {
-    until("the phone gets an answer", || asks(lan, ADDRESS, PUT));
+    until("the phone gets an answer", || responds(lan, ADDRESS, PUT));
     let script = dir.path().join("watch.py");
     fs::write(&script, include_str!("../../tests/system/floating/watch.py")).unwrap();
     let watch = |host: usize, what: &[&str]| {
@@ -71,7 +73,7 @@ fn measure(lan: &Lan, dir: &TempDir, holder: usize, fault: Fault) -> (f64, f64) 
         watch.args(["python3", script.to_str().unwrap()]).args(what);
         watch.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap()
     };
-    // The answers to the second one would tell the phone who has the address.
+    // The second watcher runs on another host, because the ARP replies to it would tell the phone who has the address.
     let watches =
         [watch(PHONE, &["answers", ADDRESS, "28404", "/k/x"]), watch(OTHER, &["owners", ADDRESS])];
     sleep(Duration::from_secs(1));
@@ -79,18 +81,18 @@ fn measure(lan: &Lan, dir: &TempDir, holder: usize, fault: Fault) -> (f64, f64) 
         Fault::Killed => lan.kill_all(holder),
         Fault::Unplugged => assert!(lan.plug(holder, false)),
     }
-    sleep(AWAY);
+    sleep(OUTAGE);
     assert!(lan.plug(holder, true));
-    sleep(AWAY);
-    // This also closes their input.
-    let [silent, two] = watches.map(|watch| {
+    sleep(OUTAGE);
+    // `wait_with_output` closes the standard input, which stops the watcher.
+    let [downtime, overlap] = watches.map(|watch| {
         let report = String::from_utf8(watch.wait_with_output().unwrap().stdout).unwrap();
         report.trim().parse().unwrap()
     });
-    (silent, two)
+    (downtime, overlap)
 }
 
-pub(crate) fn beside_keepalived() {
+pub(crate) fn versus_keepalived() {
     let systems = [
         ("hedgerow, preset lan", None),
         ("keepalived, default", Some("")),
@@ -112,24 +114,24 @@ pub(crate) fn beside_keepalived() {
                         return None;
                     }
                     let _boards = keepalived(&lan, &dir, settings);
-                    until("a board has the address", || has(&lan, 0, ADDRESS));
-                    // Its state is on all boards already.
+                    until("a board has the address", || has_ip(&lan, 0, ADDRESS));
+                    // keepalived copies no state, so write the key on every board.
                     for board in ["192.0.2.1", "192.0.2.2", "192.0.2.3"] {
-                        until("the service runs", || asks(&lan, board, PUT));
+                        until("the service runs", || responds(&lan, board, PUT));
                     }
                     return Some(measure(&lan, &dir, 0, fault));
                 }
                 let (lan, boards): (Lan, Vec<Board>) = boards("lan")?;
                 run(&boards[0], STORE);
-                until("it is protected", || seen(&boards[0])["ready"] == true);
+                until("it is protected", || ps_row(&boards[0])["ready"] == true);
                 Some(measure(&lan, &dir, active(&boards[0]), fault))
             };
             let Some(mut all) = (0..RUNS).map(one).collect::<Option<Vec<_>>>() else { return };
             all.sort_by(|one, other| one.0.total_cmp(&other.0));
-            let two = all.iter().map(|(_, two)| *two).fold(0.0, f64::max);
-            let silent = all[RUNS / 2].0;
+            let overlap = all.iter().map(|(_, overlap)| *overlap).fold(0.0, f64::max);
+            let downtime = all[RUNS / 2].0;
             println!(
-                "{name}: {system}: {silent:.2} s without an answer, {two:.2} s with two owners"
+                "{name}: {system}: {downtime:.2} s without an answer, {overlap:.2} s with two owners"
             );
         }
     }

@@ -1,7 +1,8 @@
-//! The speed of the routes to a container, beside Docker's and those of another build.
+//! Measures the network routes to a container with Hedgerow, with Docker and with an earlier build.
 //!
-//! iperf3 sends to the container. One client of Redis measures the round trip. The variable `HEDGEROW_BEFORE` can name an earlier
-//! build of the program. All routes exist at once and take turns, and each result is the median of all rounds.
+//! iperf3 sends to the container. One Redis client measures the round trip. The variable `HEDGEROW_BEFORE` can name the
+//! earlier build of the program. All routes exist at once, and each round measures them one after the other. Each
+//! result is the median of all rounds.
 
 use std::fs;
 
@@ -16,7 +17,8 @@ const ROUNDS: usize = 5;
 /// Boards prefer QUIC.
 const QUIC: &str = "/ip4/0.0.0.0/udp/0/quic-v1";
 const TOOLS: &str = "iperf3 redis-server redis-benchmark";
-/// `client` runs each line that it gets on port 23. `HOST` is the board of the file.
+/// The common part of the compose files. `HOST` stands for the board that runs the file. The containers `client` and
+/// `caller` run each shell line that they receive on port 23.
 const FILE: &str = r#"
 x-all: &all {image: 127.0.0.1:5000/tools, stop_grace_period: 1s, networks: [front], deploy: {placement: {constraints: [node.hostname == HOST]}}}
 networks: {front: {name: front}}
@@ -33,7 +35,8 @@ services:
   caller: {<<: *all, ports: ["230NUMBER:23"], command: nc -ll -p 23 -e sh}
 "#;
 
-/// A route to the server: its name, the port of the shell that is its client (none: the phone), and the host that is called.
+/// A route to the server: its name, its site, the port of the container shell that runs the client (None: the host
+/// `PHONE` runs the client), and the server's host name or address.
 type Route<'a> = (String, &'a Site, Option<u16>, String);
 
 fn file(site: &Site, name: &str, text: &str, board: usize) {
@@ -48,7 +51,7 @@ fn site() -> Option<Site> {
     Some(site)
 }
 
-/// The seconds that the agents of a site have used the processors.
+/// The CPU seconds that each agent of a site has used.
 fn processor_time(site: &Site) -> Vec<f64> {
     let of = |host: usize| {
         let line = format!(
@@ -103,12 +106,12 @@ fn routes_of<'a>(name: &str, site: &'a Site) -> Vec<Route<'a>> {
         .collect()
 }
 
-pub(crate) fn beside_docker() {
-    let Some((mut today, plain)) = site().zip(site()) else { return };
+pub(crate) fn versus_docker() {
+    let Some((mut current, plain)) = site().zip(site()) else { return };
     let Some(docker) = Docker::start(&plain.lan, 0) else { return };
     docker.compose(&plain.path("servers.yaml"), &["up", "--detach"]);
-    today.start_program("sd", QUIC, std::env::var_os("HEDGEROW_PROGRAM"));
-    today.run("servers.yaml").json();
+    current.start_program("sd", QUIC, std::env::var_os("HEDGEROW_PROGRAM"));
+    current.run("servers.yaml").json();
     let before = std::env::var_os("HEDGEROW_BEFORE").and_then(|program| {
         let mut site = site()?;
         site.start_program("sd", QUIC, Some(program));
@@ -117,16 +120,16 @@ pub(crate) fn beside_docker() {
     });
     let mut routes = routes_of("Docker", &plain);
     routes.extend(before.iter().flat_map(|site| routes_of("earlier build", site)));
-    routes.extend(routes_of("Hedgerow", &today));
+    routes.extend(routes_of("Hedgerow", &current));
     for (number, board, route) in
         [(1, 0, "between files on one board"), (2, 1, "between two boards")]
     {
         let name = format!("caller{number}.yaml");
-        file(&today, &name, &CALLER.replace("NUMBER", &number.to_string()), board);
-        today.run(&name).json();
+        file(&current, &name, &CALLER.replace("NUMBER", &number.to_string()), board);
+        current.run(&name).json();
         routes.push((
             format!("Hedgerow: {route}"),
-            &today,
+            &current,
             Some(2300 + number),
             "server".to_owned(),
         ));
@@ -139,8 +142,8 @@ pub(crate) fn beside_docker() {
     }
     for ((name, _, _, host), samples) in routes.iter().zip(rounds) {
         let [speed, trip, per_core] = [0, 1, 2].map(|at| median(samples.iter().map(|it| it[at])));
-        let is_far = *host == address(1) || name.ends_with("two boards");
-        let core = if is_far && name.starts_with("Hedgerow") {
+        let is_remote = *host == address(1) || name.ends_with("two boards");
+        let core = if is_remote && name.starts_with("Hedgerow") {
             format!(", {per_core:.1} Gbit/s for one core")
         } else {
             String::new()

@@ -1,4 +1,4 @@
-//! How long a command of a client takes on a LAN, beside the same command on a board.
+//! Measures how long a command takes from a client computer on a LAN, and how long the same command takes on a board.
 
 use std::fs;
 use std::time::Instant;
@@ -20,7 +20,7 @@ pub(crate) fn commands() {
     let with_first_board = fs::read(&list).unwrap();
     measure("on a board", &boards[1], || {});
     measure("on the client", &client, || {});
-    // A board without power answers nothing, and refuses nothing.
+    // Unplug the board: a board without power neither answers nor refuses connections.
     assert!(lan.plug(0, false));
     measure("its last entry board is dead", &client, || {
         fs::write(&list, &with_first_board).unwrap()
@@ -28,11 +28,11 @@ pub(crate) fn commands() {
     measure("after that", &client, || {});
 }
 
-fn measure(what: &str, asker: &Board, prepare: impl Fn()) {
+fn measure(what: &str, caller: &Board, prepare: impl Fn()) {
     let once = |_| {
         prepare();
         let begun = Instant::now();
-        asker.json(&["ps"]);
+        caller.json(&["ps"]);
         begun.elapsed().as_secs_f64() * 1000.0
     };
     let times: Vec<f64> = (0..RUNS).map(once).collect();

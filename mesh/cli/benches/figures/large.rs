@@ -1,4 +1,5 @@
-//! Whole applications, and a large image. The first run makes the images from packages, which takes some minutes.
+//! Measures complete applications, and a large image. The first run builds the images from packages, which takes some
+//! minutes.
 
 use std::fs;
 use std::path::Path;
@@ -31,35 +32,35 @@ pub(crate) fn sensors() {
     let query = |board: &str, text: &str| {
         format!("curl -s -m 5 'http://{board}:8086/query?db=yard' -d 'q={text}'")
     };
-    // Returns all readings when this one has passed all three containers.
+    // Publishes a sensor reading, and waits until it has passed all three containers. Returns all stored readings.
     let measure = |board: &str, heat: &str| {
         let publish = format!("timeout 5 mosquitto_pub -h {board} -t yard/heat -m {heat}");
-        site.sees(
+        site.poll(
             PHONE,
             &format!("{publish}; {}", query(board, "SELECT * FROM heat")),
             &format!(",{heat}]"),
         )
     };
     let board = address(0);
-    site.sees(PHONE, &query(&board, "CREATE DATABASE yard"), "results");
-    site.sees(
+    site.poll(PHONE, &query(&board, "CREATE DATABASE yard"), "results");
+    site.poll(
         PHONE,
         &format!("mosquitto_pub -h {board} -t yard/gate -r -q 1 -m open && echo sent"),
         "sent",
     );
     measure(&board, "21.5");
     let flow = r#"-H 'Content-Type: application/json' -d '{"label": "Barn", "nodes": []}'"#;
-    site.sees(PHONE, &format!("curl -sf -m 30 http://{board}:1880/flow {flow}"), "id");
+    site.poll(PHONE, &format!("curl -sf -m 30 http://{board}:1880/flow {flow}"), "id");
     let saved = site.boards[site.protected().0]
         .home
         .join("services/sensors/volumes/mosquitto-data/mosquitto.db");
-    site.sees(PHONE, &format!("cat {saved:?}"), "yard/gate");
+    site.poll(PHONE, &format!("cat {saved:?}"), "yard/gate");
 
     let (board, died) = (site.lose_active("sensors"), Instant::now());
     assert!(measure(&board, "22.5").contains(",21.5]"));
     let took = died.elapsed();
-    site.sees(PHONE, &format!("curl -s -m 5 http://{board}:1880/flows"), "Barn");
-    site.sees(PHONE, &format!("mosquitto_sub -h {board} -t yard/gate -C 1 -W 5"), "open");
+    site.poll(PHONE, &format!("curl -s -m 5 http://{board}:1880/flows"), "Barn");
+    site.poll(PHONE, &format!("mosquitto_sub -h {board} -t yard/gate -C 1 -W 5"), "open");
     println!("\nstack: Mosquitto, Node-RED and InfluxDB {:.1} s", took.as_secs_f64());
 }
 
@@ -68,7 +69,7 @@ pub(crate) fn blog() {
     site.shell(r#"cp -r "$STACKS/blog" ."#);
     site.run("blog/compose.yaml").json();
     let page = |board: &str, path: &str, options: &str, wanted: &str| {
-        site.sees(
+        site.poll(
             PHONE,
             &format!(
                 "curl -s -m 120 -H 'Host: blog.example' {options} 'http://{board}:8080/{path}'"
@@ -99,15 +100,15 @@ pub(crate) fn the_registry_sends_an_image_once_for_three_boards() {
     site.push(&site.path("tools/image"), "large");
     site.start("lan");
     site.run("--image 127.0.0.1:5000/large --volume data:/data -- sleep 1000").json();
-    let has_it = |host: usize| {
+    let has_image = |host: usize| {
         fs::read_dir(site.boards[host].home.join("images/roots"))
             .is_ok_and(|roots| roots.count() > 0)
     };
     let (_, standby) = site.protected();
-    until_within("the standby has the image", SLOW_TIMEOUT, || has_it(standby));
+    until_within("the standby has the image", SLOW_TIMEOUT, || has_image(standby));
     // The third board becomes the standby.
     site.crash(standby);
-    until_within("all boards have the image", SLOW_TIMEOUT, || (0..3).all(has_it));
+    until_within("all boards have the image", SLOW_TIMEOUT, || (0..3).all(has_image));
     let log = fs::read_to_string(site.path("registry.log")).unwrap();
     let answers = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let sent: u64 = answers.filter_map(|answer| answer["http.response.written"].as_u64()).sum();

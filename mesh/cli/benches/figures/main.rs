@@ -25,11 +25,11 @@ use std::process::ExitCode;
 use harness::kills::{Package, kill_at_each_step};
 
 const MEASUREMENTS: [(&str, fn()); 16] = [
-    ("backup", backup::beside_restic),
-    ("balancer", balancer::beside_haproxy),
+    ("backup", backup::versus_restic),
+    ("balancer", balancer::versus_haproxy),
     ("crowd", crowd::flash),
-    ("floating", floating::beside_keepalived),
-    ("forwarding", forwarding::beside_docker),
+    ("floating", floating::versus_keepalived),
+    ("forwarding", forwarding::versus_docker),
     ("rolling", rolling::agents),
     ("client", gateway::commands),
     ("stacks-blog", large::blog),
@@ -38,11 +38,11 @@ const MEASUREMENTS: [(&str, fn()); 16] = [
     ("memory-takeover", memory::takeover),
     ("memory-move", memory::planned_move),
     ("memory-copies", memory::copies),
-    ("container-peers", peers::a_power_cut_beside_podman_and_pacemaker),
+    ("container-peers", peers::power_cut_versus_podman_and_pacemaker),
     ("kills-folder", || kill_at_each_step(Package::Folder, KILLS)),
     ("kills-program", || kill_at_each_step(Package::Program, KILLS)),
 ];
-/// At each step of an installation.
+/// The number of kills at each step of an installation.
 const KILLS: u32 = 20;
 
 fn main() -> ExitCode {

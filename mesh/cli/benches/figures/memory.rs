@@ -19,7 +19,7 @@ fn site() -> Option<Site> {
     Some(site)
 }
 
-/// Boards that run redis, and copy it after so many seconds.
+/// Starts boards that run Redis. `every` is the number of seconds between two copies to the standby.
 fn running(every: u64) -> Option<Site> {
     let mut site = site()?;
     site.start("lan");
@@ -36,14 +36,14 @@ fn running(every: u64) -> Option<Site> {
     Some(site)
 }
 
-/// A client at the published port of the standby, which has all values.
-fn filled(site: &Site, megabytes: u64) -> Client<'_> {
+/// Loads Redis with values, and waits until the standby has them. Returns a client of the standby's published port.
+fn loaded_client(site: &Site, megabytes: u64) -> Client<'_> {
     let client = Client::fill(site, &address(site.protected().1), megabytes);
     site.boards[0].sync_standby("redis");
     client
 }
 
-fn spread(seconds: Vec<f64>) -> String {
+fn summary(seconds: Vec<f64>) -> String {
     let max = seconds.iter().copied().fold(0.0, f64::max);
     format!("median {:.2} s, max {max:.2} s", median(seconds))
 }
@@ -51,7 +51,7 @@ fn spread(seconds: Vec<f64>) -> String {
 pub(crate) fn takeover() {
     let one = |run: usize| {
         let site = running(5)?;
-        let client = filled(&site, 64);
+        let client = loaded_client(&site, 64);
         // The board dies at different times between two copies.
         client.pauses_during(|| sleep(Duration::from_secs(run as u64)));
         let pauses = client.pauses_during(|| site.crash(site.protected().0));
@@ -60,12 +60,12 @@ pub(crate) fn takeover() {
     let Some((pauses, lost)) = (0..RUNS).map(one).collect::<Option<(Vec<_>, Vec<_>)>>() else {
         return;
     };
-    println!("\ntakeover: {}; at most {} writes lost", spread(pauses), lost.iter().max().unwrap());
+    println!("\ntakeover: {}; at most {} writes lost", summary(pauses), lost.iter().max().unwrap());
 }
 
 pub(crate) fn planned_move() {
     let Some(site) = running(5) else { return };
-    let client = filled(&site, 64);
+    let client = loaded_client(&site, 64);
     let one = |_| {
         site.protected();
         client.pauses_during(|| sleep(Duration::from_secs(2)));
@@ -73,7 +73,7 @@ pub(crate) fn planned_move() {
     };
     let pauses = (0..RUNS).map(one).collect();
     assert_eq!(client.lost(), 0);
-    println!("\nmove: {}; no write lost", spread(pauses));
+    println!("\nmove: {}; no write lost", summary(pauses));
 }
 
 pub(crate) fn copies() {
@@ -82,13 +82,13 @@ pub(crate) fn copies() {
         println!("\n{megabytes} MB: {plain}");
         for every in [1, 5] {
             let site = running(every).unwrap();
-            println!("{megabytes} MB: every {every} s: {}", own_copies(&site, megabytes));
+            println!("{megabytes} MB: every {every} s: {}", mesh_copies(&site, megabytes));
         }
     }
 }
 
-fn own_copies(site: &Site, megabytes: u64) -> String {
-    let client = filled(site, megabytes);
+fn mesh_copies(site: &Site, megabytes: u64) -> String {
+    let client = loaded_client(site, megabytes);
     let (active, standby) = site.protected();
     let captures = || -> Vec<f64> {
         let log = site.boards[active].log();
@@ -103,21 +103,22 @@ fn own_copies(site: &Site, megabytes: u64) -> String {
     client.pauses_during(|| copied(1));
     let began = Instant::now();
     let pauses = client.pauses_during(|| copied(RUNS));
-    let apart = began.elapsed().as_secs_f64() / RUNS as f64;
+    let interval = began.elapsed().as_secs_f64() / RUNS as f64;
     let events = site.boards[standby].events();
     let events = events.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let deltas = events
         .filter(|event| event["event"] == "fetched")
         .filter_map(|event| event["wire_bytes"].as_f64());
     format!(
-        "frozen {:.2} s, checkpoint {:.2} s, delta {:.2} MB, {apart:.1} s apart",
+        "frozen {:.2} s, checkpoint {:.2} s, delta {:.2} MB, {interval:.1} s apart",
         pauses[RUNS / 2],
         median(captures().into_iter().rev().take(RUNS)),
         median(deltas.rev().take(RUNS)) / 1e6
     )
 }
 
-/// The same container and client with runc alone. The images go to memory, and nobody reads them.
+/// Measures the same container and client with runc alone. The checkpoint images are written to a tmpfs, and are never
+/// read.
 fn plain_checkpoints(megabytes: u64) -> Option<String> {
     let mut site = site()?;
     let path = site.path("tools/bundle/config.json");

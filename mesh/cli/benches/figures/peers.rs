@@ -1,5 +1,5 @@
-//! The same power cut with Hedgerow and with what Debian offers (`tests/stacks/peer-board`). Redis runs in a container behind a
-//! floating address, and its volume with the append-only file is copied each second.
+//! Measures the same power cut with Hedgerow and with Debian's failover tools (`tests/stacks/peer-board`). Redis runs
+//! in a container behind a floating address. The volume with the append-only file is copied each second.
 
 use std::fs;
 use std::thread::sleep;
@@ -20,7 +20,8 @@ address = "192.0.2.50/24"
 replicate = { every = "1s" }
 "#;
 
-/// The seconds without an answer, and the acknowledged writes that are lost. `peer` is none for Hedgerow.
+/// Returns the seconds without a reply, and the number of acknowledged writes that are lost. `peer` names the other
+/// failover tool, and is None for Hedgerow.
 fn measure(peer: Option<&str>, run: u64) -> Option<(f64, f64)> {
     let mut site =
         Site::new("redis-server redis-cli podman keepalived rsync corosync pacemakerd cibadmin")?;
@@ -49,7 +50,7 @@ fn measure(peer: Option<&str>, run: u64) -> Option<(f64, f64)> {
     Some((pauses[0], client.lost() as f64))
 }
 
-pub(crate) fn a_power_cut_beside_podman_and_pacemaker() {
+pub(crate) fn power_cut_versus_podman_and_pacemaker() {
     for (name, peer) in [
         ("Hedgerow, preset `lan`", None),
         ("podman, keepalived and rsync", Some("keepalived")),

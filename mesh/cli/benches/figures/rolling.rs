@@ -5,12 +5,12 @@ use std::time::Duration;
 use crate::client::median;
 use crate::harness::rolling::Trio;
 
-const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+const SEQUENCES: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
 pub(crate) fn agents() {
     let mut trio = Trio::new("lan");
     let before = trio.instance();
-    let gaps = ORDERS.map(|order| {
+    let gaps = SEQUENCES.map(|order| {
         let gap = trio.gap_during(|trio| {
             for at in order {
                 trio.stop(at);

@@ -1,4 +1,5 @@
-//! Many services on few boards, and heavy services on many boards, while boards die.
+//! Many services on few boards, and services with `heavy = true` on many boards, while boards die. A heavy service
+//! takes one of the few slots of its board.
 //!
 //! With `HEDGEROW_DEATHS=3` and `--nocapture`, each of three boards dies in turn, and the times of the takeovers are printed.
 
@@ -16,7 +17,7 @@ use crate::harness::loopback::{add_board, own_network, save_image_with, up_with}
 /// A Raspberry Pi 4 with 4 GB.
 const PI_4: [&str; 4] = ["--class", "Med", "--memory", "3790 MiB"];
 const SERVICES: usize = 24;
-/// The argument of the program of heavy services, by which their processes are found.
+/// The heavy services run `sleep` with this argument. The test finds their processes by it.
 const HEAVY_SLEEP: &str = "86413";
 
 fn rows(board: &Board) -> Vec<Value> {
@@ -32,7 +33,7 @@ fn number(name: &Value) -> usize {
     text(name).strip_prefix("pi-").unwrap().parse().unwrap()
 }
 
-fn until_survives(board: &Board, services: usize) {
+fn until_protected(board: &Board, services: usize) {
     until("every service has a standby", || {
         let all = rows(board);
         let is_protected = |row: &Value| {
@@ -44,7 +45,7 @@ fn until_survives(board: &Board, services: usize) {
     });
 }
 
-/// Orders all files at the same time.
+/// Runs `hedgerow run` for all files at the same time.
 fn run_all(board: &Board, files: &[impl AsRef<Path> + Sync]) {
     std::thread::scope(|scope| {
         for file in files {
@@ -55,7 +56,7 @@ fn run_all(board: &Board, files: &[impl AsRef<Path> + Sync]) {
     });
 }
 
-/// The epoch of each instance that runs on one of these boards, and how often its board has started it.
+/// The epoch and the number of starts of each instance, except for the instances on the board `without`.
 fn starts(boards: &[Board], without: usize) -> BTreeMap<String, (Value, Value)> {
     let living = boards.iter().enumerate().filter(|(at, _)| *at != without);
     let own = living.flat_map(|(at, board)| {
@@ -69,20 +70,20 @@ fn kill(boards: &mut [Board], dead: usize) {
     let before = starts(boards, dead);
     boards[dead].signal(Signal::KILL);
     boards[dead].ends();
-    let (died, witness) = (Instant::now(), &boards[(dead + 1) % boards.len()]);
-    let mut back = BTreeMap::new();
+    let (died, observer) = (Instant::now(), &boards[(dead + 1) % boards.len()]);
+    let mut delays = BTreeMap::new();
     until("all services run again", || {
-        let all = rows(witness);
+        let all = rows(observer);
         let runs = |row: &&Value| row["state"] == "running" && number(&row["active"]) != dead;
         for row in
             all.iter().filter(runs).filter(|row| !before.contains_key(&text(&row["instance"])))
         {
-            back.entry(text(&row["instance"])).or_insert_with(|| died.elapsed());
+            delays.entry(text(&row["instance"])).or_insert_with(|| died.elapsed());
         }
         all.iter().filter(runs).count() == all.len()
     });
-    let (first, last) = (back.values().min(), back.values().max());
-    println!("pi-{dead} died: {} services ran again after {first:.2?} to {last:.2?}", back.len());
+    let (first, last) = (delays.values().min(), delays.values().max());
+    println!("pi-{dead} died: {} services ran again after {first:.2?} to {last:.2?}", delays.len());
     let mut after = starts(boards, dead);
     after.retain(|instance, _| before.contains_key(instance));
     assert_eq!(after, before, "services of living boards were restarted");
@@ -111,7 +112,7 @@ fn three_boards_run_24_services_and_a_death_restarts_only_those_of_the_dead_boar
         file
     };
     run_all(&boards[0], &(0..SERVICES).map(write).collect::<Vec<_>>());
-    until_survives(&boards[0], SERVICES);
+    until_protected(&boards[0], SERVICES);
 
     let master = number(&boards[0].status().unwrap()["master"]["name"]);
     let all = rows(&boards[0]);
@@ -122,9 +123,9 @@ fn three_boards_run_24_services_and_a_death_restarts_only_those_of_the_dead_boar
         kill(&mut boards, dead);
         if deaths > 1 {
             up_with(&mut boards[dead], dead.try_into().unwrap(), &PI_4);
-            until_survives(&boards[dead], SERVICES);
+            until_protected(&boards[dead], SERVICES);
             finish_within(boards[0].command(&["rebalance", "-o", "json"]), "", TIMEOUT * 3).json();
-            until_survives(&boards[dead], SERVICES);
+            until_protected(&boards[dead], SERVICES);
         }
     }
 }
@@ -132,16 +133,16 @@ fn three_boards_run_24_services_and_a_death_restarts_only_those_of_the_dead_boar
 /// How many processes of heavy services run in the data folder of a board.
 fn heavy_processes(board: &Board) -> usize {
     let is_heavy = |process: &fs::DirEntry| {
-        let words = fs::read(process.path().join("cmdline")).unwrap_or_default();
+        let args = fs::read(process.path().join("cmdline")).unwrap_or_default();
         let folder = fs::read_link(process.path().join("cwd")).unwrap_or_default();
-        words == format!("sleep\0{HEAVY_SLEEP}\0").as_bytes() && folder.starts_with(&board.home)
+        args == format!("sleep\0{HEAVY_SLEEP}\0").as_bytes() && folder.starts_with(&board.home)
     };
     fs::read_dir("/proc").unwrap().flatten().filter(is_heavy).count()
 }
 
 #[test]
 fn thirteen_boards_run_no_more_heavy_instances_than_their_classes_allow() {
-    // The mix of the Findex paper has one strong master and twelve workers.
+    // The same mix of boards as in the Findex paper: one strong master and twelve workers.
     let classes = [("Hi", 4, 3), ("Med", 2, 6), ("Low", 1, 4)];
     let slots: Vec<(&str, usize)> =
         classes.iter().flat_map(|(class, slots, count)| vec![(*class, *slots); *count]).collect();
@@ -162,10 +163,10 @@ fn thirteen_boards_run_no_more_heavy_instances_than_their_classes_allow() {
 
     let mut count = 4;
     let refusal = loop {
-        let ended = boards[0].ask(&["scale", "work", &(count + 1).to_string()]);
-        match ended.code {
+        let outcome = boards[0].ask(&["scale", "work", &(count + 1).to_string()]);
+        match outcome.code {
             Some(0) => count += 1,
-            _ => break ended.err,
+            _ => break outcome.err,
         }
     };
     assert!(refusal.contains("no-room") && refusal.contains("it is heavy"), "{refusal}");

@@ -1,4 +1,4 @@
-//! Faults in the middle of a checkpoint: the container goes on, and its next copy is whole.
+//! Faults in the middle of a checkpoint: the container keeps running, and its next copy is complete.
 
 use std::fs;
 use std::path::Path;
@@ -7,25 +7,25 @@ use hedgerow_testkit::{children, until};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::containers::Home;
-use crate::memory::BY_HAND;
+use crate::memory::MANUAL_COPIES;
 
 /// The process that has this data folder and this word on its command line.
 fn process(home: &Path, word: &str) -> Option<u32> {
     let home = format!("{}/", home.display());
     fs::read_dir("/proc").unwrap().flatten().find_map(|entry| {
         let line = fs::read_to_string(entry.path().join("cmdline")).ok()?;
-        let is_it = line.contains(&home) && line.contains(word);
-        entry.file_name().to_str().filter(|_| is_it)?.parse().ok()
+        let is_match = line.contains(&home) && line.contains(word);
+        entry.file_name().to_str().filter(|_| is_match)?.parse().ok()
     })
 }
 
 impl Home {
-    /// Begins a checkpoint, and lets CRIU hold the container until CRIU dies. Returns CRIU.
-    fn stalls_a_checkpoint(&self) -> Pid {
+    /// Starts a checkpoint that hangs, so the container stays frozen until CRIU dies. Returns the process id of CRIU.
+    fn stall_checkpoint(&self) -> Pid {
         let active = &self.boards[self.active()];
         let script = active.home.join("services/shell/.hedgerow-containers/bundles/shell/still.sh");
         let (text, stalls) = (fs::read_to_string(&script).unwrap(), self.dir.path().join("stalls"));
-        // The script goes on when the supervisor has cleaned up.
+        // After CRIU has died, the script waits a moment, so that the supervisor cleans up first.
         let wait = format!(
             "[ -e {0} ] || {{ : > {0}; while kill -0 $PPID; do sleep 0.1; done; sleep 0.3; }}\n: > ",
             stalls.display()
@@ -41,37 +41,37 @@ impl Home {
 #[test]
 fn a_container_outlives_its_criu() {
     let Some(home) = Home::with_cgroup_2("lan", "criu") else { return };
-    home.run_shell(BY_HAND);
-    home.types("word=kept");
-    kill_process(home.stalls_a_checkpoint(), Signal::KILL).unwrap();
-    home.remembers(home.active(), "kept");
-    home.copies("later", "true");
-    home.remembers(home.kill_active(), "later");
+    home.run_shell(MANUAL_COPIES);
+    home.eval("word=kept");
+    kill_process(home.stall_checkpoint(), Signal::KILL).unwrap();
+    home.assert_word(home.active(), "kept");
+    home.replicate("later", "true");
+    home.assert_word(home.kill_active(), "later");
 }
 
 #[test]
-fn a_power_cut_in_a_checkpoint_leaves_the_copy_before() {
+fn a_power_cut_in_a_checkpoint_keeps_the_previous_copy() {
     // Under cgroup v1, the frozen container would outlive this test.
     let Some(home) = Home::with_cgroup_2("lan", "criu") else { return };
-    home.run_shell(BY_HAND);
-    home.copies("copied", "true");
-    home.types("word=lost; echo lost > /www/file");
-    home.stalls_a_checkpoint();
+    home.run_shell(MANUAL_COPIES);
+    home.replicate("copied", "true");
+    home.eval("word=lost; echo lost > /www/file");
+    home.stall_checkpoint();
     let standby = home.kill_active();
-    home.remembers(standby, "copied");
+    home.assert_word(standby, "copied");
     assert_eq!(home.page(standby, "file"), "", "memory and files are of one moment");
 }
 
 #[test]
 fn a_full_disk_fails_the_checkpoint_and_spoils_no_later_one() {
-    // The words are `PROGRAM --home FOLDER …`.
+    // The arguments are `PROGRAM --home FOLDER …`, so `$3` is the data folder.
     let mount =
         r#"mkdir -p "$3/services" && mount -t tmpfs -o size=256M none "$3/services" && exec "$@""#;
-    let through = ["unshare", "--mount", "sh", "-c", mount, "sh"];
-    let Some(home) = Home::through("lan", "criu", &through) else { return };
-    home.run_shell(BY_HAND);
-    home.copies("before", "true");
-    home.types("word=kept; more=$(busybox seq 500000)");
+    let wrapper = ["unshare", "--mount", "sh", "-c", mount, "sh"];
+    let Some(home) = Home::with_wrapper("lan", "criu", &wrapper) else { return };
+    home.run_shell(MANUAL_COPIES);
+    home.replicate("before", "true");
+    home.eval("word=kept; more=$(busybox seq 500000)");
 
     let active = &home.boards[home.active()];
     let agent = active.daemon.as_ref().unwrap().id();
@@ -81,7 +81,7 @@ fn a_full_disk_fails_the_checkpoint_and_spoils_no_later_one() {
     home.until_why(0, "No space left");
 
     fs::remove_file(filler).unwrap();
-    home.remembers(home.active(), "kept");
-    home.copies("later", "true");
-    home.remembers(home.kill_active(), "later");
+    home.assert_word(home.active(), "kept");
+    home.replicate("later", "true");
+    home.assert_word(home.kill_active(), "later");
 }

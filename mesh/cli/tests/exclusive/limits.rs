@@ -1,4 +1,5 @@
-//! Strangers and misbehaving members. Each one meets a mesh of its own on loopback, or in the lab.
+//! Strangers (peers without a valid ticket) and misbehaving members. Each test has a mesh of its own, on loopback or in
+//! the network namespaces of `hedgerow_lab`.
 
 mod fixture;
 
@@ -26,14 +27,15 @@ use fixture::{Fixture, size, withstands};
 
 const FLOOD: &str = "a flood of messages";
 
-/// Strangers with new keys send these bytes as their hello, over TCP and QUIC. None may get in.
+/// Strangers with new keys send these bytes as their hello message, over TCP and QUIC. The target must admit none of
+/// them.
 async fn strangers(fixture: &Fixture, count: usize, bytes: impl Fn(&mut Rng, &Keypair) -> Vec<u8>) {
     let one = async |number: usize| {
         let mut rng = Rng::new((number as u64) << 32);
         let key = random_key(&mut rng);
-        let Ok(mut line) = Line::dial(&key, fixture.address(number)).await else { return false };
-        let _open = line.write(HELLO, &bytes(&mut rng, &key)).await;
-        while let Some(message) = timeout(TIMEOUT, line.hear()).await.unwrap() {
+        let Ok(mut conn) = Line::dial(&key, fixture.address(number)).await else { return false };
+        let _open = conn.write(HELLO, &bytes(&mut rng, &key)).await;
+        while let Some(message) = timeout(TIMEOUT, conn.hear()).await.unwrap() {
             assert!(matches!(message, Message::Refused(_)), "{message:?}");
         }
         true
@@ -45,27 +47,27 @@ async fn strangers(fixture: &Fixture, count: usize, bytes: impl Fn(&mut Rng, &Ke
     assert_eq!(fixture.boards[0].json(&["nodes"]).as_array().unwrap().len(), 3);
 }
 
-/// Says a valid hello. None if the board does not admit this key.
+/// Connects, and sends a valid hello message. None if the board does not admit this key.
 async fn member(ticket: &Ticket, key: &Keypair, address: &str) -> Option<Line> {
-    let mut line = Line::dial(key, address).await.ok()?;
-    let _open = line.write(HELLO, &framed(&encoded(hello(ticket, key, key)))).await.ok()?;
+    let mut conn = Line::dial(key, address).await.ok()?;
+    let _open = conn.write(HELLO, &framed(&encoded(hello(ticket, key, key)))).await.ok()?;
     loop {
-        if let Message::Hello(_) = line.hear().await? {
-            return Some(line);
+        if let Message::Hello(_) = conn.hear().await? {
+            return Some(conn);
         }
     }
 }
 
-async fn is_closed(mut line: Line) {
-    timeout(TIMEOUT, async { while line.hear().await.is_some() {} }).await.unwrap();
+async fn until_closed(mut conn: Line) {
+    timeout(TIMEOUT, async { while conn.hear().await.is_some() {} }).await.unwrap();
 }
 
 /// A member repeats these bytes until the target bans it.
-async fn is_banned_for(fixture: &Fixture, why: &str, bytes: &[u8]) {
+async fn assert_ban(fixture: &Fixture, why: &str, bytes: &[u8]) {
     for number in 0..2 {
         let key = key_of((number + bytes.len()) as u64);
-        let line = member(&fixture.ticket, &key, fixture.address(number)).await.unwrap();
-        let mut control = line.write(CONTROL, &[]).await.unwrap();
+        let conn = member(&fixture.ticket, &key, fixture.address(number)).await.unwrap();
+        let mut control = conn.write(CONTROL, &[]).await.unwrap();
         let mut sent = 0;
         let flood = async {
             while control.write_all(bytes).await.is_ok() {
@@ -74,14 +76,14 @@ async fn is_banned_for(fixture: &Fixture, why: &str, bytes: &[u8]) {
         };
         let is_closed_by_target = timeout(TIMEOUT, flood).await.is_ok();
         assert!(is_closed_by_target, "no ban after {sent} bytes");
-        is_closed(line).await;
+        until_closed(conn).await;
         assert!(member(&fixture.ticket, &key, fixture.address(number + 1)).await.is_none());
         let events = fixture.boards[0].text(&["events"]).prose();
         assert!(events.contains(&format!("{why}; banned for 60 s")), "{events}");
     }
 }
 
-/// A TCP connection to the target, from another address of loopback than that of the boards.
+/// A TCP connection to the target, from a loopback address that no board uses.
 async fn socket(fixture: &Fixture) -> TcpStream {
     socket_from(fixture, [127, 0, 0, 2]).await
 }
@@ -95,33 +97,34 @@ async fn socket_from(fixture: &Fixture, source: [u8; 4]) -> TcpStream {
 
 #[test]
 fn no_ticket() {
-    // These strangers say no hello. They fill a control stream, which the target must not read.
+    // These strangers send no hello. They flood a control stream, which the target must not read.
     withstands(async |fixture| {
         let probes = framed(&encoded(Probe { seq: 1, view: 2 })).repeat(100_000);
-        let mut lines = Vec::new();
+        let mut conns = Vec::new();
         for number in 0..size(40, 200) {
-            let line = Line::dial(&key_of(number as u64), fixture.address(number)).await.unwrap();
-            let mut control = line.write(CONTROL, &[]).await.unwrap();
+            let conn = Line::dial(&key_of(number as u64), fixture.address(number)).await.unwrap();
+            let mut control = conn.write(CONTROL, &[]).await.unwrap();
             let _ = timeout(Duration::from_millis(200), control.write_all(&probes)).await;
-            lines.push((line, control));
+            conns.push((conn, control));
         }
-        assert_eq!(timeout(TIMEOUT, lines[0].0.hear()).await, Ok(None));
+        assert_eq!(timeout(TIMEOUT, conns[0].0.hear()).await, Ok(None));
     });
 }
 
 #[test]
 fn many_streams() {
-    // The first streams never finish their negotiation. The others would wait behind them, full and unread.
+    // The first streams never finish their protocol negotiation. Without a limit, the other streams would wait behind
+    // them with full buffers.
     withstands(async |fixture| {
         let (bytes, mut held) = (vec![0; 200_000], Vec::new());
         for number in 0..size(8, 64) {
-            let line = Line::dial(&key_of(number as u64), fixture.address(number)).await.unwrap();
+            let conn = Line::dial(&key_of(number as u64), fixture.address(number)).await.unwrap();
             let mut streams = Vec::new();
             for at in 0..32 {
-                let opened = line.write("/unknown", if at < 16 { &[] } else { &bytes });
+                let opened = conn.write("/unknown", if at < 16 { &[] } else { &bytes });
                 streams.push(timeout(Duration::from_millis(50), opened).await);
             }
-            held.push((line, streams));
+            held.push((conn, streams));
         }
     });
 }
@@ -152,7 +155,7 @@ fn garbage() {
         }
         strangers(fixture, size(50, 400), |rng, _| framed(&[vec![1, 0], rng.bytes(600)].concat()))
             .await;
-        is_banned_for(fixture, "cannot be read", &framed(&[0])).await;
+        assert_ban(fixture, "cannot be read", &framed(&[0])).await;
     });
 }
 
@@ -187,7 +190,7 @@ fn many_connections() {
 #[test]
 fn many_connections_at_once() {
     withstands(async |fixture| {
-        // The boards are running, so they keep the usual limit.
+        // The boards have started already, so they keep the usual limit of open files.
         let files = getrlimit(Resource::Nofile);
         setrlimit(
             Resource::Nofile,
@@ -216,7 +219,7 @@ fn many_connections_at_once() {
 fn oversized_frames() {
     withstands(async |fixture| {
         strangers(fixture, size(50, 400), |_, _| vec![0xff; 20_000]).await;
-        is_banned_for(fixture, "allowed", &[0xff; 20_000]).await;
+        assert_ban(fixture, "allowed", &[0xff; 20_000]).await;
     });
 }
 
@@ -224,10 +227,10 @@ fn oversized_frames() {
 fn flooding_member() {
     withstands(async |fixture| {
         let probe = encoded(Probe { seq: 1, view: 2 });
-        // A board skips the bytes behind the fields that it knows.
+        // A board ignores the bytes after the fields that it knows.
         for padding in size(vec![250_000], vec![0, 250_000]) {
             let frame = framed(&[probe.clone(), vec![0; padding]].concat());
-            is_banned_for(fixture, FLOOD, &frame.repeat(16)).await;
+            assert_ban(fixture, FLOOD, &frame.repeat(16)).await;
         }
     });
 }
@@ -244,8 +247,8 @@ async fn flood_topic(ticket: &Ticket, address: &str) {
     let flood = async {
         // This member answers no probe, so the target closes its link now and then.
         loop {
-            let Some(line) = member(ticket, &key, address).await else { continue };
-            let Ok(mut control) = line.write(CONTROL, &[]).await else { continue };
+            let Some(conn) = member(ticket, &key, address).await else { continue };
+            let Ok(mut control) = conn.write(CONTROL, &[]).await else { continue };
             while control.write_all(&frames.next().unwrap()).await.is_ok() {}
         }
     };
@@ -255,7 +258,7 @@ async fn flood_topic(ticket: &Ticket, address: &str) {
 
 #[test]
 fn flooded_topic_on_a_slow_link() {
-    // On loopback, only a busy computer lets a queue grow. Here the master passes the flood on over a link of the lab.
+    // On loopback, a queue grows only on a busy computer. So here the master forwards the flood over a slow link.
     let Some(lab) = Lab::or_skip() else { return };
     let program =
         std::env::var_os("HEDGEROW_MEASURE").unwrap_or(env!("CARGO_BIN_EXE_hedgerow").into());
@@ -300,15 +303,15 @@ fn flooded_topic() {
 fn revoked_board() {
     // Unlike the real program, this board ignores its revocation.
     withstands(async |fixture| {
-        let (key, mut lines) = (key_of(1), Vec::new());
+        let (key, mut conns) = (key_of(1), Vec::new());
         for (board, part) in fixture.boards.iter().zip(["/tcp/", "/quic", "/tcp/"]) {
             let address = fixture::address(board, part);
-            lines.push((member(&fixture.ticket, &key, &address).await.unwrap(), address));
+            conns.push((member(&fixture.ticket, &key, &address).await.unwrap(), address));
         }
         let start = Instant::now();
         fixture.boards[0].json(&["ticket", "revoke", "--node", "stranger"]);
-        let (lines, addresses): (Vec<_>, Vec<_>) = lines.into_iter().unzip();
-        futures::future::join_all(lines.into_iter().map(is_closed)).await;
+        let (conns, addresses): (Vec<_>, Vec<_>) = conns.into_iter().unzip();
+        futures::future::join_all(conns.into_iter().map(until_closed)).await;
         print!("all connections cut after {:.0?}, ", start.elapsed());
         for address in addresses.iter().cycle().take(size(9, 300)) {
             assert!(member(&fixture.ticket, &key, address).await.is_none());

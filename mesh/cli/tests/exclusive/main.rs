@@ -1,4 +1,4 @@
-//! Tests of the whole program that need a quiet computer: floods, preset `lan`, and CRIU.
+//! Tests of the whole program that need an otherwise idle computer: floods, preset `lan`, and CRIU.
 //!
 //! `.config/nextest.toml` says which of them may run at the same time. With `cargo test`, pass `--test-threads 1`.
 

@@ -24,7 +24,7 @@ port = [{ name = "http", port = 80, publish = 8080 }]
 keep = "memory"
 "#;
 
-pub(crate) const BY_HAND: &str = r#"replicate = { every = "1h" }"#;
+pub(crate) const MANUAL_COPIES: &str = r#"replicate = { every = "1h" }"#;
 
 impl Home {
     pub(crate) fn run_shell(&self, keys: &str) {
@@ -33,17 +33,18 @@ impl Home {
         self.run("shell.toml", &(SHELL.replace("BOARD", folder.to_str().unwrap()) + keys), &[]);
     }
 
-    /// Lets the shell run a line.
-    pub(crate) fn types(&self, line: &str) {
+    /// Makes the container's shell run a line, and waits until the line has run.
+    pub(crate) fn eval(&self, line: &str) {
         let [new, file] = ["board/new", "board/line"].map(|name| self.dir.path().join(name));
         fs::write(&new, line).unwrap();
         fs::rename(new, &file).unwrap();
         until("the shell has run the line", || !file.exists());
     }
 
-    /// Lets the shell run a line and remember a word. Returns when the standby has a state with both.
-    pub(crate) fn copies(&self, word: &str, line: &str) {
-        self.types(&format!("{line}; word={word}; touch /has-$word"));
+    /// Makes the shell run a line and set its variable `word`. Returns when the standby has a checkpoint with both
+    /// changes.
+    pub(crate) fn replicate(&self, word: &str, line: &str) {
+        self.eval(&format!("{line}; word={word}; touch /has-$word"));
         self.boards[0].json(&["checkpoint", "shell"]);
         until("the standby has the word", || {
             let standby = &self.boards[self.board_of(0, "standby")];
@@ -52,17 +53,19 @@ impl Home {
         });
     }
 
-    /// Waits until the running shell has this word in its memory. A copy of the page would not do.
-    pub(crate) fn remembers(&self, board: usize, word: &str) {
+    /// Checks that the running shell has this word in its memory. The shell must change the page, because the old page
+    /// could come from a copied file.
+    pub(crate) fn assert_word(&self, board: usize, word: &str) {
         self.until(board, "it runs here", |it| it["starts"].is_u64() && it["state"] == "running");
-        self.types("word=$word!");
+        self.eval("word=$word!");
         until("it shows the word", || self.page(board, "").ends_with("!\n"));
         assert_eq!(self.page(board, ""), format!("{word}!\n"), "{}", self.service(board));
     }
 
-    /// Makes a state whose memory cannot be restored, since it has a file open that is gone. Returns the next active.
-    fn dies_with_a_bad_state(&self) -> usize {
-        self.copies("newest", "echo newest > /www/file; exec 5>/board/gone");
+    /// Makes a checkpoint that cannot be restored, because one of its open files is deleted. Then kills the active
+    /// board, and returns the next active.
+    fn kill_after_bad_checkpoint(&self) -> usize {
+        self.replicate("newest", "echo newest > /www/file; exec 5>/board/gone");
         fs::remove_file(self.dir.path().join("board/gone")).unwrap();
         self.kill_active()
     }
@@ -72,13 +75,13 @@ impl Home {
 fn memory_survives_a_planned_move_and_the_death_of_its_board() {
     let Some(home) = Home::with_cgroup_2("lan", "criu") else { return };
     home.run_shell("");
-    home.types("word=moved");
+    home.eval("word=moved");
     home.boards[0].json(&["failover", "shell"]);
-    home.remembers(home.active(), "moved");
+    home.assert_word(home.active(), "moved");
 
     home.until(0, "it is protected again", |it| it["ready"] == true && it["fill"].is_null());
-    home.copies("copied", "true");
-    home.remembers(home.kill_active(), "copied");
+    home.replicate("copied", "true");
+    home.assert_word(home.kill_active(), "copied");
 }
 
 /// Each container generates a random word at its start, and has it only in its memory. `web` shows both words.
@@ -110,7 +113,7 @@ fn the_containers_of_a_file_keep_their_memory_together_and_pass_a_drill() {
         home.until(board, "it runs here", |it| it["starts"].is_u64() && it["state"] == "running");
         let folder = home.boards[board].home.join("services/pair/volumes/ask");
         let mut words = String::new();
-        // A copy closes the connection between the containers.
+        // Retry, because each checkpoint closes the connection between the containers.
         until("both containers answer", || {
             fs::write(folder.join("now"), "").unwrap();
             until("web has asked", || !folder.join("now").exists());
@@ -129,8 +132,8 @@ fn the_containers_of_a_file_keep_their_memory_together_and_pass_a_drill() {
 #[test]
 fn memory_survives_a_lost_lease_on_the_same_board() {
     let Some(home) = Home::new("lan", "criu") else { return };
-    home.run_shell(BY_HAND);
-    home.copies("copied", "true");
+    home.run_shell(MANUAL_COPIES);
+    home.replicate("copied", "true");
     until("three boards vote", || {
         home.boards
             .iter()
@@ -144,19 +147,19 @@ fn memory_survives_a_lost_lease_on_the_same_board() {
     until("it has ended, and its secrets are gone", || !plan.exists());
     third.signal(Signal::CONT);
     home.until_why(active, "continues from its last copy");
-    home.remembers(active, "copied");
+    home.assert_word(active, "copied");
     home.boards[standby].signal(Signal::CONT);
 }
 
 #[test]
-fn a_failed_restore_takes_the_state_before() {
+fn a_failed_restore_falls_back_to_the_previous_checkpoint() {
     let Some(home) = Home::new("lan", "criu") else { return };
-    home.run_shell(BY_HAND);
-    home.copies("before", "true");
+    home.run_shell(MANUAL_COPIES);
+    home.replicate("before", "true");
 
-    let standby = home.dies_with_a_bad_state();
+    let standby = home.kill_after_bad_checkpoint();
     home.until_why(standby, "so it continues from the state before");
-    home.remembers(standby, "before");
+    home.assert_word(standby, "before");
     assert_eq!(home.page(standby, "file"), "", "memory and files are of one moment");
 }
 
@@ -165,13 +168,13 @@ fn a_service_that_commits_rather_loses_its_memory_than_its_newest_files() {
     let Some(home) = Home::new("lan", "criu") else { return };
     home.run_shell(r#"replicate = { every = "1h", commit = "standby" }"#);
     // CRIU refuses a removed file of this size.
-    home.types("exec 5>/big; busybox rm /big; busybox fallocate -l 70000000 /proc/self/fd/5");
+    home.eval("exec 5>/big; busybox rm /big; busybox fallocate -l 70000000 /proc/self/fd/5");
     home.boards[0].ask(&["checkpoint", "shell"]);
     home.until_why(0, "CRIU says");
-    // The shell runs the next line, so the failed checkpoint has thawed it.
-    let standby = home.dies_with_a_bad_state();
+    // The shell runs the next line, which shows that the failed checkpoint has unfrozen the container.
+    let standby = home.kill_after_bad_checkpoint();
     home.until_why(standby, "with its newest files and without its memory");
-    home.remembers(standby, "cold");
+    home.assert_word(standby, "cold");
     assert_eq!(home.page(standby, "file"), "newest\n");
 }
 
@@ -182,8 +185,8 @@ fn a_container_dies_although_criu_has_left_it_frozen() {
         return hedgerow_testkit::skip("this computer does not have cgroup v1 beside cgroup v2");
     }
     let Some(home) = Home::new("lan", "criu") else { return };
-    home.run_shell(BY_HAND);
-    home.copies("copied", "true");
+    home.run_shell(MANUAL_COPIES);
+    home.replicate("copied", "true");
     let active = &home.boards[home.active()];
     let config = active.home.join("services/shell/.hedgerow-containers/bundles/shell/config.json");
     let config: serde_json::Value = serde_json::from_slice(&fs::read(config).unwrap()).unwrap();

@@ -6,7 +6,7 @@ use hedgerow_testkit::Board;
 
 use crate::harness::program::HEDGEROW;
 
-/// Needs two seconds to save its data when it is asked to end: longer than a lease of this preset.
+/// A service that needs two seconds to save its data after SIGTERM. That is longer than a lease of the preset `lan`.
 const SAVER: &str = r#"
 name = "saver"
 command = ["/bin/sh", "-c", "trap 'sleep 2; touch state/saved; exit 0' TERM; while true; do sleep 0.1; done"]

@@ -13,7 +13,7 @@ use super::registry::start_registries;
 
 pub(crate) const PHONE: usize = 3;
 
-/// Three boards on a LAN with a registry each, and a phone.
+/// A home network: three boards with an image registry each, and the client host `PHONE`.
 pub(crate) struct Home {
     pub(crate) lan: Lan,
     pub(crate) boards: Vec<Board>,
@@ -22,19 +22,19 @@ pub(crate) struct Home {
 }
 
 impl Home {
-    /// Skips the test if that is not possible. The test needs `programs` beside the usual ones.
+    /// Starts the boards. Skips the test if they cannot run here, or if one of the additional `programs` is missing.
     pub(crate) fn new(preset: &str, programs: &str) -> Option<Self> {
-        Self::through(preset, programs, &[])
+        Self::with_wrapper(preset, programs, &[])
     }
 
-    /// The same with boards that see only cgroup v2, as most boards do, whatever this computer has.
+    /// Like `new`, but the boards see only cgroup v2, as most real boards do, whatever this computer has.
     pub(crate) fn with_cgroup_2(preset: &str, programs: &str) -> Option<Self> {
         let mount =
             r#"umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && exec "$@""#;
-        Self::through(preset, programs, &["unshare", "--mount", "sh", "-c", mount, "sh"])
+        Self::with_wrapper(preset, programs, &["unshare", "--mount", "sh", "-c", mount, "sh"])
     }
 
-    pub(crate) fn through(preset: &str, programs: &str, wrapper: &[&str]) -> Option<Self> {
+    pub(crate) fn with_wrapper(preset: &str, programs: &str, wrapper: &[&str]) -> Option<Self> {
         let lan = Lan::new(4)?;
         let tools = format!(
             "runc nft docker-registry umoci skopeo busybox mosquitto mosquitto_pub curl {programs}"
@@ -68,13 +68,13 @@ impl Home {
         run
     }
 
-    /// The same, and waits until the service is protected.
+    /// Like `try_run`, but the command must succeed. Waits until the service has a ready standby.
     pub(crate) fn run(&self, name: &str, text: &str, options: &[&str]) {
         self.try_run(name, text, options).json();
         self.until(0, "it is protected", |it| it["ready"] == true);
     }
 
-    /// Waits until a board sees the service like this.
+    /// Waits until the service's row in `ps` on this board meets the condition.
     pub(crate) fn until(&self, board: usize, what: &str, condition: impl Fn(&Value) -> bool) {
         let mut last = Value::Null;
         until(what, || {

@@ -17,6 +17,6 @@ pub(crate) fn demo(dir: &TempDir, args: &[&str]) -> Command {
 }
 
 /// The number of files and folders that the demo has left.
-pub(crate) fn left(dir: &TempDir) -> usize {
+pub(crate) fn leftovers(dir: &TempDir) -> usize {
     std::fs::read_dir(dir.path()).unwrap().count()
 }

@@ -1,7 +1,8 @@
 //! A real Docker engine on a host of a [`Lan`], with Compose.
 //!
-//! The engine has its own socket, files, mounts and processes, and all of that ends with the test. No other engine is ever
-//! asked. Its programs are those that `.ci/setup` has unpacked into the cache of the checks, whatever else is installed.
+//! The engine has its own socket, files, mounts and processes, which are all removed when the test ends. No other
+//! engine is ever contacted. The engine's programs are those that `.ci/setup` has unpacked into the CI cache, whatever
+//! else is installed.
 //!
 //! To run it by hand, as root:
 //!
@@ -38,7 +39,7 @@ impl Docker {
         Self::start_through(lan, host, &[])
     }
 
-    /// The same, started by `wrapper`: a program with its arguments.
+    /// Like `start`, but through `wrapper`: a program with its arguments.
     pub(crate) fn start_through(lan: &Lan, host: usize, wrapper: &[&str]) -> Option<Self> {
         let Some(programs) = programs() else {
             skip("the Docker engine for tests is not installed (as root: CI=true .ci/setup)");
@@ -61,8 +62,9 @@ impl Docker {
         Some(docker)
     }
 
-    /// Lets a command find `docker` and `docker-compose`, and only this engine.
-    pub(crate) fn offer_to(&self, command: &mut Command) {
+    /// Sets the environment of a command, so that the command finds `docker` and `docker-compose`, and uses only this
+    /// engine.
+    pub(crate) fn set_env(&self, command: &mut Command) {
         for (name, _) in std::env::vars_os() {
             if ["DOCKER_", "COMPOSE_"].iter().any(|it| name.to_string_lossy().starts_with(it)) {
                 command.env_remove(name);
@@ -75,7 +77,7 @@ impl Docker {
     /// `docker` with these arguments.
     pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(self.programs.join("docker"));
-        self.offer_to(command.args(args));
+        self.set_env(command.args(args));
         command
     }
 
@@ -87,7 +89,7 @@ impl Docker {
     /// Runs `docker compose` for this file. It must succeed.
     pub(crate) fn compose(&self, file: &Path, args: &[&str]) -> Outcome {
         let mut command = Command::new(self.programs.join("docker-compose"));
-        self.offer_to(command.arg("--file").arg(file).args(args));
+        self.set_env(command.arg("--file").arg(file).args(args));
         self.run_checked(command)
     }
 
@@ -106,7 +108,8 @@ impl Docker {
 
 impl Drop for Docker {
     fn drop(&mut self) {
-        // This closes the input of the script. The kernel ends all other processes of the engine before the script is gone.
+        // `wait` closes the standard input of `dockerd.sh`, which then exits. The kernel kills all other processes of
+        // the engine before `wait` returns.
         let _ = self.engine.wait();
         let root = Path::new("/sys/fs/cgroup");
         let controllers = fs::read_dir(root).into_iter().flatten().flatten().map(|it| it.path());

@@ -1,4 +1,4 @@
-//! A service with floating addresses on a LAN, and a phone that asks for it.
+//! A service with floating IP addresses on a LAN, and a client host (`PHONE`) that sends requests to the service.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::program::HEDGEROW;
 
-/// Answers over HTTP at two addresses of its own.
+/// A key-value store that serves HTTP at two floating addresses.
 pub(crate) const STORE: &str = r#"
 name = "store"
 command = ["/bin/sh", "-c", "exec PROGRAM kv --data state --port $PORT_HTTP --listen 0.0.0.0 --commit standby"]
@@ -39,26 +39,26 @@ pub(crate) fn run(board: &Board, service: &str) {
     board.json(&["run", &file.display().to_string()]);
 }
 
-pub(crate) fn seen(board: &Board) -> Value {
+pub(crate) fn ps_row(board: &Board) -> Value {
     board.ps()[0].clone()
 }
 
 pub(crate) fn active(board: &Board) -> usize {
-    seen(board)["active"].as_str().unwrap().strip_prefix("pi-").unwrap().parse().unwrap()
+    ps_row(board)["active"].as_str().unwrap().strip_prefix("pi-").unwrap().parse().unwrap()
 }
 
-/// The boards that have an address.
+/// The boards that have this address.
 pub(crate) fn owners(lan: &Lan, address: &str) -> Vec<usize> {
-    (0..3).filter(|host| has(lan, *host, address)).collect()
+    (0..3).filter(|host| has_ip(lan, *host, address)).collect()
 }
 
-pub(crate) fn has(lan: &Lan, host: usize, address: &str) -> bool {
+pub(crate) fn has_ip(lan: &Lan, host: usize, address: &str) -> bool {
     let address = address.trim_matches(['[', ']']);
     lan.shell(host, "ip -o addr").contains(&format!(" {address}/"))
 }
 
-/// Asks for the page at an address, as a phone does. Returns whether there was an answer.
-pub(crate) fn asks(lan: &Lan, address: &str, options: &str) -> bool {
+/// Sends an HTTP request from the phone to this address. Returns whether the request succeeded.
+pub(crate) fn responds(lan: &Lan, address: &str, options: &str) -> bool {
     let url = format!("http://{address}:28404/k/x");
     lan.output(PHONE, &format!("curl --silent --fail {options} {url}")).status.success()
 }

@@ -1,4 +1,4 @@
-//! A command `logs --follow` that runs beside a test.
+//! Runs `logs --follow` in the background of a test.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -11,10 +11,10 @@ pub(crate) struct Follow {
 }
 
 impl Follow {
-    pub(crate) fn start(board: &Board, words: &[&str]) -> Self {
+    pub(crate) fn start(board: &Board, args: &[&str]) -> Self {
         let (dir, mut command) = (temp_dir(), board.command(&["logs", "-f"]));
         let file = |name| File::create(dir.path().join(name)).unwrap();
-        let child = command.args(words).stdout(file("out")).stderr(file("err")).spawn().unwrap();
+        let child = command.args(args).stdout(file("out")).stderr(file("err")).spawn().unwrap();
         Self { process: Running(child), dir }
     }
 
@@ -26,7 +26,8 @@ impl Follow {
         fs::read_to_string(self.dir.path().join("err")).unwrap()
     }
 
-    /// The last number of each run, for lines such as `count RUN 1`. Checks that none is missing, and that none comes twice.
+    /// The last number of each run of the service, from lines such as `count RUN 1`. Checks that no number is missing
+    /// or repeated.
     pub(crate) fn counts(&self) -> BTreeMap<String, u64> {
         let (out, mut all) = (self.out(), BTreeMap::new());
         for line in out.split_inclusive('\n').filter(|line| line.ends_with('\n')) {

@@ -20,7 +20,7 @@ const STEPS: [&str; 6] = ["stage", "preflight", "switch", "trial", "commit", "ro
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Package {
     Folder,
-    /// Its last eight bytes are its version.
+    /// The Hedgerow program, with its version appended as eight bytes.
     Program,
 }
 
@@ -29,10 +29,11 @@ pub(crate) fn kill_at_each_step(package: Package, wanted: u32) {
     let mut publisher = Publisher::new();
     let mut kills = BTreeMap::from(STEPS.map(|step| (step, 0)));
     package.add(&publisher, 1, &[]);
-    publisher.installs();
+    publisher.push_ok();
     for new in 2.. {
         assert!(new < 100 * u64::from(wanted), "{kills:?}");
-        // The old program begins a trial, and the new one repeats it. Both are killed in turns.
+        // The old program begins the step `trial`, and the new program repeats that step. The test kills the two
+        // programs alternately.
         let trial_start = if package == Package::Program { 1 + new / 2 % 2 } else { 1 };
         let journal = |board: &Board| package.journal(board, trial_start);
         let (old, is_bad) = (journal(&publisher.board).0, new % 2 == 1);
@@ -55,7 +56,7 @@ pub(crate) fn kill_at_each_step(package: Package, wanted: u32) {
                 until("the agent has ended with its launcher", || {
                     Home::at(&board.home).lock().is_ok()
                 });
-                // Only a kill that the journal shows within a step counts for that step.
+                // A kill counts for the step that the journal shows after the kill.
                 last = journal(board).1.inspect(|step| *kills.get_mut(&**step).unwrap() += 1);
                 assert!([old, new].contains(&package.version(board)), "{step}");
                 let mut up = board.up_command("founder");
@@ -89,7 +90,7 @@ impl Package {
         publisher.update(&[&["add", "next", "--program", "--soak", "0s"], options].concat()).json();
     }
 
-    /// The version to which its link leads.
+    /// The version to which the package's symbolic link points.
     fn version(self, board: &Board) -> u64 {
         match self {
             Self::Folder => version(board).parse().unwrap(),
@@ -97,7 +98,8 @@ impl Package {
         }
     }
 
-    /// The committed version, the step that is due for a kill, and the last version if no step is open.
+    /// Reads the update journal. Returns the committed version, the current step if it may get a kill, and the newest
+    /// finished version if no installation is in progress.
     fn journal(self, board: &Board, trial_start: u64) -> (u64, Option<String>, Option<u64>) {
         let bytes = fs::read(board.home.join("updates/journal.json")).unwrap();
         let all: Value = serde_json::from_slice(&bytes).unwrap();

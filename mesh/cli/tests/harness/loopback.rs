@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::program::HEDGEROW;
 
-/// Each board has an address of its own, 127.0.0.N.
+/// Each board has an address of its own, 127.0.0.N. This is N for the first board.
 pub(crate) const FIRST: u8 = 31;
 pub(crate) const BUSYBOX: &str = "/bin/busybox";
 
@@ -45,7 +45,7 @@ pub(crate) fn add_board(boards: &mut Vec<Board>, flags: &[&str]) {
     boards.push(board);
 }
 
-/// Starts a mesh of so many boards, and waits until it has a master.
+/// Starts a mesh of `count` boards, and waits until all boards and voters are up.
 pub(crate) fn mesh_of(count: u8) -> Vec<Board> {
     let boards = form_mesh(HEDGEROW, count.into(), |board, index| up(board, index as u8));
     until_formed(&boards);

@@ -1,4 +1,4 @@
-//! The library's [`Orders`] through the control socket of a board, for what no single command shows.
+//! Connects the library's [`Orders`] to the control socket of a board, to test steps that have no command of their own.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-/// The board of this data folder, and what happens there just before each order.
+/// The data folder of a board, and a hook that is called with that folder just before each order.
 #[derive(Debug)]
 struct Socket(PathBuf, fn(&Path));
 
@@ -27,7 +27,7 @@ pub(crate) fn orders(board: &hedgerow_testkit::Board) -> Orders {
     orders_after(board, |_| {})
 }
 
-/// `before` gets the data folder, just before each order.
+/// Like `orders`, but calls `before` with the data folder just before each order.
 pub(crate) fn orders_after(board: &hedgerow_testkit::Board, before: fn(&Path)) -> Orders {
     Orders::new(board.home.clone(), Arc::new(Socket(board.home.clone(), before)), |_| {})
 }
@@ -46,11 +46,11 @@ impl Socket {
 
     async fn ask<T: DeserializeOwned>(&self, what: &str, body: Vec<u8>) -> Result<T, Error> {
         let head = format!("{what} HTTP/1.0\r\ncontent-length: {}\r\n\r\n", body.len());
-        let (is_done, mut socket) = self.open(&[head.as_bytes(), &body].concat()).await;
+        let (is_success, mut socket) = self.open(&[head.as_bytes(), &body].concat()).await;
         let mut text = String::new();
         socket.read_to_string(&mut text).await.unwrap();
         let answer: Value = serde_json::from_str(&text).unwrap_or_default();
-        match is_done {
+        match is_success {
             true => Ok(serde_json::from_value(answer).unwrap()),
             false => Err(refused(answer["code"].as_str().unwrap(), &text)),
         }

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::program::HEDGEROW;
 
-/// A founder with a repository.
+/// The first board of a mesh, and a folder with an update repository.
 pub(crate) struct Publisher {
     pub(crate) board: Board,
     pub(crate) dir: TempDir,
@@ -45,7 +45,7 @@ impl Publisher {
         self.update(&[&["add", "app", "--to", "app", "--soak", "0s"], options].concat()).json();
     }
 
-    /// Pushes, and returns the end of the rollout.
+    /// Pushes the releases, waits for the rollout, and returns its final status.
     pub(crate) fn push(&self) -> Value {
         let outcome = self.update(&["push", "--wait"]);
         let status: Value =
@@ -56,13 +56,13 @@ impl Publisher {
     }
 
     #[track_caller]
-    pub(crate) fn installs(&self) {
+    pub(crate) fn push_ok(&self) {
         let rollout = self.push();
         assert_eq!(rollout["state"], "done", "{rollout:#}\n{}", self.board.log());
     }
 
     #[track_caller]
-    pub(crate) fn halts(&self, reason: &str) {
+    pub(crate) fn push_halts(&self, reason: &str) {
         let rollout = self.push();
         let has_reason = rollout["boards"][0]["why"].as_str().unwrap().contains(reason);
         assert!(rollout["state"] == "halted" && has_reason, "{rollout:#}\n{}", self.board.log());
@@ -76,7 +76,7 @@ impl Publisher {
         self.board.up("founder");
     }
 
-    /// The board has the label `ring=NAME`.
+    /// Starts another board of the mesh, with the label `ring=NAME`.
     pub(crate) fn guest(&self, name: &str) -> Board {
         let mut board = Board::new(HEDGEROW);
         board.joins(&self.board.ticket());

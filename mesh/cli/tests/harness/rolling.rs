@@ -21,7 +21,7 @@ pub(crate) struct Trio {
     preset: &'static str,
     /// Where each board listens.
     listen: Vec<String>,
-    /// Where the store listens. It never moves.
+    /// The address of the store. The store never moves to another board.
     store: String,
     /// The keys up to this number were acknowledged.
     written: u64,
@@ -56,18 +56,18 @@ impl Trio {
         trio
     }
 
-    /// What this board says about the master.
+    /// The field `master` in the status of this board.
     pub(crate) fn master(&self, at: usize) -> Value {
         self.boards[at].status().unwrap()["master"].take()
     }
 
-    /// Ends an agent as systemd does. Returns in the moment when it has ended.
+    /// Stops an agent with SIGTERM, as systemd does. Returns as soon as the agent has exited.
     pub(crate) fn stop(&mut self, at: usize) {
         self.boards[at].signal(Signal::TERM);
         assert!(self.boards[at].daemon.take().unwrap().wait().unwrap().success());
     }
 
-    /// Starts an agent, and waits as the manual says.
+    /// Starts an agent, and waits until the store's standby is ready, as the manual advises.
     pub(crate) fn start(&mut self, at: usize) {
         up(&mut self.boards[at], at, &self.listen[at], self.preset);
         self.until_ready(at);
@@ -80,7 +80,7 @@ impl Trio {
         });
     }
 
-    /// Writes from before `work` until after it. Returns the longest time without an acknowledgement.
+    /// Writes to the store before, during and after `work`. Returns the longest time without an acknowledgement.
     pub(crate) fn gap_during(&mut self, work: impl FnOnce(&mut Self) + Send) -> Duration {
         let (store, mut written) = (self.store.clone(), self.written);
         let (mut gap, mut last) = (Duration::ZERO, Instant::now());

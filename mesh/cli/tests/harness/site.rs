@@ -1,4 +1,4 @@
-//! Three boards and a phone on a LAN, with a registry at 127.0.0.1:5000 of each board.
+//! Three boards and a client host (`PHONE`) on a LAN, with a registry at 127.0.0.1:5000 of each board.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -69,7 +69,7 @@ impl Site {
         command
     }
 
-    /// Starts a program that ends with the site.
+    /// Starts a program that is killed when the site is dropped.
     pub(crate) fn spawn(&mut self, host: usize, log: &str, args: &[&str]) {
         let log = File::options().create(true).append(true).open(self.path(log)).unwrap();
         let mut command = self.command(host);
@@ -86,7 +86,8 @@ impl Site {
         outcome.out
     }
 
-    /// Gives the registry the image `tools`: busybox and these programs of this computer. Its files stay in `tools/bundle`.
+    /// Pushes the image `tools` to the registry: busybox and these programs of this computer. The image's files stay in
+    /// `tools/bundle`.
     pub(crate) fn push_tools(&self, programs: &str) {
         self.shell(&format!(
             r#""$STACKS/../system/containers/image.sh" tools 127.0.0.1:5000/tools {programs}"#
@@ -114,23 +115,23 @@ impl Site {
     }
 
     /// Repeats a command until its output contains `wanted`. Returns the output.
-    pub(crate) fn sees(&self, host: usize, line: &str, wanted: &str) -> String {
-        let mut seen = String::new();
+    pub(crate) fn poll(&self, host: usize, line: &str, wanted: &str) -> String {
+        let mut output = String::new();
         until_within(&format!("`{line}` says {wanted}"), SLOW_TIMEOUT, || {
-            seen = String::from_utf8_lossy(&self.lan.output(host, line).stdout).into_owned();
-            seen.contains(wanted)
+            output = String::from_utf8_lossy(&self.lan.output(host, line).stdout).into_owned();
+            output.contains(wanted)
         });
-        seen
+        output
     }
 
     /// Waits until the standby of the only service is ready. Returns the active and the standby.
     pub(crate) fn protected(&self) -> (usize, usize) {
-        let mut seen = Value::Null;
+        let mut row = Value::Null;
         until_within("the service is protected", SLOW_TIMEOUT, || {
-            seen = self.boards[0].ps()[0].take();
-            seen["state"] == "running" && seen["ready"] == true && seen["fill"].is_null()
+            row = self.boards[0].ps()[0].take();
+            row["state"] == "running" && row["ready"] == true && row["fill"].is_null()
         });
-        let host = |role: &str| seen[role].as_str().unwrap()["pi-".len()..].parse().unwrap();
+        let host = |role: &str| row[role].as_str().unwrap()["pi-".len()..].parse().unwrap();
         (host("active"), host("standby"))
     }
 
@@ -140,7 +141,7 @@ impl Site {
         self.lan.kill_all(host);
     }
 
-    /// Crashes the active when the standby has everything. Returns the address of the standby.
+    /// Waits until the standby has all data, and crashes the active board. Returns the address of the standby.
     pub(crate) fn lose_active(&self, service: &str) -> String {
         self.protected();
         self.boards[0].sync_standby(service);

@@ -12,22 +12,22 @@ use hedgerow_testkit::{get, until};
 use serde_json::Value;
 
 const WRITERS: usize = 8;
-/// So many further writes of each client show that writes go on.
+/// The number of further writes of each client that count as progress.
 const WRITES: u64 = 10;
-/// Between two writes of one client.
+/// The pause between two writes of one client.
 const PAUSE: Duration = Duration::from_millis(10);
-/// A commit waits while there is no standby; then the client asks again.
-const ANSWER_WAIT: Duration = Duration::from_secs(5);
+/// A write blocks while there is no standby. After this timeout, the client retries.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Writers {
     boards: Vec<PathBuf>,
-    /// How many writes of each client were acknowledged: its first ones, without a gap.
+    /// The number of acknowledged writes of each client. These are the client's first writes, without a gap.
     acknowledged: Arc<[AtomicU64; WRITERS]>,
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
-/// It knows the folders of the boards and the name of the service.
+/// An HTTP client that finds the service through the control sockets in the boards' data folders.
 struct Client {
     boards: Vec<PathBuf>,
     address: Option<SocketAddr>,
@@ -56,7 +56,7 @@ impl Writers {
     }
 
     /// Waits until the service has acknowledged further writes of each client.
-    pub(crate) fn go_on(&self) {
+    pub(crate) fn until_progress(&self) {
         let wanted = self.counts().map(|count| count + WRITES);
         until("writes are acknowledged", || {
             self.counts().iter().zip(wanted).all(|(count, wanted)| *count >= wanted)
@@ -103,7 +103,7 @@ impl Client {
         Self { boards, address: None }
     }
 
-    /// Asks until the service answers.
+    /// Retries a GET until the service answers.
     fn get(&mut self, path: &str) -> (u16, String) {
         let mut answer = (0, String::new());
         until("the service answers", || {
@@ -113,7 +113,7 @@ impl Client {
         answer
     }
 
-    /// The answer to one request; status 0: there was none.
+    /// The status and the body of the response to one request. Status 0 means that there was no response.
     fn call(&mut self, method: &str, path: &str, body: &str) -> (u16, String) {
         self.address = self.address.or_else(|| self.locate());
         let answer = self.address.and_then(|address| http(address, method, path, body));
@@ -141,8 +141,8 @@ fn value(writer: usize, count: u64) -> String {
 }
 
 fn http(address: SocketAddr, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
-    let mut socket = TcpStream::connect_timeout(&address, ANSWER_WAIT).ok()?;
-    socket.set_read_timeout(Some(ANSWER_WAIT)).ok()?;
+    let mut socket = TcpStream::connect_timeout(&address, REPLY_TIMEOUT).ok()?;
+    socket.set_read_timeout(Some(REPLY_TIMEOUT)).ok()?;
     let length = body.len();
     let head = format!("{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close");
     let request = format!("{head}\r\ncontent-length: {length}\r\n\r\n{body}");

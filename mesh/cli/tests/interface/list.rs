@@ -8,7 +8,7 @@ use std::{env, fs};
 /// If this variable is set, [`List::check`] writes additions to the file.
 const WRITE: &str = "HEDGEROW_WRITE_REFERENCE";
 
-/// Collects what the present program has, and compares it with a file.
+/// Collects the entries of the current program, and compares them with a committed list.
 pub(crate) struct List {
     path: PathBuf,
     text: String,

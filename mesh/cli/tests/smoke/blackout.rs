@@ -23,15 +23,15 @@ fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
     }
 
     guest.up("guest");
-    // If the guest was its active, the service runs on until its lease is over.
+    // If the guest was the active board, the service keeps running until its lease expires.
     until("it is remembered", || guest.ps()[0]["state"] == "unknown");
     let ps = guest.ps();
     assert_eq!(ps[0]["instance"], "a");
     assert!(ps[0]["why"].as_str().unwrap().contains("its newest state on this board is from 20"));
     let waits = guest.status().unwrap()["waits_for"].to_string();
     assert!(waits.contains("founder, the only voter"), "{waits}");
-    for words in [&["ps"][..], &["status"], &["why", "a"]] {
-        let message = guest.text(words);
+    for args in [&["ps"][..], &["status"], &["why", "a"]] {
+        let message = guest.text(args);
         assert!(message.out.contains("unknown"), "{message:?}");
         assert_fits_screen(&message.out);
     }

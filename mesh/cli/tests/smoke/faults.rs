@@ -1,4 +1,4 @@
-//! Each fault has its own sentence and its own exit code.
+//! Each error has its own message and its own exit code.
 
 use std::fs;
 use std::net::TcpListener;
@@ -26,15 +26,15 @@ fn each_kind_of_damaged_ticket_has_its_own_message() {
     let broken: Vec<&str> =
         ticket.as_bytes().chunks(60).map(|c| str::from_utf8(c).unwrap()).collect();
     guest.joins(&broken.join("\r\n  "));
-    // Neither does the explanation that `ticket new` prints.
+    // The explanation that `ticket new` prints around the ticket does no harm either.
     Board::new(HEDGEROW).joins(&format!("A ticket for the mesh home.\n\nhedgerow join {ticket}\n"));
 }
 
 #[test]
 fn without_a_daemon_every_command_that_needs_one_says_so() {
     let board = Board::new(HEDGEROW);
-    for words in [&["status"][..], &["nodes"], &["why", "x"], &["events"], &["leave"]] {
-        let message = board.ask(words).failure(3, "no-daemon");
+    for args in [&["status"][..], &["nodes"], &["why", "x"], &["events"], &["leave"]] {
+        let message = board.ask(args).failure(3, "no-daemon");
         assert!(
             message.contains("hedgerow join TICKET"),
             "the message must say what to do: {message}"
@@ -64,8 +64,8 @@ fn a_broken_configuration_is_reported_with_file_line_and_column() {
     ] {
         fs::write(&file, text).unwrap();
         let message = finish(board.up_command("x"), "").failure(6, "config");
-        let whole = format!("{}{report}", file.display());
-        assert!(message.starts_with(&whole), "{message} / {whole}");
+        let expected = format!("{}{report}", file.display());
+        assert!(message.starts_with(&expected), "{message} / {expected}");
     }
     let mut command = board.up_command("x");
     command.env("HEDGEROW_LOG", "hedgerow=loudly");
@@ -116,9 +116,9 @@ fn a_data_folder_that_cannot_be_used_is_reported() {
     let dir = temp_dir();
     let file = dir.path().join("file");
     fs::write(&file, "").unwrap();
-    for words in [&["init", "home"][..], &["up"]] {
+    for args in [&["init", "home"][..], &["up"]] {
         let mut command = hedgerow();
-        command.arg("--home").arg(&file).args(words).args(["-o", "json"]);
+        command.arg("--home").arg(&file).args(args).args(["-o", "json"]);
         let message = finish(command, "").failure(7, "data-folder");
         assert!(message.contains(file.to_str().unwrap()), "{message}");
     }
@@ -148,7 +148,7 @@ fn a_folder_is_for_one_daemon_and_one_mesh() {
 #[test]
 fn the_command_line_is_checked_before_anything_happens() {
     let board = Board::new(HEDGEROW);
-    for words in [
+    for args in [
         &["init", "a b"][..],
         &["ticket", "new", "--expires", "soon"],
         &["up", "--label", "nothing"],
@@ -156,7 +156,7 @@ fn the_command_line_is_checked_before_anything_happens() {
         &["demo", "--nodes", "2"],
         &["nonsense"],
     ] {
-        assert_eq!(board.text(words).code, Some(2), "{words:?}");
+        assert_eq!(board.text(args).code, Some(2), "{args:?}");
     }
     assert!(!board.home.exists());
 }
@@ -187,7 +187,8 @@ fn a_board_with_an_expired_or_revoked_ticket_learns_who_refused_it_and_what_to_d
     let expired = founder.json(&["ticket", "new", "--expires", "1s"]);
     let revoked = founder.json(&["ticket", "new"]);
     founder.json(&["ticket", "revoke", revoked["id"].as_str().unwrap()]);
-    // A node reads the clock in whole seconds and counts on from there, so it may be almost two seconds late.
+    // A node reads the wall clock in whole seconds and adds the elapsed time, so its time may be almost two seconds
+    // late.
     let late = std::time::Duration::from_secs(expired["expires"].as_u64().unwrap() + 2);
     until("one has expired", || std::time::UNIX_EPOCH.elapsed().unwrap() > late);
     let listed = founder.json(&["ticket", "ls"]);

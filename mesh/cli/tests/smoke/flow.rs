@@ -13,7 +13,8 @@ use crate::harness::program::{HEDGEROW, assert_fits_screen, mode};
 fn a_mesh_of_two_from_init_to_leave() {
     let founder = Board::founder(HEDGEROW);
     assert_eq!(mode(&founder.home), 0o700);
-    // The services of root may run as other users, and only they get through the data folder.
+    // If root runs the board, services may run as other users and need the socket. The mode of the data folder keeps
+    // everyone else out.
     let socket = if geteuid().is_root() { 0o666 } else { 0o600 };
     assert_eq!(mode(&founder.home.join("api.sock")), socket);
     for secret in ["root.key", "operator.key", "identity.key", "tickets.log"] {
@@ -35,8 +36,8 @@ fn a_mesh_of_two_from_init_to_leave() {
     assert_eq!(nodes.as_array().unwrap().len(), 2);
     let why = founder.json(&["why", "barn-3"]);
     assert!(why["findings"][0].as_str().unwrap().starts_with("up"), "{why}");
-    for words in [&["status"][..], &["nodes"], &["why", "barn-3"], &["events"], &["version"]] {
-        assert_fits_screen(&founder.text(words).out);
+    for args in [&["status"][..], &["nodes"], &["why", "barn-3"], &["events"], &["version"]] {
+        assert_fits_screen(&founder.text(args).out);
     }
 
     let id = guest.id();

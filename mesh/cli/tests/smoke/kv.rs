@@ -10,7 +10,7 @@ use hedgerow_testkit::{TIMEOUT, temp_dir};
 
 use crate::harness::program::hedgerow;
 
-/// A running store. It is killed at the end, as by a power cut.
+/// A running store. The process is killed when this value is dropped.
 struct Kv {
     process: Child,
     address: String,
@@ -20,7 +20,8 @@ impl Kv {
     fn start(data: &Path, lease: Option<&Path>) -> Self {
         let mut command = hedgerow();
         command.args(["kv", "--port", "0", "--data"]).arg(data);
-        // As the service of an agent that systemd started. A normal user then has no default data folder.
+        // The environment of a service whose agent was started by systemd. A normal user then has no default data
+        // folder.
         command.env_remove("HOME").env_remove("XDG_DATA_HOME");
         if let Some(lease) = lease {
             command.env("HEDGEROW_LEASE_FILE", lease).env("HEDGEROW_EPOCH", "7");
@@ -72,11 +73,11 @@ fn acknowledged_writes_survive_kill_9_and_an_incomplete_record() {
     drop(kv);
 
     let log = data.join("kv.log");
-    let whole = fs::metadata(&log).unwrap().len();
+    let size = fs::metadata(&log).unwrap().len();
     let mut file = OpenOptions::new().append(true).open(&log).unwrap();
     file.write_all(&[40, 0, 0, 0, 1, 2, 3]).unwrap();
     let kv = Kv::start(&data, None);
-    assert_eq!(fs::metadata(&log).unwrap().len(), whole, "the incomplete record is cut off");
+    assert_eq!(fs::metadata(&log).unwrap().len(), size, "the incomplete record is cut off");
     assert_eq!(kv.http("GET", "/k/b%2Fc", ""), (200, "two".to_owned()));
     assert_eq!(kv.http("GET", "/k/a", "").0, 404);
 }

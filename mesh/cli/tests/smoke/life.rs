@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use crate::harness::program::HEDGEROW;
 
 /// The first call of a recording whose effects differ in a replay.
-fn differs(recording: Recording) -> Option<usize> {
+fn first_mismatch(recording: Recording) -> Option<usize> {
     let mut node = recording.head.node().unwrap();
     let mut effects = Effects::default();
     recording.calls.into_iter().position(|call| {
@@ -96,13 +96,13 @@ fn a_recording_can_be_replayed_call_by_call() {
     let bytes = fs::read(&file).unwrap();
     let recording = Recording::read(&bytes).unwrap();
     assert!(recording.calls.len() > 20, "{} calls", recording.calls.len());
-    assert_eq!(differs(recording), None);
+    assert_eq!(first_mismatch(recording), None);
     // The check must fail when a message is missing.
     let mut other = Recording::read(&bytes).unwrap();
     let is_message = |call: &Call| matches!(call.input, Some(Input::Received { .. }));
     let first = other.calls.iter().position(is_message).unwrap();
     other.calls.remove(first);
-    assert!(differs(other).is_some(), "the replay must notice a missing message");
+    assert!(first_mismatch(other).is_some(), "the replay must notice a missing message");
 
     let mut again = guest.up_command("guest");
     again.arg("--record").arg(&file);

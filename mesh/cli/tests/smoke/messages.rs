@@ -8,7 +8,7 @@ use hedgerow_testkit::{Board, finish, temp_dir, until};
 
 use crate::harness::program::HEDGEROW;
 
-/// Runs a service with this program, and returns what `ps` says of it.
+/// Runs a service with this script as its program, and returns the reason for the failure that `ps` shows.
 fn why(board: &Board, name: &str, script: &str) -> String {
     let program = board.home.join(name);
     fs::write(&program, script).unwrap();
@@ -34,22 +34,22 @@ fn a_folder_with_spaces_works_and_the_printed_commands_can_be_typed() {
     let mut board = Board::at(HEDGEROW, dir.path().join("My Disk (1)").join("it's  here"));
     let output = board.text(&["init", "home"]).out;
     let printed = output.lines().find(|line| line.trim_end().ends_with(" up")).unwrap().trim();
-    // A shell reads the words back.
+    // A shell must parse the printed command into the original arguments.
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("hedgerow() {{ printf '%s\\n' \"$@\"; }}; {printed}")]);
-    let words = finish(shell, "").out;
-    assert_eq!(words, format!("--home\n{}\nup\n", board.home.display()));
+    let args = finish(shell, "").out;
+    assert_eq!(args, format!("--home\n{}\nup\n", board.home.display()));
     let message = board.text(&["status"]).err;
     assert!(message.contains(printed), "{message}");
-    for (words, tip) in [
+    for (args, tip) in [
         (&["up", "-d"][..], "`hedgerow run`"),
         (&["compose", "up"], "`hedgerow run`"),
         (&["config"], "`hedgerow show`"),
         (&["restore", "/mnt/usb", "shop"], "--from DIR"),
         (&["restore", "usb", "shop"], "--from DIR"),
     ] {
-        let ended = board.text(words);
-        assert!(ended.code == Some(2) && ended.err.contains(tip), "{ended:?}");
+        let outcome = board.text(args);
+        assert!(outcome.code == Some(2) && outcome.err.contains(tip), "{outcome:?}");
     }
     board.up("founder");
 

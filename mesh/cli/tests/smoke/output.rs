@@ -7,7 +7,7 @@ use hedgerow_testkit::{Board, Outcome, temp_dir, until};
 use crate::harness::program::HEDGEROW;
 
 #[test]
-fn names_are_whole_and_files_get_plain_answers() {
+fn long_names_are_not_cut_and_bad_files_get_clear_errors() {
     let (name, service) = ("b".repeat(63), "s".repeat(63));
     let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
@@ -20,19 +20,19 @@ fn names_are_whole_and_files_get_plain_answers() {
     };
 
     let idle = "command = ['sleep', '600']\nenv = { A = 'b' }";
-    let ended = run("one.toml", &format!("name = '{service}'\n{idle}"));
-    assert!(ended.code == Some(0) && !ended.err.contains("unencrypted"), "{ended:?}");
+    let outcome = run("one.toml", &format!("name = '{service}'\n{idle}"));
+    assert!(outcome.code == Some(0) && !outcome.err.contains("unencrypted"), "{outcome:?}");
     for command in ["ps", "status", "nodes"] {
         let text = board.text(&[command]).out;
         assert!(text.contains(&name) && !text.contains('…'), "{text}");
         assert!(command == "nodes" || text.contains(&service), "{text}");
     }
 
-    let ended = run("all.toml", &format!("name = 'all'\neverywhere = true\n{idle}"));
-    assert_eq!(ended.code, Some(0), "{ended:?}");
-    let message = ended.err.replace("\n  ", " ");
-    assert!(message.contains("`env` and the command go unencrypted"), "{ended:?}");
-    assert!(ended.err.lines().all(|line| line.chars().count() <= 80), "{ended:?}");
+    let outcome = run("all.toml", &format!("name = 'all'\neverywhere = true\n{idle}"));
+    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+    let message = outcome.err.replace("\n  ", " ");
+    assert!(message.contains("`env` and the command go unencrypted"), "{outcome:?}");
+    assert!(outcome.err.lines().all(|line| line.chars().count() <= 80), "{outcome:?}");
 
     for (file, text, message) in [
         ("a.yaml", r#"services: {a: {image: ./none.tar, "\e[2J\x9b": 1}}"#, "`[2J` is unknown"),

@@ -35,8 +35,8 @@ fn a_service_is_run_listed_resolved_read_stopped_and_removed() {
     assert_eq!(ran.code, Some(0), "{ran:?}");
     assert!(ran.out.contains("founder") && ran.out.contains("unprotected"), "{ran:?}");
     until("it runs", || founder.ps()[0]["state"] == "running");
-    for words in [&["ps"][..], &["status"], &["resolve", "talks", "--port", "http"]] {
-        assert_fits_screen(&founder.text(words).out);
+    for args in [&["ps"][..], &["status"], &["resolve", "talks", "--port", "http"]] {
+        assert_fits_screen(&founder.text(args).out);
     }
     assert!(
         founder.text(&["status", "-v"]).out.contains("WORKLOADS  talks running, active founder")
@@ -137,7 +137,7 @@ fn only_a_folder_with_the_operators_key_gives_orders_and_it_needs_no_root_key() 
     guest.ask(&["rm", "talks"]).failure(7, "no-operator");
     until("both know it", || guest.ps()[0]["state"] == "running");
 
-    // With both files, any board can.
+    // With the operator's key and credential, any board can give orders.
     for secret in ["operator.key", "operator.credential"] {
         fs::copy(founder.home.join(secret), guest.home.join(secret)).unwrap();
     }

@@ -23,22 +23,22 @@ impl Workspace {
         self.0.path().join(name)
     }
 
-    fn text(&self, words: &str) -> Outcome {
+    fn text(&self, args: &str) -> Outcome {
         let mut command = hedgerow();
         command
             .current_dir(self.0.path())
             .args(["--home", "home", "update"])
-            .args(words.split(' '));
+            .args(args.split(' '));
         finish(command, "")
     }
 
-    fn ask(&self, words: &str) -> Outcome {
-        self.text(&format!("{words} -o json"))
+    fn ask(&self, args: &str) -> Outcome {
+        self.text(&format!("{args} -o json"))
     }
 
     /// The roles that wait for signatures after this command.
-    fn waiting(&self, words: &str) -> Vec<Value> {
-        self.ask(words).json()["waiting"]
+    fn waiting(&self, args: &str) -> Vec<Value> {
+        self.ask(args).json()["waiting"]
             .as_array()
             .unwrap()
             .iter()
@@ -116,13 +116,14 @@ fn two_of_three_root_keys_replace_the_third_and_never_share_a_folder() {
 #[test]
 fn an_encrypted_key_needs_its_passphrase_and_its_successor_is_encrypted_too() {
     let workspace = Workspace::new();
-    // Of two byte order marks, one stays in the passphrase: such keys come from release 0.3.0.
+    // Only the first of two byte order marks is stripped. So this key has a mark in its passphrase, as keys from
+    // release 0.3.0 can have.
     fs::write(workspace.path("right"), "\u{feff}\u{feff}grüne Hecke\n").unwrap();
     workspace.waiting("init");
     workspace.waiting("rotate all --passphrase-file right");
     fs::write(workspace.path("right"), "\u{feff}grüne Hecke\n").unwrap();
-    for words in ["add app --to app", "rotate all"] {
-        assert!(workspace.ask(words).failure(1, "signing-key").contains("--passphrase-file"));
+    for args in ["add app --to app", "rotate all"] {
+        assert!(workspace.ask(args).failure(1, "signing-key").contains("--passphrase-file"));
     }
     let wrong = workspace.ask("add app --to app --passphrase-file app");
     assert!(wrong.failure(1, "signing-key").contains("is wrong"));

@@ -1,4 +1,4 @@
-//! The main job: a board dies under writes, and its standby continues with all of them.
+//! The core feature: a board dies while clients write, and its standby continues with all acknowledged writes.
 
 use std::fs;
 
@@ -25,7 +25,7 @@ fn the_standby_continues_with_every_acknowledged_write() {
     boards[0].json(&["run", file.to_str().unwrap()]);
     until("the standby is ready", || boards[0].ps()[0]["ready"] == true);
     let writers = Writers::start(boards.iter().map(|board| board.home.clone()).collect());
-    writers.go_on();
+    writers.until_progress();
 
     let before = boards[0].ps()[0].take();
     let active = (0..3).find(|number| before["active"] == format!("pi-{number}")).unwrap();
@@ -35,6 +35,6 @@ fn the_standby_continues_with_every_acknowledged_write() {
         let now = boards[0].ps()[0].take();
         now["state"] == "running" && now["active"] == before["standby"]
     });
-    writers.go_on();
+    writers.until_progress();
     writers.audit();
 }

@@ -1,4 +1,4 @@
-//! Services that run everywhere, and follow the free capacity of their board.
+//! Services that run on every board, and that restart with new values when the free capacity of their board changes.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::harness::program::HEDGEROW;
 use crate::health::file;
 
-/// Runs a service that writes these words into a file at each start.
+/// Runs a service that appends `words` to the file `starts` at each start.
 fn run(board: &Board, name: &str, words: &str) {
     let command = format!("['sh', '-c', 'echo {words} >> starts; exec sleep 1000']");
     let text = format!("name = '{name}'\neverywhere = true\ncommand = {command}");
@@ -22,7 +22,7 @@ fn starts(board: &Board, name: &str) -> Vec<String> {
     fs::read_to_string(path).unwrap_or_default().lines().map(str::to_owned).collect()
 }
 
-fn seen(board: &Board, name: &str) -> Value {
+fn ps_row(board: &Board, name: &str) -> Value {
     let all = board.ps();
     all.as_array().unwrap().iter().find(|it| it["instance"] == name).cloned().unwrap_or_default()
 }
@@ -41,7 +41,7 @@ fn only_services_that_name_a_capacity_follow_it() {
     assert_eq!(starts(&board, "slots"), ["127.0.0.1 2"]);
     assert_eq!(starts(&board, "memory"), ["768"]);
 
-    // The next agent must find out with which values they run.
+    // The restarted agent must find out with which values the services run.
     board.signal(Signal::KILL);
     board.ends();
     board.up("pi");
@@ -55,10 +55,10 @@ fn only_services_that_name_a_capacity_follow_it() {
     });
     until("it has one slot less", || starts(&board, "slots") == ["127.0.0.1 2", "127.0.0.1 1"]);
     assert!(ordered.elapsed() >= Duration::from_secs(60));
-    until("it has no memory", || seen(&board, "memory")["state"] == "stopped");
-    assert_eq!(seen(&board, "memory")["why"], "it waits until this board has free memory");
+    until("it has no memory", || ps_row(&board, "memory")["state"] == "stopped");
+    assert_eq!(ps_row(&board, "memory")["why"], "it waits until this board has free memory");
     run(&board, "late", "${HEDGEROW_MEMORY_MIB}");
-    assert_eq!(seen(&board, "late")["state"], "stopped");
+    assert_eq!(ps_row(&board, "late")["state"], "stopped");
     assert_eq!(board.text(&["status", "--check"]).code, Some(0));
 
     board.json(&["stop", "encoder"]);

@@ -19,14 +19,14 @@ use crate::health::file;
 /// A webhook. Requests to `/hangs` get no answer.
 struct Receiver {
     url: String,
-    /// The status of its answers.
+    /// The HTTP status with which the receiver responds.
     status: Arc<AtomicU16>,
     requests: Arc<Mutex<Vec<Request>>>,
 }
 
 #[derive(Clone, Debug)]
 struct Request {
-    /// In lower case.
+    /// The request line and the headers, in lower case.
     head: String,
     body: String,
     status: u16,
@@ -62,7 +62,7 @@ impl Receiver {
         all
     }
 
-    /// The messages to `/json` that it has accepted.
+    /// The messages to `/json` that the receiver has accepted.
     fn messages(&self) -> Vec<Value> {
         let accepted = self.at("/json").into_iter().filter(|it| it.status == 200);
         accepted.map(|it| serde_json::from_str(&it.body).unwrap()).collect()
@@ -83,25 +83,25 @@ impl Receiver {
         all
     }
 
-    /// Waits until it takes exactly these problems for present.
+    /// Waits until exactly these problems are open: reported to the receiver, and not yet resolved.
     #[track_caller]
-    fn knows(&self, problems: &[&str]) {
-        until(&format!("the receiver knows {problems:?}"), || self.present().iter().eq(problems));
+    fn until_open(&self, problems: &[&str]) {
+        until(&format!("the receiver knows {problems:?}"), || self.unresolved().iter().eq(problems));
     }
 
-    fn present(&self) -> BTreeSet<String> {
+    fn unresolved(&self) -> BTreeSet<String> {
         self.notifications().into_iter().filter(|it| it.1.ends_with('+')).map(|it| it.0).collect()
     }
 
-    /// Waits until nothing is left to send, and these boards have stored what was sent. A sender that dies between a delivery and
-    /// that moment causes a second message.
+    /// Waits until nothing is left to send, and these boards have stored what was sent. If a sender dies after a
+    /// delivery but before the delivery is stored, the message is sent again.
     #[track_caller]
-    fn agrees_with(&self, boards: &[Board], numbers: &[u8]) {
+    fn until_stored(&self, boards: &[Board], numbers: &[u8]) {
         until("the boards have stored what was sent", || {
             numbers.iter().map(|it| &boards[usize::from(*it)]).all(|board| {
                 let (status, stored) = (board.status().unwrap(), stored_problems(board));
                 let mut problems = status["problems"].as_array().unwrap().iter().map(key);
-                problems.all(|it| stored.contains(&it)) && stored == self.present()
+                problems.all(|it| stored.contains(&it)) && stored == self.unresolved()
             })
         });
     }
@@ -125,7 +125,7 @@ fn key(problem: &Value) -> String {
     format!("{} {}", problem["code"].as_str().unwrap(), problem["subject"].as_str().unwrap())
 }
 
-/// The problems that the file of a board lists as reported and not over.
+/// The problems that a board's alert file lists as reported and not yet resolved.
 fn stored_problems(board: &Board) -> BTreeSet<String> {
     let bytes = fs::read(board.home.join(".hedgerow-alerts")).unwrap_or_default();
     let stored: Value = serde_json::from_slice(&bytes).unwrap_or_default();
@@ -139,7 +139,7 @@ fn has_problem(board: &Board, wanted: &str) -> bool {
     board.status().unwrap()["problems"].as_array().unwrap().iter().any(|it| key(it) == wanted)
 }
 
-/// Replaces the settings of a running board. The question lets it read them at once.
+/// Replaces the settings of a running board. `alert ls` makes the board reload them at once.
 fn set(board: &Board, text: &str) {
     fs::write(board.home.join("new.toml"), text).unwrap();
     fs::rename(board.home.join("new.toml"), board.home.join("hedgerow.toml")).unwrap();
@@ -170,33 +170,33 @@ fn each_death_is_reported_once_and_so_is_its_end_whoever_dies() {
 
     let master = number(&boards[0].status().unwrap()["master"]["name"]);
     kill(&mut boards[usize::from(master)]);
-    receiver.knows(&[&down(master)]);
+    receiver.until_open(&[&down(master)]);
     up(&mut boards[usize::from(master)], master);
-    receiver.knows(&[]);
+    receiver.until_open(&[]);
     assert_eq!(receiver.notifications()[&down(master)], "+-");
 
-    receiver.agrees_with(&boards, &[0, 1, 2]);
+    receiver.until_stored(&boards, &[0, 1, 2]);
     let sender = number(&senders(&boards[0])[0]["name"]);
     let before = receiver.notifications().remove(&down(sender)).unwrap_or_default();
     kill(&mut boards[usize::from(sender)]);
-    receiver.knows(&[&down(sender)]);
+    receiver.until_open(&[&down(sender)]);
 
-    // The board that has reported this dies, too. The last one reports only the news.
+    // The board that has sent this alert dies, too. The last board reports only the new problems.
     let messages = receiver.messages();
     let second = number(&messages.last().unwrap()["board"]);
     let last = 3 - sender - second;
-    receiver.agrees_with(&boards, &[second, last]);
+    receiver.until_stored(&boards, &[second, last]);
     kill(&mut boards[usize::from(second)]);
     until("the last board tells", || {
         receiver.messages().last().unwrap()["board"] == format!("pi-{last}")
     });
 
-    receiver.agrees_with(&boards, &[last]);
+    receiver.until_stored(&boards, &[last]);
     kill(&mut boards[usize::from(last)]);
     [second, last].into_iter().for_each(|it| up(&mut boards[usize::from(it)], it));
-    receiver.knows(&[&down(sender)]);
+    receiver.until_open(&[&down(sender)]);
     up(&mut boards[usize::from(sender)], sender);
-    receiver.knows(&[]);
+    receiver.until_open(&[]);
     let notifications = receiver.notifications();
     assert_eq!(notifications[&down(sender)], before + "+-");
     assert!(
@@ -231,9 +231,9 @@ fn a_threshold_on_a_board_without_a_target_is_reported_although_the_receiver_fai
     set(&boards[1], "");
     until("its end is told", || notifications() == "+-");
     assert!(!has_problem(&boards[0], "alert-failed json") && !receiver.at("/hangs").is_empty());
-    let heard =
+    let stored =
         boards[1].events() + &fs::read_to_string(boards[1].home.join(".hedgerow-alerts")).unwrap();
-    assert!(!heard.contains(&receiver.url), "{heard}");
+    assert!(!stored.contains(&receiver.url), "{stored}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The socket, without the client of this program.
+//! Raw HTTP requests to the control socket, without the program's own client.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -143,7 +143,7 @@ fn an_order_that_no_operator_of_this_mesh_signed_is_refused_with_the_reason() {
 }
 
 #[test]
-fn a_publication_is_heard_on_the_other_board() {
+fn a_publication_is_received_on_the_other_board() {
     let founder = Board::founder(HEDGEROW);
     let guest = Board::guest(&founder, "guest");
     let (status, _, text) = http(&founder, "POST", "/v1/publish/telemetry%3Ax%3Atemp", b"21");
@@ -170,7 +170,7 @@ fn many_silent_connections_do_not_lock_other_clients_out() {
     drop(silent);
 }
 
-/// Most tests ask the socket, so this one checks that the commands pass its answers on.
+/// Most tests query the socket directly, so this test checks that the commands print the same fields.
 #[test]
 fn the_commands_print_the_fields_that_the_socket_answers() {
     let board = Board::founder(HEDGEROW);

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use self::member::{Member, frame};
 use crate::harness::program::HEDGEROW;
 
-/// The positions of the keys. The channel needs two signatures.
+/// Indices into `Fixture::keys`. The release channel needs two signatures.
 const OFFLINE: usize = 0;
 const ONLINE: usize = 1;
 const CHANNEL: [usize; 2] = [2, 3];
@@ -38,10 +38,10 @@ struct Fixture {
 async fn ten_attacks_install_nothing_and_block_no_honest_release() {
     let mut fixture = Fixture::new();
     let first = fixture.sign(1, "1");
-    fixture.installs("1");
+    fixture.push_and_check("1");
     let before = fixture.repository.clone();
     fixture.sign(2, "2");
-    fixture.installs("12");
+    fixture.push_and_check("12");
 
     println!("replay: an old release, unchanged");
     fixture.offer(&first, "version 1 of `timestamp` is older").await;
@@ -66,9 +66,9 @@ async fn ten_attacks_install_nothing_and_block_no_honest_release() {
     println!("equivocation: a second release with the present timestamp version");
     let files = fixture.fork(before, 3, "x");
     fixture.offer(&files, "two different timestamps").await;
-    let proof =
+    let evidence =
         |board: &Board| fs::read(board.home.join("updates/equivocation.second.json")).unwrap();
-    assert!(fixture.boards.iter().all(|board| proof(board) == files["timestamp.json"]));
+    assert!(fixture.boards.iter().all(|board| evidence(board) == files["timestamp.json"]));
 
     endless_data(&fixture).await;
     wrong_target_and_slow_retrieval(&mut fixture).await;
@@ -106,7 +106,7 @@ async fn wrong_target_and_slow_retrieval(fixture: &mut Fixture) {
         join_all(slow.iter_mut().map(|member| member.write(bytes))).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    fixture.installs("123");
+    fixture.push_and_check("123");
 }
 
 async fn freeze(fixture: &mut Fixture) {
@@ -120,7 +120,7 @@ async fn freeze(fixture: &mut Fixture) {
         status["releases"][0]["boards"].to_string().matches("has expired").count() == 3
     });
     fixture.sign(5, "5");
-    fixture.installs("1235");
+    fixture.push_and_check("1235");
 }
 
 async fn fast_forward(fixture: &mut Fixture) {
@@ -130,7 +130,7 @@ async fn fast_forward(fixture: &mut Fixture) {
     fixture.offer(&files, &format!(r#""timestamp":{}"#, u64::MAX)).await;
     fixture.repository.set_keys("timestamp", &[fixture.keys[NEW_ONLINE].public()], 1).unwrap();
     fixture.sign(6, "6");
-    fixture.installs("12356");
+    fixture.push_and_check("12356");
     fixture.offer(&files, "has 0 of the 1 valid signatures").await;
 }
 
@@ -207,7 +207,7 @@ impl Fixture {
     }
 
     /// Pushes, and checks all contents that each board has ever installed.
-    fn installs(&self, all: &str) {
+    fn push_and_check(&self, all: &str) {
         self.push();
         for board in &self.boards {
             let installed = || fs::read_to_string(board.home.join("installed")).unwrap_or_default();
@@ -216,17 +216,17 @@ impl Fixture {
         }
     }
 
-    /// Boasts of newer metadata, and answers with these files.
-    async fn offer(&self, files: &Files, sign: &str) -> Vec<Member> {
+    /// Announces newer metadata to each board and sends these files, until the board's update status contains `wanted`.
+    async fn offer(&self, files: &Files, wanted: &str) -> Vec<Member> {
         let versions = Versions { root: u64::MAX, ..Versions::default() };
         let summary = frame(Head::Summary { versions, notes: 0, asks: false }, &[]);
-        self.send_until(&[summary, frame(Head::Metadata, &encode_files(files))].concat(), sign)
+        self.send_until(&[summary, frame(Head::Metadata, &encode_files(files))].concat(), wanted)
             .await
     }
 
-    async fn send_until(&self, bytes: &[u8], sign: &str) -> Vec<Member> {
+    async fn send_until(&self, bytes: &[u8], wanted: &str) -> Vec<Member> {
         join_all(
-            self.boards.iter().map(|board| Member::send_until(board, &self.ticket, bytes, sign)),
+            self.boards.iter().map(|board| Member::send_until(board, &self.ticket, bytes, wanted)),
         )
         .await
     }

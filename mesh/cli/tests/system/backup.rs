@@ -16,7 +16,7 @@ use crate::harness::loopback::{mesh_of, own_network, save_image_with};
 use crate::harness::program::HEDGEROW;
 use crate::revisions::operator;
 
-/// Gives its folder a random mark at its first start, and shows its secret at each start.
+/// A service that writes the random file `state/mark` at its first start, and prints its secret at each start.
 const SCRIPT: &str = "[ -e state/mark ] || head -c 5000 /dev/urandom > state/mark; echo $PASSWORD > /dev/null; exec sleep 1000";
 
 /// The files of a user, with the passphrase.
@@ -33,14 +33,14 @@ impl UserFiles {
         self.0.path().join(name)
     }
 
-    fn command(&self, board: &Board, words: &str) -> Command {
-        let mut command = board.command(&words.split(' ').collect::<Vec<_>>());
+    fn command(&self, board: &Board, args: &str) -> Command {
+        let mut command = board.command(&args.split(' ').collect::<Vec<_>>());
         command.current_dir(self.0.path()).env("HEDGEROW_PASSPHRASE_FILE", "passphrase");
         command
     }
 
-    fn ask(&self, board: &Board, words: &str) -> Outcome {
-        finish_within(self.command(board, &format!("-o json {words}")), "", 4 * TIMEOUT)
+    fn ask(&self, board: &Board, args: &str) -> Outcome {
+        finish_within(self.command(board, &format!("-o json {args}")), "", 4 * TIMEOUT)
     }
 
     fn run(&self, board: &Board, name: &str, more: &str) {
@@ -65,8 +65,8 @@ fn files(folder: &Path) -> BTreeSet<PathBuf> {
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { [path].into() }).collect()
 }
 
-/// The name, whether it is stopped, and the mark of each instance, as its board has it.
-fn seen(boards: &[Board]) -> Vec<(String, bool, Vec<u8>)> {
+/// For each instance: its name, whether it is stopped, and a hash of its file `mark` on the active board.
+fn summary(boards: &[Board]) -> Vec<(String, bool, Vec<u8>)> {
     let mut all = Vec::new();
     for it in boards[0].ps().as_array().unwrap() {
         let (name, mut mark) = (it["instance"].as_str().unwrap(), Vec::new());
@@ -87,7 +87,8 @@ fn seen(boards: &[Board]) -> Vec<(String, bool, Vec<u8>)> {
     all
 }
 
-/// Two containers with imports, and ten processes, whose names it returns. One has shards, one a history, and one is stopped.
+/// Runs two container services with imported data, and ten process services. Returns the names of the process services.
+/// One of them has shards, one has two revisions, and one is stopped.
 fn run_twelve_services(user_files: &UserFiles, old: &[Board]) -> Vec<String> {
     let script = "[ -e /data/mark ] || busybox head -c 5000 /dev/urandom > /data/mark; \
                   trap exit TERM; busybox cat /seed/text > /data/$PASSWORD; busybox sleep 1000 & wait";
@@ -110,13 +111,14 @@ fn run_twelve_services(user_files: &UserFiles, old: &[Board]) -> Vec<String> {
     }
     user_files.run(&old[0], "app-1", "about = \"the second revision\"");
     user_files.ask(&old[0], "scale app-0 3").json();
-    seen(old);
+    summary(old);
     user_files.ask(&old[0], "scale app-0 2").json();
     user_files.ask(&old[0], "stop app-2").json();
     processes
 }
 
-/// Without a mesh, the backup `at` gives its keys and files, and a backup of `restored` the history.
+/// Restores to plain folders without a mesh. The backup `at` must contain the keys and files. A new backup of the board
+/// `restored` must contain the revision history.
 fn check_plain_files(user_files: &UserFiles, restored: &Board, at: &str, root_key: &[u8]) {
     let history = user_files.ask(restored, "backup usb app-1").json();
     user_files.ask(&Board::new(HEDGEROW), "restore --from usb app-1 --to history").json();
@@ -140,10 +142,10 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
     let Some(_network) = own_network() else { return };
     let (user_files, mut old) = (UserFiles::new(), mesh_of(3));
     let processes = run_twelve_services(&user_files, &old);
-    let before = seen(&old);
+    let before = summary(&old);
     assert_eq!(before.len(), 14);
 
-    // This leaves the archive of the read-only volume, and removes that of the writable one.
+    // `prune` keeps the archive of the read-only volume, and removes the archive of the writable volume.
     user_files.ask(&old[0], "prune --yes").json();
     let warnings = user_files.ask(&old[0], "backup usb wiki").json()["warnings"].to_string();
     assert!(warnings.contains("image.tar") && warnings.contains("--images"), "{warnings}");
@@ -172,11 +174,11 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
             .clone()
     };
     let of_shop = epoch("shop");
-    // A backup of the half restored mesh does not change what the command goes on with.
+    // A new backup of the half-restored mesh does not change from which backup the restore resumes.
     user_files.ask(&new[0], "backup usb");
     let restored = user_files.ask(&new[0], "restore --from usb --yes").json();
     assert_eq!(restored["services"].as_array().unwrap().len(), 12);
-    assert_eq!(seen(&new), before);
+    assert_eq!(summary(&new), before);
     assert_eq!(epoch("shop"), of_shop, "what was done is not done again");
     for name in processes.iter().filter(|name| *name != "app-2") {
         let got =
@@ -184,16 +186,16 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
         until("the service has its secret", || got() == format!("secret-of-{name}\n"));
     }
     assert_eq!(user_files.ask(&new[0], "start app-0").json()["done"], "started");
-    assert_eq!(seen(&new), before, "the shard that `scale` took away stays stopped");
+    assert_eq!(summary(&new), before, "the shard that `scale` took away stays stopped");
     check_plain_files(&user_files, &new[0], made["backup"].as_str().unwrap(), &root_key);
 }
 
 #[test]
-fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_whole() {
+fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_intact() {
     let Some(disk) = SmallDisk::tmpfs(60 << 10) else { return };
     let (user_files, board) = (UserFiles::new(), Board::founder(HEDGEROW));
     let (usb, data) = (disk.mount.join("usb"), board.home.join("services/db/state/data"));
-    let ask = |words: &str| user_files.ask(&board, &words.replace("USB", usb.to_str().unwrap()));
+    let ask = |args: &str| user_files.ask(&board, &args.replace("USB", usb.to_str().unwrap()));
     user_files.run(&board, "db", "");
     ask("backup USB --existing").failure(4, "no-repository");
     ask("backup USB/not/mounted").failure(4, "no-repository");
@@ -201,13 +203,13 @@ fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_whole() {
 
     fs::write(&data, random_bytes(1, 48 << 20)).unwrap();
     let packs = files(&usb.join("data")).len();
-    let mut cut = user_files.command(&board, &format!("backup {}", usb.display())).spawn().unwrap();
+    let mut child = user_files.command(&board, &format!("backup {}", usb.display())).spawn().unwrap();
     while files(&usb.join("data")).len() == packs || files(&usb.join("running")).len() < 2 {
-        assert!(cut.try_wait().unwrap().is_none(), "it has ended before the kill");
+        assert!(child.try_wait().unwrap().is_none(), "it has ended before the kill");
         std::thread::sleep(std::time::Duration::from_millis(1));
     }
-    cut.kill().unwrap();
-    cut.wait().unwrap();
+    child.kill().unwrap();
+    child.wait().unwrap();
     assert_eq!(ask("backup check USB").json()["backups"], 1);
     let next = ask("backup USB").json();
     assert!(next["written_bytes"].as_u64().unwrap() < 33 << 20, "it reuses a pack: {next}");
@@ -267,15 +269,15 @@ fn each_fault_of_a_backup_is_named_and_nothing_is_half_restored() {
 
     let packs = files(&user_files.path("usb/data"));
     let pack = packs.iter().max_by_key(|it| it.metadata().unwrap().len()).unwrap();
-    let (whole, name) = (fs::read(pack).unwrap(), pack.file_name().unwrap().to_str().unwrap());
-    let mut flipped = whole.clone();
+    let (intact, name) = (fs::read(pack).unwrap(), pack.file_name().unwrap().to_str().unwrap());
+    let mut flipped = intact.clone();
     flipped[1 << 20] ^= 1;
     fs::write(pack, flipped).unwrap();
     for kind in ["damaged", "missing"] {
-        for words in
+        for args in
             ["restore --from usb --yes", "restore --from usb --to plain", "backup check usb"]
         {
-            let output = user_files.ask(&board, words).failure(1, "backup-damaged");
+            let output = user_files.ask(&board, args).failure(1, "backup-damaged");
             assert!(
                 output.contains(name)
                     && output.contains(&format!("{kind}. That affects db in the backup {id}.")),
@@ -286,7 +288,7 @@ fn each_fault_of_a_backup_is_named_and_nothing_is_half_restored() {
         assert!(!user_files.path("plain").exists());
         let _ = fs::remove_file(pack.with_extension("retired"));
     }
-    fs::write(pack, whole).unwrap();
+    fs::write(pack, intact).unwrap();
     let asked = finish(user_files.command(&board, "restore --from usb db"), "y\n");
     assert!(asked.prose().starts_with("Restored 1 service"), "{asked:?}");
     assert!(fs::read(data("db")).unwrap() == random_bytes(1, 2 << 20));
@@ -352,11 +354,11 @@ fn the_order_of_a_revoked_operator_is_restored_only_with_trust() {
 fn start_and_rollback_leave_the_shards_stopped_that_scale_took_away() {
     let (user_files, board) = (UserFiles::new(), Board::founder(HEDGEROW));
     user_files.run(&board, "db", "shards = 3");
-    for words in ["scale db 2", "stop db", "start db", "stop db", "rollback db 1"] {
-        user_files.ask(&board, words).json();
+    for args in ["scale db 2", "stop db", "start db", "stop db", "rollback db 1"] {
+        user_files.ask(&board, args).json();
         let all = board.ps();
         let stopped = all.as_array().unwrap().iter().filter(|it| it["state"] == "stopped");
-        assert_eq!(stopped.count(), if words == "stop db" { 3 } else { 1 }, "{words}: {all}");
+        assert_eq!(stopped.count(), if args == "stop db" { 3 } else { 1 }, "{args}: {all}");
     }
 }
 
@@ -399,7 +401,7 @@ fn a_restore_has_no_trial_and_a_state_from_the_standby_is_in_doubt() {
     run(script);
     let good = user_files.ask(&founder, "backup usb").json()["backup"].clone();
     run("echo migrated > state/data; exec sleep 1000");
-    // The saved version fails on the present data.
+    // The service version in the backup fails on the current data.
     user_files.ask(&founder, "restore --from usb --yes").json();
     let is_on_guest = || founder.ps()[0]["active"] == "guest";
     let home = if is_on_guest() { &guest.home } else { &founder.home };

@@ -1,4 +1,5 @@
-//! Clients of three replicas know one board. Another board loses power, and then a new file rolls out.
+//! Clients reach three replicas through one board. Another board loses power, and then a new version of the service
+//! rolls out.
 //!
 //! With `HEDGEROW_TEST_RETURN=1`, the board also comes back, and must get a replica again. That takes a minute more.
 
@@ -20,12 +21,12 @@ use crate::harness::site::{PHONE, SLOW_TIMEOUT};
 const BALANCER: &str = "192.0.2.1:28404";
 /// The floating address.
 const FLOATING: &str = "192.0.2.50";
-const DIES: usize = 2;
+const VICTIM: usize = 2;
 /// 50 connections a second.
-const CLIENTS_APART: Duration = Duration::from_millis(20);
+const CLIENT_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Answers with its version and a random number for each run. It takes its time, so that every replica always has requests in flight. It
-/// dies at once from its stop signal.
+/// A service that answers with its version and a random id of its process. The answer is delayed, so that every replica
+/// always has requests in flight. The stop signal kills the service at once.
 const WEB: &str = r#"
 name = "web"
 replicas = 3
@@ -51,19 +52,19 @@ struct Request {
     answer: io::Result<String>,
 }
 
-/// Clients at the place of the phone, until this is dropped.
+/// Clients that send requests from the host `PHONE`, until this value is dropped.
 #[derive(Default)]
 struct Clients {
     ended: Arc<Mutex<Vec<Request>>>,
     stop: Arc<AtomicBool>,
-    pace: Option<thread::JoinHandle<()>>,
+    pacer: Option<thread::JoinHandle<()>>,
 }
 
 impl Clients {
     fn start(lan: &Lan) -> Self {
         let mut clients = Self::default();
         let (ended, stop) = (clients.ended.clone(), clients.stop.clone());
-        let pace = move || {
+        let pacer = move || {
             let mut due = Instant::now();
             thread::scope(|scope| {
                 while !stop.load(Ordering::Relaxed) {
@@ -75,16 +76,16 @@ impl Clients {
                             answer,
                         });
                     });
-                    due += CLIENTS_APART;
+                    due += CLIENT_INTERVAL;
                     thread::sleep(due.saturating_duration_since(Instant::now()));
                 }
             });
         };
         let at_phone = || {
             lan.go_to(PHONE);
-            thread::spawn(pace)
+            thread::spawn(pacer)
         };
-        clients.pace = Some(thread::scope(|scope| scope.spawn(at_phone).join().unwrap()));
+        clients.pacer = Some(thread::scope(|scope| scope.spawn(at_phone).join().unwrap()));
         clients
     }
 
@@ -109,7 +110,7 @@ impl Clients {
 impl Drop for Clients {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        let _ = self.pace.take().map(thread::JoinHandle::join);
+        let _ = self.pacer.take().map(thread::JoinHandle::join);
     }
 }
 
@@ -128,13 +129,13 @@ fn run(board: &Board, version: &str) {
     board.json(&["run", &file.display().to_string()]);
 }
 
-fn count(board: &Board, is_meant: impl Fn(&Value) -> bool) -> usize {
+fn count(board: &Board, predicate: impl Fn(&Value) -> bool) -> usize {
     let replicas = board.ps();
     replicas
         .as_array()
         .unwrap()
         .iter()
-        .filter(|it| it["state"] == "running" && is_meant(it))
+        .filter(|it| it["state"] == "running" && predicate(it))
         .count()
 }
 
@@ -148,21 +149,21 @@ fn only_requests_in_flight_on_a_dead_board_fail_and_none_in_a_rolling_update() {
     until("three boards decide", || boards[0].status().unwrap()["master"]["voters_up"] == 3);
     run(&boards[0], "one");
     until("each replica is protected", || count(&boards[0], |it| it["ready"] == true) == 3);
-    let is_there = |replica: &Value| replica["active"] == format!("pi-{DIES}");
-    assert_eq!(count(&boards[0], is_there), 1);
+    let on_victim = |replica: &Value| replica["active"] == format!("pi-{VICTIM}");
+    assert_eq!(count(&boards[0], on_victim), 1);
     let clients = Clients::start(&lan);
     clients.reach_all_of("one");
 
-    let has_address = |place: &usize| lan.shell(*place, "ip addr").contains(FLOATING);
-    until("a board has the address", || (0..3).any(|place| has_address(&place)));
+    let has_address = |host: &usize| lan.shell(*host, "ip addr").contains(FLOATING);
+    until("a board has the address", || (0..3).any(|host| has_address(&host)));
     assert_eq!(count(&boards[0], |it| it["address_fault"].as_str().is_none_or(str::is_empty)), 3);
 
     let before_cut = Instant::now();
-    assert!(lan.plug(DIES, false));
+    assert!(lan.plug(VICTIM, false));
     let cut = Instant::now();
-    lan.kill_all(DIES);
-    boards[DIES].ends();
-    until("another board has taken over", || count(&boards[0], |it| !is_there(it)) == 3);
+    lan.kill_all(VICTIM);
+    boards[VICTIM].ends();
+    until("another board has taken over", || count(&boards[0], |it| !on_victim(it)) == 3);
     clients.reach_all_of("one");
 
     run(&boards[0], "two");
@@ -170,18 +171,18 @@ fn only_requests_in_flight_on_a_dead_board_fail_and_none_in_a_rolling_update() {
     clients.reach_all_of("two");
 
     if std::env::var_os("HEDGEROW_TEST_RETURN").is_some() {
-        assert!(lan.plug(DIES, true));
+        assert!(lan.plug(VICTIM, true));
         let back = Instant::now();
-        lan.up(&mut boards[DIES], DIES, &format!("pi-{DIES}"), "sd");
+        lan.up(&mut boards[VICTIM], VICTIM, &format!("pi-{VICTIM}"), "sd");
         until_within("the board has a replica again", SLOW_TIMEOUT, || {
-            count(&boards[0], is_there) == 1
+            count(&boards[0], on_victim) == 1
         });
         println!("the board has a replica again after {:.1?}", back.elapsed());
         clients.reach_all_of("two");
     }
 
     let requests = clients.finish();
-    (0..3).for_each(|place| lan.kill_all(place));
+    (0..3).for_each(|host| lan.kill_all(host));
     let (served, failed): (Vec<_>, Vec<_>) = requests.iter().partition(|it| it.answer.is_ok());
     let slowest = served.iter().map(|it| it.took).max().unwrap();
     println!("{} served, the slowest in {slowest:.1?}; {} failed", served.len(), failed.len());

@@ -1,4 +1,4 @@
-//! `bundle`: what it has, and what it must not have.
+//! What the diagnostic archive of `hedgerow bundle` contains, and what it must not contain.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -31,12 +31,12 @@ command = ["true", "planted-argument"]
 after = "1h"
 "#;
 
-/// The parts of a new bundle.
+/// Creates a bundle, and returns the content of each file in it by name.
 fn bundle(from: &Board, flags: &[&str]) -> BTreeMap<String, String> {
     let dir = temp_dir();
     let path = dir.path().join("bundle.tar.gz");
-    let words = [&["bundle", path.to_str().unwrap()], flags].concat();
-    from.json(&words);
+    let args = [&["bundle", path.to_str().unwrap()], flags].concat();
+    from.json(&args);
     assert_eq!(mode(&path), 0o600);
     let mut archive = tar::Archive::new(GzDecoder::new(File::open(path).unwrap()));
     let parts = archive.entries().unwrap().map(Result::unwrap).map(|mut entry| {

@@ -1,4 +1,5 @@
-//! A client gives orders, and is no board. A `Board` without a daemon stands for its folder.
+//! A client is a computer that gives orders, but is not a board. In these tests, a `Board` without a daemon stands for
+//! the client's folder. The gateway is the board through which the client connects.
 
 mod guards;
 mod meshes;
@@ -17,13 +18,13 @@ use crate::harness::program::{HEDGEROW, assert_fits_screen};
 use crate::harness::publisher::{Publisher, version};
 use crate::health::{file, service};
 
-/// A command that goes on, with its output in a file.
+/// A command that runs in the background, with its output in a file.
 struct Running(Child, PathBuf);
 
 impl Running {
-    fn start(client: &Board, words: &[&str]) -> Self {
-        let path = client.home.with_file_name(words[0]);
-        let (output, mut command) = (File::create(&path).unwrap(), client.command(words));
+    fn start(client: &Board, args: &[&str]) -> Self {
+        let path = client.home.with_file_name(args[0]);
+        let (output, mut command) = (File::create(&path).unwrap(), client.command(args));
         command.stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output);
         Self(command.spawn().unwrap(), path)
     }
@@ -32,7 +33,7 @@ impl Running {
         fs::read_to_string(&self.1).unwrap().split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
-    fn fails(&mut self) -> String {
+    fn until_failed(&mut self) -> String {
         until("the command ends", || self.0.try_wait().unwrap().is_some());
         assert!(!self.0.wait().unwrap().success());
         self.output()
@@ -54,7 +55,7 @@ secrets = {{ PASSWORD = "{password}" }}"#
     )
 }
 
-fn has(boards: &[Board], password: &str) -> bool {
+fn has_secret(boards: &[Board], password: &str) -> bool {
     let got = |board: &Board| fs::read_to_string(board.home.join("services/vault/got"));
     boards.iter().any(|board| got(board).is_ok_and(|it| it == password))
 }
@@ -77,7 +78,7 @@ fn a_client_with_the_root_key_outlives_the_board_that_ran_init() {
     client.json(&["drain", "pi-0"]);
     // The rollback below orders the same secrets through another gateway.
     client.json(&["--via", "pi-0", "run", &file(&client, &vault("tulip"))]);
-    until("the service has its password", || has(&boards, "TULIP"));
+    until("the service has its password", || has_secret(&boards, "TULIP"));
     let status = client.text(&["--via", "pi-0", "status"]);
     assert!(status.prose().ends_with("is connected through the board pi-0."), "{status:?}");
     assert_fits_screen(&status.out);
@@ -89,9 +90,9 @@ fn a_client_with_the_root_key_outlives_the_board_that_ran_init() {
     drop(boards.remove(0));
     let changed = file(&client, &vault("aster"));
     until("the service is changed", || client.ask(&["run", &changed]).code == Some(0));
-    until("it has the new password", || has(&boards, "ASTER") && !has(&boards, "TULIP"));
+    until("it has the new password", || has_secret(&boards, "ASTER") && !has_secret(&boards, "TULIP"));
     client.json(&["rollback", "vault"]);
-    until("it has the old password", || has(&boards, "TULIP"));
+    until("it has the old password", || has_secret(&boards, "TULIP"));
 
     boards.insert(0, client);
     add_board(&mut boards, &[]);
@@ -110,7 +111,7 @@ fn a_client_with_the_root_key_outlives_the_board_that_ran_init() {
     until("it is refused", || client.ask(&["ps"]).err.contains("the root key makes a new one"));
     fs::remove_file(client.home.join("operator.key")).unwrap();
 
-    // The client does not trust its gateway with the revocation of that board.
+    // The client never sends the revocation of a board through that same board.
     let gateway = client.json(&["status"])["node"].as_str().unwrap().to_owned();
     client
         .ask(&["--via", &gateway, "ticket", "revoke", "--node", &gateway])
@@ -135,17 +136,17 @@ fn a_client_can_do_nothing_without_its_key_or_after_its_revocation() {
     fs::remove_file(thief.home.join("operator.key")).unwrap();
     assert!(thief.ask(&["ps"]).failure(7, "data-folder").contains("join --client"));
 
-    // Only the gateway can end this command: no remote task is behind it.
+    // Only the gateway can end this command, because the command starts no remote task.
     let mut events = Running::start(&client, &["events", "-f", "-o", "json"]);
     until("it follows", || events.output().contains("started"));
     let key = client.json(&["mesh", "ls"])[0]["operator"].clone();
     founder.json(&["ticket", "revoke", "--operator", key.as_str().unwrap()]);
-    assert!(events.fails().contains("the operator was revoked"));
-    for words in [&["status"][..], &["stop", "kv"], &["status", "founder"]] {
-        client.ask(words).failure(1, "refused");
+    assert!(events.until_failed().contains("the operator was revoked"));
+    for args in [&["status"][..], &["stop", "kv"], &["status", "founder"]] {
+        client.ask(args).failure(1, "refused");
     }
 
-    // A ticket that is refused changes nothing, and a good one brings a new key.
+    // A refused ticket changes nothing. A valid ticket gives the client a new key.
     let (revoked, before) = (founder.operator_ticket(), client.json(&["mesh", "ls"]));
     founder.json(&["ticket", "revoke", &revoked]);
     client.ask(&["join", "--client", &revoked]).failure(5, "refused");
@@ -160,7 +161,7 @@ fn a_client_pushes_a_release() {
     let client = publisher.board.client();
     let founder = std::mem::replace(&mut publisher.board, client);
     publisher.add("one", &[]);
-    publisher.installs();
+    publisher.push_ok();
     assert_eq!(version(&founder), "one");
     publisher.add("two", &[]);
     publisher.update(&["export", "all.tar"]).json();

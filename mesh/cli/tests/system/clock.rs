@@ -1,5 +1,5 @@
-//! A board whose clock shows 1970, because it has no battery and no network yet. It can join and stay. If it
-//! would sign something with that date that no board would accept, the command says so.
+//! A board whose clock shows 1970, because the board has no battery and no network yet. Such a board can join and stay
+//! in a mesh. A command fails with an explanation if it would sign something that no board accepts with that date.
 
 use std::fs;
 
@@ -69,6 +69,6 @@ fn a_founder_in_1970_makes_no_ticket_that_is_expired_at_birth() {
     fs::write(&file, "name = \"a\"\ncommand = [\"/bin/true\"]\n").unwrap();
     let mut run = founder.command(&["run", file.to_str().unwrap(), "-o", "json"]);
     in_1970(&mut run, &library);
-    let ended = finish(run, "");
-    assert!(ended.code != Some(0) && ended.err.contains("clock"), "{ended:?}");
+    let outcome = finish(run, "");
+    assert!(outcome.code != Some(0) && outcome.err.contains("clock"), "{outcome:?}");
 }

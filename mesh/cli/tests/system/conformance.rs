@@ -1,4 +1,4 @@
-//! The API on TCP as two programs of others see it: schemathesis and Prometheus.
+//! Checks the TCP API with two third-party programs: schemathesis and Prometheus.
 //!
 //! Each test has a network namespace without a route to any other host, so its ports are fixed.
 
@@ -19,9 +19,9 @@ const API: &str = "127.0.0.1:4712";
 const PROMETHEUS: &str = "127.0.0.1:9090";
 const SERVICE: &str = "name = \"idle\"\ncommand = [\"sleep\", \"1000\"]\nstate = \"state\"\n";
 const HOOKS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/browser/schemathesis_hooks.py");
-const RUN_MAX: Duration = Duration::from_secs(600);
+const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// One board with the API and a service. This thread is in its network.
+/// One board with the API and a service. The test's thread is in the board's network namespace.
 struct Fixture {
     board: Board,
     dir: TempDir,
@@ -70,11 +70,11 @@ fn schemathesis_finds_no_answer_that_differs_from_the_description() {
     run.args(["--request-timeout", "60", "--max-redirects", "0"]);
     // A schema cannot say which texts are compose files, or which names exist.
     run.args(["--checks", "all", "--exclude-checks", "positive_data_acceptance"]);
-    // This answer has no end.
+    // The response of this route is an endless stream.
     run.args(["--exclude-path", "/v1/stream"]);
-    let ended = finish_within(run, "", RUN_MAX);
-    assert_eq!(ended.code, Some(0), "{}\n{}", ended.out, ended.err);
-    println!("{}", ended.out);
+    let outcome = finish_within(run, "", RUN_TIMEOUT);
+    assert_eq!(outcome.code, Some(0), "{}\n{}", outcome.out, outcome.err);
+    println!("{}", outcome.out);
 
     let instances = fixture.board.ps();
     let names: Vec<&Value> =
@@ -99,13 +99,13 @@ scrape_configs:
     );
     let file = fixture.dir.path().join("prometheus.yml");
     fs::write(&file, settings).unwrap();
-    let words = [
+    let args = [
         "prometheus",
         &format!("--config.file={}", file.display()),
         &format!("--storage.tsdb.path={}", fixture.dir.path().join("samples").display()),
         &format!("--web.listen-address={PROMETHEUS}"),
     ];
-    let _prometheus = Running(fixture.lan.spawn(0, &words));
+    let _prometheus = Running(fixture.lan.spawn(0, &args));
 
     for query in [
         r#"up{job="mesh"} == 1"#,

@@ -20,7 +20,7 @@ use hedgerow_testkit::until;
 
 use crate::harness::containers::{Home, PHONE};
 
-/// A broker and a web page, as people publish such files.
+/// A typical compose file, with an MQTT broker and a web server.
 const COMPOSE: &str = r#"
 name: yard
 services:

@@ -11,7 +11,7 @@ use crate::harness::follow::Follow;
 use crate::harness::program::HEDGEROW;
 use crate::update::{RELEASE_0_3, released};
 
-/// Its long lines fill a file of the log in about a second.
+/// A service that prints numbered lines. With a large `WIDTH`, the lines fill one log file in about a second.
 const COUNTS: &str = r#"
 command = ["sh", "-c", "trap 'echo saved; exit' TERM; read run < /proc/sys/kernel/random/uuid; while sleep 0.05; do i=$((i+1)); printf 'count %s %s %*s\n' $run $i $WIDTH x; done"]
 restart = { max = 1, within = "600s" }
@@ -28,8 +28,9 @@ fn states(board: &Board, service: &str) -> Vec<Value> {
     all.as_array().unwrap().iter().map(|it| it["state"].clone()).collect()
 }
 
-/// Its shell may also write a line to standard error when it is stopped.
-fn ends_with_its_last_words(board: &Board) {
+/// Checks that the log ends with `saved`. The service's shell may also write a line to standard error when it is
+/// stopped.
+fn assert_log_ends_with_saved(board: &Board) {
     let Outcome { out, err, .. } = board.text(&["logs", "talks", "-n", "2"]);
     assert!(out.ends_with("saved\n") && out.lines().chain(err.lines()).count() == 2, "{out}{err}");
 }
@@ -60,7 +61,7 @@ fn a_log_is_followed_through_rotation_a_restart_of_the_agent_and_a_restart_of_th
         follow.ends();
         assert_eq!((follow.counts().len(), follow.out().matches("saved").count()), (2, 2));
     }
-    ends_with_its_last_words(&founder);
+    assert_log_ends_with_saved(&founder);
     assert_eq!(founder.text(&["logs", "talks", "--until", "1h"]).out, "");
 }
 
@@ -72,8 +73,8 @@ fn a_stopped_service_starts_with_its_count_unless_its_port_is_taken_or_its_opera
     board.json(&["scale", "web", "2"]);
     assert_eq!(board.text(&["restart", "web"]).out.matches("runs again").count(), 2);
     let lines = board.text(&["logs", "web", "--tail", "all"]).out;
-    let place = |words: &str| lines.find(words).unwrap_or_else(|| panic!("{words}: {lines}"));
-    let between = &lines[place("web   | saved")..place("web.1 | saved")];
+    let offset = |text: &str| lines.find(text).unwrap_or_else(|| panic!("{text}: {lines}"));
+    let between = &lines[offset("web   | saved")..offset("web.1 | saved")];
     assert!(between.contains("web   | count"), "the first one runs before the second one ends");
 
     board.json(&["stop", "web"]);
@@ -136,6 +137,6 @@ fn a_log_on_a_board_of_release_0_3_is_filtered_and_followed() {
     founder.json(&["stop", "talks"]);
     follow.ends();
     assert!(follow.counts().len() == 1 && follow.out().ends_with("saved\n"));
-    ends_with_its_last_words(&founder);
+    assert_log_ends_with_saved(&founder);
     founder.ask(&["start", "talks"]).failure(1, "update-first");
 }

@@ -12,7 +12,7 @@ use crate::harness::machine::cached;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/browser/visit.mjs");
 /// Each step of the script has a time limit of its own.
-const VISIT_MAX: Duration = Duration::from_secs(900);
+const VISIT_TIMEOUT: Duration = Duration::from_secs(900);
 
 #[test]
 fn a_browser_runs_moves_and_removes_a_container_and_sees_a_board_die() {
@@ -23,11 +23,12 @@ fn a_browser_runs_moves_and_removes_a_container_and_sees_a_board_die() {
         return;
     }
     let Some(home) = Home::new("sd", "") else { return };
-    // Chromium drops its connections when a network interface comes or goes. So it runs where no container does.
+    // Chromium drops its connections when a network interface is added or removed. So Chromium runs on a host without
+    // containers.
     home.lan.go_to(PHONE);
     let settings = home.dir.path().join("registry.yml");
-    let words = ["docker-registry", "serve", settings.to_str().unwrap()];
-    let _registry = Running(home.lan.spawn(PHONE, &words));
+    let args = ["docker-registry", "serve", settings.to_str().unwrap()];
+    let _registry = Running(home.lan.spawn(PHONE, &args));
     until("all three vote", || home.boards[0].status().unwrap()["master"]["voters_up"] == 3);
 
     let laptop = home.boards[0].client();
@@ -50,8 +51,8 @@ fn a_browser_runs_moves_and_removes_a_container_and_sees_a_board_die() {
     });
     let mut node = std::process::Command::new("node");
     node.arg(SCRIPT).env("TMPDIR", home.dir.path());
-    let ended = finish_within(node, &fixture.to_string(), VISIT_MAX);
-    assert_eq!(ended.code, Some(0), "{}\n{}", ended.out, ended.err);
+    let outcome = finish_within(node, &fixture.to_string(), VISIT_TIMEOUT);
+    assert_eq!(outcome.code, Some(0), "{}\n{}", outcome.out, outcome.err);
     // The test runner would hide the measurements.
-    let _ = std::io::stderr().write_all(ended.out.as_bytes());
+    let _ = std::io::stderr().write_all(outcome.out.as_bytes());
 }

@@ -1,4 +1,4 @@
-//! Programs that write their files in their own way: nothing that was acknowledged is lost when boards die.
+//! Databases with different write patterns lose no acknowledged write when boards die.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,8 +8,8 @@ use hedgerow_testkit::{Board, finish_within, skip};
 
 use crate::harness::program::HEDGEROW;
 
-/// Whether the script can run here.
-fn is_able() -> bool {
+/// Whether `tests/databases/run` can run here. Skips the test if not.
+fn can_run() -> bool {
     let mut python = Command::new("python3");
     python.args(["-c", "import mmap, sqlite3"]);
     if !python.output().is_ok_and(|tried| tried.status.success()) {
@@ -18,27 +18,27 @@ fn is_able() -> bool {
     }
     let mut namespace = Command::new("unshare");
     namespace.args(["--user", "--map-root-user", "--pid", "--fork", "--mount-proc", "true"]);
-    let able = namespace.output().is_ok_and(|tried| tried.status.success());
-    if !able {
+    let works = namespace.output().is_ok_and(|tried| tried.status.success());
+    if !works {
         skip("process namespaces are not allowed here");
     }
-    able
+    works
 }
 
-/// Cuts the power twice for each database, and finds all writes again.
+/// Cuts the power twice for each database, and checks that no write is lost.
 fn survives(engine: &str, databases: &[&str]) {
     let run = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/databases/run");
     let mut command = Command::new(run);
     command.arg(env!("CARGO_BIN_EXE_hedgerow")).args(["--cuts", "2", "--engine", engine]);
     command.args(databases);
-    let ended = finish_within(command, "", Duration::from_secs(240));
-    assert_eq!(ended.code, Some(0), "{ended:?}");
-    assert_eq!(ended.out.matches(", 0 lost").count(), databases.len(), "{ended:?}");
+    let outcome = finish_within(command, "", Duration::from_secs(240));
+    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+    assert_eq!(outcome.out.matches(", 0 lost").count(), databases.len(), "{outcome:?}");
 }
 
 #[test]
 fn acknowledged_writes_of_real_databases_survive_power_cuts() {
-    if is_able() {
+    if can_run() {
         survives("folder", &["mmap", "sqlite"]);
     }
 }
@@ -47,7 +47,7 @@ fn acknowledged_writes_of_real_databases_survive_power_cuts() {
 fn with_the_write_log_they_need_no_commit() {
     if let Err(why) = hedgerow_files::check() {
         skip(&why);
-    } else if is_able() {
+    } else if can_run() {
         survives("log", &["sqlite-wal", "sqlite-rollback"]);
     }
 }
@@ -59,7 +59,7 @@ fn they_survive_on_boards_with_snapshots_too() {
     let text = found.unwrap()["text"].as_str().unwrap();
     if !text.contains("this board can") {
         skip(text);
-    } else if is_able() {
+    } else if can_run() {
         survives("snapshots", &["mmap"]);
     }
 }

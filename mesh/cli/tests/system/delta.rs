@@ -1,4 +1,4 @@
-//! `hedgerow delta` on files and folders, and the effort of deltas in `status`.
+//! `hedgerow delta` on files and folders, and the compression level (`effort`) of deltas in `status`.
 
 use std::fs;
 use std::process::Command;
@@ -25,9 +25,9 @@ fn shell(dir: &TempDir, script: &str) {
     assert!(status.unwrap().success(), "{script}");
 }
 
-fn delta(dir: &TempDir, words: &str) -> Outcome {
+fn delta(dir: &TempDir, args: &str) -> Outcome {
     let mut command = hedgerow();
-    command.arg("delta").args(words.split(' ')).current_dir(dir.path());
+    command.arg("delta").args(args.split(' ')).current_dir(dir.path());
     finish(command, "")
 }
 
@@ -49,22 +49,22 @@ fn a_delta_turns_any_copy_of_the_old_files_into_the_new_ones() {
 #[test]
 fn a_refusal_says_why_and_leaves_nothing_behind() {
     let dir = versions();
-    let json = |words: &str| delta(&dir, &format!("{words} --output json"));
+    let json = |args: &str| delta(&dir, &format!("{args} --output json"));
     json("make old new -o d").json();
     json("make old new -o d").failure(1, "exists");
     json("apply old d -o new").failure(1, "exists");
     json("apply new d -o out").failure(1, "other-old");
     json("apply missing d -o out").failure(4, "not-found");
     json("inspect new/moved").failure(1, "delta-damaged");
-    let sound = fs::read(dir.path().join("d")).unwrap();
-    let frame = 4 + usize::from(sound[0]);
-    for at in [0, 5, 40, frame, frame + 3, frame + 20, sound.len() - 1] {
-        let mut flipped = sound.clone();
+    let intact = fs::read(dir.path().join("d")).unwrap();
+    let frame = 4 + usize::from(intact[0]);
+    for at in [0, 5, 40, frame, frame + 3, frame + 20, intact.len() - 1] {
+        let mut flipped = intact.clone();
         flipped[at] ^= 16;
-        for bad in [&flipped, &sound[..at]] {
+        for bad in [&flipped, &intact[..at]] {
             fs::write(dir.path().join("d"), bad).unwrap();
-            for words in ["inspect d", "apply old d -o out"] {
-                let why = json(words).failure(1, "delta-damaged");
+            for args in ["inspect d", "apply old d -o out"] {
+                let why = json(args).failure(1, "delta-damaged");
                 assert!(
                     why.contains(&format!("at byte {}", if at < frame { 0 } else { frame })),
                     "{why}"

@@ -7,7 +7,7 @@ use std::process::{Child, Stdio};
 use hedgerow_testkit::{TempDir, children, finish_within, is_alive, temp_dir, until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::demo::{DEMO_TIMEOUT, demo, left};
+use crate::harness::demo::{DEMO_TIMEOUT, demo, leftovers};
 use crate::harness::program::assert_fits_screen;
 
 #[test]
@@ -27,7 +27,7 @@ fn a_demo_that_is_interrupted_or_killed_leaves_no_process_behind() {
         assert_eq!(harness.wait().unwrap().code(), code);
         until("its boards are gone", || !boards.0.iter().any(|id| is_alive(*id)));
         if signal == Signal::INT {
-            assert_eq!(left(&dir), 0);
+            assert_eq!(leftovers(&dir), 0);
         }
     }
 }
@@ -36,12 +36,12 @@ fn a_demo_that_is_interrupted_or_killed_leaves_no_process_behind() {
 fn the_timeline_fits_the_screen_and_keep_keeps_the_folders() {
     let dir = temp_dir();
     // A debug build on a busy machine may need longer for a restart than a lease of the default preset lasts.
-    let words = ["--commit", "async", "--keep", "--nodes", "3", "--preset", "wan"];
-    let ended = finish_within(demo(&dir, &words), "", DEMO_TIMEOUT);
-    assert_eq!(ended.code, Some(0), "{ended:?}");
-    assert_fits_screen(&ended.out);
+    let args = ["--commit", "async", "--keep", "--nodes", "3", "--preset", "wan"];
+    let outcome = finish_within(demo(&dir, &args), "", DEMO_TIMEOUT);
+    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+    assert_fits_screen(&outcome.out);
     for line in ["kv is the same process as before", "Moved kv to another board", "checks passed"] {
-        assert!(ended.prose().contains(line), "{line}: {}", ended.out);
+        assert!(outcome.prose().contains(line), "{line}: {}", outcome.out);
     }
     let folder = std::fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path();
     assert!(folder.join("pi-1/log").exists() && folder.join("acknowledged.log").exists());
@@ -60,6 +60,6 @@ impl Drop for Boards {
 }
 
 fn socket_exists(dir: &TempDir, number: usize) -> bool {
-    let mut stages = std::fs::read_dir(dir.path()).unwrap().flatten();
-    stages.any(|stage| stage.path().join(format!("pi-{number}/api.sock")).exists())
+    let mut folders = std::fs::read_dir(dir.path()).unwrap().flatten();
+    folders.any(|folder| folder.path().join(format!("pi-{number}/api.sock")).exists())
 }

@@ -14,7 +14,7 @@ use crate::harness::program::HEDGEROW;
 /// Enough for a board and some tickets.
 const KIB: u32 = 512;
 
-fn report(message: &str) {
+fn assert_full(message: &str) {
     assert!(message.contains("No space left") && message.contains("free some space"), "{message}");
 }
 
@@ -27,12 +27,12 @@ fn a_full_disk_at_the_start_is_reported_and_harmless() {
     let Some(disk) = SmallDisk::tmpfs(KIB) else { return };
     let mut board = disk.board(HEDGEROW);
     disk.fill();
-    report(&board.ask(&["init", "home"]).failure(7, "data-folder"));
+    assert_full(&board.ask(&["init", "home"]).failure(7, "data-folder"));
     disk.free();
     board.json(&["init", "home"]);
     // The first start must write, too.
     disk.fill();
-    report(&finish(board.up_command("founder"), "").failure(7, "journal"));
+    assert_full(&finish(board.up_command("founder"), "").failure(7, "journal"));
     disk.free();
     board.up("founder");
 }
@@ -49,30 +49,30 @@ fn a_disk_that_becomes_full_stops_the_node_and_no_promise_is_lost() {
     let before = founder.status().unwrap();
 
     disk.fill();
-    // The last block in use may have space for some more records.
-    let failed = std::iter::repeat_with(new).find(|ended| match ended.code {
+    // The last allocated block may have space for some more records.
+    let failed = std::iter::repeat_with(new).find(|outcome| match outcome.code {
         Some(0) => {
-            tickets.push(id_of(&ended.json()));
+            tickets.push(id_of(&outcome.json()));
             false
         }
         _ => true,
     });
-    report(&failed.unwrap().failure(7, "data-folder"));
-    // The answer to the caller may differ, but it must not be success.
+    assert_full(&failed.unwrap().failure(7, "data-folder"));
+    // The error of a revocation that cannot be stored may vary, but the command must not succeed.
     let done = tickets.iter().take_while(|ticket| {
-        let ended = founder.ask(&["ticket", "revoke", ticket]);
-        ended.code == Some(0)
+        let outcome = founder.ask(&["ticket", "revoke", ticket]);
+        outcome.code == Some(0)
     });
     let done = done.count();
     assert!(done < tickets.len(), "the journal never needed another block");
     assert_eq!(founder.ends(), Some(9), "the node halts");
     let log = founder.log();
     assert!(log.contains("nothing that was promised is lost"), "{log}");
-    report(log.lines().last().unwrap());
+    assert_full(log.lines().last().unwrap());
     until("the guest notices", || guest.sees(&before["node"]) == Some("down".into()));
 
-    // This start is too early: it writes a new journal, for which there is no space.
-    report(&finish(founder.up_command("founder"), "").failure(7, "journal"));
+    // The disk is still full, so this start fails when it writes a new journal.
+    assert_full(&finish(founder.up_command("founder"), "").failure(7, "journal"));
     disk.free();
     founder.up("founder");
     let after = founder.status().unwrap();
@@ -114,14 +114,14 @@ fn a_disk_that_is_nearly_full_shows_in_ps_status_and_why() {
     let mut board = disk.board(HEDGEROW);
     board.json(&["init", "home"]);
     board.up("founder");
-    let tells = |words: &[&str]| board.text(words).out.contains("only 0 MiB are free");
-    assert!(!tells(&["ps"]));
+    let warns = |args: &[&str]| board.text(args).out.contains("only 0 MiB are free");
+    assert!(!warns(&["ps"]));
     disk.fill();
-    for words in [&["ps"][..], &["status"], &["why", "founder"]] {
-        assert!(tells(words), "{words:?}");
+    for args in [&["ps"][..], &["status"], &["why", "founder"]] {
+        assert!(warns(args), "{args:?}");
     }
     disk.free();
-    assert!(!tells(&["status"]));
+    assert!(!warns(&["status"]));
 }
 
 #[test]
@@ -140,19 +140,19 @@ fn all_boards_tell_that_the_state_of_a_service_cannot_be_copied() {
     let (store, away) = (active.home.join("copies"), active.home.join("away"));
     fs::rename(&store, &away).unwrap();
     fs::write(&store, "no folder").unwrap();
-    let report = |board: &Board| {
+    let warnings = |board: &Board| {
         let why = board.ps()[0]["why"].as_str().unwrap().to_owned();
         why.matches("cannot copy its state").count()
     };
-    until("both tell it, once", || report(&founder) == 1 && report(&guest) == 1);
+    until("both tell it, once", || warnings(&founder) == 1 && warnings(&guest) == 1);
     assert!(founder.text(&["status"]).prose().contains("cannot copy its state"));
     fs::remove_file(&store).unwrap();
     fs::rename(&away, &store).unwrap();
-    until("both see that it is over", || report(&founder) + report(&guest) == 0);
+    until("both see that it is over", || warnings(&founder) + warnings(&guest) == 0);
 }
 
 #[test]
-fn a_service_whose_disk_is_missing_goes_on_on_the_standby() {
+fn a_service_whose_disk_is_missing_continues_on_the_standby() {
     let founder = Board::founder(HEDGEROW);
     let guest = Board::guest(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
@@ -160,16 +160,16 @@ fn a_service_whose_disk_is_missing_goes_on_on_the_standby() {
     let text = "name = \"a\"\ncommand = [\"sh\", \"-c\", \"ls state; exec sleep 1000\"]\nstate = \"state\"\n";
     fs::write(&file, text).unwrap();
     let run = || founder.ask(&["run", file.to_str().unwrap()]);
-    let it = || founder.ps()[0].clone();
+    let row = || founder.ps()[0].clone();
     run().json();
-    until("it has a copy", || it()["ready"] == true);
-    let (active, other) = match it()["active"] == "founder" {
+    until("it has a copy", || row()["ready"] == true);
+    let (active, other) = match row()["active"] == "founder" {
         true => (&founder, &guest),
         false => (&guest, &founder),
     };
     let stop = || {
         founder.json(&["stop", "a"]);
-        until("it is stopped", || it()["state"] == "stopped");
+        until("it is stopped", || row()["state"] == "stopped");
     };
     // The state moves to another disk.
     stop();
@@ -182,7 +182,7 @@ fn a_service_whose_disk_is_missing_goes_on_on_the_standby() {
     symlink(&usb, &state).unwrap();
     let begun = Instant::now();
     run().json();
-    let epoch = it()["epoch"].clone();
+    let epoch = row()["epoch"].clone();
     until("the copy is newer than the start", || {
         let age = active.ps()[0]["copy_age_ms"].as_u64();
         age.is_some_and(|age| u128::from(age) < begun.elapsed().as_millis())
@@ -190,9 +190,9 @@ fn a_service_whose_disk_is_missing_goes_on_on_the_standby() {
 
     stop();
     fs::rename(&usb, &away).unwrap();
-    // It waits for the disk first.
+    // This command may fail, because the board first waits for the disk.
     let _ = run();
-    until("the standby runs it", || it()["state"] == "running" && it()["epoch"] != epoch);
+    until("the standby runs it", || row()["state"] == "running" && row()["epoch"] != epoch);
     until("it has the file", || other.text(&["logs", "a"]).out.contains("photo"));
     assert!(active.text(&["ps"]).prose().contains("its disk is not mounted"));
     fs::remove_dir_all(away).unwrap();

@@ -21,7 +21,7 @@ fn up(board: &Board, name: &str) -> Command {
     up
 }
 
-/// Starts the board `pi`. The end of its process takes its tmpfs away, as a power cut does.
+/// Starts the board `pi`. The board's tmpfs is lost when its process ends, as in a power cut.
 fn boot(image: &TempDir) -> Board {
     let (mut board, mut command) = (Board::new(HEDGEROW), Command::new("unshare"));
     fs::create_dir(&board.home).unwrap();
@@ -45,22 +45,22 @@ fn cut_power(board: &mut Board) {
 }
 
 /// The ids and the states of the members with the name `pi`.
-fn lives(board: &Board) -> Vec<(Value, Value)> {
+fn pi_members(board: &Board) -> Vec<(Value, Value)> {
     let nodes = board.nodes();
     let named = nodes.as_array().unwrap().iter().filter(|it| it["name"] == "pi");
     named.map(|it| (it["node"].clone(), it["state"].clone())).collect()
 }
 
-/// Waits until `pi` is up with an id that `known` lacks, and adds that.
-fn joins(board: &Board, known: &mut Vec<Value>) {
-    let new = || lives(board).into_iter().find(|(id, state)| state == "up" && !known.contains(id));
+/// Waits until `pi` is up with an id that is not in `known`, and adds the id to `known`.
+fn until_joined(board: &Board, known: &mut Vec<Value>) {
+    let new = || pi_members(board).into_iter().find(|(id, state)| state == "up" && !known.contains(id));
     until("it joins with a new key", || new().is_some());
     let (id, _) = new().unwrap();
     known.push(id);
 }
 
 fn is_only(board: &Board, id: &Value) -> bool {
-    lives(board) == [(id.clone(), "up".into())]
+    pi_members(board) == [(id.clone(), "up".into())]
 }
 
 fn voters(board: &Board) -> usize {
@@ -88,13 +88,13 @@ fn it_joins_after_each_reboot_gets_its_service_back_and_leaves_no_dead_member() 
     let ticket = founder.json(&["ticket", "new", "--expires", "never"]);
     fs::write(image.path().join("ticket"), ticket["ticket"].as_str().unwrap()).unwrap();
     let mut pi = boot(&image);
-    joins(&founder, &mut known);
+    until_joined(&founder, &mut known);
     founder.json(&["run", &file(&founder, SERVICE)]);
     let epoch = founder.ps()[0]["epoch"].clone();
     for _ in 0..2 {
         cut_power(&mut pi);
         pi = boot(&image);
-        joins(&founder, &mut known);
+        until_joined(&founder, &mut known);
     }
     until("only the third life is left, and runs the service", || {
         let job = &founder.ps()[0];
@@ -106,15 +106,15 @@ fn it_joins_after_each_reboot_gets_its_service_back_and_leaves_no_dead_member() 
 }
 
 /// Checks that a copy of the board's folder does not start on a tmpfs. An overlay in memory makes such a copy at each boot.
-fn cannot_be_frozen(board: &Board, disk: &SmallDisk) {
-    let frozen = disk.board(HEDGEROW);
-    fs::create_dir(&frozen.home).unwrap();
+fn assert_copy_refused(board: &Board, disk: &SmallDisk) {
+    let copy = disk.board(HEDGEROW);
+    fs::create_dir(&copy.home).unwrap();
     for name in ["identity.key", "journal"] {
-        fs::copy(board.home.join(name), frozen.home.join(name)).unwrap();
+        fs::copy(board.home.join(name), copy.home.join(name)).unwrap();
     }
-    let ended = finish(up(&frozen, "frozen"), "");
-    assert!(ended.code != Some(0) && ended.err.contains("would forget"), "{ended:?}");
-    fs::remove_dir_all(&frozen.home).unwrap();
+    let outcome = finish(up(&copy, "frozen"), "");
+    assert!(outcome.code != Some(0) && outcome.err.contains("would forget"), "{outcome:?}");
+    fs::remove_dir_all(&copy.home).unwrap();
 }
 
 #[test]
@@ -125,12 +125,12 @@ fn a_standby_or_a_voter_does_not_start_from_a_folder_that_a_reboot_sets_back() {
     founder
         .json(&["run", &file(&founder, "name = 'job'\ncommand = ['sleep', '600']\nstate = 's'")]);
     until("it stands by", || founder.ps()[0]["ready"] == true);
-    cannot_be_frozen(&standby, &disk);
+    assert_copy_refused(&standby, &disk);
     founder.json(&["rm", "job"]);
 
     let mut voter = Board::new(HEDGEROW);
     voter.joins(&founder.ticket());
     voter.up("voter");
     until("three vote", || voters(&voter) == 3);
-    cannot_be_frozen(&voter, &disk);
+    assert_copy_refused(&voter, &disk);
 }

@@ -1,4 +1,4 @@
-//! `doctor` says what a board lacks, before it is a board and while it runs.
+//! `doctor` reports what a computer lacks, both before `init` and while the board runs.
 
 use std::net::UdpSocket;
 
@@ -8,8 +8,8 @@ use serde_json::Value;
 use crate::harness::program::{HEDGEROW, assert_fits_screen};
 
 /// The results of one check.
-fn results(ended: &Outcome, check: &str) -> Vec<(String, String)> {
-    let all: Value = serde_json::from_str(&ended.out).unwrap();
+fn results(outcome: &Outcome, check: &str) -> Vec<(String, String)> {
+    let all: Value = serde_json::from_str(&outcome.out).unwrap();
     let of_check = |it: &&Value| it["check"] == check;
     let text = |it: &Value, field: &str| it[field].as_str().unwrap_or_default().to_owned();
     let all = all.as_array().unwrap().iter().filter(of_check);

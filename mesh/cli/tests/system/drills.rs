@@ -1,4 +1,4 @@
-//! Drills: a standby tries its copy, and nobody outside notices that second copy.
+//! Drills: a standby test-starts a service from its copy of the data, without any effect that clients could notice.
 
 use std::fs;
 
@@ -7,7 +7,8 @@ use hedgerow_testkit::{Board, skip, temp_dir, until};
 use crate::harness::program::HEDGEROW;
 use crate::health::{file, service};
 
-/// Starts only with a good state. Each start notes its network outside, and writes into its own folders.
+/// A service that fails if `state/bad` exists. Each start records its network namespace in the test's folder, and
+/// writes into the service's own folders.
 const PICKY: &str = r#"
 name = "picky"
 command = ["sh", "-c", """

@@ -1,4 +1,4 @@
-//! The commands work beside a program that embeds a board.
+//! The commands work on a board that is embedded in another program.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -44,8 +44,8 @@ async fn boards() -> Result<Meshes, MeshError> {
 fn the_commands_work_beside_a_program_that_embeds_a_board() {
     let runtime = Runtime::new().unwrap();
     let mut meshes = runtime.block_on(boards()).unwrap();
-    let beside = |mesh: &Mesh| Board::at(HEDGEROW, Path::to_owned(mesh.data_dir()));
-    let founder = beside(&meshes[0]);
+    let cli_of = |mesh: &Mesh| Board::at(HEDGEROW, Path::to_owned(mesh.data_dir()));
+    let founder = cli_of(&meshes[0]);
     assert_eq!(founder.json(&["status"])["up"], 3);
     let clock = || founder.ps()[0].clone();
     until("it is protected", || clock()["state"] == "running" && clock()["ready"] == true);
@@ -63,18 +63,18 @@ fn the_commands_work_beside_a_program_that_embeds_a_board() {
     runtime.block_on(meshes[0].undrain(board)).unwrap();
     until("it may decide again", || !founder.ask(&["why", &drained]).prose().contains("drained"));
 
-    // An operator can also make the board leave, and the program hears it.
+    // An operator can also make the board leave, and the embedding program is notified.
     let leaves = meshes.position("board-2").unwrap();
     let mut mesh = meshes[leaves].share();
     let left = runtime.spawn(async move { mesh.stopped().await });
-    until("it can leave", || beside(&meshes[leaves]).ask(&["leave"]).code == Some(0));
+    until("it can leave", || cli_of(&meshes[leaves]).ask(&["leave"]).code == Some(0));
     assert!(matches!(runtime.block_on(left).unwrap(), MeshError::Left));
     runtime
         .block_on(async {
             tokio::time::timeout(Duration::from_secs(5), meshes.shutdown(leaves)).await
         })
         .unwrap();
-    assert_eq!(beside(&meshes[leaves]).ask(&["status"]).code, Some(3));
+    assert_eq!(cli_of(&meshes[leaves]).ask(&["status"]).code, Some(3));
 }
 
 #[test]
@@ -82,15 +82,15 @@ fn a_service_in_a_program_has_its_address_while_it_runs() {
     let Some(lan) = Lan::new(1) else { return };
     let dir = temp_dir();
     let home = dir.path().to_owned();
-    let has = || lan.shell(0, "ip -o addr").contains(" 192.0.2.50/32 ");
+    let has_ip = || lan.shell(0, "ip -o addr").contains(" 192.0.2.50/32 ");
     let board = async {
         let board = Mesh::builder().name("alone").data_dir(home).leases(LeasePreset::Sd);
         let mesh = board.found("home").start().await.unwrap();
         let address = "192.0.2.50/24".parse().unwrap();
         let clock = mesh.service("clock").address(address).host(Clock).await.unwrap();
-        until("it has its address", has);
+        until("it has its address", has_ip);
         clock.stop().await.unwrap();
-        until("the address is gone", || !has());
+        until("the address is gone", || !has_ip());
         mesh.shutdown().await;
     };
     // All threads of this runtime are on the LAN.

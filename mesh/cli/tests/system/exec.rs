@@ -18,7 +18,7 @@ use crate::proxy::{Programs, mount_cgroups};
 struct Terminal(TempDir);
 
 impl Terminal {
-    /// `h` is this command there. None, with a message, without tmux.
+    /// In the terminal, the shell function `h` runs the command `hedgerow`. Skips the test if tmux is not installed.
     fn new(hedgerow: &Command) -> Option<Self> {
         if Command::new("tmux").arg("-V").output().is_err() {
             skip("tmux is not installed");
@@ -26,35 +26,35 @@ impl Terminal {
         }
         let terminal = Self(temp_dir());
         fs::create_dir_all(terminal.0.path()).unwrap();
-        let words = [hedgerow.get_program()].into_iter().chain(hedgerow.get_args());
-        let words: Vec<_> = words.map(|it| format!("'{}'", it.display())).collect();
+        let args = [hedgerow.get_program()].into_iter().chain(hedgerow.get_args());
+        let args: Vec<_> = args.map(|it| format!("'{}'", it.display())).collect();
         let start = terminal.0.path().join("start");
-        let h = format!("h() {{ {} \"$@\"; echo \"exit $?\"; }}", words.join(" "));
+        let h = format!("h() {{ {} \"$@\"; echo \"exit $?\"; }}", args.join(" "));
         fs::write(&start, format!("PS1='here> '; {h}\nmodes=$(stty -g)\n")).unwrap();
         let shell = format!("ENV='{}' sh -i", start.display());
         terminal.tmux(&["new-session", "-d", "-x", "90", "-y", "30", &shell]);
-        terminal.shows("here>");
+        terminal.wait_for("here>");
         Some(terminal)
     }
 
-    fn tmux(&self, words: &[&str]) -> String {
+    fn tmux(&self, args: &[&str]) -> String {
         let mut tmux = Command::new("tmux");
-        tmux.arg("-S").arg(self.0.path().join("tmux")).args(["-f", "/dev/null"]).args(words);
+        tmux.arg("-S").arg(self.0.path().join("tmux")).args(["-f", "/dev/null"]).args(args);
         String::from_utf8(tmux.output().unwrap().stdout).unwrap()
     }
 
     #[track_caller]
-    fn types(&self, line: &str, then: &str) {
-        // tmux takes a `;` at the end for its own.
+    fn enter(&self, line: &str, expected: &str) {
+        // tmux treats a trailing `;` as its own command separator.
         let line = line.strip_suffix(';').map_or_else(|| line.to_owned(), |it| format!(r"{it}\;"));
         self.tmux(&["send-keys", "-l", &line]);
-        self.presses("Enter", then);
+        self.press("Enter", expected);
     }
 
     #[track_caller]
-    fn presses(&self, key: &str, then: &str) {
+    fn press(&self, key: &str, expected: &str) {
         self.tmux(&["send-keys", key]);
-        self.shows(then);
+        self.wait_for(expected);
     }
 
     fn resize(&self, columns: &str, rows: &str) {
@@ -62,23 +62,23 @@ impl Terminal {
     }
 
     #[track_caller]
-    fn shows(&self, text: &str) {
+    fn wait_for(&self, text: &str) {
         self.until(text, |screen| screen.contains(text));
     }
 
     #[track_caller]
-    fn until(&self, what: &str, is_so: impl Fn(&str) -> bool) {
+    fn until(&self, what: &str, condition: impl Fn(&str) -> bool) {
         let screen = || self.tmux(&["capture-pane", "-p"]);
-        let shown = hedgerow_lab::until(what, Duration::from_secs(60), || is_so(&screen()));
+        let shown = hedgerow_lab::until(what, Duration::from_secs(60), || condition(&screen()));
         assert!(shown.is_ok(), "{what}:\n{}", screen());
         println!("── {what}\n{}", screen().trim_end());
     }
 
-    /// Checks that the terminal has its modes again, and clears it.
+    /// Checks that the terminal's modes are restored, and clears the screen.
     #[track_caller]
-    fn is_as_before(&self) {
-        self.types(r#"[ "$(stty -g)" = "$modes" ]; echo "modes $?""#, "modes 0");
-        self.types(r"printf '\033[H\033[2J'", "");
+    fn assert_restored(&self) {
+        self.enter(r#"[ "$(stty -g)" = "$modes" ]; echo "modes $?""#, "modes 0");
+        self.enter(r"printf '\033[H\033[2J'", "");
         self.until("it is empty", |screen| screen.trim() == "here>");
     }
 }
@@ -154,30 +154,30 @@ fn a_terminal_is_as_before_however_the_command_ends() {
     let Some(terminal) = Terminal::new(&board.command(&[])) else { return };
     let shell = "h exec -it -e 'PS1=there> ' founder sh";
     let begin = || {
-        terminal.types(shell, "\nthere>");
-        terminal.types("stty size; echo $TERM", "30 90\nxterm");
+        terminal.enter(shell, "\nthere>");
+        terminal.enter("stty size; echo $TERM", "30 90\nxterm");
     };
     begin();
-    terminal.types("echo sleeps$?; sleep 100", "sleeps0");
-    terminal.presses("C-c", "^C");
-    terminal.types("exit 5", "exit 5\nhere>");
-    terminal.is_as_before();
+    terminal.enter("echo sleeps$?; sleep 100", "sleeps0");
+    terminal.press("C-c", "^C");
+    terminal.enter("exit 5", "exit 5\nhere>");
+    terminal.assert_restored();
 
     run_process(&board, "");
-    terminal.types("h exec -e 'PS1=inside> ' founder/ sh", "\ninside>");
-    terminal.types("exit 6", "exit 6\nhere>");
-    terminal.types("h exec -T founder/ tty", "not a tty");
-    terminal.shows("exit 1\nhere>");
-    terminal.is_as_before();
+    terminal.enter("h exec -e 'PS1=inside> ' founder/ sh", "\ninside>");
+    terminal.enter("exit 6", "exit 6\nhere>");
+    terminal.enter("h exec -T founder/ tty", "not a tty");
+    terminal.wait_for("exit 1\nhere>");
+    terminal.assert_restored();
 
-    terminal.types("h exec -it founder no-such-program", "exit 127");
-    terminal.is_as_before();
+    terminal.enter("h exec -it founder no-such-program", "exit 127");
+    terminal.assert_restored();
 
     begin();
     board.signal(Signal::KILL);
     board.ends();
-    terminal.shows("exit 1\n");
-    terminal.is_as_before();
+    terminal.wait_for("exit 1\n");
+    terminal.assert_restored();
 }
 
 #[test]
@@ -195,32 +195,32 @@ fn psql_and_vi_work_in_a_container_behind_a_nat() -> anyhow::Result<()> {
     programs.run(&lab, &hub, &["postgres"]);
     let psql = "psql -h 127.0.0.1 -U postgres";
     until("the database answers", || {
-        let words = ["exec", "postgres", "sh", "-c", &format!("{psql} -c ''")];
-        hub.command(&words).output().unwrap().status.success()
+        let args = ["exec", "postgres", "sh", "-c", &format!("{psql} -c ''")];
+        hub.command(&args).output().unwrap().status.success()
     });
 
-    terminal.types(&format!("h exec -it -u postgres postgres {psql}"), "postgres=#");
-    terminal.types("select * from words;", "hawthorn");
-    terminal.types("select pg_sleep(100);", "pg_sleep");
+    terminal.enter(&format!("h exec -it -u postgres postgres {psql}"), "postgres=#");
+    terminal.enter("select * from words;", "hawthorn");
+    terminal.enter("select pg_sleep(100);", "pg_sleep");
     until("the query runs", || {
-        let words = ["exec", "postgres", "busybox", "ps"];
-        String::from_utf8_lossy(&hub.command(&words).output().unwrap().stdout).contains("SELECT")
+        let args = ["exec", "postgres", "busybox", "ps"];
+        String::from_utf8_lossy(&hub.command(&args).output().unwrap().stdout).contains("SELECT")
     });
-    terminal.presses("C-c", "canceling statement due to user request");
-    terminal.presses("C-d", "exit 0");
-    terminal.is_as_before();
+    terminal.press("C-c", "canceling statement due to user request");
+    terminal.press("C-d", "exit 0");
+    terminal.assert_restored();
 
     let status_in = |row: usize| {
         move |screen: &str| screen.lines().nth(row - 1).is_some_and(|it| it.contains("/tmp/note"))
     };
-    terminal.types("h exec -it postgres busybox vi /tmp/note", "~");
+    terminal.enter("h exec -it postgres busybox vi /tmp/note", "~");
     terminal.until("vi has 30 rows", status_in(30));
     terminal.resize("100", "40");
     terminal.until("vi has 40 rows", status_in(40));
-    terminal.types("ihedge", "hedge\n");
-    terminal.presses("Escape", "- /tmp/note");
-    terminal.types(":wq", "exit 0");
-    terminal.is_as_before();
+    terminal.enter("ihedge", "hedge\n");
+    terminal.press("Escape", "- /tmp/note");
+    terminal.enter(":wq", "exit 0");
+    terminal.assert_restored();
     let note = hub.command(&["exec", "postgres", "cat", "/tmp/note"]).output()?;
     assert_eq!(note.stdout, b"hedge\n\n");
     Ok(())

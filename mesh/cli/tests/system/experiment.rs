@@ -12,7 +12,8 @@ use crate::harness::loopback::{FIRST, add_board, up};
 use crate::harness::program::HEDGEROW;
 use crate::harness::results::{Row, rows};
 
-/// Notes each path in the file `NOTES`. `/held` is answered only when the file `NOTES.go` exists.
+/// A web server that logs each request path to the file `NOTES`. `/held` is answered only when the file `NOTES.go`
+/// exists.
 const WEB: &str = r#"
 name = "web"
 spare = 0
@@ -34,7 +35,7 @@ class Page(http.server.BaseHTTPRequestHandler):
 http.server.ThreadingHTTPServer(("", int(os.environ["PORT_HTTP"])), Page).serve_forever()
 "#;
 
-/// One connection takes ten slow requests in a second, and twenty are due.
+/// One connection completes ten slow requests per second, but the script schedules twenty.
 const SCRIPT: &str = "\u{feff}title <b>Load</b>\r
 target 50ms\r
 watts idle=2 busy=2\r
@@ -74,8 +75,8 @@ fn a_wrong_script_runs_nothing(lab: &Lab) {
         ("power pi-0 sleep", 6, "script"),
     ] {
         let script = lab.write("wrong", &format!("scale web 2\nclients a web on pi-1\n{line}\n"));
-        let ended = lab.0[0].ask(&["experiment", &script, "--to", &lab.path("none")]);
-        let message = ended.failure(exit, code);
+        let outcome = lab.0[0].ask(&["experiment", &script, "--to", &lab.path("none")]);
+        let message = outcome.failure(exit, code);
         assert!(message.contains("wrong:3: "), "{message}");
     }
     assert_eq!(lab.0[0].ps().as_array().unwrap().len(), 1);
@@ -94,7 +95,8 @@ fn each_request_is_counted_from_the_time_when_it_was_due(lab: &Lab) {
         assert!(row["due"] == due && row["failed"] == failed, "{summary}");
         assert_eq!(lab.served(path), due, "{path}");
     }
-    // The last one is due after 2 s, and answered after 4 s at the earliest. A closed loop would report 100 ms.
+    // The last slow request is due after 2 s, and is answered after 4 s at the earliest. A closed-loop load generator
+    // would report 100 ms.
     assert!(slow["p99_ms"].as_f64().unwrap() >= 2000.0 && slow["late"] == 40, "{summary}");
     assert_eq!(lost["p50_ms"], 10_000.0);
 
@@ -136,7 +138,7 @@ fn an_interrupted_shell_writes_its_results(lab: &Lab) {
     lab.write("notes.go", "");
 }
 
-/// A command that is paused looks like a network that is cut: its connection stays open.
+/// A paused command simulates a network partition: its connection stays open.
 fn clients_end_without_their_experiment(lab: &Lab) {
     for (signal, path) in [(Signal::KILL, "/killed"), (Signal::STOP, "/stopped")] {
         let mut shell = lab.shell(&path[1..], path);
@@ -178,7 +180,7 @@ impl Lab {
         lab
     }
 
-    /// A shell whose clients have sent some requests.
+    /// Starts an interactive `experiment` shell, and waits until its clients have sent some requests.
     fn shell(&self, results: &str, path: &str) -> Child {
         let mut command = self.0[0].command(&["experiment", "--to", &self.path(results)]);
         let mut shell = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
@@ -192,8 +194,8 @@ impl Lab {
     /// The processes of clients on all boards.
     fn clients(&self) -> Vec<u32> {
         let is_client = |id: &u32| {
-            let words = fs::read_to_string(format!("/proc/{id}/cmdline"));
-            words.is_ok_and(|it| it.contains("experiment-clients"))
+            let args = fs::read_to_string(format!("/proc/{id}/cmdline"));
+            args.is_ok_and(|it| it.contains("experiment-clients"))
         };
         let all = self.0.iter().flat_map(|it| children(it.daemon.as_ref().unwrap().id()));
         all.filter(is_client).collect()

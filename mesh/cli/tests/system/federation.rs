@@ -1,4 +1,5 @@
-//! Federated clusters in the lab. No packet leaves its namespaces.
+//! Federated clusters (meshes of several sites) in the network namespaces of `hedgerow_lab`. No packet leaves the
+//! namespaces.
 
 mod fixture;
 
@@ -44,8 +45,8 @@ fn two_clusters_take_orders_and_releases_from_afar_and_live_on_when_cut_off() {
     let Some(mut fixture) = Fixture::new() else { return };
     let mut barn = fixture.cluster("barn", Nat::PortChanging, (3, 2));
     let mut shed = fixture.cluster("shed", Nat::Symmetric, (3, 2));
-    fixture.operate(&barn[0]);
-    fixture.operate(&shed[0]);
+    fixture.join_as_operator(&barn[0]);
+    fixture.join_as_operator(&shed[0]);
 
     let folder = fixture.lab.folder();
     save_image_with(
@@ -55,7 +56,8 @@ fn two_clusters_take_orders_and_releases_from_afar_and_live_on_when_cut_off() {
     );
     fs::write(folder.join("compose.yaml"), COMPOSE).unwrap();
     for name in ["barn", "shed"] {
-        // The founder is no gateway, and stays alive below. The container runs on the board that dies.
+        // The first board is not a gateway, and must stay alive. Keep the container off that board, because the
+        // container's board dies below.
         let there = format!("node.hostname != {name}-0");
         fixture.json(&["--mesh", name, "run", "compose.yaml", "--constraint", &there]);
         wait("it logs", || {
@@ -79,7 +81,7 @@ fn two_clusters_take_orders_and_releases_from_afar_and_live_on_when_cut_off() {
         survives_alone(&fixture, boards);
     }
     wait("the laptop knows", || {
-        ["barn", "shed"].iter().all(|it| fixture.seen(it)["last_heard"].is_u64())
+        ["barn", "shed"].iter().all(|it| fixture.row(it)["last_heard"].is_u64())
     });
     let refused = fixture.ask(&["--mesh", "barn", "ps"]);
     assert!(refused.code == Some(3) && refused.err.contains("no gateway of barn"), "{refused:?}");
@@ -95,8 +97,8 @@ fn two_clusters_take_orders_and_releases_from_afar_and_live_on_when_cut_off() {
         barn.iter().chain(&shed).all(|it| motd(it) == "fourth")
     });
     for name in ["barn", "shed"] {
-        wait("the laptop sees what happened", || fixture.seen(name)["services_running"] == 2);
-        assert_eq!(fixture.seen(name)["boards_up"], 2);
+        wait("the laptop sees what happened", || fixture.row(name)["services_running"] == 2);
+        assert_eq!(fixture.row(name)["boards_up"], 2);
         assert!(fixture.ask(&["--mesh", name, "ps"]).out.contains("local"));
     }
 }
@@ -114,7 +116,7 @@ fn canary_goes_first(fixture: &Fixture, barn: &[Board], shed: &[Board]) {
     let pushed = push();
     assert!(pushed.code == Some(1) && pushed.out.contains("halted"), "{pushed:?}");
     wait("the other cluster waits", || {
-        fixture.seen("shed")["why_behind"].to_string().contains("where it is halted")
+        fixture.row("shed")["why_behind"].to_string().contains("where it is halted")
     });
     assert_eq!(
         shed[0].json(&["update", "status"]).unwrap()["releases"][0]["release"]["version"],
@@ -141,8 +143,8 @@ fn dashboard_shows_all(fixture: &Fixture) {
     let mut node = fixture.laptop.command("node");
     node.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/browser/clusters.mjs"));
     node.env("TMPDIR", fixture.lab.folder());
-    let ended = finish_within(node, &link, Duration::from_secs(300));
-    assert_eq!(ended.code, Some(0), "{}", ended.err);
+    let outcome = finish_within(node, &link, Duration::from_secs(300));
+    assert_eq!(outcome.code, Some(0), "{}", outcome.err);
 }
 
 /// Kills the gateway that runs the container, and gives a local order. Only the living boards stay in the list.
@@ -166,8 +168,8 @@ fn a_cluster_keeps_backups_of_another_and_gives_the_federation_no_power() {
     fs::write(&phrase, "correct horse battery staple\n").unwrap();
     barn.json(&["run", &service(&fixture, "notes", "")]).unwrap();
     let backup = |more: &[&str]| {
-        let words = ["backup", &here, "--passphrase-file", &phrase, "--copy-to", "shed"];
-        run(barn.command(&[&words, more].concat()))
+        let args = ["backup", &here, "--passphrase-file", &phrase, "--copy-to", "shed"];
+        run(barn.command(&[&args, more].concat()))
     };
     let refused = backup(&[]);
     assert!(refused.code == Some(11) && refused.err.contains("keeps no backups"), "{refused:?}");
@@ -176,27 +178,28 @@ fn a_cluster_keeps_backups_of_another_and_gives_the_federation_no_power() {
     assert_eq!(copied.code, Some(0), "{copied:?}");
     barn.json(&["backup", "fetch", "shed", &fetched]).unwrap();
     barn.json(&["backup", "check", &fetched, "--passphrase-file", &phrase]).unwrap();
-    let words =
+    let args =
         ["restore", "--from", &fetched, "--to", &path("plain"), "--passphrase-file", &phrase];
-    barn.json(&words).unwrap();
+    barn.json(&args).unwrap();
     assert_eq!(fs::read_to_string(path("plain/services/notes/state/note")).unwrap(), "kept\n");
-    // The hub has the root key of the federation, and no permission.
+    // The hub has the root key of the federation, but no permission to fetch backups.
     assert!(fixture.hub.json(&["backup", "fetch", "shed", &path("stolen")]).is_err());
 
-    gives_no_power(&fixture, &barn, &shed);
+    assert_no_access(&fixture, &barn, &shed);
     shed.json(&["federation", "leave"]).unwrap();
-    wait("it is gone", || fixture.seen("shed").is_null());
+    wait("it is gone", || fixture.row("shed").is_null());
     assert!(shed.sees_up(1) && shed.json(&["clusters"]).is_err());
     shed.json(&["federation", "join", &ticket(&fixture.hub, &["federation", "ticket"])]).unwrap();
-    wait("it is back", || fixture.seen("shed")["is_up"] == true);
+    wait("it is back", || fixture.row("shed")["is_up"] == true);
 }
 
 /// The hub and the laptop have every key of the federation, and none of a cluster.
-fn gives_no_power(fixture: &Fixture, barn: &Board, shed: &Board) {
-    // The program refuses such commands with `--mesh federation`, but a thief has another program.
-    let hub = |words: &[&str]| {
+fn assert_no_access(fixture: &Fixture, barn: &Board, shed: &Board) {
+    // The program refuses such commands with `--mesh federation`. A thief could use another program, so use the
+    // federation's data folder directly.
+    let hub = |args: &[&str]| {
         let mut command = fixture.hub.host.command(PROGRAM);
-        command.arg("--home").arg(fixture.hub.home().join(".hedgerow-federation")).args(words);
+        command.arg("--home").arg(fixture.hub.home().join(".hedgerow-federation")).args(args);
         command
     };
     assert!(run(hub(&["exec", "barn.barn-0", "true"])).err.contains("gives no orders"));
@@ -214,10 +217,10 @@ fn gives_no_power(fixture: &Fixture, barn: &Board, shed: &Board) {
     }
     order.kill().and(order.wait()).unwrap();
 
-    // The operator of one cluster is a stranger in the other one, also through the federation.
-    fixture.operate(barn);
-    fixture.operate(shed);
-    // The first mesh has the data folder itself.
+    // The operator of one cluster has no rights in the other cluster, even through the federation.
+    fixture.join_as_operator(barn);
+    fixture.join_as_operator(shed);
+    // The keys of the first mesh are directly in the data folder.
     let of_barn = fixture.laptop.folder();
     for file in ["operator.key", "operator.credential"] {
         fs::copy(of_barn.join(file), of_barn.join(".hedgerow-meshes/shed").join(file)).unwrap();

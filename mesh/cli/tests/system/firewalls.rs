@@ -1,4 +1,4 @@
-//! The board's rules for containers, beside other firewalls and other agents.
+//! The board's firewall rules for containers, together with other firewalls and other agents.
 
 mod fixture;
 mod surroundings;
@@ -23,8 +23,8 @@ const AT_BEHIND: &str = "10.1.0.2";
 const DOCKER: &str = "echo 1 > /proc/sys/net/ipv4/ip_forward; iptables -P FORWARD DROP";
 
 /// A board with two network cards. The computers on both sides use it as their router.
-fn between_two_networks(places: usize) -> Option<Fixture> {
-    let fixture = Fixture::new(places, "")?;
+fn between_two_networks(hosts: usize) -> Option<Fixture> {
+    let fixture = Fixture::new(hosts, "")?;
     fixture.join(BOARD, BEHIND, "second", 1);
     fixture.on(BEHIND, "ip link del cable; ip route add default via 10.1.0.1");
     fixture.on(NEIGHBOUR, "ip route add 10.0.0.0/8 via 192.0.2.1");
@@ -37,7 +37,7 @@ fn routes(fixture: &Fixture) -> bool {
     fixture.gets(NEIGHBOUR, AT_BEHIND) == "hello"
 }
 
-fn until_out(fixture: &Fixture, container: &str) {
+fn until_online(fixture: &Fixture, container: &str) {
     until("the container reaches the LAN", || fixture.fetches(container, AT_NEIGHBOUR) == "hello");
 }
 
@@ -48,14 +48,14 @@ fn the_board_forwards_only_for_containers_and_repairs_its_rules() {
     fixture.doctor();
     assert!(fixture.rules().is_empty() && !fixture.forwards(), "a board without containers");
 
-    // The neighbour has no route to containers, so they must come with the board's address.
+    // The neighbour has no route to containers, so their packets must have the board's address as source.
     fixture.run(0, "site", "busybox timeout 10 wget -qO- http://192.0.2.2", &[("web", "")]);
     assert_eq!(fixture.inside("web", "cat /www/first"), "hello\n", "its very first connection");
     assert_eq!(fixture.fetches("web", AT_BEHIND), "hello");
     assert!(!routes(&fixture));
 
-    // A cable whose other end has no filter of its own.
-    fixture.lay(BOARD, 3, "hedge-rffff");
+    // A veth pair with a container's interface name. Its other end has no packet filter of its own.
+    fixture.add_veth(BOARD, 3, "hedge-rffff");
     fixture.on(BOARD, "ip addr add 198.19.0.1 peer 198.19.255.255 dev hedge-rffff");
     fixture.on(3, "ip link del cable; ip addr add 198.19.255.255 peer 198.19.0.1 dev hedge-rffff");
     fixture.on(3, "ip route add default via 198.19.0.1");
@@ -70,7 +70,7 @@ fn the_board_forwards_only_for_containers_and_repairs_its_rules() {
     fixture.on(BOARD, "ip link del hedge-rffff");
 
     fixture.on(BOARD, "nft flush ruleset");
-    until_out(&fixture, "web");
+    until_online(&fixture, "web");
     assert!(!routes(&fixture), "after a flush");
 
     fixture.boards[0].signal(Signal::KILL);
@@ -78,7 +78,7 @@ fn the_board_forwards_only_for_containers_and_repairs_its_rules() {
     fixture.on(BOARD, "nft flush ruleset");
     assert!(routes(&fixture), "nothing but the rules keeps the networks apart");
     fixture.up(0, BOARD);
-    until_out(&fixture, "web");
+    until_online(&fixture, "web");
     assert!(!routes(&fixture), "after a restart");
 
     let bridge =
@@ -93,7 +93,8 @@ fn the_board_forwards_only_for_containers_and_repairs_its_rules() {
 #[test]
 fn docker_and_firewalld_are_opened_and_another_table_that_drops_is_named() {
     let Some(mut fixture) = between_two_networks(3) else { return };
-    // This is what firewalld does with the two commands, and it is as slow. Its package would start it on this computer.
+    // This script does what firewalld does for the two commands, and is as slow. Installing the real package would
+    // start firewalld on this computer.
     let command = r#"#!/bin/sh
         case "$*" in
           "--zone=trusted --add-interface=hedge-+") sleep 1; nft 'add rule inet firewalld zones iifname "hedge-*" accept';;
@@ -113,7 +114,7 @@ fn docker_and_firewalld_are_opened_and_another_table_that_drops_is_named() {
     assert_eq!(fixture.inside("web", "cat /www/first"), "hello\n");
 
     fixture.on(BOARD, DOCKER);
-    until_out(&fixture, "web");
+    until_online(&fixture, "web");
     let why = |fixture: &Fixture| fixture.boards[0].text(&["why", "site"]).prose();
     assert!(!why(&fixture).contains("reach no other computer"), "{}", why(&fixture));
     assert_eq!(fixture.doctor()[0][0], "ok");
@@ -128,7 +129,7 @@ fn docker_and_firewalld_are_opened_and_another_table_that_drops_is_named() {
     assert_eq!(fixture.fetches("web", AT_NEIGHBOUR), "hello");
     until("the warning ends", || !why(&fixture).contains(named));
 
-    // Only a real connection finds a drop in another hook.
+    // `doctor` can find a drop in another netfilter hook only with a real connection.
     fixture.on(
         BOARD,
         "nft 'add chain inet wall early { type filter hook prerouting priority 0; }
@@ -151,7 +152,7 @@ fn two_agents_share_the_rules_and_a_later_router_works() {
         fixture.run(board, name, ":", &[(name, "")]);
     }
     assert!(!routes(&fixture));
-    // Each table that is written has a new handle.
+    // A rewritten nftables table gets a new handle, so equal listings show that nothing was written.
     let before = fixture.rules();
     assert_eq!(before.matches("iifname \"hedge-*\" counter").count(), 1, "{before}");
     fixture.leave(0, "one");
@@ -176,7 +177,7 @@ fn containers_of_release_0_3_go_on_under_the_rules_of_today() {
     let Some(released) = released(RELEASE_0_3) else { return };
     let Some(mut fixture) = between_two_networks(3) else { return };
     let mut board = Board::new(HEDGEROW);
-    let today = std::mem::replace(&mut board.program, released);
+    let current = std::mem::replace(&mut board.program, released);
     fixture.add(board, BOARD, true);
     fixture.run(0, "site", ":", &[("web", ""), ("db", "")]);
     let (process, hosts) = (fixture.process("db"), fixture.inside("web", "grep -w db /etc/hosts"));
@@ -185,7 +186,7 @@ fn containers_of_release_0_3_go_on_under_the_rules_of_today() {
 
     fixture.boards[0].signal(Signal::KILL);
     fixture.boards[0].ends();
-    fixture.boards[0].program = today;
+    fixture.boards[0].program = current;
     fixture.up(0, BOARD);
     until("the old rules are gone", || {
         let rules = fixture.rules();

@@ -5,7 +5,7 @@ use std::fs;
 use hedgerow_testkit::{Board, Lan, skip, until};
 
 use crate::harness::floating::{
-    ADDRESSES, GET, OTHER, PUT, STORE, active, asks, boards, has, owners, run, seen,
+    ADDRESSES, GET, OTHER, PUT, STORE, active, responds, boards, has_ip, owners, run, ps_row,
 };
 use crate::harness::program::HEDGEROW;
 
@@ -13,9 +13,9 @@ use crate::harness::program::HEDGEROW;
 fn a_phone_finds_the_service_at_its_address_after_its_board_was_killed() {
     let Some((lan, boards)) = boards("sd") else { return };
     run(&boards[0], STORE);
-    until("it is protected", || seen(&boards[0])["ready"] == true);
+    until("it is protected", || ps_row(&boards[0])["ready"] == true);
     // From now on the phone knows the hardware address of the board.
-    until("both addresses lead to it", || ADDRESSES.iter().all(|it| asks(&lan, it, PUT)));
+    until("both addresses lead to it", || ADDRESSES.iter().all(|it| responds(&lan, it, PUT)));
     let first = active(&boards[0]);
     for address in ADDRESSES {
         assert_eq!(owners(&lan, address), [first]);
@@ -30,27 +30,27 @@ fn a_phone_finds_the_service_at_its_address_after_its_board_was_killed() {
         owners.iter().any(|owner| *owner != first)
     });
     for address in ADDRESSES {
-        until("the next board answers", || asks(&lan, address, GET));
+        until("the next board answers", || responds(&lan, address, GET));
     }
 }
 
 #[test]
 fn an_address_that_cannot_be_had_is_reported_and_every_board_answers_on_the_port() {
     let Some((lan, boards)) = boards("sd") else { return };
-    // A printer has it.
+    // Another machine, such as a printer, has the address already.
     lan.ip(OTHER, "addr add 192.0.2.50/24 dev cable");
     run(&boards[0], STORE);
-    let why = |board: usize| seen(&boards[board])["why"].as_str().unwrap().to_owned();
+    let why = |board: usize| ps_row(&boards[board])["why"].as_str().unwrap().to_owned();
     let message =
         "192.0.2.50 does not lead to the service: another machine on the LAN has this address";
     until("every board says so", || (0..3).all(|board| why(board).contains(message)));
     assert!(boards[1].text(&["why", "store"]).prose().contains(message));
     assert!(owners(&lan, "192.0.2.50").is_empty());
     assert_eq!(owners(&lan, "fd00::50"), [active(&boards[0])], "the other address is there");
-    assert!(asks(&lan, "192.0.2.1", PUT) && asks(&lan, "192.0.2.2", GET));
+    assert!(responds(&lan, "192.0.2.1", PUT) && responds(&lan, "192.0.2.2", GET));
 
     lan.ip(OTHER, "addr del 192.0.2.50/24 dev cable");
-    until("the service gets it", || asks(&lan, "192.0.2.50", GET));
+    until("the service gets it", || responds(&lan, "192.0.2.50", GET));
     until("that is told, too", || (0..3).all(|board| !why(board).contains("192.0.2.50")));
 
     // A new machine is given the same address.
@@ -69,14 +69,14 @@ fn a_service_cannot_have_the_address_of_its_board_or_of_another_service() {
     let own =
         STORE.replace("\"192.0.2.50/24\", \"fd00::50/64\"", "\"192.0.2.1/24\", \"192.0.2.2/24\"");
     run(&boards[0], &own);
-    let why = || seen(&boards[2])["why"].as_str().unwrap().to_owned();
+    let why = || ps_row(&boards[2])["why"].as_str().unwrap().to_owned();
     let active = active(&boards[2]);
     until("the board says that it is its own", || match active {
         2 => why().contains("another machine on the LAN has this address"),
         _ => why().contains("its board has this address already"),
     });
-    for place in 0..2 {
-        assert_eq!(owners(&lan, &format!("192.0.2.{}", place + 1)), [place]);
+    for host in 0..2 {
+        assert_eq!(owners(&lan, &format!("192.0.2.{}", host + 1)), [host]);
     }
     let file = boards[0].home.join("other.toml");
     let other = "name = \"other\"\ncommand = [\"sleep\", \"9\"]\naddress = \"192.0.2.2\"\n";
@@ -90,7 +90,7 @@ fn a_port_of_two_services_is_shown_only_at_their_addresses() {
     let Some((lan, boards)) = boards("sd") else { return };
     let ps = || boards[0].text(&["ps", "store"]).prose();
     run(&boards[0], STORE);
-    until("every board answers", || asks(&lan, "192.0.2.1", PUT));
+    until("every board answers", || responds(&lan, "192.0.2.1", PUT));
     assert!(ps().contains("every board: 28404"), "{}", ps());
 
     let file = boards[0].home.join("other.toml");
@@ -99,8 +99,8 @@ fn a_port_of_two_services_is_shown_only_at_their_addresses() {
     fs::write(&file, other).unwrap();
     let ran = boards[0].text(&["run", &file.display().to_string()]).out;
     assert!(ran.contains("192.0.2.51:28404") && !ran.contains("every board"), "{ran}");
-    until("the board does not answer", || !asks(&lan, "192.0.2.1", GET));
-    until("the address answers", || asks(&lan, "192.0.2.50", GET));
+    until("the board does not answer", || !responds(&lan, "192.0.2.1", GET));
+    until("the address answers", || responds(&lan, "192.0.2.50", GET));
     let ps = ps();
     assert!(ps.contains("only at 192.0.2.50:28404") && !ps.contains("every board"), "{ps}");
 }
@@ -117,9 +117,9 @@ fn a_board_that_may_not_set_addresses_says_so_and_runs_the_service() {
     lan.up_through(&mut board, 0, "alone", &weak, &["--preset", "sd"]);
     run(&board, STORE);
     until("it says so", || {
-        let service = seen(&board);
+        let service = ps_row(&board);
         let why = service["why"].as_str().unwrap();
         service["state"] == "running" && why.contains("give it the capability CAP_NET_ADMIN")
     });
-    assert!(!has(&lan, 0, "192.0.2.50"));
+    assert!(!has_ip(&lan, 0, "192.0.2.50"));
 }

@@ -8,7 +8,7 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
 use crate::harness::program::HEDGEROW;
 
-/// As long as it may be.
+/// A service name of the maximum length.
 const NAME: &str = "a-service-whose-name-is-as-long-as-a-name-in-the-mesh-ever-gets";
 const COMMAND: &str = r#"
 command = ["/bin/sh", "-c", "test -S $HEDGEROW_CONTROL && test -f $HEDGEROW_LEASE_FILE && echo good; exec sleep 1000"]
@@ -34,7 +34,7 @@ fn a_service_runs_in_a_data_folder_with_a_long_path() {
     until("it has its sockets", || board.text(&["logs", NAME]).out.ends_with("good\n"));
 }
 
-/// Runs a command that finds a disk where the tmpfs should be.
+/// A wrapper command under which `/run` and `/dev/shm` are on a disk instead of a tmpfs.
 fn without_tmpfs() -> Command {
     let hide = "for it in /run /dev/shm; do mount --rbind /tmp $it || exit; done; exec \"$@\"";
     let mut command = Command::new("unshare");
@@ -61,17 +61,17 @@ fn without_a_tmpfs_the_sockets_are_in_the_data_folder_and_the_agent_says_so() {
     up(&mut board);
     assert!(board.log().contains("there is no tmpfs"), "{}", board.log());
     let dir = temp_dir();
-    let mut far = long(&dir);
-    far.json(&["init", "home"]);
-    up(&mut far);
-    let message = run(&far, NAME).err;
-    let why = far.ps()[0]["why"].to_string();
+    let mut deep = long(&dir);
+    deep.json(&["init", "home"]);
+    up(&mut deep);
+    let message = run(&deep, NAME).err;
+    let why = deep.ps()[0]["why"].to_string();
     assert!(why.contains("choose a shorter data folder"), "{why} {message}");
     run(&board, "short").json();
     until("it has its sockets", || board.text(&["logs", "short"]).out.ends_with("good\n"));
 }
 
-/// On exFAT, a socket gets no name. This filter does the same.
+/// On exFAT, `bind` cannot create a Unix socket. A seccomp filter simulates that.
 #[test]
 fn a_disk_without_sockets_is_refused_before_a_key_is_there() {
     let ticket = Board::founder(HEDGEROW).ticket();
@@ -82,11 +82,11 @@ fn a_disk_without_sockets_is_refused_before_a_key_is_there() {
         std::env::consts::ARCH.try_into().unwrap(),
     );
     let filter: BpfProgram = filter.unwrap().try_into().unwrap();
-    // It holds for this thread and for the processes that the thread starts.
+    // The filter applies to this thread and to the processes that the thread starts.
     seccompiler::apply_filter(&filter).unwrap();
     let board = Board::new(HEDGEROW);
-    for words in [["init", "home"], ["join", &ticket]] {
-        let why = board.ask(&words).failure(7, "data-folder");
+    for args in [["init", "home"], ["join", &ticket]] {
+        let why = board.ask(&args).failure(7, "data-folder");
         assert!(why.contains("without sockets") && why.contains("--home"), "{why}");
         assert_eq!(fs::read_dir(&board.home).unwrap().count(), 1, "only the lock is there");
     }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::harness::program::HEDGEROW;
 use crate::health::file;
 
-/// The founder has no place for these services, so it cannot replace a standby.
+/// The first board lacks the label that these services need, so that board cannot replace a standby.
 const SERVICE: &str = r#"
 command = ["/bin/sh", "-c", "exec sleep 1000"]
 state = "state"
@@ -32,8 +32,8 @@ fn all(board: &Board, key: &str) -> Vec<Value> {
     board.ps().as_array().unwrap().iter().map(|row| row[key].clone()).collect()
 }
 
-/// Whether a board sees so many members, all of them up, and so many voters.
-fn sees(board: &Board, members: usize, voters: usize) -> bool {
+/// Whether a board sees exactly `members` members, all of them up, and `voters` voters.
+fn has_view(board: &Board, members: usize, voters: usize) -> bool {
     let status = board.status().unwrap();
     status["nodes"].as_array().unwrap().len() == members
         && status["up"] == members
@@ -47,14 +47,14 @@ fn a_dead_voter_is_forgotten_across_restarts_and_is_a_member_again_if_it_returns
     start(&mut boards, 0);
     boards[1].joins(&boards[0].ticket());
     start(&mut boards, 1);
-    until("two are up", || sees(&boards[0], 2, 1));
+    until("two are up", || has_view(&boards[0], 2, 1));
     for name in ["runs", "stops"] {
         boards[0].json(&["run", &file(&boards[0], &format!("name = \"{name}\"{SERVICE}"))]);
     }
     boards[2].joins(&boards[0].ticket());
     start(&mut boards, 2);
     until("pi-2 votes and stands by", || {
-        sees(&boards[0], 3, 3) && all(&boards[0], "ready") == [true, true]
+        has_view(&boards[0], 3, 3) && all(&boards[0], "ready") == [true, true]
     });
     boards[0].json(&["stop", "stops"]);
     assert_eq!(all(&boards[0], "standby"), ["pi-2", "pi-2"]);
@@ -67,7 +67,7 @@ fn a_dead_voter_is_forgotten_across_restarts_and_is_a_member_again_if_it_returns
     boards[0].json(&["drain", "pi-2"]);
     assert_eq!(boards[0].json(&["forget", "pi-2"]), json!({"done": "forgotten", "object": "pi-2"}));
     until("two are left, one votes, and no row names it", || {
-        boards[..2].iter().all(|it| sees(it, 2, 1) && all(it, "standby").iter().all(Value::is_null))
+        boards[..2].iter().all(|it| has_view(it, 2, 1) && all(it, "standby").iter().all(Value::is_null))
     });
     assert_eq!(all(&boards[0], "epoch"), epochs);
     let status = boards[1].text(&["status"]).out;
@@ -76,14 +76,14 @@ fn a_dead_voter_is_forgotten_across_restarts_and_is_a_member_again_if_it_returns
     boards[..2].iter_mut().for_each(kill);
     start(&mut boards, 0);
     assert_eq!(boards[0].sees(&dead), None, "its own journal says so");
-    // A board that restarts has another port, so a ticket leads the others to it.
+    // A restarted board has another port, so the other boards need a new ticket to find it.
     boards[1].joins(&boards[0].ticket());
     start(&mut boards, 1);
-    until("both are back", || boards[..2].iter().all(|it| sees(it, 2, 1)));
+    until("both are back", || boards[..2].iter().all(|it| has_view(it, 2, 1)));
 
     boards[2].joins(&boards[0].ticket());
     start(&mut boards, 2);
     until("it votes and stands by again", || {
-        boards.iter().all(|it| sees(it, 3, 3)) && all(&boards[0], "standby")[0] == "pi-2"
+        boards.iter().all(|it| has_view(it, 3, 3)) && all(&boards[0], "standby")[0] == "pi-2"
     });
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::harness::program::HEDGEROW;
 
 /// Answers over HTTP with the status that the file `status` in its folder names, or with 200.
-const ANSWERS: &str = r#"
+const HTTP_SERVER: &str = r#"
 name = "answers"
 command = ["python3", "-uc", """
 import http.server, os
@@ -25,8 +25,8 @@ port = [{ name = "http" }]
 health = { http = "http://127.0.0.1:${PORT_HTTP}/healthz", every = "100ms", fail_after = 2 }
 "#;
 
-/// Runs well, and listens nowhere.
-const DEAF: &str = r#"
+/// A service that keeps running, but never listens on its port.
+const NO_LISTENER: &str = r#"
 name = "deaf"
 command = ["sleep", "1000"]
 port = [{ name = "http" }]
@@ -52,11 +52,11 @@ fn endpoint(board: &Board) -> Option<String> {
 fn a_service_that_stops_answering_is_started_again_also_after_its_agent() {
     let mut founder = Board::founder(HEDGEROW);
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
-    founder.json(&["run", &file(&founder, ANSWERS)]);
+    founder.json(&["run", &file(&founder, HTTP_SERVER)]);
     let first = endpoint(&founder).expect("`run` waits until it answers");
     assert!(TcpStream::connect(&first).is_ok());
     let status = founder.home.join("services/answers/status");
-    let is_killed = |founder: &Board| {
+    let fail_check = |founder: &Board| {
         fs::write(&status, "503").unwrap();
         let mut why = String::new();
         until("it is killed", || {
@@ -67,14 +67,14 @@ fn a_service_that_stops_answering_is_started_again_also_after_its_agent() {
         fs::remove_file(&status).unwrap();
         until("it answers again", || endpoint(founder).is_some());
     };
-    is_killed(&founder);
+    fail_check(&founder);
     assert_ne!(endpoint(&founder), Some(first), "another process with another port");
 
     founder.signal(Signal::KILL);
     founder.ends();
     founder.up("founder");
     until("it is adopted", || endpoint(&founder).is_some());
-    is_killed(&founder);
+    fail_check(&founder);
 }
 
 #[test]
@@ -82,8 +82,8 @@ fn a_service_that_never_passes_its_check_is_tried_on_another_board() {
     let founder = Board::founder(HEDGEROW);
     let guest = Board::guest(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
-    // `run` says that it does not work.
-    founder.ask(&["run", &file(&founder, DEAF)]).failure(1, "not-running");
+    // `run` reports that the service does not work.
+    founder.ask(&["run", &file(&founder, NO_LISTENER)]).failure(1, "not-running");
     let (before, mut after) = (service(&founder), Value::Null);
     until("another board has it", || {
         after = service(&guest);
@@ -99,8 +99,9 @@ fn a_service_that_never_passes_its_check_is_tried_on_another_board() {
     assert!(endpoint(&guest).is_none(), "no client is led to it: {before} {after}");
 }
 
-/// Its check hangs while there is a file `hang`, and notes what it sees of the data folder.
-const COMMANDED: &str = r#"
+/// A service whose health command hangs while the file `hang` exists. The command lists the board's data folder into
+/// the file `seen`.
+const HEALTH_COMMAND: &str = r#"
 name = "commanded"
 command = ["sleep", "1000"]
 port = [{ name = "http" }]
@@ -115,7 +116,7 @@ fail_after = 1
 fn a_health_command_runs_as_a_part_of_its_service() {
     let founder = Board::founder(HEDGEROW);
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
-    founder.json(&["run", &file(&founder, COMMANDED)]);
+    founder.json(&["run", &file(&founder, HEALTH_COMMAND)]);
     let folder = founder.home.join("services/commanded");
     let sees_key = fs::read_to_string(folder.join("seen")).unwrap().contains("identity.key");
     assert_eq!(sees_key, founder.status().unwrap()["exposed"].is_object());

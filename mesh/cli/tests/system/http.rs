@@ -1,4 +1,5 @@
-//! A port that speaks HTTP. All replicas run on the first board, so the clients of the second one take the tunnel.
+//! Load balancing on an HTTP port. All replicas run on the first board, so requests to the second board go through the
+//! tunnel between the boards.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -18,7 +19,8 @@ spare = 0
 place = { constraints = ["node.hostname == pi-0"] }
 command = ["python3", "SCRIPT"]
 "#;
-/// Answers with a random name of its process, or with the body of the request, and names its connection. It notes each POST in the file `NOTES`.
+/// A server that answers with the body of the request, or else with a random id of its process. The header `Via`
+/// identifies the connection. Each POST is logged to the file `NOTES`.
 const SCRIPT: &str = r#"
 import asyncio, os, re
 PROCESS = os.urandom(8).hex().encode()
@@ -63,7 +65,7 @@ impl Web {
     fn start(port: u16, replicas: u8, concurrency: u16) -> Self {
         let web = Self { boards: mesh_of(2), port };
         let [file, script] = ["web.toml", "web.py"].map(|it| web.boards[0].home.with_file_name(it));
-        fs::write(&script, SCRIPT.replace("NOTES", &web.notes())).unwrap();
+        fs::write(&script, SCRIPT.replace("NOTES", &web.log_path())).unwrap();
         let keys = format!(
             "replicas = {replicas}\n\
              port = [{{ name = 'http', publish = {port}, protocol = 'http', concurrency = {concurrency} }}]"
@@ -79,7 +81,7 @@ impl Web {
         web
     }
 
-    fn notes(&self) -> String {
+    fn log_path(&self) -> String {
         self.boards[0].home.with_file_name("notes").display().to_string()
     }
 
@@ -95,8 +97,8 @@ impl Web {
     }
 
     /// Sets the weights, and waits until both boards have them.
-    fn route(&self, words: &[&str], weights: &Value) {
-        self.boards[0].json(&[&["route", "web"], words].concat());
+    fn route(&self, args: &[&str], weights: &Value) {
+        self.boards[0].json(&[&["route", "web"], args].concat());
         for board in &self.boards {
             until("the board has the weights", || {
                 let targets = board.json(&["route", "web"])[0]["targets"].clone();
@@ -106,7 +108,8 @@ impl Web {
         }
     }
 
-    /// The answers with 2xx of three instances, as both boards have counted them, and the p95 of the service in seconds.
+    /// The number of 2xx responses of each of the three instances, summed over both boards, and the service's p95
+    /// latency in seconds.
     fn stats(&self) -> ([u64; 3], Option<f64>) {
         let all = self.boards[0].json(&["stats", "--no-stream"]);
         let boards = all["boards"].as_array().unwrap();
@@ -159,7 +162,7 @@ fn shard(head: &str) -> usize {
 fn ten_thousand_requests_follow_the_weights_and_are_counted_with_their_delay() {
     let web = Web::start(28482, 3, 256);
     web.route(&["web.0=1", "web.1=2", "web.2=4"], &json!([1, 2, 4]));
-    // Each board has asked each replica once.
+    // `Web::start` has sent one request through each board to each replica.
     let mut answered = [2; 3];
     // On a busy machine, an instance that accepts late is skipped for a while, so this tries again.
     let has_shares = (0..3).any(|_| {
@@ -238,9 +241,10 @@ fn upgrades_take_no_slots(web: &Web) {
     }
 }
 
-/// 32 requests may wait for so many slots, and four more come. Returns the replicas that have answered.
+/// Sends enough requests to occupy the `slots` and the queue of 32, and four more, which must get 503. Returns the
+/// replicas that have answered.
 fn overload_gets_503(web: &Web, slots: usize) -> BTreeSet<usize> {
-    let (refused, go) = (AtomicUsize::new(0), web.notes() + ".go");
+    let (refused, go) = (AtomicUsize::new(0), web.log_path() + ".go");
     let ask = || {
         let (status, head, _) = web.client(1).ask("GET /held", "", "");
         if status != 200 {
@@ -282,5 +286,5 @@ fn only_the_post_fails_when_its_instance_dies(web: &Web) {
         });
         is_over.store(true, Relaxed);
     });
-    assert_eq!(fs::read_to_string(web.notes()).unwrap(), "/die\n");
+    assert_eq!(fs::read_to_string(web.log_path()).unwrap(), "/die\n");
 }

@@ -19,10 +19,10 @@ pub(crate) use crate::harness::loopback::{
 use crate::harness::program::HEDGEROW;
 use crate::harness::site::Site;
 
-/// Writes an image that says hello, as `docker save` does.
+/// Writes an image archive in the format of `docker save`. The image prints a greeting.
 fn save_image(folder: &Path, archive: &Path) {
-    let says = "echo hello from $HOSTNAME; while :; do /bin/busybox sleep 1; done";
-    save_image_with(folder, archive, says);
+    let script = "echo hello from $HOSTNAME; while :; do /bin/busybox sleep 1; done";
+    save_image_with(folder, archive, script);
 }
 
 fn hello(board: &Board) -> Value {
@@ -47,17 +47,17 @@ fn boards_get_an_image_from_the_only_board_that_has_its_archive() {
     let compose = folder.join("compose.yaml").display().to_string();
     let ran = run(boards[0].command(&["run", &compose]));
     assert_eq!(ran["state"], "running", "{ran}");
-    // Each of the three boards runs the service once, or stands by with the image.
+    // Move the service twice. Each active and each standby must get the image.
     let mut actives = vec![ran["active"].clone()];
     for _ in 0..2 {
         until("the standby has the image", || {
-            let seen = hello(&boards[0]);
-            seen["ready"] == true && seen["unable"] != true
+            let row = hello(&boards[0]);
+            row["ready"] == true && row["unable"] != true
         });
         boards[0].json(&["failover", "hello"]);
         until("it runs there", || {
-            let seen = hello(&boards[0]);
-            seen["state"] == "running" && seen["active"] != *actives.last().unwrap()
+            let row = hello(&boards[0]);
+            row["state"] == "running" && row["active"] != *actives.last().unwrap()
         });
         actives.push(hello(&boards[0])["active"].clone());
     }
@@ -103,7 +103,7 @@ fn an_image_that_no_registry_has_comes_from_docker_on_this_board() {
     save_image(&folder, &folder.join("hello.tar"));
     // To `docker save`, a name without a tag would mean all tags.
     let image = format!("{}/hello", empty_registry());
-    // The only program that the command finds.
+    // The command's `PATH` has only a fake `docker`, and the `cp` that the fake needs.
     let programs = folder.join("programs");
     fs::create_dir(&programs).unwrap();
     symlink(BUSYBOX, programs.join("cp")).unwrap();
@@ -170,9 +170,9 @@ fn docker_builds_the_project_of_the_current_folder() {
     ] {
         fs::write(folder.join(name), text).unwrap();
     }
-    let command = |words: &[&str]| {
+    let command = |args: &[&str]| {
         let mut command = boards[0].command(&["-o", "json", "run"]);
-        docker.offer_to(command.args(words).current_dir(&folder));
+        docker.set_env(command.args(args).current_dir(&folder));
         command
     };
     let finish = |command| finish_within(command, "", hedgerow_testkit::TIMEOUT * 2);
@@ -185,10 +185,10 @@ fn docker_builds_the_project_of_the_current_folder() {
     );
 
     let mut images = Vec::new();
-    for (words, says) in [(&[][..], "hello one"), (&["."], ""), (&["--build"], "hello two")] {
-        let ran = finish(command(&[words, &["--keep", "volumes"]].concat())).json();
+    for (args, logged) in [(&[][..], "hello one"), (&["."], ""), (&["--build"], "hello two")] {
+        let ran = finish(command(&[args, &["--keep", "volumes"]].concat())).json();
         assert_eq!((&ran["state"], &ran["about"]), (&"running".into(), &"greets".into()), "{ran}");
-        until(says, || boards[0].text(&["logs", "hello"]).out.contains(says));
+        until(logged, || boards[0].text(&["logs", "hello"]).out.contains(logged));
         images.push(docker.run(&["images", "--quiet", "hello-web"]));
         fs::write(folder.join("app/note"), "two").unwrap();
     }
@@ -209,7 +209,7 @@ fn the_command_and_the_agent_follow_the_settings_for_registries() {
     let settings = fs::read_to_string(site.path("registry.yml")).unwrap();
     fs::write(site.path("nas.yml"), settings.replace("127.0.0.1", "192.0.2.2")).unwrap();
     site.spawn(1, "nas.log", &["docker-registry", "serve", "nas.yml"]);
-    site.sees(0, "curl -s --noproxy '*' http://192.0.2.2:5000/v2/", "{}");
+    site.poll(0, "curl -s --noproxy '*' http://192.0.2.2:5000/v2/", "{}");
     site.push_tools("");
     let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
@@ -232,7 +232,7 @@ fn the_command_and_the_agent_follow_the_settings_for_registries() {
     set(&line.replace("registries", "registry"));
     let message = site.run("compose.yaml").failure(1, "image");
     assert!(message.contains("hedgerow.toml") && message.contains("line 3"), "{message}");
-    // The agent runs on.
+    // The agent reads the changed settings without a restart.
     set(line);
     assert_eq!(site.run("compose.yaml").json()["state"], "running");
     site.boards[0].json(&["rm", "idle"]);

@@ -107,12 +107,12 @@ fn exit_codes(running: &Board) -> List {
     ];
     for (state, board, lines) in cases {
         for line in lines.split("; ") {
-            let (subject, ended) = (format!("({state}) {line}"), run(board, line));
-            list.add(&subject, &ended.code.unwrap().to_string());
-            let last = ended.err.lines().last().unwrap_or_default();
+            let (subject, outcome) = (format!("({state}) {line}"), run(board, line));
+            list.add(&subject, &outcome.code.unwrap().to_string());
+            let last = outcome.err.lines().last().unwrap_or_default();
             if let Ok(error) = serde_json::from_str::<Value>(last) {
                 assert!(
-                    error["exit"] == ended.code.unwrap() && error["message"].is_string(),
+                    error["exit"] == outcome.code.unwrap() && error["message"].is_string(),
                     "{error}"
                 );
                 list.add(&subject, error["code"].as_str().unwrap());

@@ -10,7 +10,7 @@ use crate::harness::program::HEDGEROW;
 use crate::set_aside::content;
 
 /// The service ends by itself, in case the test is killed.
-const GOES_ON: &str = r#"
+const KEEPS_RUNNING: &str = r#"
 name = "goes-on"
 command = ["/bin/sh", "-c", "for i in $(seq 1200); do echo $i >> state/log; sleep 0.1; done"]
 state = "state"
@@ -18,8 +18,8 @@ on_isolation = "keep-running"
 replicate = { every = "500ms" }
 "#;
 
-/// What a board knows of the service.
-fn it(board: &Board) -> Value {
+/// The service's row in `ps` on this board.
+fn ps_row(board: &Board) -> Value {
     board.ps()[0].clone()
 }
 
@@ -32,44 +32,44 @@ fn a_service_that_ran_in_isolation_stops_when_its_board_is_connected_again() {
     let Some(lan) = Lan::new(3) else { return };
     let mut boards: Vec<Board> = (0..3).map(|_| Board::new(HEDGEROW)).collect();
     boards[0].json(&["init", "home"]);
-    for (place, name) in ["pi-0", "pi-1", "pi-2"].into_iter().enumerate() {
-        if place > 0 {
-            boards[place].joins(&boards[0].ticket());
+    for (host, name) in ["pi-0", "pi-1", "pi-2"].into_iter().enumerate() {
+        if host > 0 {
+            boards[host].joins(&boards[0].ticket());
         }
-        lan.up(&mut boards[place], place, name, "sd");
+        lan.up(&mut boards[host], host, name, "sd");
     }
     let voters = |status: Value| status["master"]["voters"].as_array().map_or(0, Vec::len);
     until("three boards are voters", || boards.iter().all(|b| b.status().map_or(0, voters) == 3));
     let file = boards[0].home.join("goes-on.toml");
-    fs::write(&file, GOES_ON).unwrap();
+    fs::write(&file, KEEPS_RUNNING).unwrap();
     boards[0].json(&["run", file.to_str().unwrap()]);
     until("it is protected", || {
-        let it = it(&boards[0]);
-        it["state"] == "running" && it["ready"] == true
+        let row = ps_row(&boards[0]);
+        row["state"] == "running" && row["ready"] == true
     });
-    let before = it(&boards[0]);
-    let place = |name: &Value| name.as_str().unwrap()["pi-".len()..].parse::<usize>().unwrap();
-    let (alone, epoch) = (place(&before["active"]), before["epoch"].as_u64().unwrap());
+    let before = ps_row(&boards[0]);
+    let host = |name: &Value| name.as_str().unwrap()["pi-".len()..].parse::<usize>().unwrap();
+    let (alone, epoch) = (host(&before["active"]), before["epoch"].as_u64().unwrap());
     let other = (alone + 1) % 3;
     assert!(lan.plug(alone, false));
     until("another board runs the service", || {
-        let it = it(&boards[other]);
-        it["epoch"].as_u64() > Some(epoch) && it["state"] == "running"
+        let row = ps_row(&boards[other]);
+        row["epoch"].as_u64() > Some(epoch) && row["state"] == "running"
     });
     let length = log(&boards[alone]).len();
     until("the isolated service runs on", || log(&boards[alone]).len() > length + 50);
-    let begun = log(&boards[alone]).lines().filter(|line| *line == "1").count();
-    assert_eq!(begun, 1, "the service was not restarted");
+    let starts = log(&boards[alone]).lines().filter(|line| *line == "1").count();
+    assert_eq!(starts, 1, "the service was not restarted");
     assert_eq!(
-        it(&boards[alone])["epoch"],
+        ps_row(&boards[alone])["epoch"],
         before["epoch"],
         "this board cannot know a newer epoch"
     );
 
     assert!(lan.plug(alone, true));
     until("the isolated service has stopped", || {
-        let it = it(&boards[alone]);
-        it["epoch"].as_u64() > Some(epoch) && it["active"] != before["active"]
+        let row = ps_row(&boards[alone]);
+        row["epoch"].as_u64() > Some(epoch) && row["active"] != before["active"]
     });
     until("its board reports that the service ran twice", || {
         boards[alone].events().contains("split-ran")
@@ -77,7 +77,7 @@ fn a_service_that_ran_in_isolation_stops_when_its_board_is_connected_again() {
     let mut aside = None;
     until("the data of the isolated service is set aside", || {
         let items = boards[alone].json(&["prune", "--dry-run"])["items"].take();
-        aside = items.as_array().unwrap().iter().find(|it| it["reason"] == "split").cloned();
+        aside = items.as_array().unwrap().iter().find(|row| row["reason"] == "split").cloned();
         aside.is_some()
     });
     let written = content(aside.unwrap()["path"].as_str().unwrap().as_ref());

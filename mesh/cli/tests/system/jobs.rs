@@ -1,4 +1,4 @@
-//! Jobs: never twice for one due time, and each run that went wrong is reported.
+//! Scheduled jobs: a job never runs twice for one due time, and each failed run is reported.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +12,7 @@ use crate::harness::loopback::{mesh_of, own_network, save_image_with};
 use crate::harness::program::HEDGEROW;
 use crate::health::file;
 
-/// Notes each run outside, and in its state. A run hangs while the file `hang` is there.
+/// A job that records each run in the test's folder and in its state folder. A run hangs while the file `hang` exists.
 const TICK: &str = r#"
 name = "tick"
 command = ["sh", "-c", """
@@ -25,7 +25,7 @@ schedule = "* * * * * *"
 time_zone = "UTC"
 "#;
 
-/// Succeeds only if the file `good` is there.
+/// A job that succeeds only if the file `good` exists.
 const ONCE: &str = r#"
 name = "once"
 command = ["sh", "-c", """
@@ -59,7 +59,7 @@ impl Outside {
     }
 }
 
-fn seen(board: &Board, name: &str) -> Value {
+fn ps_row(board: &Board, name: &str) -> Value {
     let all = board.ps();
     all.as_array().unwrap().iter().find(|it| it["instance"] == name).cloned().unwrap_or_default()
 }
@@ -77,7 +77,7 @@ fn no_due_time_runs_twice_while_boards_die() {
     let ran = boards[0].json(&["run", &outside.file(&boards[0], TICK)]);
     assert!(ran["job"]["next"].is_u64(), "{ran}");
     until("it has run, and is protected", || {
-        let it = seen(&boards[0], "tick");
+        let it = ps_row(&boards[0], "tick");
         it["ready"] == true && it["job"]["last"]["outcome"] == "succeeded"
     });
 
@@ -92,12 +92,12 @@ fn no_due_time_runs_twice_while_boards_die() {
     });
     outside.set("hang", false);
     until("it runs again", || {
-        let it = seen(&boards[0], "tick");
+        let it = ps_row(&boards[0], "tick");
         it["job"]["last"]["outcome"] == "succeeded" && it["failing"] == false
     });
     assert!(boards[0].log().contains("missed"), "{}", boards[0].log());
 
-    let active = seen(&boards[0], "tick")["active"].clone();
+    let active = ps_row(&boards[0], "tick")["active"].clone();
     let active = boards.iter().find(|it| it.status().unwrap()["name"] == active).unwrap();
     let kept = fs::read_to_string(active.home.join("services/tick/state/runs")).unwrap();
     let succeeded = before[..before.len() - 1].join("\n");
@@ -113,7 +113,7 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     let path = outside.file(&board, ONCE);
     let message = board.ask(&["run", &path]).failure(1, "job-failed");
     assert!(message.contains("exit code 3"), "{message}");
-    let it = seen(&board, "once");
+    let it = ps_row(&board, "once");
     assert!(
         it["state"] == "idle" && it["failing"] == true && it["job"]["went_wrong"] == true,
         "{it}"
@@ -125,11 +125,11 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     let name = board.status().unwrap()["name"].as_str().unwrap().to_owned();
     kill(&mut board);
     board.up(&name);
-    until("it rests again", || seen(&board, "once")["state"] == "idle");
+    until("it rests again", || ps_row(&board, "once")["state"] == "idle");
     assert_eq!(board.json(&["run", &path])["failing"], false);
     assert_eq!(outside.runs(), ["1", "2"]);
-    for words in [&["exec", "once", "true"], &["cp", "once:x", "-"]] {
-        let message = board.text(&[&["-o", "json"], &words[..]].concat()).failure(1, "not-running");
+    for args in [&["exec", "once", "true"], &["cp", "once:x", "-"]] {
+        let message = board.text(&[&["-o", "json"], &args[..]].concat()).failure(1, "not-running");
         assert!(
             message.contains("between two runs") && message.contains("export once"),
             "{message}"
@@ -147,7 +147,7 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     start.wait().unwrap();
     outside.set("hang", false);
     board.up(&name);
-    until("the run is over", || seen(&board, "once")["job"]["last"]["turn"]["number"] == 3);
+    until("the run is over", || ps_row(&board, "once")["job"]["last"]["turn"]["number"] == 3);
     assert_eq!(outside.runs(), ["1", "2", "3"]);
     assert!(board.text(&["ps"]).prose().contains("last run"));
 
@@ -157,7 +157,7 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     assert!(message.contains("timed out"), "{message}");
 }
 
-/// Has a volume with one file.
+/// A service that has a volume with one file.
 const SHOP: &str = r#"
 name = "shop"
 image = "../tool.tar"
@@ -165,7 +165,7 @@ command = ["sh", "-c", "echo 42 > /data/answer; exec busybox sleep 1000"]
 volumes = ["db:/data"]
 "#;
 
-/// `helper` would run forever.
+/// A job that reads the volume of `shop`. The container `helper` never exits by itself.
 const DUMP: &str = r#"
 name: dump
 services:

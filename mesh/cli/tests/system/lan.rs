@@ -1,4 +1,4 @@
-//! Boards on a LAN: how they find each other, and which of their addresses they tell.
+//! Boards on a LAN: how they find each other, and which of their addresses they announce.
 
 use hedgerow_testkit::{Board, Lan, until};
 use rustix::process::Signal;
@@ -20,19 +20,19 @@ fn boards_on_one_lan_find_each_other_although_the_ticket_names_an_old_address() 
     let mut guest = Board::new(HEDGEROW);
     guest.joins(&ticket);
     lan.up(&mut guest, 1, "guest", "wan");
-    meet(&founder, &guest);
+    until_connected(&founder, &guest);
 }
 
 #[test]
 fn a_board_with_many_docker_networks_tells_the_address_that_others_can_reach() {
     let Some(lan) = Lan::new(2) else { return };
-    for place in 0..2 {
-        lan.ip(place, "route add default via 192.0.2.254 dev cable");
+    for host in 0..2 {
+        lan.ip(host, "route add default via 192.0.2.254 dev cable");
         // Docker's networks have the same addresses on every board.
         for nr in 0..10 {
-            lan.ip(place, &format!("link add br-{nr} type bridge"));
-            lan.ip(place, &format!("addr add 172.{}.0.1/16 dev br-{nr}", 17 + nr));
-            lan.ip(place, &format!("link set br-{nr} up"));
+            lan.ip(host, &format!("link add br-{nr} type bridge"));
+            lan.ip(host, &format!("addr add 172.{}.0.1/16 dev br-{nr}", 17 + nr));
+            lan.ip(host, &format!("link set br-{nr} up"));
         }
     }
     let mut founder = Board::new(HEDGEROW);
@@ -44,26 +44,26 @@ fn a_board_with_many_docker_networks_tells_the_address_that_others_can_reach() {
     let mut guest = Board::new(HEDGEROW);
     guest.joins(&founder.ticket());
     lan.up_with(&mut guest, 1, "guest", &["--no-mdns"]);
-    meet(&founder, &guest);
+    until_connected(&founder, &guest);
 }
 
 #[test]
 fn boards_meet_on_a_lan_with_ipv6_only_and_on_one_without_ipv6() {
     let Some(lan) = Lan::new(4) else { return };
-    for place in 0..2 {
-        lan.ip(place, "addr flush dev cable");
-        lan.ip(place, &format!("addr add fd00::{}/64 dev cable nodad", place + 1));
+    for host in 0..2 {
+        lan.ip(host, "addr flush dev cable");
+        lan.ip(host, &format!("addr add fd00::{}/64 dev cable nodad", host + 1));
     }
-    for place in 2..4 {
-        lan.shell(place, "echo 1 > /proc/sys/net/ipv6/conf/all/disable_ipv6");
+    for host in 2..4 {
+        lan.shell(host, "echo 1 > /proc/sys/net/ipv6/conf/all/disable_ipv6");
     }
-    for place in [0, 2] {
+    for host in [0, 2] {
         let (mut founder, mut guest) = (Board::new(HEDGEROW), Board::new(HEDGEROW));
         founder.json(&["init", "home"]);
-        lan.up_with(&mut founder, place, "founder", &["--no-mdns"]);
+        lan.up_with(&mut founder, host, "founder", &["--no-mdns"]);
         guest.joins(&founder.ticket());
-        lan.up_with(&mut guest, place + 1, "guest", &["--no-mdns"]);
-        meet(&founder, &guest);
+        lan.up_with(&mut guest, host + 1, "guest", &["--no-mdns"]);
+        until_connected(&founder, &guest);
         for board in [&founder, &guest] {
             // A stall comes from the load of this computer, not from its network.
             let is_fault = |line: &str| line.contains("WARN") && !line.contains("stalled");
@@ -72,7 +72,7 @@ fn boards_meet_on_a_lan_with_ipv6_only_and_on_one_without_ipv6() {
     }
 }
 
-fn meet(founder: &Board, guest: &Board) {
+fn until_connected(founder: &Board, guest: &Board) {
     until("both see both", || {
         [founder, guest].iter().all(|b| b.status().is_some_and(|status| status["up"] == 2))
     });

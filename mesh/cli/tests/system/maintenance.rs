@@ -1,4 +1,4 @@
-//! The maintenance commands on three boards: an older state, a drained board, a lost majority.
+//! The maintenance commands on three boards: restoring older data, draining a board, and recovering from a lost quorum.
 
 use std::fs;
 use std::process::Command;
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
 
-/// Counts from 1 at every start, one line at a time, so its state shows each start.
+/// A service that appends the numbers from 1 to a file at every start, so the file shows each start.
 const COUNTS: &str = r#"
 name = "counts"
 command = ["/bin/sh", "-c", "i=0; while :; do i=$((i+1)); echo $i >> state/log; sleep 0.05; done"]
@@ -47,17 +47,17 @@ fn voter_count(board: &Board) -> usize {
     status["master"]["voters"].as_array().map_or(0, Vec::len)
 }
 
-fn counts(founder: &Board) -> Value {
+fn ps_row(founder: &Board) -> Value {
     founder.ps()[0].clone()
 }
 
-/// The board that runs the service, when a standby could take over.
+/// Waits until the service runs in an epoch after `past`, and has a ready standby. Returns the active board.
 fn wait_until_protected(boards: &[Board], past: u64) -> &Board {
     until("it runs, and is protected", || {
-        let it = counts(&boards[0]);
+        let it = ps_row(&boards[0]);
         it["epoch"].as_u64() > Some(past) && it["state"] == "running" && it["ready"] == true
     });
-    let active = counts(&boards[0])["active"].as_str().unwrap().to_owned();
+    let active = ps_row(&boards[0])["active"].as_str().unwrap().to_owned();
     let at: usize = active.strip_prefix("pi-").unwrap().parse().unwrap();
     &boards[at]
 }
@@ -68,7 +68,7 @@ fn lines(board: &Board) -> Vec<u64> {
     text.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-/// The state that was made by `checkpoint`.
+/// The stored state that the command `checkpoint` has pinned.
 fn manual_checkpoint(board: &Board) -> Option<Value> {
     let states = board.states("counts")["states"].clone();
     states.as_array()?.iter().find(|state| state["pinned"] == true).cloned()
@@ -82,7 +82,7 @@ fn an_older_state_is_restored_a_board_is_drained_and_a_lost_majority_is_replaced
     boards[0].json(&["run", file.to_str().unwrap()]);
 
     let active = wait_until_protected(&boards, 0);
-    let before = counts(&boards[0])["epoch"].as_u64().unwrap();
+    let before = ps_row(&boards[0])["epoch"].as_u64().unwrap();
     until("it has counted", || lines(active).len() > 5);
     boards[0].json(&["checkpoint", "counts"]);
     until("the state made by hand is there", || manual_checkpoint(&boards[0]).is_some());
@@ -104,11 +104,11 @@ fn an_older_state_is_restored_a_board_is_drained_and_a_lost_majority_is_replaced
         "the service started from {again} lines, and {counted} had been written"
     );
 
-    let (drained, epoch) = (counts(&boards[0]), counts(&boards[0])["epoch"].as_u64().unwrap());
+    let (drained, epoch) = (ps_row(&boards[0]), ps_row(&boards[0])["epoch"].as_u64().unwrap());
     let drained = drained["active"].as_str().unwrap();
     boards[0].json(&["drain", drained]);
     wait_until_protected(&boards, epoch);
-    assert_ne!(counts(&boards[0])["active"], drained);
+    assert_ne!(ps_row(&boards[0])["active"], drained);
     boards[0].json(&["undrain", drained]);
     assert!(lines(wait_until_protected(&boards, epoch)).len() > again, "a move loses nothing");
 
@@ -144,7 +144,8 @@ fn a_service_goes_back_to_a_time_and_its_states_get_into_archives() {
     let state = manual_checkpoint(&boards[0]).unwrap();
     let (name, at) = (state["state"].as_str().unwrap(), state["at"].as_i64().unwrap());
 
-    // Any board can say who has which states. Without a key, only a board with a copy can export one.
+    // Any board can list which board has which states. Without an operator's key, only a board with a copy can export a
+    // state.
     let archive = boards[0].home.join("counts.tar");
     let file = archive.to_str().unwrap();
     let unpacked = || {
@@ -171,7 +172,7 @@ fn a_service_goes_back_to_a_time_and_its_states_get_into_archives() {
         assert!(message.contains("run this command on one of them"), "{message}");
     }
 
-    let epoch = counts(&boards[0])["epoch"].as_u64().unwrap();
+    let epoch = ps_row(&boards[0])["epoch"].as_u64().unwrap();
     let time = jiff::Timestamp::from_second(at).unwrap().to_string();
     let restored = boards[0].json(&["restore", "counts", "--at", &time]);
     assert!(restored["at"].as_i64() <= Some(at), "{restored}");
@@ -182,7 +183,7 @@ fn a_service_goes_back_to_a_time_and_its_states_get_into_archives() {
     let again = lines(active).iter().rposition(|line| *line == 1).unwrap();
     assert!(again <= made + 60, "it went back to {again} lines");
 
-    // The store can be read while no board runs.
+    // `export` also works while the board's agent is stopped.
     let at = boards.iter().position(|board| board.home == active.home).unwrap();
     boards[at].signal(Signal::TERM);
     boards[at].ends();
@@ -197,17 +198,17 @@ fn a_standby_with_a_full_disk_is_replaced_and_a_removed_service_leaves_no_trace(
     fs::write(&file, COUNTS.replace("60s", "200ms")).unwrap();
     boards[0].json(&["run", file.to_str().unwrap()]);
     let active = wait_until_protected(&boards, 0);
-    let standby = || counts(&boards[0])["standby"].as_str().unwrap().to_owned();
+    let standby = || ps_row(&boards[0])["standby"].as_str().unwrap().to_owned();
     let full = standby();
 
     let at: usize = full.strip_prefix("pi-").unwrap().parse().unwrap();
     let pid = Pid::from_child(boards[at].daemon.as_ref().unwrap());
     let bytes = Some(256 * 1024);
     prlimit(Some(pid), Resource::Fsize, Rlimit { current: bytes, maximum: bytes }).unwrap();
-    let noise: Vec<u8> = (0_u32..1 << 17).flat_map(|n| n.wrapping_pow(7).to_le_bytes()).collect();
-    fs::write(active.home.join("services/counts/state/noise"), noise).unwrap();
+    let random: Vec<u8> = (0_u32..1 << 17).flat_map(|n| n.wrapping_pow(7).to_le_bytes()).collect();
+    fs::write(active.home.join("services/counts/state/noise"), random).unwrap();
     until("another board stands by", || {
-        let it = counts(&boards[0]);
+        let it = ps_row(&boards[0]);
         it["standby"] != full.as_str() && it["ready"] == true && it["fill"].is_null()
     });
     let past = active.events();
@@ -230,14 +231,14 @@ fn a_standby_with_a_full_disk_is_replaced_and_a_removed_service_leaves_no_trace(
     let starts = |board: &Board| lines(board).iter().filter(|line| **line == 1).count();
     assert_eq!(starts(again), 1, "the same order again changes nothing");
 
-    let leaver = counts(&boards[0])["active"].clone();
+    let leaver = ps_row(&boards[0])["active"].clone();
     again.json(&["leave"]);
     let stays = boards.iter().find(|board| board.home != again.home).unwrap();
     until("another board runs it", || {
-        let it = counts(stays);
+        let it = ps_row(stays);
         it["state"] == "running" && it["active"] != leaver
     });
-    let at: usize = counts(stays)["active"].as_str().unwrap()["pi-".len()..].parse().unwrap();
+    let at: usize = ps_row(stays)["active"].as_str().unwrap()["pi-".len()..].parse().unwrap();
     let (left, kept) = (lines(again), lines(&boards[at]));
     assert!(kept.starts_with(&left), "the service moved with its last line: {left:?} {kept:?}");
 }

@@ -1,4 +1,4 @@
-//! Planned moves keep what a service writes only when it is told to end.
+//! A planned move keeps the data that a service writes only when it gets its stop signal.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use crate::harness::program::HEDGEROW;
 use crate::health::{file, service};
 
-/// Adds `+` to its state when it starts, and `s` when it gets its stop signal.
+/// A service that appends `+` to a state file when it starts, and `s` when it gets its stop signal.
 fn saver(keys: &str) -> String {
     let script =
         "trap 'printf s >> state/log; exit' TERM; printf + >> state/log; sleep 1000 & wait";
@@ -54,7 +54,7 @@ fn each_planned_move_lets_the_service_save_first() {
     guest.signal(Signal::POWER);
     assert_eq!(guest.ends(), Some(0));
     until("the founder has all", || log(&founder) == "+s++s+s+s+");
-    // Without a standby, the service is stopped in peace.
+    // Without a standby, the service is stopped gracefully.
     founder.signal(Signal::POWER);
     assert_eq!((founder.ends(), &*log(&founder)), (Some(0), "+s++s+s+s+s"));
 }

@@ -1,4 +1,4 @@
-//! Boards behind real NATs, in the lab. No packet leaves its namespaces.
+//! Boards behind real NATs, in the network namespaces of `hedgerow_lab`. No packet leaves the namespaces.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream, UdpSocket};
@@ -16,7 +16,7 @@ fn host(lab: &Lab, nat: Nat, name: &str) -> Host {
     lab.site(nat, Link::WAN).unwrap().host(name).unwrap()
 }
 
-fn found(lab: &Lab) -> Board {
+fn start_hub(lab: &Lab) -> Board {
     let program = Path::new(env!("CARGO_BIN_EXE_hedgerow"));
     Board::found(program, host(lab, Nat::Public, "hub"), &[]).unwrap()
 }
@@ -27,12 +27,12 @@ fn wait(board: &Board, what: &str, condition: impl FnMut() -> bool) {
 }
 
 #[track_caller]
-fn has_path(from: &Board, to: &str, path: &str) {
+fn until_path(from: &Board, to: &str, path: &str) {
     wait(from, &format!("{to}: {path}"), || from.ping(to, 1).is_ok_and(|it| it.path == path));
 }
 
 #[track_caller]
-fn says(board: &Board, command: &[&str], part: &str) {
+fn until_output(board: &Board, command: &[&str], part: &str) {
     wait(board, part, || {
         let text = String::from_utf8(board.command(command).output().unwrap().stdout).unwrap();
         text.split_whitespace().collect::<Vec<_>>().join(" ").contains(part)
@@ -58,31 +58,31 @@ fn exchange(board: &Board, address: &str, bytes: &[u8]) -> Option<Vec<u8>> {
 #[test]
 fn boards_behind_nats_find_their_paths_and_outlive_their_relay() {
     let Some(lab) = Lab::or_skip() else { return };
-    let mut hub = found(&lab);
+    let mut hub = start_hub(&lab);
     let barn = hub.invite(host(&lab, Nat::PortChanging, "barn"), &[]).unwrap();
     let mut car = hub.invite(host(&lab, Nat::Symmetric, "car"), &[]).unwrap();
-    has_path(&barn, "hub", "direct");
-    has_path(&barn, "car", "relay via hub");
-    says(&barn, &["status", "-v"], "relay via hub");
+    until_path(&barn, "hub", "direct");
+    until_path(&barn, "car", "relay via hub");
+    until_output(&barn, &["status", "-v"], "relay via hub");
 
     let mut spare = hub.invite(host(&lab, Nat::Public, "spare"), &[]).unwrap();
-    says(&barn, &["why", "car"], "the NAT of car uses another port for each peer");
-    has_path(&barn, "spare", "direct");
+    until_output(&barn, &["why", "car"], "the NAT of car uses another port for each peer");
+    until_path(&barn, "spare", "direct");
     hub.power_off().unwrap();
-    has_path(&barn, "car", "relay via spare");
+    until_path(&barn, "car", "relay via spare");
 
     car.host.move_to(&lab.site(Nat::Double, Link::WAN).unwrap()).unwrap();
-    has_path(&barn, "car", "punched");
+    until_path(&barn, "car", "punched");
     car.host.site().forget_mappings().unwrap();
     car.sleep(Duration::from_secs(3)).unwrap();
     wait(&barn, "car answers again", || barn.ping("car", 1).is_ok());
     car.host.move_to(barn.host.site()).unwrap();
-    has_path(&barn, "car", "lan");
+    until_path(&barn, "car", "lan");
     let unknown = barn.ping("bus", 1).unwrap_err().to_string();
     assert!(unknown.contains("no board is called"), "{unknown}");
 
     spare.power_off().unwrap();
-    says(&barn, &["status"], "this board has no relay");
+    until_output(&barn, &["status"], "this board has no relay");
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn boards_find_their_relay_by_its_name_after_its_address_has_changed() {
         Board::found(program, first, &["--announce", "hub.test", "--label", "runs=yes"]).unwrap();
     let [barn, car] =
         ["barn", "car"].map(|name| hub.invite(host(Nat::Symmetric, name), &[]).unwrap());
-    has_path(&barn, "car", "relay via hub");
+    until_path(&barn, "car", "relay via hub");
     let (file, echo) = (lab.folder().join("echo.toml"), lab.folder().join("echo.py"));
     std::fs::write(&echo, include_str!("nat/echo.py")).unwrap();
     let service = format!(
@@ -116,14 +116,14 @@ fn boards_find_their_relay_by_its_name_after_its_address_has_changed() {
     std::fs::write(&file, service).unwrap();
     wait(&hub, "the service runs", || hub.json(&["run", file.to_str().unwrap()]).is_ok());
 
-    // The hub has no address of a board behind a NAT, so only the name can lead them back.
+    // The hub cannot dial a board behind a NAT, so the boards can reconnect only through the hub's DNS name.
     hub.host.move_to(&lab.site(Nat::Public, Link::WAN).unwrap()).unwrap();
     let old = std::fs::read_to_string(&hosts).unwrap();
     wait(&barn, "the hub is lost", || barn.ping("hub", 1).is_err());
     point_at(&hub.host);
     assert_ne!(old, std::fs::read_to_string(&hosts).unwrap());
-    has_path(&barn, "hub", "direct");
-    has_path(&car, "barn", "relay via hub");
+    until_path(&barn, "hub", "direct");
+    until_path(&car, "barn", "relay via hub");
     for board in [&hub, &car] {
         wait(board, "the published port", || {
             exchange(board, PUBLISHED, b"hello").is_some_and(|it| it == b"hello")
@@ -134,10 +134,10 @@ fn boards_find_their_relay_by_its_name_after_its_address_has_changed() {
 #[test]
 fn clients_reach_a_service_through_a_relay() {
     let Some(lab) = Lab::or_skip() else { return };
-    let hub = found(&lab);
+    let hub = start_hub(&lab);
     let _barn = hub.invite(host(&lab, Nat::Symmetric, "barn"), &["--label", "runs=yes"]).unwrap();
     let car = hub.invite(host(&lab, Nat::Symmetric, "car"), &[]).unwrap();
-    has_path(&car, "barn", "relay via hub");
+    until_path(&car, "barn", "relay via hub");
     let (file, program) = (lab.folder().join("echo.toml"), lab.folder().join("echo.py"));
     std::fs::write(&program, include_str!("nat/echo.py")).unwrap();
     let service = format!(
@@ -161,7 +161,8 @@ fn clients_reach_a_service_through_a_relay() {
         socket.recv(&mut answer).is_ok_and(|length| answer[..length] == large[..3000])
     });
 
-    // Like DNS clients, each one has a port of its own. They are more than a tunnel holds, and none may wait for a timeout.
+    // Like DNS clients, each client has a port of its own. There are more clients than a tunnel holds, but no client
+    // may have to wait for a timeout.
     let bind = || (0..320).map(|_| Ok(UdpSocket::bind("127.0.0.1:0")?)).collect();
     let clients: Vec<UdpSocket> = car.host.within(bind).unwrap();
     for batch in clients.chunks(32) {
@@ -188,7 +189,8 @@ fn clients_reach_a_service_through_a_relay() {
 #[test]
 fn a_router_with_upnp_makes_a_board_reachable() {
     const DAEMON: &str = "/usr/sbin/miniupnpd";
-    // The daemon refuses to work with a test address. It only reports `ext_ip`, and no board asks for that.
+    // miniupnpd refuses an address from a range for tests. miniupnpd only reports `ext_ip`, and no board asks for that
+    // address.
     const CONFIG: &str = "ext_ifname=wan\nlistening_ip=lan\next_ip=11.0.0.1\nipv6_disable=yes\n\
         enable_upnp=yes\nsecure_mode=yes\nuuid=00000000-0000-4000-8000-000000000001\n\
         upnp_table_name=upnp\nupnp_nat_table_name=upnp\nupnp_forward_chain=through\n\
@@ -205,12 +207,12 @@ fn a_router_with_upnp_makes_a_board_reachable() {
     let mut daemon = site.router_command(DAEMON);
     let mut daemon = daemon.arg("-d").arg("-f").arg(config).stderr(Stdio::null()).spawn().unwrap();
 
-    let hub = found(&lab);
+    let hub = start_hub(&lab);
     let barn = hub.invite(site.host("barn").unwrap(), &[]).unwrap();
     let car = hub.invite(host(&lab, Nat::Symmetric, "car"), &[]).unwrap();
-    has_path(&car, "barn", "direct");
-    says(&barn, &["why", "barn"], "UPnP: the router forwards port 4711");
-    says(&car, &["why", "car"], "UPnP on this board: no router answers");
+    until_path(&car, "barn", "direct");
+    until_output(&barn, &["why", "barn"], "UPnP: the router forwards port 4711");
+    until_output(&car, &["why", "car"], "UPnP on this board: no router answers");
     assert!(!barn.log().contains("panicked"), "{}", barn.log());
     drop((barn, site));
     daemon.wait().unwrap();
@@ -223,15 +225,15 @@ fn a_router_that_takes_no_lease_time_forwards_the_port_until_the_board_stops() {
     let mut router = site.router_command("python3");
     router.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/nat/permanent_router.py"));
     let mut router = router.stdout(std::fs::File::create(&log).unwrap()).spawn().unwrap();
-    let heard = || std::fs::read_to_string(&log).unwrap();
+    let logged = || std::fs::read_to_string(&log).unwrap();
 
-    let hub = found(&lab);
-    wait(&hub, "the router listens", || !heard().is_empty());
+    let hub = start_hub(&lab);
+    wait(&hub, "the router listens", || !logged().is_empty());
     let barn = hub.invite(site.host("barn").unwrap(), &[]).unwrap();
-    says(&barn, &["why", "barn"], "the router forwards port 4711");
+    until_output(&barn, &["why", "barn"], "the router forwards port 4711");
     barn.json(&["leave"]).unwrap();
-    wait(&barn, "the ports are closed", || heard().contains("delete TCP"));
-    assert_eq!(heard(), "listens\nadd UDP 4711\nadd TCP 4711\ndelete UDP 4711\ndelete TCP 4711\n");
+    wait(&barn, "the ports are closed", || logged().contains("delete TCP"));
+    assert_eq!(logged(), "listens\nadd UDP 4711\nadd TCP 4711\ndelete UDP 4711\ndelete TCP 4711\n");
     drop((barn, site));
     router.wait().unwrap();
 }

@@ -34,9 +34,9 @@ x-names: &names
 fn site() -> Option<Site> {
     let mut site = Site::new("dnsmasq python3")?;
     site.push_tools("dnsmasq");
-    // wg-quick does this, and new namespaces inherit it.
-    (0..3).for_each(|place| {
-        drop(site.lan.shell(place, "echo 1 >/proc/sys/net/ipv4/conf/all/src_valid_mark"))
+    // wg-quick enables this setting, and new namespaces inherit it.
+    (0..3).for_each(|host| {
+        drop(site.lan.shell(host, "echo 1 >/proc/sys/net/ipv4/conf/all/src_valid_mark"))
     });
     site.start("sd");
     Some(site)
@@ -48,8 +48,8 @@ fn run(site: &Site, name: &str, text: &str) {
     site.run(name).json();
 }
 
-fn output(site: &Site, place: usize, line: &str) -> String {
-    String::from_utf8_lossy(&site.lan.output(place, line).stdout).trim().to_owned()
+fn output(site: &Site, host: usize, line: &str) -> String {
+    String::from_utf8_lossy(&site.lan.output(host, line).stdout).trim().to_owned()
 }
 
 /// The command line that runs a command in the container behind this port of the first board.
@@ -62,7 +62,7 @@ fn service(board: &Board, name: &str) -> Value {
     all.as_array().unwrap().iter().find(|it| it["instance"] == name).cloned().unwrap_or_default()
 }
 
-fn place_of(service: &Value, role: &str) -> usize {
+fn host_of(service: &Value, role: &str) -> usize {
     service[role].as_str().unwrap()["pi-".len()..].parse().unwrap()
 }
 
@@ -95,23 +95,23 @@ fn services_in_one_network_reach_each_other_also_after_a_takeover_and_others_do_
     let (proxy, outsider) =
         (|command: &str| inside(8080, command), |command: &str| inside(8081, command));
     let fails = |target: &str| format!("busybox timeout 1 wget -qO- {target} || echo refused");
-    site.sees(PHONE, &proxy("wget -qO- store"), "app");
-    site.sees(PHONE, &proxy("busybox nslookup -type=a nas.test dns"), "192.0.2.9");
+    site.poll(PHONE, &proxy("wget -qO- store"), "app");
+    site.poll(PHONE, &proxy("busybox nslookup -type=a nas.test dns"), "192.0.2.9");
     let at_app =
         |command: &str| proxy(&format!(r#"wget -qO- --post-data "{command}" app/cgi-bin/sh"#));
     assert_eq!(output(&site, PHONE, &at_app("wget -qO- db 10.77.0.9")), "db\ndb");
     let caller = output(&site, PHONE, &proxy("wget -qO- app/cgi-bin/who"));
-    site.sees(PHONE, &at_app(&format!("busybox nslookup {caller}")), "proxy-proxy-1.front");
-    let stand_in = output(&site, PHONE, &at_app("wget -qO- proxy/cgi-bin/who"));
+    site.poll(PHONE, &at_app(&format!("busybox nslookup {caller}")), "proxy-proxy-1.front");
+    let virtual_ip = output(&site, PHONE, &at_app("wget -qO- proxy/cgi-bin/who"));
 
     // The same command succeeds where the route is open.
-    site.sees(PHONE, &proxy(&fails("store")), "app");
+    site.poll(PHONE, &proxy(&fails("store")), "app");
     for line in [
         proxy(&fails("db")),
         proxy(&fails("10.77.0.9")),
         proxy(&fails("outsider")),
         outsider(&fails("app")),
-        outsider(&fails(&stand_in)),
+        outsider(&fails(&virtual_ip)),
     ] {
         assert!(output(&site, PHONE, &line).ends_with("refused"), "{line}");
     }
@@ -123,12 +123,12 @@ fn services_in_one_network_reach_each_other_also_after_a_takeover_and_others_do_
     site.boards[0].signal(Signal::KILL);
     site.boards[0].ends();
     site.lan.up(&mut site.boards[0], 0, "pi-0", "sd");
-    site.sees(PHONE, &proxy("wget -qO- app"), "app");
+    site.poll(PHONE, &proxy("wget -qO- app"), "app");
 
     // A proxy such as nginx keeps the address that it has found at its start.
     until("the shop is protected", || service(&site.boards[0], "shop")["ready"] == true);
-    site.crash(place_of(&service(&site.boards[0], "shop"), "active"));
-    site.sees(PHONE, &proxy(&format!("wget -qO- {stand_in}")), "app");
+    site.crash(host_of(&service(&site.boards[0], "shop"), "active"));
+    site.poll(PHONE, &proxy(&format!("wget -qO- {virtual_ip}")), "app");
 }
 
 const PORTS: &str = r#"
@@ -139,7 +139,7 @@ services:
   dns: {<<: *names, ports: ["53:53/udp"]}
 volumes: {data: }
 "#;
-/// Answers with the address of its client, or with the one in a PROXY header.
+/// A server that answers with the address of its client, or with the address in a PROXY header.
 const WHO: &str = r#"
 import os, select, socket
 names = {socket.create_server(("", int(os.environ["PORT_" + it]))): it for it in ["PLAIN", "NEAR", "PROXIED"]}
@@ -167,27 +167,27 @@ fn a_port_answers_where_its_file_says_and_a_service_sees_who_calls() {
         &format!("name = 'who'\ncommand = ['/usr/bin/python3', '-c', '''{WHO}''']\n{ports}"),
     );
     until("it is protected", || service(&site.boards[0], "ports")["ready"] == true);
-    let (seen, phone) = (service(&site.boards[0], "ports"), address(PHONE));
-    let own = [place_of(&seen, "active"), place_of(&seen, "standby")];
-    let home_of_who = address(place_of(&service(&site.boards[0], "who"), "active"));
-    let get = |place, at: String| output(&site, place, &format!("curl -s -m 5 http://{at}"));
-    for place in 0..3 {
-        let board = address(place);
-        site.sees(PHONE, &format!("curl -s -m 5 http://{board}:8080/cgi-bin/who"), &phone);
-        site.sees(PHONE, &format!("busybox nslookup -type=a nas.test {board}"), "192.0.2.9");
-        let open = output(&site, place, "ss -Hltn");
+    let (row, phone) = (service(&site.boards[0], "ports"), address(PHONE));
+    let own = [host_of(&row, "active"), host_of(&row, "standby")];
+    let home_of_who = address(host_of(&service(&site.boards[0], "who"), "active"));
+    let get = |host, at: String| output(&site, host, &format!("curl -s -m 5 http://{at}"));
+    for host in 0..3 {
+        let board = address(host);
+        site.poll(PHONE, &format!("curl -s -m 5 http://{board}:8080/cgi-bin/who"), &phone);
+        site.poll(PHONE, &format!("busybox nslookup -type=a nas.test {board}"), "192.0.2.9");
+        let open = output(&site, host, "ss -Hltn");
         assert!(
-            !open.contains(":53 ") && !output(&site, place, "ss -Hlun").contains(":8080 "),
+            !open.contains(":53 ") && !output(&site, host, "ss -Hlun").contains(":8080 "),
             "{open}"
         );
         assert_eq!(
-            get(place, "127.0.0.1:8082".into()),
-            if own.contains(&place) { "private" } else { "" }
+            get(host, "127.0.0.1:8082".into()),
+            if own.contains(&host) { "private" } else { "" }
         );
         assert_eq!(get(PHONE, format!("{board}:8081")) + &get(PHONE, format!("{board}:8082")), "");
-        assert_eq!(get(PHONE, format!("{board}:8083")), if place == 1 { "private" } else { "" });
+        assert_eq!(get(PHONE, format!("{board}:8083")), if host == 1 { "private" } else { "" });
         for (port, client) in [(7001, &*home_of_who), (7002, "127.0.0.1"), (7003, &phone)] {
-            site.sees(PHONE, &format!("busybox nc {board} {port} </dev/null"), client);
+            site.poll(PHONE, &format!("busybox nc {board} {port} </dev/null"), client);
         }
     }
     let log = site.boards[own[0]].text(&["logs", "ports"]).out;
@@ -199,7 +199,8 @@ fn a_port_answers_where_its_file_says_and_a_service_sees_who_calls() {
     assert!(log.contains(&format!("nas.test from {phone}")), "{log}");
 }
 
-/// Two boards are no voters, and get the orders of their neighbours only by asking.
+/// The services run on the two boards that are not voters. Such a board must request the orders of the other services
+/// in a network.
 #[test]
 fn a_process_uses_a_port_of_another_one_in_its_network() {
     let Some(_network) = own_network() else { return };
@@ -219,9 +220,9 @@ fn a_process_uses_a_port_of_another_one_in_its_network() {
             &format!("node.hostname=={board}"),
         ]);
     };
-    let send_json = "command = ['sh', '-c', 'echo at $ECHO_7; exec sleep 600']\nuses = ['echo:7']";
-    run("user", &others[0], &format!("{send_json}\nnetworks = ['back']"));
-    run("outsider", &others[0], &format!("{send_json}\nnetworks = ['front']"));
+    let client = "command = ['sh', '-c', 'echo at $ECHO_7; exec sleep 600']\nuses = ['echo:7']";
+    run("user", &others[0], &format!("{client}\nnetworks = ['back']"));
+    run("outsider", &others[0], &format!("{client}\nnetworks = ['front']"));
     let echo = "command = ['busybox', 'nc', '-ll', '-p', '7', '-e', 'cat']\nport = [{ name = 'echo', port = 7 }]";
     run("echo", &others[1], &format!("{echo}\nnetworks = ['back']"));
     let home: usize = others[0]["pi-".len()..].parse().unwrap();

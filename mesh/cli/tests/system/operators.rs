@@ -11,12 +11,12 @@ use hedgerow_testkit::{Board, until};
 
 use crate::harness::program::HEDGEROW;
 
-/// Checks that orders from this board count. The service does not exist, so nothing happens.
-fn orders(board: &Board) {
+/// Checks that the mesh accepts orders from this board. The service does not exist, so nothing happens.
+fn assert_authorized(board: &Board) {
     board.ask(&["stop", "shop"]).failure(4, "not-found");
 }
 
-fn is_refused(board: &Board) {
+fn assert_refused(board: &Board) {
     let message = board.ask(&["stop", "shop"]).failure(1, "refused");
     assert!(message.contains("the operator was revoked: remove operator.key"), "{message}");
 }
@@ -30,19 +30,19 @@ fn a_revoked_operator_gives_no_orders_until_it_has_a_new_key() {
     second.joins(ticket["ticket"].as_str().unwrap());
     second.up("second");
     until("both are there", || founder.status().unwrap()["up"] == 2);
-    orders(&second);
+    assert_authorized(&second);
     founder.json(&["ticket", "revoke", ticket["id"].as_str().unwrap()]);
-    is_refused(&second);
-    orders(&founder);
+    assert_refused(&second);
+    assert_authorized(&founder);
 
     let key = Home::at(&founder.home).key(KeyFile::Operator).unwrap().public().to_string();
     founder.ask(&["ticket", "revoke", "--operator", &key[..9]]).failure(4, "not-found");
     founder.json(&["ticket", "revoke", "--operator", &key]);
-    is_refused(&founder);
+    assert_refused(&founder);
     for file in ["operator.key", "operator.credential"] {
         fs::remove_file(founder.home.join(file)).unwrap();
     }
-    orders(&founder);
+    assert_authorized(&founder);
 }
 
 #[test]

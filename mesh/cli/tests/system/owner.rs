@@ -1,4 +1,4 @@
-//! Services that run as another user than their board. That user has another number on each board.
+//! Services that run as another user than the board's agent. That user has a different uid on each board.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -13,21 +13,21 @@ use serde_json::json;
 
 use crate::harness::program::{HEDGEROW, hedgerow};
 
-/// Whether this process may do what the tests need. If not, it says so.
-fn is_able() -> bool {
+/// Whether this process has the privileges that the tests need. Skips the test if not.
+fn can_run() -> bool {
     if !geteuid().is_root() {
         skip("only root can start services as other users");
         return false;
     }
     let works = Command::new("unshare").args(["--mount", "true"]).output();
-    if !works.is_ok_and(|ended| ended.status.success()) {
+    if !works.is_ok_and(|outcome| outcome.status.success()) {
         skip("`unshare` cannot make a mount namespace");
         return false;
     }
     true
 }
 
-/// Starts a board on which the user `sensor` has this number, or does not exist.
+/// Starts a board on which the user `sensor` has `number` as its uid, or does not exist.
 fn up(board: &mut Board, name: &str, number: Option<u32>) {
     for (file, line) in [("passwd", ":/srv/sensor:/bin/sh"), ("group", "")] {
         let own = PathBuf::from("/etc").join(file);
@@ -53,7 +53,7 @@ fn up(board: &mut Board, name: &str, number: Option<u32>) {
     board.up_as(command);
 }
 
-/// Two boards. On the second one, the user `sensor` has this number.
+/// Two boards. On the second board, the user `sensor` has `number` as its uid.
 fn boards(number: Option<u32>) -> [Board; 2] {
     let (mut founder, mut guest) = (Board::new(HEDGEROW), Board::new(HEDGEROW));
     founder.json(&["init", "home"]);
@@ -81,7 +81,7 @@ fn http(port: u16, request: &str) -> Option<String> {
 
 #[test]
 fn a_service_and_its_files_belong_to_its_user_on_each_board() {
-    if !is_able() {
+    if !can_run() {
         return;
     }
     let dir = temp_dir();
@@ -140,7 +140,7 @@ fn a_service_and_its_files_belong_to_its_user_on_each_board() {
 
 #[test]
 fn a_board_without_the_user_says_so_before_it_is_needed() {
-    if !is_able() {
+    if !can_run() {
         return;
     }
     let [founder, guest] = boards(None);
@@ -152,8 +152,8 @@ fn a_board_without_the_user_says_so_before_it_is_needed() {
         guest.json(&["why", "till"])["findings"].to_string().contains("no user `sensor`")
     });
     until("the other one runs it", || {
-        let seen = &founder.ps()[0];
-        seen["active"] == "sensor-1" && seen["state"] == "running"
+        let row = &founder.ps()[0];
+        row["active"] == "sensor-1" && row["state"] == "running"
     });
     let file = founder.home.join("service.toml");
     fs::write(&file, "name = \"other\"\nuser = \"nobody-here\"\ncommand = [\"sleep\", \"1000\"]\n")
@@ -163,10 +163,10 @@ fn a_board_without_the_user_says_so_before_it_is_needed() {
     assert!(ran.out.contains("no user `nobody-here`"), "{ran:?}");
 }
 
-/// Mosquitto does this, and reports the error in its own log only.
+/// Mosquitto changes its user in this way, and reports the write error only in its own log.
 #[test]
 fn a_service_that_changes_its_user_itself_and_cannot_write_is_reported() {
-    if !is_able() {
+    if !can_run() {
         return;
     }
     let founder = Board::founder(HEDGEROW);
@@ -184,10 +184,10 @@ fn a_service_that_changes_its_user_itself_and_cannot_write_is_reported() {
     until("it is right", || !founder.ps()[0]["why"].to_string().contains(advice));
 }
 
-/// This is how a standby finds out whether it could start a service.
+/// A standby uses `shim --rehearse` to find out whether it could start a service.
 #[test]
 fn what_only_root_can_reach_or_run_is_found_before_a_start() {
-    if !is_able() {
+    if !can_run() {
         return;
     }
     let dir = temp_dir();
@@ -200,8 +200,8 @@ fn what_only_root_can_reach_or_run_is_found_before_a_start() {
         let data = hidden.map(|name| json!({ "path": dir.path().join(name), "own": ["services"] }));
         let owner = json!({ "uid": 1, "gid": 1, "groups": [1], "name": "daemon", "home": "/" });
         let sought = json!({ "program": program, "folder": folder, "state": null, "path": null });
-        let asked = json!({ "owner": owner, "data": data, "sockets": "/run/x", "sought": sought });
-        finish(command, &asked.to_string()).json().to_string()
+        let request = json!({ "owner": owner, "data": data, "sockets": "/run/x", "sought": sought });
+        finish(command, &request.to_string()).json().to_string()
     };
     let set =
         |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
@@ -212,6 +212,6 @@ fn what_only_root_can_reach_or_run_is_found_before_a_start() {
     set(&dir.path().join("data"), 0o700);
     let closed = format!("{}/data denies it access", dir.path().display());
     assert!(rehearse(None).contains(&closed));
-    // The service gets a view of the data folder that is open to it.
+    // The service gets its own view of the data folder, which the service's user may enter.
     assert_eq!(rehearse(Some("data")), r#"{"Ok":null}"#);
 }

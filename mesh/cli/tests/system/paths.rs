@@ -1,5 +1,5 @@
-//! A service turns its paths into links, pipes and devices. The board reads and writes nothing outside the folder of the
-//! service, and waits for nothing.
+//! A service replaces its paths with links, pipes and devices. The board must read and write nothing outside the
+//! service's folder, and must not block.
 
 use std::fs;
 use std::os::fd::OwnedFd;
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::harness::program::{HEDGEROW, hedgerow};
 
-/// Does what the file `order` in its folder says.
+/// A service that runs the file `order` in its folder as a script, and writes the output to the file `said`.
 const SERVICE: &str = r#"
 name = "nosy"
 command = ["/bin/sh", "-c", """
@@ -26,30 +26,30 @@ command = ["/bin/sh", "-c", """
 state = "state"
 "#;
 /// The names that the board uses in the folder of a service, and files of the service.
-const BESIDE: &str = ".hedgerow-disk .hedgerow-split .hedgerow-image .hedgerow-snapshots .hedgerow-link \
+const NAMES: &str = ".hedgerow-disk .hedgerow-split .hedgerow-image .hedgerow-snapshots .hedgerow-link \
     .hedgerow-plain .hedgerow-containers .hedgerow-old-1 .hedgerow-epoch.hedgerow-tmp .restoring-state \
     .replaced-state state~former state/file state/folder out.tar out.tar.part";
 const SECRET: &str = "only for the board";
 
-/// A board with the service, and a folder that is none of its business.
+/// A board with the service, and an outside folder that the board must not touch.
 struct Fixture {
     board: Board,
     outside: TempDir,
-    /// Reports every use of that folder.
-    uses: OwnedFd,
+    /// An inotify descriptor that reports every access to the outside folder.
+    watch: OwnedFd,
 }
 
 impl Fixture {
     fn new() -> Self {
         let (board, outside) = (Board::founder(HEDGEROW), temp_dir());
         fs::write(outside.path().join("secret"), SECRET).unwrap();
-        let uses = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();
+        let watch = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();
         // Older kernels also report the lookup of a name as an open.
         let all = WatchFlags::ALL_EVENTS - WatchFlags::OPEN - WatchFlags::CLOSE_NOWRITE;
-        inotify::add_watch(&uses, outside.path(), all).unwrap();
+        inotify::add_watch(&watch, outside.path(), all).unwrap();
         until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
         fs::write(board.home.join("nosy.toml"), SERVICE).unwrap();
-        Self { board, outside, uses }
+        Self { board, outside, watch }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -62,15 +62,15 @@ impl Fixture {
 
     fn stop(&self) {
         self.board.json(&["stop", "nosy"]);
-        until("it is stopped", || self.it()["state"] == "stopped");
+        until("it is stopped", || self.row()["state"] == "stopped");
     }
 
-    fn it(&self) -> Value {
+    fn row(&self) -> Value {
         self.board.ps()[0].take()
     }
 
     /// Lets the service run a script, and returns the output.
-    fn order(&self, script: &str) -> String {
+    fn shell(&self, script: &str) -> String {
         fs::write(self.path("next"), script).unwrap();
         fs::rename(self.path("next"), self.path("order")).unwrap();
         until("the service has done it", || !self.path("order").exists());
@@ -78,7 +78,7 @@ impl Fixture {
     }
 
     /// Commands that make `$name` something else than a file or a folder.
-    fn corrupts(&self) -> Vec<String> {
+    fn corruptions(&self) -> Vec<String> {
         let outside = self.outside.path().display();
         let mut all = vec![
             format!("ln -s {outside} $name"),
@@ -91,10 +91,10 @@ impl Fixture {
     }
 
     fn corrupt(&self, names: &str, how: &str) {
-        assert_eq!(self.order(&format!("for name in {names}; do rm -rf $name; {how}; done")), "");
+        assert_eq!(self.shell(&format!("for name in {names}; do rm -rf $name; {how}; done")), "");
     }
 
-    /// Makes a state, and returns its name.
+    /// Makes a checkpoint, and returns its name.
     fn checkpoint(&self) -> String {
         let newest = || {
             let states = self.board.states("nosy")["states"].take();
@@ -111,21 +111,21 @@ impl Fixture {
     }
 
     fn restore(&self, state: &str) {
-        let epoch = self.it()["epoch"].clone();
+        let epoch = self.row()["epoch"].clone();
         self.board.json(&["restore", "nosy", "--at", state]);
-        until("it runs again", || self.it()["epoch"] != epoch && self.it()["state"] == "running");
+        until("it runs again", || self.row()["epoch"] != epoch && self.row()["state"] == "running");
     }
 
-    fn tells_of_the_link(&self) {
+    fn until_link_warning(&self) {
         let message = "is not followed, because the service may have made it";
         until("`ps` says it", || self.board.json(&["ps"])[0]["why"].to_string().contains(message));
         assert!(self.board.json(&["why", "nosy"])["findings"].to_string().contains(message));
     }
 
     #[track_caller]
-    fn is_untouched(&self, how: &str) {
+    fn assert_untouched(&self, how: &str) {
         assert_eq!(
-            rustix::io::ioctl_fionread(&self.uses).unwrap(),
+            rustix::io::ioctl_fionread(&self.watch).unwrap(),
             0,
             "{how}: {}",
             self.board.log()
@@ -134,7 +134,7 @@ impl Fixture {
 }
 
 #[test]
-fn no_path_of_a_service_leads_the_board_astray_or_makes_it_wait() {
+fn no_path_of_a_service_redirects_or_blocks_the_board() {
     corrupt_all_paths("folder");
     corrupt_all_paths("log");
 }
@@ -144,16 +144,17 @@ fn corrupt_all_paths(engine: &str) {
     let file = format!("{SERVICE}replicate.engine = \"{engine}\"");
     fs::write(fixture.board.home.join("nosy.toml"), file).unwrap();
     fixture.run().json();
-    for how in fixture.corrupts() {
-        fixture.corrupt(BESIDE, &how);
+    for how in fixture.corruptions() {
+        fixture.corrupt(NAMES, &how);
         let state = fixture.checkpoint();
         fixture.board.json(&["export", "nosy", fixture.path("out.tar").to_str().unwrap()]);
         let archive =
             String::from_utf8_lossy(&fs::read(fixture.path("out.tar")).unwrap()).into_owned();
         assert!(archive.contains("start\n") && !archive.contains(SECRET), "{how}");
 
-        fixture.corrupt(&format!("{BESIDE} .hedgerow-epoch"), &how);
-        // These make the board look at the folder. The capture fails without the mark.
+        fixture.corrupt(&format!("{NAMES} .hedgerow-epoch"), &how);
+        // These commands make the board read the folder. The checkpoint fails without the marker file
+        // `.hedgerow-epoch`.
         fixture.board.json(&["why", "nosy"]);
         fixture.board.ask(&["checkpoint", "nosy"]);
         // The state folder is a mount point while it has the write log.
@@ -161,15 +162,15 @@ fn corrupt_all_paths(engine: &str) {
             fixture.corrupt("state", &how);
         }
         fixture.restore(&state);
-        assert!(fixture.order("cat state/starts").starts_with("start\nstart\n"), "{how}");
-        fixture.is_untouched(&how);
+        assert!(fixture.shell("cat state/starts").starts_with("start\nstart\n"), "{how}");
+        fixture.assert_untouched(&how);
     }
-    // The mark names the state folder.
+    // The marker file names the state folder. Make the marker name the outside folder instead.
     let outside = fixture.outside.path().display();
-    fixture.order(&format!("sed -i 's| of state | of {outside} |' .hedgerow-epoch"));
+    fixture.shell(&format!("sed -i 's| of state | of {outside} |' .hedgerow-epoch"));
     fixture.board.ask(&["checkpoint", "nosy"]);
     fixture.stop();
-    fixture.is_untouched("a false mark");
+    fixture.assert_untouched("a false mark");
 }
 
 #[test]
@@ -184,29 +185,29 @@ fn a_link_of_the_operator_is_followed_and_one_of_the_service_is_not() {
     fixture.run().json();
     let first = fixture.checkpoint();
 
-    // The folder of an earlier release has no marks.
+    // The data folder of an earlier release has no `services/.marks`.
     fixture.board.signal(Signal::KILL);
     fixture.board.ends();
     fs::remove_dir_all(fixture.board.home.join("services/.marks")).unwrap();
     fixture.board.up("founder");
-    until("it runs on", || fixture.it()["state"] == "running");
+    until("it runs on", || fixture.row()["state"] == "running");
     fixture.restore(&first);
     assert!(disk.join("state/starts").exists() && fixture.path("deep").is_symlink());
 
-    // The service makes a link behind that of the operator.
+    // The service makes a link inside the folder to which the operator's link points.
     let outside = fixture.outside.path().display().to_string();
-    fixture.order(&format!("mv deep/state deep/own; ln -s {outside} deep/state"));
-    fixture.tells_of_the_link();
+    fixture.shell(&format!("mv deep/state deep/own; ln -s {outside} deep/state"));
+    fixture.until_link_warning();
     fixture.board.ask(&["checkpoint", "nosy"]);
     fixture.stop();
     assert_ne!(fixture.run().code, Some(0));
-    fixture.tells_of_the_link();
+    fixture.until_link_warning();
     fixture.board.signal(Signal::KILL);
     fixture.board.ends();
     fixture.board.up("founder");
-    until("it is known again", || !fixture.it().is_null());
-    fixture.tells_of_the_link();
-    fixture.is_untouched("a link of the service");
+    until("it is known again", || !fixture.row().is_null());
+    fixture.until_link_warning();
+    fixture.assert_untouched("a link of the service");
 
     // The operator moves the data to another disk.
     let other = usb.path().join("other");
@@ -216,7 +217,7 @@ fn a_link_of_the_operator_is_followed_and_one_of_the_service_is_not() {
     fs::remove_file(fixture.path("deep")).unwrap();
     symlink(&other, fixture.path("deep")).unwrap();
     until("it runs", || fixture.run().code == Some(0));
-    assert!(fixture.order("cat deep/state/starts").starts_with("start\nstart\n"));
+    assert!(fixture.shell("cat deep/state/starts").starts_with("start\nstart\n"));
     fixture.checkpoint();
     fixture.stop();
 }
@@ -235,11 +236,11 @@ fn a_service_changes_no_folder_of_the_board_and_gets_no_file_through_a_link() {
         fs::write(folder.join("file"), SECRET).unwrap();
     }
     fixture.run().json();
-    // The command names this link.
-    fixture.order("ln -s ../vault/file named");
+    // The service's `command` has this link as an argument.
+    fixture.shell("ln -s ../vault/file named");
     fixture.stop();
     fixture.run().json();
-    let printed = fixture.order(&format!(
+    let printed = fixture.shell(&format!(
         "cd ../..; for it in api {}; do
             [ -r $it/file ] && echo reads $it; touch $it/new 2>/dev/null && echo writes $it
         done",

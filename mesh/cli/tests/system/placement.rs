@@ -1,4 +1,4 @@
-//! What operators type and read about replicas, capacity and moves.
+//! The commands and messages about replicas, capacity and moves.
 
 use std::fs;
 
@@ -101,13 +101,13 @@ fn rebalances(founder: &Board) {
     assert_eq!(column(&done["moves"], "moved"), json!([true]));
     assert!(actives().as_array().unwrap().contains(&json!("pi-2")));
     assert!(founder.text(&["rebalance"]).out.starts_with("No move"));
-    // Back, so that the board is free for `web`.
+    // Move the instance back, so that the new board is free for `web`.
     let (instance, from) = (&done["moves"][0]["instance"], &done["moves"][0]["from"]);
     founder.json(&["failover", instance.as_str().unwrap(), "--to", from.as_str().unwrap()]);
     assert_eq!(actives(), before);
 }
 
-/// A version that fails stays on the first instance. A good one reaches both before `run` ends.
+/// A failing version reaches only the first instance. A good version reaches both instances before `run` returns.
 fn updates(founder: &Board) {
     let before = founder.ps();
     let bad = format!("name = 'web'\ncommand = ['false']\nreplicas = 2\n{RESERVE}");

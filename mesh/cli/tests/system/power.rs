@@ -1,4 +1,5 @@
-//! Boards that sleep, wake and are cycled. The hook `suspend` stops the agent, and a stand-in for the network card continues it.
+//! Boards that sleep, wake and are power-cycled. The hook `suspend` pauses the agent, and a simulated network card
+//! resumes the agent.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -26,7 +27,7 @@ port = [{ name = "http", port = 8080 }]
 spare = 0
 replicas = 4
 "#;
-/// Each request takes 10 ms of CPU, so twelve in a second fill three instances.
+/// Each request takes 10 ms of CPU, so twelve requests per second saturate three instances.
 const SCALED: &str = r#"
 name = "web"
 command = ["python3", "-c", """
@@ -54,24 +55,24 @@ fn set_power(board: &Board, settings: &str) {
 /// One board for each of the settings. The first three vote.
 fn mesh(lan: &Lan, settings: &[&str]) -> Vec<Board> {
     let mut boards: Vec<Board> = Vec::new();
-    for (place, settings) in settings.iter().enumerate() {
+    for (host, settings) in settings.iter().enumerate() {
         let mut board = Board::new(HEDGEROW);
         board.init_or_join(boards.first());
         set_power(&board, settings);
-        lan.up(&mut board, place, &format!("pi-{place}"), "wan");
+        lan.up(&mut board, host, &format!("pi-{host}"), "wan");
         boards.push(board);
         until("the boards have met", || {
             let status = boards[0].status().unwrap();
-            status["up"] == place + 1 && (place < 2 || status["master"]["voters_up"] == 3)
+            status["up"] == host + 1 && (host < 2 || status["master"]["voters_up"] == 3)
         });
     }
     boards
 }
 
-/// Lets the agent go on at the first magic packet for it.
-fn listen(lan: &Lan, place: usize, board: &Board) -> thread::JoinHandle<()> {
+/// Simulates Wake-on-LAN: resumes the agent after the first magic packet for its board.
+fn listen(lan: &Lan, host: usize, board: &Board) -> thread::JoinHandle<()> {
     let bind = || {
-        lan.go_to(place);
+        lan.go_to(host);
         UdpSocket::bind("0.0.0.0:9").unwrap()
     };
     let card = thread::scope(|scope| scope.spawn(bind).join().unwrap());
@@ -107,7 +108,7 @@ fn an_idle_board_sleeps_without_an_alert_and_a_service_that_needs_it_wakes_it() 
     assert!(refusal.contains("only 2 other boards could vote"), "{refusal}");
     assert!(pi.ask(&["power", "pi-3", "cycle"]).failure(1, "refused").contains("it sleeps"));
     assert!(pi.ask(&["status", "pi-3"]).failure(1, "unreachable").contains("power pi-3 wake"));
-    // Longer than a verdict and `cycle_after` take.
+    // Wait longer than the failure detection and `cycle_after` together.
     thread::sleep(Duration::from_secs(8));
     let status = pi.status().unwrap();
     assert!(status["down"] == 0 && !status["problems"].to_string().contains("pi-3"), "{status}");
@@ -130,10 +131,10 @@ fn an_idle_board_sleeps_without_an_alert_and_a_service_that_needs_it_wakes_it() 
     card.join().unwrap();
 }
 
-/// Whether the published port of the board at this place answers a request.
-fn is_answered(place: u64) -> bool {
+/// Whether the published port of the board on this host answers a request.
+fn is_answered(host: u64) -> bool {
     let mut answer = String::new();
-    let _ = TcpStream::connect(format!("192.0.2.{}:8080", place + 1)).and_then(|mut stream| {
+    let _ = TcpStream::connect(format!("192.0.2.{}:8080", host + 1)).and_then(|mut stream| {
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n")?;
         stream.read_to_string(&mut answer)
@@ -153,13 +154,13 @@ fn a_step_of_load_wakes_a_board_which_sleeps_again_and_no_request_fails() {
     let card = listen(&lan, 3, &boards[3]);
     lan.go_to(0);
     until("each board answers", || (0..3).all(is_answered));
-    let (asked, failed) = (AtomicU64::new(0), AtomicU64::new(0));
+    let (sent, failed) = (AtomicU64::new(0), AtomicU64::new(0));
     let request = || {
-        let is_answered = is_answered(asked.fetch_add(1, Ordering::Relaxed) % 3);
+        let is_answered = is_answered(sent.fetch_add(1, Ordering::Relaxed) % 3);
         failed.fetch_add(u64::from(!is_answered), Ordering::Relaxed);
     };
     thread::scope(|threads| {
-        // The clients end with the sender, also if the test fails.
+        // The clients stop when the channel's sender is dropped, also if the test fails.
         let (pauses, changes) = mpsc::channel();
         threads.spawn(move || {
             let mut pause = Duration::from_millis(60);
@@ -187,7 +188,7 @@ fn a_step_of_load_wakes_a_board_which_sleeps_again_and_no_request_fails() {
         reach("the board sleeps", &|| state(pi, "pi-3") == "asleep");
     });
     card.join().unwrap();
-    eprintln!("{asked:?} requests");
+    eprintln!("{sent:?} requests");
     assert_eq!(failed.into_inner(), 0);
     assert!(!pi.events().contains("member-down"));
 }
@@ -195,9 +196,9 @@ fn a_step_of_load_wakes_a_board_which_sleeps_again_and_no_request_fails() {
 #[test]
 fn a_hook_that_hangs_or_fails_is_reported_and_another_board_cycles_a_stopped_one_once() {
     let Some(lan) = Lan::new(4) else { return };
-    let place = hedgerow_testkit::temp_dir();
-    let folder = place.path().display();
-    // Whichever board is asked first hangs.
+    let dir = hedgerow_testkit::temp_dir();
+    let folder = dir.path().display();
+    // The hook hangs on the board that runs it first.
     let cycler = format!(
         "cycle_after = '5s'\nhook_timeout = '1s'\n[power.of.pi-3]\n\
          cycle = 'mkdir {folder}/first && exec sleep 600; echo $HEDGEROW_POWER_BOARD >> {folder}/cycled'"
@@ -212,7 +213,7 @@ fn a_hook_that_hangs_or_fails_is_reported_and_another_board_cycles_a_stopped_one
     until("it is up again", || state(pi, "pi-3") == "up");
 
     boards[3].signal(Signal::STOP);
-    let cycled = || fs::read_to_string(place.path().join("cycled")).unwrap_or_default();
+    let cycled = || fs::read_to_string(dir.path().join("cycled")).unwrap_or_default();
     until("it is cycled", || !cycled().is_empty());
     boards[3].signal(Signal::CONT);
     until("it is back", || pi.events().contains("pi-3 is back"));

@@ -1,4 +1,5 @@
-//! The write log under true power cuts: no acknowledged write is lost, although all unsynced data is.
+//! The write log, which sends each write to the standby, in realistic power cuts. All unsynced data is lost, but no
+//! acknowledged write.
 
 use std::fs;
 use std::thread::sleep;
@@ -11,16 +12,16 @@ use serde_json::{Value, json};
 
 use crate::harness::program::HEDGEROW;
 
-/// Fails if a standby sends a receipt for records that it has not synced.
+/// Fails if a standby acknowledges records that it has not synced.
 #[test]
 fn the_card_of_the_standby_has_every_acknowledged_write() {
     let Some(mut test) = Setup::new() else { return };
     for _ in 0..2 {
         let (active, standby) = test.until_protected();
-        // No sync of the standby completes from now on, so each further receipt would be false.
+        // No sync of the standby completes from now on, so each further acknowledgement would be false.
         let card = test.mesh.card(standby);
         card.set_health(Health::Stalled);
-        // Time for a false receipt to reach the writer. A correct program passes with any pause.
+        // Time for a false acknowledgement to reach the writer. A correct program passes with any pause.
         sleep(Duration::from_secs(1));
         test.mesh.cut_power(&[active, standby], Unflushed::Lost);
         test.boot_and_verify(&[standby]);
@@ -43,7 +44,7 @@ fn a_blackout_with_torn_writes_loses_no_acknowledged_write() {
     test.until_protected();
 }
 
-/// Three weak boards, and a writer on two of them.
+/// Three boards with simulated SD cards, and a writing service whose active and standby are two of these boards.
 struct Setup {
     mesh: WeakMesh,
     /// The writer's reports. No power cut affects this folder.
@@ -71,7 +72,7 @@ impl Setup {
         Some(Self { mesh, reports })
     }
 
-    /// Waits until the service is protected and writes. Returns its active and its standby.
+    /// Waits until the service writes and has a ready standby. Returns its active and its standby.
     fn until_protected(&self) -> (usize, usize) {
         let (before, mut row) = (self.report("acknowledged").len(), Value::Null);
         until("writes are acknowledged", || self.report("acknowledged").len() > before + 20);

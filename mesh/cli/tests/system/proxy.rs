@@ -1,6 +1,7 @@
 //! Traefik, two applications and PostgreSQL in four compose files, on three boards behind two NATs. Each board dies in turn.
 //!
-//! A fourth board, the hub, is public. It lets the others find each other, and runs nothing. `--nocapture` shows the times.
+//! A fourth board, the hub, has a public address. The hub lets the other boards find each other, and runs no service.
+//! `--nocapture` shows the measured times.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -50,7 +51,7 @@ fn requests_through_traefik_reach_a_database_after_the_death_of_each_board() {
         let route = &routes[(dead + 1) % routes.len()];
         wait(&hub, "all services are protected", || is_protected(&hub));
         boards.iter().for_each(only_the_proxy_is_open);
-        dies(&mut boards[dead], &hub, route);
+        kill_board(&mut boards[dead], &hub, route);
         mount_cgroups(&boards[dead].host);
         boards[dead].up(&UP).unwrap();
         wait(&hub, "the board serves again", || routes[dead].reads("shop"));
@@ -60,12 +61,12 @@ fn requests_through_traefik_reach_a_database_after_the_death_of_each_board() {
 /// The programs of this computer that the containers run.
 pub(crate) struct Programs {
     traefik: PathBuf,
-    /// The folder of those of PostgreSQL.
+    /// The folder with the programs of PostgreSQL.
     postgres: PathBuf,
 }
 
 impl Programs {
-    /// None, with a message, if one is missing.
+    /// Skips the test if a program is missing.
     pub(crate) fn find() -> Option<Self> {
         let find = |name: &str| {
             let path = std::env::var_os("PATH").unwrap_or_default();
@@ -103,9 +104,9 @@ impl Programs {
             run.env("IMAGE", lab.folder().join("image/image"))
                 .env("HERE", HERE)
                 .env("LOADER", loader);
-            let ended = run.env("TRAEFIK", &self.traefik).env("POSTGRES", &self.postgres).output();
-            let ended = ended.unwrap();
-            assert!(ended.status.success(), "{name}: {}", String::from_utf8_lossy(&ended.stderr));
+            let outcome = run.env("TRAEFIK", &self.traefik).env("POSTGRES", &self.postgres).output();
+            let outcome = outcome.unwrap();
+            assert!(outcome.status.success(), "{name}: {}", String::from_utf8_lossy(&outcome.stderr));
         };
         thread::scope(|scope| {
             for name in files {
@@ -115,11 +116,11 @@ impl Programs {
     }
 }
 
-/// A client, and the board in its LAN that it asks.
+/// A client, and the address of the board in its LAN to which the client sends requests.
 struct Route<'a>(&'a Host, Ipv4Addr);
 
 impl Route<'_> {
-    /// What an application says about the database with this name or address.
+    /// The page that an application returns when it queries the database with this name or address.
     fn page(&self, application: &str, database: &str) -> String {
         let mut page = String::new();
         let _failed = self.0.within(|| {
@@ -188,7 +189,7 @@ fn only_the_proxy_is_open(board: &Board) {
 }
 
 /// Cuts the power of a board, and prints when its services run elsewhere and when requests work again.
-fn dies(board: &mut Board, hub: &Board, route: &Route<'_>) {
+fn kill_board(board: &mut Board, hub: &Board, route: &Route<'_>) {
     let name = board.name().to_owned();
     let mut lost = services(hub);
     lost.retain(|it| it["active"] == *name);
@@ -197,25 +198,25 @@ fn dies(board: &mut Board, hub: &Board, route: &Route<'_>) {
     board.power_off().unwrap();
     let mut times = Vec::new();
     thread::scope(|scope| {
-        let asks = APPLICATIONS.map(|it| scope.spawn(move || works_again(it, death, hub, route)));
+        let polls = APPLICATIONS.map(|it| scope.spawn(move || works_again(it, death, hub, route)));
         wait(hub, "the takeovers", || {
             for it in
                 services(hub).iter().filter(|it| it["active"] != *name && it["state"] == "running")
             {
-                if let Some(place) = lost.iter().position(|lost| lost["instance"] == it["instance"])
+                if let Some(index) = lost.iter().position(|lost| lost["instance"] == it["instance"])
                 {
-                    let instance = lost.remove(place)["instance"].as_str().unwrap().to_owned();
+                    let instance = lost.remove(index)["instance"].as_str().unwrap().to_owned();
                     times.push(format!("{instance} runs after {:.1?}", death.elapsed()));
                 }
             }
             lost.is_empty()
         });
-        times.extend(asks.map(|it| it.join().unwrap()));
+        times.extend(polls.map(|it| it.join().unwrap()));
     });
     println!("{name} dies: {}. A request took {usual:.1?} before", times.join(", "));
 }
 
-/// Asks an application until it reads the database. Tells how long that took, and the last error that Traefik gave.
+/// Polls an application until it reads the database. Returns a text with the elapsed time and Traefik's last error.
 fn works_again(application: &str, death: Instant, hub: &Board, route: &Route<'_>) -> String {
     let mut error = String::new();
     wait(hub, application, || {
@@ -240,7 +241,7 @@ fn is_protected(hub: &Board) -> bool {
         && services(hub).iter().filter(is_ready).count() == 4
 }
 
-/// A host of the lab has no control groups, and runc needs them.
+/// A host of `hedgerow_lab` has no control groups, but runc needs them.
 pub(crate) fn mount_cgroups(host: &Host) {
     let mount =
         host.command("mount").args(["-n", "-t", "cgroup2", "none", "/sys/fs/cgroup"]).status();

@@ -14,7 +14,7 @@ use crate::harness::program::HEDGEROW;
 const FIRST: u8 = 11;
 const PORT: u16 = 28_401;
 
-/// Answers over HTTP.
+/// A key-value store that serves HTTP.
 const STORE: &str = r#"
 name = "store"
 command = ["/bin/sh", "-c", "exec PROGRAM kv --data state --port $PORT_HTTP --listen 0.0.0.0 --commit standby"]
@@ -90,7 +90,8 @@ fn every_board_answers_on_a_published_port_also_while_another_one_takes_over() {
     let mut broken = 0;
     until("another board has taken over", || {
         for board in others {
-            // The old store outlives its agent. At the end of its lease it refuses, and then dies with its open requests.
+            // The old store outlives its agent. When the lease expires, the store refuses requests, and is then killed
+            // with requests still open.
             match ask(board, "GET /k/x", "") {
                 Ok(answer) if answer.ends_with("kept") || answer.contains("lease has run out") => {}
                 Ok(answer) if answer.is_empty() => broken += 1,
@@ -106,8 +107,8 @@ fn every_board_answers_on_a_published_port_also_while_another_one_takes_over() {
     }
 }
 
-/// Asks the LAN for the address of a name, as RFC 6762 describes it, and prints it.
-const ASK_NAME: &str = r#"
+/// Resolves a name with mDNS (RFC 6762), and prints the address.
+const MDNS_QUERY: &str = r#"
 import socket, struct, sys
 name = sys.argv[1]
 labels = b"".join(bytes([len(part)]) + part.encode() for part in name.split(".")) + b"\0"
@@ -122,7 +123,7 @@ place = answer.index(struct.pack(">H", 4), at + 6)
 print(socket.inet_ntoa(answer[place + 2:place + 6]))
 "#;
 
-/// Repeats datagrams.
+/// A UDP echo service.
 const ECHO: &str = r#"
 name = "echo"
 command = ["python3", "-c", """
@@ -165,7 +166,8 @@ fn a_board_with_two_addresses_answers_a_datagram_from_the_one_it_was_sent_to() {
     let (mut founder, mut guest) = (Board::new(HEDGEROW), Board::new(HEDGEROW));
     founder.json(&["init", "home"]);
     lan.ip(0, "addr add 192.0.2.101/24 dev cable");
-    // A process answers a datagram from the second address with the first one.
+    // By default, a process replies from the board's first address, also to a datagram that was sent to the second
+    // address.
     let second = |address| ["--preset", "sd", "--announce", address];
     lan.up_with(&mut founder, 0, "founder", &second("/ip4/192.0.2.101/tcp/4711"));
     guest.joins(&founder.ticket());
@@ -197,7 +199,7 @@ fn a_phone_on_the_lan_finds_the_service_by_name_after_the_cable_of_its_board_was
     until("it is protected", || store(0)["ready"] == true);
 
     let script = boards[0].home.join("ask.py");
-    fs::write(&script, ASK_NAME).unwrap();
+    fs::write(&script, MDNS_QUERY).unwrap();
     let ask = format!("python3 {} store.local 192.0.2.4", script.display());
     let address = || String::from_utf8(lan.output(phone, &ask).stdout).unwrap().trim().to_owned();
     let active = |board: usize| {
@@ -227,7 +229,8 @@ fn a_phone_on_the_lan_finds_the_service_by_name_after_the_cable_of_its_board_was
     assert!(curl(&address()).status.success());
 }
 
-/// Is the machine `nas.local` at 192.0.2.2. Prints a line when it listens, and when another machine answers for its name.
+/// Simulates the machine `nas.local` at 192.0.2.2. Prints a line when it listens, and when another machine answers for
+/// its name.
 const NAS: &str = r#"
 import socket, struct
 name, own, group = b"\x03nas\x05local\0", socket.inet_aton("192.0.2.2"), "224.0.0.251"
@@ -255,11 +258,11 @@ fn a_service_leaves_its_name_to_a_machine_that_has_it() {
     }
     let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
-    let heard = board.home.join("heard");
+    let nas_log = board.home.join("heard");
     let mut nas = lan.enter(1);
-    nas.args(["timeout", "120", "python3", "-c", NAS]).stdout(fs::File::create(&heard).unwrap());
+    nas.args(["timeout", "120", "python3", "-c", NAS]).stdout(fs::File::create(&nas_log).unwrap());
     let mut nas = nas.spawn().unwrap();
-    until("the machine listens", || !fs::read(&heard).unwrap().is_empty());
+    until("the machine listens", || !fs::read(&nas_log).unwrap().is_empty());
     lan.up(&mut board, 0, "Pihole", "sd");
     until("a master is elected", || {
         board.status().is_some_and(|it| it["master"]["reigns"] == true)
@@ -274,12 +277,12 @@ fn a_service_leaves_its_name_to_a_machine_that_has_it() {
         let message = format!("{name}.local does not lead to this service: {owner} has that name");
         until(&message, || board.ps().to_string().contains(&message));
     }
-    assert_eq!(fs::read_to_string(&heard).unwrap(), "listens\n");
+    assert_eq!(fs::read_to_string(&nas_log).unwrap(), "listens\n");
     lan.kill_all(1);
     nas.wait().unwrap();
 }
 
-/// A broker that writes what it keeps into its state.
+/// An MQTT broker that saves its retained messages in its state folder.
 const BROKER: &str = r#"
 name = "mqtt"
 command = ["/bin/sh", "-c", """
@@ -301,8 +304,8 @@ fn a_sensor_that_knows_one_board_finds_its_broker_after_another_board_took_over(
     if !lan.output(sensor, tools).status.success() {
         return skip("mosquitto or mosquitto-clients is not installed");
     }
-    for place in 0..4 {
-        lan.ip(place, &format!("addr add fd00::{}/64 dev cable nodad", place + 1));
+    for host in 0..4 {
+        lan.ip(host, &format!("addr add fd00::{}/64 dev cable nodad", host + 1));
     }
     let boards = lan.mesh(HEDGEROW, "sd", &[]);
     let file = boards[0].home.join("mqtt.toml");
@@ -320,8 +323,8 @@ fn a_sensor_that_knows_one_board_finds_its_broker_after_another_board_took_over(
         String::from_utf8(lan.output(sensor, &format!("mosquitto_sub {from}")).stdout).unwrap()
     };
     // From now on the sensor knows the hardware address of each board.
-    for place in 1..4 {
-        for address in [format!("192.0.2.{place}"), format!("fd00::{place}")] {
+    for host in 1..4 {
+        for address in [format!("192.0.2.{host}"), format!("fd00::{host}")] {
             assert!(publish(&address, "21"), "{address}");
         }
     }

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use crate::harness::program::{HEDGEROW, assert_fits_screen, hedgerow};
 use crate::health::file;
 
-/// Ends when the file `broken` exists.
+/// A service that exits when the file `broken` exists.
 const SERVICE: &str = r#"name = "web"
 command = ["sh", "-c", "while [ ! -e PLACE/broken ]; do sleep 0.2; done; exit 3"]
 "#;
@@ -61,7 +61,7 @@ fn status_and_events_tell_what_is_wrong_also_after_a_kill() {
     until("all events are there", || {
         founder.text(&["events", "-v"]).prose().contains("of the table")
     });
-    let about = |words: &[&str]| founder.text(&[&["events"], words].concat()).prose();
+    let about = |args: &[&str]| founder.text(&[&["events"], args].concat()).prose();
     assert!(!about(&["guest"]).contains("web") && about(&["guest"]).contains("guest is up"));
     assert!(about(&["web", "--since", "1h", "--tail", "1"]).matches(" web ").count() == 1);
     assert!(about(&["--since", "2999-01-01 00:01"]).is_empty());
@@ -104,9 +104,9 @@ fn completions(home: &Path, line: &str) -> Vec<String> {
     bash.args(["-c", script, "bash"]).arg(Path::new(hedgerow().get_program()).parent().unwrap());
     bash.arg("--home").arg(home).args(line.split(' '));
     // Other commands wait 15 s for a board that hangs.
-    let ended = finish_within(bash, "", Duration::from_secs(14));
-    assert_eq!(ended.err, "");
-    ended
+    let outcome = finish_within(bash, "", Duration::from_secs(14));
+    assert_eq!(outcome.err, "");
+    outcome
         .out
         .lines()
         .filter(|it| !it.is_empty() && !it.starts_with('-'))

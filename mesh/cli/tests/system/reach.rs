@@ -1,4 +1,4 @@
-//! What a service can reach on its board, and what the operator is told where the system allows no namespaces.
+//! What a service can access on its board, and the warning for the operator if the system allows no namespaces.
 
 use std::fs;
 use std::process::Command;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::harness::program::{HEDGEROW, hedgerow};
 
-/// Prints what it sees in the data folder, asks its board for another service, and tries to make it leave.
+/// A service that lists the data folder, resolves another service, and tries to make its board leave the mesh.
 const CURIOUS: &str = r#"
 name = "curious"
 command = ["/bin/sh", "-c", """

@@ -1,5 +1,5 @@
-//! Data folders of earlier releases open, and everything in them works. `tests/releases/README.md` says what they
-//! hold.
+//! Data folders of earlier releases open, and everything in them works. `tests/releases/README.md` describes their
+//! content.
 
 mod format_3;
 mod format_4;
@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
 
-/// Both services write the first file at their first start, and add a line to the second at each.
+/// Both services write `NUMBERS` at their first start, and append a line to `STARTS` at each start.
 const NUMBERS: &str = "state/sub/numbers";
 const STARTS: &str = "state/starts";
 
@@ -47,7 +47,7 @@ archive_tests!(small_format_3, "format-3.tar.gz");
 archive_tests!(small_format_4, "format-4.tar.gz");
 
 impl Release {
-    /// Starts these boards. Each listens on a new port, so a new ticket leads it back to the first one.
+    /// Starts these boards. Each board listens on a new port, so the boards need a new ticket to find the first board.
     fn start(archive: &str, names: &[&str]) -> Self {
         let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases").join(archive);
         let dir = temp_dir();
@@ -84,7 +84,7 @@ impl Release {
         found.cloned().unwrap_or_default()
     }
 
-    /// Waits until the service is in this state and protected. Returns its epoch and its active board.
+    /// Waits until the service is in this state and has a ready standby. Returns its epoch and its active board.
     fn settled(&self, service: &str, state: &str, epoch_min: u64) -> (u64, &Board) {
         let mut it = Value::Null;
         until("the service is in the expected state, and protected", || {
@@ -97,8 +97,8 @@ impl Release {
     }
 }
 
-/// Waits until a service has started so many times there, each time from the state that it had.
-fn started(board: &Board, service: &str, times: usize) {
+/// Waits until the service's files on this board record `times` starts, and checks that the data is intact.
+fn until_started(board: &Board, service: &str, times: usize) {
     let folder = board.home.join("services").join(service);
     let read = |file| fs::read_to_string(folder.join(file)).unwrap_or_default();
     until("it has started from its state", || read(STARTS) == "started\n".repeat(times));
@@ -118,20 +118,20 @@ fn the_mesh_keeps_everything(archive: &str) {
     let (_, active) = release.settled("lamp", "running", 0);
     assert!(active.home.ends_with("p2"), "the service stays on its board");
     let (_, active) = release.settled("notes", "stopped", 0);
-    started(active, "notes", 2);
+    until_started(active, "notes", 2);
     let findings = active.json(&["why", "notes"])["findings"].to_string();
     let (states, _) = findings.split_once(" (kept)").unwrap();
     let checkpoint = states.rsplit(' ').next().unwrap();
 
     founder.json(&["run", release.dir.path().join("notes.toml").to_str().unwrap()]);
     let (epoch, active) = release.settled("notes", "running", 0);
-    started(active, "notes", 3);
+    until_started(active, "notes", 3);
     founder.json(&["restore", "notes", "--at", checkpoint]);
     let (epoch, active) = release.settled("notes", "running", epoch + 1);
-    started(active, "notes", 2);
+    until_started(active, "notes", 2);
     founder.json(&["failover", "notes"]);
     let (_, active) = release.settled("notes", "running", epoch + 1);
-    started(active, "notes", 3);
+    until_started(active, "notes", 3);
 }
 
 fn a_standby_takes_over_from_its_stored_copy(archive: &str) {
@@ -144,5 +144,5 @@ fn a_standby_takes_over_from_its_stored_copy(archive: &str) {
         it["state"] == "running" && it["active"] != "p2"
     });
     let (_, active) = release.settled("lamp", "running", 0);
-    started(active, "lamp", starts + 1);
+    until_started(active, "lamp", starts + 1);
 }

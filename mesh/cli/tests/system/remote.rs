@@ -17,17 +17,18 @@ use rustix::process::Signal;
 
 use crate::harness::program::HEDGEROW;
 
-fn two() -> (Board, Board) {
+fn two_boards() -> (Board, Board) {
     let founder = Board::founder(HEDGEROW);
     let guest = Board::guest(&founder, "guest");
     (founder, guest)
 }
 
-fn exec(from: &Board, words: &[&str]) -> Outcome {
-    from.text(&[&["-o", "json", "exec"], words].concat())
+fn exec(from: &Board, args: &[&str]) -> Outcome {
+    from.text(&[&["-o", "json", "exec"], args].concat())
 }
 
-/// Starts a command on the guest that reads nothing of its endless input. Returns it with the id of a grandchild.
+/// Starts a command on the guest that reads nothing of its endless input. Returns the local `exec` process, and the id
+/// of a process that the remote command has started.
 fn sleeper(from: &Board) -> (Child, u32) {
     let mut command =
         from.command(&["exec", "-i", "guest", "sh", "-c", "sleep 100 & echo $!; wait"]);
@@ -46,7 +47,7 @@ fn sleeper(from: &Board) -> (Child, u32) {
 
 #[test]
 fn a_program_runs_on_another_board_with_input_output_and_exit_code() {
-    let (founder, guest) = two();
+    let (founder, guest) = two_boards();
     let script = r#"echo "$HEDGEROW_HOME" "$@"; echo oh >&2; cat; exit 42"#;
     for (name, board) in [("guest", &guest), ("founder", &founder)] {
         let Outcome { code, out, err } =
@@ -81,7 +82,7 @@ fn a_program_runs_on_another_board_with_input_output_and_exit_code() {
 
 #[test]
 fn a_program_ends_with_its_command_and_with_its_operator() {
-    let (founder, guest) = two();
+    let (founder, guest) = two_boards();
     let (mut command, id) = sleeper(&founder);
     command.kill().unwrap();
     command.wait().unwrap();
@@ -100,7 +101,7 @@ fn a_program_ends_with_its_command_and_with_its_operator() {
 
 #[test]
 fn the_operator_reads_status_and_logs_of_a_board_unless_that_board_forbids_it() {
-    let (founder, mut guest) = two();
+    let (founder, mut guest) = two_boards();
     let restart = |guest: &mut Board, access: &str| {
         guest.signal(Signal::TERM);
         guest.ends();
@@ -146,8 +147,8 @@ fn an_operator_behind_one_nat_manages_a_board_behind_another() -> anyhow::Result
     until("the barn answers", || {
         laptop.json(&["status", "barn"]).is_ok_and(|it| it["name"] == "barn")
     });
-    let ended = finish(laptop.command(&["exec", "barn", "sh", "-c", "seq 100000; ip address"]), "");
-    assert!(ended.out.contains(&barn.host.address().to_string()), "{}", ended.err);
+    let outcome = finish(laptop.command(&["exec", "barn", "sh", "-c", "seq 100000; ip address"]), "");
+    assert!(outcome.out.contains(&barn.host.address().to_string()), "{}", outcome.err);
     until("the order counts", || laptop.json(&["drain", "barn"]).is_ok());
     // The order may come before or after the barn has become a voter.
     let drained = ["hosts and decides nothing", "hosts nothing any more"];
@@ -175,8 +176,8 @@ async fn open(from: &Board, target: NodeId) -> (Channel, [u8; 32]) {
 }
 
 #[tokio::test]
-async fn a_recorded_command_does_not_count_again() {
-    let (founder, guest) = two();
+async fn a_replayed_command_is_refused() {
+    let (founder, guest) = two_boards();
     let target = NodeId::parse(guest.id().as_str().unwrap()).unwrap();
     let key = Home::at(&founder.home).key(KeyFile::Operator).unwrap();
     let (first, challenge) = open(&founder, target).await;

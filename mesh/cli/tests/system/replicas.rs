@@ -1,4 +1,5 @@
-//! Several instances of one service on one board: each has its own data and log, and one that goes finishes its clients.
+//! Several instances of one service on one board. Each instance has its own data and log. An instance that is removed
+//! first drains its connections.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -28,7 +29,7 @@ spare = 0
 place = { constraints = ["node.hostname == pi-0"] }
 "#;
 
-/// Repeats each line of a client. SIGTERM ends it at once.
+/// A service that echoes each line of a client. SIGTERM kills the service at once.
 const ECHO: &str = r#"
 name = "echo"
 command = ["python3", "-c", """
@@ -55,7 +56,7 @@ fn run(board: &Board, text: &str) {
     board.json(&["run", file.to_str().unwrap()]);
 }
 
-/// Null if there is none.
+/// The row of an instance in `ps`. Null if there is no such instance.
 fn instance(board: &Board, name: &str) -> Value {
     let all = board.ps();
     all.as_array().unwrap().iter().find(|it| it["instance"] == name).cloned().unwrap_or_default()
@@ -70,7 +71,7 @@ fn has_logged(board: &Board, name: &str, line: &str) -> bool {
 fn shards_on_one_board_have_their_own_data_and_only_a_removed_one_is_set_aside() {
     let board = Board::founder(HEDGEROW);
     run(&board, SHARDS);
-    // Its name looks like that of a shard.
+    // The name of this separate service looks like the name of a shard.
     run(&board, &SHARDS.replace("\"db\"", "\"db.7\"").replace("shards = 2", ""));
     for (name, line) in [("db", "log 0"), ("db.0", "log 0"), ("db.1", "log 1"), ("db.7", "log 0")] {
         until("the instance has its own log", || has_logged(&board, name, line));
@@ -122,7 +123,7 @@ fn two_replicas_of_a_container_run_on_one_board() {
 }
 
 #[test]
-fn a_replica_that_goes_finishes_its_client() {
+fn a_removed_replica_first_drains_its_connections() {
     let board = Board::founder(HEDGEROW);
     run(&board, ECHO);
     let port = |name: &str| {
@@ -135,7 +136,7 @@ fn a_replica_that_goes_finishes_its_client() {
 
     let mut scale = board.command(&["scale", "echo", "1"]).stdout(Stdio::null()).spawn().unwrap();
     until("it gets no new clients", || port("echo.1").is_none());
-    // This takes longer than a lease.
+    // This loop takes longer than a lease.
     for _ in 0..14 {
         std::thread::sleep(std::time::Duration::from_millis(500));
         client.get_mut().write_all(b"still here\n").unwrap();

@@ -1,4 +1,4 @@
-//! The mesh remembers what was ordered: `show`, `history`, `diff`, `rollback` and `pull`.
+//! The mesh stores each version (revision) of a service: `show`, `history`, `diff`, `rollback` and `pull`.
 
 use std::fs;
 use std::path::Path;
@@ -29,7 +29,7 @@ pub(crate) fn operator(founder: &Board, name: &str) -> Board {
     board
 }
 
-/// Prints what the boards know if the test fails.
+/// Prints the status and the log of the boards if the test fails.
 struct DumpOnFailure<'a>(&'a [&'a Board]);
 
 impl Drop for DumpOnFailure<'_> {
@@ -40,17 +40,17 @@ impl Drop for DumpOnFailure<'_> {
     }
 }
 
-fn says(boards: &[&Board], words: &str) {
+fn until_output(boards: &[&Board], text: &str) {
     let output = |it: &&Board| fs::read_to_string(it.home.join("services/greeter/said"));
-    let _explains = DumpOnFailure(boards);
-    until(words, || boards.iter().flat_map(output).any(|it| it.trim() == words));
+    let _dump = DumpOnFailure(boards);
+    until(text, || boards.iter().flat_map(output).any(|it| it.trim() == text));
 }
 
 fn revisions_on(board: &Board) -> usize {
     fs::read_dir(board.home.join(".hedgerow-revisions/greeter")).into_iter().flatten().count()
 }
 
-/// Number, cause, and whether it is the present revision.
+/// One line for each revision: its number, its cause, and whether it is the current revision.
 fn history(board: &Board, name: &str) -> Vec<String> {
     let all = board.json(&["history", name]);
     let line = |it: &Value| {
@@ -72,7 +72,7 @@ fn files_and_secrets_outlive_the_board_that_ordered_them() {
     }
     assert_eq!(history(&founder, "greeter"), ["1 run false", "2 run true"]);
 
-    // These boards have heard no order.
+    // These boards join later, so they have received no order.
     let (second, third) = (operator(&founder, "second"), operator(&founder, "third"));
     until("a standby has fetched them", || revisions_on(&second) + revisions_on(&third) == 2);
     until("all three vote", || second.status().unwrap()["master"]["voters_up"] == 3);
@@ -80,9 +80,9 @@ fn files_and_secrets_outlive_the_board_that_ordered_them() {
     founder.signal(Signal::KILL);
     founder.ends();
     fs::remove_dir_all(dir.path()).unwrap();
-    let left = [&second, &third];
-    says(&left, "moin aster poppy");
-    until("it runs again", || left.iter().all(|it| service(it)["active"] != "founder"));
+    let alive = [&second, &third];
+    until_output(&alive, "moin aster poppy");
+    until("it runs again", || alive.iter().all(|it| service(it)["active"] != "founder"));
 
     let shown = third.text(&["show", "greeter"]).out;
     assert!(shown.contains("# Greets.") && shown.contains(r#"GREETING = "moin""#), "{shown}");
@@ -101,7 +101,7 @@ fn files_and_secrets_outlive_the_board_that_ordered_them() {
     assert_eq!(third.json(&["run", file.to_str().unwrap()])["spec"], before);
 
     third.json(&["rollback", "greeter"]);
-    says(&left, "hello tulip poppy");
+    until_output(&alive, "hello tulip poppy");
     assert_eq!(history(&second, "greeter"), ["1 run false", "2 run false", "3 rollback to 1 true"]);
     third.ask(&["rollback", "greeter", "7"]).failure(4, "no-revision");
 
@@ -144,7 +144,7 @@ fn a_revision_of_a_revoked_operator_runs_only_if_it_is_named() {
     founder.ask(&["rollback", "greeter"]).failure(1, "untrusted-revision");
     thief.ask(&["show", "greeter", "--secrets"]).failure(1, "refused");
     founder.json(&["rollback", "greeter", "1"]);
-    says(&[&founder], "boo tulip poppy");
+    until_output(&[&founder], "boo tulip poppy");
 }
 
 const SITE: &str = r#"
@@ -176,10 +176,10 @@ fn push(home: &Home, version: &str) {
 }
 
 /// A command on the first board that reaches the registry.
-fn command(home: &Home, folder: &Path, words: &[&str]) -> Outcome {
+fn command(home: &Home, folder: &Path, args: &[&str]) -> Outcome {
     let mut command = home.lan.enter(0);
     command.arg(&home.boards[0].program).arg("--home").arg(&home.boards[0].home);
-    command.current_dir(folder).args(["-o", "json"]).args(words);
+    command.current_dir(folder).args(["-o", "json"]).args(args);
     finish(command, "")
 }
 
@@ -188,7 +188,7 @@ fn pull_takes_a_newer_image_only_if_it_passes_its_trial() {
     let Some(home) = Home::new("sd", "") else { return };
     let folder = home.dir.path().join("shop");
     fs::create_dir_all(folder.join("site")).unwrap();
-    // Too large for the order itself.
+    // This file is too large to be embedded in the order.
     let big = "page ".repeat(10_000);
     for (name, text) in [("compose.yaml", SITE), (".env", "ADMIN=tulip\n"), ("site/big", &big)] {
         fs::write(folder.join(name), text).unwrap();
@@ -214,7 +214,7 @@ fn pull_takes_a_newer_image_only_if_it_passes_its_trial() {
     assert!(!home.boards[0].ask(&["show", "shop"]).out.contains("tulip"));
     home.boards[0].json(&["show", "shop", "--to", copy.to_str().unwrap()]);
     assert_eq!(command(&home, &copy.join("shop"), &["diff"]).json()["diff"], "");
-    // The compose file has this word, too.
+    // This secret value also occurs in the compose file.
     fs::write(copy.join("shop/.env"), "ADMIN=httpd\n").unwrap();
     let diff = command(&home, &copy.join("shop"), &["diff"]).json()["diff"].to_string();
     assert!(diff.contains("+containers.web.env.ADMIN = <hidden>"), "{diff}");

@@ -7,12 +7,13 @@ fn a_master_hands_its_role_over_and_the_service_keeps_its_process() {
     let mut trio = Trio::new("sd");
     let before = trio.instance();
     trio.gap_during(|trio| {
-        // The master stops first. Then the board stops that is left: the first one is still silent, so the successor needs it.
-        let mut left = vec![0, 1, 2];
+        // The master stops first, then the board that is not its successor, then the successor. At the second stop, the
+        // restarted board confirms no lease yet, so the successor needs the board that stops.
+        let mut pending = vec![0, 1, 2];
         for is_master in [true, false, true] {
             let leads = |at: &usize| trio.master(*at)["reigns"] == true;
-            let at = left.iter().position(|at| leads(at) == is_master);
-            let at = left.remove(at.expect("a master, also right after a restart"));
+            let at = pending.iter().position(|at| leads(at) == is_master);
+            let at = pending.remove(at.expect("a master, also right after a restart"));
             let term = trio.master(at)["term"].as_u64().unwrap();
             trio.stop(at);
             let others = (0..3).filter(|other| *other != at).map(|other| trio.master(other));

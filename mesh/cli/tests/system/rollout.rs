@@ -26,10 +26,10 @@ fn a_bad_release_halts_at_the_canary_and_a_revoked_one_is_left() {
         ["--wave", "ring=canary", "--activate", activate, "--health", health, "--deadline", "3s"];
     let activated = |board: &Board| fs::read_to_string(board.home.join("activated")).unwrap();
     publisher.add("good 1", &options);
-    publisher.installs();
+    publisher.push_ok();
 
     publisher.add("bad 2", &options);
-    publisher.halts("no good");
+    publisher.push_halts("no good");
     until("the canary is back", || activated(&canary) == "1\n2\n1\n");
     let newcomer = publisher.guest("new");
     until("a new board gets the version that works", || version(&newcomer) == "good 1");
@@ -39,9 +39,9 @@ fn a_bad_release_halts_at_the_canary_and_a_revoked_one_is_left() {
     assert_fits_screen(&founder.text(&["update", "status"]).out);
 
     publisher.add("good 3", &options);
-    publisher.installs();
+    publisher.push_ok();
     publisher.update(&["revoke", "app", "3", "--to", "1"]).json();
-    publisher.installs();
+    publisher.push_ok();
     assert_eq!([founder, &canary, &newcomer].map(version), ["good 1"; 3]);
 }
 
@@ -49,20 +49,20 @@ fn a_bad_release_halts_at_the_canary_and_a_revoked_one_is_left() {
 fn a_board_of_the_release_before_holds_no_wave_and_catches_up_with_its_next_program() {
     let Some(released) = released(RELEASE_0_1) else { return };
     let (publisher, mut old) = (Publisher::new(), Board::new(HEDGEROW));
-    let today = std::mem::replace(&mut old.program, released);
+    let current = std::mem::replace(&mut old.program, released);
     old.joins(&publisher.board.ticket());
     old.up("old");
     let canary = publisher.guest("canary");
     let sees_all = |board: &Board| board.status().is_some_and(|status| status["up"] == 3);
     until("all are up", || [&publisher.board, &old, &canary].into_iter().all(sees_all));
     publisher.add("1", &["--wave", "ring=canary", "--wave", "50%"]);
-    publisher.installs();
+    publisher.push_ok();
     assert_eq!([&publisher.board, &canary, &old].map(version), ["1", "1", ""]);
     until("it is still a member", || sees_all(&old));
 
     old.signal(Signal::TERM);
     assert_eq!(old.ends(), Some(0));
-    old.program = today;
+    old.program = current;
     without_upnp(&old);
     old.up("old");
     until("it has caught up", || version(&old) == "1");
@@ -81,22 +81,22 @@ fn an_operator_pauses_and_the_signer_resumes() {
     });
     canary.ask(&["update", "pause", "app"]).failure(7, "no-operator");
     publisher.update(&["resume", "app"]).json();
-    publisher.installs();
+    publisher.push_ok();
     assert_eq!(version(&canary), "1");
 }
 
 #[test]
 fn a_file_brings_a_release_to_a_board_without_a_connection() {
     let (publisher, stranger) = (Publisher::new(), Publisher::new());
-    let stick = |from: &Publisher, options: &[&str]| {
+    let export = |from: &Publisher, options: &[&str]| {
         from.update(&[&["export"], options].concat()).json();
         from.dir.path().join(options[0]).display().to_string()
     };
     publisher.add("first text", &[]);
-    publisher.installs();
-    let old = stick(&publisher, &["old", "--from-board"]);
+    publisher.push_ok();
+    let old = export(&publisher, &["old", "--from-board"]);
     publisher.add("second text", &[]);
-    let new = stick(&publisher, &["new"]);
+    let new = export(&publisher, &["new"]);
 
     let mut far = Board::new(HEDGEROW);
     far.json(&["init", "far"]);
@@ -115,7 +115,7 @@ fn a_file_brings_a_release_to_a_board_without_a_connection() {
     let changed = publisher
         .write("changed", &fs::read_to_string(&new).unwrap().replace("second text", "forged text"));
     assert!(import(changed.to_str().unwrap()).err.contains("not the signed ones"));
-    assert!(import(&stick(&stranger, &["other"])).err.contains("valid signatures"));
+    assert!(import(&export(&stranger, &["other"])).err.contains("valid signatures"));
     assert!(import(&old).err.contains("older than"));
     assert!(import(publisher.write("junk", "junk").to_str().unwrap()).err.contains("damaged"));
     import(&new).json();
@@ -130,11 +130,11 @@ fn a_removed_package_gives_its_path_back_and_its_name_is_free() {
     fs::write(founder.home.join("files/app/version"), "by hand").unwrap();
     for text in ["1", "2"] {
         publisher.add(text, &[]);
-        publisher.installs();
+        publisher.push_ok();
     }
     publisher.update(&["remove", "apq"]).failure(4, "no-release");
     publisher.update(&["remove", "app"]).json();
-    publisher.installs();
+    publisher.push_ok();
     let files = |board: &Board| fs::read_dir(board.home.join("files")).unwrap().count();
     assert_eq!((version(founder), files(founder), files(&guest)), ("by hand".to_owned(), 1, 0));
     publisher.update(&["remove", "app"]).failure(4, "no-release");
@@ -142,7 +142,7 @@ fn a_removed_package_gives_its_path_back_and_its_name_is_free() {
     publisher
         .update(&["add", "app/version", "--to", "single", "--name", "app", "--soak", "0s"])
         .json();
-    publisher.installs();
+    publisher.push_ok();
     assert_eq!(fs::read_to_string(guest.home.join("files/single")).unwrap(), "2");
     publisher
         .update(&["add", "app/version", "--to", "single", "--name", "app", "--arch", "sparc"])
@@ -164,7 +164,7 @@ fn a_failed_first_release_leaves_the_files_that_were_there() {
     ];
     for (hook, reason) in failures {
         publisher.add("released", &[hook, ["--deadline", "3s"]].concat());
-        publisher.halts(reason);
+        publisher.push_halts(reason);
         until("the folder is back", || version(board) == "by hand" && !app.is_symlink());
     }
 }
@@ -175,7 +175,7 @@ fn a_release_that_cannot_work_is_not_signed() {
     publisher.add("1", &[]);
     publisher.write("tag.toml", "name = 'a'\nimage = 'redis:7'");
     publisher.write("state.toml", "name = 'a'\ncommand = ['a']\nstate = 's'\neverywhere = true");
-    for (words, message) in [
+    for (args, message) in [
         ("add . --to all", "folder of its own"),
         ("add app", "not a service file"),
         ("add app --to app/inner", "belongs to the package app"),
@@ -190,8 +190,8 @@ fn a_release_that_cannot_work_is_not_signed() {
         ("revoke app 1 --to 2", "add a good one"),
         ("resume other", "no release"),
     ] {
-        let ended = publisher.update(&Vec::from_iter(words.split(' ')));
-        assert!(ended.code != Some(0) && ended.err.contains(message), "{words}: {ended:?}");
+        let outcome = publisher.update(&Vec::from_iter(args.split(' ')));
+        assert!(outcome.code != Some(0) && outcome.err.contains(message), "{args}: {outcome:?}");
     }
 }
 

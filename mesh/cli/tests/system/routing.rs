@@ -1,4 +1,4 @@
-//! Weights on real boards: `route`, and the clients that follow it.
+//! Load-balancing weights on real boards: the command `route`, and how the clients are distributed.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::harness::program::HEDGEROW;
 
-/// Answers each connection and each datagram with its ordinal.
+/// A service that answers each connection and each datagram with the ordinal of its instance.
 const WEB: &str = r#"
 name = "web"
 replicas = 3
@@ -52,7 +52,7 @@ fn run(board: &Board) {
     board.json(&["run", file.to_str().unwrap()]);
 }
 
-/// How many of so many clients of one board reach each instance.
+/// Calls `ask` once for each of the `CLIENTS`, and counts the answers of each instance.
 fn spread(ask: impl FnMut(usize) -> u8) -> [usize; 3] {
     let answers: Vec<u8> = (0..CLIENTS).map(ask).collect();
     [b'0', b'1', b'2'].map(|it| answers.iter().filter(|answer| **answer == it).count())
@@ -80,7 +80,8 @@ fn datagrams(board: usize) -> [usize; 3] {
     })
 }
 
-/// Within three points. On a busy machine, a slow instance is skipped for a while, so this tries again.
+/// Waits until the distribution is within three percentage points of `wanted`. Retries are needed, because a slow
+/// instance on a busy machine is skipped for a while.
 fn expect(wanted: [usize; 3], measure: impl Fn() -> [usize; 3]) {
     until(&format!("the clients are spread as {wanted:?}"), || {
         let seen = measure();
@@ -89,7 +90,7 @@ fn expect(wanted: [usize; 3], measure: impl Fn() -> [usize; 3]) {
     });
 }
 
-fn sees(board: &Board, policy: &str, weights: Value) {
+fn until_route(board: &Board, policy: &str, weights: Value) {
     until(&format!("the board has the weights {weights}"), || {
         let route = &board.json(&["route", "web"])[0];
         let targets = route["targets"].as_array().into_iter().flatten();
@@ -117,13 +118,13 @@ fn weights_spread_the_clients_of_all_boards_and_outlive_the_master() {
         boards[0].status().is_some_and(|it| it["master"]["voters_up"] == 3)
     });
     run(&boards[0]);
-    sees(&boards[0], "equal", json!([null, null, null]));
+    until_route(&boards[0], "equal", json!([null, null, null]));
     let before = epochs(&boards[0]);
 
     let routed = boards[1].json(&["route", "web", "web.0=1", "web.1=2", "web.2=4"]);
     assert_eq!(routed["routes"][0]["published"], 28431);
     for (number, board) in boards.iter().enumerate() {
-        sees(board, "manual", json!([1, 2, 4]));
+        until_route(board, "manual", json!([1, 2, 4]));
         expect([10, 20, 40], || connections(number));
     }
     expect([10, 20, 40], || datagrams(1));
@@ -131,7 +132,7 @@ fn weights_spread_the_clients_of_all_boards_and_outlive_the_master() {
     let table = boards[2].text(&["route"]).prose();
     assert!(table.contains("web.2") && table.contains("28431/tcp"), "{table}");
 
-    let refused = |words: &[&str], exit, code| boards[0].ask(words).failure(exit, code);
+    let refused = |args: &[&str], exit, code| boards[0].ask(args).failure(exit, code);
     assert!(refused(&["route", "web", "web.3=1"], 1, "refused").contains("no instance `web.3`"));
     assert!(
         refused(&["route", "web", "web=0", "web.1=0", "web.2=0"], 1, "refused").contains("stop")
@@ -154,13 +155,13 @@ fn weights_spread_the_clients_of_all_boards_and_outlive_the_master() {
     expect([10, 20, 40], || connections(number));
 
     board.json(&["route", "web", "web.1=0"]);
-    sees(board, "manual", json!([1, 0, 4]));
+    until_route(board, "manual", json!([1, 0, 4]));
     assert_eq!(connections(number)[1], 0, "weight 0 drains");
     board.json(&["route", "web", "auto"]);
-    sees(board, "equal", json!([null, null, null]));
+    until_route(board, "equal", json!([null, null, null]));
     board.json(&["route", "web", "latency"]);
-    sees(board, "latency", json!([null, null, null]));
+    until_route(board, "latency", json!([null, null, null]));
     board.json(&["rm", "web", "--force"]);
     run(board);
-    sees(board, "equal", json!([null, null, null]));
+    until_route(board, "equal", json!([null, null, null]));
 }

@@ -1,4 +1,4 @@
-//! Real boards follow the load: a replica comes and goes, full disks add shards, and a shard hands its data over.
+//! Autoscaling on real boards: a replica is added and removed, full disks add shards, and a shard hands its data over.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::harness::loopback::{FIRST, mesh_of, up};
 use crate::harness::program::HEDGEROW;
 
-/// Each request takes 10 ms of CPU, so ten in a second fill an instance.
+/// Each request takes 10 ms of CPU, so ten requests per second saturate an instance.
 const WEB: &str = r#"
 name = "web"
 command = ["python3", "-c", """
@@ -34,7 +34,8 @@ health = { tcp = "${PORT_HTTP}" }
 scale = { max = 2, cores = 0.1, shrink_after = "4s" }
 "#;
 
-/// Keeps each line as a file, and answers with all its keys. The thresholds let it shrink on a computer that is nearly full.
+/// A service that stores each received key as a file, and answers with all its keys. The high thresholds let the
+/// service shrink even on a computer that is nearly full.
 const KEYS: &str = r#"
 name = "keys"
 command = ["python3", "-c", """
@@ -93,7 +94,7 @@ fn run(board: &Board, text: &str) {
     board.json(&["run", file.to_str().unwrap()]);
 }
 
-/// The answer of the published port on a board. Empty: there was none.
+/// The response of the published port on a board. Empty if there was no response.
 fn ask(board: usize, port: u16, request: &str) -> String {
     let mut answer = String::new();
     let _ = TcpStream::connect((format!("127.0.0.{}", usize::from(FIRST) + board), port)).and_then(
@@ -124,9 +125,9 @@ fn a_step_of_load_adds_a_replica_which_goes_again_and_no_request_fails() {
     let boards = mesh_of(3);
     run(&boards[0], WEB);
     let (pause_ms, is_over) = (AtomicU64::new(1000), AtomicBool::new(false));
-    let (asked, failed) = (AtomicU64::new(0), AtomicU64::new(0));
+    let (sent, failed) = (AtomicU64::new(0), AtomicU64::new(0));
     let request = || {
-        let board = asked.fetch_add(1, Ordering::Relaxed) as usize % 3;
+        let board = sent.fetch_add(1, Ordering::Relaxed) as usize % 3;
         let answer = ask(board, 28471, "GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n");
         failed.fetch_add(u64::from(!answer.starts_with("HTTP/1.1 204")), Ordering::Relaxed);
     };
@@ -134,7 +135,7 @@ fn a_step_of_load_adds_a_replica_which_goes_again_and_no_request_fails() {
         (0..3).all(|board| ask(board, 28471, "GET / HTTP/1.0\r\n\r\n").contains(" 204 "))
     });
     scope(|threads| {
-        let _ends = StopOnDrop(&is_over);
+        let _stop = StopOnDrop(&is_over);
         threads.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
                 threads.spawn(request);
@@ -156,7 +157,7 @@ fn a_step_of_load_adds_a_replica_which_goes_again_and_no_request_fails() {
         pause_ms.store(1000, Ordering::Relaxed);
         until("it goes again", || instances(&boards[1]).len() == 1);
     });
-    eprintln!("{asked:?} requests");
+    eprintln!("{sent:?} requests");
     assert_eq!(failed.into_inner(), 0);
     for message in ["above 85 % for 10 s", "web shrinks from 2 instances to 1: CPU at"] {
         until("each board tells the decision", || {
@@ -225,7 +226,7 @@ fn a_shard_hands_all_keys_over_although_the_master_dies() {
     for key in &keys {
         until("the key is kept", || !ask(0, 28472, key).is_empty());
     }
-    let refused = |words: &[&str], exit, code| boards[0].ask(words).failure(exit, code);
+    let refused = |args: &[&str], exit, code| boards[0].ask(args).failure(exit, code);
     refused(&["scale", "keys", "--policy", "No Name"], 2, "usage");
     refused(&["scale", "keys.1", "--policy", "reactive"], 1, "refused");
     boards[0].json(&["scale", "keys", "--policy", "reactive"]);

@@ -16,7 +16,7 @@ spare = 0
 place = { constraints = ["node.hostname == founder"] }
 "#;
 
-/// Asks its board as the job does, but with a token of its own.
+/// A service that sends the same requests as the backup job, but with a guessed token.
 const IMPOSTOR: &str = r#"
 name = "impostor"
 command = ["sh", "-c", "PROGRAM --home ../.. backup --as-job $PWD/loot notes; HEDGEROW_SERVICE=backup PROGRAM --home ../.. backup --as-job $PWD/loot notes"]
@@ -29,14 +29,14 @@ place = { constraints = ["node.hostname == barn"] }
 
 #[test]
 fn a_board_without_a_key_makes_backups_and_notices_a_missing_disk() {
-    let (founder, place) = (Board::founder(HEDGEROW), temp_dir());
+    let (founder, temp) = (Board::founder(HEDGEROW), temp_dir());
     let barn = Board::guest(&founder, "barn");
     until("a master is elected", || {
         founder.status().is_some_and(|it| it["master"].is_object() && it["up"] == 2)
     });
-    fs::create_dir_all(place.path()).unwrap();
+    fs::create_dir_all(temp.path()).unwrap();
     let impostor = IMPOSTOR.replace("PROGRAM", founder.program.to_str().unwrap());
-    let path = |name: &str| place.path().join(name).to_str().unwrap().to_owned();
+    let path = |name: &str| temp.path().join(name).to_str().unwrap().to_owned();
     for (name, text) in
         [("notes.toml", NOTES), ("impostor.toml", &impostor), ("passphrase", "open sesame\n")]
     {
@@ -46,7 +46,7 @@ fn a_board_without_a_key_makes_backups_and_notices_a_missing_disk() {
     let (dir, passphrase) = (path("backups"), format!("--passphrase-file={}", path("passphrase")));
     let message = barn.ask(&["backup", &dir, &passphrase]).failure(7, "no-operator");
     assert!(
-        message.contains("backup --keys") && !place.path().join("backups").exists(),
+        message.contains("backup --keys") && !temp.path().join("backups").exists(),
         "{message}"
     );
     let message = barn.ask(&["join", &founder.operator_ticket()]).failure(7, "locked");
@@ -85,16 +85,16 @@ fn a_board_without_a_key_makes_backups_and_notices_a_missing_disk() {
     fs::write(path("passphrase"), "open sesame").unwrap();
     fs::rename(&dir, path("unmounted")).unwrap();
     founder.ask(&schedule).failure(1, "job-failed");
-    assert!(!place.path().join("backups").exists());
+    assert!(!temp.path().join("backups").exists());
 }
 
 #[test]
 fn the_job_of_a_dead_board_is_replaced() {
-    let (founder, place) = (Board::founder(HEDGEROW), temp_dir());
+    let (founder, temp) = (Board::founder(HEDGEROW), temp_dir());
     let mut barn = Board::guest(&founder, "barn");
     until("a master is elected", || founder.status().is_some_and(|it| it["master"].is_object()));
-    fs::create_dir_all(place.path()).unwrap();
-    let path = |name: &str| place.path().join(name).to_str().unwrap().to_owned();
+    fs::create_dir_all(temp.path()).unwrap();
+    let path = |name: &str| temp.path().join(name).to_str().unwrap().to_owned();
     let pinned = NOTES.replace("notes", "pinned").replace("founder", "barn");
     for (name, text) in [("notes.toml", NOTES), ("pinned.toml", &pinned)] {
         fs::write(path(name), text).unwrap();

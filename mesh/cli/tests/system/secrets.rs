@@ -10,7 +10,7 @@ use crate::harness::program::HEDGEROW;
 use crate::health::service;
 
 const PASSWORD: &str = "tulip-and-aster";
-/// Shows its password in capitals, so that a search for the password finds only leaks.
+/// A service that writes its password in upper case, so that a search for the password finds only leaks.
 const VAULT: &str = r#"
 name = "vault"
 command = ["sh", "-c", "printf %s \"$PASSWORD\" | tr a-z A-Z > got; exec sleep 1000"]
@@ -59,8 +59,8 @@ fn a_board_that_joins_later_gets_the_secret_without_the_ordering_board() {
         let found =
             Command::new("grep").args(["-rlF", PASSWORD]).arg(&board.home).output().unwrap();
         assert_eq!(String::from_utf8_lossy(&found.stdout), "");
-        let asked = [&["status"][..], &["why", "vault"], &["events"], &["logs", "vault"]];
-        let shown = asked.map(|words| board.ask(words).out).concat() + &board.log();
+        let commands = [&["status"][..], &["why", "vault"], &["events"], &["logs", "vault"]];
+        let shown = commands.map(|args| board.ask(args).out).concat() + &board.log();
         assert!(!shown.contains(PASSWORD), "{shown}");
     }
 }

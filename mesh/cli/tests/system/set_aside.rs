@@ -1,4 +1,5 @@
-//! No order loses data: `run` refuses, boards set data aside, and `prune` removes it.
+//! No order loses data. Either `run` refuses, or the boards set the data aside: they move it to a safe folder, from
+//! which `prune` removes it.
 
 mod random;
 mod volumes;
@@ -19,7 +20,7 @@ struct Site {
 }
 
 impl Site {
-    /// None if that is not possible, with a message.
+    /// Skips the test if the boards cannot run containers here.
     fn new() -> Option<Self> {
         let (lan, dir) = (Lan::new(3)?, temp_dir());
         let tools = "PATH=$PATH:/usr/sbin; for it in runc nft umoci busybox; do command -v $it || exit 1; done";
@@ -70,11 +71,11 @@ impl Site {
     }
 
     /// Gives an order about the service as soon as its standby is ready for it.
-    fn order(&self, words: &[&str]) {
-        until(&format!("{words:?} is accepted"), || {
-            let ended = self.boards[0].ask(words);
-            assert!(ended.code == Some(0) || ended.err.contains("not-ready"), "{ended:?}");
-            ended.code == Some(0)
+    fn order(&self, args: &[&str]) {
+        until(&format!("{args:?} is accepted"), || {
+            let outcome = self.boards[0].ask(args);
+            assert!(outcome.code == Some(0) || outcome.err.contains("not-ready"), "{outcome:?}");
+            outcome.code == Some(0)
         });
     }
 
@@ -89,7 +90,7 @@ impl Drop for Site {
         if std::thread::panicking() {
             self.boards.iter().for_each(|board| eprintln!("{}", board.log()));
         }
-        (0..3).for_each(|place| self.lan.kill_all(place));
+        (0..3).for_each(|host| self.lan.kill_all(host));
     }
 }
 
@@ -100,7 +101,7 @@ fn listed(board: &Board) -> Vec<Value> {
     serde_json::from_value(all["items"].take()).unwrap()
 }
 
-/// The content of all files that are set aside for this reason, or for any.
+/// The content of all files that are set aside for this reason. None matches every reason.
 fn set_aside(board: &Board, reason: Option<&str>) -> String {
     let all = listed(board).into_iter().filter(|it| it["at"].is_u64());
     let all = all.filter(|it| reason.is_none_or(|reason| it["reason"] == reason));
@@ -123,10 +124,10 @@ fn a_program_keeps_its_files_through_rm_and_another_state_folder_until_they_are_
         let command = format!(r#"["/bin/sh", "-c", "echo {word} >> {state}/log; exec sleep 600"]"#);
         fs::write(&file, format!("name = 'notes'\nstate = '{state}'\ncommand = {command}"))
             .unwrap();
-        let ended = board.text(&[&["run", file.to_str().unwrap()], options].concat());
+        let outcome = board.text(&[&["run", file.to_str().unwrap()], options].concat());
         let log = board.home.join("services/notes").join(state).join("log");
-        until("it has written", || ended.code != Some(0) || content(&log) == format!("{word}\n"));
-        ended
+        until("it has written", || outcome.code != Some(0) || content(&log) == format!("{word}\n"));
+        outcome
     };
     until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
     assert_eq!(run("state", "one", &[]).code, Some(0));

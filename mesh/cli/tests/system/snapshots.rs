@@ -1,4 +1,4 @@
-//! A service whose state lies in a btrfs image.
+//! A service whose state folder is in a btrfs image.
 
 use std::fs;
 use std::process::Command;

@@ -19,11 +19,12 @@ fn the_folders_of_home_assistant_are_imported_once_and_survive_their_board() {
         address(site.protected().0)
     };
     let page = |board: &str, path: &str, wanted: &str| {
-        site.sees(PHONE, &format!("curl -sf -m 5 'http://{board}:8123/{path}'"), wanted)
+        site.poll(PHONE, &format!("curl -sf -m 5 'http://{board}:8123/{path}'"), wanted)
     };
     assert_eq!(page(&run(), "cgi-bin/record?2", "2"), "1,2\n");
 
-    // The old database must not come back. A folder that the containers only read follows the one beside the file.
+    // The old database must not be imported again. But a read-only volume is updated from its folder beside the compose
+    // file.
     site.shell("cd home-assistant && touch config/new && echo winter > media/title");
     let board = run();
     page(&board, "media/title", "winter");
@@ -50,7 +51,7 @@ fn the_lists_of_pi_hole_survive_their_board_and_a_second_file_in_their_folder() 
     let terminal = site.shell(&format!("TERM=xterm script -qec '{run}' /dev/null"));
     assert!(terminal.contains("tools") && terminal.contains("====]"), "no full bar: {terminal}");
     let blocks = |board: &str| {
-        site.sees(
+        site.poll(
             PHONE,
             &format!("busybox nslookup -type=a ads-5000.example {board}"),
             "192.0.2.99",

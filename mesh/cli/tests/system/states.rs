@@ -1,4 +1,4 @@
-//! States travel from a board to a command.
+//! A command downloads a state (a snapshot of a service's data) from a board.
 
 mod given;
 mod import;
@@ -19,7 +19,7 @@ use tokio::runtime::Runtime;
 use crate::harness::orders::orders;
 use crate::harness::program::HEDGEROW;
 
-/// The tests write its files. It tells with which ones it has begun.
+/// A service whose state files the tests write. Each start appends the content of `state/word` to the file `starts`.
 const NOTES: &str = r#"
 name = "notes"
 command = ["/bin/sh", "-c", "echo \"[$(cat state/word)]\" >> starts; exec sleep 600"]
@@ -44,12 +44,12 @@ fn exported_word(board: &Board) -> String {
     String::from_utf8(unpacked.stdout).unwrap()
 }
 
-/// Bytes that do not compress.
-async fn present(orders: &Orders, instance: &str) -> StateReader {
+/// Opens the current state of an instance for reading.
+async fn current(orders: &Orders, instance: &str) -> StateReader {
     orders.read_state(instance, StateAt::Present).await.unwrap().unwrap()
 }
 
-async fn saved(mut reader: StateReader, ordinal: u16) -> GivenState {
+async fn download(mut reader: StateReader, ordinal: u16) -> GivenState {
     let ids: Vec<ChunkId> = reader.manifest().chunks().map(|(id, _)| id).collect();
     let mut chunks = MemChunks::default();
     let take = |id, bytes: Vec<u8>| chunks.put(id, &bytes).map_err(std::io::Error::other);
@@ -100,26 +100,26 @@ fn a_state_stays_while_it_is_read_and_the_standby_gives_one_when_the_active_dies
     let (runtime, orders) = (Runtime::new().unwrap(), orders(&founder));
     let write = |seed: u64| fs::write(state(&guest, "notes", "large"), random_bytes(seed, 1 << 20));
     write(0).unwrap();
-    let old = runtime.block_on(present(&orders, "notes"));
+    let old = runtime.block_on(current(&orders, "notes"));
     assert_eq!((old.board(), old.doubt()), ("guest", None));
     let name = old.manifest().ckpt.to_string();
     let mut round = 0;
     until("the node has given the state up", || {
         round += 1;
         write(round).unwrap();
-        drop(runtime.block_on(present(&orders, "notes")));
+        drop(runtime.block_on(current(&orders, "notes")));
         round > 6 && !founder.states("notes").to_string().contains(&format!("\"{name}\""))
     });
-    let old = runtime.block_on(saved(old, 0));
+    let old = runtime.block_on(download(old, 0));
     assert!(old.chunks.read_chunk(&ChunkId::of(&random_bytes(0, 16 << 10))).is_ok());
 
-    let mut cut = runtime.block_on(present(&orders, "notes"));
+    let mut cut = runtime.block_on(current(&orders, "notes"));
     guest.signal(Signal::KILL);
     guest.ends();
     let ids: Vec<ChunkId> = cut.manifest().chunks().map(|(id, _)| id).collect();
     let error = runtime.block_on(cut.read_chunks(&ids, |_, _| Ok(()))).unwrap_err();
     assert!(error.message.contains("from guest"), "{error:?}");
-    let copy = runtime.block_on(present(&orders, "notes"));
+    let copy = runtime.block_on(current(&orders, "notes"));
     assert_eq!(copy.board(), "founder");
-    runtime.block_on(saved(copy, 0));
+    runtime.block_on(download(copy, 0));
 }

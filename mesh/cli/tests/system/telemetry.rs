@@ -1,4 +1,4 @@
-//! Telemetry and `stats`: the metrics are those of the kernel, and they outlive boards and agents.
+//! Telemetry and `stats`: the metrics match those of the kernel, and remain after an agent restarts or a board dies.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -15,7 +15,7 @@ use crate::harness::program::{HEDGEROW, assert_fits_screen};
 use crate::health::file;
 use crate::update::{RELEASE_0_3, released};
 
-/// Holds 200 MiB, and computes half of the time.
+/// A script that holds 200 MiB, and uses the CPU half of the time.
 const LOAD: &str = "busybox dd if=/dev/zero bs=200M count=1 | busybox sleep 1000 & \
                     while :; do :; done & \
                     while :; do kill -STOP $!; busybox usleep 50000; kill -CONT $!; busybox usleep 50000; done";
@@ -63,7 +63,8 @@ impl Reading {
         is_new.then_some(Self { sample, before: (began, before), after: (ended, after) })
     }
 
-    /// The least and the most cores that a load has used between two samples. On a quiet computer, they hardly differ.
+    /// The lower and the upper bound of the cores that a load has used between two samples. On an idle computer, the
+    /// bounds hardly differ.
     fn cores_since(&self, first: &Self, load: usize) -> [f64; 2] {
         let (shortest, longest) = (self.before.0 - first.after.0, self.after.0 - first.before.0);
         [
@@ -103,7 +104,7 @@ fn half_a_core_and_200_mib_are_shown_for_a_process_and_for_a_container() {
         mib(&ask(&board, "")["boards"][0])[..2].iter().all(|it| *it > 180.0)
     });
     let mut readings = [None, None];
-    // After ten seconds, the board would take a sample of its own between them.
+    // If the two readings were ten seconds apart, the board would take a sample of its own between them.
     until("two samples follow each other", || {
         readings = [readings[1].take(), Reading::at(&board, &marks)];
         matches!(&readings, [Some(first), Some(last)] if (last.after.0 - first.before.0).as_secs() < 10)
@@ -113,7 +114,7 @@ fn half_a_core_and_200_mib_are_shown_for_a_process_and_for_a_container() {
     let (cores, mib) = (shown(&last.sample, "cpu"), mib(&last.sample));
     println!("the kernel counts {counted:.3?} cores; shown are {cores:.3?} and {mib:.1?} MiB");
     for (at, [least, most]) in [counted[0], counted[1], counted[1]].into_iter().enumerate() {
-        // The kernel tells the time of a process in ticks. They matter if a busy computer leaves it little.
+        // The kernel reports CPU time in ticks. The rounding matters if a process gets little time on a busy computer.
         let margin = (most * 0.1).max(0.025);
         assert!(most > 0.0 && (least - margin..=most + margin).contains(&cores[at]));
         assert!((180.0..=220.0).contains(&mib[at]));
@@ -197,7 +198,7 @@ fn the_metrics_of_a_board_outlive_its_restart_and_its_death() {
 }
 
 #[test]
-fn a_board_of_release_0_3_has_a_reason() {
+fn missing_metrics_of_a_0_3_board_are_explained() {
     let Some(program) = released(RELEASE_0_3) else { return };
     let (founder, mut old) = (Board::founder(HEDGEROW), Board::new(HEDGEROW));
     old.program = program;

@@ -1,4 +1,5 @@
-//! `update = "move"`: a new version that fails is taken back together with its writes. One that has served is not.
+//! With `update = "move"`, a new version that fails at its start is rolled back together with its writes. A version
+//! that has already served clients is not rolled back.
 
 use std::fs;
 
@@ -7,7 +8,7 @@ use hedgerow_testkit::{Board, until};
 use crate::harness::program::HEDGEROW;
 use crate::health::{file, service};
 
-/// Adds its version to the state at each start, and then runs `line`.
+/// A service that appends its version to a state file at each start, and then runs `line`.
 fn version(name: &str, line: &str, keys: &str) -> String {
     format!(
         r#"name = "diary"
@@ -30,22 +31,22 @@ fn a_version_that_fails_its_trial_leaves_nothing_in_the_state() {
         let active = if service(&founder)["active"] == "guest" { &guest } else { &founder };
         active.home.join("services/diary/state")
     };
-    let has = |versions: &str| {
+    let until_versions = |versions: &str| {
         until(versions, || {
             fs::read_to_string(state().join("versions")).is_ok_and(|it| it == versions)
         })
     };
     run("a", "exec sleep 1000", "").json();
 
-    let ill = r#"health = { command = ["false"], every = "100ms", grace = "1s" }"#;
-    assert!(run("b", "exec sleep 1000", ill).failure(1, "reverted").contains("health check"));
-    has("aa");
+    let failing = r#"health = { command = ["false"], every = "100ms", grace = "1s" }"#;
+    assert!(run("b", "exec sleep 1000", failing).failure(1, "reverted").contains("health check"));
+    until_versions("aa");
     assert!(run("c", "exit 3", "").failure(1, "reverted").contains("exit code 3"));
-    has("aaa");
+    until_versions("aaa");
 
     let before = service(&founder)["active"].clone();
     let after = run("d", "until rm state/crash; do sleep 0.1; done; exit 1", "").json();
     assert!(after["active"] != before && after["update"].is_null(), "{after}");
     fs::write(state().join("crash"), "").unwrap();
-    has("aaadd");
+    until_versions("aaadd");
 }

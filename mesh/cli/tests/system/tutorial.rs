@@ -14,9 +14,9 @@ fn follow(page: &str) {
     let mut run = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/tutorial/run"));
     run.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
     run.args([env!("CARGO_BIN_EXE_hedgerow"), page]).env("TUTORIAL_PATIENCE", "300");
-    let ended = run.output().unwrap();
-    let [out, err] = [&ended.stdout, &ended.stderr].map(|it| String::from_utf8_lossy(it));
-    match ended.status.code() {
+    let outcome = run.output().unwrap();
+    let [out, err] = [&outcome.stdout, &outcome.stderr].map(|it| String::from_utf8_lossy(it));
+    match outcome.status.code() {
         Some(IMPOSSIBLE_HERE) => skip(err.trim()),
         Some(NOT_INSTALLED) => skip(err.trim()),
         code => assert_eq!(code, Some(0), "{out}{err}"),

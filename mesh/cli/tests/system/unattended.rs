@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
 
-/// Starts the board with this ticket file. It logs into `log` beside its folder.
-fn wait(board: &mut Board, name: &str) -> (PathBuf, PathBuf) {
+/// Starts an agent that waits for a ticket file. Returns the paths of the ticket file and of the agent's log.
+fn start_waiting(board: &mut Board, name: &str) -> (PathBuf, PathBuf) {
     let beside = |name: &str| board.home.with_file_name(name);
     let (ticket, log) = (beside("ticket.txt"), beside("waiting.log"));
     let mut up: Command = board.up_command(name);
@@ -42,14 +42,15 @@ fn a_waiting_agent_starts_the_board_after_init_and_tells_systemd() {
         let length = systemd.recv(&mut bytes).unwrap_or_default();
         String::from_utf8_lossy(&bytes[..length]).into_owned()
     };
-    wait(&mut board, "barn");
+    start_waiting(&mut board, "barn");
     until("it is ready and says what it waits for", || {
         let message = message();
         message.contains("READY=1") && message.contains("STATUS=there is no board in")
     });
     let refused = board.ask(&["init", "home", "--name", "x"]).failure(2, "without-up");
     assert!(refused.contains("an agent waits for this board"), "{refused}");
-    // `--up` changes nothing: the board runs when the command ends, and so the next command finds it.
+    // `--up` changes nothing here: the waiting agent has started the board when `init` returns, so the next command
+    // finds the board.
     board.ask(&["init", "home", "--up"]).json();
     assert!(board.ticket().starts_with("hedge1"));
     until("it goes on telling how it is", || {
@@ -64,7 +65,7 @@ fn a_waiting_agent_starts_the_board_after_init_and_tells_systemd() {
 fn a_board_joins_with_a_ticket_file_as_people_save_it() {
     let founder = Board::founder(HEDGEROW);
     let mut guest = Board::new(HEDGEROW);
-    let (file, log) = wait(&mut guest, "guest");
+    let (file, log) = start_waiting(&mut guest, "guest");
     fs::write(&file, "hedge1aaaa").unwrap();
     until("a damaged ticket is reported", || logged(&log, "was not copied completely"));
     assert!(file.exists(), "what failed stays");
@@ -89,7 +90,7 @@ fn a_board_joins_with_a_ticket_file_as_people_save_it() {
 fn a_board_that_nobody_lets_in_takes_the_next_ticket() {
     let founder = Board::founder(HEDGEROW);
     let mut guest = Board::new(HEDGEROW);
-    let (file, log) = wait(&mut guest, "guest");
+    let (file, log) = start_waiting(&mut guest, "guest");
     let revoked = founder.ticket();
     founder.ask(&["ticket", "revoke", &revoked]).json();
     fs::write(&file, revoked).unwrap();

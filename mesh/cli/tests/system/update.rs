@@ -1,5 +1,5 @@
-//! Boards of earlier releases and boards of today in one mesh. `HEDGEROW_RELEASED` names the folder with the programs of
-//! those releases, and `.ci/released` builds them.
+//! Boards of earlier releases and of the current build in one mesh. `HEDGEROW_RELEASED` names the folder with the
+//! programs of those releases, and `.ci/released` builds them.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -48,7 +48,7 @@ fn three_boards_of_0_1_are_updated_one_by_one_and_no_acknowledged_write_is_lost(
     let Some(released) = released(RELEASE_0_1) else { return };
     let mut boards = mesh([&released; 3], KV);
     let writers = Writers::start(boards.iter().map(|board| board.home.clone()).collect());
-    writers.go_on();
+    writers.until_progress();
 
     // The new program of the active board adopts the service.
     let (first, epoch) = wait_until_protected(&boards);
@@ -66,13 +66,13 @@ fn three_boards_of_0_1_are_updated_one_by_one_and_no_acknowledged_write_is_lost(
         let exposed = boards[first].status().unwrap()["exposed"]["kv"].to_string();
         exposed.contains("an older release started it")
     });
-    writers.go_on();
+    writers.until_progress();
 
-    // A package manager replaces the file some time before the restart. The running program of the release before
-    // takes the service over, and starts it with the new file.
+    // A package manager replaces the program file some time before the restart. An agent that still runs the old
+    // release takes the service over, and starts the service with the new file.
     (0..3).for_each(|at| install(&boards[at], current_program()));
     crash(&mut boards[first]);
-    writers.go_on();
+    writers.until_progress();
     start(&mut boards[first], first);
     let (second, epoch) = wait_until_protected(&boards);
     assert_ne!(second, first, "another board has taken the service over");
@@ -81,7 +81,7 @@ fn three_boards_of_0_1_are_updated_one_by_one_and_no_acknowledged_write_is_lost(
     until("the service has moved", || wait_until_protected(&boards).1 > epoch);
     restart(&mut boards, second);
     boards[first].json(&["undrain", &name(second)]);
-    writers.go_on();
+    writers.until_progress();
 
     let third = 3 - first - second;
     let refused = boards[first].ask(&run).failure(1, "update-first");
@@ -90,7 +90,7 @@ fn three_boards_of_0_1_are_updated_one_by_one_and_no_acknowledged_write_is_lost(
     wait_until_protected(&boards);
     boards[first].json(&run);
 
-    writers.go_on();
+    writers.until_progress();
     writers.audit();
 }
 
@@ -114,13 +114,13 @@ fn three_boards_of_0_3_1_with_the_write_log_are_updated_one_by_one_and_no_acknow
     has_log(&boards);
     update_one_by_one(&mut boards);
     has_log(&boards);
-    // That unmounts the state folder.
+    // Removing the service unmounts its state folder.
     boards[0].json(&["rm", "kv"]);
 }
 
 fn update_one_by_one(boards: &mut [Board]) {
     let writers = Writers::start(boards.iter().map(|board| board.home.clone()).collect());
-    writers.go_on();
+    writers.until_progress();
 
     // The new program of the active board adopts the service, and sends its copies to an old standby.
     let (first, epoch) = wait_until_protected(boards);
@@ -129,12 +129,12 @@ fn update_one_by_one(boards: &mut [Board]) {
     restart(boards, first);
     let now = (wait_until_protected(boards), writers.service_started());
     assert_eq!(now, ((first, epoch), started), "not the same process:\n{}", boards[first].log());
-    writers.go_on();
+    writers.until_progress();
 
     // An old board takes over from these copies.
     wait_until_protected(boards);
     crash(&mut boards[first]);
-    writers.go_on();
+    writers.until_progress();
     start(&mut boards[first], first);
     let (second, epoch) = wait_until_protected(boards);
     assert_ne!(second, first, "another board has taken the service over");
@@ -144,14 +144,14 @@ fn update_one_by_one(boards: &mut [Board]) {
     install(&boards[third], current_program());
     restart(boards, third);
     assert_eq!(wait_until_protected(boards), (second, epoch));
-    writers.go_on();
+    writers.until_progress();
     boards[first].json(&["drain", &name(second)]);
     until("the service has moved", || wait_until_protected(boards).1 > epoch);
     install(&boards[second], current_program());
     restart(boards, second);
     boards[first].json(&["undrain", &name(second)]);
     wait_until_protected(boards);
-    writers.go_on();
+    writers.until_progress();
     writers.audit();
 }
 
@@ -200,8 +200,8 @@ fn beside_a_board_of_0_3_old_files_run_as_before_and_placement_must_wait() {
         run(keys).failure(1, "update-first");
     }
     run("replicas = 1").json();
-    for words in [&["scale", "a", "2"][..], &["failover", "a", "--to", "pi-0"], &["rebalance"]] {
-        let refused = new.ask(words).failure(1, "update-first");
+    for args in [&["scale", "a", "2"][..], &["failover", "a", "--to", "pi-0"], &["rebalance"]] {
+        let refused = new.ask(args).failure(1, "update-first");
         assert!(refused.contains("pi-0"), "{refused}");
     }
     old.program = current_program().into();
@@ -221,10 +221,10 @@ fn take_over_from_each_other(commit: &str) {
     ] {
         let mut boards = mesh(programs, KV);
         let writers = Writers::start(boards.iter().map(|board| board.home.clone()).collect());
-        writers.go_on();
+        writers.until_progress();
         let (active, _) = wait_until_protected(&boards);
         crash(&mut boards[active]);
-        writers.go_on();
+        writers.until_progress();
         start(&mut boards[active], active);
         assert_ne!(
             wait_until_protected(&boards).0,
@@ -235,7 +235,7 @@ fn take_over_from_each_other(commit: &str) {
     }
 }
 
-/// The program of the release with this commit. None if it is not there, with a message.
+/// The program of the release with this commit. Skips the test if the program is missing.
 pub(crate) fn released(commit: &str) -> Option<PathBuf> {
     let folder = std::env::var_os("HEDGEROW_RELEASED").map(PathBuf::from);
     let program = folder.map(|it| it.join(format!("hedgerow-{commit}"))).filter(|it| it.exists());
@@ -324,7 +324,8 @@ fn crash(board: &mut Board) {
 fn shims(home: &Path) -> Vec<Pid> {
     let processes = fs::read_dir("/proc").unwrap().flatten();
     let ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    // Release 0.1.0 has the sockets of its shims in the data folder, later ones where this link leads.
+    // Release 0.1.0 has the sockets of its shims in the data folder. Later releases have them in the target of this
+    // link.
     let live = fs::read_link(home.join("run/live")).unwrap_or_else(|_| home.to_owned());
     let of_board = |id: &i32| {
         let command = fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
@@ -334,8 +335,8 @@ fn shims(home: &Path) -> Vec<Pid> {
     ids.filter(of_board).filter_map(Pid::from_raw).collect()
 }
 
-/// Waits until every board says that all are up, three vote and the service is protected. Returns the active board
-/// and the epoch.
+/// Waits until every board reports that all boards are up, that three vote, and that the service has a ready standby.
+/// Returns the active board and the epoch.
 fn wait_until_protected(boards: &[Board]) -> (usize, u64) {
     let seen_by = |board: &Board| {
         let status = board.status()?;

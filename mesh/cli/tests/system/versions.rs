@@ -1,4 +1,4 @@
-//! A new version that cannot start never stops the old one. A slow stop does not end an order.
+//! A new version that cannot start never stops the old version. A slow stop does not make an order time out.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::health::{file, service};
 use crate::images::{mesh_of, own_network, save_image_with, sha256};
 
-/// Notes each start. Its stop takes longer than an order waits for a silent board.
+/// A script that logs each start. The script needs longer to stop than an order waits for an unresponsive board.
 const SCRIPT: &str = "trap 'busybox sleep 7; echo saved >> /data/log; exit' TERM; \
                       echo started >> /data/log; busybox sleep 1000 & wait";
 

@@ -28,7 +28,7 @@ impl Dashboard {
         Self(command.args(flags).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap())
     }
 
-    /// The server, and the body that logs in with the next link.
+    /// Reads the next login link that the command prints. Returns the server, and the body of the login request.
     fn link(&mut self) -> (Api, String) {
         let mut line = String::new();
         BufReader::new(self.0.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
@@ -50,7 +50,7 @@ impl Drop for Dashboard {
     }
 }
 
-fn has(program: &str, package: &str) -> bool {
+fn is_installed(program: &str, package: &str) -> bool {
     let is_there = Command::new(program).arg("--version").output().is_ok();
     if !is_there {
         skip(&format!("`{program}` is not installed (Debian: {package})"));
@@ -58,7 +58,7 @@ fn has(program: &str, package: &str) -> bool {
     is_there
 }
 
-fn has_master(board: &Board) {
+fn until_master(board: &Board) {
     until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
 }
 
@@ -123,10 +123,10 @@ fn a_token_ends_with_its_streams_and_is_hidden_from_services() {
     board.ask(&["token", "rm", "page"]).failure(4, "not-found");
     until("the token expires", || brief.get("/v1/status").status == 401);
 
-    has_master(&board);
-    let place = folder.display();
+    until_master(&board);
+    let tokens = folder.display();
     let script = format!(
-        "(ls {place}; mkdir -p {place}; touch {place}/x) >out; mv out saw; exec sleep 1000"
+        "(ls {tokens}; mkdir -p {tokens}; touch {tokens}/x) >out; mv out saw; exec sleep 1000"
     );
     let service = format!("name = \"curious\"\ncommand = [\"sh\", \"-c\", \"{script}\"]");
     board.json(&["run", &file(&board, &service)]);
@@ -195,7 +195,7 @@ fn a_thousand_streams_and_silent_clients_leave_capacity_for_others() {
     let mut silent: Vec<TcpStream> = (0..250).map(|_| api.connect()).collect();
     silent[249].write_all(b"GET /healthz HTTP/1.1\r\nHost: loc").unwrap();
     api.get("/v1/status").json();
-    // It has displaced the oldest stranger, and has not waited until the time of all was over.
+    // That request has evicted the oldest silent connection, instead of waiting until all silent connections time out.
     silent[150].set_nonblocking(true).unwrap();
     assert_eq!(silent[150].read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
     silent[249].read_to_end(&mut Vec::new()).expect("the server hangs up");
@@ -214,7 +214,7 @@ fn curl(certificate: &str, url: &str) -> Outcome {
 
 #[test]
 fn beyond_loopback_it_has_a_certificate_that_stays() {
-    let Some(lan) = Lan::new(1).filter(|_| has("curl", "curl")) else { return };
+    let Some(lan) = Lan::new(1).filter(|_| is_installed("curl", "curl")) else { return };
     lan.go_to(0);
     let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);

@@ -17,7 +17,7 @@ use crate::harness::program::HEDGEROW;
 const NONE: Value = Value::Null;
 const NOTES: &str = "/v1/services/notes";
 
-/// A founder with the API, and with a variable that no pasted file may get.
+/// The first board of a mesh, with the API, and with an environment variable that no submitted file may read.
 fn founder() -> Board {
     let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);
@@ -28,7 +28,8 @@ fn founder() -> Board {
     board
 }
 
-/// It writes one line. The log has no order between standard output and standard error.
+/// A service that prints only one line, because the log does not keep the order between standard output and standard
+/// error.
 fn notes(greeting: &str) -> String {
     format!(
         r#"name = "notes"
@@ -52,7 +53,7 @@ fn has_logged(api: &Caller, name: &str, text: &str) {
 }
 
 #[test]
-fn a_service_lives_its_whole_life_through_the_api() {
+fn the_api_covers_the_lifecycle_of_a_service() {
     let founder = founder();
     let (api, reader) = (Caller::of(&founder, "operate"), Caller::of(&founder, "read"));
     let post = |end: &str, body| api.ok(&format!("POST {NOTES}/{end}"), body);
@@ -150,22 +151,22 @@ fn a_pasted_file_gets_nothing_from_the_computer_of_the_api() {
         service(&format!("{process}secrets = {{ A = {{ env = \"OF_THE_SERVER\" }} }}")),
     ] {
         let (status, answer) = api.ask("POST /v1/services", body.clone());
-        let says = answer["message"].as_str().unwrap_or_default();
-        assert!(status >= 400 && says.contains("on the command line"), "{body}: {answer}");
+        let text = answer["message"].as_str().unwrap_or_default();
+        assert!(status >= 400 && text.contains("on the command line"), "{body}: {answer}");
     }
     let refused = |body, status| api.refused("POST /v1/services", body, status);
-    let says = refused(compose(&format!("{app}    user: ${{OF_THE_SERVER:?is not set}}")), 422);
-    assert!(says.starts_with("compose.yaml:4:") && says.contains("is not set"), "{says}");
+    let text = refused(compose(&format!("{app}    user: ${{OF_THE_SERVER:?is not set}}")), 422);
+    assert!(text.starts_with("compose.yaml:4:") && text.contains("is not set"), "{text}");
     assert!(refused(service(&format!("{process}stat = 1")), 422).starts_with("service.toml:3:"));
     assert!(refused(json!({"kind": "compose", "file": app}), 400).contains("needs a name"));
     assert!(refused(compose(&format!("name: other\n{app}")), 400).contains("same name"));
-    for (keys, says) in [
+    for (keys, text) in [
         ("volumes: ['${HOME}/music:/music:ro']", "has no `HOME`"),
         ("environment: ['HOST_DIR=${PWD}']", "is in no folder"),
         ("volumes: ['/srv/media:/media']", "`--local=/srv/media`"),
     ] {
         let message = refused(compose(&format!("{app}    {keys}")), 422);
-        assert!(message.contains(says), "{message}");
+        assert!(message.contains(text), "{message}");
     }
     let mut imports = service(process);
     imports["options"] = json!([format!("--import=a={path}")]);
@@ -191,10 +192,10 @@ fn a_board_starts_although_the_api_of_its_settings_cannot() {
     let (mut board, taken) = (Board::new(HEDGEROW), TcpListener::bind("127.0.0.1:0").unwrap());
     board.json(&["init", "home"]);
     let (taken, absent) = (taken.local_addr().unwrap().to_string(), "203.0.113.77:0");
-    for (address, says) in [(&*taken, "starts without the API"), (absent, "the API listens")] {
+    for (address, text) in [(&*taken, "starts without the API"), (absent, "the API listens")] {
         fs::write(board.home.join("hedgerow.toml"), format!("api = \"{address}\"")).unwrap();
         board.up("founder");
-        assert!(board.log().contains(says), "{}", board.log());
+        assert!(board.log().contains(text), "{}", board.log());
         board.signal(Signal::TERM);
         board.ends();
     }
@@ -228,7 +229,7 @@ secrets = {{ A = {{ file = "word.txt" }}, B = {{ env = "OF_THE_SHELL" }} }}
 }
 
 #[test]
-fn orders_go_on_without_their_callers_and_count_until_they_end() {
+fn orders_continue_without_their_callers_and_count_towards_the_limit() {
     let founder = founder();
     let api = Caller::of(&founder, "operate");
     let end = founder.home.join("end");
@@ -252,8 +253,8 @@ fn orders_go_on_without_their_callers_and_count_until_they_end() {
 #[test]
 fn an_edit_keeps_the_other_files_of_a_compose_project() {
     let Some(home) = Home::new("sd", "") else { return };
-    let near = || home.lan.enter(0);
-    let api = Caller::dashboard(&home.boards[0], &near);
+    let enter = || home.lan.enter(0);
+    let api = Caller::dashboard(&home.boards[0], &enter);
     let text = |greeting: &str| {
         format!(
             "name: shop\nservices:\n  app:\n    image: 127.0.0.1:5000/mosquitto:2\n    stop_grace_period: 0s\n    \
@@ -287,8 +288,8 @@ fn an_edit_keeps_the_other_files_of_a_compose_project() {
 #[test]
 fn an_edit_changes_no_path_import_or_password_unasked() {
     let Some(home) = Home::new("sd", "") else { return };
-    let near = || home.lan.enter(0);
-    let api = Caller::dashboard(&home.boards[0], &near);
+    let enter = || home.lan.enter(0);
+    let api = Caller::dashboard(&home.boards[0], &enter);
     let (top, shop) = (home.dir.path().display(), home.dir.path().join("shop"));
     for folder in ["shop/media", "shared", "first"] {
         fs::create_dir_all(home.dir.path().join(folder)).unwrap();

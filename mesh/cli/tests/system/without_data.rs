@@ -1,4 +1,4 @@
-//! Containers without data start on any board when both of their boards are dead.
+//! A container without data starts on any board when both its active and its standby are dead.
 
 use hedgerow_testkit::until;
 

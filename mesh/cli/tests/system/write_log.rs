@@ -1,4 +1,5 @@
-//! The write log: what a program has synced outlives every process and every board.
+//! The write log sends each write of a service to the standby. So synced data survives the death of any process or
+//! board.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
@@ -13,7 +14,8 @@ use serde_json::{Value, json};
 use crate::harness::program::HEDGEROW;
 use crate::health::file;
 
-/// Counts in a file, syncs each number, and then notes it outside of its state. It knows nothing of Hedgerow.
+/// A program that appends numbers to a file, syncs each number, and then records the number outside of its state
+/// folder. The program uses no Hedgerow API.
 const COUNTER: &str = r#"
 import os, sys, time
 notes = sys.argv[1]
@@ -41,7 +43,7 @@ while True:
 /// Three boards, each with namespaces for processes and mounts. An agent that is killed starts again.
 struct Cluster {
     boards: Vec<Board>,
-    notes: TempDir,
+    reports: TempDir,
 }
 
 impl Cluster {
@@ -50,7 +52,7 @@ impl Cluster {
             skip(&why);
             return None;
         }
-        let mut cluster = Self { boards: Vec::new(), notes: temp_dir() };
+        let mut cluster = Self { boards: Vec::new(), reports: temp_dir() };
         has_programs(&["python3", "unshare"]).then_some(())?;
         for number in 0..3 {
             let board = Board::new(HEDGEROW);
@@ -81,7 +83,7 @@ impl Cluster {
         until("no process of the board is left", || !all.iter().any(|id| is_alive(*id)));
     }
 
-    /// Parents come before their children.
+    /// All processes of a board. Parents come before their children.
     fn processes(&self, number: usize) -> Vec<u32> {
         let mut all = children(self.boards[number].daemon.as_ref().unwrap().id());
         let mut next = 0;
@@ -94,11 +96,11 @@ impl Cluster {
 
     /// Kills the processes of a board that have this argument.
     fn kill(&self, number: usize, argument: &str) {
-        let has_it = |id: &u32| {
+        let is_match = |id: &u32| {
             let line = fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
             !line.starts_with("sh\0") && line.split('\0').any(|word| word == argument)
         };
-        let found: Vec<u32> = self.processes(number).into_iter().filter(has_it).collect();
+        let found: Vec<u32> = self.processes(number).into_iter().filter(is_match).collect();
         assert!(!found.is_empty(), "no process has the argument {argument}");
         for id in found {
             // A child may have ended with its parent.
@@ -114,15 +116,15 @@ impl Cluster {
     }
 
     fn run(&self, name: &str, keys: &str) {
-        let program = self.notes.path().join("counter.py");
+        let program = self.reports.path().join("counter.py");
         fs::write(&program, COUNTER).unwrap();
-        let command = json!(["python3", program, self.notes.path().join(name)]);
+        let command = json!(["python3", program, self.reports.path().join(name)]);
         let text = format!("name = \"{name}\"\ncommand = {command}\nstate = \"state\"\n{keys}");
         self.boards[0].json(&["run", &file(&self.boards[0], &text)]);
     }
 
     fn lines(&self, name: &str) -> Vec<String> {
-        let text = fs::read_to_string(self.notes.path().join(name)).unwrap_or_default();
+        let text = fs::read_to_string(self.reports.path().join(name)).unwrap_or_default();
         text.lines().map(str::to_owned).collect()
     }
 
@@ -130,8 +132,9 @@ impl Cluster {
         self.lines(&format!("{name}-acked")).len()
     }
 
-    /// Waits until the active shows `fsync` for a service. Returns its row there.
-    fn shows(&self, name: &str, fsync: &str) -> Value {
+    /// Waits until the active board shows this value in the service's field `fsync`. Returns the service's row on that
+    /// board.
+    fn until_fsync(&self, name: &str, fsync: &str) -> Value {
         let mut row = None;
         until(&format!("{name} is {fsync}"), || {
             let statuses = self.boards.iter().filter_map(Board::status);
@@ -147,19 +150,20 @@ impl Cluster {
         row.unwrap()
     }
 
-    fn goes_on(&self, name: &str) {
+    fn until_progress(&self, name: &str) {
         let before = self.acked(name);
         until(&format!("fsyncs of {name} are answered"), || self.acked(name) > before + 30);
     }
 
-    /// Waits until a service is protected and writes, after at least so many starts. Returns its active and its standby.
+    /// Waits until a service has started at least `starts` times, writes, and shows `protected`. Returns its active and
+    /// its standby.
     fn protected(&self, name: &str, starts: usize) -> (usize, usize) {
         let lost = || self.lines(&format!("{name}-starts"));
         until(&format!("{name} has started {starts} times"), || lost().len() >= starts);
-        self.shows(name, "protected");
-        self.goes_on(name);
+        self.until_fsync(name, "protected");
+        self.until_progress(name);
         assert!(lost().iter().all(|it| it == "0"), "numbers lost at each start: {:?}", lost());
-        let row = self.shows(name, "protected");
+        let row = self.until_fsync(name, "protected");
         let board = |role: &str| row[role].as_str().unwrap().parse().unwrap();
         (board("active"), board("standby"))
     }
@@ -221,10 +225,10 @@ fn without_a_standby_only_a_strict_service_waits() {
     }
 
     cluster.cut_power(standby);
-    cluster.shows("strict", "waiting");
+    cluster.until_fsync("strict", "waiting");
     let acked = cluster.acked("strict");
-    cluster.shows("usual", "unprotected");
-    cluster.goes_on("usual");
+    cluster.until_fsync("usual", "unprotected");
+    cluster.until_progress("usual");
     sleep(Duration::from_millis(300));
     assert_eq!(cluster.acked("strict"), acked);
 
@@ -233,7 +237,7 @@ fn without_a_standby_only_a_strict_service_waits() {
     until("only the other service is mounted", || cluster.mounts(active) == 1);
     assert!(cluster.boards[active].home.join("services/strict/state/count").exists());
 
-    // The standby gets what was answered without it, before it may take over.
+    // Before the standby may take over, it receives the writes that were acknowledged while it was down.
     cluster.up(standby);
     let starts = cluster.lines("usual-starts").len();
     assert_eq!(cluster.protected("usual", starts).0, active);
@@ -253,7 +257,7 @@ fn only_a_new_service_in_a_plain_folder_gets_the_log_unasked() {
         let text = format!("name = '{name}'\ncommand = ['sleep', '1000']\nstate = 'state'\n{keys}");
         board.json(&["run", &file(&board, &text)]);
     };
-    let shows = |name: &str, fsync: &str| {
+    let until_fsync = |name: &str, fsync: &str| {
         let row = || board.json(&["ps", name])[0].take();
         until(&format!("{name} shows `{fsync}`"), || {
             row()["fsync"].as_str().unwrap_or("") == fsync
@@ -261,21 +265,21 @@ fn only_a_new_service_in_a_plain_folder_gets_the_log_unasked() {
         row()
     };
     run("new", "");
-    let before = shows("new", "unprotected");
+    let before = until_fsync("new", "unprotected");
     run("new", "");
-    assert_eq!(shows("new", "unprotected")["spec"], before["spec"]);
+    assert_eq!(until_fsync("new", "unprotected")["spec"], before["spec"]);
 
     run("old", "replicate.engine = 'folder'");
     run("old", "");
-    shows("old", "");
+    until_fsync("old", "");
     run("old", "replicate.engine = 'log'");
-    shows("old", "unprotected");
+    until_fsync("old", "unprotected");
 
     fs::create_dir_all(board.home.join("services/linked")).unwrap();
     symlink(disk.path(), board.home.join("services/linked/state")).unwrap();
     run("linked", "");
-    let why = shows("linked", "off")["why"].to_string();
+    let why = until_fsync("linked", "off")["why"].to_string();
     assert!(why.contains("is a link or has a mounted disk"), "{why}");
     run("linked", "replicate.engine = 'log'");
-    shows("linked", "unprotected");
+    until_fsync("linked", "unprotected");
 }

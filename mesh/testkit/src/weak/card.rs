@@ -1,4 +1,4 @@
-//! The SD card of a weak board, with its ext4 file system.
+//! The SD card of a simulated board, with its ext4 file system.
 //!
 //! The card is mounted only in the board's mount namespace. Otherwise each namespace that another test creates would copy
 //! the mount, and keep the page cache alive through a power cut. Outside, a symbolic link leads into that namespace.

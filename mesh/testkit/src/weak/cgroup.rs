@@ -1,4 +1,4 @@
-//! The control group of a weak board. Version 2 kills its processes. Version 1 or 2 limits their memory.
+//! The control group of a simulated board. cgroup v2 kills the board's processes. cgroup v1 or v2 limits their memory.
 //!
 //! The group has the same path in each hierarchy. That is where runc puts the groups of the board's containers.
 
@@ -11,7 +11,7 @@ use rustix::fs::{Access, access};
 pub(super) struct Cgroup {
     /// The group in version 2.
     pub(super) unified: PathBuf,
-    /// The group in the hierarchy with the memory controller. It may be the same.
+    /// The group in the hierarchy with the memory controller. This may be the same path as `unified`.
     memory: PathBuf,
 }
 

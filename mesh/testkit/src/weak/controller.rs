@@ -1,4 +1,5 @@
-//! The controller of a card. It serves one request at a time, and delays, stalls or fails it.
+//! The controller of a simulated SD card. The controller serves one request at a time, and can delay, stall or fail the
+//! request.
 
 use std::io;
 use std::sync::{Condvar, Mutex, MutexGuard};

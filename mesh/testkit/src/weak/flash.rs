@@ -1,4 +1,4 @@
-//! The content of a card: an image, behind a volatile write cache.
+//! The content of a simulated SD card: an image file behind a volatile write cache.
 
 use std::collections::VecDeque;
 use std::fs::File;

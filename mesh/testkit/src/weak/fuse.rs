@@ -1,4 +1,4 @@
-//! Presents a card to the kernel as one FUSE file, which backs a loop device.
+//! Presents a simulated SD card to the kernel as one FUSE file, which backs a loop device.
 //!
 //! The server runs on threads of the test process, with a file descriptor table of their own. A killed thread that waits
 //! for the card cannot end, and keeps its table. If `/dev/fuse` were in that table, the thread would wait forever.
@@ -23,7 +23,8 @@ use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space,
 use super::controller::{Controller, Controls};
 use super::flash::Flash;
 
-/// Mounts the card on the file `target`, in the mount namespace of `process`. The thread ends after that namespace.
+/// Mounts the card on the file `target`, in the mount namespace of `process`. The returned thread ends when that
+/// namespace is gone.
 pub(super) fn serve(
     image: PathBuf,
     target: PathBuf,

@@ -1,4 +1,4 @@
-//! What a weak board has from a boot until the next power cut: a control group, mounts, and an uptime.
+//! What a simulated board has from a boot until the next power cut: a control group, mounts, and an uptime.
 
 use std::fs::File;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Cards that are slow, stall, fail, fill or turn read-only.
+//! Simulated SD cards that are slow, stall, fail, become full or turn read-only.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};

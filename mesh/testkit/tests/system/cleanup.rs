@@ -1,4 +1,4 @@
-//! However a test ends, its weak boards leave no process, loop device, control group or file.
+//! However a test ends, its `WeakMesh` leaves no process, loop device, control group or file.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};

@@ -1,4 +1,4 @@
-//! The memory and the link of a weak board.
+//! The memory limit and the link rate of a board in a `WeakMesh`.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};

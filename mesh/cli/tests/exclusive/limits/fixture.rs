@@ -32,7 +32,7 @@ pub(super) fn withstands(peer: impl AsyncFnOnce(&Fixture)) {
     let fixture = Fixture::new();
     let target = &fixture.boards[0];
     let service: SocketAddr = target.text(&["resolve", "kv"]).out.trim().parse().unwrap();
-    until("the service answers", || ask(service).is_ok());
+    until("the service answers", || probe(service).is_ok());
     let (lease, memory, start) = (fixture.lease(), fixture.memory_kib(), Instant::now());
     let (mut peak, mut answers) = (memory, 0);
     std::thread::scope(|scope| {
@@ -40,7 +40,7 @@ pub(super) fn withstands(peer: impl AsyncFnOnce(&Fixture)) {
         scope.spawn(|| {
             let ended = ended;
             while ended.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {
-                ask(service).unwrap();
+                probe(service).unwrap();
                 (peak, answers) = (peak.max(fixture.memory_kib()), answers + 1);
             }
         });
@@ -53,7 +53,7 @@ pub(super) fn withstands(peer: impl AsyncFnOnce(&Fixture)) {
     });
     let growth = peak.max(fixture.memory_kib()) - memory;
     println!("{:.1?}, memory {memory} + {growth} KiB, {answers} answers", start.elapsed());
-    ask(service).unwrap();
+    probe(service).unwrap();
     assert_eq!(fixture.lease(), lease, "{}", target.log());
     assert!(growth <= GROWTH_KIB_MAX);
     for board in &fixture.boards {
@@ -87,12 +87,12 @@ impl Fixture {
         let rest =
             "name = 'kv'\nstate = 'state'\nport = [{ name = 'http' }]\nplace.labels.is = 'target'";
         fs::write(&file, format!("{command}\n{rest}")).unwrap();
-        until("the service runs", || target.ask(&["run", file.to_str().unwrap()]).code == Some(0));
+        until("the service runs", || target.probe(&["run", file.to_str().unwrap()]).code == Some(0));
         let (tcp, quic) = (address(target, "/tcp/"), address(target, "/quic"));
         Self { ticket: Ticket::parse(&target.ticket()).unwrap(), tcp, quic, boards }
     }
 
-    /// The target's addresses in turn.
+    /// The target's TCP address for an even number, and its QUIC address for an odd number.
     pub(super) fn address(&self, number: usize) -> &str {
         [&self.tcp, &self.quic][number % 2]
     }
@@ -121,7 +121,7 @@ pub(super) fn address(board: &Board, part: &str) -> String {
 }
 
 /// `hedgerow kv` answers with 200 only while it has a lease.
-fn ask(service: SocketAddr) -> io::Result<()> {
+fn probe(service: SocketAddr) -> io::Result<()> {
     let mut stream = TcpStream::connect(service)?;
     stream.set_read_timeout(Some(Duration::from_secs(20)))?;
     stream.write_all(b"GET /epoch HTTP/1.0\r\n\r\n")?;

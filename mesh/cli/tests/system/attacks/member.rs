@@ -15,7 +15,7 @@ use crate::harness::raw::{HELLO, Line, encoded, framed, hello};
 
 pub(super) struct Member {
     stream: SubstreamBox,
-    _line: Line,
+    _connection: Line,
 }
 
 pub(super) fn frame(head: Head, body: &[u8]) -> Vec<u8> {
@@ -28,29 +28,29 @@ impl Member {
         let nodes = board.nodes();
         let me = nodes.as_array().unwrap().iter().find(|node| node["me"] == true).unwrap();
         let key = Keypair::from_seed(&hedgerow::net::random_seed());
-        let mut line = Line::dial(&key, me["addresses"][0].as_str().unwrap()).await.unwrap();
+        let mut connection = Line::dial(&key, me["addresses"][0].as_str().unwrap()).await.unwrap();
         let mut hello = hello(ticket, &key, &key);
         let mut record = hello.record.peek().unwrap();
         (record.board.wire, record.addresses) = (hello.wire, Default::default());
         hello.record = Signed::seal(&record, &key).unwrap();
-        let mut greeting = line.write(HELLO, &framed(&encoded(hello))).await.unwrap();
+        let mut greeting = connection.write(HELLO, &framed(&encoded(hello))).await.unwrap();
         greeting.close().await.unwrap();
-        timeout(TIMEOUT, line.hear()).await.unwrap().expect("the board answers");
-        Self { stream: line.write("/hedgerow/updates/1", &[]).await.unwrap(), _line: line }
+        timeout(TIMEOUT, connection.hear()).await.unwrap().expect("the board answers");
+        Self { stream: connection.write("/hedgerow/updates/1", &[]).await.unwrap(), _connection: connection }
     }
 
-    /// Repeats `bytes` until the answer to `update status` contains `sign`.
+    /// Repeats `bytes` until the answer to `update status` contains `wanted`.
     pub(super) async fn send_until(
         board: &Board,
         ticket: &Ticket,
         bytes: &[u8],
-        sign: &str,
+        wanted: &str,
     ) -> Self {
         let (start, mut member) = (Instant::now(), Self::join(board, ticket).await);
-        let shows = || board.updates().to_string().contains(sign);
+        let shows = || board.updates().to_string().contains(wanted);
         while !shows() {
-            assert!(start.elapsed() < TIMEOUT, "no sign of {sign:?}:\n{}", board.log());
-            // This member answers no probe, so the board drops it after some time.
+            assert!(start.elapsed() < TIMEOUT, "no sign of {wanted:?}:\n{}", board.log());
+            // This member answers no liveness probe, so the board disconnects it after some time.
             if !member.write(bytes).await {
                 member = Self::join(board, ticket).await;
             }
@@ -59,7 +59,7 @@ impl Member {
         member
     }
 
-    /// `false`: the board has closed the stream.
+    /// Returns false if the board has closed the stream.
     pub(super) async fn write(&mut self, bytes: &[u8]) -> bool {
         let written = async { self.stream.write_all(bytes).await.and(self.stream.flush().await) };
         timeout(TIMEOUT, written).await.expect("the board reads or closes").is_ok()

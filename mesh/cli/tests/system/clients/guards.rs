@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::harness::program::HEDGEROW;
 
-/// More than the places for strangers.
+/// More than the number of unauthenticated connections that a board keeps open.
 const STRANGERS: usize = 40;
 
 /// A connection, and the random number that the board has sent on it.
@@ -26,10 +26,10 @@ async fn connect(profile: &Profile) -> (Dialled, Vec<u8>) {
     (dialled, random)
 }
 
-/// Whether the board welcomes a proof that is made of these parts.
-async fn passes(
+/// Whether the board accepts an authentication request that is signed over these values.
+async fn is_accepted(
     profile: &Profile,
-    on: &mut Dialled,
+    conn: &mut Dialled,
     (target, key, random, task): (NodeId, NodeId, &[u8], Task),
 ) -> bool {
     let operator = profile.operator().unwrap();
@@ -37,10 +37,10 @@ async fn passes(
     let request = Signed::seal(&Request { target, challenge, task }, &operator.key).unwrap();
     let (operator, credential) = (operator.key.public(), operator.credential);
     let signed = codec::encode(&SignedRequest { operator, credential, request }).unwrap();
-    on.line.send(&signed).await.unwrap();
-    let verdict = on.line.receive(1 << 16).await.unwrap();
-    let names_the_board = verdict.windows(7).any(|part| part == b"founder");
-    assert_eq!(verdict[0] == 1, names_the_board, "only a welcome tells about boards");
+    conn.line.send(&signed).await.unwrap();
+    let reply = conn.line.receive(1 << 16).await.unwrap();
+    let names_the_board = reply.windows(7).any(|part| part == b"founder");
+    assert_eq!(reply[0] == 1, names_the_board, "only a welcome tells about boards");
     names_the_board
 }
 
@@ -55,34 +55,34 @@ async fn post(home: &Path, path: &str, length: usize, body: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_proof_counts_on_one_connection_and_strangers_do_not_push_a_client_out() {
+async fn a_login_is_valid_on_one_connection_and_strangers_do_not_evict_a_client() {
     let founder = Board::founder(HEDGEROW);
     let client = founder.client();
     let profile = Profile::read(&client.home).unwrap();
     let board = profile.boards[0].node;
     let (other, earlier) = connect(&profile).await;
     for wrong in 0..4 {
-        let (mut on, random) = connect(&profile).await;
+        let (mut conn, random) = connect(&profile).await;
         let parts = match wrong {
-            0 => (other.key, on.key, &*random, Task::Control),
+            0 => (other.key, conn.key, &*random, Task::Control),
             1 => (board, other.key, &*random, Task::Control),
-            2 => (board, on.key, &*earlier, Task::Control),
-            _ => (board, on.key, &*random, Task::Status),
+            2 => (board, conn.key, &*earlier, Task::Control),
+            _ => (board, conn.key, &*random, Task::Status),
         };
-        assert!(!passes(&profile, &mut on, parts).await, "part {wrong} is wrong");
+        assert!(!is_accepted(&profile, &mut conn, parts).await, "part {wrong} is wrong");
     }
-    let (mut on, random) = connect(&profile).await;
-    let parts = (board, on.key, &*random, Task::Control);
-    assert!(passes(&profile, &mut on, parts).await);
-    let session = on.line.into_session();
-    let mut signs = session.accept().await.unwrap();
+    let (mut conn, random) = connect(&profile).await;
+    let parts = (board, conn.key, &*random, Task::Control);
+    assert!(is_accepted(&profile, &mut conn, parts).await);
+    let session = conn.line.into_session();
+    let mut keepalives = session.accept().await.unwrap();
 
     let mut strangers = Vec::new();
     for _ in 0..STRANGERS {
         strangers.push(connect(&profile).await.0);
     }
     assert!(strangers[0].line.receive(0).await.is_err(), "the oldest stranger was evicted");
-    signs.read_u8().await.unwrap();
+    keepalives.read_u8().await.unwrap();
     let (mut stream, mut answer) = (session.open().await.unwrap(), String::new());
     stream.write_all(b"GET /v1/version HTTP/1.0\r\n\r\n").await.unwrap();
     stream.read_to_string(&mut answer).await.unwrap();
@@ -111,7 +111,7 @@ async fn a_client_names_no_path_and_takes_no_board_of_another_mesh() {
     assert!(answer.contains("\"image\"") && !answer.contains("/proc/"), "{answer}");
     assert!(get(&founder.home, "/v1/version").is_some());
 
-    // The board passes the proof, but its credential is not from the root key that the client expects.
+    // The board accepts the client, but the board's credential is not from the root key that the client expects.
     let list = client.home.join("client.json");
     let mut known: Value = serde_json::from_slice(&fs::read(&list).unwrap()).unwrap();
     known["root"] = founder.id();

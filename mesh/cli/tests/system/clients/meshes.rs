@@ -11,12 +11,12 @@ use crate::update::{RELEASE_0_3, released};
 fn meshes_have_names_also_beside_a_board() {
     let (here, there) = (Board::founder(HEDGEROW), Board::founder(HEDGEROW));
     let (client, mesh) = (here.client(), |board: &Board| board.status().unwrap()["mesh"].clone());
-    for words in [&["up"][..], &["init", "other"], &["leave"]] {
-        client.ask(words).failure(2, "not-for-clients");
+    for args in [&["up"][..], &["init", "other"], &["leave"]] {
+        client.ask(args).failure(2, "not-for-clients");
     }
     let printed = there.text(&["ticket", "new", "--role", "operator"]).out;
     assert_fits_screen(&printed);
-    let join = |words: &[&str]| finish(client.command(words), &printed);
+    let join = |args: &[&str]| finish(client.command(args), &printed);
     join(&["join", "--client", "-", "-o", "json"]).failure(5, "other-mesh");
     let joined = join(&["join", "--client", "-", "--mesh", "farm"]);
     assert!(joined.prose().contains("Its ticket expires on 20"), "{joined:?}");

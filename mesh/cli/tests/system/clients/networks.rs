@@ -20,7 +20,7 @@ services:
     ports: ["8080:80"]
 "#;
 
-/// Only the network is that of the host, because its processes see no control groups.
+/// Starts a board in only the network namespace of `host`, because the host's mount namespace has no control groups.
 fn up_in(host: &Host, board: &mut Board) {
     let up = board.command(&["up", "--name", host.name(), "--no-mdns"]);
     let start = || {
@@ -46,20 +46,20 @@ fn a_user_behind_a_nat_runs_a_compose_file_with_a_folder_and_a_local_image() {
     let (laptop, dir) = (host(Nat::Symmetric, "laptop"), temp_dir());
     let project = dir.path().join("site");
     fs::create_dir_all(project.join("pages")).unwrap();
-    // Too large for an order, so it must come through the upload.
+    // This file is too large for an order, so the client must upload it.
     fs::write(project.join("pages/index.html"), "from the laptop\n".repeat(2000)).unwrap();
     fs::write(project.join("compose.yaml"), COMPOSE).unwrap();
     let script = "busybox wc -l /pages/index.html; exec busybox httpd -f -h /pages";
     save_image_with(dir.path(), &project.join("image.tar"), script);
     chown(dir.path(), Some(NOBODY), Some(NOBODY)).unwrap();
-    // The build may lie in a folder that only its owner can enter.
+    // The built program may be in a folder that only its owner can enter.
     let (built, program) = (env!("CARGO_BIN_EXE_hedgerow"), &dir.path().join("hedgerow"));
     fs::hard_link(built, program).or_else(|_| fs::copy(built, program).map(drop)).unwrap();
-    let hedgerow = |words: &[&str]| {
+    let hedgerow = |args: &[&str]| {
         let mut command = laptop.command("setpriv");
         command.args([&format!("--reuid={NOBODY}"), &format!("--regid={NOBODY}")]);
         command.args(["--clear-groups", "env", "-i", &format!("HOME={}", dir.path().display())]);
-        command.arg(program).args(words);
+        command.arg(program).args(args);
         finish(command, "")
     };
     hedgerow(&["join", "--client", &hub.operator_ticket(), "-o", "json"]).json();

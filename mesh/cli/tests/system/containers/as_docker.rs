@@ -1,7 +1,8 @@
 //! A container sees the same under `docker compose up` and under `hedgerow run`, or the manual names the difference.
 //!
-//! Each file in `as_docker/files` runs under both. Its image reports what it sees, see `as_docker/probe`. The table
-//! "Differences from Docker" in the guide must cover each difference, and must have no row without one.
+//! Each file in `as_docker/files` runs under both commands. Each container reports facts about its environment, see
+//! `as_docker/probe`. The table "Differences from Docker" in the guide must cover each difference, and each of its rows
+//! must match a difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,12 +20,12 @@ use crate::harness::program::HEDGEROW;
 
 const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/containers/as_docker");
 const GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/containers.md");
-/// The places on the LAN. The last one is a client, a web server and the name server.
+/// The hosts on the LAN. `NAS` is a client, a web server and the name server.
 const DOCKER: usize = 0;
 const BOARD: usize = 1;
 const NAS: usize = 2;
-/// So many files are started at once.
-const SIDE_BY_SIDE: usize = 7;
+/// The number of compose files that are started at once.
+const PARALLELISM: usize = 7;
 
 #[test]
 fn a_container_sees_what_it_sees_with_docker() {
@@ -71,7 +72,7 @@ impl Difference {
     }
 }
 
-/// A Docker engine and a board, which have the same surroundings.
+/// A Docker engine and a board with the same environment.
 struct Pair {
     board: Board,
     docker: Docker,
@@ -81,7 +82,8 @@ struct Pair {
 }
 
 impl Pair {
-    /// `mounts` is a command that changes the mounts of both. None if that is not possible, with a message.
+    /// `mounts` is a command that changes the mounts of the engine and of the board. Skips the test if they cannot run
+    /// here.
     fn new(mounts: &str) -> Option<Self> {
         let lan = Lan::new(3)?;
         let tools = "runc nft busybox dnsmasq curl";
@@ -96,23 +98,23 @@ impl Pair {
         fs::write(dir.path().join("hosts"), "127.0.0.1 localhost\n").unwrap();
         let names =
             format!("for it in resolv.conf hosts; do mount --bind {folder}/$it /etc/$it; done");
-        // Go raises a lower soft limit of the engine.
+        // Set both limits of open files, because Go would raise a lower soft limit in the Docker engine.
         let script = format!(r#"{names}; {mounts}; ulimit -n 4096; exec "$@""#);
-        let through = ["unshare", "--mount", "sh", "-ec", &script, "sh"];
+        let wrapper = ["unshare", "--mount", "sh", "-ec", &script, "sh"];
         for at in [DOCKER, BOARD] {
             lan.ip(at, "route add default via 192.0.2.3");
             lan.shell(at, "echo 0 > /proc/sys/net/ipv4/ip_forward");
         }
-        let docker = Docker::start_through(&lan, DOCKER, &through)?;
+        let docker = Docker::start_through(&lan, DOCKER, &wrapper)?;
         let mut image = Command::new(format!("{HERE}/image.sh"));
-        docker.offer_to(image.arg(&folder));
+        docker.set_env(image.arg(&folder));
         assert_eq!(finish(image, "").err, "");
         docker.run(&["network", "create", "shared"]);
 
         let mut board = Board::new(HEDGEROW);
         board.json(&["init", "home"]);
         let options = ["--preset", "sd", "--listen", "/ip4/0.0.0.0/tcp/0"];
-        lan.up_through(&mut board, BOARD, "pi", &through, &options);
+        lan.up_through(&mut board, BOARD, "pi", &wrapper, &options);
         let servers = [
             "dnsmasq --no-daemon --conf-file=/dev/null -h -R --local=/#/ --host-record=nas.lan,192.0.2.3",
             &format!("busybox httpd -f -p 0.0.0.0:80 -h {folder}/root/www"),
@@ -142,15 +144,15 @@ impl Pair {
         different.map(difference).collect()
     }
 
-    /// Runs the files at one of the two places, all at the same time, and stops them.
+    /// Runs all files at the same time on the host `at`, and stops them. Returns the facts that the containers report.
     fn reports(&self, at: usize, names: &[String]) -> Report {
-        side_by_side(names, |name| self.start(at, name));
-        side_by_side(names, |name| self.wait_for(at, name, "report: complete"));
+        in_parallel(names, |name| self.start(at, name));
+        in_parallel(names, |name| self.wait_for(at, name, "report: complete"));
         let mut report = Report::new();
         if names.iter().any(|name| name == "ports") {
             self.ask_ports(at, &mut report);
         }
-        side_by_side(names, |name| {
+        in_parallel(names, |name| {
             match at {
                 DOCKER => drop(self.docker.compose(&self.file(at, name), &["stop"])),
                 _ => drop(self.board.json(&["stop", name])),
@@ -178,16 +180,16 @@ impl Pair {
         }
     }
 
-    /// Waits until each container of the file has said this.
-    fn wait_for(&self, at: usize, name: &str, words: &str) {
+    /// Waits until each container of the file has logged this text.
+    fn wait_for(&self, at: usize, name: &str, text: &str) {
         let containers = fs::read_to_string(self.file(at, name)).unwrap().matches("$PROBE").count();
         let began = Instant::now();
         loop {
             let logs = self.logs(at, name);
-            if logs.matches(words).count() >= containers {
+            if logs.matches(text).count() >= containers {
                 return;
             }
-            assert!(began.elapsed() < TIMEOUT, "{name} at place {at} lacks `{words}`:\n{logs}");
+            assert!(began.elapsed() < TIMEOUT, "{name} at place {at} lacks `{text}`:\n{logs}");
             // Each poll starts a program.
             thread::sleep(Duration::from_millis(500));
         }
@@ -237,11 +239,11 @@ impl Drop for Pair {
     }
 }
 
-fn side_by_side(names: &[String], work: impl Fn(&str) + Sync) {
-    let left = Mutex::new(names.iter());
-    let next = || left.lock().unwrap().next();
+fn in_parallel(names: &[String], work: impl Fn(&str) + Sync) {
+    let queue = Mutex::new(names.iter());
+    let next = || queue.lock().unwrap().next();
     thread::scope(|scope| {
-        for _ in 0..SIDE_BY_SIDE {
+        for _ in 0..PARALLELISM {
             scope.spawn(|| std::iter::from_fn(&next).for_each(|name| work(name)));
         }
     });
@@ -285,7 +287,7 @@ fn normalized(text: &str, at: usize) -> String {
         format!("{instead}{}", &piece[word.len()..])
     };
     let text: String = text.split_inclusive([' ', '/']).map(word).collect();
-    // Docker gives networks of either size.
+    // Docker allocates both /16 and /20 networks.
     text.replace("ADDRESS/16", "ADDRESS/20").replace("NETWORK/16", "NETWORK/20")
 }
 
@@ -293,7 +295,8 @@ fn address_of(at: usize) -> String {
     format!("192.0.2.{}", at + 1)
 }
 
-/// The first table below the heading. A cell has one pattern in each line: its pieces of code, or else its words.
+/// Parses the guide's table of differences. Each returned cell has one pattern per line: the cell's code spans, or else
+/// its plain text.
 fn listed() -> Vec<Row> {
     let guide = fs::read_to_string(GUIDE).unwrap();
     let lines = guide.split_once("## Differences from Docker").unwrap().1.lines();

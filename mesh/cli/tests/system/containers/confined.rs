@@ -26,7 +26,7 @@ fn a_container_has_the_system_calls_and_the_masks_of_docker_unless_its_file_says
     let seen = |name| shells.inside(name, line).replace('\n', " ");
     assert_eq!(seen("plain"), "filtered masked read-only ");
     assert_eq!(seen("admin"), "filtered namespaces masked read-only ");
-    // A filter around this test is inherited.
+    // A container inherits any seccomp filter of the test process.
     if fs::read_to_string("/proc/self/status").unwrap().contains("Seccomp:\t0") {
         assert_eq!(seen("open"), "namespaces masked read-only ");
         assert_eq!(seen("bare"), "namespaces ");

@@ -41,8 +41,8 @@ fn containers_are_shown_and_restarted_and_followed_across_the_death_of_their_boa
     let image = shells.path("image/image");
     fs::write(folder.join("compose.yaml"), COMPOSE.replace("IMAGE", image.to_str().unwrap()))
         .unwrap();
-    let in_folder = |words: &[&str]| {
-        let mut command = here.command(words);
+    let in_folder = |args: &[&str]| {
+        let mut command = here.command(args);
         command.current_dir(&folder);
         finish(command, "")
     };
@@ -88,7 +88,7 @@ fn containers_are_shown_and_restarted_and_followed_across_the_death_of_their_boa
 
     let mut runs = 1;
     if shells.service("shop")["active"] == "pi-0" {
-        shells.moves("shop");
+        shells.fail_over("shop");
         runs += 1;
     }
     follow.until_runs(runs);

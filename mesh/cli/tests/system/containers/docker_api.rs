@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::shells::Shells;
 
 const CURL: &str = "curl -s --unix-socket /var/run/docker.sock";
-/// The boards have no socket of Docker, whatever this computer has.
+/// Hides `/run`, so that the boards have no Docker socket even if this computer has one.
 const BOOT: &str = "mount -t tmpfs run /run";
 const EACH: &str = "image: HERE/image/image, command: sh /talk/shell, stop_grace_period: 1s";
 
@@ -110,7 +110,7 @@ fn a_container_that_waits_for_events_moves_with_its_memory() {
     run(&shells, "front", &FRONT.replace("'1000'", "root"), &["--keep", "memory"]);
     let listens = format!("while true; do {CURL} -N http://docker/events; sleep 0.5; done");
     shells.inside("viewer", &format!("word=kept; ({listens}) > /dev/null 2>&1 &"));
-    shells.moves("front");
+    shells.fail_over("front");
     assert_eq!(shells.inside("viewer", "echo $word"), "kept\n");
     assert_eq!(names(&shells, "/containers/json"), ["/front-viewer-1"]);
 }

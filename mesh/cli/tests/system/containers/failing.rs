@@ -1,4 +1,4 @@
-//! Containers that fail while the others run on.
+//! Containers that fail while the other containers of their service keep running.
 
 use std::fs;
 
@@ -54,15 +54,15 @@ fn containers_fail_alone_and_every_board_names_them() {
     assert!(message.contains("container setup has failed (exit code 4)"), "{message}");
     for (number, board) in home.boards.iter().enumerate() {
         home.until_why(number, "container db keeps failing (it did not pass its health check");
-        let seen = home.service(number);
-        assert!(seen["state"] == "running" && seen["failing"] == true, "{seen}");
+        let row = home.service(number);
+        assert!(row["state"] == "running" && row["failing"] == true, "{row}");
         for command in ["ps", "status"] {
             let text = board.text(&[command]).prose();
             assert!(text.contains(exporter), "{text}");
         }
     }
 
-    // The seventh end in a row is the one at which a container can end its service.
+    // From its seventh exit in a row, a container can stop its whole service.
     let active = &home.boards[home.active()];
     until("both have ended seven times", || {
         let log = active.text(&["logs", "shop"]).out;
@@ -72,7 +72,7 @@ fn containers_fail_alone_and_every_board_names_them() {
     assert_eq!(starts("web").unwrap().len(), 1);
     assert!(starts("db").unwrap().len() >= 7);
 
-    let seen = home.try_run("compose.yaml", SLOW, &[]).json();
-    assert_eq!(seen["failing"], false, "{seen}");
+    let row = home.try_run("compose.yaml", SLOW, &[]).json();
+    assert_eq!(row["failing"], false, "{row}");
     assert_eq!(starts("tries").unwrap().len(), 4, "`run` has waited for the recovery");
 }

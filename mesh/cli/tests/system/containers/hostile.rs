@@ -1,4 +1,5 @@
-//! A container, or the board that ran it before, puts links, pipes and devices in the place of its files.
+//! A container, or the board that ran the container before, replaces the container's files with links, pipes and
+//! devices.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -29,7 +30,7 @@ impl Outside {
             })
     }
 
-    fn is_untouched(&self) {
+    fn assert_untouched(&self) {
         assert_eq!(fs::read_dir(&self.0).unwrap().count(), Self::FILES.len());
         for name in Self::FILES {
             assert_eq!(fs::read_to_string(self.0.join(name)).unwrap(), "private");
@@ -61,7 +62,7 @@ fn a_container_that_swaps_its_files_gets_nothing_of_its_boards() {
         "mv /data/in /data/old; busybox ln -s {to} /data/in; touch /data/old/plain/kept; again"
     );
     assert_eq!(shells.inside("swap", &line), "");
-    let sees = |texts: &str| {
+    let check = |texts: &str| {
         assert_eq!(
             shells.inside("swap", "ls /data/in/ /data/in/plain"),
             "/data/in/:\nplain\n\n/data/in/plain:\nkept\n"
@@ -71,17 +72,17 @@ fn a_container_that_swaps_its_files_gets_nothing_of_its_boards() {
             texts
         );
         assert_eq!(shells.inside("beside", "echo thawed"), "thawed\n");
-        outside.is_untouched();
+        outside.assert_untouched();
     };
-    sees("");
+    check("");
     let etc = format!(
         "mv /etc /etc.old; busybox mkdir /new; busybox ln -s {to}/file /new/hosts; busybox mkfifo /new/resolv.conf; mv /new /etc"
     );
     shells.inside("swap", &etc);
     run("edited ");
-    sees("edited edited edited ");
-    shells.moves("swap");
-    sees("edited edited edited ");
+    check("edited edited edited ");
+    shells.fail_over("swap");
+    check("edited edited edited ");
 }
 
 #[test]
@@ -110,7 +111,7 @@ fn a_container_that_swaps_what_its_start_needs_is_refused_and_nothing_hangs() {
         shells.until_why(name, why);
         shells.stop(name);
     }
-    outside.is_untouched();
+    outside.assert_untouched();
 }
 
 #[test]
@@ -122,20 +123,20 @@ fn links_in_the_state_that_another_board_has_sent_are_not_followed() {
     let state = shells.folder_of("sent").join("volumes");
     let stops_with_link = |path: &Path| {
         shells.stop("sent");
-        // Without the dot, it would be a volume that no container mounts.
+        // Without the dot, the folder would count as a volume that no container mounts.
         let aside = state.join(".aside");
         let _ = fs::rename(path, &aside);
         symlink(&outside.0, path).unwrap();
         aside
     };
 
-    let noted =
+    let recorded =
         format!(r#"{{"conf/{}{}/file": "private"}}"#, "../".repeat(20), outside.0.display());
-    fs::write(state.join(".hedgerow-files.json"), noted).unwrap();
+    fs::write(state.join(".hedgerow-files.json"), recorded).unwrap();
     stops_with_link(&state.join(".hedgerow-memory"));
     finish(shells.command_run("sent", &["--keep", "disk"]), "").json();
     assert_eq!(shells.inside("sent", "cat /conf/text"), "text");
-    outside.is_untouched();
+    outside.assert_untouched();
     for (path, why) in [
         (".hedgerow-layers/sent/upper", ".hedgerow-layers/sent: it is a link"),
         (".hedgerow-seeds", "cannot import the volume conf: it is a link"),
@@ -143,7 +144,7 @@ fn links_in_the_state_that_another_board_has_sent_are_not_followed() {
     ] {
         let aside = stops_with_link(&state.join(path));
         shells.fails_to_run("sent", &["--keep", "disk"], why);
-        outside.is_untouched();
+        outside.assert_untouched();
         fs::remove_file(state.join(path)).unwrap();
         fs::rename(aside, state.join(path)).unwrap();
     }

@@ -9,15 +9,15 @@ use hedgerow_testkit::{Board, Outcome, finish, skip, until};
 
 use super::shells::Shells;
 
-/// What a process may do, and where it is.
+/// Prints the user, folder, privileges, control groups and namespaces of a process.
 const FACTS: &str = "id; pwd; echo $WORD; grep -E '^(Cap|Seccomp:|NoNew|Umask)' /proc/self/status; \
                      cat /proc/self/cgroup; ls -l /proc/self/ns | grep -o '[a-z_]*:.[0-9]*]'";
 
-fn exec(board: &Board, words: &[&str]) -> Outcome {
-    board.text(&[&["-o", "json", "exec"], words].concat())
+fn exec(board: &Board, args: &[&str]) -> Outcome {
+    board.text(&[&["-o", "json", "exec"], args].concat())
 }
 
-/// Starts a line of shell, and waits for its first line of output.
+/// Starts a shell command with `exec`, and waits for its first line of output.
 fn session(board: &Board, target: &str, line: &str) -> Child {
     let mut command = board.command(&["exec", "-i", target, "sh", "-c", line]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -57,14 +57,14 @@ fn programs_run_in_a_container_and_files_are_copied() {
 fn a_program_is_like_the_first_one_of_its_container(shells: &Shells) {
     let board = &shells.boards[0];
     for name in ["app", "db"] {
-        let ended = exec(board, &[&format!("shop/{name}"), "sh", "-c", FACTS]);
-        assert_eq!(ended.out, shells.inside(name, FACTS), "{ended:?}");
+        let outcome = exec(board, &[&format!("shop/{name}"), "sh", "-c", FACTS]);
+        assert_eq!(outcome.out, shells.inside(name, FACTS), "{outcome:?}");
     }
     let line = "id -u; pwd; echo $WORD $HOME; echo oh > /dev/stderr; cat; exit 42";
-    let words =
+    let args =
         ["-i", "-u", "root", "-w", "/tmp", "-e", "WORD=hunter2", "shop/app", "sh", "-c", line];
     let Outcome { code, out, err } =
-        finish(board.command(&[&["exec"], &words[..]].concat()), "input");
+        finish(board.command(&[&["exec"], &args[..]].concat()), "input");
     assert_eq!((code, &*out, &*err), (Some(42), "0\n/tmp\nhunter2 /root\ninput", "oh\n"));
     assert!(board.log().contains("WORD") && !board.log().contains("hunter2"), "{}", board.log());
     let rights = exec(board, &["-u", "70", "shop/db", "grep", "CapEff", "/proc/self/status"]);
@@ -91,12 +91,12 @@ fn a_program_ends_with_its_command(shells: &Shells) {
 
 fn files_are_copied_in_both_directions(shells: &Shells) {
     let (board, local) = (&shells.boards[0], shells.folder("local"));
-    let cp = |words: &[&str]| {
-        let mut command = board.command(&[&["-o", "json", "cp"], words].concat());
+    let cp = |args: &[&str]| {
+        let mut command = board.command(&[&["-o", "json", "cp"], args].concat());
         command.current_dir(&local);
         finish(command, "")
     };
-    let works = |words: &[&str]| assert_eq!((cp(words).err, words), (String::new(), words));
+    let works = |args: &[&str]| assert_eq!((cp(args).err, args), (String::new(), args));
     let bytes: Vec<u8> = (0..600_000_u32).flat_map(u32::to_le_bytes).collect();
     fs::write(shells.folder("local/tree").join("file"), &bytes).unwrap();
     std::os::unix::fs::chown(local.join("tree/file"), Some(12), Some(13)).unwrap();
@@ -160,7 +160,7 @@ fn memory_is_copied_during_a_session() {
     reads.stdin.take().unwrap().write_all(b"goes on\n").unwrap();
     assert_eq!(reads.wait_with_output().unwrap().stdout, b"goes on\n");
 
-    shells.moves("shop");
+    shells.fail_over("shop");
     assert_eq!(terminal.wait().unwrap().code(), Some(137));
     assert_eq!(shells.inside("app", "echo $word"), "kept\n");
 }

@@ -1,4 +1,4 @@
-//! Containers move between boards of release 0.3.0 and of today.
+//! Containers move between a board of release 0.3.0 and a board of the current build.
 
 use std::fs;
 use std::process::Command;
@@ -8,7 +8,7 @@ use hedgerow_testkit::{Board, Lan, finish, skip, temp_dir, until};
 use crate::harness::program::HEDGEROW;
 use crate::update::{RELEASE_0_3, released};
 
-/// It generates a random word at its start, and has it only in its memory.
+/// A container that generates a random word at its start, and keeps the word only in memory.
 const COMPOSE: &str = r#"
 name: word
 services:
@@ -38,16 +38,16 @@ fn memory_moves_between_the_releases_whichever_has_started_the_container() {
     fs::write(&file, COMPOSE).unwrap();
 
     let mount = r#"umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && exec "$@""#;
-    let through = ["unshare", "--mount", "sh", "-c", mount, "sh"];
+    let wrapper = ["unshare", "--mount", "sh", "-c", mount, "sh"];
     let options = ["--preset", "sd", "--listen", "/ip4/0.0.0.0/tcp/0"];
     let mut boards = [Board::new(HEDGEROW), Board::new(HEDGEROW)];
     boards[1].program = old;
     boards[0].json(&["init", "home"]);
-    lan.up_through(&mut boards[0], 0, "pi-0", &through, &options);
+    lan.up_through(&mut boards[0], 0, "pi-0", &wrapper, &options);
     boards[1].joins(&boards[0].ticket());
-    lan.up_through(&mut boards[1], 1, "pi-1", &through, &options);
+    lan.up_through(&mut boards[1], 1, "pi-1", &wrapper, &options);
 
-    // The word that the active says next.
+    // Returns the next word that the container logs on the active board.
     let word = || {
         until("it is protected", || {
             let it = &boards[0].ps()[0];

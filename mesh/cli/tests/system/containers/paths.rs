@@ -60,7 +60,7 @@ fn no_folder_is_made_in_the_place_of_a_disk() {
     let Some(shells) = Shells::new(1, "") else { return };
     let usb = shells.folder("board/usb");
     fs::write(shells.path("fstab"), format!("LABEL=usb {} ext4 nofail\n", usb.display())).unwrap();
-    // Only the board sees this table.
+    // Only the board sees this fstab.
     shells.on_board("mount --bind fstab /etc/fstab");
     shells.write("disk", &[("one", "'HERE/board/usb/app/cache:/cache'", "")]);
     shells.fails_to_run("disk", &[], "no disk is mounted at");
@@ -69,7 +69,7 @@ fn no_folder_is_made_in_the_place_of_a_disk() {
     shells.inside("one", "touch /cache/file");
     assert_eq!(shells.on_board("ls board/usb/app/cache"), "file\n");
 
-    // The board remembers the disk without the table.
+    // The board remembers the disk without the fstab entry.
     shells.on_board("umount board/usb; : > fstab");
     shells.kill_shim("disk");
     shells.until_why("disk", "no disk is mounted at");
@@ -85,8 +85,8 @@ fn a_dry_run_tells_what_would_happen_and_changes_nothing() {
         let file = shells.path("dry/compose.yaml");
         let text = fs::read_to_string(&file).unwrap() + "configs: {site: {content: inline}}";
         fs::write(file, text).unwrap();
-        let ended = finish(shells.command_run("dry", &[options, &["--dry-run"]].concat()), "");
-        (serde_json::from_str::<Value>(&ended.out).expect(&ended.err), ended.code)
+        let outcome = finish(shells.command_run("dry", &[options, &["--dry-run"]].concat()), "");
+        (serde_json::from_str::<Value>(&outcome.out).expect(&outcome.err), outcome.code)
     };
     let stored = || {
         let home = shells.boards[0].home.display();
@@ -128,9 +128,9 @@ fn a_service_keeps_the_real_socket_of_docker() {
     let image = shells.path("image/image").display().to_string();
     let run = |more: &[&str]| {
         let volume = "/run/docker.sock:/sock";
-        let words = ["run", "--json", "--image", &image, "--name", "proxy", "--volume", volume];
+        let args = ["run", "--json", "--image", &image, "--name", "proxy", "--volume", volume];
         let command = ["--", "sh", "-c", "trap exit TERM; sleep 99 & wait"];
-        finish(shells.boards[0].command(&[&words, more, &command].concat()), "").json()
+        finish(shells.boards[0].command(&[&args, more, &command].concat()), "").json()
     };
     let kind = |preview: Value| preview["containers"][0]["mounts"][0]["kind"].clone();
     let preview = run(&["--dry-run"]);

@@ -6,7 +6,7 @@ use hedgerow_testkit::{finish, until};
 
 use crate::harness::containers::{Home, PHONE};
 
-/// Writes what it sees into the page `seen`.
+/// A container that writes its user, limits and other settings into the page `seen`.
 const STRICT: &str = r#"
 name: strict
 services:
@@ -58,7 +58,8 @@ fn a_container_has_the_rights_and_limits_of_its_file_on_each_board() {
             let warned = log.contains(&format!("the {controller} limit of container web is not"));
             assert_ne!(has(limit), warned, "{controller}: {seen}\n{log}");
             if warned {
-                // Version 1 asks nothing of the group in which the test runs.
+                // With cgroup v1, a limit can be enforced whatever group the test runs in. So this computer must lack
+                // the v1 controller.
                 assert!(!fs::exists(format!("/sys/fs/cgroup/{controller}")).unwrap(), "{log}");
                 hedgerow_testkit::skip(&format!(
                     "the {controller} limit cannot be enforced on this computer"
@@ -86,7 +87,7 @@ fn run_publishes_the_port_of_an_image_and_keeps_its_volume() {
     assert_eq!(home.page(home.kill_active(), "new"), "kept\n");
 }
 
-/// `db` is slow at its start, and only its image knows how to check it.
+/// `db` starts slowly, and its health check is defined only in its image.
 const WAITING: &str = r#"
 name: waiting
 services:

@@ -1,4 +1,4 @@
-//! Boards without a registry, and containers that run the lines which a test gives them.
+//! Boards without a registry, and containers that run shell commands for a test.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
 
-/// Runs the lines in `NAME.in`, and puts their output into `NAME.out`. A line `again` ends the container afterwards.
+/// Runs the commands in `NAME.in`, and writes their output to `NAME.out`. The command `again` makes the container exit
+/// afterwards, so that it restarts.
 const SHELL: &str = r#"
 trap exit TERM
 again() { ends=yes; }
@@ -30,13 +31,13 @@ pub(super) struct Shells {
 }
 
 impl Shells {
-    /// Each board has a mount namespace of its own, in which it first runs the line `boot`. None, with a message, if that is
-    /// not possible.
+    /// Starts `count` boards. Each board has its own mount namespace, and first runs the shell command `boot` there.
+    /// Skips the test if the boards cannot run here.
     pub(super) fn new(count: usize, boot: &str) -> Option<Self> {
         Self::with_programs(count, boot, "")
     }
 
-    /// The same, with these programs of this computer in the image.
+    /// Like `new`, with these programs of this computer in the image.
     pub(super) fn with_programs(count: usize, boot: &str, programs: &str) -> Option<Self> {
         let lan = Lan::new(count)?;
         let missing = "for it in runc nft umoci busybox; do command -v $it || exit 1; done";
@@ -50,12 +51,12 @@ impl Shells {
         fs::set_permissions(all.folder("talk"), fs::Permissions::from_mode(0o777)).unwrap();
         fs::write(all.path("talk/shell"), SHELL).unwrap();
         let boot = format!("set -e; {boot}\nexec \"$@\"");
-        let through = ["unshare", "--mount", "sh", "-c", &boot, "sh"];
-        for place in 0..count {
+        let wrapper = ["unshare", "--mount", "sh", "-c", &boot, "sh"];
+        for host in 0..count {
             let mut board = Board::new(HEDGEROW);
             board.init_or_join(all.boards.first());
             let options = ["--preset", "sd", "--listen", "/ip4/0.0.0.0/tcp/0"];
-            all.lan.up_through(&mut board, place, &format!("pi-{place}"), &through, &options);
+            all.lan.up_through(&mut board, host, &format!("pi-{host}"), &wrapper, &options);
             all.boards.push(board);
         }
         Some(all)
@@ -70,8 +71,9 @@ impl Shells {
         self.path(name)
     }
 
-    /// Runs a file in the folder `service`. Each container has a name, its volumes and further keys. `HERE` is the folder of
-    /// the test, and its folders `talk` and `board` belong to the board.
+    /// Writes a compose file into the folder `service`, and runs it. Each container is given as its name, its volumes
+    /// and further keys. `HERE` stands for the test's folder. The subfolders `talk` and `board` are local to the board,
+    /// and are not replicated.
     pub(super) fn try_run(
         &self,
         service: &str,
@@ -82,7 +84,7 @@ impl Shells {
         finish(self.command_run(service, options), "")
     }
 
-    /// Only writes that file.
+    /// Writes the compose file as `try_run` does, but does not run it.
     pub(super) fn write(&self, service: &str, containers: &[(&str, &str, &str)]) {
         let mut text = "volumes: {named: , plain: , short: , long: }\nservices:\n".to_owned();
         for (name, volumes, keys) in containers {
@@ -95,7 +97,7 @@ impl Shells {
         fs::write(&file, text.replace("HERE", self.dir.path().to_str().unwrap())).unwrap();
     }
 
-    /// Orders the last file again, and waits for a reason why it does not run.
+    /// Runs the service's last compose file again, and waits until `ps` shows `why` as the reason for a failure.
     pub(super) fn fails_to_run(&self, service: &str, options: &[&str], why: &str) {
         let mut run = self.command_run(service, options);
         let mut run = run.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
@@ -111,7 +113,8 @@ impl Shells {
         let mut run = self.boards[0].command(&["-o", "json", "run"]);
         let file = self.path(service).join("compose.yaml");
         run.arg(&file).args(options);
-        // An option that covers no mount would turn each guess into a question.
+        // If a `--local` matches no mount, `run` asks about each path instead of guessing. So pass only those that
+        // match.
         let text = fs::read_to_string(file).unwrap_or_default();
         for local in ["talk", "board"].into_iter().filter(|it| text.contains(&format!("/{it}"))) {
             run.arg("--local").arg(self.path(local));
@@ -132,7 +135,7 @@ impl Shells {
         kill_process(Pid::from_raw(shim.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
     }
 
-    /// The output of a line in a container.
+    /// Runs a shell command in a container, and returns its output.
     pub(super) fn inside(&self, container: &str, line: &str) -> String {
         let file = |end: &str| self.path(&format!("talk/{container}.{end}"));
         fs::write(file("next"), line).unwrap();
@@ -143,15 +146,15 @@ impl Shells {
         output
     }
 
-    /// Runs a line in the mount namespace of the first board, in the folder of the test.
+    /// Runs a shell command in the mount namespace of the first board, in the test's folder.
     pub(super) fn on_board(&self, line: &str) -> String {
         let mut enter = Command::new("nsenter");
         let agent = self.boards[0].daemon.as_ref().unwrap().id().to_string();
         let line = format!("set -e; cd {}; {line}", self.dir.path().display());
         enter.args(["-t", &agent, "-m", "sh", "-c", &line]);
-        let ended = finish(enter, "");
-        assert_eq!(ended.code, Some(0), "{line}: {}", ended.err);
-        ended.out
+        let outcome = finish(enter, "");
+        assert_eq!(outcome.code, Some(0), "{line}: {}", outcome.err);
+        outcome.out
     }
 
     pub(super) fn service(&self, name: &str) -> Value {
@@ -159,19 +162,19 @@ impl Shells {
         all.as_array().unwrap().iter().find(|it| it["instance"] == name).unwrap().clone()
     }
 
-    pub(super) fn until(&self, name: &str, what: &str, is_so: impl Fn(&Value) -> bool) {
+    pub(super) fn until(&self, name: &str, what: &str, condition: impl Fn(&Value) -> bool) {
         let mut last = Value::Null;
         until(what, || {
             let service = self.service(name);
             if std::mem::replace(&mut last, service["why"].clone()) != last {
                 println!("{name}: {what}? {last}");
             }
-            is_so(&service)
+            condition(&service)
         });
     }
 
-    pub(super) fn until_why(&self, name: &str, words: &str) {
-        self.until(name, words, |it| it["why"].as_str().unwrap().contains(words));
+    pub(super) fn until_why(&self, name: &str, text: &str) {
+        self.until(name, text, |it| it["why"].as_str().unwrap().contains(text));
     }
 
     pub(super) fn stop(&self, name: &str) {
@@ -180,7 +183,7 @@ impl Shells {
     }
 
     /// Moves a service to its standby.
-    pub(super) fn moves(&self, name: &str) {
+    pub(super) fn fail_over(&self, name: &str) {
         self.until(name, "it is protected", |it| it["ready"] == true);
         let from = self.service(name)["active"].clone();
         self.boards[0].json(&["failover", name]);

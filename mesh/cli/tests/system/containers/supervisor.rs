@@ -7,7 +7,8 @@ use hedgerow_testkit::until;
 
 use crate::harness::containers::Home;
 
-/// `web` changes its image at its first start, and needs longer to end than a process may. `db` must outlive it.
+/// `web` changes files of its image at its first start. `web` also needs longer to stop than the 5 s that a process
+/// service gets. `db` must stop after `web`.
 const SHOP: &str = r#"
 name: shop
 services:

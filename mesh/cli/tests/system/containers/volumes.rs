@@ -1,4 +1,4 @@
-//! With which files a volume begins, and what a container sees of the board's disks.
+//! The initial files of a volume, and what a container sees of the board's disks.
 
 use std::fs;
 use std::os::unix::fs::chown;
@@ -27,10 +27,10 @@ fn only_a_new_named_volume_is_filled_from_the_image() {
         assert_eq!(shells.inside("three", "ls /www"), "");
     };
     nothing_is_filled();
-    shells.moves("fill");
+    shells.fail_over("fill");
     nothing_is_filled();
 
-    // An earlier release has ordered the file without `nocopy`.
+    // As if an earlier release had run the file without `nocopy`. Adding the option must not restart the container.
     shells.try_run("same", &[("same", "'plain:/www'", "")], &[]).json();
     shells.inside("same", "word=kept");
     shells.try_run("same", &[("same", "'plain:/www:nocopy'", "")], &[]).json();
@@ -99,7 +99,7 @@ fn an_edit_in_a_folder_with_data_is_sent_or_named_and_the_data_stays() {
     shells.folder("home/config/.storage");
     let edit = |name: &str, text: &str| fs::write(config.join(name), text).unwrap();
     let run = || shells.try_run("home", &[("app", "'./config:/config'", "")], &[]);
-    let has = |names: &str| shells.inside("app", &format!("cd /config; cat {names}; cd /"));
+    let read = |names: &str| shells.inside("app", &format!("cd /config; cat {names}; cd /"));
     edit("db", "\0first ");
     for name in ["main.yaml", "own.json", "gone.json", "kept.conf", "VERSION", ".storage/a.json"] {
         edit(name, "first ");
@@ -123,22 +123,23 @@ fn an_edit_in_a_folder_with_data_is_sent_or_named_and_the_data_stays() {
     assert!(board.text(&["restart", "home"]).err.contains("config/added.yaml"));
     let ran = run();
     assert!(ran.code == Some(0) && ran.err.contains("home/app:/config/db`"), "{}", ran.err);
-    assert_eq!(has("main.yaml added.yaml"), "edited added ");
-    assert_eq!(has("db own.json VERSION .storage/a.json"), "live live live live ");
-    assert!(has("gone.json").contains("No such file"));
+    assert_eq!(read("main.yaml added.yaml"), "edited added ");
+    assert_eq!(read("db own.json VERSION .storage/a.json"), "live live live live ");
+    assert!(read("gone.json").contains("No such file"));
     assert!(!board.text(&["restart", "home"]).err.contains("changed"));
 
-    // Both sides have changed this file.
+    // Both the operator and the container have changed this file.
     edit("own.json", "edited ");
     let ran = run();
     assert!(ran.code != Some(0) && (ran.out + &ran.err).contains("config/own.json"));
     edit("own.json", "first ");
 
-    // Only small texts are left of the original, and they are still out of date.
+    // The operator's folder now has only small text files. They are still out of date, and must not replace the
+    // container's files.
     for name in ["db", "kept.conf"] {
         fs::remove_file(config.join(name)).unwrap();
     }
     edit("main.yaml", "again ");
     run().json();
-    assert_eq!(has("main.yaml kept.conf db VERSION"), "again first live live ");
+    assert_eq!(read("main.yaml kept.conf db VERSION"), "again first live live ");
 }

@@ -14,7 +14,7 @@ use hedgerow_testkit::{
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::{Value, json};
 
-use crate::harness::demo::{demo, left};
+use crate::harness::demo::{demo, leftovers};
 use crate::harness::program::HEDGEROW;
 
 const STAY: [&str; 5] = ["--stay", "--nodes", "3", "--preset", "wan"];
@@ -30,7 +30,7 @@ fn data_dashboard_and_ports_survive_an_unplugged_board_and_nothing_is_left() {
     let login = http(dashboard, "POST /v1/login", "", &json!({ "code": code }).to_string());
     let login: Value = serde_json::from_str(&login.unwrap()).unwrap();
     let token = login["token"].as_str().unwrap();
-    let seen = |path: &str| -> Value {
+    let api = |path: &str| -> Value {
         let body = http(dashboard, &format!("GET {path}"), token, "");
         body.map_or(Value::Null, |body| serde_json::from_str(&body).unwrap())
     };
@@ -44,9 +44,10 @@ fn data_dashboard_and_ports_survive_an_unplugged_board_and_nothing_is_left() {
     assert!(message.contains("barn, shed, attic"), "{message}");
     ask(&dir, &STAY).failure(1, "demo-runs");
 
-    // The board with the data; then the first one, to which the ports lead; then the gateway of the dashboard.
+    // Unplug the board with the data, then the first board (the target of the ports), then the board through which the
+    // dashboard connects.
     let choices: [&dyn Fn() -> String; 3] = [&active, &|| "barn".to_owned(), &|| {
-        seen("/v1/status")["name"].as_str().unwrap().to_owned()
+        api("/v1/status")["name"].as_str().unwrap().to_owned()
     }];
     let mut unplugged = Vec::new();
     for board in choices.iter().map(|choose| choose()) {
@@ -67,18 +68,18 @@ fn data_dashboard_and_ports_survive_an_unplugged_board_and_nothing_is_left() {
         stay.until_event("kept", "No write is lost");
         until("kv has the value", || http(text("kv"), &get, "", "").as_deref() == Some("hello"));
         until("web answers", || http(text("web"), "GET /", "", "").is_some());
-        until("the dashboard shows the dead board", || seen("/v1/status")["down"] == 1);
-        assert_eq!(seen("/v1/session")["can_order"], true);
+        until("the dashboard shows the dead board", || api("/v1/status")["down"] == 1);
+        assert_eq!(api("/v1/session")["can_order"], true);
 
         ask(&dir, &["plug", &board]).json();
         stay.until_event("up", &board);
-        until("any board may die again", || seen("/v1/status")["survives"] == true);
+        until("any board may die again", || api("/v1/status")["survives"] == true);
         unplugged.push(board);
     }
     until("the job has run", || client.text(&["logs", "report"]).out.contains("written on"));
 
     assert_eq!(stay.end(Signal::HUP), Some(0));
-    assert_eq!((processes_in(dir.path()), left(&dir)), (Vec::new(), 0));
+    assert_eq!((processes_in(dir.path()), leftovers(&dir)), (Vec::new(), 0));
 }
 
 #[test]
@@ -91,7 +92,7 @@ fn a_killed_demo_leaves_nothing_and_a_start_removes_what_a_crash_has_left() {
     let mut stay = Stay::start(&dir);
     stay.until_event("ready", "");
     assert_eq!(stay.end(Signal::KILL), None);
-    until("nothing is left", || processes_in(dir.path()).is_empty() && left(&dir) == 0);
+    until("nothing is left", || processes_in(dir.path()).is_empty() && leftovers(&dir) == 0);
 }
 
 #[test]
@@ -103,7 +104,7 @@ fn no_demo_a_taken_port_and_a_foreign_folder_are_reported() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     assert!(ask(&dir, &["--stay", "--port", &port]).failure(8, "cannot-listen").contains(&port));
-    assert_eq!(left(&dir), 0);
+    assert_eq!(leftovers(&dir), 0);
 
     fs::DirBuilder::new().mode(0o700).create(folder(&dir)).unwrap();
     fs::write(folder(&dir).join("mine"), "").unwrap();
@@ -116,22 +117,22 @@ fn a_temporary_folder_in_memory_is_not_used() {
     let mut command = demo(&temp_dir(), &["--nodes", "3", "--preset", "wan"]);
     command.env("TMPDIR", "/dev/shm").stdin(Stdio::null()).stdout(Stdio::null());
     let mut running = command.spawn().unwrap();
-    let mut words = String::new();
+    let mut args = String::new();
     until("a board runs", || {
         let of = |id| fs::read_to_string(format!("/proc/{id}/cmdline")).ok();
-        words = children(running.id()).into_iter().filter_map(of).collect();
-        words.contains("/pi-1")
+        args = children(running.id()).into_iter().filter_map(of).collect();
+        args.contains("/pi-1")
     });
     kill_process(Pid::from_child(&running), Signal::INT).unwrap();
     running.wait().unwrap();
-    assert!(words.contains("/var/tmp/hedgerow-demo-"), "{words}");
+    assert!(args.contains("/var/tmp/hedgerow-demo-"), "{args}");
 }
 
-/// A demo that runs beside the test.
+/// A demo that runs in the background.
 struct Stay {
     process: Child,
     output: TempDir,
-    /// The lines that the test has passed.
+    /// The number of output lines that `until_event` skips.
     read: usize,
 }
 
@@ -185,8 +186,8 @@ impl Drop for Stay {
     }
 }
 
-fn ask(dir: &TempDir, words: &[&str]) -> Outcome {
-    finish(demo(dir, &[&["-o", "json"], words].concat()), "")
+fn ask(dir: &TempDir, args: &[&str]) -> Outcome {
+    finish(demo(dir, &[&["-o", "json"], args].concat()), "")
 }
 
 fn folder(dir: &TempDir) -> PathBuf {
@@ -197,9 +198,9 @@ fn folder(dir: &TempDir) -> PathBuf {
 fn processes_in(folder: &std::path::Path) -> Vec<u32> {
     let wanted = folder.as_os_str().as_bytes();
     let names_it = |id: &u32, file| {
-        let words = fs::read(format!("/proc/{id}/{file}")).unwrap_or_default();
+        let args = fs::read(format!("/proc/{id}/{file}")).unwrap_or_default();
         // Another test's folder may begin with the same characters.
-        words
+        args
             .windows(wanted.len() + 1)
             .any(|it| it.starts_with(wanted) && matches!(it[wanted.len()], b'/' | 0))
     };

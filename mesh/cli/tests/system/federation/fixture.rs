@@ -30,8 +30,8 @@ pub(super) fn run(command: Command) -> Outcome {
     finish_within(command, "", TIMEOUT)
 }
 
-pub(super) fn ticket(board: &Board, words: &[&str]) -> String {
-    board.json(words).unwrap()["ticket"].as_str().unwrap().to_owned()
+pub(super) fn ticket(board: &Board, args: &[&str]) -> String {
+    board.json(args).unwrap()["ticket"].as_str().unwrap().to_owned()
 }
 
 fn host(site: &Site, name: &str, hosts: &Path) -> Host {
@@ -43,7 +43,7 @@ fn host(site: &Site, name: &str, hosts: &Path) -> Host {
 }
 
 impl Fixture {
-    /// A federation with its hub, and the laptop as its client. None if there is no lab, with a message.
+    /// A federation with its hub, and the laptop as its client. Skips the test if the namespaces cannot be created.
     pub(super) fn new() -> Option<Self> {
         let lab = Lab::or_skip()?;
         let hosts = lab.folder().join("hosts");
@@ -81,45 +81,45 @@ impl Fixture {
             board.json(&["federation", "join", &ticket]).unwrap();
         }
         wait("the laptop sees the cluster", || {
-            let cluster = self.seen(name);
+            let cluster = self.row(name);
             cluster["boards_up"] == count
                 && cluster["gateways"].as_array().unwrap().len() == gateways
         });
         boards
     }
 
-    /// Makes the laptop an operator of the cluster of this founder.
-    pub(super) fn operate(&self, founder: &Board) {
+    /// Makes the laptop an operator of the cluster that `founder` has created.
+    pub(super) fn join_as_operator(&self, founder: &Board) {
         let ticket = ticket(founder, &["ticket", "new", "--role", "operator"]);
         let joined = self.json(&["join", "--client", &ticket]);
         assert!(joined["gateway"].is_string(), "{joined}");
     }
 
     /// A command on the laptop, in the folder of the lab.
-    pub(super) fn command(&self, words: &[&str]) -> Command {
+    pub(super) fn command(&self, args: &[&str]) -> Command {
         let mut command = self.laptop.command("env");
         command.arg("-C").arg(self.lab.folder()).args(["HEDGEROW_NO_MDNS=true", PROGRAM, "--home"]);
-        command.arg(self.laptop.folder()).args(words);
+        command.arg(self.laptop.folder()).args(args);
         command
     }
 
-    pub(super) fn ask(&self, words: &[&str]) -> Outcome {
-        run(self.command(words))
+    pub(super) fn ask(&self, args: &[&str]) -> Outcome {
+        run(self.command(args))
     }
 
     #[track_caller]
-    pub(super) fn json(&self, words: &[&str]) -> Value {
-        self.ask(&[&["-o", "json"], words].concat()).json()
+    pub(super) fn json(&self, args: &[&str]) -> Value {
+        self.ask(&[&["-o", "json"], args].concat()).json()
     }
 
     /// The row of `hedgerow clusters` on the laptop. Null if there is none.
-    pub(super) fn seen(&self, name: &str) -> Value {
+    pub(super) fn row(&self, name: &str) -> Value {
         let all: Vec<Value> =
             serde_json::from_str(&self.ask(&["clusters", "-o", "json"]).out).unwrap_or_default();
         all.into_iter().find(|it| it["name"] == name).unwrap_or_default()
     }
 
-    /// The hub gets another address, and DNS follows.
+    /// Moves the hub to another address, and updates its DNS name.
     pub(super) fn move_hub(&mut self) {
         self.hub.host.move_to(&self.lab.site(Nat::Public, Link::WAN).unwrap()).unwrap();
         fs::write(&self.hosts, format!("{} hub.test\n", self.hub.host.address())).unwrap();

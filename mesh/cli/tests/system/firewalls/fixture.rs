@@ -9,24 +9,24 @@ use hedgerow_testkit::{Board, Lan, Outcome, TempDir, finish, skip, temp_dir, unt
 pub(super) struct Fixture {
     pub(super) boards: Vec<Board>,
     pub(super) lan: Lan,
-    places: usize,
+    hosts: usize,
     dir: TempDir,
 }
 
 impl Fixture {
-    /// None if that is not possible, with a message. The image also has these programs of this computer.
-    pub(super) fn new(places: usize, programs: &str) -> Option<Self> {
-        let (lan, place) = (Lan::new(places)?, temp_dir());
+    /// Skips the test if the fixture cannot run here. The container image also gets these programs of this computer.
+    pub(super) fn new(hosts: usize, programs: &str) -> Option<Self> {
+        let (lan, dir) = (Lan::new(hosts)?, temp_dir());
         let tools = format!("runc nft iptables umoci busybox curl {programs}");
         let missing = format!("for it in {tools}; do command -v $it || exit 1; done");
         if !lan.output(0, &missing).status.success() {
             skip(&format!("one of these is not installed: {tools}"));
             return None;
         }
-        let this = Self { boards: Vec::new(), lan, places, dir: place };
-        // A new network inherits the setting of this computer.
-        (0..places)
-            .for_each(|place| drop(this.on(place, "echo 0 > /proc/sys/net/ipv4/ip_forward")));
+        let this = Self { boards: Vec::new(), lan, hosts, dir };
+        // A new network namespace inherits the setting of this computer.
+        (0..hosts)
+            .for_each(|host| drop(this.on(host, "echo 0 > /proc/sys/net/ipv4/ip_forward")));
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/containers/image.sh");
         this.on(
             0,
@@ -40,59 +40,60 @@ impl Fixture {
         self.dir.path().join(name)
     }
 
-    /// Runs a script at a place, in the folder of the test.
-    pub(super) fn on(&self, place: usize, script: &str) -> String {
-        self.lan.shell(place, &format!("set -e; cd {}; {script}", self.dir.path().display()))
+    /// Runs a script on a host, in the test's folder.
+    pub(super) fn on(&self, host: usize, script: &str) -> String {
+        self.lan.shell(host, &format!("set -e; cd {}; {script}", self.dir.path().display()))
     }
 
-    /// Serves `hello` on port 80 of a place.
-    pub(super) fn serve(&self, place: usize) {
-        self.on(place, "busybox httpd -h www > /dev/null 2>&1");
+    /// Serves `hello` on port 80 of a host.
+    pub(super) fn serve(&self, host: usize) {
+        self.on(host, "busybox httpd -h www > /dev/null 2>&1");
     }
 
-    /// Joins two places by a further cable with this name, in the network `10.NUMBER.0.0/24`. They get the addresses 1 and 2.
+    /// Connects two hosts by a veth pair with this name, in the network `10.NUMBER.0.0/24`. `near` gets the address 1,
+    /// and `far` the address 2.
     pub(super) fn join(&self, near: usize, far: usize, name: &str, number: u8) {
-        self.lay(near, far, name);
-        for (place, host) in [(near, 1), (far, 2)] {
-            self.lan.ip(place, &format!("addr add 10.{number}.0.{host}/24 dev {name}"));
+        self.add_veth(near, far, name);
+        for (host, octet) in [(near, 1), (far, 2)] {
+            self.lan.ip(host, &format!("addr add 10.{number}.0.{octet}/24 dev {name}"));
         }
     }
 
-    /// The same without addresses.
-    pub(super) fn lay(&self, near: usize, far: usize, name: &str) {
-        // The far end is made in the network of this shell, which is alive for that long.
+    /// Connects two hosts by a veth pair without addresses.
+    pub(super) fn add_veth(&self, near: usize, far: usize, name: &str) {
+        // `netns $$` puts the far end into the network namespace of the shell on the host `far`.
         let enter = self.lan.enter(near);
-        let words: Vec<_> = enter.get_args().map(|word| word.to_str().unwrap()).collect();
+        let args: Vec<_> = enter.get_args().map(|word| word.to_str().unwrap()).collect();
         let add = format!("ip link add name {name} type veth peer name {name} netns $$");
-        self.on(far, &format!("nsenter {} {add}; ip link set {name} up", words.join(" ")));
+        self.on(far, &format!("nsenter {} {add}; ip link set {name} up", args.join(" ")));
         self.lan.ip(near, &format!("link set {name} up"));
     }
 
-    /// Starts a board at a place. It joins the first one, unless it `founds` a mesh.
-    pub(super) fn add(&mut self, board: Board, place: usize, founds: bool) {
+    /// Starts a board on a host. The board creates a mesh if `founds` is true, and otherwise joins the first board.
+    pub(super) fn add(&mut self, board: Board, host: usize, founds: bool) {
         match founds {
             true => board.json(&["init", "home"]),
             false => board.joins(&self.boards[0].ticket()).json(),
         };
         self.boards.push(board);
-        self.up(self.boards.len() - 1, place);
+        self.up(self.boards.len() - 1, host);
     }
 
     /// Starts an agent. It has the test's `resolv.conf`, and finds the programs in the test's `bin`.
-    pub(super) fn up(&mut self, board: usize, place: usize) {
+    pub(super) fn up(&mut self, board: usize, host: usize) {
         let here = self.dir.path().display();
         let boot = format!(
             r#"mount --bind {here}/resolv.conf /etc/resolv.conf && PATH={here}/bin:$PATH exec "$@""#
         );
-        let through = ["unshare", "--mount", "sh", "-c", &boot, "sh"];
-        let listen = format!("/ip4/0.0.0.0/tcp/{}", 4711 + board - place);
+        let wrapper = ["unshare", "--mount", "sh", "-c", &boot, "sh"];
+        let listen = format!("/ip4/0.0.0.0/tcp/{}", 4711 + board - host);
         let options = ["--preset", "wan", "--no-mdns", "--listen", &listen];
         let name = format!("pi-{board}");
-        self.lan.up_through(&mut self.boards[board], place, &name, &through, &options);
+        self.lan.up_through(&mut self.boards[board], host, &name, &wrapper, &options);
     }
 
-    /// Runs a file with these containers, each with further keys. They get their page `/first` from the script `first`, and
-    /// serve it on port 80.
+    /// Runs a compose file with these containers, each given as its name and further keys. Each container runs the
+    /// script `first`, and serves the output as the page `/first` on port 80.
     pub(super) fn run(&self, board: usize, name: &str, first: &str, containers: &[(&str, &str)]) {
         let mut text = format!("name: {name}\nservices:\n");
         for (container, keys) in containers {
@@ -111,17 +112,17 @@ impl Fixture {
         self.path(container).display().to_string()
     }
 
-    /// The process of a container.
+    /// Waits for the first process of a container, and returns its id.
     pub(super) fn process(&self, container: &str) -> String {
         let (end, mut found) = (format!("\0{}\0", self.mark(container)), None);
         until(&format!("{container} runs"), || {
             let all = fs::read_dir("/proc").unwrap().flatten();
             found = all.flat_map(|it| it.file_name().into_string()).find(|id| {
-                let words = fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
+                let args = fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
                 let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
                 let is_first =
                     status.lines().any(|it| it.starts_with("NSpid") && it.ends_with("\t1"));
-                words.ends_with(&end) && is_first
+                args.ends_with(&end) && is_first
             });
             found.is_some()
         });
@@ -136,15 +137,16 @@ impl Fixture {
         finish(enter, "").out
     }
 
-    /// The page that a container gets from a host, which options of curl may follow. Empty if there is none.
-    pub(super) fn fetches(&self, container: &str, host: &str) -> String {
-        let curl = format!("nsenter -t {} -n {CURL} http://{host}", self.process(container));
+    /// The page that a container fetches from `target`: an address, optionally followed by options of curl. Empty if
+    /// the request fails.
+    pub(super) fn fetches(&self, container: &str, target: &str) -> String {
+        let curl = format!("nsenter -t {} -n {CURL} http://{target}", self.process(container));
         text(self.lan.output(0, &curl))
     }
 
-    /// The same for a place.
-    pub(super) fn gets(&self, place: usize, host: &str) -> String {
-        text(self.lan.output(place, &format!("{CURL} http://{host}")))
+    /// Like `fetches`, but from a host of the LAN.
+    pub(super) fn gets(&self, host: usize, target: &str) -> String {
+        text(self.lan.output(host, &format!("{CURL} http://{target}")))
     }
 
     /// The lines of `doctor` about the forwarding of the first board, each with its result, text and fix.
@@ -182,7 +184,7 @@ impl Drop for Fixture {
             self.boards.iter().for_each(|board| eprintln!("{}", board.log()));
             eprintln!("{}", text(self.lan.output(0, "ip route; nft list ruleset")));
         }
-        (0..self.places).for_each(|place| self.lan.kill_all(place));
+        (0..self.hosts).for_each(|host| self.lan.kill_all(host));
     }
 }
 
@@ -190,5 +192,5 @@ fn text(output: Output) -> String {
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
-/// The kernel connects at once, however busy the computer is.
+/// A short connect timeout is safe: the kernel connects at once, however busy the computer is.
 const CURL: &str = "curl -sf --noproxy '*' --connect-timeout 1 -m 15";

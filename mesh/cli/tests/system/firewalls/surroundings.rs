@@ -5,10 +5,10 @@ use hedgerow_testkit::{Board, until};
 use super::fixture::Fixture;
 use crate::harness::program::HEDGEROW;
 
-/// Lets in only the port of the mesh and the published port.
-const WALL: &str = "nft 'table inet wall { chain input { type filter hook input priority 0; policy drop
+/// A firewall that accepts only the port of the mesh and the published port.
+const FIREWALL: &str = "nft 'table inet wall { chain input { type filter hook input priority 0; policy drop
     iif lo accept; ct state established,related accept; meta l4proto { tcp, udp } th dport { 4711, 8080 } accept; }; }'";
-/// A name server that asks nobody else.
+/// A name server without upstream servers.
 const DNSMASQ: &str =
     "dnsmasq -C /dev/null --no-resolv --no-hosts --pid-file= --user=root --group=root";
 
@@ -16,17 +16,17 @@ const DNSMASQ: &str =
 fn each_board_answers_on_both_of_its_cards_through_its_firewall() {
     const PHONE: usize = 3;
     let Some(mut fixture) = Fixture::new(4, "") else { return };
-    for place in 0..3 {
+    for host in 0..3 {
         // The other boards have no route to the second card.
-        fixture.join(place, PHONE, &format!("second{place}"), place as u8);
-        fixture.on(place, WALL);
-        fixture.add(Board::new(HEDGEROW), place, place == 0);
+        fixture.join(host, PHONE, &format!("second{host}"), host as u8);
+        fixture.on(host, FIREWALL);
+        fixture.add(Board::new(HEDGEROW), host, host == 0);
     }
     until("all are up", || fixture.boards.iter().all(|it| it.status().unwrap()["up"] == 3));
     fixture.run(0, "site", ":", &[("web", "ports: ['8080:80'],")]);
-    for place in 0..3 {
-        for host in [format!("192.0.2.{}:8080", place + 1), format!("10.{place}.0.1:8080")] {
-            until(&format!("{host} answers"), || fixture.gets(PHONE, &host) == "from the image");
+    for host in 0..3 {
+        for address in [format!("192.0.2.{}:8080", host + 1), format!("10.{host}.0.1:8080")] {
+            until(&format!("{address} answers"), || fixture.gets(PHONE, &address) == "from the image");
         }
     }
 }
@@ -54,7 +54,7 @@ fn a_late_name_server_a_small_mtu_and_a_taken_port_53_do_not_matter() {
         .on(board, "ip route add default via 192.0.2.2; echo nameserver 192.0.2.2 > resolv.conf");
     until("the container finds names", || fixture.inside("web", &ask("")).contains("10.9.9.2"));
 
-    // A router on the way has a small MTU. Its message about that must reach the container.
+    // A router on the path has a small MTU. The router's ICMP message about the MTU must reach the container.
     fixture.join(router, far, "line", 1);
     fixture.on(
         router,
@@ -65,7 +65,8 @@ fn a_late_name_server_a_small_mtu_and_a_taken_port_53_do_not_matter() {
     let long = format!("10.1.0.2 -H X-Long:{}", "x".repeat(4000));
     assert_eq!(fixture.fetches("web", &long), "hello");
 
-    // A card of the board has a small MTU. The computer behind it would send segments that get lost in silence.
+    // A network card of the board has a small MTU. Without MSS clamping, the computer behind the card would send
+    // segments that are silently dropped.
     fixture.join(board, behind, "narrow", 2);
     fixture.lan.ip(board, "link set narrow mtu 1000");
     fixture.on(

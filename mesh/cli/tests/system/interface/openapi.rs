@@ -1,6 +1,6 @@
 //! The parameters and JSON fields in `/openapi.json`, including those that are rarely present.
 //!
-//! A field is listed by its place in the JSON value, so the Rust types may change their names.
+//! A field is listed by its path in the JSON value, so the Rust types may change their names.
 
 use serde_json::Value;
 
@@ -36,7 +36,7 @@ pub(super) fn operations(description: &Value) -> impl Iterator<Item = (String, &
 struct Walk<'a> {
     description: &'a Value,
     list: List,
-    /// Ends the walk through a recursive type.
+    /// The references that are being expanded. This list stops the walk through a recursive type.
     open_references: Vec<&'a str>,
 }
 
@@ -48,33 +48,33 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Adds the fields and constants at and below `place`. Returns the JSON types that the value may have.
-    fn schema(&mut self, place: &str, schema: &'a Value) -> Vec<&'a str> {
+    /// Adds the fields and constants at and below `path`. Returns the JSON types that the value may have.
+    fn schema(&mut self, path: &str, schema: &'a Value) -> Vec<&'a str> {
         let declared = elements(&schema["type"]).chain([&schema["type"]]);
         let mut types: Vec<&str> = declared.filter_map(Value::as_str).collect();
         if let Some(target) =
             schema["$ref"].as_str().filter(|it| !self.open_references.contains(it))
         {
             self.open_references.push(target);
-            types.extend(self.schema(place, self.description.pointer(&target[1..]).unwrap()));
+            types.extend(self.schema(path, self.description.pointer(&target[1..]).unwrap()));
             self.open_references.pop();
         }
         for part in ["allOf", "anyOf", "oneOf"].iter().flat_map(|key| elements(&schema[key])) {
-            types.extend(self.schema(place, part));
+            types.extend(self.schema(path, part));
         }
         for constant in elements(&schema["enum"]).chain(schema.get("const")) {
-            self.list.add(place, &constant.to_string());
+            self.list.add(path, &constant.to_string());
         }
         for (name, field) in members(&schema["properties"]) {
-            let types = self.schema(&format!("{place}.{name}"), field).join("|");
-            self.list.add(place, format!("{name}={types}").trim_end_matches('='));
+            let types = self.schema(&format!("{path}.{name}"), field).join("|");
+            self.list.add(path, format!("{name}={types}").trim_end_matches('='));
         }
         for item in elements(&schema["prefixItems"]).chain(schema.get("items")) {
-            self.schema(&format!("{place}[]"), item);
+            self.schema(&format!("{path}[]"), item);
         }
         let by_pattern = members(&schema["patternProperties"]).map(|(_, value)| value);
         for value in by_pattern.chain(schema.get("additionalProperties")) {
-            self.schema(&format!("{place}.*"), value);
+            self.schema(&format!("{path}.*"), value);
         }
         types.sort_unstable();
         types.dedup();

@@ -40,7 +40,7 @@ const SOCKET: &str = "status nodes why/notes ping/b version instances details te
 
 /// Whether these fields are present depends on timing or on the computer. `api-fields.txt` has them.
 const OPTIONAL: &str = "bound deltas drill exposed not_copied notices published update";
-/// The same is true for the content of these fields.
+/// The content of these fields depends on timing or on the computer.
 const OPAQUE: &str = "fill missing paths problems traffic values";
 
 pub(super) struct Recorder(List);
@@ -57,7 +57,7 @@ impl Recorder {
         {
             fs::write(founder.home.with_file_name(name), text).unwrap();
         }
-        // Its exit code depends on the computer.
+        // The exit code of `doctor` depends on the computer.
         self.add("doctor", &serde_json::from_str(&run(founder, "doctor").out).unwrap());
         GENERAL.split("; ").for_each(|line| self.command(founder, line));
         wait_for_standby(founder);
@@ -79,9 +79,9 @@ impl Recorder {
     }
 
     pub(super) fn command(&mut self, board: &Board, line: &str) {
-        let ended = run(board, line);
-        assert_eq!(ended.code, Some(0), "{line}: {ended:?}");
-        for value in serde_json::Deserializer::from_str(&ended.out).into_iter() {
+        let outcome = run(board, line);
+        assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
+        for value in serde_json::Deserializer::from_str(&outcome.out).into_iter() {
             self.add(line.split(" --passphrase").next().unwrap(), &value.expect(line));
         }
     }
@@ -90,19 +90,19 @@ impl Recorder {
         self.walk(&format!("{source} $"), value);
     }
 
-    fn walk(&mut self, place: &str, value: &Value) {
+    fn walk(&mut self, path: &str, value: &Value) {
         for item in value.as_array().into_iter().flatten() {
-            self.walk(&format!("{place}[]"), item);
+            self.walk(&format!("{path}[]"), item);
         }
         for (name, field) in value.as_object().into_iter().flatten() {
             let is_in = |names: &str| names.split(' ').any(|it| it == name);
             // A status has `warnings` only if there are some.
             if !is_in(OPTIONAL) && (name != "warnings" || value["view"].is_null()) {
-                self.0.add(place, name);
+                self.0.add(path, name);
                 // These maps have a service only while its metrics are fresh.
                 let has_metrics = is_in("instances services") && field.is_object();
                 if !is_in(OPAQUE) && !has_metrics {
-                    self.walk(&format!("{place}.{name}"), field);
+                    self.walk(&format!("{path}.{name}"), field);
                 }
             }
         }

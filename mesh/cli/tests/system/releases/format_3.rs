@@ -87,9 +87,9 @@ fn takes_the_next_release(release: &Release) {
     };
     all_have(1);
     fs::write(files.join("site/index.txt"), "next\n").unwrap();
-    for words in [&["add", "site", "--to", "site", "--soak", "0s"][..], &["push", "--wait"]] {
+    for args in [&["add", "site", "--to", "site", "--soak", "0s"][..], &["push", "--wait"]] {
         let mut update = release.boards[0].command(&["-o", "json", "update"]);
-        update.args(words).current_dir(&files);
+        update.args(args).current_dir(&files);
         finish(update, "").json();
     }
     all_have(2);

@@ -46,7 +46,8 @@ fn the_folders_of_0_3_1_open_whole() {
     backup_is_restored(&release);
 }
 
-/// `b3` ran `rows`, and is still off. Each start appends the number of rows that it finds to `found`.
+/// The board `b3` ran the service `rows`, and is still off. At each start, the service appends its number of rows to
+/// the file `found`.
 fn standby_replays_its_log(release: &Release) {
     until("the standby has taken over", || {
         let rows = release.instance("rows");
@@ -110,8 +111,8 @@ fn data_is_still_set_aside(board: &Board) {
 fn backup_is_restored(release: &Release) {
     let path = |name: &str| release.dir.path().join(name).display().to_string();
     let (backup, passphrase) = (path("backup"), path("files/passphrase"));
-    let run = |words: &[&str]| {
-        release.boards[0].json(&[words, &["--passphrase-file", &passphrase]].concat())
+    let run = |args: &[&str]| {
+        release.boards[0].json(&[args, &["--passphrase-file", &passphrase]].concat())
     };
     run(&["backup", "check", &backup]);
     run(&["restore", "--from", &backup, "--to", &path("plain")]);

@@ -1,4 +1,4 @@
-//! Releases that carry a container image.
+//! Releases that contain a container image.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use super::services::stop_all;
 use crate::harness::publisher::{Publisher, received_bytes};
 use crate::images::{own_network, save_image_with};
 
-const STAY: &str = "trap exit TERM; /bin/busybox sleep 600 & wait";
+const IDLE: &str = "trap exit TERM; /bin/busybox sleep 600 & wait";
 
 /// Adds the service `job`, whose image runs this script. Returns the size of the image.
 fn add(publisher: &Publisher, keys: &str, script: &str, options: &[&str]) -> u64 {
@@ -19,9 +19,9 @@ fn add(publisher: &Publisher, keys: &str, script: &str, options: &[&str]) -> u64
     fs::metadata(archive).unwrap().len()
 }
 
-fn runs(board: &Board, last_words: &str) -> bool {
+fn runs(board: &Board, log_end: &str) -> bool {
     board.ps()[0]["state"] == "running"
-        && board.text(&["logs", "job"]).prose().ends_with(last_words)
+        && board.text(&["logs", "job"]).prose().ends_with(log_end)
 }
 
 #[test]
@@ -33,13 +33,13 @@ fn an_image_runs_everywhere_and_its_next_version_brings_only_new_chunks() {
     let add = |script: &str, soak| {
         add(&publisher, "everywhere = true", script, &["--wave", "ring=canary", "--soak", soak])
     };
-    let size = add(&format!("echo one; {STAY}"), "0s");
-    publisher.installs();
+    let size = add(&format!("echo one; {IDLE}"), "0s");
+    publisher.push_ok();
     until("both run it", || boards.iter().all(|it| runs(it, "one")));
     let first = received_bytes(&canary);
 
-    add(&format!("echo two; {STAY}"), "0s");
-    publisher.installs();
+    add(&format!("echo two; {IDLE}"), "0s");
+    publisher.push_ok();
     until("both run the next one", || boards.iter().all(|it| runs(it, "two")));
     let second = received_bytes(&canary) - first;
     println!("an image of {size} bytes: {first} received, then {second} for its next version");
@@ -47,7 +47,7 @@ fn an_image_runs_everywhere_and_its_next_version_brings_only_new_chunks() {
 
     let good = canary.ps()[0]["spec"].clone();
     add("exit 3", "30s");
-    publisher.halts("3");
+    publisher.push_halts("3");
     until("the canary is back", || {
         let job = &canary.ps()[0];
         !good.is_null() && job["spec"] == good && job["current"] == true
@@ -64,9 +64,9 @@ fn a_new_image_of_a_stateful_service_starts_on_the_standby_with_the_volume() {
     let (boards, mut actives) = ([&publisher.board, &guest], Vec::new());
     for (word, all) in [("one", "one"), ("two", "one-two")] {
         let script =
-            format!("echo -n -{word} >> /data/all; echo $(/bin/busybox cat /data/all); {STAY}");
+            format!("echo -n -{word} >> /data/all; echo $(/bin/busybox cat /data/all); {IDLE}");
         add(&publisher, "volumes = ['data:/data']", &script, &["--soak", "0s"]);
-        publisher.installs();
+        publisher.push_ok();
         until(all, || boards.iter().any(|it| runs(it, all)));
         until("the standby is ready", || publisher.board.ps()[0]["ready"] == true);
         actives.push(publisher.board.ps()[0]["active"].clone());
@@ -75,10 +75,10 @@ fn a_new_image_of_a_stateful_service_starts_on_the_standby_with_the_volume() {
     stop_all(&publisher, &boards);
 }
 
-/// Adds the compose project `job`. Its container says what it finds in its volume, its configuration and its variables.
+/// Adds the compose project `job`. Its container prints the content of its volume, its configuration and its variables.
 fn add_project(publisher: &Publisher, word: &str, more: &str) {
     let script = format!(
-        "echo -n +$WORD >> /data/all; echo $(/bin/busybox cat /data/all /etc/word)$LEAK; {STAY}"
+        "echo -n +$WORD >> /data/all; echo $(/bin/busybox cat /data/all /etc/word)$LEAK; {IDLE}"
     );
     let file = format!(
         "services:\n  app:\n    image: ./job.tar\n    environment: {{ WORD: '${{WORD}}', LEAK: '${{PATH:-}}' }}\n{more}"
@@ -100,13 +100,13 @@ fn a_compose_project_is_released_with_its_files_and_removed() {
     let boards = [&publisher.board, &guest];
     let removes = || {
         publisher.update(&["remove", "job"]).json();
-        publisher.installs();
+        publisher.push_ok();
         until("it has ended", || boards.iter().all(|it| it.ps()[0].is_null()));
     };
     let placed = "    volumes: ['data:/data', './word:/etc/word:ro']\nvolumes: { data: }";
     for (word, output) in [("one", "+one=one"), ("two", "+one+two=two")] {
         add_project(&publisher, word, placed);
-        publisher.installs();
+        publisher.push_ok();
         until(output, || boards.iter().any(|it| runs(it, output)));
         until("the standby is ready", || publisher.board.ps()[0]["ready"] == true);
     }
@@ -118,7 +118,7 @@ fn a_compose_project_is_released_with_its_files_and_removed() {
     publisher.write("job/compose.yaml", &file);
     assert!(publisher.update(&["add", "job"]).failure(2, "usage").contains("would be lost"));
     add_project(&publisher, "three", everywhere);
-    publisher.installs();
+    publisher.push_ok();
     until("both run it", || boards.iter().all(|it| runs(it, "+three=three")));
     removes();
 }

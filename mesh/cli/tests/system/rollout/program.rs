@@ -1,4 +1,4 @@
-//! The program replaces itself, and the old one ends a trial that fails.
+//! The program updates itself. If the new program fails, the old program rolls the update back.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -22,7 +22,7 @@ fn the_old_program_comes_back_if_the_new_one_crashes_or_hangs() {
         publisher
             .update(&["add", "bad", "--program", "--arch", "", "--soak", "0s", "--deadline", "3s"])
             .json();
-        publisher.halts(reason);
+        publisher.push_halts(reason);
     }
     let agents = children(first);
     assert_eq!(agents.len(), 1, "the first process is the launcher now");
@@ -36,14 +36,14 @@ fn a_program_that_is_older_than_the_installed_one_is_refused() {
     let publisher = Publisher::new();
     publisher.write("old", "#!/bin/sh\necho hedgerow 0.2.10\n");
     publisher.update(&["add", "old", "--program", "--arch", ""]).json();
-    publisher.halts("older than the installed");
+    publisher.push_halts("older than the installed");
 }
 
 #[test]
 fn the_installed_program_runs_if_the_committed_one_cannot_start() {
     let mut publisher = Publisher::new();
     publisher.add("1", &[]);
-    publisher.installs();
+    publisher.push_ok();
     let programs = Programs::new(&publisher.board.home, publisher.board.program.clone());
     for damaged in ["/bin/false", "/dev/null"] {
         publisher.restart(|home| {

@@ -10,13 +10,13 @@ use crate::harness::publisher::{Publisher, version};
 fn a_board_without_its_journal_keeps_the_version_in_use() {
     let mut publisher = Publisher::new();
     publisher.add("1", &[]);
-    publisher.installs();
+    publisher.push_ok();
     publisher.restart(|home| fs::remove_dir_all(home.join("updates")).unwrap());
     publisher.add("2", &["--activate", "false"]);
-    publisher.halts("activate hook");
+    publisher.push_halts("activate hook");
     until("it is back", || version(&publisher.board) == "1");
     publisher.add("3", &[]);
-    publisher.installs();
+    publisher.push_ok();
     assert_eq!(version(&publisher.board), "3");
 }
 
@@ -37,9 +37,9 @@ fn a_mistyped_wave_ends_the_wait_and_fails_no_later_push() {
 fn a_board_gives_a_path_to_one_package_only() {
     let publisher = Publisher::new();
     publisher.add("1", &[]);
-    publisher.installs();
+    publisher.push_ok();
     publisher.add("2", &["--name", "another", "--arch", std::env::consts::ARCH]);
-    publisher.halts("belongs to the package app");
+    publisher.push_halts("belongs to the package app");
     assert_eq!(version(&publisher.board), "1");
 }
 

@@ -1,4 +1,5 @@
-//! `update remove` beside other packages, channels and processors, and with boards that are down or old.
+//! `update remove` together with other packages, channels and CPU architectures, and with boards that are down or run
+//! an earlier release.
 
 use std::fs;
 
@@ -15,12 +16,12 @@ const JOB: &str = "name = 'job'\ncommand = ['sleep', '600']\n";
 fn a_removal_for_all_processors_is_revoked_and_another_package_waits_for_its_path() {
     let publisher = Publisher::new();
     publisher.add("1", &["--arch", std::env::consts::ARCH]);
-    publisher.installs();
+    publisher.push_ok();
     publisher.update(&["remove", "app"]).json();
-    publisher.installs();
+    publisher.push_ok();
     assert_eq!(publisher.board.updates()["releases"].as_array().unwrap().len(), 1);
     publisher.update(&["revoke", "app", "2", "--to", "1"]).json();
-    publisher.installs();
+    publisher.push_ok();
     assert_eq!(version(&publisher.board), "1");
 
     publisher.update(&["remove", "app"]).json();
@@ -53,14 +54,14 @@ fn a_removal_succeeds_while_both_boards_of_the_service_are_down() {
     let mut pair = ["pair", "pair"].map(|name| publisher.guest(name));
     publisher.write("job.toml", &format!("{JOB}state = 's'\nplace.labels.ring = 'pair'"));
     publisher.update(&["add", "job.toml", "--soak", "0s"]).json();
-    publisher.installs();
+    publisher.push_ok();
     until("it has a standby", || publisher.board.ps()[0]["ready"] == true);
     for board in &mut pair {
         board.signal(Signal::KILL);
         board.ends();
     }
     publisher.update(&["remove", "job"]).json();
-    publisher.installs();
+    publisher.push_ok();
     assert_eq!(publisher.board.ps()[0]["state"], "removing");
     pair.iter_mut().for_each(|board| board.up("pair"));
     until("it is gone", || publisher.board.ps()[0].is_null());
@@ -70,23 +71,23 @@ fn a_removal_succeeds_while_both_boards_of_the_service_are_down() {
 fn a_board_of_0_3_holds_no_removal_and_catches_up_with_its_next_program() {
     let Some(released) = released(RELEASE_0_3) else { return };
     let (publisher, mut old) = (Publisher::new(), Board::new(HEDGEROW));
-    let today = std::mem::replace(&mut old.program, released);
+    let current = std::mem::replace(&mut old.program, released);
     old.joins(&publisher.board.ticket());
     without_upnp(&old);
     old.up("old");
     publisher.add("1", &[]);
-    publisher.installs();
-    let has_both =
+    publisher.push_ok();
+    let results =
         || publisher.board.updates()["releases"][0]["boards"].as_array().unwrap().clone();
-    until("both have it", || has_both().iter().filter(|it| it["committed"] == 1).count() == 2);
+    until("both have it", || results().iter().filter(|it| it["committed"] == 1).count() == 2);
     publisher.update(&["remove", "app"]).json();
-    publisher.installs();
+    publisher.push_ok();
     let warnings = publisher.board.updates()["warnings"].to_string();
     assert!(warnings.contains("old keeps app until"), "{warnings}");
 
     old.signal(Signal::TERM);
     old.ends();
-    old.program = today;
+    old.program = current;
     old.up("old");
     until("it has caught up", || fs::read_dir(old.home.join("files")).unwrap().count() == 0);
 }

@@ -1,4 +1,4 @@
-//! Services that run everywhere, and releases of services.
+//! Services that run on every board, and releases of services.
 
 use std::time::Duration;
 use std::{fs, thread};
@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use crate::harness::publisher::Publisher;
 
-/// The words with which the service `job` has started on this board.
+/// The words that the service `job` has logged on this board, one at each start.
 fn starts(board: &Board) -> String {
     board.text(&["logs", "job"]).out.lines().filter_map(|line| line.rsplit(' ').next()).collect()
 }
@@ -56,13 +56,13 @@ fn a_service_runs_on_every_board_that_fits_and_outlives_the_agent() {
 
     publisher.write("job.toml", &file("three", ""));
     publisher.update(&["add", "job.toml", "--soak", "0s"]).json();
-    publisher.installs();
+    publisher.push_ok();
     until("a release replaces the order", || {
         [&publisher.board, &late].iter().all(|it| starts(it).ends_with("three"))
     });
     publisher.write("job.toml", &file("no config; exit 3", ""));
     publisher.update(&["add", "job.toml", "--wave", "ring=late", "--soak", "30s"]).json();
-    publisher.halts("no config");
+    publisher.push_halts("no config");
     publisher.board.ask(&["resolve", "job"]).failure(4, "everywhere");
     stop_all(&publisher, &[&publisher.board, &late]);
 }
@@ -78,7 +78,7 @@ fn a_release_of_a_stateful_service_keeps_its_state_also_if_it_fails() {
         publisher.write("job.toml", &format!("name = 'job'\nstate = 's'\n{command}\n{health}"));
         publisher.update(&["add", "job.toml", "--soak", "0s"]).json();
     };
-    let has = |state: &str| {
+    let until_data = |state: &str| {
         until(state, || {
             let job = &publisher.board.ps()[0];
             let active = if job["active"] == "guest" { &guest } else { &publisher.board };
@@ -88,21 +88,21 @@ fn a_release_of_a_stateful_service_keeps_its_state_also_if_it_fails() {
         });
     };
     add("one", true);
-    publisher.installs();
-    has("one\n");
+    publisher.push_ok();
+    until_data("one\n");
     add("two", true);
-    publisher.installs();
-    has("one\ntwo\n");
+    publisher.push_ok();
+    until_data("one\ntwo\n");
     add("bad", false);
-    publisher.halts("hedgerow run");
-    has("one\ntwo\ntwo\n");
+    publisher.push_halts("hedgerow run");
+    until_data("one\ntwo\ntwo\n");
     stop_all(&publisher, &[&publisher.board, &guest]);
 }
 
 const IDLE: &str = "name = 'job'\ncommand = ['sleep', '600']";
 
 #[test]
-fn a_narrower_place_stops_the_other_boards_and_a_drained_canary_approves_nothing() {
+fn a_narrower_placement_stops_the_other_boards_and_a_drained_canary_approves_nothing() {
     let publisher = Publisher::new();
     let (founder, canary) = (&publisher.board, publisher.guest("canary"));
     let add = |more: &str, soak| {
@@ -110,16 +110,16 @@ fn a_narrower_place_stops_the_other_boards_and_a_drained_canary_approves_nothing
         publisher.update(&["add", "job.toml", "--wave", "ring=canary", "--soak", soak]).json();
     };
     add("", "0s");
-    publisher.installs();
+    publisher.push_ok();
     add("place = { labels = { ring = 'canary' } }", "0s");
-    publisher.installs();
+    publisher.push_ok();
     until("the founder has stopped it", || founder.ps()[0].is_null());
 
     add("", "10m");
     publisher.update(&["push"]).json();
     until("it is on trial", || canary.log().contains("job 3: Trial"));
     founder.json(&["drain", "canary"]);
-    publisher.halts("drained");
+    publisher.push_halts("drained");
     stop_all(&publisher, &[founder, &canary]);
 }
 
@@ -129,7 +129,7 @@ fn a_second_operator_does_not_bring_a_removed_service_back() {
     let (founder, laptop) = (&publisher.board, publisher.guest("laptop"));
     publisher.write("job.toml", IDLE);
     publisher.update(&["add", "job.toml", "--soak", "0s"]).json();
-    publisher.installs();
+    publisher.push_ok();
     stop_all(&publisher, &[founder, &laptop]);
     for file in ["operator.credential", "operator.key"] {
         fs::copy(founder.home.join(file), laptop.home.join(file)).unwrap();
@@ -144,7 +144,7 @@ fn a_board_that_gives_no_orders_does_not_count_in_a_halted_wave() {
     let guest = publisher.guest("guest");
     publisher.write("job.toml", IDLE);
     publisher.update(&["add", "job.toml", "--soak", "0s"]).json();
-    publisher.installs();
+    publisher.push_ok();
     publisher.write("job.toml", "name = 'job'\ncommand = ['/no/such/program']");
     publisher.update(&["add", "job.toml", "--soak", "0s"]).json();
     publisher.push();

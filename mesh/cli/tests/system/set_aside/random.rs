@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use super::{Site, content, listed, set_aside};
 
-/// Each seed gives these orders in its own sequence, and then [`FURTHER`] random ones.
-const DECK: [Order; 10] = {
+/// Each seed shuffles these orders together with [`FURTHER`] random ones.
+const ORDERS: [Order; 10] = {
     use Order::{Drain, Failover, Remove, Restore, Run, Stop};
     [Run, Run, Run, Stop, Remove, Remove, Failover, Failover, Restore, Drain]
 };
@@ -53,11 +53,11 @@ fn random_orders_lose_nothing_that_a_service_has_written() {
         }
         let rng = blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof();
         let mut operator = Operator { site, rng, mounts: Vec::new() };
-        let mut deck = DECK.to_vec();
-        deck.extend([(); FURTHER].map(|()| DECK[operator.below(DECK.len())]));
+        let mut orders = ORDERS.to_vec();
+        orders.extend([(); FURTHER].map(|()| ORDERS[operator.below(ORDERS.len())]));
         operator.give(Order::Run);
-        while !deck.is_empty() {
-            let order = deck.swap_remove(operator.below(deck.len()));
+        while !orders.is_empty() {
+            let order = orders.swap_remove(operator.below(orders.len()));
             println!("seed {seed}: {order:?}");
             operator.give(order);
         }
@@ -94,10 +94,10 @@ impl Operator {
         if matches!(order, Order::Drain) {
             self.site.order(&["undrain", before["active"].as_str().unwrap()]);
         }
-        self.goes_on();
+        self.until_progress();
     }
 
-    /// Runs the file, and adds `--set-aside` only if it is refused.
+    /// Runs the compose file, and adds `--set-aside` only if `run` refuses the file without that option.
     fn run(&self) {
         let (site, written) = (&self.site, self.site.dir.path().join("written"));
         let text = format!(
@@ -107,22 +107,22 @@ impl Operator {
         );
         fs::write(site.file(), text).unwrap();
         let (file, before) = (site.file(), site.service()["spec"].clone());
-        let words = ["run", &file, "--local", written.to_str().unwrap(), "--set-aside"];
+        let args = ["run", &file, "--local", written.to_str().unwrap(), "--set-aside"];
         let dropped = || -> Vec<Value> {
             let all = listed(&site.boards[0]).into_iter();
             all.filter(|it| it["reason"] == "volume").map(|it| it["path"].clone()).collect()
         };
         let known = dropped();
-        let ended = site.boards[0].ask(&words[..4]);
-        println!("  run with {:?}: {:?}", self.mounts, ended.code);
-        if ended.code == Some(0) {
+        let outcome = site.boards[0].ask(&args[..4]);
+        println!("  run with {:?}: {:?}", self.mounts, outcome.code);
+        if outcome.code == Some(0) {
             assert!(dropped().iter().all(|it| known.contains(it)), "a volume was dropped");
         } else {
-            ended.failure(1, "leaves-data");
+            outcome.failure(1, "leaves-data");
             assert_eq!(site.service()["spec"], before);
-            site.boards[0].json(&words);
+            site.boards[0].json(&args);
         }
-        self.goes_on();
+        self.until_progress();
     }
 
     fn restore(&mut self) {
@@ -134,13 +134,13 @@ impl Operator {
             pinned.retain(|it| it["pinned"] == true && it["role"] == "active");
             !pinned.is_empty()
         });
-        self.goes_on();
+        self.until_progress();
         let state = pinned[self.below(pinned.len())]["state"].clone();
         self.site.order(&["restore", "writer", "--at", state.as_str().unwrap()]);
     }
 
-    /// Waits until the service is protected, and has written more.
-    fn goes_on(&self) {
+    /// Waits until the service has a ready standby, and has written more lines.
+    fn until_progress(&self) {
         self.site.settle();
         let so_far = self.written().len();
         until("it writes", || self.written().len() > so_far);
@@ -157,7 +157,7 @@ impl Operator {
             state = content(&site.active().home.join("services/writer/volumes"));
         }
         let (written, mut count) = (self.written(), usize::MAX);
-        // The board of a removed service may hear of that a moment later.
+        // The board of a removed service may learn of the removal a moment later.
         until("each line is in the state or set aside", || {
             let kept = set_aside(&site.boards[0], None) + &state;
             let lines = written.split_inclusive('\n');

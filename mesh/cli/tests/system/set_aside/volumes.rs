@@ -1,4 +1,4 @@
-//! Changes of a compose file, given on a board that does not run the service.
+//! A compose file is changed and run again, from a board that does not run the service.
 
 use std::fs;
 
@@ -8,7 +8,8 @@ use super::{Site, content, listed, set_aside};
 
 const ALL: &str = "./app/data:/data, ./app:/etc/app:ro, ./conf:/conf, ./pages:/pages:ro, db:/db";
 
-/// Each start adds a line to `/data/log`, and shows what it finds through the folder above.
+/// Runs a container that appends a line to `/data/log` at each start. The container then reads that log through the
+/// mount of the parent folder, into `/data/seen`.
 fn run(site: &Site, name: &str, mounts: &str, options: &[&str]) -> Outcome {
     let text = format!(
         "name: {name}

@@ -1,4 +1,4 @@
-//! States and parts travel from a command to a mesh.
+//! A command uploads states (snapshots of a service's data), images and imported files to a mesh.
 
 use std::fs::{self, File};
 use std::io::{Cursor, Read};
@@ -13,7 +13,7 @@ use rustix::fs::{XattrFlags, getxattr, setxattr};
 use rustix::process::{Signal, geteuid};
 use tokio::runtime::Runtime;
 
-use super::{NOTES, present, run, saved, state};
+use super::{NOTES, current, run, download, state};
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
 use crate::harness::orders::{orders, orders_after};
 use crate::harness::program::HEDGEROW;
@@ -58,8 +58,8 @@ fn shards_begin_in_a_new_mesh_with_their_states_and_a_second_restore_sets_their_
     symlink("word", state(&old, "notes", "link")).unwrap();
     let (revision, states) = runtime.block_on(async {
         let orders = orders(&old);
-        let first = saved(present(&orders, "notes").await, 0).await;
-        let second = saved(present(&orders, "notes.1").await, 1).await;
+        let first = download(current(&orders, "notes").await, 0).await;
+        let second = download(current(&orders, "notes.1").await, 1).await;
         (orders.present_revision("notes").await.unwrap(), [first, second])
     });
     drop(old);
@@ -67,9 +67,9 @@ fn shards_begin_in_a_new_mesh_with_their_states_and_a_second_restore_sets_their_
     // The founder gets the uploads, and the guest the shards.
     let founder = Board::founder(HEDGEROW);
     let (guest, orders) = (Board::guest(&founder, "guest"), orders(&founder));
-    let mut torn = states.clone();
-    torn[1].chunks = Arc::new(MemChunks::default());
-    let error = runtime.block_on(orders.restore_revision(&revision, &with(&torn))).unwrap_err();
+    let mut broken = states.clone();
+    broken[1].chunks = Arc::new(MemChunks::default());
+    let error = runtime.block_on(orders.restore_revision(&revision, &with(&broken))).unwrap_err();
     assert_eq!((error.code(), founder.ps().as_array().unwrap().len()), ("unreadable", 0));
 
     runtime.block_on(orders.restore_revision(&revision, &with(&states))).unwrap();
@@ -94,13 +94,13 @@ fn shards_begin_in_a_new_mesh_with_their_states_and_a_second_restore_sets_their_
 }
 
 #[test]
-fn a_service_waits_for_a_state_that_is_away_and_spent_uploads_are_removed() {
+fn a_service_waits_for_a_missing_upload_and_used_uploads_are_removed() {
     let (runtime, mut founder) = (Runtime::new().unwrap(), Board::founder(HEDGEROW));
     let (guest, orders) = (Board::guest(&founder, "guest"), orders(&founder));
     run(&founder, NOTES, &ON_GUEST);
     fs::write(state(&guest, "notes", "word"), "saved").unwrap();
     let revision = runtime.block_on(orders.present_revision("notes")).unwrap();
-    let states = [runtime.block_on(async { saved(present(&orders, "notes").await, 0).await })];
+    let states = [runtime.block_on(async { download(current(&orders, "notes").await, 0).await })];
     founder.json(&["rm", "notes"]);
     let before = starts(&guest, "notes");
 
@@ -150,7 +150,7 @@ fn containers_come_back_with_their_image_their_imports_and_their_volumes() {
     fs::write(folder.join("compose.yaml"), compose).unwrap();
     old.json(&["run", folder.join("compose.yaml").to_str().unwrap()]);
     fs::write(old.home.join("services/hello/volumes/data/word"), "-saved").unwrap();
-    // Another service has packed these files.
+    // These files are imported by another service, so they must not be readable through `hello`.
     let other = compose.replace("name: hello", "name: other").replace("./pages", "./secret");
     fs::create_dir(folder.join("secret")).unwrap();
     fs::write(folder.join("secret/page"), "secret\0").unwrap();
@@ -173,7 +173,7 @@ fn containers_come_back_with_their_image_their_imports_and_their_volumes() {
         let foreign = &other.seeds.values().next().unwrap().digest;
         let refused = orders.read_part("hello", foreign, &mut Vec::new()).await.unwrap_err();
         assert_eq!(refused.code(), "no-such-part");
-        (revision, with(&[saved(present(&orders, "hello").await, 0).await]), contents)
+        (revision, with(&[download(current(&orders, "hello").await, 0).await]), contents)
     });
     for name in ["hello", "other"] {
         old.json(&["rm", name]);

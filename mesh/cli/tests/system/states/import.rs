@@ -9,7 +9,7 @@ use hedgerow_testkit::{finish, skip, until};
 use crate::harness::loopback::{FIRST, mesh_of, own_network, save_image_with};
 
 const START: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/proxy/start-postgres");
-/// The programs are those of this computer.
+/// The container runs the PostgreSQL programs of this computer.
 const COMPOSE: &str = r#"
 name: ${NAME}
 volumes: { data: {} }
@@ -50,9 +50,9 @@ fn postgres_runs_on_with_the_volume_out_of_an_exported_state() {
         until("the database answers", || {
             let mut psql = Command::new(postgres.join("psql"));
             psql.args(["-At", "-U", "postgres", "-h", &format!("127.0.0.{FIRST}"), "-c", text]);
-            let ended = finish(psql, "");
-            answer = ended.out;
-            ended.code == Some(0)
+            let outcome = finish(psql, "");
+            answer = outcome.out;
+            outcome.code == Some(0)
         });
         answer
     };

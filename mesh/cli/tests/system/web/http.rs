@@ -16,10 +16,10 @@ pub(super) struct Api {
     pub(super) token: String,
 }
 
-/// An answer whose head has arrived.
+/// A response whose headers have arrived.
 pub(super) struct Reply {
     pub(super) status: u16,
-    /// In lower case.
+    /// The status line and the headers, in lower case.
     pub(super) head: String,
     body: BufReader<TcpStream>,
 }
@@ -32,7 +32,7 @@ pub(super) fn up(board: &mut Board, address: &str) -> String {
     logged(board, "url")
 }
 
-/// A field of the line by which the board tells its API.
+/// A field of the log line in which the board announces its API.
 pub(super) fn logged(board: &Board, field: &str) -> String {
     until("the API listens", || board.log().contains("the API listens"));
     let log = board.log();
@@ -43,7 +43,8 @@ pub(super) fn token(board: &Board, flags: &[&str]) -> String {
     board.json(&[&["token", "new"], flags].concat())["token"].as_str().unwrap().to_owned()
 }
 
-/// A running founder with these settings, and its API with a token that may operate.
+/// Starts the first board of a mesh with these settings. Returns the board, and its API with a token of the role
+/// `operate`.
 pub(super) fn founder(settings: &str) -> (Board, Api) {
     let mut board = Board::new(HEDGEROW);
     board.json(&["init", "home"]);

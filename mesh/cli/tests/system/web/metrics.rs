@@ -1,4 +1,5 @@
-//! Telemetry as metrics and as topics. A stand-in for the control socket has the sensors that this computer lacks.
+//! Telemetry as Prometheus metrics and as stream topics. A mock of the control socket supplies the sensors that this
+//! computer lacks.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixListener;
@@ -7,13 +8,13 @@ use std::process::Command;
 use hedgerow_testkit::{Board, finish, get};
 use serde_json::{Map, Value, json};
 
-use super::{Dashboard, has};
+use super::{Dashboard, is_installed};
 use crate::harness::program::HEDGEROW;
 
-const OF_BOARDS: &str = "cpu cores frequency memory memory_total disk disk_total network_in \
+const BOARD_METRICS: &str = "cpu cores frequency memory memory_total disk disk_total network_in \
                          network_out temperature throttled disk_write disk_written";
 
-/// A data folder whose socket gives this telemetry, and asks `real` for all else.
+/// A data folder whose socket returns this telemetry, and forwards all other requests to `real`.
 fn with_telemetry(real: &Board, telemetry: Value) -> Board {
     let (folder, home) = (Board::new(HEDGEROW), real.home.clone());
     std::fs::create_dir(&folder.home).unwrap();
@@ -35,7 +36,7 @@ fn with_telemetry(real: &Board, telemetry: Value) -> Board {
 
 fn telemetry(node: &Value) -> Value {
     let values: Map<_, _> =
-        OF_BOARDS.split_whitespace().map(|it| (it.to_owned(), json!(0.5))).collect();
+        BOARD_METRICS.split_whitespace().map(|it| (it.to_owned(), json!(0.5))).collect();
     let program = json!({"cpu": 0.25, "memory": 4096, "restarts": 2, "copy_age": 1});
     let container = json!({"a\"b\\c\nd": {"values": program}});
     json!({"services": {"web": {"values": program}}, "boards": [
@@ -70,8 +71,8 @@ fn samples_become_metrics_and_topics_and_a_missing_one_is_never_zero() {
     ] {
         assert_eq!(stream.event(), Some((name.to_owned(), data)));
     }
-    let whole = api.get("/v1/stream?topics=telemetry").until("telemetry", |_| true);
-    assert_eq!(whole, api.get("/v1/telemetry").json());
+    let all = api.get("/v1/stream?topics=telemetry").until("telemetry", |_| true);
+    assert_eq!(all, api.get("/v1/telemetry").json());
 
     let metrics = api.get("/metrics").text();
     for (name, label, value) in [
@@ -87,7 +88,7 @@ fn samples_become_metrics_and_topics_and_a_missing_one_is_never_zero() {
     ] {
         assert_eq!(sample(&metrics, name, label), value, "{name} {label}\n{metrics}");
     }
-    if has("promtool", "prometheus") {
+    if is_installed("promtool", "prometheus") {
         let mut command = Command::new("promtool");
         command.args(["check", "metrics"]);
         let checked = finish(command, &metrics);
@@ -98,6 +99,6 @@ fn samples_become_metrics_and_topics_and_a_missing_one_is_never_zero() {
 /// The first value of a metric whose line has this label.
 pub(super) fn sample(metrics: &str, name: &str, label: &str) -> Option<f64> {
     let name = format!("hedgerow_{name}");
-    let is_it = |line: &&str| line.split(['{', ' ']).next() == Some(&name) && line.contains(label);
-    metrics.lines().find(is_it)?.rsplit(' ').next()?.parse().ok()
+    let is_match = |line: &&str| line.split(['{', ' ']).next() == Some(&name) && line.contains(label);
+    metrics.lines().find(is_match)?.rsplit(' ').next()?.parse().ok()
 }

@@ -11,7 +11,7 @@ pub(super) struct Caller<'a> {
     url: String,
     token: String,
     /// Makes a command that runs in the network of the server.
-    near: &'a dyn Fn() -> Command,
+    enter: &'a dyn Fn() -> Command,
     _server: Option<Process>,
 }
 
@@ -22,12 +22,12 @@ impl<'a> Caller<'a> {
     /// The API of a board that was started with `--api`.
     pub(super) fn of(board: &Board, role: &str) -> Self {
         let url = url_in(&board.log()).expect("the log has the address");
-        Self { url, token: token(board, role), near: &|| Command::new("env"), _server: None }
+        Self { url, token: token(board, role), enter: &|| Command::new("env"), _server: None }
     }
 
     /// Starts `hedgerow dashboard` with this folder.
-    pub(super) fn dashboard(board: &Board, near: &'a dyn Fn() -> Command) -> Self {
-        let (mut command, out) = (near(), board.home.join("dashboard.out"));
+    pub(super) fn dashboard(board: &Board, enter: &'a dyn Fn() -> Command) -> Self {
+        let (mut command, out) = (enter(), board.home.join("dashboard.out"));
         command.arg(&board.program).arg("--home").arg(&board.home).arg("dashboard");
         command.stdin(Stdio::null()).stdout(File::create(&out).unwrap());
         let (server, mut url) = (Process(command.spawn().unwrap()), None);
@@ -35,7 +35,7 @@ impl<'a> Caller<'a> {
             url = url_in(&fs::read_to_string(&out).unwrap());
             url.is_some()
         });
-        Self { url: url.unwrap(), token: token(board, "operate"), near, _server: Some(server) }
+        Self { url: url.unwrap(), token: token(board, "operate"), enter, _server: Some(server) }
     }
 
     /// The status and the answer of a request such as `POST /v1/rebalance`. `null` is no body.
@@ -84,7 +84,7 @@ impl<'a> Caller<'a> {
     }
 
     fn curl(&self, request: &str, body: &Value) -> Command {
-        let ((method, path), mut curl) = (request.split_once(' ').unwrap(), (self.near)());
+        let ((method, path), mut curl) = (request.split_once(' ').unwrap(), (self.enter)());
         curl.args(["curl", "--silent", "--noproxy", "*", "--max-time", "60", "--request", method]);
         curl.arg("--header").arg(format!("Authorization: Bearer {}", self.token));
         if !body.is_null() {
