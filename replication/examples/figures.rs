@@ -1,10 +1,12 @@
 //! `cargo run --release -p hedgerow-replication --example figures -- [MEGABYTES] [DIRTY_PERMILLE] [FOLDER]`
 //!
-//! One state, one change, one delta, all the way to a durable copy and back to a folder, with bytes
-//! and milliseconds for each step. Defaults: 64 MB, 10 ‰ of the 4 KiB pages dirty, a quarter of
-//! each dirty page changed. Then a service writes a few pages each second. Stores and folders lie below
-//! FOLDER (default: the system's temporary one), so fsync costs what that disk costs. The content is half random data, half text. Expected on two
-//! cores and a fast disk: a delta of about 170 KB, encode and apply well below 100 ms each.
+//! Measures one change of a state, from the capture to a durable copy and back to a folder. Prints the bytes and
+//! milliseconds of each step. Then measures a service that writes a few pages between captures.
+//!
+//! Defaults: 64 MB, 10 ‰ of the 4 KiB pages dirty, a quarter of each dirty page changed. The content is half random
+//! data, half text. Stores and folders are in FOLDER (default: the system's temporary folder), so that disk determines
+//! the fsync time. Expected on two cores and a fast disk: a delta of about 170 KB, encode and apply well below 100 ms
+//! each.
 
 use std::error::Error;
 use std::fs;
@@ -54,18 +56,19 @@ fn run(dir: &Path, live: &Path, pages: usize, permille: usize) -> Result<(), Box
 
     let start = Instant::now();
     let reopened = open("standby")?;
-    line("reopen the store", reopened.used_bytes(), start);
+    print_row("reopen the store", reopened.used_bytes(), start);
     let start = Instant::now();
     let state = reopened.manifest("shop", CkptId { epoch: 1, seq: 2 })?;
     restore(&state, &reopened.chunks("shop"), &dir.join("copy"), Default::default())?;
-    line("restore", (pages * PAGE) as u64, start);
+    print_row("restore", (pages * PAGE) as u64, start);
     let same = fs::read(dir.join("copy/state"))? == fs::read(live.join("state"))?;
     println!("restored copy is {}", if same { "identical" } else { "DIFFERENT" });
-    busy(&mut active, live, pages)
+    measure_busy_service(&mut active, live, pages)
 }
 
-/// Captures a service ten times that writes five pages of its one file before each capture, and one page meanwhile.
-fn busy(store: &mut Store, live: &Path, pages: usize) -> Result<(), Box<dyn Error>> {
+/// Captures a service ten times. The service writes five pages of its only file before each capture, and one page
+/// during it.
+fn measure_busy_service(store: &mut Store, live: &Path, pages: usize) -> Result<(), Box<dyn Error>> {
     const STATES: usize = 10;
     const WRITES: usize = 5;
     println!("-- {STATES} states, {} pages written for each", WRITES + 1);
@@ -74,10 +77,10 @@ fn busy(store: &mut Store, live: &Path, pages: usize) -> Result<(), Box<dyn Erro
     for number in 0..=STATES {
         let seq = 3 + number as u64;
         let mut draft = store.begin("shop")?;
-        for still in [false, true] {
-            let writes = if still { 1 } else { WRITES };
+        for paused in [false, true] {
+            let writes = if paused { 1 } else { WRITES };
             for write in 0..writes {
-                let page = (number * 7919 + write * 104_729 + usize::from(still)) % pages;
+                let page = (number * 7919 + write * 104_729 + usize::from(paused)) % pages;
                 let file = fs::File::options().write(true).open(live.join("state"))?;
                 file.write_all_at(&[number as u8 + 1; PAGE], (page * PAGE) as u64)?;
                 written += PAGE as u64;
@@ -85,15 +88,15 @@ fn busy(store: &mut Store, live: &Path, pages: usize) -> Result<(), Box<dyn Erro
             let now_ns = UNIX_EPOCH.elapsed()?.as_nanos() as i64;
             let start = Instant::now();
             let open = OpenFiles::none();
-            folder.scan(Scan { now_ns, open: &open, still, full: false }, &mut draft)?;
-            if still {
+            folder.scan(Scan { now_ns, open: &open, still: paused, full: false }, &mut draft)?;
+            if paused {
                 pauses.push(start.elapsed());
             }
         }
         let state = folder.seal(CkptId { epoch: 1, seq }, Layer::Instance, None)?;
         let _ = draft.commit(&state)?;
         let used = store.used_bytes();
-        // The first one reads everything.
+        // The first capture reads everything, and is not counted.
         if number == 0 {
             (written, pauses) = (0, Vec::new());
             stored = used;
@@ -127,27 +130,27 @@ fn round(
     };
     let mut draft = active.begin("shop")?;
     let captured = capture(live, &options, &mut draft)?;
-    line("capture", captured.report.read_bytes, start);
+    print_row("capture", captured.report.read_bytes, start);
     let start = Instant::now();
     let before = standby.used_bytes();
     let _ = draft.commit(&captured.manifest)?;
-    line("commit on the active", captured.manifest.bytes().len() as u64, start);
+    print_row("commit on the active", captured.manifest.bytes().len() as u64, start);
     let start = Instant::now();
     let chunks = active.chunks("shop");
     let old = previous.map(|old| &old.manifest);
     let sent =
         Delta::make(&captured.manifest, old, &chunks, &mut Index::default(), Effort::Normal)?;
-    line("encode: bytes to send", sent.len_bytes() as u64, start);
+    print_row("encode: bytes to send", sent.len_bytes() as u64, start);
 
     let start = Instant::now();
     let mut receiver = DeltaReceiver::open(standby, "shop", sent.head)?;
     for frame in &sent.frames {
         receiver.accept(frame)?;
     }
-    line("receive", sent.len_bytes() as u64, start);
+    print_row("receive", sent.len_bytes() as u64, start);
     let start = Instant::now();
     let _ = receiver.finish(standby)?;
-    line("apply until durable: stored", standby.used_bytes() - before, start);
+    print_row("apply until durable: stored", standby.used_bytes() - before, start);
     Ok(captured)
 }
 
@@ -183,8 +186,8 @@ fn fill(bytes: &mut [u8], seed: u64) {
     hasher.finalize_xof().fill(bytes);
 }
 
-fn line(what: &str, bytes: u64, since: Instant) {
-    println!("{what:32} {:9.1} {:9.1}", kib(bytes), since.elapsed().as_secs_f64() * 1000.0);
+fn print_row(label: &str, bytes: u64, since: Instant) {
+    println!("{label:32} {:9.1} {:9.1}", kib(bytes), since.elapsed().as_secs_f64() * 1000.0);
 }
 
 fn kib(bytes: u64) -> f64 {

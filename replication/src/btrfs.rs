@@ -1,4 +1,4 @@
-//! Snapshots: a folder is copied at one instant, and the copy tells what has changed since the last one.
+//! Snapshots with btrfs: atomic copies of a folder, and the list of changes between two such copies.
 //!
 //! For [`capture`](crate::capture()), a service is paused while its files are read. On btrfs it is paused
 //! for a snapshot only, a few milliseconds for any size. The snapshot is read while the service keeps running, and
@@ -18,10 +18,10 @@
 //! | [`changes`] | compares two snapshots, without reading files |
 //! | [`Snapshots`] | the folder and the states of one service, on the active and on the standby |
 //!
-//! All of this needs root. Linux keeps mounts when a process ends: nothing here is undone on drop, and an
-//! [`Image`] that was mounted by a process that was killed is found again.
+//! All of this needs root. Nothing here is undone on drop, and Linux keeps mounts when a process exits. The next
+//! process reuses an [`Image`] that is still mounted.
 //!
-//! Not here: where the folder of a service lies, and which states are kept. The caller decides that.
+//! The caller decides where the folder of a service is, and which states are kept.
 
 mod changes;
 mod image;
@@ -44,11 +44,11 @@ pub use self::changes::{Changes, changes};
 pub use self::image::{Capacity, IMAGE_BYTES_MIN, Image};
 pub use self::snapshots::{SnapshotError, Snapshots};
 
-/// What `statfs` says of btrfs.
+/// The file system type of btrfs in `statfs`.
 const BTRFS_MAGIC: u64 = 0x9123_683E;
 /// Makes a btrfs. Part of the package btrfs-progs.
 const MKFS: &str = "mkfs.btrfs";
-/// Where system programs are, also if a user's `PATH` does not say so.
+/// The folders of system programs, which a user's `PATH` may lack.
 const SYSTEM_PATH: [&str; 2] = ["/usr/sbin", "/sbin"];
 
 /// How a folder can get snapshots.
@@ -100,10 +100,10 @@ pub enum BtrfsError {
     Mkfs {
         /// Which image.
         path: PathBuf,
-        /// The end of the program's error output.
+        /// The last line of the program's error output.
         said: String,
     },
-    /// The disk below the image has no space.
+    /// The disk that stores the image is full.
     #[error(
         "the image {path} needs {needed_bytes} bytes more, and its disk has {free_bytes} to spare: \
          free some space", path = path.display()
@@ -111,20 +111,20 @@ pub enum BtrfsError {
     DiskFull {
         /// Which image.
         path: PathBuf,
-        /// What the image needs.
+        /// The additional space that the image needs.
         needed_bytes: u64,
-        /// What it may have.
+        /// The space that is available for the image.
         free_bytes: u64,
     },
     /// Something else is mounted where the image belongs.
     #[error("{device} is mounted on {path}: unmount it", path = path.display())]
     OtherMount {
-        /// Where.
+        /// The mount point.
         path: PathBuf,
-        /// What.
+        /// The device that is mounted there.
         device: String,
     },
-    /// A process has a file of the image open, or works in it.
+    /// A process has an open file or its working directory in the image.
     #[error("the image {path} is in use: stop the programs that use its files", path = path.display())]
     InUse {
         /// Which image.
@@ -135,7 +135,7 @@ pub enum BtrfsError {
     Stream(&'static str),
 }
 
-/// Says how `folder` can get snapshots. Only an attempt proves the result: a container may forbid more.
+/// Finds out how `folder` can get snapshots. An attempt may still fail, because a container may have more restrictions.
 ///
 /// # Errors
 /// The reason, for users.
@@ -157,7 +157,7 @@ pub fn support(folder: &Path) -> Result<Support, Unsupported> {
 }
 
 fn is_btrfs(path: &Path) -> Result<bool, BtrfsError> {
-    let found = rustix::fs::statfs(path).map_err(|error| name("look at", path)(error.into()))?;
+    let found = rustix::fs::statfs(path).map_err(|error| io_err("look at", path)(error.into()))?;
     // The type of this field differs between processors, and may be signed.
     Ok(found.f_type as u64 & 0xFFFF_FFFF == BTRFS_MAGIC)
 }
@@ -182,14 +182,14 @@ fn mkfs() -> Option<PathBuf> {
         .find(|program| program.is_file())
 }
 
-/// `path` with no links before its last name.
-fn real_above(path: &Path) -> Result<PathBuf, BtrfsError> {
-    let whole = std::path::absolute(path).map_err(name("look at", path))?;
-    let above = Resolution::of(whole.parent().unwrap_or(&whole)).map_err(name("look at", path))?;
-    Ok(above.real.join(whole.file_name().unwrap_or_default()))
+/// Resolves all symlinks in the parent of `path`, but not the last component.
+fn resolve_parent(path: &Path) -> Result<PathBuf, BtrfsError> {
+    let absolute = std::path::absolute(path).map_err(io_err("look at", path))?;
+    let parent = Resolution::of(absolute.parent().unwrap_or(&absolute)).map_err(io_err("look at", path))?;
+    Ok(parent.real.join(absolute.file_name().unwrap_or_default()))
 }
 
-/// Refuses what a service may have made.
+/// Fails if the entry belongs to another user, because a service may have created it.
 fn owned_by(found: &Status, owner: u32) -> io::Result<()> {
     if found.uid == owner {
         return Ok(());
@@ -203,10 +203,10 @@ fn open_read_write(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).open(path)
 }
 
-fn name(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BtrfsError {
+fn io_err(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BtrfsError {
     move |source| BtrfsError::Io { doing, path: path.to_owned(), source }
 }
 
-// Released name.
+// An alias for compatibility with earlier releases.
 #[doc(hidden)]
 pub use self::Capacity as Room;

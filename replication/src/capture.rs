@@ -18,10 +18,10 @@
 //!
 //! No link in the folder is followed, and only plain files are opened, also if the service swaps them meanwhile.
 //!
-//! Several names of one file stay one file. Several names of one symlink or whiteout become several.
+//! Hard links to a file are preserved. Hard links to a symlink or whiteout become separate entries.
 //!
-//! Not here: the clock (the caller says what time it is, except to a logged scan); memory images (a runtime adds them to the manifest
-//! as files keyed by address). Mount points below the folder are captured like other folders.
+//! The caller passes the current time, except to a logged scan. Memory images are not captured here: a runtime adds
+//! them to the manifest as files keyed by address. Mount points below the folder are captured like other folders.
 //!
 //! [`Draft`]: crate::store::Draft
 
@@ -43,7 +43,7 @@ use thiserror::Error;
 
 pub use self::open::{OpenFiles, shared_mappings};
 pub use self::snapshot::capture_changes;
-use self::tracked::Known;
+use self::tracked::CachedEntry;
 pub use self::tracked::{Scan, TrackedFolder};
 pub(crate) use self::walk::LOST_AND_FOUND;
 pub use self::walk::is_copied_xattr;
@@ -54,10 +54,10 @@ use crate::manifest::{CkptId, FileBody, Layer, ManifestError, Meta, SealedManife
 use crate::path::{PathError, RelPath};
 use crate::store::StoreError;
 
-/// A file that was touched later than this before it was read is read again. In nanoseconds. The kernel's
-/// clock ticks every 10 ms at least.
+/// A file that changed less than this many nanoseconds before it was read is read again. One tick of the kernel's clock
+/// is 10 ms at most.
 pub const RACY_NS: i64 = 50_000_000;
-/// The same for a file whose times are whole seconds: some file systems know no finer ones.
+/// The same for a file with times in whole seconds. Some file systems have no finer resolution.
 pub const RACY_COARSE_NS: i64 = 2_000_000_000;
 /// The same for a file that a process has open for writing.
 pub const RACY_OPEN_NS: i64 = 10_000_000_000;
@@ -74,7 +74,7 @@ pub struct CaptureOptions<'a> {
     /// The wall clock when the capture begins, in nanoseconds since 1970. File times come from the same
     /// clock.
     pub now_ns: i64,
-    /// The capture before, `None` for a first one.
+    /// The previous capture, if there is one.
     pub previous: Option<&'a Captured>,
     /// Reads every byte, whatever the hints say.
     pub full: bool,
@@ -87,7 +87,7 @@ pub struct Captured {
     pub manifest: SealedManifest,
     /// Hints for the next capture. Only the process that made them can use them.
     hints: Hints,
-    /// What the capture skipped or could not settle.
+    /// The skipped and the possibly inconsistent files.
     pub report: CaptureReport,
 }
 
@@ -105,11 +105,11 @@ pub struct CaptureReport {
     pub read_bytes: u64,
 }
 
-/// What is known of each entry since the last capture.
+/// The cached entries of the last capture.
 #[derive(Clone, Debug, Default)]
 struct Hints {
     of: Option<ManifestHash>,
-    entries: BTreeMap<RelPath, Known>,
+    entries: BTreeMap<RelPath, CachedEntry>,
 }
 
 /// Why a folder could not be captured. Nothing was made durable.
@@ -189,13 +189,13 @@ pub(crate) fn meta_of(folder: &EntryRef<'_>) -> Result<Meta, CaptureError> {
 
 /// The caller chooses `root`, so links in that path are followed.
 fn open(root: &Path) -> Result<Cursor, CaptureError> {
-    Ok(Cursor::new(Folder::open(root).map_err(name("look at", root))?, root))
+    Ok(Cursor::new(Folder::open(root).map_err(io_err("look at", root))?, root))
 }
 
-fn name(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CaptureError {
+fn io_err(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CaptureError {
     move |source| CaptureError::Io { doing, path: path.to_owned(), source }
 }
 
-// Released name.
+// An alias for compatibility with earlier releases.
 #[doc(hidden)]
 pub use self::Scan as Look;

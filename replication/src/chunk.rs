@@ -1,10 +1,9 @@
-//! Chunks: fixed, page-aligned pieces of content, named by BLAKE3.
+//! Chunks: page-aligned pieces of content of a fixed size, identified by their BLAKE3 hash.
 //!
-//! Chunk *i* of a file is its bytes from `i * chunk_bytes` on. Between *successive* states, fixed boundaries
-//! cost 3 to 40 times fewer bytes than content-defined ones, because a page that did not change keeps both
-//! its place and its name. A chunk of zeros is never stored: it is a hole. A memory image is a file whose
-//! offset is the *address*. So an inserted page moves nothing, and unmapped space costs only a few bytes as a
-//! hole.
+//! Chunk *i* of a file starts at byte `i * chunk_bytes`. Between *successive* states, fixed boundaries cost 3 to 40
+//! times fewer bytes than content-defined ones, because an unchanged page keeps both its offset and its hash. A chunk
+//! of zeros is never stored: it is a hole. A memory image is a file whose offsets are the *addresses*. So an inserted
+//! page moves nothing, and unmapped space is a hole that costs only a few bytes.
 //!
 //! A capture puts content into a [`ChunkSink`]. A delta, a receiver or a restore reads it from a
 //! [`ChunkSource`]. The store implements both, and [`MemChunks`] does so in memory. Content-defined chunks
@@ -16,10 +15,9 @@ use std::collections::BTreeMap;
 pub use crate::hash::ChunkId;
 use crate::store::StoreError;
 
-/// Bytes of a chunk on machines whose pages are at most this long. Recorded in every manifest.
+/// The chunk size on machines whose pages are not larger. Every manifest records its chunk size.
 ///
-/// 16 KiB: BLAKE3 reaches 7–9 GB/s from here on (2.7 on 4 KiB), and a manifest costs 2 ‰ of its
-/// state.
+/// From 16 KiB on, BLAKE3 reaches 7–9 GB/s (2.7 GB/s on 4 KiB). A manifest then has 2 ‰ of the size of its state.
 pub const CHUNK_BYTES: u32 = 16 << 10;
 /// Smallest chunk a manifest may declare.
 pub const CHUNK_BYTES_MIN: u32 = 4 << 10;
@@ -33,7 +31,7 @@ pub fn chunk_bytes_for(page_bytes: u32) -> u32 {
 
 /// The destination of content while a state is captured.
 pub trait ChunkSink {
-    /// True if the chunk is there and need not be put. Cheap; called for every chunk of a state.
+    /// True if the chunk is stored already. This must be cheap, because it is called for every chunk of a state.
     fn holds(&self, id: &ChunkId) -> bool;
 
     /// Keeps `bytes` under `id`. The caller guarantees that `id` is their BLAKE3.
@@ -88,10 +86,10 @@ mod tests {
         for length in 0..70 {
             let mut bytes = vec![0; length];
             assert!(is_zero(&bytes));
-            for place in 0..length {
-                bytes[place] = 1;
-                assert!(!is_zero(&bytes), "{length} bytes, byte {place} set");
-                bytes[place] = 0;
+            for index in 0..length {
+                bytes[index] = 1;
+                assert!(!is_zero(&bytes), "{length} bytes, byte {index} set");
+                bytes[index] = 0;
             }
         }
     }

@@ -5,13 +5,13 @@
 //! decoder here comes from peers. A decoder never panics, and never produces more than the caller allowed, whatever the input
 //! claims (no zstd bombs).
 //!
-//! Not here: the choice of a form for each chunk (`transfer/pieces.rs`).
+//! `transfer/pieces.rs` chooses the encoding of each chunk.
 
 use std::io;
 
 use zstd::zstd_safe::{CParameter, DCtx};
 
-/// Equal bytes between two runs that are still sent as part of one run.
+/// Two runs with fewer equal bytes between them are joined.
 const RUN_GAP_MIN: usize = 8;
 
 /// Appends `value` in LEB128.
@@ -32,7 +32,7 @@ fn put_wide(out: &mut Vec<u8>, mut value: u64) {
     out.push(value.to_le_bytes()[0]);
 }
 
-/// Takes things off the front of a slice; `None` when there is not enough.
+/// Reads values from the front of a slice. Each method returns `None` if the slice is too short.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
@@ -113,7 +113,7 @@ fn next_difference(old: &[u8], new: &[u8], from: usize) -> Option<usize> {
     Some(from + same + rest)
 }
 
-/// XORs `mask` onto `bytes`, as far as the shorter goes.
+/// XORs `mask` onto `bytes`, up to the end of the shorter slice.
 pub(crate) fn xor(bytes: &mut [u8], mask: &[u8]) {
     bytes.iter_mut().zip(mask).for_each(|(byte, mask)| *byte ^= mask);
 }
@@ -130,26 +130,26 @@ pub(crate) fn pack(bytes: &[u8], prefix: &[u8], level: i32) -> io::Result<Vec<u8
         compressor.set_parameter(CParameter::WindowLog(log.min(24)))?;
         compressor.set_parameter(CParameter::HashLog(log.min(22)))?;
         let context = compressor.context_mut();
-        context.ref_prefix(prefix).map_err(refused)?;
+        context.ref_prefix(prefix).map_err(zstd_error)?;
     }
     compressor.compress(bytes)
 }
 
-/// The inverse of [`pack`]. Fails unless the result is exactly `len` bytes, and never holds more.
+/// The inverse of [`pack`]. Fails unless the result is exactly `len` bytes, and never allocates more.
 pub(crate) fn unpack(packed: &[u8], prefix: &[u8], len: usize) -> io::Result<Vec<u8>> {
     let mut context = DCtx::create();
     if !prefix.is_empty() {
-        context.ref_prefix(prefix).map_err(refused)?;
+        context.ref_prefix(prefix).map_err(zstd_error)?;
     }
     let mut bytes = Vec::with_capacity(len);
-    let found = context.decompress(&mut bytes, packed).map_err(refused)?;
+    let found = context.decompress(&mut bytes, packed).map_err(zstd_error)?;
     if found != len || bytes.len() != len {
         return Err(io::Error::other(format!("{found} bytes instead of the declared {len}")));
     }
     Ok(bytes)
 }
 
-pub(crate) fn refused(code: usize) -> io::Error {
+pub(crate) fn zstd_error(code: usize) -> io::Error {
     io::Error::other(zstd::zstd_safe::get_error_name(code))
 }
 

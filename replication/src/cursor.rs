@@ -1,7 +1,7 @@
 //! Walks the entries of a folder that a service can change.
 //!
-//! No link on the way to an entry is followed. The folder of the last entry stays open, so its neighbours cost no further
-//! system call.
+//! No symlink in the path of an entry is followed. The parent of the last entry stays open, so its other entries need
+//! no further `open`.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -26,7 +26,7 @@ pub(crate) struct Cursor {
 pub(crate) struct EntryRef<'a> {
     pub(crate) folder: &'a Folder,
     pub(crate) name: &'a OsStr,
-    /// The whole path, for messages.
+    /// The full path, for messages.
     pub(crate) shown: PathBuf,
 }
 
@@ -40,19 +40,19 @@ impl Cursor {
         EntryRef { folder: &self.root, name: OsStr::new(""), shown: self.shown.clone() }
     }
 
-    /// The whole path of an entry, for messages.
+    /// The full path of an entry, for messages.
     pub(crate) fn shown(&self, path: &RelPath) -> PathBuf {
         path.under(&self.shown)
     }
 
-    /// The place of an entry, which need not exist.
+    /// Opens the parent of an entry. The entry itself need not exist.
     pub(crate) fn at<'a>(&'a mut self, path: &'a RelPath) -> io::Result<EntryRef<'a>> {
         let (shown, bytes) = (self.shown(path), path.as_bytes());
-        let (above, name) = match bytes.iter().rposition(|&byte| byte == b'/') {
+        let (parent, name) = match bytes.iter().rposition(|&byte| byte == b'/') {
             Some(slash) => (&bytes[..slash], &bytes[slash + 1..]),
             None => (&[][..], bytes),
         };
-        Ok(EntryRef { folder: self.open(above)?, name: OsStr::from_bytes(name), shown })
+        Ok(EntryRef { folder: self.open(parent)?, name: OsStr::from_bytes(name), shown })
     }
 
     /// Opens the folder that has this name now; `None` is the root.
@@ -81,13 +81,14 @@ impl EntryRef<'_> {
         self.folder.status(self.name)
     }
 
-    /// A path for the calls that have no form with a folder. They must not follow a link at its end.
+    /// A path for the system calls that take no folder descriptor. The call must not follow a symlink in the last
+    /// component.
     pub(crate) fn proc_path(&self) -> PathBuf {
         self.folder.proc_path().join(self.name)
     }
 }
 
-/// Whether an entry has vanished, or a folder on the way to it has become something else.
+/// Whether the error means that an entry has vanished, or that a folder in its path was replaced.
 pub(crate) fn is_gone(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
         || Refused::of(error) == Some(Refused::Link)

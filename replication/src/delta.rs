@@ -1,4 +1,4 @@
-//! Deltas: a new state, described by an old state that the receiver has.
+//! Deltas: a new state, encoded as differences from an old state that the receiver has.
 //!
 //! | to | use |
 //! |---|---|
@@ -40,20 +40,20 @@
 //!
 //! # How it works
 //!
-//! Both sides number all chunks in one sequence: the chunks of the old state, then the chunks of the new state. The last chunks
-//! of each state hold its *outline*, which is the manifest without the names of chunks. A delta describes each chunk of the new
-//! state by earlier bytes of this sequence:
+//! Both sides number all chunks in one sequence: the chunks of the old state, then the chunks of the new state. The
+//! last chunks of each state hold its *outline*, which is the manifest without the chunk hashes. A delta describes each
+//! chunk of the new state by earlier bytes of this sequence:
 //!
 //! - A chunk that is in the sequence already is *kept*. A run of such chunks costs about two bytes.
 //! - Any other chunk consists of *copies* from anywhere in the sequence, *differences* to earlier bytes (counters, addresses in
 //!   programs), and *literals*. zstd compresses the literals with similar chunks as its prefix.
 //!
-//! The receiver computes the names of the chunks, and puts them into the outline. The result must have the hash that
-//! the [`Head`] names. This one comparison verifies the whole state.
+//! The receiver computes the chunk hashes, and inserts them into the outline. The resulting manifest must have the hash
+//! in the [`Head`]. This one comparison verifies the entire state.
 //!
-//! A delta is a head and a series of *frames*. Each frame has a checksum, and describes the next chunks. A frame depends on
-//! earlier chunks, but not on their encoding. So the effort may change with each frame, and a sender can continue at any chunk,
-//! also after a restart.
+//! A delta is a head and a series of *frames*. Each frame has a checksum, and describes the next chunks. A frame
+//! depends on earlier chunks, but not on their encoding. So the compression level may change with each frame, and a
+//! sender can resume at any chunk, also after a restart.
 
 mod decode;
 mod effort;
@@ -81,10 +81,10 @@ pub use self::steps::Makeup;
 use crate::chunk::ChunkSource;
 use crate::manifest::SealedManifest;
 
-/// A whole delta in memory.
+/// A complete delta in memory.
 #[derive(Clone, Debug)]
 pub struct Delta {
-    /// Names the two states.
+    /// Identifies the old and the new state.
     pub head: Head,
     /// The frames, in order.
     pub frames: Vec<Vec<u8>>,

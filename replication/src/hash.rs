@@ -1,7 +1,7 @@
-//! The four kinds of hashes that name content: chunk, manifest, segment, transfer.
+//! The four kinds of content hashes: chunk, manifest, segment, transfer.
 //!
-//! Each is a 32-byte BLAKE3 hash with a type of its own, so that a segment is never mistaken for a chunk.
-//! Equal names mean equal bytes. A hash is no key and no signature.
+//! Each is a 32-byte BLAKE3 hash with its own type, so that a segment is never mistaken for a chunk. Equal hashes mean
+//! equal bytes. A hash is neither a key nor a signature.
 
 use core::fmt;
 
@@ -14,7 +14,7 @@ macro_rules! content_name {
         pub struct $name(pub [u8; 32]);
 
         impl $name {
-            /// The name of `bytes`: their BLAKE3 hash.
+            /// The BLAKE3 hash of `bytes`.
             pub fn of(bytes: &[u8]) -> Self {
                 Self(*blake3::hash(bytes).as_bytes())
             }
@@ -36,20 +36,20 @@ macro_rules! content_name {
 }
 
 content_name!(
-    /// Names a chunk of content: BLAKE3 of its bytes, at most [`crate::chunk::CHUNK_BYTES_MAX`].
+    /// Identifies a chunk of content: BLAKE3 of its bytes, at most [`crate::chunk::CHUNK_BYTES_MAX`].
     ChunkId
 );
 content_name!(
-    /// Names a whole state: BLAKE3 of the manifest bytes as they were received, never of a
+    /// Identifies a state: BLAKE3 of the manifest bytes as they were received, never of a
     /// re-encoding (bincode accepts more than one form of some numbers).
     ManifestHash
 );
 content_name!(
-    /// Names a segment of a transfer: BLAKE3 of its compressed bytes.
+    /// Identifies a segment of a transfer: BLAKE3 of its compressed bytes.
     SegmentId
 );
 content_name!(
-    /// Names a transfer: BLAKE3 of the header bytes. The same id means the same segments, so a transfer can
+    /// Identifies a transfer: BLAKE3 of the header bytes. The same id means the same segments, so a transfer can
     /// be resumed safely.
     TransferId
 );

@@ -18,12 +18,12 @@
 //! | term | meaning |
 //! |---|---|
 //! | state | what a service consists of at one checkpoint: files, links, memory images |
-//! | chunk | 16 KiB of content at a fixed place, named by BLAKE3 ([`chunk`]) |
-//! | manifest | everything about a state but the content; its hash *is* the state ([`manifest`]) |
+//! | chunk | 16 KiB of content at a fixed offset, identified by its BLAKE3 hash ([`chunk`]) |
+//! | manifest | everything about a state but the content; its hash identifies the state ([`manifest`]) |
 //! | ancestor | a state both sides have: the last one acknowledged |
 //! | delta | one state in transit: a small head, then frames ([`delta`]) |
 //! | transfer | the same in the format that older boards read ([`transfer`]) |
-//! | log | the changes that a folder has had since a state ([`log`]) |
+//! | log | the changes of a folder since a state ([`log`]) |
 //! | pack | what one checkpoint added, in one file that never changes ([`store`]) |
 //! | durable | verified, written, synced, renamed, folder synced: may be acknowledged |
 //!

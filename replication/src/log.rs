@@ -1,8 +1,8 @@
-//! The write log: the changes that a folder has had since a state.
+//! The write log: the changes of a folder since a captured state.
 //!
-//! A state is costly to capture, so it cannot follow each fsync of a service. The log is the tail behind it. It has one
-//! *segment* for each state: the file `EPOCH.NUMBER` holds the changes made after that state. A capture *cuts* the log,
-//! which ends the open segment with the name of the next one.
+//! A capture is too slow to run at each fsync of a service, so the log records the changes between captures. The log
+//! has one *segment* for each state: the file `EPOCH.NUMBER` holds the changes made after that state. A capture *cuts*
+//! (rotates) the log: the current segment ends with a record that names the next segment.
 //!
 //! ```text
 //!  changes ──Writer──▶ segments ──read──▶ Inbox ──▶ segments ──replay──▶ restored folder
@@ -10,7 +10,7 @@
 //!                          └──Touched──▶ what the next capture must read
 //! ```
 //!
-//! A state and a contiguous log behind it reproduce the folder at each [`Position`] of that log. The format is in
+//! A state and the contiguous log after it reproduce the folder at each [`Position`] of that log. The format is in
 //! `docs/design/log-format.md`.
 //!
 //! This module does not see the changes: a file server reports them. It has no network. Checksums detect damage, but they
@@ -44,29 +44,29 @@ use crate::manifest::CkptId;
 pub const WRITE_BYTES_MAX: usize = 1 << 20;
 /// Longest record, with its length and its checksum.
 pub const RECORD_BYTES_MAX: usize = WRITE_BYTES_MAX + (8 << 10);
-/// How much of a segment can be sent. Behind that, the log continues for the next capture only.
+/// How much of a segment can be sent. Later records only tell the next capture what has changed.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 /// The maximum size of all segments of an [`Inbox`] together.
 pub const INBOX_BYTES_MAX: u64 = 2 << 30;
 
-/// A place between two records. Of two positions of one lineage the greater is the later.
+/// A position between two records. Within one history of states, a greater position is later.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
 pub struct Position {
     /// The state that the segment follows.
     pub state: CkptId,
-    /// Bytes of the segment before this place.
+    /// The offset in the segment, in bytes.
     pub offset: u64,
 }
 
 impl Position {
-    /// The state itself, with no change behind it.
+    /// The position of the state itself, before any change.
     pub fn of(state: CkptId) -> Self {
         Self { state, offset: 0 }
     }
 
-    /// Whether a target can get here from a state. If not, writes are logged as [`Change::Omitted`].
+    /// Whether another board can replay the log up to here. If not, writes are logged as [`Change::Omitted`].
     pub fn is_sendable(self) -> bool {
         self.state.epoch != 0 && self.offset < SEGMENT_BYTES_MAX
     }

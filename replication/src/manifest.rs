@@ -1,19 +1,17 @@
 //! The manifest: the list of everything in a state, with the hash of each chunk.
 //!
-//! A manifest lists every file, folder, link and whiteout of one captured state, with metadata and with the
-//! chunks of each file. Its BLAKE3 *is* the identity of the state: two boards that name the same
-//! [`ManifestHash`] hold the same bytes. A capture makes it, delta and receiver carry it, the store keeps it
-//! beside its chunks, and a restore reads it.
+//! A manifest lists every file, folder, link and whiteout of one captured state, with metadata and with the chunks of
+//! each file. Its BLAKE3 hash identifies the state: two boards with the same [`ManifestHash`] have the same bytes. A
+//! capture creates the manifest, a delta transfers it, the store keeps it beside the chunks, and a restore reads it.
 //!
 //! The rest of the crate accepts only a [`SealedManifest`]: checked, with its bytes and hash. The bytes are
 //! kept as received and never encoded again. The checks make a manifest from another board harmless: every
 //! parent must be a *folder of the same manifest*, so nothing can be written through a symlink, and paths
 //! cannot leave the state's folder ([`crate::path`]).
 //!
-//! It does not say which state is the newest of a lineage (the table does), and has no content. `ancestor` is
-//! the state that was captured before this one. A transfer may start from an older one, the last
-//! *acknowledged*, and names that itself. Memory and disk belong together because they are entries of one
-//! manifest.
+//! A manifest has no file content. It does not say which state is the newest: the master's table does. `ancestor` is
+//! the previously captured state. A transfer names its own base, the last *acknowledged* state, which may be older.
+//! Memory images and files are consistent because they are entries of one manifest.
 
 mod build;
 mod check;
@@ -33,7 +31,7 @@ use crate::wire::{self, Magic, WireError, bounded};
 
 const MAGIC: Magic = *b"HGM\x01";
 
-/// Longest manifest, in bytes. 32 bytes a chunk of 16 KiB: enough for 16 GB of state.
+/// The maximum size of a manifest. With 32 bytes per chunk of 16 KiB, this is enough for 16 GB of state.
 pub const MANIFEST_BYTES_MAX: usize = 32 << 20;
 /// The maximum number of entries of a manifest. A Debian root filesystem has about 30,000.
 pub const ENTRIES_MAX: usize = 1 << 19;
@@ -42,9 +40,9 @@ pub const XATTRS_MAX: usize = 32;
 /// Longest value of an extended attribute, in bytes: Linux's limit.
 pub const XATTR_BYTES_MAX: usize = 64 << 10;
 
-/// Names a checkpoint of an instance: the store's key beside the instance's name.
+/// The id of a checkpoint. The store's key is this id together with the name of the instance.
 ///
-/// Ordered by epoch, then by number. Of two states of one lineage the greater is the newer.
+/// Ordered by epoch, then by number. Within one history of states, a greater id is newer.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
@@ -98,11 +96,11 @@ pub struct Manifest {
 /// One file, folder, link or whiteout.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Entry {
-    /// Where it lies.
+    /// The path within the state.
     pub path: RelPath,
-    /// Its metadata; ignored for a hard link, which shares its target's.
+    /// The metadata. Ignored for a hard link, which shares the metadata of its target.
     pub meta: Meta,
-    /// What it is.
+    /// The type of the entry, with its content.
     pub kind: Kind,
 }
 
@@ -143,7 +141,7 @@ pub enum Kind {
     Symlink(Blob),
     /// Another name of an earlier file entry of the same manifest.
     HardLink(RelPath),
-    /// An overlayfs whiteout (character device 0:0): "the layer below has this, I do not".
+    /// An overlayfs whiteout (character device 0:0). It hides an entry of the layer below.
     Whiteout,
 }
 
@@ -159,7 +157,7 @@ pub struct SealedManifest {
 #[derive(Debug, Error, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ManifestError {
-    /// Not decodable, foreign, or too long.
+    /// The bytes cannot be decoded, have another format, or are too long.
     #[error("manifest {0}")]
     Wire(#[from] WireError),
     /// Decodable, but its numbers contradict each other.
@@ -168,7 +166,7 @@ pub enum ManifestError {
         /// What is wrong.
         why: &'static str,
     },
-    /// An entry that must not be: hostile, or a bug of the sender. Nothing of it is used.
+    /// An invalid entry, from a hostile or faulty sender. No part of the manifest is used.
     #[error("manifest refused: entry {path} {why}")]
     Entry {
         /// Which entry.
@@ -179,7 +177,7 @@ pub enum ManifestError {
 }
 
 impl Manifest {
-    /// Checks, encodes and hashes it.
+    /// Checks, encodes and hashes the manifest.
     pub fn seal(self) -> Result<SealedManifest, ManifestError> {
         check::check(&self)?;
         let bytes = wire::encode::<MANIFEST_BYTES_MAX, _>(MAGIC, &self)?;
@@ -226,12 +224,12 @@ impl SealedManifest {
         Ok(Self { manifest: Arc::new(manifest), bytes, hash })
     }
 
-    /// The bytes it was made from.
+    /// The encoded manifest.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Its name, and the name of the state.
+    /// The hash that identifies the manifest and its state.
     pub fn hash(&self) -> ManifestHash {
         self.hash
     }

@@ -65,12 +65,12 @@ impl RelPath {
         Self([self.0.as_slice(), b"/"].concat())..Self([self.0.as_slice(), b"0"].concat())
     }
 
-    /// The place of this path if the state's folder is `root`.
+    /// The full path, if the state's folder is `root`.
     pub fn under(&self, root: &Path) -> PathBuf {
         root.join(OsStr::from_bytes(&self.0))
     }
 
-    /// This path with one more name.
+    /// Appends one component.
     pub fn join(&self, name: &[u8]) -> Result<Self, PathError> {
         Self::new([self.0.as_slice(), b"/", name].concat())
     }

@@ -1,17 +1,18 @@
-//! Puts a folder in the place of another one, so that a crash leaves one of them there.
+//! Replaces a folder with another folder, so that one of the two is complete after a crash.
 //!
 //! Most file systems exchange two folders in one step. Others, such as exFAT and some network file systems, need two renames.
 //! Between them, the old folder has a name that tells [`settle`] how to continue after a crash.
 //!
 //! The data stays on the disk that the user has chosen ([`Place`]):
 //!
-//! | the folder is | the next content is written | and gets there |
+//! | the folder is | the next content is written | and is installed |
 //! |---|---|---|
 //! | a plain one | beside it | in one step |
 //! | a link to another disk | beside the folder that the link leads to | in one step |
 //! | a mount point, or in a folder that belongs to another user | inside it | in steps (`place/inside.rs`) |
 //!
-//! The caller chooses the path of the folder, so its links are followed. No link in or beside the folder is.
+//! The caller chooses the path of the folder, so symlinks in that path are followed. Symlinks in or beside the folder
+//! are not.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -31,15 +32,15 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-/// The attribute by which the owner of a folder recognises it. It belongs to the folder in its place and is not part of a state:
-/// a capture leaves it out, and [`Place::put`] gives it to the next folder.
+/// The extended attribute by which Hedgerow recognises a folder that it manages. The attribute is not part of a state:
+/// a capture skips it, and [`Place::put`] copies it to the new folder.
 pub const MARK: &str = "user.hedgerow";
 /// The maximum number of bytes of that attribute.
 const MARK_BYTES_MAX: usize = 256;
 /// As many links as the kernel follows.
 const LINKS_MAX: usize = 40;
 
-/// Where a folder really is, and where its next content is written.
+/// The resolved path of a folder, and the staging folder for its next content.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Place {
     folder: PathBuf,
@@ -48,7 +49,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// The place of the folder `target`, which need not exist.
+    /// Resolves the folder `target`, which need not exist.
     ///
     /// # Errors
     /// `target` has no name, or its links lead in a circle.
@@ -67,7 +68,7 @@ impl Place {
         &self.folder
     }
 
-    /// Whether the folder must stay itself: it is a mount point, for example.
+    /// Whether the folder cannot be renamed, for example a mount point. Only its content is replaced then.
     pub fn is_fixed(&self) -> bool {
         self.inside
     }
@@ -77,23 +78,23 @@ impl Place {
         &self.next
     }
 
-    /// Finishes what a crash has interrupted in [`Place::put`]. Call it before you use the folder.
+    /// Crash recovery: finishes an interrupted [`Place::put`]. Call this before you use the folder.
     ///
     /// # Errors
     /// An I/O error occurs.
     pub fn settle(&self) -> io::Result<()> {
-        let (above, name) = match open_above(&self.folder) {
+        let (parent_dir, name) = match open_parent(&self.folder) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             opened => opened?,
         };
         if self.inside {
-            return inside::settle(&above.folder(name)?);
+            return inside::settle(&parent_dir.folder(name)?);
         }
-        // Anything but a folder is not ours, and must not get the name of the folder.
+        // This module creates only folders under these names. Anything else must not be renamed to the target.
         let old = old(name);
-        for name in [&*old, last(&self.next)?] {
-            if above.status(name).is_ok_and(|found| !found.is_folder()) {
-                above.remove_file(name)?;
+        for name in [&*old, last_component(&self.next)?] {
+            if parent_dir.status(name).is_ok_and(|found| !found.is_folder()) {
+                parent_dir.remove_file(name)?;
             }
         }
         settle(&self.next, &self.folder)
@@ -101,25 +102,25 @@ impl Place {
 
     /// Creates the folder for the next content, which must not exist.
     pub(crate) fn create_next(&self) -> io::Result<Folder> {
-        let (above, name) = open_above(&self.next)?;
-        above.create_folder(name, 0o700)?;
-        above.folder(name)
+        let (parent_dir, name) = open_parent(&self.next)?;
+        parent_dir.create_folder(name, 0o700)?;
+        parent_dir.folder(name)
     }
 
-    /// Puts the next content in its place, durably. Returns whether the old content is at [`Place::next`] now.
+    /// Durably replaces the folder with the next content. Returns whether the old content is at [`Place::next`] now.
     ///
     /// # Errors
     /// An I/O error occurs. Call [`Place::settle`] before you use the folder.
     pub fn put(&self) -> io::Result<bool> {
-        let (above, name) = open_above(&self.folder)?;
+        let (parent_dir, name) = open_parent(&self.folder)?;
         if self.inside {
-            return inside::put(&above.folder(name)?).map(|()| false);
+            return inside::put(&parent_dir.folder(name)?).map(|()| false);
         }
         let mut mark = [0; MARK_BYTES_MAX];
-        if let Ok(folder) = above.folder(name).and_then(|folder| folder.open_itself())
+        if let Ok(folder) = parent_dir.folder(name).and_then(|folder| folder.open_itself())
             && let Ok(len) = fgetxattr(folder, MARK, mark.as_mut_slice())
         {
-            let next = above.folder(last(&self.next)?)?.open_itself()?;
+            let next = parent_dir.folder(last_component(&self.next)?)?.open_itself()?;
             fsetxattr(&next, MARK, &mark[..len], XattrFlags::empty())?;
             next.sync_all()?;
         }
@@ -146,14 +147,14 @@ fn without_links(path: &Path) -> io::Result<PathBuf> {
 pub fn mount_below(folder: &Path) -> Option<PathBuf> {
     let folder = fs::canonicalize(folder).ok()?;
     let mounts = fs::read("/proc/thread-self/mountinfo").ok()?;
-    let places = mounts.split(|&byte| byte == b'\n').filter_map(|line| {
-        let place = line.split(|&byte| byte == b' ').nth(4)?;
-        Some(PathBuf::from(OsString::from_vec(unescaped(place))))
+    let mount_points = mounts.split(|&byte| byte == b'\n').filter_map(|line| {
+        let point = line.split(|&byte| byte == b' ').nth(4)?;
+        Some(PathBuf::from(OsString::from_vec(unescaped(point))))
     });
-    places.into_iter().find(|place| *place != folder && place.starts_with(&folder))
+    mount_points.into_iter().find(|point| *point != folder && point.starts_with(&folder))
 }
 
-/// Blanks, tabs, line ends and backslashes stand there as `\` and three octal digits.
+/// Decodes a field of `mountinfo`, which has blanks, tabs, line ends and backslashes as `\` and three octal digits.
 pub(crate) fn unescaped(text: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -172,25 +173,25 @@ pub(crate) fn unescaped(text: &[u8]) -> Vec<u8> {
 #[expect(clippy::disallowed_methods, reason = "it only looks at the path of the caller")]
 fn is_fixed(folder: &Path) -> bool {
     let device = |path: &Path| fs::metadata(path).map(|meta| meta.dev()).ok();
-    let Some(own) = device(folder) else { return false };
+    let Some(own_device) = device(folder) else { return false };
     let found = statx(CWD, folder, AtFlags::empty(), StatxFlags::empty());
     let mounted =
         found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT));
     let parent = parent(folder);
-    // Old kernels do not tell about mounts, and a subvolume of btrfs is a disk of its own, too.
+    // Also compare the devices: old kernels do not report mount roots, and a btrfs subvolume is a separate device too.
     mounted
-        || device(parent) != Some(own)
+        || device(parent) != Some(own_device)
         || access(parent, Access::WRITE_OK | Access::EXEC_OK) == Err(Errno::ACCESS)
 }
 
-/// Gives the folder `new` the name `target`, durably. Returns whether there was a folder `target`: it is at `new`
-/// then. Both must be in one folder.
+/// Durably renames the folder `new` to `target`. Returns whether `target` existed. If so, the old folder is at `new`
+/// now. Both must have the same parent.
 ///
 /// # Errors
 /// An I/O error occurs. `target` is still a complete folder: the old one, or the new one if only the last sync failed.
 pub fn put(new: &Path, target: &Path) -> io::Result<bool> {
-    let (from, new) = open_above(new)?;
-    let (folder, target) = open_above(target)?;
+    let (from, new) = open_parent(new)?;
+    let (folder, target) = open_parent(target)?;
     if !folder.has(target) {
         from.rename(new, &folder, target)?;
         return folder.sync().map(|()| false);
@@ -207,12 +208,12 @@ pub fn put(new: &Path, target: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Finishes what a crash has interrupted in [`put`]. Call it with the same names before you use either folder.
+/// Crash recovery: finishes an interrupted [`put`]. Call this with the same paths before you use either folder.
 ///
 /// # Errors
 /// An I/O error occurs.
 pub fn settle(new: &Path, target: &Path) -> io::Result<()> {
-    let (folder, target) = match open_above(target) {
+    let (folder, target) = match open_parent(target) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         opened => opened?,
     };
@@ -220,7 +221,7 @@ pub fn settle(new: &Path, target: &Path) -> io::Result<()> {
     if !folder.has(&old) {
         return Ok(());
     }
-    let (from, new) = open_above(new)?;
+    let (from, new) = open_parent(new)?;
     if !folder.has(target) {
         if !from.has(new) {
             folder.rename(&old, &folder, target)?;
@@ -255,12 +256,12 @@ fn old(target: &OsStr) -> OsString {
     name
 }
 
-/// The folder that holds `path`, and the name in it.
-pub(crate) fn open_above(path: &Path) -> io::Result<(Folder, &OsStr)> {
-    Ok((Folder::open(parent(path))?, last(path)?))
+/// Opens the parent of `path`. Also returns the last component.
+pub(crate) fn open_parent(path: &Path) -> io::Result<(Folder, &OsStr)> {
+    Ok((Folder::open(parent(path))?, last_component(path)?))
 }
 
-fn last(path: &Path) -> io::Result<&OsStr> {
+fn last_component(path: &Path) -> io::Result<&OsStr> {
     Ok(path.file_name().ok_or(ErrorKind::InvalidInput)?)
 }
 
@@ -271,8 +272,8 @@ fn parent(path: &Path) -> &Path {
 
 /// Removes a file or a folder, also if folders in it are read-only. Does nothing if it is not there.
 pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
-    match open_above(path) {
-        Ok((above, name)) => above.remove_tree(name),
+    match open_parent(path) {
+        Ok((parent_dir, name)) => parent_dir.remove_tree(name),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
@@ -300,7 +301,7 @@ mod tests {
         let methods: [(&str, Put); 2] = [
             ("once", |new, target| put(new, target).map(|old| assert!(old))),
             ("steps", |new, target| {
-                let ((folder, new), target) = (open_above(new)?, last(target)?);
+                let ((folder, new), target) = (open_parent(new)?, last_component(target)?);
                 put_in_steps((&folder, new), (&folder, target))
             }),
         ];

@@ -1,10 +1,9 @@
 //! The receiving side of a transfer: resumable and bounded. It confirms a state only when that is durable.
 //!
-//! Segments arrive in any order. Each is checked against the header's hash *before* it is decoded. Then it is
-//! written to its place in one file; the offsets follow from the header. So progress needs no records: after
-//! a crash every place is hashed again, and segments that do not match are still missing. Syncs are rare
-//! (every [`PART_SYNC_BYTES`]), since a partial transfer promises only that no more than that much is fetched
-//! again.
+//! Segments arrive in any order. Each segment is checked against its hash in the header *before* it is decoded. Then it
+//! is written into one file, at an offset that follows from the header. So progress needs no record: after a crash all
+//! segments are hashed again, and those that do not match count as missing. The file is synced only every
+//! [`PART_SYNC_BYTES`], so a crash loses at most that much.
 //!
 //! [`Receiver::finish`] is the only way to a [`Durable`]. It verifies the whole manifest, and rebuilds and
 //! verifies every new chunk by its BLAKE3. Then the pack is written, synced and renamed, and its folder is
@@ -32,8 +31,8 @@ pub struct Receiver {
     instance: String,
     header: TransferHeader,
     part: Option<DiskFile>,
-    /// For each segment: its offset in the file, and whether it is there.
-    places: Vec<(u64, bool)>,
+    /// For each segment: its offset in the file, and whether it was received.
+    slots: Vec<(u64, bool)>,
     unsynced_bytes: u64,
     done: Option<Durable>,
 }
@@ -43,7 +42,7 @@ pub struct Receiver {
 pub enum Accepted {
     /// Verified and stored.
     New,
-    /// It was there already.
+    /// The segment was received before.
     Known,
 }
 
@@ -64,10 +63,10 @@ impl Receiver {
         store.ensure_pack_set(instance)?;
         store.check_conflict(instance, header.ckpt, header.to)?;
         let done = store.durable(instance, header.ckpt).filter(|done| done.hash() == header.to);
-        let mut places = Vec::with_capacity(header.segments.len());
+        let mut slots = Vec::with_capacity(header.segments.len());
         let mut offset = 0;
         for segment in &header.segments {
-            places.push((offset, done.is_some()));
+            slots.push((offset, done.is_some()));
             offset += u64::from(segment.packed_bytes);
         }
         let mut receiver = Self {
@@ -75,7 +74,7 @@ impl Receiver {
             instance: instance.to_owned(),
             header,
             part: None,
-            places,
+            slots,
             unsynced_bytes: 0,
             done,
         };
@@ -85,23 +84,23 @@ impl Receiver {
         Ok(receiver)
     }
 
-    /// What this transfer is.
+    /// The header of this transfer.
     pub fn header(&self) -> &TransferHeader {
         &self.header
     }
 
     /// The numbers of the segments that are still to come, ascending.
     pub fn missing(&self) -> impl Iterator<Item = u32> {
-        (0u32..).zip(&self.places).filter(|(_, (_, here))| !here).map(|(index, _)| index)
+        (0u32..).zip(&self.slots).filter(|(_, (_, received))| !received).map(|(index, _)| index)
     }
 
-    /// Takes one segment from a peer. A refused segment changes nothing. The error names it, and it stays in
-    /// [`Receiver::missing`].
+    /// Stores one segment from a peer. A refused segment changes nothing, and stays in [`Receiver::missing`]. The error
+    /// has its number.
     pub fn accept(&mut self, index: u32, bytes: &[u8]) -> Result<Accepted, TransferError> {
         let at = index as usize;
-        let (Some(declared), Some(place)) = (self.header.segments.get(at), self.places.get_mut(at))
+        let (Some(declared), Some(slot)) = (self.header.segments.get(at), self.slots.get_mut(at))
         else {
-            let segments = u32::try_from(self.places.len()).unwrap_or(u32::MAX);
+            let segments = u32::try_from(self.slots.len()).unwrap_or(u32::MAX);
             return Err(TransferError::NoSuchSegment { index, segments });
         };
         if bytes.len() as u64 != u64::from(declared.packed_bytes) {
@@ -112,11 +111,11 @@ impl Receiver {
         if found != expected {
             return Err(TransferError::CorruptSegment { index, expected, found });
         }
-        let Some(part) = self.part.as_mut().filter(|_| !place.1) else {
+        let Some(part) = self.part.as_mut().filter(|_| !slot.1) else {
             return Ok(Accepted::Known);
         };
-        part.write_at(place.0, bytes)?;
-        place.1 = true;
+        part.write_at(slot.0, bytes)?;
+        slot.1 = true;
         self.unsynced_bytes += bytes.len() as u64;
         if self.unsynced_bytes >= PART_SYNC_BYTES {
             part.sync()?;
@@ -142,7 +141,7 @@ impl Receiver {
         let ancestor = self.ancestor(store)?;
         let manifest = self.read_manifest(ancestor.as_ref())?;
         let novel = novel(&manifest, ancestor.as_deref());
-        let novel_bytes: u64 = novel.iter().map(|one| u64::from(one.len)).sum();
+        let novel_bytes: u64 = novel.iter().map(|chunk| u64::from(chunk.len)).sum();
         if novel_bytes != self.header.novel_bytes {
             return Err(TransferError::Header { why: "it declares the wrong number of new bytes" });
         }
@@ -166,8 +165,7 @@ impl Receiver {
         let state = pack_set.and_then(|pack_set| pack_set.state_of(from));
         let state = state.ok_or(TransferError::AncestorMissing { from })?;
         match store.manifest(&self.instance, state.ckpt) {
-            // An ancestor that cannot be read counts as missing. Asked again without it, the sender sends the
-            // whole state.
+            // An unreadable ancestor counts as missing. The next request then has no ancestor, and gets a full copy.
             Err(error) if error.is_loss() => Err(TransferError::AncestorMissing { from }),
             found => Ok(Some(found?)),
         }
@@ -197,7 +195,7 @@ impl Receiver {
 
     fn apply(&mut self, novel: &[Novel], draft: &mut Draft<'_>) -> Result<(), TransferError> {
         let mut rest = novel.iter();
-        let segments = u32::try_from(self.places.len()).unwrap_or(u32::MAX);
+        let segments = u32::try_from(self.slots.len()).unwrap_or(u32::MAX);
         for index in self.header.manifest_segments..segments {
             let content = |why| TransferError::SegmentContent { index, why };
             let plain = self.unpack(index, &[])?;
@@ -208,13 +206,13 @@ impl Receiver {
                 return Err(content("does not continue the one before"));
             }
             for _ in 0..pieces.count {
-                let one = rest.next().ok_or_else(|| content("has more chunks than are new"))?;
-                let base = one.base.map(|base| draft.read_chunk(&base)).transpose()?;
-                let bytes = pieces.next(one.len as usize, base.as_deref()).ok_or_else(malformed)?;
-                if ChunkId::of(&bytes) != one.id {
-                    return Err(TransferError::ChunkMismatch { index, id: one.id });
+                let chunk = rest.next().ok_or_else(|| content("has more chunks than are new"))?;
+                let base = chunk.base.map(|base| draft.read_chunk(&base)).transpose()?;
+                let bytes = pieces.next(chunk.len as usize, base.as_deref()).ok_or_else(malformed)?;
+                if ChunkId::of(&bytes) != chunk.id {
+                    return Err(TransferError::ChunkMismatch { index, id: chunk.id });
                 }
-                keep(draft, one.id, &bytes)?;
+                store_chunk(draft, chunk.id, &bytes)?;
             }
             if !pieces.is_done() {
                 return Err(content("has bytes left over"));
@@ -233,15 +231,15 @@ impl Receiver {
     /// Reads a segment back, verifies it again, and decompresses it.
     fn unpack(&mut self, index: u32, prefix: &[u8]) -> Result<Vec<u8>, TransferError> {
         let at = index as usize;
-        let (Some(declared), Some(place), Some(part)) =
-            (self.header.segments.get(at), self.places.get_mut(at), &self.part)
+        let (Some(declared), Some(slot), Some(part)) =
+            (self.header.segments.get(at), self.slots.get_mut(at), &self.part)
         else {
             return Err(TransferError::SegmentContent { index, why: "is not there" });
         };
-        let packed = part.read_at(place.0, declared.packed_bytes as usize)?;
+        let packed = part.read_at(slot.0, declared.packed_bytes as usize)?;
         let (expected, found) = (declared.id, SegmentId::of(&packed));
         if found != expected {
-            place.1 = false;
+            slot.1 = false;
             return Err(TransferError::CorruptSegment { index, expected, found });
         }
         codec::unpack(&packed, prefix, declared.plain_bytes as usize)
@@ -270,20 +268,20 @@ impl Receiver {
         file.sync()?;
         self.part = Some(self.disk.create(&part)?);
         self.disk.sync_folder(&self.instance)?;
-        store.note_transfer(&self.instance, id, (&self.header).into());
+        store.add_transfer(&self.instance, id, (&self.header).into());
         Ok(())
     }
 
-    /// Hashes every place again. A segment that matches is there.
+    /// Hashes all segments in the file again. A segment that matches counts as received.
     fn find_progress(&mut self) -> Result<(), StoreError> {
         let Some(part) = &self.part else { return Ok(()) };
         let len = part.len_bytes()?;
-        for (declared, place) in self.header.segments.iter().zip(&mut self.places) {
-            if place.0 + u64::from(declared.packed_bytes) > len {
+        for (declared, slot) in self.header.segments.iter().zip(&mut self.slots) {
+            if slot.0 + u64::from(declared.packed_bytes) > len {
                 continue;
             }
-            let bytes = part.read_at(place.0, declared.packed_bytes as usize)?;
-            place.1 = SegmentId::of(&bytes) == declared.id;
+            let bytes = part.read_at(slot.0, declared.packed_bytes as usize)?;
+            slot.1 = SegmentId::of(&bytes) == declared.id;
         }
         Ok(())
     }
@@ -294,9 +292,8 @@ impl Receiver {
     }
 }
 
-/// Stores a verified chunk. If another state has brought this chunk already, it is kept if it is still intact, and replaced if
-/// not.
-pub(crate) fn keep(draft: &mut Draft<'_>, id: ChunkId, bytes: &[u8]) -> Result<(), StoreError> {
+/// Stores a verified chunk. If the store has the chunk already, it is written again only if that copy is damaged.
+pub(crate) fn store_chunk(draft: &mut Draft<'_>, id: ChunkId, bytes: &[u8]) -> Result<(), StoreError> {
     if !draft.holds(&id) {
         return draft.put(id, bytes);
     }

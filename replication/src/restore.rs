@@ -1,4 +1,4 @@
-//! From a stored state back to a folder: the whole state, or no change.
+//! Restores a stored state to a folder, completely or not at all.
 //!
 //! Everything is written into a new folder on the disk of the target. Every chunk is verified, and every file and
 //! folder synced. Only then does that folder take the place of the target (module [`place`](crate::place)). If a step
@@ -35,11 +35,11 @@ use crate::store::StoreError;
 /// How to restore.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RestoreOptions {
-    /// Leaves all files to the user who restores: for dry runs and tests without privileges.
+    /// All files belong to the user who restores. For dry runs and tests without privileges.
     pub ignore_owners: bool,
 }
 
-/// Why a state was not restored. The target is what it was.
+/// Why a state was not restored. The target is unchanged, except after `Unfinished` and `OldStays`.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum RestoreError {
@@ -61,7 +61,7 @@ pub enum RestoreError {
         /// The error of the store.
         source: Box<StoreError>,
     },
-    /// A chunk is intact but not as long as its place.
+    /// A chunk is intact, but the manifest expects another length.
     #[error("could not restore {path}: a chunk has the wrong length; report the sender")]
     ChunkLength {
         /// Which file of the state.
@@ -73,7 +73,7 @@ pub enum RestoreError {
         /// The target.
         path: PathBuf,
     },
-    /// The new content is complete, and could not get to its place.
+    /// The new content is complete, but could not replace the target.
     #[error(
         "could not put the restored files in place in {path}: {source}; the next start tries that again",
         path = path.display()
@@ -108,13 +108,13 @@ pub fn restore(
     let (folder, next) = (place.folder(), place.next());
     if let Some(disk) = mount_below(folder) {
         let why = "a disk is mounted there, inside the folder to replace";
-        return Err(name("replace", &disk)(io::Error::other(why)));
+        return Err(io_err("replace", &disk)(io::Error::other(why)));
     }
     // A crash may have interrupted an earlier restore.
-    place.settle().map_err(name("put in place", folder))?;
-    remove_tree(next).map_err(name("clear", next))?;
+    place.settle().map_err(io_err("put in place", folder))?;
+    remove_tree(next).map_err(io_err("clear", next))?;
     if let Err(error) = apply::apply(state, chunks, &place, options) {
-        // An error changes nothing: the next restore to this target clears it first.
+        // A failed removal is harmless: the next restore to this target removes the folder first.
         _ = remove_tree(next);
         return Err(error);
     }
@@ -130,8 +130,8 @@ pub fn restore(
     }
 }
 
-/// Finishes a restore to `target` that a crash has interrupted between two renames. Call it before you use a folder
-/// that is on any file system.
+/// Finishes a restore to `target` that a crash has interrupted between two renames. Call this before you use the
+/// folder, because not every file system can exchange folders atomically.
 ///
 /// # Errors
 /// An I/O error occurs.
@@ -144,6 +144,6 @@ pub(crate) fn copy_metadata(folder: &EntryRef<'_>, meta: &Meta) -> Result<(), Re
     set_meta(meta, folder, None, RestoreOptions::default())
 }
 
-fn name(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RestoreError {
+fn io_err(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RestoreError {
     move |source| RestoreError::Io { doing, path: path.to_owned(), source }
 }

@@ -11,14 +11,13 @@
 //! <instance>/<transfer>.head .part  a transfer that can be resumed, see crate::receive
 //! ```
 //!
-//! **What is durable** is exactly what [`Store::states`] lists: the manifest is intact, and every chunk that
-//! it names is in the index with the right length. [`Durable`] proves this for one state, and an
-//! acknowledgement needs that token. The key is (instance, [`CkptId`]). The caller decides *which* states
-//! belong to a row's lineage.
+//! **The durable states** are exactly those that [`Store::states`] lists: the manifest is intact, and each of its
+//! chunks is in the index with the right length. The token [`Durable`] guarantees this for one state, and an
+//! acknowledgement needs that token. The key is (instance, [`CkptId`]). The caller decides *which* states belong to the
+//! current history of an instance.
 //!
-//! Not here: which states are needed besides the newest two (the caller pins them for [`Store::gc`]),
-//! deduplication between instances, and locking. Only one process may open a store, except to read it
-//! ([`Store::open_to_read`]).
+//! The caller also pins the states that [`Store::gc`] must keep besides the newest two. There is no deduplication
+//! between instances, and no locking. Only one process may open a store, except to read it ([`Store::open_to_read`]).
 
 mod disk;
 mod draft;
@@ -68,9 +67,9 @@ impl Default for StoreConfig {
 /// A complete, verified state in the store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct State {
-    /// Which checkpoint.
+    /// The id of the checkpoint.
     pub ckpt: CkptId,
-    /// Which content.
+    /// The hash of the manifest.
     pub hash: ManifestHash,
 }
 
@@ -84,17 +83,17 @@ pub struct Durable {
 }
 
 impl Durable {
-    /// Whose state.
+    /// The instance that the state belongs to.
     pub fn instance(&self) -> &str {
         &self.instance
     }
 
-    /// Which checkpoint.
+    /// The id of the checkpoint.
     pub fn ckpt(&self) -> CkptId {
         self.state.ckpt
     }
 
-    /// Which content.
+    /// The hash of the manifest.
     pub fn hash(&self) -> ManifestHash {
         self.state.hash
     }
@@ -103,7 +102,7 @@ impl Durable {
 /// What [`Store::open`] found besides complete states.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OpenReport {
-    /// Half-written files of a crash, removed. Nothing to do.
+    /// Unfinished files from a crash. They were removed, and need no action.
     pub leftovers: Vec<String>,
     /// Packs whose index is not readable, because of bit rot or a faulty disk. Their chunks are not used.
     /// Fetch the states again, and check the disk.
@@ -124,9 +123,9 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens the store on `vfs`, also after a crash at any point. It removes leftovers, makes sure that every name it relies on
-    /// is durable, and builds the index. An earlier process may have ended because a sync failed. So a name that may not be
-    /// durable is made again; see `pack_set.rs`.
+    /// Opens the store on `vfs`, also after a crash at any point. Removes leftovers, makes sure that all needed folder
+    /// entries are durable, and builds the index. An earlier process may have exited because a sync failed, so an entry
+    /// that may not be durable is created again; see `pack_set.rs`.
     ///
     /// Reads every pack's footer and every manifest; costs about 70 bytes of memory a chunk. A
     /// damaged pack is reported, not an error.
@@ -139,8 +138,7 @@ impl Store {
             if !found.folder || pack_set::check_name(&found.name).is_err() {
                 report.foreign.push(found.name);
             } else if disk.list(&found.name)?.is_empty() {
-                // Files are put into a folder only after its name is durable. So the name of this empty one
-                // may not be.
+                // A folder gets files only after it is durable. So an empty folder may not be durable.
                 disk.remove_folder(&found.name)?;
             } else {
                 names.push(found.name);
@@ -168,7 +166,7 @@ impl Store {
         self.saves_space = saves;
     }
 
-    /// The released name of [`Self::save_space`].
+    /// The name of [`Self::save_space`] in earlier releases.
     #[doc(hidden)]
     pub fn save_room(&mut self, saves: bool) {
         self.save_space(saves)
@@ -196,8 +194,8 @@ impl Store {
         Some(Durable { instance: instance.to_owned(), state })
     }
 
-    /// When a complete state came here, by the clock of that time. `None` if there is no such state, or if the disk
-    /// does not know.
+    /// When a complete state was stored, from the modification time of its pack. `None` if there is no such state, or
+    /// if the disk has no such time.
     pub fn arrived(&self, instance: &str, ckpt: CkptId) -> Option<SystemTime> {
         let pack_set = self.pack_sets.get(instance)?;
         let (_, serial) = pack_set.states().into_iter().find(|(state, _)| state.ckpt == ckpt)?;
@@ -273,7 +271,7 @@ impl Store {
         Ok(())
     }
 
-    /// Refuses another state under the number of a stored one.
+    /// Fails if a different state is stored under this checkpoint id.
     pub(crate) fn check_conflict(
         &self,
         instance: &str,
@@ -304,8 +302,8 @@ impl Store {
         Ok(all)
     }
 
-    /// Counts a transfer's bytes against the quota, and keeps its ancestor.
-    pub(crate) fn note_transfer(&mut self, instance: &str, id: TransferId, incoming: Incoming) {
+    /// Counts a transfer's bytes against the quota, and protects its ancestor from garbage collection.
+    pub(crate) fn add_transfer(&mut self, instance: &str, id: TransferId, incoming: Incoming) {
         if let Some(pack_set) = self.pack_sets.get_mut(instance) {
             pack_set.incoming.insert(id, incoming);
         }

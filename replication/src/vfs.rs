@@ -1,4 +1,4 @@
-//! The disk as the store sees it: few operations, and for each the effect of a crash.
+//! The file system interface of the store: a few operations, each with a defined effect after a crash.
 //!
 //! The store and the receiver use files only through [`Vfs`]. So the same code runs on a real disk
 //! ([`OsVfs`]) and on a simulated one that loses unsynced data ([`MemVfs`]). The contract is the weakest that
@@ -114,7 +114,7 @@ impl OsVfs {
 
 impl Vfs for OsVfs {
     fn create(&self, path: &str) -> io::Result<Box<dyn VfsFile>> {
-        // A state may hold its service's secrets: for this user only.
+        // Only this user may read the file, because a state may contain secrets of its service.
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true).mode(0o600);
         let file = options.open(self.root.join(path))?;

@@ -1,4 +1,4 @@
-//! The one file that names bincode.
+//! Binary encoding. This is the only file of the crate that uses bincode.
 //!
 //! Each structure on the wire or on disk is four bytes of magic (three letters and a format version), and
 //! then bincode in its standard configuration through serde. So the codec can be replaced, and no public type
@@ -15,7 +15,7 @@ use thiserror::Error;
 /// Three letters and a format version.
 pub(crate) type Magic = [u8; 4];
 
-/// Bytes that are not the structure they claim to be.
+/// Why bytes cannot be decoded, or a value cannot be encoded.
 #[derive(Debug, Error, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum WireError {
@@ -25,12 +25,12 @@ pub enum WireError {
          written by a newer hedgerow; update this board"
     )]
     Format {
-        /// What is there (fewer than four bytes are padded with zeros).
+        /// The magic bytes that were found, padded with zeros to four bytes.
         found: [u8; 4],
         /// What this version reads.
         known: [u8; 4],
     },
-    /// Longer than the named limit, in bytes.
+    /// The encoded value is longer than its limit.
     #[error("{bytes} bytes, the limit is {bytes_max}: refuse it, or split the state")]
     TooLong {
         /// Length offered.
@@ -47,12 +47,12 @@ pub enum WireError {
     /// Decodes, but bytes are left over.
     #[error("{trailing} bytes follow the record: refuse it and ask for it again")]
     Trailing {
-        /// How many.
+        /// The number of extra bytes.
         trailing: u64,
     },
 }
 
-/// Encodes `value` behind `magic`; refuses more than `LIMIT` bytes.
+/// Encodes `magic`, then `value`. Fails if the result has more than `LIMIT` bytes.
 pub(crate) fn encode<const LIMIT: usize, T: Serialize>(
     magic: Magic,
     value: &T,

@@ -1,4 +1,5 @@
-//! `cargo bench -p edge-app`: what the application costs, and how long its clients wait. Three boards on this computer.
+//! `cargo bench -p edge-app`: measures the resource use of the application and the outages that clients see, with three
+//! local boards.
 //!
 //! `cargo bench -p edge-app -- rolling` measures only the restart of all boards.
 
@@ -19,9 +20,9 @@ use site::{Client, Site, Writer};
 /// The ports of two releases.
 const PORTS: [u16; 2] = [28_321, 28_322];
 /// How long each rate is measured.
-const MEASURED: Duration = Duration::from_secs(5);
-/// The time between two changes, in which a board that has restarted ends its silence.
-const REST: Duration = Duration::from_secs(3);
+const MEASURE_TIME: Duration = Duration::from_secs(5);
+/// The pause between two changes. A restarted board needs this time before it takes part in the mesh again.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// How often each gap is measured.
 const ROUNDS: usize = ORDERS.len();
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
@@ -57,7 +58,7 @@ fn main() {
     });
 }
 
-/// All boards restart one after the other, in every order. Then each one stops in a mesh that has rested.
+/// Restarts all boards one after the other, in every order. Then measures the shutdown of each board in a stable mesh.
 fn rolling(site: &mut Site) {
     gaps(site, "all boards restart", |site, round| {
         for number in ORDERS[round] {
@@ -66,10 +67,10 @@ fn rolling(site: &mut Site) {
         }
     });
     let stops = (0..ROUNDS).map(|round| {
-        sleep(REST);
-        let begun = Instant::now();
+        sleep(SETTLE_TIME);
+        let started = Instant::now();
         site.stop(round % 3);
-        let took = begun.elapsed().as_secs_f64();
+        let took = started.elapsed().as_secs_f64();
         site.restart(round % 3, PORTS[0]);
         took
     });
@@ -80,19 +81,19 @@ fn rolling(site: &mut Site) {
 fn idle(site: &Site) {
     let active = site.settled();
     let before: Vec<f64> = (0..3).map(|number| seconds(site, number)).collect();
-    sleep(MEASURED * 2);
+    sleep(MEASURE_TIME * 2);
     for (number, before) in before.into_iter().enumerate() {
-        let part = (seconds(site, number) - before) / (MEASURED * 2).as_secs_f64();
+        let cpu_share = (seconds(site, number) - before) / (MEASURE_TIME * 2).as_secs_f64();
         let role = if number == active { "the board with the engine" } else { "another board" };
-        println!("{role}: {:.1} % of a core, {:.0} MB", part * 100.0, megabytes(site, number));
+        println!("{role}: {:.1} % of a core, {:.0} MB", cpu_share * 100.0, megabytes(site, number));
     }
 }
 
-/// The processor time of a board since its start, seconds.
+/// The processor time of a board since its start, in seconds.
 fn seconds(site: &Site, number: usize) -> f64 {
     const TICKS_A_SECOND: f64 = 100.0;
     let text = read(site, number, "stat");
-    // In the kernel and outside of it.
+    // User time and system time.
     let times = text.rsplit(')').next().expect("fields").split(' ').skip(12).take(2);
     times.map(|ticks| ticks.parse::<f64>().expect("a number")).sum::<f64>() / TICKS_A_SECOND
 }
@@ -111,7 +112,7 @@ fn read(site: &Site, number: usize, file: &str) -> String {
 /// Acknowledged writes a second.
 fn rate(site: &Site, clients: usize) -> f64 {
     let (stop, count) = (AtomicBool::new(false), AtomicU64::new(0));
-    let begun = Instant::now();
+    let started = Instant::now();
     scope(|scope| {
         for client in 0..clients {
             let (stop, count) = (&stop, &count);
@@ -123,25 +124,25 @@ fn rate(site: &Site, clients: usize) -> f64 {
                 count.fetch_add(all.filter(|done| *done).count() as u64, Ordering::Relaxed);
             });
         }
-        sleep(MEASURED);
+        sleep(MEASURE_TIME);
         stop.store(true, Ordering::Relaxed);
     });
-    count.into_inner() as f64 / begun.elapsed().as_secs_f64()
+    count.into_inner() as f64 / started.elapsed().as_secs_f64()
 }
 
-/// The longest time without an acknowledged write while something happens, several times.
-fn gaps(site: &mut Site, what: &str, happens: impl Fn(&mut Site, usize)) {
+/// Prints the longest time without an acknowledged write during `disrupt`, over several rounds.
+fn gaps(site: &mut Site, label: &str, disrupt: impl Fn(&mut Site, usize)) {
     let gaps: Vec<f64> = (0..ROUNDS)
         .map(|round| {
-            sleep(REST);
+            sleep(SETTLE_TIME);
             site.settled();
             let writer = Writer::start(&site.sockets, "gap");
-            happens(site, round);
+            disrupt(site, round);
             site.settled();
             writer.end().gap.as_secs_f64()
         })
         .collect();
-    println!("{what}: no acknowledged write for {}", median_and_worst(gaps));
+    println!("{label}: no acknowledged write for {}", median_and_worst(gaps));
 }
 
 fn median_and_worst(mut seconds: Vec<f64>) -> String {

@@ -26,7 +26,7 @@ pub(crate) const NAME: &str = "rules";
 
 /// The state that survives the failure of a board.
 #[derive(Clone, Serialize, Deserialize, Default)]
-struct Kept {
+struct EngineState {
     rules: BTreeMap<String, Rule>,
     alarms: BTreeMap<String, Alarm>,
 }
@@ -46,7 +46,7 @@ struct Alarm {
 
 struct Engine {
     mesh: Mesh,
-    kept: Mutex<Kept>,
+    kept: Mutex<EngineState>,
 }
 
 /// Lets this board run the engine. Call it on each board after each start.
@@ -62,7 +62,7 @@ pub(crate) async fn host(mesh: &Mesh, port: u16) -> Result<Service, MeshError> {
 impl Hosted for Engine {
     fn checkpoint(&self, out: &mut Checkpoint) -> Result<(), Fault> {
         let kept = self.change(|kept| kept.clone());
-        // Raise this when `Kept` gains a field that an older release must not drop.
+        // Raise this when `EngineState` gains a field that an older release must not drop.
         out.set_version(1);
         Ok(out.put_value("kept", &kept)?)
     }
@@ -88,28 +88,28 @@ impl Hosted for Engine {
 }
 
 impl Engine {
-    fn change<T>(&self, change: impl FnOnce(&mut Kept) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut EngineState) -> T) -> T {
         change(&mut self.kept.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Compares all temperatures with all rules.
     async fn watch(self: Arc<Self>, mut readings: Subscriber<f64>) {
-        while let Some(heard) = readings.next().await {
-            let Heard::Message(_, celsius) = heard else { continue };
+        while let Some(received) = readings.next().await {
+            let Heard::Message(_, celsius) = received else { continue };
             let board = readings.topic().split(':').nth(1).unwrap_or_default().to_owned();
             self.change(|kept| {
-                let broken = kept.rules.iter().filter(|(_, rule)| celsius > rule.above);
+                let triggered = kept.rules.iter().filter(|(_, rule)| celsius > rule.above);
                 let alarm = Alarm { board, celsius };
-                kept.alarms.extend(broken.map(|(name, _)| (name.clone(), alarm.clone())));
+                kept.alarms.extend(triggered.map(|(name, _)| (name.clone(), alarm.clone())));
             });
         }
     }
 }
 
-type Here = State<(Arc<Engine>, Active)>;
+type HandlerState = State<(Arc<Engine>, Active)>;
 
 async fn set_rule(
-    State((engine, ctx)): Here,
+    State((engine, ctx)): HandlerState,
     Path(name): Path<String>,
     Json(rule): Json<Rule>,
 ) -> Result<StatusCode, (StatusCode, String)> {
@@ -121,11 +121,11 @@ async fn set_rule(
     }
 }
 
-async fn rules(State((engine, _)): Here) -> Json<BTreeMap<String, Rule>> {
+async fn rules(State((engine, _)): HandlerState) -> Json<BTreeMap<String, Rule>> {
     Json(engine.change(|kept| kept.rules.clone()))
 }
 
-async fn alarms(State((engine, _)): Here) -> Json<BTreeMap<String, Alarm>> {
+async fn alarms(State((engine, _)): HandlerState) -> Json<BTreeMap<String, Alarm>> {
     Json(engine.change(|kept| kept.alarms.clone()))
 }
 
@@ -162,11 +162,11 @@ mod tests {
         assert!(answer.starts_with("HTTP/1.1 204"), "{answer}");
 
         let active = meshes.position(&first.board).unwrap();
-        let mut places = meshes[(active + 1) % 3].follow(NAME);
-        assert_eq!(places.next().await.unwrap(), first);
+        let mut endpoints = meshes[(active + 1) % 3].follow(NAME);
+        assert_eq!(endpoints.next().await.unwrap(), first);
         meshes.crash(active);
-        let second = places.next().await.unwrap();
-        // The engine also hears the board on which it runs.
+        let second = endpoints.next().await.unwrap();
+        // The engine also receives the messages of its own board.
         let here = &meshes[meshes.position(&second.board).unwrap()];
         let topic = here.topic(&format!("telemetry:{}:temp", here.name())).unwrap();
         while !http(&second.to_string(), "GET /alarms", "").await.contains(here.name()) {

@@ -31,12 +31,12 @@ fn no_acknowledged_rule_is_lost_whatever_happens_to_the_boards() {
     }
     site.sockets.serves_at(PORTS[1]);
     let written = writer.end();
-    let kept = site.sockets.rules().unwrap();
-    let lost: Vec<_> = written.rules.iter().filter(|rule| kept[rule.as_str()].is_null()).collect();
+    let stored = site.sockets.rules().unwrap();
+    let lost: Vec<_> = written.rules.iter().filter(|rule| stored[rule.as_str()].is_null()).collect();
     assert!(lost.is_empty(), "{} of {} are lost: {lost:?}", lost.len(), written.rules.len());
 }
 
-/// Checks that a board that has just ended has given all its roles away, and has seen no fault meanwhile.
+/// Checks that a board that has just stopped has handed over all its roles, and has logged no failure.
 fn has_no_role(site: &Site, number: usize) {
     let log = site.log(number);
     let master = site.master().unwrap_or_else(|| panic!("there is no master:\n{log}"));

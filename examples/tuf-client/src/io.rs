@@ -1,4 +1,4 @@
-//! Bounded downloads, and files that are replaced in one step.
+//! Downloads with size and time limits, and atomic file writes.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -46,7 +46,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>> {
 pub(crate) fn store(path: &Path, bytes: &[u8]) -> Result<()> {
     let write = || {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        // No quoted name has a `+`.
+        // `quote` encodes each `+`, so this name cannot collide with a stored file.
         let part = path.with_file_name(format!(".part+{}", std::process::id()));
         let mut file = File::create(&part)?;
         file.write_all(bytes)?;
@@ -56,7 +56,7 @@ pub(crate) fn store(path: &Path, bytes: &[u8]) -> Result<()> {
     write().with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Makes one part of a URL or of a path.
+/// Percent-encodes one component of a URL or of a path.
 pub(crate) fn quote(text: &str) -> String {
     const RESERVED: &AsciiSet =
         &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');

@@ -1,4 +1,4 @@
-//! Reads everything, and names each damaged or missing file with the backups and services that it affects.
+//! Verifies a repository, and reports each damaged or missing file with the backups and services that it affects.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,7 +21,7 @@ pub struct Checked {
     pub backups: usize,
     /// The bytes of the blobs that were read.
     pub bytes: u64,
-    /// What is wrong.
+    /// The damaged and missing files.
     pub faults: Vec<Fault>,
 }
 
@@ -29,9 +29,9 @@ pub struct Checked {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[non_exhaustive]
 pub struct Fault {
-    /// Its path in the repository.
+    /// The path of the file in the repository.
     pub file: String,
-    /// What is wrong with it.
+    /// Whether the file is damaged or missing.
     pub kind: FaultKind,
     /// What cannot be restored. Several faults in one pack set share this list.
     pub affected: Vec<Affected>,
@@ -42,7 +42,7 @@ pub struct Fault {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum FaultKind {
-    /// Its bytes have changed, or cannot be read.
+    /// The content of the file has changed, or cannot be read.
     Damaged,
     /// The file does not exist.
     Missing,
@@ -59,26 +59,27 @@ pub struct Affected {
 }
 
 impl Repository {
-    /// Verifies every file, and retires the damaged packs. `progress` gets the bytes that are read, and all bytes.
+    /// Verifies every file, and marks damaged packs so that no new backup uses them. `progress` gets the bytes read and
+    /// the total.
     pub fn check(&self, progress: &mut dyn FnMut(u64, u64)) -> Result<Checked> {
-        let _held = self.hold();
+        let _marker = self.hold();
         let (listing, inventory) = (self.list()?, Inventory::read(self)?);
         let mut faults = listing.faults;
-        let mut harmless = |file, kind| faults.push(Fault { file, kind, affected: Vec::new() });
+        let mut add_fault = |file, kind| faults.push(Fault { file, kind, affected: Vec::new() });
         let keys = KeyFiles::read(&self.path().join(KEYS))?;
-        keys.damaged.iter().for_each(|it| harmless(format!("{KEYS}/{it}"), FaultKind::Damaged));
-        keys.missing.iter().for_each(|it| harmless(format!("{KEYS}/{it}"), FaultKind::Missing));
-        inventory.damaged.iter().for_each(|it| harmless(it.clone(), FaultKind::Damaged));
+        keys.damaged.iter().for_each(|it| add_fault(format!("{KEYS}/{it}"), FaultKind::Damaged));
+        keys.missing.iter().for_each(|it| add_fault(format!("{KEYS}/{it}"), FaultKind::Missing));
+        inventory.damaged.iter().for_each(|it| add_fault(it.clone(), FaultKind::Damaged));
         if inventory.files.is_empty() && !listing.backups.is_empty() {
-            harmless(INVENTORY.to_owned(), FaultKind::Missing);
+            add_fault(INVENTORY.to_owned(), FaultKind::Missing);
         }
         let mut folders: BTreeSet<_> =
             self.items_by_pack_set(&listing.backups).into_keys().collect();
         folders.extend(self.pack_set_folders()?);
-        let (mut bytes, mut of) = (0, 0);
+        let (mut bytes, mut total) = (0, 0);
         for folder in &folders {
             let size = |it: &Pack| self.path().join(it.file()).metadata().map_or(0, |it| it.len());
-            of += Pack::list(self, folder)?.iter().map(size).sum::<u64>();
+            total += Pack::list(self, folder)?.iter().map(size).sum::<u64>();
         }
         for folder in &folders {
             faults.extend(self.check_folder(
@@ -87,20 +88,20 @@ impl Repository {
                 &inventory,
                 &mut |more| {
                     bytes += more;
-                    progress(bytes, of);
+                    progress(bytes, total);
                 },
             )?);
         }
         Ok(Checked { backups: listing.backups.len(), bytes, faults })
     }
 
-    /// The same for the packs of one pack set.
+    /// Like `check`, for the packs of one pack set only.
     pub fn check_pack_set(&self, name: &str) -> Result<Vec<Fault>> {
         let (folder, backups) = (self.key().pack_set_folder(name), self.list()?.backups);
         self.check_folder(&folder, &backups, &Inventory::read(self)?, &mut |_| {})
     }
 
-    /// The released name of [`Self::check_pack_set`].
+    /// The name of [`Self::check_pack_set`] in earlier releases.
     #[doc(hidden)]
     pub fn check_shelf(&self, name: &str) -> Result<Vec<Fault>> {
         self.check_pack_set(name)
@@ -128,7 +129,7 @@ impl Repository {
             let mut services = BTreeSet::new();
             for (service, item) in backup.items() {
                 if self.key().pack_set_folder(&item.shelf) == folder
-                    && pack_set.survey(item)? != Health::Whole
+                    && pack_set.mark_needed(item)? != Health::Complete
                 {
                     services.insert(service.to_owned());
                 }
@@ -144,9 +145,9 @@ impl Repository {
         if !affected.is_empty() {
             let present: BTreeSet<_> =
                 pack_set.packs.iter().chain(&pack_set.unreadable).map(|it| &it.name).collect();
-            let gone =
+            let missing =
                 inventory.packs.iter().filter(|it| it.contains(folder) && !present.contains(it));
-            files.extend(gone.map(|name| (name.clone(), FaultKind::Missing)));
+            files.extend(missing.map(|name| (name.clone(), FaultKind::Missing)));
             if files.is_empty() {
                 files.push((format!("{DATA}/{folder}/*"), FaultKind::Missing));
             }
@@ -159,7 +160,7 @@ impl Repository {
 }
 
 impl Fault {
-    /// The id of the backup, if this is its file.
+    /// The id of the backup, if the faulty file is the record of a backup.
     pub fn backup(&self) -> Option<&str> {
         self.file.strip_prefix(BACKUPS)?.strip_prefix('/')
     }

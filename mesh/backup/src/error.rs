@@ -10,13 +10,13 @@ pub enum Error {
     /// The folder is missing or empty.
     #[error("{0} holds no backups. Is its disk mounted?")]
     NoRepository(PathBuf),
-    /// Only the last folder of a path is created.
+    /// The parent folder is missing. Only the last folder of a path is created.
     #[error("the folder above {0} does not exist. Mount its disk, or create that folder")]
     NoParent(PathBuf),
     /// A new repository needs a folder of its own.
     #[error("{0} holds other files. Give an empty or a new folder")]
     NotEmpty(PathBuf),
-    /// The key files are intact, and the passphrase opens none.
+    /// The key files are intact, but the passphrase decrypts none of them.
     #[error("the passphrase for {0} is wrong")]
     WrongPassphrase(PathBuf),
     /// A new passphrase is empty.
@@ -41,7 +41,7 @@ pub enum Error {
         "the disk of {0} is full. The earlier backups are intact. Free some space, or keep fewer backups"
     )]
     Full(PathBuf),
-    /// Another process considered this one dead, and may have removed its data.
+    /// Another process considered this process dead, and may have removed the data of this backup.
     #[error(
         "this backup made no progress for so long that another backup cancelled it. Start it again"
     )]

@@ -29,7 +29,7 @@ impl NewFile {
 
     /// Makes the file durable under a name that does not exist.
     pub(crate) fn finish(mut self, to: &Path) -> Result<()> {
-        // SMB renames no open file.
+        // SMB cannot rename an open file.
         let file = self.file.take().expect("only `finish` closes the file");
         file.sync_all().map_err(Error::io("write", &self.path))?;
         drop(file);
@@ -48,7 +48,7 @@ impl Drop for NewFile {
     }
 }
 
-/// Creates one folder, and none above it: those vanish when a disk is unmounted.
+/// Creates a folder, but not its parents: a missing parent can mean that the disk is not mounted.
 pub(crate) fn create(folder: &Path) -> Result<()> {
     match fs::create_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
@@ -70,7 +70,8 @@ pub(crate) fn sync(folder: &Path) -> Result<()> {
     }
 }
 
-/// The sorted names in a folder, which may be missing. Hidden files are those of a file manager or of NFS.
+/// The sorted names in a folder; empty if the folder is missing. Skips hidden files, which file managers and NFS
+/// create.
 pub(crate) fn names(folder: &Path) -> Result<Vec<String>> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -88,7 +89,7 @@ pub(crate) fn names(folder: &Path) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Whether this crate could have chosen the name. Other files are left alone.
+/// Whether the name has the form that this crate gives its files. Other files are ignored.
 pub(crate) fn is_hex(name: &str, digits: usize) -> bool {
     name.len() == digits && name.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
 }
@@ -98,7 +99,7 @@ pub(crate) fn hex_names(folder: &Path, digits: usize) -> Result<Vec<String>> {
     Ok(names(folder)?.into_iter().filter(|name| is_hex(name, digits)).collect())
 }
 
-/// A longer file is truncated, so that its check fails.
+/// Reads at most `bytes_max` bytes. A longer file then fails its integrity check.
 pub(crate) fn read(path: &Path, bytes_max: usize) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|it| it.take(bytes_max as u64).read_to_end(&mut bytes));

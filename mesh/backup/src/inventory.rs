@@ -1,4 +1,5 @@
-//! The inventory: the files that should be there. It names missing files, and keeps a prune from deleting their data.
+//! The inventory lists the files that should exist. So a check can report a missing file, and a prune keeps that file's
+//! data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +12,14 @@ use crate::{Backup, Repository, Result, folder};
 
 pub(crate) const INVENTORY: &str = "inventory";
 
-/// The sum of the files in `inventory/`. There are several after runs at the same time.
+/// The merged content of the files in `inventory/`. Concurrent runs leave several files.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Inventory {
     /// The services of each backup.
     pub(crate) backups: BTreeMap<String, Vec<String>>,
     pub(crate) packs: BTreeSet<String>,
-    /// The highest number of a backup. A new backup must be newer than one whose file comes back.
+    /// The highest backup number so far. A new backup must also be newer than a backup whose missing file is restored
+    /// later.
     #[serde(default)]
     pub(crate) number: u64,
     /// The files that were read.
@@ -32,7 +34,7 @@ impl Inventory {
         let mut all = Self::default();
         for name in folder::hex_names(&repository.path().join(INVENTORY), NAME_DIGITS)? {
             let file = format!("{INVENTORY}/{name}");
-            match repository.whole_document::<Self>(&file)? {
+            match repository.intact_document::<Self>(&file)? {
                 Some(one) => {
                     all.backups.extend(one.backups);
                     all.packs.extend(one.packs);

@@ -34,7 +34,7 @@ struct Series<'a> {
     complete: Vec<&'a Backup>,
     /// The complete copies that are still intact.
     good: Vec<&'a Backup>,
-    /// The newest one that has anything.
+    /// The newest copy that has any item.
     newest: Option<&'a Backup>,
     /// The backup that a restore would use. Its data may be outdated.
     restored: Option<&'a Backup>,
@@ -52,30 +52,30 @@ impl Keep {
     pub(crate) fn choose<'a>(
         &self,
         backups: &'a [Backup],
-        is_whole: impl Fn(&Item) -> bool,
+        is_intact: impl Fn(&Item) -> bool,
     ) -> BTreeSet<&'a str> {
-        // By mesh, service and whether images count.
+        // The key is the mesh, the service, and whether only copies with container images count.
         let mut series: BTreeMap<_, Series<'_>> = BTreeMap::new();
         for backup in backups.iter().rev() {
-            let mut note = |name: &'a str, with_images, service: Option<&Service>, is_whole| {
+            let mut record = |name: &'a str, with_images, service: Option<&Service>, is_intact| {
                 let series = series.entry((&backup.mesh, name, with_images)).or_default();
                 let is_complete = service.is_none_or(Service::is_complete);
                 series.complete.extend(is_complete.then_some(backup));
-                series.good.extend((is_complete && is_whole).then_some(backup));
+                series.good.extend((is_complete && is_intact).then_some(backup));
                 series.newest.get_or_insert(backup);
                 if service.is_none_or(|it| it.failure.is_none()) {
                     series.restored.get_or_insert(backup);
                 }
             };
             for service in backup.services.iter().filter(|it| !it.items.is_empty()) {
-                let is_whole = service.items.iter().all(&is_whole);
-                note(&service.name, false, Some(service), is_whole);
+                let is_intact = service.items.iter().all(&is_intact);
+                record(&service.name, false, Some(service), is_intact);
                 if service.has_images {
-                    note(&service.name, true, Some(service), is_whole);
+                    record(&service.name, true, Some(service), is_intact);
                 }
             }
             if let Some(keys) = &backup.keys {
-                note(KEYS, false, None, is_whole(keys));
+                record(KEYS, false, None, is_intact(keys));
             }
         }
         // `restore` takes the list of services from the newest backup of the whole mesh.
@@ -133,7 +133,7 @@ mod tests {
     /// 2026-01-01, a Thursday.
     const NEW_YEAR: u64 = 1_767_225_600;
 
-    /// The indexes of the backups that stay. A service with `!` has failed, one with `?` is damaged, and one with `~` is in doubt.
+    /// The indexes of the backups that stay. Suffixes of a service: `!` failed, `?` damaged, `~` possibly outdated.
     fn kept(keep: Keep, backups: &[(u64, &str)]) -> Vec<usize> {
         let service = |text: &str| {
             let (name, pack_set) = (text.to_owned(), String::new());
@@ -153,8 +153,8 @@ mod tests {
                 ..Service::new(text.trim_end_matches(['!', '?', '~']))
             }
         };
-        let backups = backups.iter().enumerate().map(|(place, (time, services))| Backup {
-            id: format!("{place:03}"),
+        let backups = backups.iter().enumerate().map(|(index, (time, services))| Backup {
+            id: format!("{index:03}"),
             time: *time,
             services: services.split(' ').map(service).collect(),
             ..Backup::default()

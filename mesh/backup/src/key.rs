@@ -1,4 +1,4 @@
-//! The random key of a repository, the keys that come from it, and the files that hold it under a passphrase.
+//! The random key of a repository, the keys derived from it, and the files that store it encrypted with a passphrase.
 
 use std::fmt;
 use std::io;
@@ -15,15 +15,15 @@ use crate::{Error, Result, folder};
 
 /// The version of the format.
 const FORMAT: u32 = 1;
-/// The endings of the two equal files with a key.
+/// The suffixes of the two identical copies of a key file.
 const COPIES: [&str; 2] = [".1", ".2"];
 const FILE_BYTES_MAX: usize = 4096;
 /// Each key file costs one run of Argon2.
 const KEY_FILES_MAX: usize = 16;
-/// The most that a key file may demand of Argon2.
+/// The highest Argon2 costs that a key file may specify.
 const MEMORY_KIB_MAX: u32 = 1 << 20;
 const PASSES_MAX: u32 = 16;
-/// The digits of the names of files and pack sets.
+/// The number of hexadecimal digits in the name of a file or pack set.
 pub(crate) const NAME_DIGITS: usize = 32;
 
 /// The name of a blob.
@@ -38,11 +38,11 @@ pub(crate) struct MasterKey {
 /// Encrypts the pieces of one file. A file is written once, so the offset of a piece is a unique nonce.
 pub(crate) struct FileKey(LessSafeKey);
 
-/// What the folder `keys` holds.
+/// The content of the folder `keys`.
 #[derive(Default)]
 pub(crate) struct KeyFiles {
-    /// The name without its ending, and the content.
-    whole: Vec<(String, Vec<u8>)>,
+    /// The intact files: the name without its suffix, and the content.
+    intact: Vec<(String, Vec<u8>)>,
     pub(crate) damaged: Vec<String>,
     pub(crate) missing: Vec<String>,
 }
@@ -78,7 +78,7 @@ impl MasterKey {
         HEXLOWER.encode(&self.derive("hedgerow backup 1 shelf", pack_set)[..NAME_DIGITS / 2])
     }
 
-    /// The key of the file with this path in the repository. So a file cannot take the place of another one.
+    /// The key of the file with this path in the repository. The key depends on the path, so files cannot be swapped.
     pub(crate) fn of_file(&self, path: &str) -> FileKey {
         FileKey::new(&self.derive("hedgerow backup 1 file", path))
     }
@@ -100,7 +100,7 @@ impl MasterKey {
         wrapped.cipher(keys, passphrase)?.seal(0, &[], &mut secret);
         wrapped.key = HEXLOWER.encode(&secret);
         let bytes = serde_json::to_vec(&wrapped).expect("all fields are texts and numbers");
-        let names = COPIES.map(|ending| checksum(&bytes) + ending);
+        let names = COPIES.map(|suffix| checksum(&bytes) + suffix);
         names.iter().try_for_each(|name| write(keys, name, &bytes))?;
         Ok(names)
     }
@@ -133,15 +133,15 @@ impl KeyFiles {
     pub(crate) fn read(keys: &Path) -> Result<Self> {
         let (mut found, names) = (Self::default(), folder::names(keys)?);
         for name in &names {
-            let stem = COPIES.iter().find_map(|ending| name.strip_suffix(ending));
+            let stem = COPIES.iter().find_map(|suffix| name.strip_suffix(suffix));
             let Some(stem) = stem.filter(|it| folder::is_hex(it, NAME_DIGITS)) else { continue };
             let bytes = if_intact(folder::read(&keys.join(name), FILE_BYTES_MAX))?;
             match bytes.filter(|bytes| checksum(bytes) == stem) {
-                Some(_) if found.whole.iter().any(|(known, _)| known == stem) => {}
-                Some(bytes) => found.whole.push((stem.to_owned(), bytes)),
+                Some(_) if found.intact.iter().any(|(known, _)| known == stem) => {}
+                Some(bytes) => found.intact.push((stem.to_owned(), bytes)),
                 None => found.damaged.push(name.clone()),
             }
-            let copies = COPIES.iter().map(|ending| format!("{stem}{ending}"));
+            let copies = COPIES.iter().map(|suffix| format!("{stem}{suffix}"));
             found.missing.extend(copies.filter(|copy| !names.contains(copy)));
         }
         Ok(found)
@@ -153,7 +153,7 @@ impl KeyFiles {
             format: u32,
         }
         let mut failure = Error::NoKey(keys.to_owned());
-        for (_, bytes) in self.whole.iter().take(KEY_FILES_MAX) {
+        for (_, bytes) in self.intact.iter().take(KEY_FILES_MAX) {
             if let Ok(Head { format }) = serde_json::from_slice(bytes)
                 && format > FORMAT
             {
@@ -177,7 +177,7 @@ impl KeyFiles {
     /// Writes each damaged or missing file again from its second copy.
     pub(crate) fn repair(&self, keys: &Path) -> Result<()> {
         for name in self.damaged.iter().chain(&self.missing) {
-            if let Some((_, bytes)) = self.whole.iter().find(|(stem, _)| name.starts_with(stem)) {
+            if let Some((_, bytes)) = self.intact.iter().find(|(stem, _)| name.starts_with(stem)) {
                 folder::remove(&keys.join(name))?;
                 write(keys, name, bytes)?;
             }

@@ -12,7 +12,7 @@
 //! | pack | a file with blobs and their index |
 //! | pack set | a folder of packs. Blobs are shared within one pack set only, so only its index is in memory |
 //! | item | some bytes, such as a manifest, and the chunks that belong to them |
-//! | retired | a pack that can be read, but on which no new backup builds |
+//! | retired | a pack that can be read, but whose blobs no new backup reuses |
 //! | marker | the file that says that a process uses the repository |
 
 mod check;
@@ -41,6 +41,6 @@ pub use self::write::{ContentWriter, Draft, PackSetWriter};
 
 type Result<T, E = Error> = std::result::Result<T, E>;
 
-// Released names.
+// Aliases for compatibility with earlier releases.
 #[doc(hidden)]
 pub use self::{PackSet as Shelf, PackSetWriter as ShelfWriter};

@@ -1,11 +1,12 @@
-//! Lists of blobs. A list is a blob with the names of pages, and a page is a blob with names.
+//! Lists of blob ids, in two levels. A list is a blob with the ids of its pages. A page is a blob with the listed ids.
 //!
-//! A name decides where a page ends. So a list that has changed in one place shares its other pages with the old one.
+//! Page boundaries depend on the ids (content-defined chunking). So a list that has changed in one place shares its
+//! other pages with the old list.
 
 use crate::Result;
 use crate::key::BlobId;
 
-/// A page ends after one name in 256, and at this length.
+/// The maximum number of ids in a page. A page also ends after each id whose first byte is 0: one id in 256.
 const PAGE_NAMES_MAX: usize = 4096;
 
 /// Builds a list. `put` stores a blob.
@@ -37,7 +38,7 @@ impl ListWriter {
     }
 }
 
-/// The names in a list or in a page.
+/// The blob ids in a list or in a page.
 pub(crate) fn names(blob: &[u8]) -> Vec<BlobId> {
     blob.as_chunks().0.to_vec()
 }

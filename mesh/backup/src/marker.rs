@@ -1,4 +1,4 @@
-//! Markers: the empty files in `running/` that say who uses the repository.
+//! Markers: the empty files in `running/` that show which processes use the repository.
 //!
 //! A marker is not a lock: it only keeps a prune from deleting. Any process may remove a marker that seems stale, and may be
 //! wrong. So a backup checks its marker after its last write, and fails if the marker is gone.
@@ -47,7 +47,7 @@ impl Marker {
                 let (stop, stopped) = mpsc::channel();
                 let renew = move || {
                     while stopped.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
-                        // At worst, this run is given up.
+                        // If the renewal fails, the worst result is that another process cancels this run.
                         let _ = file.set_modified(SystemTime::now());
                     }
                 };
@@ -78,19 +78,20 @@ impl Marker {
             parts.filter(|(_, (run, _))| folder::is_hex(run, NAME_DIGITS) && *run != self.run);
         let (unfinished, markers): (Vec<_>, Vec<_>) =
             others.partition(|(name, _)| name.ends_with(".tmp"));
-        let mut living = Vec::new();
+        let mut live_runs = Vec::new();
         for (name, (run, computer)) in markers {
             if !self.remove_if_dead(name, computer == self.computer)? {
-                living.push(run);
+                live_runs.push(run);
             }
         }
-        for (name, _) in unfinished.iter().filter(|(_, (run, _))| !living.contains(run)) {
+        for (name, _) in unfinished.iter().filter(|(_, (run, _))| !live_runs.contains(run)) {
             folder::remove(&self.folder.join(name))?;
         }
-        Ok(living.is_empty())
+        Ok(live_runs.is_empty())
     }
 
-    /// The lock is a hint that saves the wait. It need not reach other computers.
+    /// The file lock shows a dead process at once, without waiting for `DEAD_AFTER`. Other computers need not see the
+    /// lock.
     fn remove_if_dead(&self, name: &str, is_of_this_computer: bool) -> Result<bool> {
         let path = self.folder.join(name);
         let file =

@@ -30,7 +30,7 @@ const INDEX: &[u8] = b"index";
 const RETIRED: &str = ".retired";
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// A blob and its place in a pack.
+/// One entry of a pack's index: a blob and its position.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Row {
     pub(crate) id: BlobId,
@@ -63,7 +63,7 @@ pub(crate) struct PackWriter<'a> {
     open: Option<OpenPack>,
     /// The names of the finished packs.
     pub(crate) written: Vec<String>,
-    /// Their size.
+    /// The total size of the finished packs.
     pub(crate) bytes: u64,
 }
 
@@ -88,12 +88,12 @@ impl Pack {
         Ok(packs.collect())
     }
 
-    /// Its path in the repository.
+    /// The path of the pack in the repository.
     pub(crate) fn file(&self) -> String {
         format!("{}{}", self.name, if self.is_retired { RETIRED } else { "" })
     }
 
-    /// Keeps later backups from building on this pack. That needs no free space, and is never undone.
+    /// Renames the pack, so that later backups do not reuse its blobs. This needs no free space, and is never undone.
     pub(crate) fn retire(&mut self, repository: &Repository) -> Result<()> {
         let from = repository.path().join(&self.name);
         if !self.is_retired {
@@ -106,7 +106,7 @@ impl Pack {
         Ok(())
     }
 
-    /// Another process may have retired it since it was listed.
+    /// Also tries the retired name: another process may have retired the pack since it was listed.
     pub(crate) fn open(&self, repository: &Repository) -> Result<PackReader> {
         let mut path = repository.path().join(self.file());
         let mut file = File::open(&path);
@@ -140,7 +140,7 @@ impl PackReader {
         Ok(rows.collect())
     }
 
-    /// The content of a blob, verified by its tag and by its name.
+    /// The content of a blob, verified by its authentication tag and by its id.
     pub(crate) fn blob(&mut self, repository: &Repository, row: Row) -> Result<Vec<u8>> {
         if row.length as usize > BLOB_BYTES_MAX + OVERHEAD_BYTES {
             return Err(self.damaged());
@@ -151,7 +151,7 @@ impl PackReader {
             Some([1, packed @ ..]) => decompress(packed, BLOB_BYTES_MAX),
             _ => None,
         };
-        content.filter(|it| repository.name_of(it) == row.id).ok_or_else(|| self.damaged())
+        content.filter(|it| repository.blob_id_of(it) == row.id).ok_or_else(|| self.damaged())
     }
 
     fn read_at(&mut self, offset: u32, length: u32) -> Result<Vec<u8>> {
@@ -225,7 +225,7 @@ impl fmt::Debug for PackWriter<'_> {
     }
 }
 
-/// The content of a zstd frame that names its size.
+/// Decompresses a zstd frame. The frame must declare its content size.
 pub(crate) fn decompress(packed: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
     let size = usize::try_from(zstd::zstd_safe::get_frame_content_size(packed).ok()??).ok()?;
     zstd::bulk::decompress(packed, Some(size).filter(|size| *size <= bytes_max)?).ok()

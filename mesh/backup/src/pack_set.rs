@@ -12,7 +12,7 @@ use crate::{Error, Item, Repository, Result, list};
 
 /// The maximum number of blobs that a backup leaves in one pack set: 128 GiB in chunks of 16 KiB.
 pub(crate) const PACK_SET_BLOBS_MAX: usize = 1 << 23;
-/// The chunks of a state that has changed often alternate between packs.
+/// How many packs stay open. The chunks of a state that has changed often are spread over many packs.
 const OPEN_PACKS_MAX: usize = 16;
 
 /// The blobs of one pack set.
@@ -23,27 +23,27 @@ pub struct PackSet {
     pub(crate) packs: Vec<Pack>,
     /// The packs whose index is damaged.
     pub(crate) unreadable: Vec<Pack>,
-    /// Sorted by name. Of several copies, those in retired packs come last.
+    /// Sorted by blob id. If a blob has several copies, the copies in retired packs come last.
     pub(crate) entries: Vec<Entry>,
     open: Vec<(u32, PackReader)>,
-    surveyed: BTreeMap<BlobId, Health>,
+    list_health: BTreeMap<BlobId, Health>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry {
     pub(crate) row: Row,
     pub(crate) pack: u32,
-    /// An item that was surveyed needs this blob.
+    /// Set by `mark_needed`: an item needs this blob.
     pub(crate) is_needed: bool,
     pub(crate) is_damaged: bool,
 }
 
-/// Whether the blobs of an item are there.
+/// Whether all blobs of an item are available.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Health {
-    Whole,
-    Lacking,
-    /// A list cannot be read, so nobody knows which blobs the item needs.
+    Complete,
+    Incomplete,
+    /// A blob list cannot be read, so the blobs of the item are unknown.
     Unknown,
 }
 
@@ -62,7 +62,7 @@ impl Repository {
         PackSet::load(self, &self.key().pack_set_folder(name), |_| true)
     }
 
-    /// The released name of [`Self::pack_set`].
+    /// The name of [`Self::pack_set`] in earlier releases.
     #[doc(hidden)]
     pub fn shelf(&self, name: &str) -> Result<PackSet> {
         self.pack_set(name)
@@ -98,8 +98,8 @@ impl PackSet {
         }
         entries.sort_unstable_by_key(|it| (u128::from_be_bytes(it.row.id), it.pack));
         let (repository, folder) = (repository.clone(), folder.to_owned());
-        let (open, surveyed) = Default::default();
-        Ok(Self { repository, folder, packs, unreadable, entries, open, surveyed })
+        let (open, list_health) = Default::default();
+        Ok(Self { repository, folder, packs, unreadable, entries, open, list_health })
     }
 
     /// The chunk whose content has this BLAKE3 hash.
@@ -107,7 +107,7 @@ impl PackSet {
         self.read(self.repository.key().blob_id(hash))
     }
 
-    /// The whole content of an item, which may have at most `bytes_max`.
+    /// Reads the content of an item into memory. Fails if it is longer than `bytes_max`.
     pub fn content(&mut self, item: &Item, bytes_max: usize) -> Result<Vec<u8>> {
         let (mut content, mut all) = (Content::new(self, item)?, Vec::new());
         while let Some(piece) = content.next_piece()? {
@@ -146,16 +146,16 @@ impl PackSet {
     /// Retires the pack if it is damaged.
     pub(crate) fn read_entry(&mut self, at: usize) -> Result<Vec<u8>> {
         let Entry { row, pack, .. } = self.entries[at];
-        let place = self.open.iter().position(|(open, _)| *open == pack);
-        let mut reader = match place {
-            Some(place) => self.open.remove(place).1,
+        let index = self.open.iter().position(|(open, _)| *open == pack);
+        let mut reader = match index {
+            Some(index) => self.open.remove(index).1,
             None => self.packs[pack as usize].open(&self.repository)?,
         };
         let read = reader.blob(&self.repository, row);
         if let Err(Error::Damaged(_)) = read {
             drop(reader);
             self.entries[at].is_damaged = true;
-            // No backup builds on a disk that cannot be written.
+            // An error is harmless: no backup can reuse a pack on a disk that is not writable.
             let _ = self.packs[pack as usize].retire(&self.repository);
             return Err(Error::Damaged(
                 self.repository.path().join(self.packs[pack as usize].file()),
@@ -166,7 +166,7 @@ impl PackSet {
         read
     }
 
-    /// SMB renames and removes no open file.
+    /// SMB cannot rename or remove an open file.
     pub(crate) fn close_packs(&mut self) {
         self.open.clear();
     }
@@ -179,35 +179,36 @@ impl PackSet {
     }
 
     /// Whether a pack that is not retired has the blob.
-    pub(crate) fn can_build_on(&self, id: BlobId) -> bool {
+    pub(crate) fn can_reuse(&self, id: BlobId) -> bool {
         let is_intact = |it: &Entry| !it.is_damaged && !self.packs[it.pack as usize].is_retired;
         self.entries[self.copies(id)].iter().any(is_intact)
     }
 
-    /// Records the blobs that an item needs. It reads only its lists, and the blobs that only retired packs have.
-    pub(crate) fn survey(&mut self, item: &Item) -> Result<Health> {
+    /// Marks the blobs that an item needs. Reads only the lists of the item, and the blobs that only retired packs
+    /// have.
+    pub(crate) fn mark_needed(&mut self, item: &Item) -> Result<Health> {
         item.lists()
-            .try_fold(Health::Whole, |worst, list| Ok(worst.max(self.survey_list(list, 2)?)))
+            .try_fold(Health::Complete, |worst, list| Ok(worst.max(self.mark_list(list, 2)?)))
     }
 
-    fn survey_list(&mut self, id: BlobId, depth: u8) -> Result<Health> {
+    fn mark_list(&mut self, id: BlobId, depth: u8) -> Result<Health> {
         self.copies(id).for_each(|at| self.entries[at].is_needed = true);
         if depth == 0 {
-            let is_there = self.can_build_on(id) || if_intact(self.read(id))?.is_some();
-            return Ok(if is_there { Health::Whole } else { Health::Lacking });
+            let exists = self.can_reuse(id) || if_intact(self.read(id))?.is_some();
+            return Ok(if exists { Health::Complete } else { Health::Incomplete });
         }
         // One blob can be a list and a page, so the depth is a part of the key.
         let mut key = id;
         key[0] ^= depth;
-        if let Some(health) = self.surveyed.get(&key) {
+        if let Some(health) = self.list_health.get(&key) {
             return Ok(*health);
         }
         let Some(blob) = if_intact(self.read(id))? else { return Ok(Health::Unknown) };
-        let mut health = Health::Whole;
+        let mut health = Health::Complete;
         for name in list::names(&blob) {
-            health = health.max(self.survey_list(name, depth - 1)?);
+            health = health.max(self.mark_list(name, depth - 1)?);
         }
-        self.surveyed.insert(key, health);
+        self.list_health.insert(key, health);
         Ok(health)
     }
 

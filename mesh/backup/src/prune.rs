@@ -1,9 +1,13 @@
 //! Removes backups, and the data that no backup needs.
 //!
-//! A pack is removed in two steps. First it is retired, so that no later backup builds on it. Then the prune checks again: no
-//! other process has a marker, no backup is new, and the packs that it depends on are not retired. Only then does it delete. A
-//! backup sets its marker before it lists the packs, so one of the two always sees the other. A retired pack that stays can still
-//! be read, and the next prune continues with it.
+//! A pack is removed in two steps:
+//!
+//! 1. The prune retires (renames) the pack, so that no later backup reuses it.
+//! 2. The prune deletes the pack if no other process has a marker, no backup is new, and no pack that the prune relies
+//!    on is retired.
+//!
+//! A backup sets its marker before it lists the packs. So either the backup sees the retired pack, or the prune sees
+//! the backup. A retired pack is still readable, and the next prune continues its removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -20,7 +24,7 @@ use crate::record::short;
 use crate::repository::BACKUPS;
 use crate::{Backup, Error, Fault, Item, Keep, PackSet, Repository, Result, folder};
 
-/// A pack is written again if less than this many percent of it are needed.
+/// A pack is rewritten if less than this percentage of it is needed.
 const NEEDED_PERCENT_MIN: u64 = 80;
 /// Packs below this size are merged when a pack set has more than [`SMALL_PACKS_MAX`] of them.
 const SMALL_PACK_BYTES: u64 = PACK_BYTES as u64 / 8;
@@ -34,9 +38,9 @@ const BATCH_BYTES: u64 = 2 * PACK_BYTES as u64;
 pub struct Pruned {
     /// The short ids of the backups that the prune has removed.
     pub removed: Vec<String>,
-    /// The bytes of the files that it has removed.
+    /// The size of the removed files.
     pub removed_bytes: u64,
-    /// The bytes that it has copied into new packs.
+    /// The bytes that were copied into new packs.
     pub written_bytes: u64,
     /// Why some work was left for a later prune.
     pub postponed: Option<String>,
@@ -74,7 +78,7 @@ impl Repository {
             return postponed(IN_USE.to_owned());
         }
         let listing = self.list()?;
-        // The data that these backups need is unknown, and their files may come back.
+        // The data that these backups need is unknown, and the user may still restore their files.
         let lost: Vec<_> = listing.faults.iter().filter_map(Fault::backup).collect();
         if lost.iter().any(|id| !remove.iter().any(|it| it == id)) {
             let flags: String = lost.iter().map(|id| format!(" --remove {}", short(id))).collect();
@@ -84,19 +88,19 @@ impl Repository {
                  `hedgerow backup prune {dir}{flags}`"
             ));
         }
-        let (mut going, mut kept): (Vec<_>, Vec<_>) =
+        let (mut to_remove, mut kept): (Vec<_>, Vec<_>) =
             listing.backups.into_iter().partition(|it| remove.contains(&it.id));
         if !keep.is_all() {
-            let whole = self.intact_items(&kept)?;
+            let intact = self.intact_items(&kept)?;
             let chosen =
-                keep.choose(&kept, |it| whole.contains(&(&it.shelf, it.content, it.chunks)));
+                keep.choose(&kept, |it| intact.contains(&(&it.shelf, it.content, it.chunks)));
             let chosen: BTreeSet<_> = chosen.into_iter().map(str::to_owned).collect();
-            going.extend(kept.extract_if(.., |it| !chosen.contains(&it.id)));
+            to_remove.extend(kept.extract_if(.., |it| !chosen.contains(&it.id)));
         }
         let known = kept.iter().map(|it| it.id.clone()).collect();
         let (inventory, done) = (Inventory::read(self)?, Pruned::default());
         let mut prune = Prune { repository: self, marker: &marker, known, inventory, done };
-        prune.remove_backups(&Vec::from_iter(going.iter().map(|it| &*it.id).chain(lost)))?;
+        prune.remove_backups(&Vec::from_iter(to_remove.iter().map(|it| &*it.id).chain(lost)))?;
         let needs = self.items_by_pack_set(&kept);
         for folder in self.pack_set_folders()? {
             let items = needs.get(&folder).map_or(&[][..], Vec::as_slice);
@@ -132,34 +136,34 @@ impl Repository {
         &self,
         backups: &'a [Backup],
     ) -> Result<BTreeSet<(&'a String, BlobId, Option<BlobId>)>> {
-        let mut whole = BTreeSet::new();
+        let mut intact = BTreeSet::new();
         for (folder, items) in self.items_by_pack_set(backups) {
             let mut pack_set = PackSet::load(self, &folder, |_| true)?;
             for item in items {
-                if pack_set.survey(item)? == Health::Whole {
-                    whole.insert((&item.shelf, item.content, item.chunks));
+                if pack_set.mark_needed(item)? == Health::Complete {
+                    intact.insert((&item.shelf, item.content, item.chunks));
                 }
             }
         }
-        Ok(whole)
+        Ok(intact)
     }
 }
 
 impl Prune<'_> {
-    fn remove_backups(&mut self, going: &[&str]) -> Result<()> {
-        if going.is_empty() {
+    fn remove_backups(&mut self, to_remove: &[&str]) -> Result<()> {
+        if to_remove.is_empty() {
             return Ok(());
         }
-        self.inventory.backups.retain(|id, _| !going.contains(&id.as_str()));
+        self.inventory.backups.retain(|id, _| !to_remove.contains(&id.as_str()));
         self.write_inventory()?;
-        // An inventory that comes back after a power cut would miss these backups.
+        // If the old inventory reappeared after a power cut, it would report these backups as missing.
         self.sync(INVENTORY)?;
         let backups = self.repository.path().join(BACKUPS);
-        for id in going {
+        for id in to_remove {
             self.done.removed_bytes += folder::remove(&backups.join(id))?;
             self.done.removed.push(short(id).to_owned());
         }
-        // A backup must not come back after a power cut without its data.
+        // A backup must not reappear without its data after a power cut.
         self.sync(BACKUPS)
     }
 
@@ -168,7 +172,7 @@ impl Prune<'_> {
         if path.exists() { folder::sync(&path) } else { Ok(()) }
     }
 
-    /// On a full disk, no inventory is better than a wrong one.
+    /// If the disk is full, this removes the inventory: a wrong inventory is worse than none.
     fn write_inventory(&mut self) -> Result<()> {
         match self.inventory.write(self.repository, self.marker) {
             Err(Error::Full(_)) => self.inventory.remove_files(self.repository),
@@ -184,23 +188,23 @@ impl Prune<'_> {
         before_retiring: &mut dyn FnMut(),
     ) -> Result<bool> {
         let mut pack_set = PackSet::load(self.repository, folder, |_| true)?;
-        let mut health = Health::Whole;
+        let mut health = Health::Complete;
         for item in items {
-            health = health.max(pack_set.survey(item)?);
+            health = health.max(pack_set.mark_needed(item)?);
         }
         if health == Health::Unknown {
             self.done.postponed = Some("a backup is damaged. `backup check` names it".to_owned());
             return Ok(true);
         }
         let (unused, sparse) = classify_packs(&pack_set);
-        let mut going: Vec<_> = unused.iter().map(|at| pack_set.packs[*at].clone()).collect();
-        if health == Health::Whole {
-            going.append(&mut pack_set.unreadable);
+        let mut to_remove: Vec<_> = unused.iter().map(|at| pack_set.packs[*at].clone()).collect();
+        if health == Health::Complete {
+            to_remove.append(&mut pack_set.unreadable);
             self.inventory.packs.retain(|name| !name.contains(folder));
         }
         pack_set.close_packs();
         before_retiring();
-        if !self.delete(folder, going, &[])? {
+        if !self.delete(folder, to_remove, &[])? {
             return Ok(false);
         }
         if items.is_empty() {
@@ -210,12 +214,12 @@ impl Prune<'_> {
         self.repack(&mut pack_set, &sparse)
     }
 
-    /// Copies the needed blobs out of these packs, and deletes them.
+    /// Copies the needed blobs out of the `sparse` packs, and deletes those packs.
     fn repack(&mut self, pack_set: &mut PackSet, sparse: &BTreeSet<usize>) -> Result<bool> {
         let mut writer = PackWriter::new(self.repository, self.marker, &pack_set.folder);
-        let (mut copied, mut counted_on) = (BTreeSet::new(), BTreeSet::new());
-        let (mut going, mut waiting_bytes) = (Vec::new(), 0);
-        for (place, at) in sparse.iter().enumerate() {
+        let (mut copied, mut relied_on) = (BTreeSet::new(), BTreeSet::new());
+        let (mut to_remove, mut pending_bytes) = (Vec::new(), 0);
+        for (index, at) in sparse.iter().enumerate() {
             let mut is_saved = true;
             for row in pack_set.packs[*at].open(self.repository)?.index()? {
                 let copies = pack_set.copies(row.id);
@@ -225,26 +229,26 @@ impl Prune<'_> {
                     continue;
                 }
                 if let Some(pack) = intact_copy(pack_set, row.id, sparse)? {
-                    counted_on.insert(pack);
+                    relied_on.insert(pack);
                 } else if let Some(content) = if_intact(pack_set.read(row.id))? {
                     writer.put(row.id, &content)?;
-                    waiting_bytes += u64::from(row.length);
+                    pending_bytes += u64::from(row.length);
                     // A blob can only occur twice if several packs have it.
                     copied.extend((copies.len() > 1).then_some(row.id));
                 } else {
                     is_saved = false;
                 }
             }
-            going.extend(is_saved.then(|| pack_set.packs[*at].clone()));
-            if waiting_bytes >= BATCH_BYTES || place + 1 == sparse.len() {
+            to_remove.extend(is_saved.then(|| pack_set.packs[*at].clone()));
+            if pending_bytes >= BATCH_BYTES || index + 1 == sparse.len() {
                 writer.flush()?;
                 self.done.written_bytes += std::mem::take(&mut writer.bytes);
                 pack_set.close_packs();
-                let needed: Vec<_> = counted_on.iter().chain(&writer.written).collect();
-                if !self.delete(&pack_set.folder, std::mem::take(&mut going), &needed)? {
+                let needed: Vec<_> = relied_on.iter().chain(&writer.written).collect();
+                if !self.delete(&pack_set.folder, std::mem::take(&mut to_remove), &needed)? {
                     return Ok(false);
                 }
-                waiting_bytes = 0;
+                pending_bytes = 0;
             }
         }
         Ok(true)
@@ -254,14 +258,14 @@ impl Prune<'_> {
     fn delete(
         &mut self,
         pack_set: &str,
-        mut going: Vec<Pack>,
-        counted_on: &[&String],
+        mut to_remove: Vec<Pack>,
+        relied_on: &[&String],
     ) -> Result<bool> {
-        if going.is_empty() {
+        if to_remove.is_empty() {
             return Ok(true);
         }
-        going.iter_mut().try_for_each(|pack| pack.retire(self.repository))?;
-        // The markers come first: a backup writes its file before it removes its marker.
+        to_remove.iter_mut().try_for_each(|pack| pack.retire(self.repository))?;
+        // Check the markers first: a backup writes its file before it removes its marker.
         if !self.marker.is_only_user()?
             || self.repository.backup_ids()?.iter().any(|id| !self.known.contains(id))
         {
@@ -269,10 +273,10 @@ impl Prune<'_> {
         }
         let intact = Pack::list(self.repository, pack_set)?.into_iter().filter(|it| !it.is_retired);
         let intact: BTreeSet<_> = intact.map(|it| it.name).collect();
-        if counted_on.iter().any(|name| !intact.contains(*name)) {
+        if relied_on.iter().any(|name| !intact.contains(*name)) {
             return Ok(false);
         }
-        for pack in going {
+        for pack in to_remove {
             self.done.removed_bytes += folder::remove(&self.repository.path().join(pack.file()))?;
             self.inventory.packs.remove(&pack.name);
         }
@@ -280,7 +284,7 @@ impl Prune<'_> {
     }
 }
 
-/// The packs without a needed blob, and those that are worth writing again.
+/// Returns the packs without a needed blob, and the packs that are worth rewriting.
 fn classify_packs(pack_set: &PackSet) -> (Vec<usize>, BTreeSet<usize>) {
     #[derive(Clone, Copy, Default)]
     struct Use {
@@ -312,11 +316,11 @@ fn classify_packs(pack_set: &PackSet) -> (Vec<usize>, BTreeSet<usize>) {
 fn intact_copy(
     pack_set: &mut PackSet,
     id: BlobId,
-    going: &BTreeSet<usize>,
+    to_remove: &BTreeSet<usize>,
 ) -> Result<Option<String>> {
     for at in pack_set.copies(id) {
         let pack = pack_set.entries[at].pack as usize;
-        if !going.contains(&pack)
+        if !to_remove.contains(&pack)
             && !pack_set.packs[pack].is_retired
             && if_intact(pack_set.read_entry(at))?.is_some()
         {

@@ -1,4 +1,4 @@
-//! What the file of a backup says.
+//! The record of a backup: its services and their items.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,20 +8,20 @@ use crate::key::BlobId;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Backup {
-    /// The name of its file.
+    /// The file name of the record.
     #[serde(skip)]
     pub id: String,
-    /// One more than the highest number before it. This orders backups, because a clock may be wrong.
+    /// One more than the highest earlier number. Backups are ordered by this number, because a clock may be wrong.
     pub number: u64,
     /// When the backup began, unix seconds.
     pub time: u64,
     /// The id of the mesh.
     pub mesh: String,
-    /// Whether it names every service that the mesh had.
+    /// Whether the backup lists every service that the mesh had.
     pub is_whole_mesh: bool,
-    /// Why it may lack services that it should name.
+    /// A warning: why the list of services may be incomplete.
     pub doubt: Option<String>,
-    /// Its services, also those that could not be read.
+    /// The services, including those that could not be read.
     pub services: Vec<Service>,
     /// The keys of the mesh.
     pub keys: Option<Item>,
@@ -31,25 +31,25 @@ pub struct Backup {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Service {
-    /// Its name.
+    /// The name of the service.
     pub name: String,
-    /// Why items are lacking.
+    /// Why items are missing.
     pub failure: Option<String>,
-    /// Why its data may be older than the backup. It can be restored anyway.
+    /// A warning: why the data may be older than the backup. The service can still be restored.
     pub doubt: Option<String>,
-    /// Whether its images are among the items.
+    /// Whether the items include the container images.
     pub has_images: bool,
-    /// What was read.
+    /// The stored data.
     pub items: Vec<Item>,
 }
 
-/// Some bytes, and the chunks that belong to them.
+/// One stored object: its content, such as a manifest, and the chunks that the content refers to.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Item {
     /// A name that the caller chooses.
     pub name: String,
-    /// The pack set with its blobs.
+    /// The name of the pack set that has the blobs of the item.
     pub shelf: String,
     /// The size of its content.
     pub bytes: u64,
@@ -61,16 +61,16 @@ pub struct Item {
     pub(crate) chunks: Option<BlobId>,
 }
 
-/// Stands for the keys where services are named. No service has this name.
+/// The placeholder for the keys in a list of service names. No service has this name.
 pub(crate) const KEYS: &str = "(keys)";
 
 impl Backup {
-    /// The beginning of its id.
+    /// The first 8 digits of the id.
     pub fn short_id(&self) -> &str {
         short(&self.id)
     }
 
-    /// Whether it surely has the present data of every service.
+    /// Whether the backup is known to have the up-to-date data of every service.
     pub fn is_complete(&self) -> bool {
         self.doubt.is_none() && self.services.iter().all(Service::is_complete)
     }
@@ -89,7 +89,7 @@ impl Service {
         Self { name: name.to_owned(), ..Self::default() }
     }
 
-    /// Whether it surely has the present data.
+    /// Whether the backup is known to have the up-to-date data of this service.
     pub fn is_complete(&self) -> bool {
         self.failure.is_none() && self.doubt.is_none()
     }

@@ -20,7 +20,7 @@ pub(crate) const KEYS: &str = "keys";
 pub(crate) const BACKUPS: &str = "backups";
 /// The longest JSON in the file of a backup or an inventory.
 const DOCUMENT_BYTES_MAX: usize = 32 << 20;
-/// What file systems put into an empty disk.
+/// The entries that operating systems create on an empty disk.
 const FILE_SYSTEM_ENTRIES: [&str; 3] = ["lost+found", "System Volume Information", "$RECYCLE.BIN"];
 
 /// A folder with backups, and its key. Cheap to clone.
@@ -33,7 +33,7 @@ pub struct Repository(Arc<(PathBuf, MasterKey)>);
 pub struct Listing {
     /// The backups that can be read, oldest first.
     pub backups: Vec<Backup>,
-    /// The files of the others.
+    /// The backup files that are damaged or missing.
     pub faults: Vec<Fault>,
 }
 
@@ -64,7 +64,8 @@ impl Repository {
         let (key, draft) = (MasterKey::random(), path.join(format!(".{}", random_name())));
         folder::create(&path)?;
         folder::create(&draft)?;
-        // If two processes create it at once, only one rename succeeds: a rename never replaces a folder that has files.
+        // If two processes create the repository at once, only one rename succeeds: a rename never replaces a folder
+        // that has files.
         let stored = key.store(&draft, passphrase).and_then(|_| {
             fs::rename(&draft, path.join(KEYS)).map_err(Error::io("create", &path.join(KEYS)))
         });
@@ -76,7 +77,7 @@ impl Repository {
         Ok(Self(Arc::new((path, key))))
     }
 
-    /// Opens a repository, and writes nothing. The passphrase takes 64 MiB of memory for a moment.
+    /// Opens a repository, and writes nothing. The key derivation briefly needs 64 MiB of memory.
     pub fn open(path: &Path, passphrase: &str) -> Result<Self> {
         let path = std::path::absolute(path).map_err(Error::io("find", path))?;
         if !Self::exists(&path) {
@@ -87,7 +88,7 @@ impl Repository {
         Ok(Self(Arc::new((path, key))))
     }
 
-    /// Replaces the passphrase. If this is interrupted, the old one or both work.
+    /// Replaces the passphrase. After an interruption, the old passphrase or both passphrases work.
     pub fn change_passphrase(&self, passphrase: &str) -> Result<()> {
         let keys = self.path().join(KEYS);
         let old = folder::names(&keys)?;
@@ -119,15 +120,15 @@ impl Repository {
             match self.read_document::<Backup>(&format!("{BACKUPS}/{id}")) {
                 Ok(backup) => listing.backups.push(Backup { id, ..backup }),
                 Err(Error::Damaged(_)) => fault(&id, FaultKind::Damaged, services),
-                // A prune has just removed it.
+                // A prune has just removed this backup.
                 Err(Error::Missing(_)) => {}
                 Err(error) => return Err(error),
             }
         }
         if !known.is_empty() {
             // A prune takes a backup out of the inventory before it removes the file.
-            let still = Inventory::read(self)?.backups;
-            for (id, services) in known.into_iter().filter(|(id, _)| still.contains_key(id)) {
+            let still_listed = Inventory::read(self)?.backups;
+            for (id, services) in known.into_iter().filter(|(id, _)| still_listed.contains_key(id)) {
                 fault(&id, FaultKind::Missing, Some(services));
             }
         }
@@ -145,7 +146,7 @@ impl Repository {
         &self.0.1
     }
 
-    pub(crate) fn name_of(&self, content: &[u8]) -> BlobId {
+    pub(crate) fn blob_id_of(&self, content: &[u8]) -> BlobId {
         self.key().blob_id(blake3::hash(content).as_bytes())
     }
 
@@ -186,7 +187,7 @@ impl Repository {
     }
 
     /// None if the file is damaged or missing.
-    pub(crate) fn whole_document<T: DeserializeOwned>(&self, file: &str) -> Result<Option<T>> {
+    pub(crate) fn intact_document<T: DeserializeOwned>(&self, file: &str) -> Result<Option<T>> {
         if_intact(self.read_document(file))
     }
 }

@@ -19,7 +19,7 @@ const PIECE_BYTES_MIN: usize = 4 << 10;
 const PIECE_BYTES: usize = 16 << 10;
 const PIECE_BYTES_MAX: usize = 64 << 10;
 
-/// A backup that is being written. If it is dropped, the next one reuses its packs.
+/// A backup that is being written. If the draft is dropped, the next backup reuses its packs.
 #[derive(Debug)]
 pub struct Draft {
     repository: Repository,
@@ -42,13 +42,13 @@ pub struct PackSetWriter<'a> {
 #[derive(Debug)]
 pub struct ContentWriter<'a, 'b> {
     pack_set: &'b mut PackSetWriter<'a>,
-    waiting: Vec<u8>,
+    buffer: Vec<u8>,
     pieces: ListWriter,
     bytes: u64,
 }
 
 impl Repository {
-    /// Begins a backup, and removes the unfinished files of dead ones.
+    /// Begins a backup, and removes the unfinished files of dead processes.
     pub fn begin(&self) -> Result<Draft> {
         let marker = Marker::set(self)?;
         marker.is_only_user()?;
@@ -63,7 +63,7 @@ impl Repository {
 }
 
 impl Draft {
-    /// The backups that were there at its beginning.
+    /// The backups that existed when this backup began.
     pub fn earlier(&self) -> &Listing {
         &self.earlier
     }
@@ -80,7 +80,7 @@ impl Draft {
         })
     }
 
-    /// The released name of [`Self::pack_set`].
+    /// The name of [`Self::pack_set`] in earlier releases.
     #[doc(hidden)]
     pub fn shelf(&self, name: &str) -> Result<PackSetWriter<'_>> {
         self.pack_set(name)
@@ -96,9 +96,10 @@ impl Draft {
         marker.confirm()?;
         let file = format!("{BACKUPS}/{}", backup.id);
         let bytes = repository.write_document(&marker, &file, backup)?;
-        // A prune removes a marker before it lists the backups. So it has seen this backup, or the marker is gone.
+        // A prune removes stale markers before it lists the backups. So a prune either sees this backup, or has removed
+        // the marker.
         marker.confirm()?;
-        let note = || {
+        let update_inventory = || {
             let mut inventory = Inventory::read(&repository)?;
             let present = folder::names(&repository.path().join(BACKUPS))?;
             let known = earlier.backups.iter().filter(|it| present.contains(&it.id));
@@ -106,12 +107,12 @@ impl Draft {
             inventory.write(&repository, &marker)
         };
         // The backup is complete without the inventory.
-        Ok(bytes + note().unwrap_or(0))
+        Ok(bytes + update_inventory().unwrap_or(0))
     }
 }
 
 impl<'a> PackSetWriter<'a> {
-    /// Whether the chunk with this BLAKE3 hash need not be put.
+    /// Whether the chunk with this BLAKE3 hash is stored already.
     pub fn has_chunk(&self, hash: &[u8; 32]) -> bool {
         self.has(self.pack_set.repository.key().blob_id(hash))
     }
@@ -121,12 +122,13 @@ impl<'a> PackSetWriter<'a> {
         self.put(content).map(drop)
     }
 
-    /// Whether an item of an earlier backup can be a part of this one.
+    /// Whether this backup can reuse an item of an earlier backup.
     pub fn has_item(&mut self, item: &Item) -> Result<bool> {
-        let is_whole = if_intact(self.pack_set.survey(item))? == Some(Health::Whole);
-        // A pack that was retired just now has made the survey read its blobs.
+        let is_complete = if_intact(self.pack_set.mark_needed(item))? == Some(Health::Complete);
+        // `mark_needed` may just have retired a damaged pack. It still counts the readable blobs of that pack, which
+        // must not be reused.
         Ok(item.shelf == self.name
-            && is_whole
+            && is_complete
             && self.pack_set.packs.iter().all(|it| !it.is_retired))
     }
 
@@ -134,7 +136,7 @@ impl<'a> PackSetWriter<'a> {
     pub fn content(&mut self) -> ContentWriter<'a, '_> {
         ContentWriter {
             pack_set: self,
-            waiting: Vec::new(),
+            buffer: Vec::new(),
             pieces: ListWriter::default(),
             bytes: 0,
         }
@@ -180,11 +182,11 @@ impl<'a> PackSetWriter<'a> {
     }
 
     fn has(&self, id: BlobId) -> bool {
-        self.pack_set.can_build_on(id) || self.added.contains(&id)
+        self.pack_set.can_reuse(id) || self.added.contains(&id)
     }
 
     fn put(&mut self, content: &[u8]) -> Result<BlobId> {
-        let id = self.pack_set.repository.name_of(content);
+        let id = self.pack_set.repository.blob_id_of(content);
         if !self.has(id) {
             if self.pack_set.entries.len() + self.added.len() >= PACK_SET_BLOBS_MAX {
                 return Err(Error::TooLarge(
@@ -201,31 +203,31 @@ impl<'a> PackSetWriter<'a> {
 impl ContentWriter<'_, '_> {
     /// Appends bytes.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        for some in bytes.chunks(PIECE_BYTES_MAX) {
-            self.waiting.extend_from_slice(some);
-            self.bytes += some.len() as u64;
-            self.cut(PIECE_BYTES_MAX)?;
+        for part in bytes.chunks(PIECE_BYTES_MAX) {
+            self.buffer.extend_from_slice(part);
+            self.bytes += part.len() as u64;
+            self.store_pieces(PIECE_BYTES_MAX)?;
         }
         Ok(())
     }
 
     /// Ends the content.
     pub fn finish(mut self, name: &str) -> Result<Item> {
-        self.cut(1)?;
+        self.store_pieces(1)?;
         let content = self.pieces.finish(|page| self.pack_set.put(page))?;
         let (name, pack_set) = (name.to_owned(), self.pack_set.name.clone());
         Ok(Item { name, shelf: pack_set, bytes: self.bytes, chunk_bytes: 0, content, chunks: None })
     }
 
-    /// Stores pieces while this many bytes wait.
-    fn cut(&mut self, bytes_min: usize) -> Result<()> {
-        while self.waiting.len() >= bytes_min {
+    /// Stores pieces while at least `bytes_min` bytes are buffered.
+    fn store_pieces(&mut self, bytes_min: usize) -> Result<()> {
+        while self.buffer.len() >= bytes_min {
             let first =
-                FastCDC::new(&self.waiting, PIECE_BYTES_MIN, PIECE_BYTES, PIECE_BYTES_MAX).next();
-            let length = first.map_or(self.waiting.len(), |piece| piece.length);
-            let id = self.pack_set.put(&self.waiting[..length])?;
+                FastCDC::new(&self.buffer, PIECE_BYTES_MIN, PIECE_BYTES, PIECE_BYTES_MAX).next();
+            let length = first.map_or(self.buffer.len(), |piece| piece.length);
+            let id = self.pack_set.put(&self.buffer[..length])?;
             self.pieces.push(id, |page| self.pack_set.put(page))?;
-            self.waiting.drain(..length);
+            self.buffer.drain(..length);
         }
         Ok(())
     }

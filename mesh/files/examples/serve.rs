@@ -1,7 +1,7 @@
 //! `cargo run -p hedgerow-files --example serve -- STATE WORK`, as root. It prints `ready N`.
 //!
-//! Mounts over the folder `STATE` until stdin closes, and simulates an agent that answers each fsync at once. The log and the
-//! socket are in the folder `WORK`. It is for trying outside tools on the mount.
+//! Mounts over the folder `STATE` until stdin closes, and simulates an agent that acknowledges each fsync at once. The
+//! log and the socket are in the folder `WORK`. Use this program to test other tools on the mount.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

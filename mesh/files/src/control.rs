@@ -1,4 +1,5 @@
-//! The server's side of the [wire]. Each connection has a thread, so that no request delays the follower's answers.
+//! The server's side of the [wire] protocol. Each connection has its own thread, so that no request delays the
+//! acknowledgement of an fsync.
 
 use std::io::IoSlice;
 use std::mem::MaybeUninit;
@@ -21,7 +22,7 @@ pub(crate) fn spawn(server: &Arc<Server>, socket: OwnedFd) {
     let mut connection =
         Connection { server: server.clone(), socket: Arc::new(socket), held_until: None };
     if before < CONNECTIONS_MAX {
-        // Without a thread, the connection is dropped.
+        // If the thread cannot start, the connection is dropped.
         let _ = thread::Builder::new().name("control".into()).spawn(move || connection.run());
     } else {
         let _ = connection.refuse("it has too many connections");
@@ -31,22 +32,22 @@ pub(crate) fn spawn(server: &Arc<Server>, socket: OwnedFd) {
 struct Connection {
     server: Arc<Server>,
     socket: Arc<OwnedFd>,
-    /// When the hold of this connection expires. The connection is then closed.
+    /// Set while this connection pauses all changes (a hold). At this deadline, the connection is closed.
     held_until: Option<Instant>,
 }
 
 impl Connection {
     fn run(&mut self) {
         let mut packet = [0; PACKET_BYTES_MAX];
-        while self.is_in_time()
+        while self.wait_for_request()
             && let Ok((length @ 1.., _)) =
                 retry_on_intr(|| rustix::net::recv(&self.socket, &mut packet, RecvFlags::empty()))
         {
-            let done = match serde_json::from_slice(&packet[..length]) {
+            let result = match serde_json::from_slice(&packet[..length]) {
                 Ok(request) => self.serve(request),
                 Err(_) => self.refuse("it does not know this request; restart the service"),
             };
-            if done.is_err() {
+            if result.is_err() {
                 break;
             }
         }
@@ -54,8 +55,8 @@ impl Connection {
         self.server.with_tree(|tree| tree.journal.on_disconnect(&self.socket));
     }
 
-    /// Under a hold, it waits for the next request. False if the hold has run out first.
-    fn is_in_time(&self) -> bool {
+    /// During a hold, waits for the next request. Returns false if the hold expires first.
+    fn wait_for_request(&self) -> bool {
         let Some(until) = self.held_until else { return true };
         let ready = retry_on_intr(|| {
             let Some(left) = until.checked_duration_since(Instant::now()) else { return Ok(0) };
@@ -101,28 +102,29 @@ impl Connection {
         self.send(&Reply::Refused { refused: why.into() }, false)
     }
 
-    /// It never waits: a client that reads no replies loses its connection.
+    /// Never blocks: a client that reads no replies loses its connection.
     fn send(&self, reply: &Reply, with_backing: bool) -> Result<()> {
         let fds = [self.server.backing.as_fd()];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut beside = SendAncillaryBuffer::new(&mut space);
+        let mut ancillary = SendAncillaryBuffer::new(&mut space);
         if with_backing {
-            beside.push(SendAncillaryMessage::ScmRights(&fds));
+            ancillary.push(SendAncillaryMessage::ScmRights(&fds));
         }
         let packet = wire::encode(reply);
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        rustix::net::sendmsg(&self.socket, &[IoSlice::new(&packet)], &mut beside, flags).map(drop)
+        rustix::net::sendmsg(&self.socket, &[IoSlice::new(&packet)], &mut ancillary, flags).map(drop)
     }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        // The ticker may still have the descriptor.
+        // Closing is not enough, because the ticker thread may still have the descriptor.
         let _ = rustix::net::shutdown(&self.socket, Shutdown::Both);
         self.server.connections.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
 const CONNECTIONS_MAX: usize = 16;
-/// An agent that is stopped must not block the service forever. But a scan under the hold may have to read many gigabytes.
+/// The timeout of a hold. A stopped agent must not block the service forever, but a scan during the hold may read many
+/// gigabytes.
 const HOLD_TIME_MAX: Duration = Duration::from_secs(600);

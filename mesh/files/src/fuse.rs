@@ -1,7 +1,7 @@
 //! Turns the kernel's requests into calls of the tree.
 //!
-//! What is missing here stays in the kernel: locks, `poll`, the checks of permissions, and `copy_file_range`, which becomes reads
-//! and writes.
+//! The kernel handles the other operations itself: locks, `poll`, permission checks, and `copy_file_range`, which
+//! becomes reads and writes.
 
 mod convert;
 
@@ -23,8 +23,8 @@ use rustix::fs::{SeekFrom, XattrFlags};
 use rustix::io::Errno;
 
 pub(crate) use self::convert::errno;
-use self::convert::{VALID, attributes, caller, done, entry, maker, named, purpose, timespec};
-use crate::opened::{Purpose, read_at};
+use self::convert::{CACHE_TTL, attributes, caller, done, entry, creator, named, access_mode, timespec};
+use crate::opened::{AccessMode, read_at};
 use crate::server::Server;
 use crate::syncs;
 use crate::tree::{New, NewAttributes, Tree};
@@ -102,9 +102,9 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let (name, new, maker) =
-            (named(parent, name), New::Node(device.into()), maker(request, owner, umask));
-        self.0.change(&[], move |tree, _| tree.create(name, new, mode, maker), entry(reply));
+        let (name, new, creator) =
+            (named(parent, name), New::Node(device.into()), creator(request, owner, umask));
+        self.0.change(&[], move |tree, _| tree.create(name, new, mode, creator), entry(reply));
     }
 
     fn mkdir(
@@ -117,10 +117,10 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let (name, maker) = (named(parent, name), maker(request, owner, umask));
+        let (name, creator) = (named(parent, name), creator(request, owner, umask));
         self.0.change(
             &[],
-            move |tree, _| tree.create(name, New::Folder, mode, maker),
+            move |tree, _| tree.create(name, New::Folder, mode, creator),
             entry(reply),
         );
     }
@@ -134,10 +134,10 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let (name, maker) = (named(parent, name), maker(request, owner, 0));
+        let (name, creator) = (named(parent, name), creator(request, owner, 0));
         self.0.change(
             target.as_os_str().as_bytes(),
-            move |tree, target| tree.create(name, New::Symlink(target), 0o777, maker),
+            move |tree, target| tree.create(name, New::Symlink(target), 0o777, creator),
             entry(reply),
         );
     }
@@ -154,15 +154,15 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let (name, maker) = (named(parent, name), maker(request, owner, umask));
-        let (server, purpose) = (self.0.clone(), purpose(OpenFlags(flags)));
+        let (name, creator) = (named(parent, name), creator(request, owner, umask));
+        let (server, access_mode) = (self.0.clone(), access_mode(OpenFlags(flags)));
         self.0.change(
             &[],
-            move |tree, _| tree.create(name, New::Open(purpose), mode, maker),
+            move |tree, _| tree.create(name, New::Open(access_mode), mode, creator),
             move |result| match result {
                 Ok((id, status)) => {
-                    let handle = handle(&server, purpose);
-                    reply.created(&VALID, &attributes(id, &status), Generation(0), handle, OPEN);
+                    let handle = handle(&server, access_mode);
+                    reply.created(&CACHE_TTL, &attributes(id, &status), Generation(0), handle, OPEN);
                 }
                 Err(error) => reply.error(errno(error)),
             },
@@ -213,12 +213,12 @@ impl Filesystem for Requests {
     }
 
     fn open(&self, request: &Request, id: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
-        let purpose = purpose(flags);
+        let access_mode = access_mode(flags);
         // Without `NOFLUSH`, a close waits for the file's dirty pages.
-        let own = self.0.pages.is_own(request.pid());
-        let flags = if own { FopenFlags::FOPEN_KEEP_CACHE } else { OPEN };
-        match self.0.with_tree(|tree| tree.open(id.0, purpose)) {
-            Ok(()) => reply.opened(handle(&self.0, purpose), flags),
+        let is_flusher = self.0.pages.is_flusher(request.pid());
+        let flags = if is_flusher { FopenFlags::FOPEN_KEEP_CACHE } else { OPEN };
+        match self.0.with_tree(|tree| tree.open(id.0, access_mode)) {
+            Ok(()) => reply.opened(handle(&self.0, access_mode), flags),
             Err(error) => reply.error(errno(error)),
         }
     }
@@ -233,7 +233,7 @@ impl Filesystem for Requests {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        self.0.opened.release(id.0, handle.0 == Purpose::Both as u64);
+        self.0.opened.release(id.0, handle.0 == AccessMode::ReadWrite as u64);
         reply.ok();
     }
 
@@ -248,9 +248,9 @@ impl Filesystem for Requests {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        with_buffer(size, |into| {
-            match self.0.opened.file(id.0).and_then(|file| read_at(&file, offset, into)) {
-                Ok(length) => reply.data(&into[..length]),
+        with_buffer(size, |buffer| {
+            match self.0.opened.file(id.0).and_then(|file| read_at(&file, offset, buffer)) {
+                Ok(length) => reply.data(&buffer[..length]),
                 Err(error) => reply.error(errno(error)),
             }
         });
@@ -271,12 +271,12 @@ impl Filesystem for Requests {
         let unprivileged =
             flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID).then(|| caller(request));
         // For the pages of a mapping, the kernel would treat a short write as complete.
-        let whole = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let is_writeback = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         self.0.change(
             bytes,
             move |tree, bytes| tree.write(id.0, offset, bytes, unprivileged),
             move |(written, result)| match result {
-                Err(error) if whole || written == 0 => reply.error(errno(error)),
+                Err(error) if is_writeback || written == 0 => reply.error(errno(error)),
                 _ => reply.written(written as u32),
             },
         );
@@ -338,16 +338,16 @@ impl Filesystem for Requests {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let numbers = self.0.with_tree(|tree| tree.numbers);
+        let inode_map = self.0.with_tree(|tree| tree.inode_map);
         let folder = self.0.listings.folder(handle.0);
-        match folder.and_then(|folder| convert::list(&folder, offset, numbers, &mut reply)) {
+        match folder.and_then(|folder| convert::list(&folder, offset, inode_map, &mut reply)) {
             Ok(()) => reply.ok(),
             Err(error) => reply.error(errno(error)),
         }
     }
 
-    fn releasedir(&self, _: &Request, _: INodeNo, it: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
-        self.0.listings.release(it.0);
+    fn releasedir(&self, _: &Request, _: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+        self.0.listings.release(handle.0);
         reply.ok();
     }
 
@@ -355,11 +355,11 @@ impl Filesystem for Requests {
         &self,
         _: &Request,
         id: INodeNo,
-        it: FileHandle,
+        handle: FileHandle,
         only_data: bool,
         reply: ReplyEmpty,
     ) {
-        match self.0.listings.folder(it.0) {
+        match self.0.listings.folder(handle.0) {
             Ok(folder) => syncs::fsync(&self.0, id.0, folder, only_data, reply),
             Err(error) => reply.error(errno(error)),
         }
@@ -382,10 +382,10 @@ impl Filesystem for Requests {
     }
 
     fn getxattr(&self, _: &Request, id: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        with_buffer(size, |into| {
-            match self.0.with_tree(|tree| tree.xattr(id.0, name.as_bytes(), into)) {
+        with_buffer(size, |buffer| {
+            match self.0.with_tree(|tree| tree.xattr(id.0, name.as_bytes(), buffer)) {
                 Ok(length) if size == 0 => reply.size(length as u32),
-                Ok(length) => reply.data(&into[..length]),
+                Ok(length) => reply.data(&buffer[..length]),
                 Err(error) => reply.error(errno(error)),
             }
         });
@@ -426,14 +426,14 @@ impl Filesystem for Requests {
 }
 
 /// The handle of a file that was just opened.
-fn handle(server: &Server, purpose: Purpose) -> FileHandle {
-    if purpose == Purpose::Both {
+fn handle(server: &Server, access_mode: AccessMode) -> FileHandle {
+    if access_mode == AccessMode::ReadWrite {
         server.pages.arm();
     }
-    FileHandle(purpose as u64)
+    FileHandle(access_mode as u64)
 }
 
-/// The kernel asks for [`REQUEST_BYTES_MAX`] at most.
+/// Calls `act` with a thread-local buffer of `size` bytes. The kernel asks for [`REQUEST_BYTES_MAX`] at most.
 fn with_buffer(size: u32, act: impl FnOnce(&mut [u8])) {
     thread_local! {
         static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
@@ -447,7 +447,7 @@ fn with_buffer(size: u32, act: impl FnOnce(&mut [u8])) {
     });
 }
 
-/// The longest read or write. Each worker keeps twice this much memory once it has seen both.
+/// The longest read or write. A worker that has served both a read and a write keeps twice this much memory.
 const REQUEST_BYTES_MAX: u32 = 256 << 10;
 const OPEN: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE.union(FopenFlags::FOPEN_NOFLUSH);
 const SEEK_DATA: i32 = 3;

@@ -1,4 +1,5 @@
-//! The log, and the progress reports to the follower. The lock of the tree guards all of it.
+//! The write log, and the progress reports to the follower: the agent's connection that subscribes to them. The lock of
+//! the tree guards the journal.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -20,19 +21,19 @@ pub(crate) struct Journal {
     tickets: Arc<Tickets>,
     changes: u64,
     follower: Option<Arc<OwnedFd>>,
-    /// The last progress that was sent, or would have been with a follower.
+    /// The last progress report. Also set if no follower was there to receive it.
     reported: Progress,
-    /// The follower's socket was full.
-    owed: bool,
+    /// A report must still be sent, for example because the follower's socket was full.
+    report_pending: bool,
     /// Whether a change came after the last flush.
     unflushed: bool,
-    /// When the ticker flushes. An fsync leaves it as it is, or each commit would wake the ticker.
+    /// When the ticker thread flushes. An fsync does not reset this time, or each commit would wake the ticker.
     due: Option<Instant>,
     delay: Duration,
     waker: Arc<Waker>,
 }
 
-/// The numbers of fsyncs. Answers use them without the lock of the tree.
+/// The sequence numbers ("tickets") of fsyncs. They are atomic, so that an acknowledgement needs no lock of the tree.
 #[derive(Default)]
 pub(crate) struct Tickets {
     pub(crate) issued: AtomicU64,
@@ -48,7 +49,7 @@ impl Journal {
             changes: 0,
             follower: None,
             reported: Progress::default(),
-            owed: false,
+            report_pending: false,
             unflushed: false,
             due: None,
             delay,
@@ -85,27 +86,28 @@ impl Journal {
         self.writer.flushed().is_none()
     }
 
-    /// After the last record of a call: tells the follower if the writer has flushed by itself, or broke.
-    pub(crate) fn settle(&mut self) {
+    /// Notifies the follower if the writer has flushed by itself or has failed. Call this after the last record of a
+    /// request.
+    pub(crate) fn report_if_flushed(&mut self) {
         let end = self.writer.flushed();
         if end != self.reported.end {
             self.report(end);
         }
     }
 
-    /// Flushes, and tells the follower what is new.
+    /// Flushes the log, and reports any progress to the follower.
     pub(crate) fn publish(&mut self) -> Progress {
         let end = self.writer.flush();
         let is_new =
             Progress { answered: self.reported.answered, ..self.progress(end) } != self.reported;
-        if is_new || self.owed || self.unflushed {
+        if is_new || self.report_pending || self.unflushed {
             self.report(end);
         }
         self.unflushed = false;
         self.progress(end)
     }
 
-    /// Gives an fsync its number, and tells the follower.
+    /// Returns the next sequence number for an fsync, and reports it to the follower.
     pub(crate) fn ticket(&mut self) -> u64 {
         self.tickets.issued.fetch_add(1, Ordering::SeqCst);
         self.publish().ticket
@@ -122,11 +124,11 @@ impl Journal {
         {
             let _ = rustix::net::shutdown(&old, Shutdown::Both);
         }
-        self.owed = true;
+        self.report_pending = true;
         self.publish();
     }
 
-    /// Call it when any connection has ended.
+    /// Call this when any connection closes.
     pub(crate) fn on_disconnect(&mut self, connection: &Arc<OwnedFd>) {
         self.follower.take_if(|follower| Arc::ptr_eq(follower, connection));
     }
@@ -139,16 +141,16 @@ impl Journal {
 
     fn report(&mut self, end: Option<Position>) {
         self.reported = self.progress(end);
-        let Some(follower) = &self.follower else { return self.owed = false };
+        let Some(follower) = &self.follower else { return self.report_pending = false };
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
         match rustix::net::send(follower, &wire::encode(&self.reported), flags) {
-            Ok(_) => self.owed = false,
-            Err(Errno::AGAIN) if self.owed => {}
+            Ok(_) => self.report_pending = false,
+            Err(Errno::AGAIN) if self.report_pending => {}
             Err(Errno::AGAIN) => {
-                self.owed = true;
+                self.report_pending = true;
                 self.waker.wake();
             }
-            // A follower that missed a packet must notice it, and connect again.
+            // Close the socket, so that the follower notices the lost packet and reconnects.
             Err(_) => {
                 let _ = rustix::net::shutdown(follower, Shutdown::Both);
                 self.follower = None;
@@ -156,13 +158,13 @@ impl Journal {
         }
     }
 
-    /// Does what is due. Returns how long the ticker may sleep, and a socket that must become writable.
+    /// Flushes and reports if that is due. Returns how long the ticker may sleep, and the socket to poll for writing.
     fn tick(&mut self) -> (Option<Duration>, Option<Arc<OwnedFd>>) {
         let now = Instant::now();
-        if self.due.take_if(|due| *due <= now).is_some() || self.owed {
+        if self.due.take_if(|due| *due <= now).is_some() || self.report_pending {
             self.publish();
         }
-        (self.due.map(|due| due - now), self.follower.clone().filter(|_| self.owed))
+        (self.due.map(|due| due - now), self.follower.clone().filter(|_| self.report_pending))
     }
 }
 
@@ -170,10 +172,10 @@ impl Journal {
 pub(crate) fn tick(server: &Server) {
     let waker = server.with_tree(|tree| tree.journal.waker.clone());
     loop {
-        let (sleep, full) = server.with_tree(|tree| tree.journal.tick());
+        let (sleep, full_socket) = server.with_tree(|tree| tree.journal.tick());
         let sleep = sleep.and_then(|sleep| Timespec::try_from(sleep).ok());
         let mut fds = vec![PollFd::new(&*waker, PollFlags::IN)];
-        fds.extend(full.iter().map(|socket| PollFd::new(socket, PollFlags::OUT)));
+        fds.extend(full_socket.iter().map(|socket| PollFd::new(socket, PollFlags::OUT)));
         let _ = poll(&mut fds, sleep.as_ref());
         if !fds[0].revents().is_empty() {
             waker.clear();

@@ -1,18 +1,20 @@
 //! The file server: a FUSE mount over the state folder of one service.
 //!
-//! It passes each change to the ordinary folder under the mount, the *backing* folder, and appends it to the
-//! [log](hedgerow_replication::log). An fsync syncs the backing file, and meanwhile waits for the answer of the agent,
-//! which [follows](wire) the server. The server knows nothing of other boards.
+//! The server applies each change to the ordinary folder under the mount, the *backing* folder, and appends the change
+//! to the [log](hedgerow_replication::log). An fsync syncs the backing file, and also waits for the acknowledgement of
+//! the agent. The agent subscribes to the server's progress over one connection, the [follower](wire). The server knows
+//! nothing of other boards.
 //!
 //! | thread | job |
 //! |---|---|
 //! | main | accepts connections, and ends the process |
 //! | workers | take the kernel's requests (`fuse`), change the `tree`, and do the `syncs` |
-//! | one for each connection | `control`; that of the follower lets fsyncs return |
-//! | ticker | tells the follower of changes that no fsync has flushed (`journal`) |
-//! | pages | has the kernel write the dirty `pages` of mappings |
+//! | one for each connection | `control`; the follower's thread completes the acknowledged fsyncs |
+//! | ticker | notifies the follower of changes that no fsync has flushed (`journal`) |
+//! | pages | makes the kernel write back the dirty `pages` of memory mappings |
 //!
-//! One lock, that of the tree, orders each change and its record. Reads of content, syncs and answers do not take it.
+//! The lock of the tree orders all changes and their records. Reads of content, syncs and acknowledgements do not take
+//! this lock.
 
 mod control;
 mod fuse;
@@ -36,7 +38,7 @@ use serde::{Deserialize, Serialize};
 pub use self::mount::{check, is_mounted, open_abort, unmount_dead};
 pub use self::process::serve;
 
-/// What one server does.
+/// The settings of one server.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Settings {
     /// The folder to mount over. The path is absolute and has no links.
@@ -45,9 +47,10 @@ pub struct Settings {
     pub log: PathBuf,
     /// Where the server listens. Only root can connect. The server also locks a file of this name with `.lock` added.
     pub socket: PathBuf,
-    /// Whether an fsync waits for the agent's answer. If not, it waits only for the own disk.
+    /// Whether an fsync waits for the agent's acknowledgement. If not, it waits only for the local disk.
     pub waits: bool,
-    /// How often the pages of mappings are written. The follower is notified of a change within a quarter of it.
+    /// The writeback interval for memory mappings. The follower is notified of a change within a quarter of this
+    /// interval.
     pub every_ms: u32,
 }
 

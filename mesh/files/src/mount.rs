@@ -30,7 +30,7 @@ pub fn check() -> Result<(), String> {
              agent this device"
         )
     })?;
-    // Without options this mounts nothing. The kernel checks the right first, and so do AppArmor and SELinux.
+    // Without options this mounts nothing. The kernel, AppArmor and SELinux check the permission before the options.
     match rustix::mount::mount("hedgerow", "/proc", KIND, MountFlags::empty(), None) {
         Ok(()) | Err(rustix::io::Errno::INVAL) => {}
         Err(error) => {
@@ -49,36 +49,37 @@ pub fn is_mounted(state: &Path) -> bool {
     mounts().is_ok_and(|all| all.iter().any(|mount| mount.is_at(state) && mount.ours))
 }
 
-/// Removes all mounts of file servers at `state`, and says whether there was one.
+/// Removes all mounts of file servers at `state`. Returns whether there was one.
 ///
-/// It aborts their connections first, so it never waits. That also ends a running server.
+/// The FUSE connections are aborted first, so this never blocks. The abort also stops a running server.
 pub fn unmount_dead(state: &Path) -> io::Result<bool> {
     for layer in 0..LAYERS_MAX {
-        let mut here = mounts()?;
-        here.retain(|mount| mount.is_at(state));
-        if !here.iter().any(|mount| mount.ours) {
+        let mut layers = mounts()?;
+        layers.retain(|mount| mount.is_at(state));
+        if !layers.iter().any(|mount| mount.ours) {
             return Ok(layer > 0);
         }
-        if !top(&here).is_some_and(|mount| mount.ours) {
-            return Err(covered(state));
+        if !top(&layers).is_some_and(|mount| mount.ours) {
+            return Err(overmounted(state));
         }
-        unmount_held(&Folder::open_real(state)?)?;
+        unmount_by_fd(&Folder::open_real(state)?)?;
     }
     Err(io::Error::other(format!("the mounts at {} do not go away", state.display())))
 }
 
-/// Removes the mount that `root` is in, if it is that of a file server and still there.
+/// Removes the mount that contains `root`, if the mount belongs to a file server and still exists.
 ///
-/// A server that ends removes its mount, too. Its path then leads to the disk below, or to the mount of the next server.
-fn unmount_held(root: &Folder) -> io::Result<()> {
+/// A path would not be safe: a server that exits removes its own mount. The path then leads to the disk below, or to
+/// the mount of the next server.
+fn unmount_by_fd(root: &Folder) -> io::Result<()> {
     let (id, all) = (mount_id(root)?, mounts()?);
-    let Some(held) = all.iter().find(|mount| mount.id == id && mount.ours) else { return Ok(()) };
+    let Some(target) = all.iter().find(|mount| mount.id == id && mount.ours) else { return Ok(()) };
     // Even through a descriptor, the kernel takes the topmost mount.
-    if all.iter().any(|other| other.parent == id && other.place == held.place) {
-        return Err(covered(held.place()));
+    if all.iter().any(|other| other.parent == id && other.mount_point == target.mount_point) {
+        return Err(overmounted(target.mount_point()));
     }
-    match rustix::mount::unmount(root.proc_path(), AT_ONCE) {
-        // Somebody else was quicker.
+    match rustix::mount::unmount(root.proc_path(), FORCE_UNMOUNT) {
+        // `EINVAL`: another process has removed the mount first.
         Ok(()) | Err(rustix::io::Errno::INVAL) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -86,13 +87,13 @@ fn unmount_held(root: &Folder) -> io::Result<()> {
 
 /// No other mount gets this number while `folder` is open. Unlike `statx`, this never asks a server.
 fn mount_id(folder: &Folder) -> io::Result<u32> {
-    let about =
+    let fdinfo =
         fs::read_to_string(format!("/proc/thread-self/fdinfo/{}", folder.as_fd().as_raw_fd()))?;
-    let id = about.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
+    let id = fdinfo.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
     id.ok_or_else(|| io::Error::other("the kernel does not name the mount of a descriptor"))
 }
 
-fn covered(state: &Path) -> io::Error {
+fn overmounted(state: &Path) -> io::Error {
     let text = format!("something else is mounted over {}: unmount it", state.display());
     io::Error::new(ErrorKind::ResourceBusy, text)
 }
@@ -111,7 +112,7 @@ fn connections() -> io::Result<OwnedFd> {
     {
         return Ok(fd);
     }
-    // This mount is attached nowhere, and lives as long as its files.
+    // This mount is detached. It exists as long as one of its files is open.
     let context = rustix::mount::fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
     rustix::mount::fsconfig_create(&context)?;
     Ok(rustix::mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?)
@@ -119,7 +120,8 @@ fn connections() -> io::Result<OwnedFd> {
 
 /// The mount of this server. Dropping it aborts the connection and unmounts.
 pub(crate) struct Mounted {
-    /// It names this exact mount, whatever is at its path later. It also keeps `connection` from being used again.
+    /// Refers to this exact mount, even if its path changes later. The open folder also keeps the kernel from reusing
+    /// `connection`.
     pub(crate) root: Folder,
     pub(crate) connection: u32,
 }
@@ -139,9 +141,9 @@ impl Mounted {
         flags.set(MountFlags::NODEV, below.contains(StatVfsMountFlags::NODEV));
         flags.set(MountFlags::NOEXEC, below.contains(StatVfsMountFlags::NOEXEC));
         rustix::mount::mount("hedgerow", backing.proc_path(), KIND, flags, options.as_c_str())?;
-        let found = mounts().and_then(|mut here| {
-            here.retain(|mount| mount.is_at(state));
-            let mount = top(&here).filter(|mount| mount.ours).ok_or(ErrorKind::NotFound)?;
+        let found = mounts().and_then(|mut layers| {
+            layers.retain(|mount| mount.is_at(state));
+            let mount = top(&layers).filter(|mount| mount.ours).ok_or(ErrorKind::NotFound)?;
             Ok(Mounted { root: Folder::open_real(state)?, connection: mount.minor })
         });
         if found.is_err() {
@@ -153,19 +155,19 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        // If it fails, the end of the process leaves a dead mount for `unmount_dead`.
-        let _ = unmount_held(&self.root);
+        // If this fails, the process leaves a dead mount, which `unmount_dead` removes.
+        let _ = unmount_by_fd(&self.root);
     }
 }
 
 /// Fails if a server is at `state` already, or if a new mount would hide another one.
-pub(crate) fn check_place(state: &Path) -> io::Result<()> {
+pub(crate) fn check_mount_point(state: &Path) -> io::Result<()> {
     for mount in mounts()? {
         if mount.is_at(state) && mount.ours {
             return Err(io::Error::other("the mount of another file server is there"));
         }
-        if !mount.is_at(state) && mount.place().starts_with(state) {
-            let text = format!("{} is a mount point: unmount it", mount.place().display());
+        if !mount.is_at(state) && mount.mount_point().starts_with(state) {
+            let text = format!("{} is a mount point: unmount it", mount.mount_point().display());
             return Err(io::Error::other(text));
         }
     }
@@ -182,7 +184,7 @@ struct Mount {
     id: u32,
     parent: u32,
     minor: u32,
-    place: Vec<u8>,
+    mount_point: Vec<u8>,
     ours: bool,
 }
 
@@ -194,17 +196,17 @@ impl Mount {
             id: number(fields.next()?)?,
             parent: number(fields.next()?)?,
             minor: number(fields.next()?.rsplit(|&byte| byte == b':').next()?)?,
-            place: unescape(fields.nth(1)?),
+            mount_point: unescape(fields.nth(1)?),
             ours: fields.skip_while(|field| *field != b"-").nth(1)? == KIND.as_bytes(),
         })
     }
 
-    fn place(&self) -> &Path {
-        Path::new(std::ffi::OsStr::from_bytes(&self.place))
+    fn mount_point(&self) -> &Path {
+        Path::new(std::ffi::OsStr::from_bytes(&self.mount_point))
     }
 
     fn is_at(&self, path: &Path) -> bool {
-        self.place() == path
+        self.mount_point() == path
     }
 }
 
@@ -213,7 +215,7 @@ fn mounts() -> io::Result<Vec<Mount>> {
     Ok(table.split(|&byte| byte == b'\n').filter_map(Mount::parse).collect())
 }
 
-/// Of the mounts at one path, that which covers the others.
+/// The topmost of the mounts at one path.
 fn top(layers: &[Mount]) -> Option<&Mount> {
     layers.iter().rfind(|mount| !layers.iter().any(|other| other.parent == mount.id))
 }
@@ -242,7 +244,7 @@ const CONNECTIONS: &str = "/sys/fs/fuse/connections";
 const LINUX_MIN: (u32, u32) = (5, 10);
 const LAYERS_MAX: u32 = 64;
 /// `FORCE` aborts the connection. Without it, the kernel may wait for pages that are in flight to the server.
-const AT_ONCE: UnmountFlags = UnmountFlags::DETACH.union(UnmountFlags::FORCE);
+const FORCE_UNMOUNT: UnmountFlags = UnmountFlags::DETACH.union(UnmountFlags::FORCE);
 
 #[cfg(test)]
 mod tests {
@@ -251,7 +253,7 @@ mod tests {
     #[test]
     fn a_line_of_the_mount_table_is_read() {
         let line = br"91 30 0:57 / /a\040b\134c rw,noatime shared:4 - fuse.hedgerow hedgerow rw";
-        let mount = Mount { id: 91, parent: 30, minor: 57, place: br"/a b\c".into(), ours: true };
+        let mount = Mount { id: 91, parent: 30, minor: 57, mount_point: br"/a b\c".into(), ours: true };
         assert_eq!(Mount::parse(line), Some(mount));
         assert!(!Mount::parse(b"9 3 0:5 / /a rw - tmpfs fuse.hedgerow rw").unwrap().ours);
         assert_eq!(Mount::parse(b""), None);

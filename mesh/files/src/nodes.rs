@@ -1,7 +1,7 @@
 //! The inodes that the kernel knows, and their names. No input or output.
 //!
-//! The *id* of a node is the number of its backing inode, except that the root has [`ROOT`]. The kernel decides how many
-//! there are: it forgets nodes when it needs memory.
+//! The *id* of a node is the number of its backing inode, except that the root has [`ROOT`]. The kernel limits the
+//! number of nodes: it sends `FORGET` when it needs memory.
 
 use std::collections::HashMap;
 
@@ -15,11 +15,11 @@ pub(crate) struct Nodes {
 }
 
 struct Node {
-    /// The kernel's lookups, and the known names in this folder.
+    /// The reference count: the kernel's lookups, plus the known names in this folder.
     uses: u64,
     /// None: the root, or all its known names were removed.
     name: Option<Name>,
-    sort: NodeKind,
+    kind: NodeKind,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,24 +52,24 @@ impl NodeKind {
 
 impl Nodes {
     pub(crate) fn new() -> Nodes {
-        let root = Node { uses: 1, name: None, sort: NodeKind::Folder };
+        let root = Node { uses: 1, name: None, kind: NodeKind::Folder };
         Nodes { by_id: HashMap::from([(ROOT, root)]), aliases: HashMap::new() }
     }
 
-    pub(crate) fn sort(&self, id: u64) -> Option<NodeKind> {
-        self.by_id.get(&id).map(|node| node.sort)
+    pub(crate) fn kind(&self, id: u64) -> Option<NodeKind> {
+        self.by_id.get(&id).map(|node| node.kind)
     }
 
     pub(crate) fn name(&self, id: u64) -> Option<&Name> {
         self.by_id.get(&id)?.name.as_ref()
     }
 
-    /// Whether the node is known, and by no other name than this.
+    /// Whether `name` is the only known name of the node.
     pub(crate) fn is_last_name(&self, id: u64, name: &Name) -> bool {
         self.name(id) == Some(name) && !self.aliases.contains_key(&id)
     }
 
-    /// None if it has no known name, or if the path is longer than a state allows.
+    /// None if the node has no known name, or if the path is too long for a manifest.
     pub(crate) fn path(&self, mut id: u64) -> Option<Vec<u8>> {
         let mut backwards = Vec::with_capacity(64);
         while id != ROOT && backwards.len() <= PATH_BYTES_MAX + 1 {
@@ -98,9 +98,9 @@ impl Nodes {
         self.aliases.get(&id).into_iter().flatten().filter_map(|name| self.path_of(name))
     }
 
-    /// Records that `name` leads to this node, and counts `uses` for it.
-    pub(crate) fn add_name(&mut self, id: u64, sort: NodeKind, name: Name, uses: u64) {
-        let node = self.by_id.entry(id).or_insert(Node { uses: 0, name: None, sort });
+    /// Records that `name` leads to this node, and adds `uses` to its reference count.
+    pub(crate) fn add_name(&mut self, id: u64, kind: NodeKind, name: Name, uses: u64) {
+        let node = self.by_id.entry(id).or_insert(Node { uses: 0, name: None, kind });
         node.uses += uses;
         let parent = name.parent;
         match &node.name {
@@ -119,7 +119,7 @@ impl Nodes {
         }
     }
 
-    /// Records that `name` no longer leads to this node. Returns the nodes that are gone by that.
+    /// Records that `name` no longer leads to this node. Returns the nodes that this frees.
     pub(crate) fn remove_name(&mut self, id: u64, name: &Name) -> Vec<u64> {
         let Some(node) = self.by_id.get_mut(&id) else { return Vec::new() };
         let mut aliases = self.aliases.remove(&id).unwrap_or_default();
@@ -139,10 +139,10 @@ impl Nodes {
         if known { self.forget(name.parent, 1) } else { Vec::new() }
     }
 
-    /// Takes back `uses`. Returns the nodes that are gone by that.
+    /// Subtracts `uses` from the reference count. Returns the nodes that this frees.
     pub(crate) fn forget(&mut self, id: u64, uses: u64) -> Vec<u64> {
-        let (mut ahead, mut gone) = (vec![(id, uses)], Vec::new());
-        while let Some((id, uses)) = ahead.pop() {
+        let (mut pending, mut freed) = (vec![(id, uses)], Vec::new());
+        while let Some((id, uses)) = pending.pop() {
             let Some(node) = self.by_id.get_mut(&id) else { continue };
             node.uses = node.uses.saturating_sub(uses);
             if node.uses > 0 || id == ROOT {
@@ -150,17 +150,17 @@ impl Nodes {
             }
             let first = self.by_id.remove(&id).and_then(|node| node.name);
             let names = first.into_iter().chain(self.aliases.remove(&id).unwrap_or_default());
-            ahead.extend(names.map(|name| (name.parent, 1)));
-            gone.push(id);
+            pending.extend(names.map(|name| (name.parent, 1)));
+            freed.push(id);
         }
         if self.by_id.capacity() > 8 * self.by_id.len() + SPARE_NODES_MAX {
             self.by_id.shrink_to(2 * self.by_id.len());
         }
-        gone
+        freed
     }
 }
 
-/// The kernel's id for the root. The inode that has this number gets that of the root instead.
+/// The kernel's id for the root. A backing inode with this number gets the root's inode number as its id.
 pub(crate) const ROOT: u64 = 1;
 const SPARE_NODES_MAX: usize = 4096;
 

@@ -1,4 +1,4 @@
-//! The files and folders that the service has open. Their locks are held only for a lookup in a table.
+//! The files and folders that the service has open. Each lock here is held only for one table lookup.
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
@@ -10,14 +10,14 @@ use rustix::io::{Errno, Result, retry_on_intr};
 
 use crate::lock;
 
-/// One descriptor for each open file, however often it is open.
+/// One descriptor for each open file. All handles of the file share it.
 #[derive(Default)]
 pub(crate) struct Opened(Mutex<Files>);
 
 #[derive(Default)]
 struct Files {
     by_id: HashMap<u64, Open>,
-    /// How often each file is open to read and write.
+    /// The number of read-write handles of each file. Only such a handle allows a shared writable mapping.
     mappable: HashMap<u64, u32>,
 }
 
@@ -25,43 +25,44 @@ struct Open {
     fd: Arc<OwnedFd>,
     writable: bool,
     handles: u32,
-    /// Each change keeps it up to date, so that an append need not read. `u64::MAX`: not known.
+    /// The file size, updated by each change, so that an append need not read the old content. `u64::MAX`: unknown.
     size: u64,
-    /// Why a sync has failed. The disk says that once for each descriptor, and all handles share one.
+    /// The error of a failed sync. The kernel reports the error once for each descriptor, but all handles share one
+    /// descriptor.
     failure: Option<Errno>,
 }
 
-/// What a file is opened for. Its number is the handle that the kernel gets.
+/// The access mode of an open file. The discriminant is the file handle that the kernel gets.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum AccessMode {
     Read,
     Write,
-    Both,
+    ReadWrite,
 }
 
 impl Opened {
     /// Counts one more handle, if the file has a suitable descriptor.
-    pub(crate) fn share(&self, id: u64, purpose: Purpose) -> bool {
+    pub(crate) fn share(&self, id: u64, access: AccessMode) -> bool {
         let files = &mut *lock(&self.0);
-        let fits = |open: &&mut Open| open.writable || purpose == Purpose::Read;
+        let fits = |open: &&mut Open| open.writable || access == AccessMode::Read;
         let Some(open) = files.by_id.get_mut(&id).filter(fits) else { return false };
         open.handles += 1;
-        if purpose == Purpose::Both {
+        if access == AccessMode::ReadWrite {
             *files.mappable.entry(id).or_default() += 1;
         }
         true
     }
 
-    /// Counts one more handle. Those that the file has already use `fd` from now on.
-    pub(crate) fn insert(&self, id: u64, purpose: Purpose, fd: Arc<OwnedFd>, size: u64) {
+    /// Counts one more handle. The existing handles of the file also use `fd` from now on.
+    pub(crate) fn insert(&self, id: u64, access: AccessMode, fd: Arc<OwnedFd>, size: u64) {
         let files = &mut *lock(&self.0);
         let before = files.by_id.get(&id);
         let handles = before.map_or(0, |open| open.handles) + 1;
         let failure = before.and_then(|open| open.failure);
         files
             .by_id
-            .insert(id, Open { fd, writable: purpose != Purpose::Read, handles, size, failure });
-        if purpose == Purpose::Both {
+            .insert(id, Open { fd, writable: access != AccessMode::Read, handles, size, failure });
+        if access == AccessMode::ReadWrite {
             *files.mappable.entry(id).or_default() += 1;
         }
     }
@@ -100,8 +101,9 @@ impl Opened {
         }
     }
 
-    /// Takes the result of a sync, and returns the one to report. After a failure all fail, until the file's last close.
-    pub(crate) fn note_sync(&self, id: u64, result: Result<()>) -> Result<()> {
+    /// Records the result of a sync, and returns the result to report. After a failure, all syncs fail until the file's
+    /// last close.
+    pub(crate) fn record_sync(&self, id: u64, result: Result<()>) -> Result<()> {
         let mut files = lock(&self.0);
         let Some(open) = files.by_id.get_mut(&id) else { return result };
         open.failure = open.failure.or(result.err());
@@ -114,7 +116,7 @@ impl Opened {
         if !self.is_mappable(id) {
             return rustix::fs::seek(file, to);
         }
-        // A hole of the backing file may have dirty pages in the kernel, so all counts as data.
+        // A hole of the backing file may have dirty pages in the kernel, so the entire file counts as data.
         let size = rustix::fs::seek(file, SeekFrom::End(0))?;
         match to {
             SeekFrom::Data(offset) if offset < size => Ok(offset),
@@ -140,7 +142,8 @@ impl Opened {
     }
 }
 
-/// One descriptor for each time that a folder is open, since some file systems keep the places in a listing with it.
+/// One descriptor for each handle of a folder, because some file systems tie the offsets of a listing to the
+/// descriptor.
 #[derive(Default)]
 pub(crate) struct Listings {
     by_handle: Mutex<HashMap<u64, Arc<OwnedFd>>>,
@@ -187,13 +190,13 @@ mod tests {
     fn a_failed_sync_is_reported_until_the_last_close() {
         let (opened, fd) =
             (Opened::default(), Arc::new(OwnedFd::from(tempfile::tempfile().unwrap())));
-        opened.insert(2, Purpose::Read, fd.clone(), 0);
-        assert_eq!(opened.note_sync(2, Err(Errno::IO)), Err(Errno::IO));
-        opened.insert(2, Purpose::Write, fd.clone(), 0);
+        opened.insert(2, AccessMode::Read, fd.clone(), 0);
+        assert_eq!(opened.record_sync(2, Err(Errno::IO)), Err(Errno::IO));
+        opened.insert(2, AccessMode::Write, fd.clone(), 0);
         opened.release(2, false);
-        assert_eq!(opened.note_sync(2, Ok(())), Err(Errno::IO));
+        assert_eq!(opened.record_sync(2, Ok(())), Err(Errno::IO));
         opened.release(2, false);
-        opened.insert(2, Purpose::Write, fd, 0);
-        assert_eq!(opened.note_sync(2, Ok(())), Ok(()));
+        opened.insert(2, AccessMode::Write, fd, 0);
+        assert_eq!(opened.record_sync(2, Ok(())), Ok(()));
     }
 }

@@ -1,9 +1,9 @@
 //! Makes the kernel write back the dirty pages of shared mappings.
 //!
-//! The server sees neither a mapping nor a store into it. But only a file that is open to read and write can have one.
-//! While there is such a file, a thread calls `syncfs` on the mount, which starts the writing. To wait for the pages, it
-//! opens and closes each of these files through the mount. Older kernels let that wait for the file's fsync, so nobody
-//! waits for this thread without a limit.
+//! The server sees neither a mapping nor a write to it. But only a file that is open for reading and writing can have
+//! such a mapping. While such a file exists, the flusher thread calls `syncfs` on the mount, which starts the
+//! writeback. To wait for the pages, the thread opens and closes each of these files through the mount. On older
+//! kernels that can block until an fsync of the file returns, so each wait for this thread has a timeout.
 
 use std::ffi::OsStr;
 use std::io;
@@ -31,43 +31,43 @@ pub(crate) struct Pages {
 
 #[derive(Default)]
 struct Rounds {
-    /// Whether the thread has a time at which it wakes.
+    /// Whether the timer of the thread runs.
     armed: bool,
-    asked: u64,
+    requested: u64,
     done: u64,
 }
 
 impl Pages {
-    /// Call it after a file was opened to read and write.
+    /// Starts the timer. Call this after a file was opened for reading and writing.
     pub(crate) fn arm(&self) {
         if !std::mem::replace(&mut lock(&self.rounds).armed, true) {
             self.changed.notify_all();
         }
     }
 
-    /// Returns when the pages that are dirty now have come, or after [`FLUSH_WAIT`].
+    /// Returns when the pages that are dirty now are written back, or after [`FLUSH_WAIT`].
     pub(crate) fn flush(&self) {
         let mut rounds = lock(&self.rounds);
-        rounds.asked += 1;
-        let round = rounds.asked;
+        rounds.requested += 1;
+        let round = rounds.requested;
         self.changed.notify_all();
         drop(self.changed.wait_timeout_while(rounds, FLUSH_WAIT, |rounds| rounds.done < round));
     }
 
-    /// Whether a request with this `pid` is one of the thread's.
-    pub(crate) fn is_own(&self, pid: u32) -> bool {
+    /// Whether a request with this `pid` comes from the flusher thread.
+    pub(crate) fn is_flusher(&self, pid: u32) -> bool {
         self.thread.load(Ordering::Relaxed) == pid
     }
 }
 
-/// The thread, before it has a server.
+/// The flusher thread, while it waits for `begin`.
 pub(crate) struct Flusher(mpsc::SyncSender<(Arc<Server>, PathBuf, Duration)>);
 
 impl Flusher {
-    /// Call it before `/dev/fuse` is opened.
+    /// Call this before `/dev/fuse` is opened.
     ///
-    /// The thread gets a table of descriptors of its own. If the process is killed while the thread waits for a worker, only
-    /// the closing of that device frees it. So it must not keep the device open itself.
+    /// The thread gets its own descriptor table. If the process is killed while the thread waits for a worker, the
+    /// thread stays blocked until `/dev/fuse` is closed. So the thread itself must not keep that device open.
     pub(crate) fn start() -> io::Result<Flusher> {
         let (begin, begun) = mpsc::sync_channel::<(Arc<Server>, PathBuf, Duration)>(1);
         let (report, reported) = mpsc::sync_channel(1);
@@ -76,8 +76,8 @@ impl Flusher {
             // SAFETY: This thread uses and closes only descriptors that it has opened, and hands none to another one. Of
             // the server it reads only names and numbers, and it never drops the server.
             let _ = report.send(unsafe { unshare_unsafe(UnshareFlags::FILES) });
-            if let Ok((server, root, every)) = begun.recv() {
-                run(&server, &root, every);
+            if let Ok((server, root, interval)) = begun.recv() {
+                run(&server, &root, interval);
             }
         })?;
         reported.recv().map_err(io::Error::other)??;
@@ -85,12 +85,12 @@ impl Flusher {
     }
 
     /// `root` leads to the mount.
-    pub(crate) fn begin(self, server: Arc<Server>, root: PathBuf, every: Duration) {
-        let _ = self.0.send((server, root, every));
+    pub(crate) fn begin(self, server: Arc<Server>, root: PathBuf, interval: Duration) {
+        let _ = self.0.send((server, root, interval));
     }
 }
 
-fn run(server: &Server, root: &Path, every: Duration) -> ! {
+fn run(server: &Server, root: &Path, interval: Duration) -> ! {
     let pages = &server.pages;
     pages.thread.store(gettid().as_raw_nonzero().get().unsigned_abs(), Ordering::Relaxed);
     let mut began = Instant::now();
@@ -98,23 +98,23 @@ fn run(server: &Server, root: &Path, every: Duration) -> ! {
         let mut rounds = lock(&pages.rounds);
         rounds.armed = server.opened.any_mappable();
         if !rounds.armed {
-            let idle = |rounds: &mut Rounds| !rounds.armed && rounds.asked == rounds.done;
+            let idle = |rounds: &mut Rounds| !rounds.armed && rounds.requested == rounds.done;
             rounds = pages.changed.wait_while(rounds, idle).expect("a panic ends the process");
             began = Instant::now();
         }
-        let sleep = every.saturating_sub(began.elapsed());
+        let sleep = interval.saturating_sub(began.elapsed());
         let (rounds, _) = (pages.changed)
-            .wait_timeout_while(rounds, sleep, |rounds| rounds.asked == rounds.done)
+            .wait_timeout_while(rounds, sleep, |rounds| rounds.requested == rounds.done)
             .expect("a panic ends the process");
-        let (asked, waits) = (rounds.asked, rounds.asked > rounds.done);
+        let (requested, waits) = (rounds.requested, rounds.requested > rounds.done);
         drop(rounds);
         began = Instant::now();
         if server.opened.any_mappable() {
-            // It fails when the connection has ended.
+            // This fails when the FUSE connection has ended.
             let _ = write_pages(server, root, waits);
         }
         if waits {
-            lock(&pages.rounds).done = asked;
+            lock(&pages.rounds).done = requested;
             pages.changed.notify_all();
         }
     }
@@ -144,8 +144,8 @@ fn open_and_close(root: &Folder, path: &Path, id: u64) -> io::Result<()> {
         return Err(io::ErrorKind::NotFound.into());
     }
     // `/proc/self` has the descriptors of the other threads.
-    let itself = format!("/proc/thread-self/fd/{}", pinned.as_fd().as_raw_fd());
-    rustix::fs::open(itself, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?;
+    let fd_path = format!("/proc/thread-self/fd/{}", pinned.as_fd().as_raw_fd());
+    rustix::fs::open(fd_path, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?;
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! The start and the end of a server's process.
+//! The startup and shutdown of the file server's process.
 
 use std::fs;
 use std::io::{self, Write};
@@ -28,9 +28,9 @@ use crate::{Settings, control, syncs, wire};
 
 /// The main function of a file server's process. The process must exit when it returns.
 ///
-/// It mounts, listens, and then writes one line on stdout: `ready N` or `failed TEXT`. `N` is the number of the
-/// connection, for [`open_abort`](crate::open_abort). It ends when stdin closes or the connection is aborted. Then it
-/// unmounts, and removes its socket.
+/// The server mounts, listens, and then writes one line on stdout: `ready N` or `failed TEXT`. `N` is the number of the
+/// FUSE connection, for [`open_abort`](crate::open_abort). When stdin closes or the connection is aborted, the server
+/// removes its socket and its mount, and returns.
 pub fn serve(settings: &Settings) -> ExitCode {
     let running = match Running::start(settings) {
         Ok(running) => running,
@@ -71,12 +71,12 @@ impl Running {
         }
         prepare_process();
         let flusher = Flusher::start().map_err(could_not("start a server for", state))?;
-        lock_place(socket).map_err(could_not("mount over", state))?;
-        mount::check_place(state).map_err(could_not("mount over", state))?;
+        lock_mount_point(socket).map_err(could_not("mount over", state))?;
+        mount::check_mount_point(state).map_err(could_not("mount over", state))?;
         let backing = Folder::open_real(state).map_err(could_not("open", state))?;
         let writer = Writer::new(log).map_err(could_not("begin a log in", log))?;
-        let every = Duration::from_millis(settings.every_ms.max(EVERY_MS_MIN).into());
-        let server = Journal::new(writer, every / 4)
+        let interval = Duration::from_millis(settings.every_ms.max(EVERY_MS_MIN).into());
+        let server = Journal::new(writer, interval / 4)
             .and_then(|journal| Server::new(backing, journal, settings.waits))
             .map_err(could_not("open", state))?;
         let (mounted, device) =
@@ -84,7 +84,7 @@ impl Running {
         let listener = Listener::new(socket).map_err(could_not("listen at", socket))?;
         let server = Arc::new(server);
         let ended = spawn_threads(&server, device).map_err(could_not("serve", state))?;
-        flusher.begin(server.clone(), mounted.root.proc_path(), every);
+        flusher.begin(server.clone(), mounted.root.proc_path(), interval);
         Ok(Running { listener, mounted, server, ended })
     }
 
@@ -110,10 +110,11 @@ impl Running {
     }
 }
 
-/// Locks `SOCKET.lock` until the process ends. Without it, two servers that start together would both find the place free.
+/// Locks `SOCKET.lock` until the process exits. Without the lock, two servers that start together would both find the
+/// mount point free.
 ///
-/// Call it after [`Flusher::start`], whose thread would keep the lock of a killed server.
-fn lock_place(socket: &Path) -> io::Result<()> {
+/// Call this after [`Flusher::start`]. Otherwise the flusher thread would keep the lock of a killed server.
+fn lock_mount_point(socket: &Path) -> io::Result<()> {
     if let Some(folder) = socket.parent() {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     }
@@ -129,13 +130,13 @@ fn lock_place(socket: &Path) -> io::Result<()> {
             error => return Err(error.into()),
         }
     }
-    // The workers outlive each value that could own it.
+    // Leak the file: the workers outlive every value that could own the lock.
     std::mem::forget(file);
     Ok(())
 }
 
 fn prepare_process() {
-    // Without one of its threads, the server would let the service wait forever.
+    // Abort on a panic. If only one thread died, the service could block forever.
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
@@ -171,7 +172,7 @@ fn spawn_threads(server: &Arc<Server>, device: OwnedFd) -> io::Result<Arc<Waker>
     Ok(ended)
 }
 
-/// Dropping it removes the socket.
+/// The listening socket. Its file is removed on drop.
 struct Listener {
     fd: OwnedFd,
     path: PathBuf,
@@ -181,11 +182,11 @@ struct Listener {
 impl Listener {
     fn new(path: &Path) -> io::Result<Listener> {
         let fd = wire::new_socket(SocketFlags::NONBLOCK)?;
-        // A server that was killed has left it.
+        // A server that was killed leaves its socket file.
         let _ = fs::remove_file(path);
         umask(Mode::from_raw_mode(0o177));
         let bound = wire::with_address(path, |address| rustix::net::bind(&fd, address));
-        // From here on, the umask of each caller counts.
+        // From here on, only the umask in each request applies.
         umask(Mode::empty());
         bound?;
         let listener = Listener { fd, path: path.into(), inode: fs::symlink_metadata(path)?.ino() };
@@ -209,6 +210,6 @@ const DESCRIPTORS: u64 = 1 << 20;
 const BACKLOG: i32 = 16;
 const EVERY_MS_MIN: u32 = 4;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// How long a server that is ending may keep the next one waiting.
+/// How long a new server waits for the previous server to exit.
 const LOCK_WAIT: Duration = Duration::from_secs(3);
 const LOCK_PAUSE: Duration = Duration::from_millis(10);

@@ -1,4 +1,4 @@
-//! What all threads share, and the hold.
+//! The state that all threads share, and the hold: a pause of all changes, which a capture requests.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,21 +22,21 @@ pub(crate) struct Server {
     pub(crate) pages: Pages,
     pub(crate) syncs: Syncs,
     pub(crate) connections: AtomicUsize,
-    /// It is taken before any other lock.
+    /// Take this lock before any other lock.
     ordered: Mutex<Ordered>,
     released: Condvar,
 }
 
 pub(crate) struct Ordered {
     pub(crate) tree: Tree,
-    /// How many connections hold.
+    /// How many connections have requested a hold.
     holds: usize,
-    /// The changes that came under the hold. They wait here, so that their workers are free for reads.
-    held: VecDeque<Held>,
-    held_bytes: usize,
+    /// The changes that arrived during the hold. They are queued, so that the workers are free for reads.
+    queued: VecDeque<QueuedChange>,
+    queued_bytes: usize,
 }
 
-type Held = Box<dyn FnOnce(&mut Tree) + Send>;
+type QueuedChange = Box<dyn FnOnce(&mut Tree) + Send>;
 
 impl Server {
     pub(crate) fn new(backing: Folder, journal: Journal, waits: bool) -> io::Result<Server> {
@@ -51,7 +51,7 @@ impl Server {
             pages: Pages::default(),
             syncs,
             connections: AtomicUsize::new(0),
-            ordered: Mutex::new(Ordered { tree, holds: 0, held: VecDeque::new(), held_bytes: 0 }),
+            ordered: Mutex::new(Ordered { tree, holds: 0, queued: VecDeque::new(), queued_bytes: 0 }),
             released: Condvar::new(),
         })
     }
@@ -61,19 +61,20 @@ impl Server {
         act(&mut lock(&self.ordered).tree)
     }
 
-    /// Makes a change now, or after the hold. `bytes` is its content, which is copied only if it must wait.
+    /// Applies a change now, or after the hold. `bytes` is the content of the change, and is copied only if the change
+    /// is queued.
     pub(crate) fn change<T>(
         &self,
         bytes: &[u8],
         act: impl FnOnce(&mut Tree, &[u8]) -> T + Send + 'static,
         reply: impl FnOnce(T) + Send + 'static,
     ) {
-        let cost = bytes.len() + HELD_CHANGE_BYTES;
+        let cost = bytes.len() + QUEUED_CHANGE_BYTES;
         let mut ordered = self.wait_for_capacity(cost);
         if ordered.holds > 0 {
             let bytes = bytes.to_vec();
-            ordered.held_bytes += cost;
-            ordered.held.push_back(Box::new(move |tree| reply(tree.change(|it| act(it, &bytes)))));
+            ordered.queued_bytes += cost;
+            ordered.queued.push_back(Box::new(move |tree| reply(tree.change(|it| act(it, &bytes)))));
             return;
         }
         let result = ordered.tree.change(|tree| act(tree, bytes));
@@ -83,11 +84,11 @@ impl Server {
     }
 
     fn wait_for_capacity(&self, cost: usize) -> MutexGuard<'_, Ordered> {
-        let full = |it: &mut Ordered| it.holds > 0 && it.held_bytes + cost > HELD_BYTES_MAX;
+        let full = |it: &mut Ordered| it.holds > 0 && it.queued_bytes + cost > QUEUED_BYTES_MAX;
         self.released.wait_while(lock(&self.ordered), full).expect("a panic ends the process")
     }
 
-    /// When it returns, no change is in progress. Each call needs one of [`Server::release`].
+    /// Pauses all changes. After the call, no change is in progress. Each call needs one call of [`Server::release`].
     pub(crate) fn hold(&self) {
         lock(&self.ordered).holds += 1;
     }
@@ -96,10 +97,10 @@ impl Server {
         let mut ordered = lock(&self.ordered);
         ordered.holds -= 1;
         if ordered.holds == 0 {
-            for change in std::mem::take(&mut ordered.held) {
+            for change in std::mem::take(&mut ordered.queued) {
                 change(&mut ordered.tree);
             }
-            ordered.held_bytes = 0;
+            ordered.queued_bytes = 0;
             self.released.notify_all();
         }
     }
@@ -118,8 +119,8 @@ impl Server {
     }
 }
 
-/// With more than this waiting under a hold, further changes keep their workers.
-const HELD_BYTES_MAX: usize = 16 << 20;
-/// What a waiting change costs beside its content: two names and a reply.
-const HELD_CHANGE_BYTES: usize = 1024;
+/// The limit of the queue during a hold. Further changes block their workers.
+const QUEUED_BYTES_MAX: usize = 16 << 20;
+/// The memory of a queued change without its content: two names and a reply.
+const QUEUED_CHANGE_BYTES: usize = 1024;
 const FINISH_WAIT: Duration = Duration::from_millis(200);

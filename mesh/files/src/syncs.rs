@@ -1,7 +1,7 @@
-//! Fsyncs. Each one returns when the own disk has synced and the agent has answered, in either order.
+//! An fsync returns when the local disk has synced and the agent has acknowledged ("answered") it, in either order.
 //!
-//! The worker that got the request syncs, so a commit passes through no other thread but the follower's. No thread waits
-//! for an answer.
+//! The worker that got the request does the sync, so the only other thread in a commit is that of the agent's
+//! connection. No thread blocks for an acknowledgement.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::OwnedFd;
@@ -15,18 +15,19 @@ use crate::journal::Tickets;
 use crate::lock;
 use crate::server::Server;
 
-/// The kernel sends one fsync at a time for each open file or folder. That limits both lists.
+/// The pending fsyncs. Both lists are bounded, because the kernel sends one fsync at a time for each open file or
+/// folder.
 pub(crate) struct Syncs {
     waits: bool,
     tickets: Arc<Tickets>,
     disk: Mutex<Disk>,
-    /// By ticket: synced, but without an answer.
+    /// The fsyncs that are done locally but not acknowledged, by sequence number (`ticket`).
     unanswered: Mutex<BTreeMap<u64, ReplyEmpty>>,
 }
 
 #[derive(Default)]
 struct Disk {
-    /// How many workers sync. They empty `queue` before they take other requests.
+    /// How many workers are syncing. These workers empty `queue` before they take other requests.
     busy: usize,
     queue: VecDeque<Fsync>,
 }
@@ -46,7 +47,7 @@ pub(crate) fn fsync(
     only_data: bool,
     reply: ReplyEmpty,
 ) {
-    // The follower is notified of it first, so that the other boards sync while this one does.
+    // Notify the agent first, so that the other boards sync in parallel with this board.
     let ticket = server.with_tree(|tree| tree.journal.ticket());
     let syncs = &server.syncs;
     let mut disk = lock(&syncs.disk);
@@ -63,7 +64,7 @@ pub(crate) fn fsync(
             // The backing file may have lost writes that are in the log.
             server.with_tree(|tree| tree.change(|tree| tree.journal.abandon()));
         }
-        match server.opened.note_sync(id, result) {
+        match server.opened.record_sync(id, result) {
             Ok(()) => syncs.synced(ticket, reply),
             Err(error) => reply.error(errno(error)),
         }
@@ -78,7 +79,7 @@ impl Syncs {
     }
 
     pub(crate) fn answer(&self, ticket: u64) {
-        // Nobody can have confirmed an fsync that is still to come.
+        // An acknowledgement must not cover future fsyncs.
         let ticket = ticket.min(self.tickets.issued.load(Ordering::SeqCst));
         let mut unanswered = lock(&self.unanswered);
         self.tickets.answered.fetch_max(ticket, Ordering::SeqCst);
@@ -88,7 +89,7 @@ impl Syncs {
         answered.into_values().for_each(ReplyEmpty::ok);
     }
 
-    /// Replies as soon as the agent has answered this ticket.
+    /// Replies as soon as the agent has acknowledged the fsync with this sequence number.
     pub(crate) fn synced(&self, ticket: u64, reply: ReplyEmpty) {
         let mut unanswered = lock(&self.unanswered);
         if self.waits && ticket > self.tickets.answered.load(Ordering::SeqCst) {

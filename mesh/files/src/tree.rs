@@ -1,7 +1,7 @@
 //! The backing folder: finds its inodes, changes them, and logs each change.
 //!
-//! The server is root, and the service may be hostile. So each call here takes a descriptor, with at most one name that is not
-//! followed. The kernel has checked the caller's permissions before a request comes.
+//! The server is root, and the service may be hostile. So each system call here takes a descriptor and at most one path
+//! component, and follows no symlink. The kernel checks the caller's permissions before it sends a request.
 
 mod attributes;
 mod caller;
@@ -30,29 +30,29 @@ use crate::opened::{Listings, Opened};
 
 pub(crate) struct Tree {
     pub(crate) journal: Journal,
-    pub(crate) numbers: Numbers,
+    pub(crate) inode_map: InodeMap,
     nodes: Nodes,
     opened: Arc<Opened>,
     listings: Arc<Listings>,
     root: Arc<OwnedFd>,
     device: u64,
-    /// Folders that were used lately.
+    /// A cache of recently used folders.
     folders: HashMap<u64, Arc<OwnedFd>>,
     /// Nodes that have lost their last known name, until the kernel forgets them. Until then, their numbers are not reused.
     orphans: HashMap<u64, Arc<OwnedFd>>,
-    /// Orphans that have no name in the whole folder.
+    /// Orphans that have no hard link anywhere in the backing folder.
     nameless: HashSet<u64>,
-    /// What a write overwrites.
+    /// A reused buffer for the bytes that a write overwrites.
     old: Vec<u8>,
 }
 
 /// Turns the number of a backing inode into the id of its node, and back.
 #[derive(Clone, Copy)]
-pub(crate) struct Numbers {
+pub(crate) struct InodeMap {
     root: u64,
 }
 
-impl Numbers {
+impl InodeMap {
     pub(crate) fn swap(self, number: u64) -> u64 {
         match number {
             ROOT => self.root,
@@ -73,7 +73,7 @@ impl Tree {
         let status = Status::of(&root)?;
         Ok(Tree {
             journal,
-            numbers: Numbers { root: status.inode },
+            inode_map: InodeMap { root: status.inode },
             nodes: Nodes::new(),
             opened,
             listings,
@@ -86,71 +86,72 @@ impl Tree {
         })
     }
 
-    /// Each call that may append to the log runs in this.
+    /// Wraps each operation that may append to the log.
     pub(crate) fn change<T>(&mut self, act: impl FnOnce(&mut Tree) -> T) -> T {
         let result = act(self);
-        self.journal.settle();
+        self.journal.report_if_flushed();
         result
     }
 
     /// The kernel must later forget each node that this returns.
     pub(crate) fn lookup(&mut self, name: Name) -> Result<(u64, Status)> {
         let status = self.status_at(&name)?;
-        let id = self.numbers.swap(status.inode);
+        let id = self.inode_map.swap(status.inode);
         // The inodes of another file system or subvolume may have the same numbers.
-        if id == ROOT || status.sort() == NodeKind::Folder && status.device != self.device {
+        if id == ROOT || status.kind() == NodeKind::Folder && status.device != self.device {
             return Err(Errno::XDEV);
         }
-        self.add_name(id, status.sort(), name, 1);
+        self.add_name(id, status.kind(), name, 1);
         Ok((id, status))
     }
 
     /// Returns descriptors that the caller closes without the lock: that frees the blocks of removed files.
     pub(crate) fn forget(&mut self, id: u64, lookups: u64) -> Vec<Arc<OwnedFd>> {
-        let gone = self.nodes.forget(id, lookups);
-        self.drop_nodes(&gone)
+        let freed = self.nodes.forget(id, lookups);
+        self.drop_nodes(&freed)
     }
 
     pub(crate) fn status(&mut self, id: u64) -> Result<Status> {
-        Status::of(&*self.reach(id)?)
+        Status::of(&*self.node_fd(id)?)
     }
 
     pub(crate) fn read_link(&mut self, id: u64) -> Result<Vec<u8>> {
-        Ok(rustix::fs::readlinkat(self.reach(id)?, c"", [])?.into_bytes())
+        Ok(rustix::fs::readlinkat(self.node_fd(id)?, c"", [])?.into_bytes())
     }
 
     /// A new descriptor, for a listing.
     pub(crate) fn open_folder(&mut self, id: u64) -> Result<OwnedFd> {
         self.check_descriptors()?;
-        open_folder(&*self.reach(id)?, b".")
+        open_folder(&*self.node_fd(id)?, b".")
     }
 
-    /// Call it before a descriptor is kept for the service. Its own limit does not count mappings or other processes.
+    /// Call this before a descriptor is kept for the service. The service's own limit does not count mappings or other
+    /// processes.
     fn check_descriptors(&self) -> Result<()> {
         let kept = self.opened.count() + self.listings.count() + self.orphans.len();
         let allowed = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        if kept as u64 + OWN_DESCRIPTORS < allowed { Ok(()) } else { Err(Errno::NFILE) }
+        if kept as u64 + RESERVED_DESCRIPTORS < allowed { Ok(()) } else { Err(Errno::NFILE) }
     }
 
-    /// It uses no descriptor, so the thread with a table of its own may call it.
+    /// Uses no descriptor, so the flusher thread, which has its own descriptor table, may call this.
     pub(crate) fn known_path(&self, id: u64) -> Option<Vec<u8>> {
         self.nodes.path(id)
     }
 
-    fn add_name(&mut self, id: u64, sort: NodeKind, name: Name, uses: u64) {
-        self.nodes.add_name(id, sort, name, uses);
+    fn add_name(&mut self, id: u64, kind: NodeKind, name: Name, uses: u64) {
+        self.nodes.add_name(id, kind, name, uses);
         self.orphans.remove(&id);
         self.nameless.remove(&id);
     }
 
     fn remove_name(&mut self, id: u64, name: &Name) {
-        let gone = self.nodes.remove_name(id, name);
-        self.drop_nodes(&gone);
+        let freed = self.nodes.remove_name(id, name);
+        self.drop_nodes(&freed);
     }
 
-    fn drop_nodes(&mut self, gone: &[u64]) -> Vec<Arc<OwnedFd>> {
+    fn drop_nodes(&mut self, freed: &[u64]) -> Vec<Arc<OwnedFd>> {
         let mut fds = Vec::new();
-        for id in gone {
+        for id in freed {
             self.nameless.remove(id);
             fds.extend(self.folders.remove(id).into_iter().chain(self.orphans.remove(id)));
         }
@@ -161,12 +162,12 @@ impl Tree {
         if matches!(&*name.text, b"" | b"." | b"..") || name.text.contains(&b'/') {
             return Err(Errno::INVAL);
         }
-        let parent = self.reach(name.parent)?;
+        let parent = self.node_fd(name.parent)?;
         rustix::fs::statat(&parent, &*name.text, AtFlags::SYMLINK_NOFOLLOW).map(Status::from)
     }
 
-    /// A descriptor of a node. It may be one with `O_PATH`.
-    fn reach(&mut self, id: u64) -> Result<Arc<OwnedFd>> {
+    /// Returns a descriptor of a node, possibly with `O_PATH`.
+    fn node_fd(&mut self, id: u64) -> Result<Arc<OwnedFd>> {
         let mut missing = Vec::new();
         let mut at = id;
         let mut fd = loop {
@@ -179,7 +180,7 @@ impl Tree {
         };
         for id in missing.into_iter().rev() {
             let name = &*self.nodes.name(id).ok_or(Errno::STALE)?.text;
-            if self.nodes.sort(id) != Some(NodeKind::Folder) {
+            if self.nodes.kind(id) != Some(NodeKind::Folder) {
                 let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                 fd = Arc::new(rustix::fs::openat(&fd, name, flags, Mode::empty())?);
                 continue;
@@ -197,14 +198,14 @@ impl Tree {
         if id == ROOT {
             return Some(self.root.clone());
         }
-        let held = self.folders.get(&id).or_else(|| self.orphans.get(&id));
-        held.cloned().or_else(|| self.opened.file(id).ok())
+        let cached = self.folders.get(&id).or_else(|| self.orphans.get(&id));
+        cached.cloned().or_else(|| self.opened.file(id).ok())
     }
 
-    /// The path under which a change of this node is logged. None: it gets no record, and if it needs one, the log is broken
-    /// now.
+    /// The path under which a change of this node is logged. None: the change gets no record. If the change needs a
+    /// record, the log is then marked as broken.
     fn logged_path(&mut self, id: u64) -> Option<Vec<u8>> {
-        if self.journal.is_broken() || self.nodes.sort(id) == Some(NodeKind::Special) {
+        if self.journal.is_broken() || self.nodes.kind(id) == Some(NodeKind::Special) {
             return None;
         }
         if id != ROOT && self.nodes.name(id).is_none() {
@@ -215,7 +216,7 @@ impl Tree {
             }
         }
         let mut path = self.nodes.path(id);
-        // The log drops a change under such a name, but a state may have the file under another one.
+        // The log ignores changes in `lost+found`, but a state may have a hard link to the file elsewhere.
         if path.as_deref().is_some_and(is_lost_and_found) && !self.has_one_name(id) {
             path = self.nodes.other_paths(id).find(|path| !is_lost_and_found(path));
         }
@@ -223,7 +224,7 @@ impl Tree {
     }
 
     fn has_one_name(&mut self, id: u64) -> bool {
-        self.status(id).is_ok_and(|status| status.links == 1 || status.sort() == NodeKind::Folder)
+        self.status(id).is_ok_and(|status| status.links == 1 || status.kind() == NodeKind::Folder)
     }
 
     /// As [`Tree::logged_path`], for a name.
@@ -256,7 +257,8 @@ impl Tree {
         }
     }
 
-    /// For a step after which the backing folder has changed already: if it fails, the log cannot be exact.
+    /// Marks the log as broken on an error. Use this when the backing folder has changed already, so that the log
+    /// cannot be exact.
     fn or_abandon<T>(&mut self, result: Result<T>) -> Result<T> {
         result.inspect_err(|_| self.journal.abandon())
     }
@@ -267,12 +269,13 @@ fn open_folder(parent: &OwnedFd, name: &[u8]) -> Result<OwnedFd> {
     rustix::fs::openat(parent, name, flags | OFlags::NOATIME, Mode::empty())
 }
 
-/// Leads to this exact inode, and no further if it is a link.
+/// A path to this exact inode. If the inode is a symlink, the path does not follow it.
 fn proc_path(fd: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", fd.as_raw_fd())
 }
 
-/// Many calls refuse a descriptor with `O_PATH`. Their forms with a path are slower.
+/// Retries a call with a path, because many calls refuse a descriptor with `O_PATH`. The variants with a path are
+/// slower.
 fn or_by_path<T>(
     direct: Result<T>,
     fd: &OwnedFd,
@@ -285,6 +288,6 @@ fn or_by_path<T>(
 }
 
 const FOLDERS_MAX: usize = 256;
-/// What the service cannot use up: for the cache of folders, the log, the connections and the requests in progress.
-const OWN_DESCRIPTORS: u64 = FOLDERS_MAX as u64 + 128;
+/// The descriptors that are reserved for the folder cache, the log, the connections and the requests in progress.
+const RESERVED_DESCRIPTORS: u64 = FOLDERS_MAX as u64 + 128;
 const DEPTH_MAX: usize = 1 << 16;

@@ -2,15 +2,15 @@
 
 use std::ops::Range;
 
-/// The ranges in which `new` differs from `old`, in order. Behind its end, `old` counts as zeros.
+/// The ranges in which `new` differs from `old`, in order. A shorter `old` is padded with zeros.
 pub(crate) fn differences(old: &[u8], new: &[u8]) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
     let old_at = |at: usize| old.get(at).copied().unwrap_or(0);
     for (index, block) in new.chunks(BLOCK_BYTES).enumerate() {
         let (start, end) = (index * BLOCK_BYTES, index * BLOCK_BYTES + block.len());
         let before = old.get(start..end.min(old.len())).unwrap_or_default();
-        let (over, behind) = block.split_at(before.len());
-        if over == before && behind == &[0; BLOCK_BYTES][..behind.len()] {
+        let (overlap, appended) = block.split_at(before.len());
+        if overlap == before && appended == &[0; BLOCK_BYTES][..appended.len()] {
             continue;
         }
         match ranges.last_mut() {
@@ -29,7 +29,7 @@ pub(crate) fn differences(old: &[u8], new: &[u8]) -> Vec<Range<usize>> {
     ranges
 }
 
-/// An equal block of this size separates two ranges. A further record costs less than that.
+/// An unchanged block of this size separates two ranges. One more log record is smaller than the block.
 const BLOCK_BYTES: usize = 256;
 
 #[cfg(test)]

@@ -23,32 +23,32 @@ use rustix::net::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What a server is asked.
+/// A request to a file server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Request {
-    /// Makes this connection the follower. The server closes that of the follower before.
+    /// Makes this connection the follower. The server closes the connection of the previous follower.
     Follow,
-    /// Lets the fsyncs up to this one return. It has no reply, and no effect on fsyncs that come later.
+    /// Acknowledges the fsyncs up to `ticket`, so that they return. Has no reply, and no effect on later fsyncs.
     Answer {
         /// From [`Progress::ticket`].
         ticket: u64,
     },
     /// Asks for a descriptor of the backing folder.
     Backing,
-    /// Has the kernel write the dirty pages of mappings, waits a second for them at most, and flushes the log.
+    /// Makes the kernel write back the dirty pages of mappings, waits at most one second for them, and flushes the log.
     Flush,
-    /// Lets changes wait until [`Request::Release`], or until this connection ends.
+    /// Pauses all changes until [`Request::Release`], or until this connection closes.
     Hold,
-    /// Ends the open segment, and opens that of this state. The same connection must hold.
+    /// Closes the current log segment, and opens the segment of this state. The same connection must have sent `Hold`.
     Cut(CkptId),
     /// Ends the hold of this connection, if it has one.
     Release,
 }
 
 impl Request {
-    /// Its packet.
+    /// Encodes the request as a packet.
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
     }
@@ -57,18 +57,18 @@ impl Request {
 /// The progress of a server. Each report is complete, so only the newest matters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Progress {
-    /// The log is in its files up to here. None: the log is broken.
+    /// The log is flushed to its files up to this position. None: the log is broken.
     pub end: Option<Position>,
-    /// The newest fsync, counted from 1. All changes before it lie before `end`.
+    /// The sequence number of the newest fsync, from 1. All changes before that fsync are logged before `end`.
     pub ticket: u64,
-    /// The newest fsync that has its answer.
+    /// The sequence number of the newest acknowledged fsync.
     pub answered: u64,
     /// Grows with each change, logged or not.
     pub changes: u64,
 }
 
 impl Progress {
-    /// Reads a packet that the follower has received. An empty one is the end of the connection: `UnexpectedEof`.
+    /// Decodes a packet that the follower has received. An empty packet means a closed connection: `UnexpectedEof`.
     pub fn decode(packet: &[u8]) -> io::Result<Progress> {
         if packet.is_empty() {
             return Err(io::Error::new(
@@ -85,7 +85,7 @@ impl Progress {
     }
 }
 
-/// Each packet of a server.
+/// A packet from the server.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Reply {
@@ -93,7 +93,7 @@ pub(crate) enum Reply {
     Refused { refused: String },
 }
 
-/// Connects as the follower. The result does not block, and the first [`Progress`] comes at once.
+/// Connects as the follower. The socket is non-blocking, and the first [`Progress`] comes at once.
 pub fn follow(socket: impl AsRef<Path>) -> io::Result<OwnedFd> {
     let fd = connect(socket.as_ref(), SocketFlags::NONBLOCK)?;
     rustix::net::send(&fd, &Request::Follow.encode(), SendFlags::NOSIGNAL)?;
@@ -119,7 +119,7 @@ impl Control {
         Folder::open(format!("/proc/thread-self/fd/{}", fd.as_raw_fd()))
     }
 
-    /// See [`Request::Flush`]. Call it before a hold, since the pages are changes.
+    /// See [`Request::Flush`]. Call this before a hold, because a hold also pauses the writeback.
     pub fn flush(&self) -> io::Result<Progress> {
         Ok(self.ask(Request::Flush)?.0)
     }
@@ -142,13 +142,13 @@ impl Control {
     fn ask(&self, request: Request) -> io::Result<(Progress, Option<OwnedFd>)> {
         let mut packet = [0; PACKET_BYTES_MAX];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut beside = RecvAncillaryBuffer::new(&mut space);
+        let mut ancillary = RecvAncillaryBuffer::new(&mut space);
         let received =
             retry_on_intr(|| rustix::net::send(&self.0, &request.encode(), SendFlags::NOSIGNAL))
                 .and_then(|_| {
                     retry_on_intr(|| {
                         let into = &mut [IoSliceMut::new(&mut packet)];
-                        rustix::net::recvmsg(&self.0, into, &mut beside, RecvFlags::CMSG_CLOEXEC)
+                        rustix::net::recvmsg(&self.0, into, &mut ancillary, RecvFlags::CMSG_CLOEXEC)
                     })
                 });
         let received = received.map_err(|error| {
@@ -161,7 +161,7 @@ impl Control {
                 error => error.into(),
             }
         })?;
-        let fd = beside.drain().find_map(|message| match message {
+        let fd = ancillary.drain().find_map(|message| match message {
             RecvAncillaryMessage::ScmRights(mut fds) => fds.next(),
             _ => None,
         });
@@ -200,7 +200,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("packets hold only numbers and text")
 }
 
-/// No packet is longer.
+/// The maximum size of a packet.
 pub const PACKET_BYTES_MAX: usize = 1024;
 /// How long a [`Control`] waits for a reply. A hold waits for the change in progress, and so for the disk.
 pub const TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,24 +9,24 @@ use std::path::Path;
 use std::thread;
 
 use super::stream::{Step, steps};
-use super::{BtrfsError, ioctl, name, subvolume};
+use super::{BtrfsError, ioctl, io_err, subvolume};
 use crate::path::RelPath;
 
-/// The bytes of a file of any size.
-const WHOLE: Range<u64> = 0..u64::MAX;
+/// The byte range that covers a file of any size.
+const ENTIRE_FILE: Range<u64> = 0..u64::MAX;
 
 /// How a snapshot differs from an older one of the same subvolume.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Changes {
-    /// Entries of the new snapshot that were created, moved or changed, and their names in the old one; `None` if
-    /// they are new. A folder that moved stands for everything in it, at the old place and at the new one. Changes
-    /// of a file with several names are listed under at least one of them.
+    /// The entries of the new snapshot that were created, moved or changed, each with its old name; `None` for a new
+    /// entry. A moved folder implies the move of its content. A change of a file with hard links is listed under at
+    /// least one name.
     pub entries: BTreeMap<RelPath, Option<RelPath>>,
-    /// Names of the old snapshot that do not exist in the new one. A folder stands for everything in it.
+    /// The removed names. A removed folder implies the removal of its content.
     pub gone: BTreeSet<RelPath>,
-    /// The bytes of files that may differ, by inode number: ascending, without overlap, and perhaps beyond the
-    /// end of the file. A file has the same number in both snapshots, under all its names. The whole of a new file
-    /// is listed. A file whose size has changed has changed from the smaller size on.
+    /// The byte ranges that may differ, by inode number: ascending, without overlap, and perhaps beyond the end of the
+    /// file. A file has the same inode number in both snapshots. A new file is listed completely. A resized file is
+    /// listed from the smaller size on.
     pub written: BTreeMap<u64, Vec<Range<u64>>>,
 }
 
@@ -37,35 +37,35 @@ impl Changes {
     }
 }
 
-/// How the snapshot `new` differs from `old`, an older snapshot of the same subvolume, or of one that was copied
-/// from it. Takes as long as there are changes, whatever the size of the snapshots.
+/// How the snapshot `new` differs from `old`. Both are snapshots of the same subvolume, or of a subvolume and its copy.
+/// The time depends on the number of changes, not on the size of the snapshots.
 ///
 /// # Errors
-/// They are not read-only snapshots on the same btrfs.
+/// `old` and `new` are not read-only snapshots on the same btrfs.
 pub fn changes(old: &Path, new: &Path) -> Result<Changes, BtrfsError> {
     let old_id = subvolume::info(old)?.id;
-    let snapshot = File::open(new).map_err(name("open", new))?;
-    let (reader, writer) = io::pipe().map_err(name("compare", new))?;
-    let mut found = Replay::default();
+    let snapshot = File::open(new).map_err(io_err("open", new))?;
+    let (reader, writer) = io::pipe().map_err(io_err("compare", new))?;
+    let mut replay = Replay::default();
     thread::scope(|scope| {
         // The kernel waits when the pipe is full, and closing the writer ends the stream.
         let sent = scope.spawn(move || ioctl::send_changes(&snapshot, old_id, writer));
         let mut reader = BufReader::with_capacity(64 << 10, reader);
-        let read = steps(&mut reader, |step| found.take(step));
-        // After an error, the kernel must not wait for a reader.
+        let read = steps(&mut reader, |step| replay.take(step));
+        // Drain the pipe, so that the kernel does not block after a parse error.
         _ = io::copy(&mut reader, &mut io::sink());
         let sent = sent.join().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()));
-        sent.map_err(name("compare with the snapshot before", new))?;
+        sent.map_err(io_err("compare with the snapshot before", new))?;
         read
     })?;
-    found.finish(old, new)
+    replay.finish(old, new)
 }
 
-/// Paths as they are in the middle of a stream. While folders change places, the kernel gives some of them other
-/// names for a moment.
+/// Tracks the paths while the stream is replayed. The kernel gives some folders temporary names while it reorders
+/// folders.
 #[derive(Default)]
 struct Replay {
-    /// What was touched, by the present name.
+    /// The changed entries, by their current names.
     entries: BTreeMap<Vec<u8>, Touched>,
     /// Old names that were removed.
     removed: BTreeSet<Vec<u8>>,
@@ -74,7 +74,7 @@ struct Replay {
 #[derive(Clone, Default)]
 struct Touched {
     /// The name in the old snapshot.
-    was: Option<Vec<u8>>,
+    old_path: Option<Vec<u8>>,
     written: Vec<Range<u64>>,
 }
 
@@ -82,19 +82,19 @@ impl Replay {
     fn take(&mut self, step: Step) {
         match step {
             Step::Create { path } => {
-                let written = vec![WHOLE];
+                let written = vec![ENTIRE_FILE];
                 self.entries.insert(path, Touched { written, ..Touched::default() });
             }
             // The kernel also moves files this way: a new name, then the old one is removed.
             Step::Link { path, of } => {
-                let was = self.touch(of).was.clone();
-                self.entries.insert(path, Touched { was, ..Touched::default() });
+                let old_path = self.touch(of).old_path.clone();
+                self.entries.insert(path, Touched { old_path, ..Touched::default() });
             }
             Step::Rename { from, to } => self.rename(from, to),
             Step::Remove { path } => {
-                let was = self.touch(path.clone()).was.take();
+                let old_path = self.touch(path.clone()).old_path.take();
                 self.entries.remove(&path);
-                self.removed.extend(was);
+                self.removed.extend(old_path);
             }
             // The root always exists.
             Step::Touch { path } if path.is_empty() => {}
@@ -108,16 +108,16 @@ impl Replay {
     }
 
     fn touch(&mut self, path: Vec<u8>) -> &mut Touched {
-        let was = if self.entries.contains_key(&path) { None } else { self.old_name(&path) };
-        self.entries.entry(path).or_insert(Touched { was, ..Touched::default() })
+        let old_path = if self.entries.contains_key(&path) { None } else { self.old_name(&path) };
+        self.entries.entry(path).or_insert(Touched { old_path, ..Touched::default() })
     }
 
-    /// The old name of an entry that was not touched itself. The nearest touched folder above it knows.
+    /// The old name of an unchanged entry, derived from its nearest changed ancestor.
     fn old_name(&self, path: &[u8]) -> Option<Vec<u8>> {
         let slashes = path.iter().enumerate().rev().filter(|(_, byte)| **byte == b'/');
         for (at, _) in slashes {
             if let Some(folder) = self.entries.get(&path[..at]) {
-                return folder.was.as_ref().map(|was| [was, &path[at..]].concat());
+                return folder.old_path.as_ref().map(|old_path| [old_path, &path[at..]].concat());
             }
         }
         Some(path.to_vec())
@@ -147,24 +147,24 @@ impl Replay {
         }
         for (path, mut touched) in self.entries {
             let path = checked(path)?;
-            let was = touched.was.map(checked).transpose()?;
+            let old_path = touched.old_path.map(checked).transpose()?;
             let status_of =
-                |place: &Path| fs::symlink_metadata(place).map_err(name("look at", place));
+                |file: &Path| fs::symlink_metadata(file).map_err(io_err("look at", file));
             let after = status_of(&path.under(new))?;
             if after.is_file() {
-                // The kernel does not always say that a file has got another size.
-                if let Some(was) = &was {
-                    let (before, after) = (status_of(&was.under(old))?.len(), after.len());
+                // The kernel does not always report a change of size.
+                if let Some(old_path) = &old_path {
+                    let (before, after) = (status_of(&old_path.under(old))?.len(), after.len());
                     touched.written.extend((before != after).then(|| before.min(after)..u64::MAX));
                 }
                 if !touched.written.is_empty() {
                     changes.written.entry(after.ino()).or_default().extend(touched.written);
                 }
             }
-            changes.gone.extend(was.clone().filter(|was| *was != path));
-            changes.entries.insert(path, was);
+            changes.gone.extend(old_path.clone().filter(|old_path| *old_path != path));
+            changes.entries.insert(path, old_path);
         }
-        // Another entry may have the name now, also one that came along in a moved folder.
+        // Another entry may have the name now, for example an entry of a moved folder.
         changes.gone.retain(|path| fs::symlink_metadata(path.under(new)).is_err());
         changes.written.values_mut().for_each(join);
         Ok(changes)

@@ -1,12 +1,12 @@
 //! A btrfs in a file, for folders on disks with another file system.
 //!
-//! A write to a hole of the file is an I/O error for the service if the disk is full, and not "no space left". So the
-//! part that btrfs writes to is reserved. [`Image::follow_disk`] adds a hole as large as the free space of the disk, and
-//! reserves each part of it that btrfs takes into use.
+//! If the disk is full, a write to a hole of the image file gives the service an I/O error instead of "no space left".
+//! So the part that btrfs writes to is preallocated ("reserved"). [`Image::follow_disk`] adds a hole as large as the
+//! free space of the disk, and reserves each part that btrfs starts to use.
 //!
-//! A process may be killed at any step. The next one continues:
+//! A process may be killed at any step. The next process recovers:
 //!
-//! | what is left | what follows |
+//! | leftover | recovery |
 //! |---|---|
 //! | `FILE.new-PROCESS`, perhaps half-made | [`Image::open`] makes it again |
 //! | a device with the file, mounted or not | [`Image::open`] uses it |
@@ -32,39 +32,39 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use rustix::process::geteuid;
 
 use super::loops::{Loop, lost_its_file, mounted_on};
-use super::{BtrfsError, ioctl, mkfs, name, owned_by, real_above};
-use crate::place::open_above;
+use super::{BtrfsError, ioctl, mkfs, io_err, owned_by, resolve_parent};
+use crate::place::open_parent;
 
-/// Follows the name of an image that is being made; then comes the process that makes it.
+/// The suffix of an image that is being created. The process id follows.
 const UNFINISHED: &str = ".new-";
 const MIB: u64 = 1 << 20;
-/// Allows for what lies before and between the block groups: superblocks, and gaps that `mkfs.btrfs` leaves.
+/// The space before and between the block groups: superblocks, and gaps that `mkfs.btrfs` leaves.
 const HEAD_BYTES: u64 = 32 << 20;
 /// The smallest image, in bytes.
 pub const IMAGE_BYTES_MIN: u64 = 64 << 20;
 /// The kernel resizes a btrfs to this size at least.
 const GROWN_BYTES_MIN: u64 = 256 << 20;
-/// An image leaves a part of the underlying disk free: its size divided by this, at most [`RESERVE_BYTES_MAX`].
+/// An image leaves a reserve free on its disk: the disk size divided by this number, at most [`RESERVE_BYTES_MAX`].
 const RESERVE_SHARE: u64 = 20;
 /// The maximum number of bytes that an image leaves free. Other programs, and the states in packs, need space, too.
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
-/// The size of an image follows its disk in steps of this part of what it leaves free.
+/// An image is resized only if the difference exceeds the reserve divided by this number.
 const STEP_SHARE: u64 = 4;
-/// A program that another thread starts has all open files of this process for a moment. This is how long to wait
-/// for that.
+/// How often a busy unmount is retried. A child process that another thread starts briefly has all open files of this
+/// process.
 const BUSY_ATTEMPTS: u32 = 50;
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 /// A mounted image.
 ///
-/// It stays mounted when this is dropped, and when the process ends.
+/// The image stays mounted after a drop, and after the process exits.
 #[derive(Clone, Debug)]
 pub struct Image {
     file: PathBuf,
     folder: PathBuf,
 }
 
-/// The file and the mount of an image whose size only this thread changes.
+/// The file and the mount of an image, locked for a resize.
 struct Locked {
     content: File,
     folder: File,
@@ -92,19 +92,19 @@ impl Image {
     /// `folder`.
     pub fn open(file: &Path, folder: &Path, bytes: u64) -> Result<Self, BtrfsError> {
         if open_read_write(file).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-            // The file may have been deleted by hand, and is mounted still.
+            // A user may have deleted the file while it is still mounted.
             Self::close(file, folder)?;
             make(file, bytes.max(IMAGE_BYTES_MIN))?;
         }
-        let image = Self { file: real_above(file)?, folder: real_above(folder)? };
+        let image = Self { file: resolve_parent(file)?, folder: resolve_parent(folder)? };
         let below_root = image.folder.strip_prefix("/").unwrap_or(folder);
-        let place = Folder::open("/")
+        let mount_point = Folder::open("/")
             .and_then(|root| root.make_folders(below_root, 0o755))
-            .map_err(name("create", folder))?;
-        let content = open_read_write(&image.file).map_err(name("open", &image.file))?;
+            .map_err(io_err("create", folder))?;
+        let content = open_read_write(&image.file).map_err(io_err("open", &image.file))?;
         let mounted =
-            mounted_on(&image.folder).map_err(name("find the mount of", &image.folder))?;
-        let device = Loop::of(&content).map_err(name("make a loop device of", &image.file))?;
+            mounted_on(&image.folder).map_err(io_err("find the mount of", &image.folder))?;
+        let device = Loop::of(&content).map_err(io_err("make a loop device of", &image.file))?;
         match mounted {
             Some(other) if other != device.path => {
                 let device = other.display().to_string();
@@ -112,11 +112,11 @@ impl Image {
             }
             Some(_) => {}
             None => {
-                mount(&device.path, place.proc_path(), "btrfs", MountFlags::NOATIME, c"nodiscard")
-                    .map_err(|error| name("mount", &image.file)(error.into()))?
+                mount(&device.path, mount_point.proc_path(), "btrfs", MountFlags::NOATIME, c"nodiscard")
+                    .map_err(|error| io_err("mount", &image.file)(error.into()))?
             }
         }
-        let found = content.metadata().map_err(name("look at", &image.file))?;
+        let found = content.metadata().map_err(io_err("look at", &image.file))?;
         if image.capacity()?.total < found.len() && reserved(&found) >= found.len() {
             image.resize(&image.lock()?, found.len())?;
         }
@@ -138,29 +138,29 @@ impl Image {
         Ok(Capacity { total, free })
     }
 
-    /// The released name of [`Self::capacity`].
+    /// The name of [`Self::capacity`] in earlier releases.
     #[doc(hidden)]
     pub fn room(&self) -> Result<Capacity, BtrfsError> {
         self.capacity()
     }
 
-    /// Makes the image larger if less than a third of it is free, or less than `spare` bytes. At once, it takes no more than half
-    /// of what the disk below can give. Call this periodically.
+    /// Grows the image if less than a third of it is free, or less than `spare` bytes. One call takes at most half of
+    /// the available space of the underlying disk. Call this periodically.
     ///
     /// # Errors
-    /// The disk below has no space. The image remains usable.
+    /// The underlying disk is full. The image remains usable.
     pub fn ensure_free_space(&self, spare: u64) -> Result<(), BtrfsError> {
         let Capacity { total, free } = self.capacity()?;
-        let most = spare_bytes(&self.file)?.0 / 2;
-        let wanted = spare.min(most).max(total / 3);
+        let growth_max = spare_bytes(&self.file)?.0 / 2;
+        let wanted = spare.min(growth_max).max(total / 3);
         if free >= wanted {
             return Ok(());
         }
         let more = wanted.max(total / 2);
-        self.grow(total + if most > IMAGE_BYTES_MIN { more.min(most) } else { more })
+        self.grow(total + if growth_max > IMAGE_BYTES_MIN { more.min(growth_max) } else { more })
     }
 
-    /// The released name of [`Self::ensure_free_space`].
+    /// The name of [`Self::ensure_free_space`] in earlier releases.
     #[doc(hidden)]
     pub fn keep_room(&self, spare: u64) -> Result<(), BtrfsError> {
         self.ensure_free_space(spare)
@@ -176,7 +176,7 @@ impl Image {
         if bytes <= before {
             return Ok(());
         }
-        let bytes = whole(bytes.max(GROWN_BYTES_MIN));
+        let bytes = round_up_mib(bytes.max(GROWN_BYTES_MIN));
         reserve(&locked.content, &self.file, before, bytes)?;
         self.resize(&locked, bytes)
     }
@@ -185,57 +185,57 @@ impl Image {
     /// a second while a program writes to the image: btrfs must not write to a hole for long.
     ///
     /// # Errors
-    /// The disk below has no space, or the image is not mounted any more.
+    /// The underlying disk is full, or the image is not mounted any more.
     pub fn follow_disk(&self) -> Result<(), BtrfsError> {
         let locked = self.lock()?;
-        let inspect = || locked.content.metadata().map_err(name("look at", &self.file));
+        let inspect = || locked.content.metadata().map_err(io_err("look at", &self.file));
         let total = self.capacity()?.total;
         if total < GROWN_BYTES_MIN {
-            // The kernel could not make it this small again.
+            // The kernel cannot shrink the image below this size later, so reserve all of it.
             reserve(&locked.content, &self.file, total, GROWN_BYTES_MIN)?;
         }
-        // btrfs puts a new block group at the first free place, so they all lie at the start of the file.
-        let used = ioctl::in_block_groups(&locked.folder).map_err(name("look at", &self.folder))?;
-        let used = whole(used + HEAD_BYTES).min(total).max(GROWN_BYTES_MIN);
-        let backed = match reserved(&inspect()?) < used {
-            // These bytes are promised to the service, so they may come from the part of the disk that is left free.
+        // btrfs puts a new block group at the first free offset, so all block groups are at the start of the file.
+        let used = ioctl::in_block_groups(&locked.folder).map_err(io_err("look at", &self.folder))?;
+        let used = round_up_mib(used + HEAD_BYTES).min(total).max(GROWN_BYTES_MIN);
+        let allocated = match reserved(&inspect()?) < used {
+            // btrfs has already allocated these bytes for the service, so they may come from the disk's reserve.
             true => fallocate(&locked.content, FallocateFlags::empty(), 0, used),
             false => Ok(()),
         };
-        let (spare, kept) = spare_bytes(&self.file)?;
+        let (spare, margin) = spare_bytes(&self.file)?;
         let bytes = ((reserved(&inspect()?) + spare) & !(MIB - 1)).max(used);
         let is_last_step = spare == 0 && bytes < total;
-        if bytes.abs_diff(total) > kept / STEP_SHARE || is_last_step {
+        if bytes.abs_diff(total) > margin / STEP_SHARE || is_last_step {
             self.resize(&locked, bytes)?;
         }
-        backed.map_err(|error| name("reserve space for", &self.file)(error.into()))
+        allocated.map_err(|error| io_err("reserve space for", &self.file)(error.into()))
     }
 
     /// Waits until no other thread changes the size.
     fn lock(&self) -> Result<Locked, BtrfsError> {
-        let content = open_read_write(&self.file).map_err(name("open", &self.file))?;
+        let content = open_read_write(&self.file).map_err(io_err("open", &self.file))?;
         flock(&content, FlockOperation::LockExclusive)
-            .map_err(|error| name("lock", &self.file)(error.into()))?;
-        let folder = open_folder(&self.folder).map_err(name("open", &self.folder))?;
+            .map_err(|error| io_err("lock", &self.file)(error.into()))?;
+        let folder = open_folder(&self.folder).map_err(io_err("open", &self.folder))?;
         let disk =
-            |file: &File| file.metadata().map(|it| it.dev()).map_err(name("look at", &self.file));
-        // Without the mount, a resize would reach the disk below.
+            |file: &File| file.metadata().map(|it| it.dev()).map_err(io_err("look at", &self.file));
+        // If the image is not mounted, the call would resize the underlying disk.
         if disk(&folder)? == disk(&content)? {
-            return Err(name("find the mount of", &self.file)(io::ErrorKind::NotFound.into()));
+            return Err(io_err("find the mount of", &self.file)(io::ErrorKind::NotFound.into()));
         }
         Ok(Locked { content, folder })
     }
 
     /// The file never gets shorter, so no crash can cut off what btrfs uses.
     fn resize(&self, Locked { content, folder }: &Locked, bytes: u64) -> Result<(), BtrfsError> {
-        if content.metadata().map_err(name("look at", &self.file))?.len() < bytes {
-            content.set_len(bytes).map_err(name("resize", &self.file))?;
+        if content.metadata().map_err(io_err("look at", &self.file))?.len() < bytes {
+            content.set_len(bytes).map_err(io_err("resize", &self.file))?;
         }
         // A btrfs that is larger than its file cannot be mounted after a power cut.
-        content.sync_all().map_err(name("sync", &self.file))?;
-        let device = Loop::of(content).map_err(name("make a loop device of", &self.file))?;
-        ioctl::resized_loop(&device.device).map_err(name("resize the device of", &self.file))?;
-        ioctl::resize(folder, bytes).map_err(name("resize", &self.file))
+        content.sync_all().map_err(io_err("sync", &self.file))?;
+        let device = Loop::of(content).map_err(io_err("make a loop device of", &self.file))?;
+        ioctl::resized_loop(&device.device).map_err(io_err("resize the device of", &self.file))?;
+        ioctl::resize(folder, bytes).map_err(io_err("resize", &self.file))
     }
 
     /// Unmounts the image `file` from `folder`, and deletes both. Does nothing if they are not there.
@@ -244,11 +244,11 @@ impl Image {
     /// A process uses the image. Call this again when that has ended.
     pub fn remove(file: &Path, folder: &Path) -> Result<(), BtrfsError> {
         Self::close(file, folder)?;
-        clear(file)?;
-        gone(open_above(file).and_then(|(above, name)| above.remove_file(name)))
-            .map_err(name("remove", file))?;
-        gone(open_above(folder).and_then(|(above, name)| above.remove_folder(name)))
-            .map_err(name("remove", folder))
+        remove_unfinished(file)?;
+        ignore_missing(open_parent(file).and_then(|(parent, name)| parent.remove_file(name)))
+            .map_err(io_err("remove", file))?;
+        ignore_missing(open_parent(folder).and_then(|(parent, name)| parent.remove_folder(name)))
+            .map_err(io_err("remove", folder))
     }
 
     /// Unmounts the image `file` from `folder`. Does nothing if it is not mounted there.
@@ -259,17 +259,17 @@ impl Image {
     /// # Errors
     /// A process uses the image.
     pub fn close(file: &Path, folder: &Path) -> Result<(), BtrfsError> {
-        let Ok(folder) = real_above(folder) else { return Ok(()) };
-        let mounted = || mounted_on(&folder).map_err(name("find the mount of", &folder));
+        let Ok(folder) = resolve_parent(folder) else { return Ok(()) };
+        let mounted = || mounted_on(&folder).map_err(io_err("find the mount of", &folder));
         let device = match open_own(file, Access::Read) {
-            // That was never mounted.
+            // `open` refuses such a file too, so the file was never mounted.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => None,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 mounted()?.filter(|device| lost_its_file(device, file))
             }
             content => {
-                let content = content.map_err(name("open", file))?;
-                let device = Loop::find(&content).map_err(name("find the device of", file))?;
+                let content = content.map_err(io_err("open", file))?;
+                let device = Loop::find(&content).map_err(io_err("find the device of", file))?;
                 device.map(|device| device.path)
             }
         };
@@ -281,7 +281,7 @@ impl Image {
                     sleep(BUSY_PAUSE);
                 }
                 Err(Errno::BUSY) => return Err(BtrfsError::InUse { path: file.to_owned() }),
-                other => other.map_err(|error| name("unmount", &folder)(error.into()))?,
+                other => other.map_err(|error| io_err("unmount", &folder)(error.into()))?,
             }
         }
         Ok(())
@@ -290,23 +290,23 @@ impl Image {
 
 /// Makes an image under another name first, so that `file` is complete if it exists.
 fn make(file: &Path, bytes: u64) -> Result<(), BtrfsError> {
-    clear(file)?;
+    remove_unfinished(file)?;
     // The `mkfs.btrfs` of a process that was killed may still run: it must not write to this file.
-    let (folder, last) = open_above(file).map_err(name("open the folder of", file))?;
-    let mut draft = last.to_owned();
+    let (folder, file_name) = open_parent(file).map_err(io_err("open the folder of", file))?;
+    let mut draft = file_name.to_owned();
     draft.push(format!("{UNFINISHED}{}", std::process::id()));
     let new = file.with_file_name(&draft);
-    let content = folder.create(&draft, 0o600).map_err(name("create", &new))?;
-    let made = reserve(&content, file, 0, whole(bytes))
+    let content = folder.create(&draft, 0o600).map_err(io_err("create", &new))?;
+    let made = reserve(&content, file, 0, round_up_mib(bytes))
         .and_then(|()| format(&new))
-        .and_then(|()| content.sync_all().map_err(name("sync", &new)))
-        .and_then(|()| folder.rename(&draft, &folder, last).map_err(name("rename", &new)));
+        .and_then(|()| content.sync_all().map_err(io_err("sync", &new)))
+        .and_then(|()| folder.rename(&draft, &folder, file_name).map_err(io_err("rename", &new)));
     if made.is_err() {
-        // The space is needed, perhaps by those who free some.
+        // Give the space back: even a cleanup of the disk may need free space.
         _ = folder.remove_file(&draft);
     }
     made?;
-    folder.sync().map_err(name("sync", above(file)))
+    folder.sync().map_err(io_err("sync", parent_of(file)))
 }
 
 /// Metadata and data share their blocks: small images then use all their space, and a snapshot of a small change
@@ -315,13 +315,13 @@ fn format(file: &Path) -> Result<(), BtrfsError> {
     let program = mkfs().unwrap_or_else(|| super::MKFS.into());
     let mut command = Command::new(&program);
     command.args(["--quiet", "--mixed", "--nodiscard", "--"]).arg(file).stdin(Stdio::null());
-    let done = command.output().map_err(name("start", &program))?;
+    let done = command.output().map_err(io_err("start", &program))?;
     if done.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&done.stderr);
-    let said = said.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("nothing").to_owned();
-    Err(BtrfsError::Mkfs { path: file.to_owned(), said })
+    let message = String::from_utf8_lossy(&done.stderr);
+    let message = message.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("nothing").to_owned();
+    Err(BtrfsError::Mkfs { path: file.to_owned(), said: message })
 }
 
 /// Makes `content` `bytes` long, with space on the disk for all of them, unless the disk gets too full.
@@ -332,40 +332,40 @@ fn reserve(content: &File, file: &Path, before: u64, bytes: u64) -> Result<(), B
         return Err(BtrfsError::DiskFull { path: file.to_owned(), needed_bytes, free_bytes });
     }
     fallocate(content, FallocateFlags::empty(), before, needed_bytes)
-        .map_err(|error| name("reserve space for", file)(error.into()))
+        .map_err(|error| io_err("reserve space for", file)(error.into()))
 }
 
-/// What the disk below an image can give it, and what it keeps for others.
+/// Returns the bytes of the underlying disk that are available for the image, and the reserve for other programs.
 fn spare_bytes(file: &Path) -> Result<(u64, u64), BtrfsError> {
-    let disk = space(above(file))?;
-    let kept = (disk.f_blocks * disk.f_frsize / RESERVE_SHARE).min(RESERVE_BYTES_MAX);
-    Ok(((disk.f_bavail * disk.f_frsize).saturating_sub(kept), kept))
+    let disk = space(parent_of(file))?;
+    let margin = (disk.f_blocks * disk.f_frsize / RESERVE_SHARE).min(RESERVE_BYTES_MAX);
+    Ok(((disk.f_bavail * disk.f_frsize).saturating_sub(margin), margin))
 }
 
-/// The bytes that a file has on its disk.
+/// The allocated bytes of a file.
 fn reserved(file: &Metadata) -> u64 {
     file.blocks() * 512
 }
 
-/// A device cannot end within a block.
-fn whole(bytes: u64) -> u64 {
+/// Rounds up, because the size of a device must be a multiple of the block size.
+fn round_up_mib(bytes: u64) -> u64 {
     bytes.next_multiple_of(MIB)
 }
 
 fn space(path: &Path) -> Result<StatVfs, BtrfsError> {
     let found = Folder::open(path).and_then(|folder| Ok(fstatvfs(folder)?));
-    found.map_err(name("find the free space of", path))
+    found.map_err(io_err("find the free space of", path))
 }
 
 /// Removes images that were being made when their process was killed.
-fn clear(file: &Path) -> Result<(), BtrfsError> {
-    let parent = above(file);
+fn remove_unfinished(file: &Path) -> Result<(), BtrfsError> {
+    let parent = parent_of(file);
     let start = [file.file_name().unwrap_or_default().as_bytes(), UNFINISHED.as_bytes()].concat();
-    let folder = Folder::open(parent).map_err(name("list", parent))?;
-    for entry in folder.list().map_err(name("list", parent))? {
-        let entry = entry.map_err(name("list", parent))?;
+    let folder = Folder::open(parent).map_err(io_err("list", parent))?;
+    for entry in folder.list().map_err(io_err("list", parent))? {
+        let entry = entry.map_err(io_err("list", parent))?;
         if entry.as_bytes().starts_with(&start) {
-            folder.remove_tree(&entry).map_err(name("remove", &parent.join(&entry)))?;
+            folder.remove_tree(&entry).map_err(io_err("remove", &parent.join(&entry)))?;
         }
     }
     Ok(())
@@ -377,8 +377,8 @@ fn open_read_write(file: &Path) -> io::Result<File> {
 
 /// Root must not mount a file system that a service has made.
 fn open_own(file: &Path, access: Access) -> io::Result<File> {
-    let (above, name) = open_above(file)?;
-    let file = above.pin(name)?;
+    let (parent, name) = open_parent(file)?;
+    let file = parent.pin(name)?;
     owned_by(file.status(), geteuid().as_raw())?;
     file.open(access)
 }
@@ -387,12 +387,12 @@ fn open_folder(real: &Path) -> io::Result<File> {
     Folder::open_real(real)?.open_itself()
 }
 
-fn above(file: &Path) -> &Path {
+fn parent_of(file: &Path) -> &Path {
     file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// What is not there needs no removal.
-fn gone(removed: io::Result<()>) -> io::Result<()> {
+/// Treats a missing file as removed.
+fn ignore_missing(removed: io::Result<()>) -> io::Result<()> {
     match removed {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,

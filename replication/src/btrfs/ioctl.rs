@@ -32,22 +32,22 @@ use rustix::ioctl::{Ioctl, IoctlOutput, Opcode, ioctl};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SubvolumeInfo {
     pub(super) id: u64,
-    /// The transaction in which something in it last changed.
+    /// The transaction that last changed the subvolume.
     pub(super) changed_in: u64,
 }
 
 pub(super) fn create_subvolume(folder: &File, name: &OsStr) -> io::Result<()> {
-    call(folder, BTRFS_IOC_SUBVOL_CREATE, &mut named(name)?).map(drop)
+    call(folder, BTRFS_IOC_SUBVOL_CREATE, &mut volume_args(name)?).map(drop)
 }
 
 pub(super) fn delete_subvolume(folder: &File, name: &OsStr) -> io::Result<()> {
-    call(folder, BTRFS_IOC_SNAP_DESTROY, &mut named(name)?).map(drop)
+    call(folder, BTRFS_IOC_SNAP_DESTROY, &mut volume_args(name)?).map(drop)
 }
 
-pub(super) fn snapshot(of: &File, folder: &File, name: &OsStr, read_only: bool) -> io::Result<()> {
+pub(super) fn snapshot(source: &File, folder: &File, name: &OsStr, read_only: bool) -> io::Result<()> {
     // SAFETY: the struct consists of numbers, and of a pointer that no flag tells the kernel to use.
     let mut args: btrfs_ioctl_vol_args_v2 = unsafe { core::mem::zeroed() };
-    args.fd = of.as_raw_fd().into();
+    args.fd = source.as_raw_fd().into();
     args.flags = if read_only { BTRFS_SUBVOL_RDONLY.into() } else { 0 };
     // SAFETY: all bytes of the union are initialised, and any bytes are a name.
     put_name(name, unsafe { &mut args.__bindgen_anon_2.name })?;
@@ -63,10 +63,10 @@ pub(super) fn subvolume_info(subvolume: &File) -> io::Result<SubvolumeInfo> {
 
 /// Lets a mounted btrfs use this many bytes of its only device.
 pub(super) fn resize(mounted: &File, bytes: u64) -> io::Result<()> {
-    call(mounted, BTRFS_IOC_RESIZE, &mut named(OsStr::new(&bytes.to_string()))?).map(drop)
+    call(mounted, BTRFS_IOC_RESIZE, &mut volume_args(OsStr::new(&bytes.to_string()))?).map(drop)
 }
 
-/// The bytes of its only device that a mounted btrfs has given to block groups. It writes nowhere else.
+/// The bytes of its only device that a mounted btrfs has allocated to block groups. btrfs writes nowhere else.
 pub(super) fn in_block_groups(mounted: &File) -> io::Result<u64> {
     // SAFETY: the struct consists of numbers.
     let mut info: btrfs_ioctl_dev_info_args = unsafe { core::mem::zeroed() };
@@ -91,7 +91,7 @@ pub(super) fn free_loop(control: &File) -> io::Result<i32> {
     request(control, LOOP_CTL_GET_FREE, null_mut())
 }
 
-/// Makes `content` the content of a free loop device. The device is free again when nothing has it open.
+/// Attaches the file `content` to a free loop device. The device is detached after its last close.
 pub(super) fn attach_loop(device: &File, content: &File) -> io::Result<()> {
     // SAFETY: the struct consists of numbers.
     let mut config: loop_config = unsafe { core::mem::zeroed() };
@@ -100,27 +100,27 @@ pub(super) fn attach_loop(device: &File, content: &File) -> io::Result<()> {
     call(device, LOOP_CONFIGURE, &mut config).map(drop)
 }
 
-/// Device and inode number of the file behind a loop device. Fails with `ENXIO` if there is none.
-pub(super) fn behind_loop(device: &File) -> io::Result<(u64, u64)> {
+/// Device and inode number of the backing file of a loop device. Fails with `ENXIO` if there is none.
+pub(super) fn loop_backing_file(device: &File) -> io::Result<(u64, u64)> {
     // SAFETY: the struct consists of numbers.
     let mut info: loop_info64 = unsafe { core::mem::zeroed() };
     call(device, LOOP_GET_STATUS64, &mut info)?;
     Ok((info.lo_device, info.lo_inode))
 }
 
-/// Tells a loop device that its file has got another size.
+/// Tells a loop device that the size of its file has changed.
 pub(super) fn resized_loop(device: &File) -> io::Result<()> {
     request(device, LOOP_SET_CAPACITY, null_mut()).map(drop)
 }
 
-fn named(name: &OsStr) -> io::Result<btrfs_ioctl_vol_args> {
+fn volume_args(name: &OsStr) -> io::Result<btrfs_ioctl_vol_args> {
     // SAFETY: the struct consists of numbers.
     let mut args: btrfs_ioctl_vol_args = unsafe { core::mem::zeroed() };
     put_name(name, &mut args.name)?;
     Ok(args)
 }
 
-/// Copies a name before the zeros at the end of `to`.
+/// Copies a name into the zeroed buffer `to`, and leaves at least one NUL at the end.
 fn put_name(name: &OsStr, to: &mut [c_char]) -> io::Result<()> {
     if name.len() >= to.len() {
         return Err(io::ErrorKind::InvalidFilename.into());
@@ -131,13 +131,13 @@ fn put_name(name: &OsStr, to: &mut [c_char]) -> io::Result<()> {
     Ok(())
 }
 
-fn call<T>(on: &File, code: u32, argument: &mut T) -> io::Result<i32> {
-    request(on, code, (&raw mut *argument).cast())
+fn call<T>(file: &File, code: u32, argument: &mut T) -> io::Result<i32> {
+    request(file, code, (&raw mut *argument).cast())
 }
 
-fn request(on: &File, code: u32, argument: *mut c_void) -> io::Result<i32> {
+fn request(file: &File, code: u32, argument: *mut c_void) -> io::Result<i32> {
     // SAFETY: each function above passes the struct that belongs to its code, or none if the code takes none.
-    Ok(unsafe { ioctl(on, Request { code: code as Opcode, argument }) }?)
+    Ok(unsafe { ioctl(file, Request { code: code as Opcode, argument }) }?)
 }
 
 struct Request {

@@ -1,4 +1,4 @@
-//! Loop devices, which make a file look like a disk, and what is mounted where.
+//! Loop devices, which make a file look like a disk, and lookups in the mount table.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -15,7 +15,7 @@ use crate::place::unescaped;
 /// The maximum number of attempts to get a free device. Another process may take one first.
 const ATTEMPTS: u32 = 16;
 
-/// A loop device that is open. It cannot lose its file while it is.
+/// An open loop device. Its backing file stays attached while the device is open.
 pub(super) struct Loop {
     pub(super) path: PathBuf,
     pub(super) device: File,
@@ -26,8 +26,8 @@ pub(super) fn control() -> io::Result<File> {
 }
 
 impl Loop {
-    /// The device that has this content, or a free one that gets it. One file must never have two devices:
-    /// both would write to it.
+    /// Finds the device with the backing file `content`, or attaches the file to a free device. A file must never have
+    /// two devices, because both would write to it.
     pub(super) fn of(content: &File) -> io::Result<Self> {
         if let Some(found) = Self::find(content)? {
             // The file may have grown just before a crash.
@@ -46,7 +46,7 @@ impl Loop {
         Err(Errno::BUSY.into())
     }
 
-    /// The device that has this content.
+    /// The device with the backing file `content`.
     pub(super) fn find(content: &File) -> io::Result<Option<Self>> {
         let content = content.metadata()?;
         for entry in fs::read_dir("/sys/block")? {
@@ -57,7 +57,7 @@ impl Loop {
             }
             let path = Path::new("/dev").join(entry.file_name());
             let Ok(device) = File::open(&path) else { continue };
-            if ioctl::behind_loop(&device).is_ok_and(|file| file == (content.dev(), content.ino()))
+            if ioctl::loop_backing_file(&device).is_ok_and(|file| file == (content.dev(), content.ino()))
             {
                 return Ok(Some(Self { path, device }));
             }
@@ -66,17 +66,17 @@ impl Loop {
     }
 }
 
-/// Whether `file` was deleted while it was the content of this loop device.
+/// Whether `file` was deleted while it was the backing file of this loop device.
 pub(super) fn lost_its_file(device: &Path, file: &Path) -> bool {
-    let Some(last) = device.file_name() else { return false };
-    let behind = fs::read(Path::new("/sys/block").join(last).join("loop/backing_file"));
-    let (Some(above), Some(name)) = (file.parent(), file.file_name()) else { return false };
-    let Ok(above) = fs::canonicalize(above) else { return false };
-    let deleted = [above.join(name).as_os_str().as_bytes(), b" (deleted)"].concat();
-    behind.is_ok_and(|behind| behind.trim_ascii_end() == deleted)
+    let Some(device_name) = device.file_name() else { return false };
+    let backing = fs::read(Path::new("/sys/block").join(device_name).join("loop/backing_file"));
+    let (Some(parent), Some(name)) = (file.parent(), file.file_name()) else { return false };
+    let Ok(parent) = fs::canonicalize(parent) else { return false };
+    let deleted = [parent.join(name).as_os_str().as_bytes(), b" (deleted)"].concat();
+    backing.is_ok_and(|backing| backing.trim_ascii_end() == deleted)
 }
 
-/// The device that is mounted on `folder`, an absolute path without links. Of several, the one that is seen.
+/// The topmost device that is mounted on `folder`, an absolute path without links.
 pub(super) fn mounted_on(folder: &Path) -> io::Result<Option<PathBuf>> {
     // Each thread may have its own mounts.
     let mounts = fs::read("/proc/thread-self/mountinfo")?;
@@ -86,8 +86,8 @@ pub(super) fn mounted_on(folder: &Path) -> io::Result<Option<PathBuf>> {
 /// The device in a line of `mountinfo`, if it is about `folder`. See proc_pid_mountinfo(5).
 fn device_on(line: &[u8], folder: &Path) -> Option<PathBuf> {
     let mut words = line.split(|&byte| byte == b' ');
-    let place = words.nth(4)?;
-    if unescaped(place) != folder.as_os_str().as_bytes() {
+    let mount_point = words.nth(4)?;
+    if unescaped(mount_point) != folder.as_os_str().as_bytes() {
         return None;
     }
     let device = words.skip_while(|word| *word != b"-").nth(2)?;

@@ -6,11 +6,11 @@
 //! FOLDER/.next       half-made: removed before the next use
 //! ```
 //!
-//! On the active, a state is a snapshot of `live`, and only what differs from the state before is read. On a standby,
-//! a state that was fetched is written over a copy of the one before. After a takeover, `live` is a copy of a
-//! state. None of these takes longer because a state is large.
+//! On the active, a state is a snapshot of `live`, and only the differences from the previous state are read. On a
+//! standby, a fetched state is written over a copy of the previous state. After a takeover, `live` is a copy of a
+//! state. The time of these steps does not depend on the size of the state.
 //!
-//! The snapshots save time and prove nothing: the states in the [`Store`](crate::Store) are the ones that count.
+//! The snapshots are only a cache. The states in the [`Store`](crate::Store) are authoritative.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -21,7 +21,7 @@ use hedgerow_sys::beneath::{Folder, Resolution, Status};
 use rustix::process::geteuid;
 use thiserror::Error;
 
-use super::{BtrfsError, changes, name, owned_by, real_above, subvolume};
+use super::{BtrfsError, changes, io_err, owned_by, resolve_parent, subvolume};
 use crate::capture::{CaptureError, CaptureOptions, CaptureReport, capture, capture_changes};
 use crate::chunk::{ChunkSink, ChunkSource};
 use crate::manifest::{CkptId, ManifestBuilder, ManifestError, SealedManifest};
@@ -34,13 +34,14 @@ const NEXT: &str = ".next";
 #[derive(Debug)]
 pub struct Snapshots {
     folder: PathBuf,
-    /// Its path without links, and its owner. A service may be able to give its name to something else.
+    /// The folder's path without links, and its owner. Each use checks both, because a service may be able to replace
+    /// the folder.
     real: PathBuf,
     owner: u32,
 }
 
-/// The folder of the snapshots, for one operation. It is not held longer, so that it can be unmounted.
-struct Held(Folder);
+/// The folder of the snapshots. It is open for one operation only, so that its disk can be unmounted.
+struct OpenFolder(Folder);
 
 /// Why a snapshot could not be made or read.
 #[derive(Debug, Error)]
@@ -66,23 +67,23 @@ impl Snapshots {
     /// # Errors
     /// The folder is not on btrfs, or the disk fails.
     pub fn open(folder: &Path) -> Result<Self, BtrfsError> {
-        let real = Resolution::of(folder).map_err(name("look at", folder))?.real;
-        let found = Folder::open_real(&real).and_then(Status::of).map_err(name("open", folder))?;
+        let real = Resolution::of(folder).map_err(io_err("look at", folder))?.real;
+        let found = Folder::open_real(&real).and_then(Status::of).map_err(io_err("open", folder))?;
         Self::new(folder, real, found.uid)
     }
 
-    /// As [`Snapshots::open`], where a service can change the folder above: `folder` must be no link, and belong to the
-    /// user of this process.
+    /// Like [`Snapshots::open`], for a parent folder that a service can change. `folder` must not be a link, and must
+    /// belong to the user of this process.
     ///
     /// # Errors
-    /// It does not, or as for [`Snapshots::open`].
+    /// `folder` is a link or has another owner. See also [`Snapshots::open`].
     pub fn open_own(folder: &Path) -> Result<Self, BtrfsError> {
-        Self::new(folder, real_above(folder)?, geteuid().as_raw())
+        Self::new(folder, resolve_parent(folder)?, geteuid().as_raw())
     }
 
     fn new(folder: &Path, real: PathBuf, owner: u32) -> Result<Self, BtrfsError> {
         let snapshots = Self { folder: folder.to_owned(), real, owner };
-        snapshots.with(|held| held.next())?;
+        snapshots.with(|dir| dir.next())?;
         Ok(snapshots)
     }
 
@@ -97,8 +98,8 @@ impl Snapshots {
     /// # Errors
     /// The folder cannot be read.
     pub fn states(&self) -> Result<Vec<CkptId>, BtrfsError> {
-        let all = self.with(|held| subvolume::list(&held.at("")))?;
-        let mut states: Vec<CkptId> = all.iter().filter_map(|path| named(path)).collect();
+        let all = self.with(|dir| subvolume::list(&dir.at("")))?;
+        let mut states: Vec<CkptId> = all.iter().filter_map(|path| parse_state_id(path)).collect();
         states.sort();
         Ok(states)
     }
@@ -108,20 +109,20 @@ impl Snapshots {
     /// # Errors
     /// The disk fails or is full.
     pub fn begin_empty(&self) -> Result<(), BtrfsError> {
-        self.with(|held| match held.has(LIVE) {
+        self.with(|dir| match dir.has(LIVE) {
             true => Ok(()),
-            false => subvolume::create(&held.at(LIVE)),
+            false => subvolume::create(&dir.at(LIVE)),
         })
     }
 
-    /// Makes the folder of the service a copy of a state, in one step. What was in it is gone.
+    /// Atomically replaces the folder of the service with a copy of a state. The old content is deleted.
     ///
     /// # Errors
-    /// The state is no snapshot here, or the disk fails.
+    /// The state has no snapshot here, or the disk fails.
     pub fn begin_from(&self, state: CkptId) -> Result<(), BtrfsError> {
-        self.with(|held| {
-            let (next, folder) = (held.next()?, &held.0);
-            subvolume::writable(&held.of(state), &next)?;
+        self.with(|dir| {
+            let (next, folder) = (dir.next()?, &dir.0);
+            subvolume::writable(&dir.of(state), &next)?;
             match folder.exchange(NEXT, folder, LIVE) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     folder.rename(NEXT, folder, LIVE)
@@ -129,48 +130,48 @@ impl Snapshots {
                 other => other,
             }
             .and_then(|()| folder.sync())
-            .map_err(name("replace", &self.live()))?;
+            .map_err(io_err("replace", &self.live()))?;
             subvolume::delete(&next)
         })
     }
 
-    /// Makes what is in the folder of the service at this instant the state `id`. The service must be paused
-    /// meanwhile. That is short if [`subvolume::sync`] was called just before.
+    /// Takes a snapshot of the service's folder as the state `id`. The service must be paused during the call. The
+    /// pause is short if [`subvolume::sync`] was called just before.
     ///
     /// # Errors
     /// The disk fails or is full.
     pub fn take(&self, id: CkptId) -> Result<(), BtrfsError> {
-        self.with(|held| {
-            subvolume::delete(&held.of(id))?;
-            subvolume::snapshot(&held.at(LIVE), &held.of(id))
+        self.with(|dir| {
+            subvolume::delete(&dir.of(id))?;
+            subvolume::snapshot(&dir.at(LIVE), &dir.of(id))
         })
     }
 
-    /// Reads the state that `options` name, and stores the chunks that `sink` lacks. Of `before`, the last state,
-    /// nothing is read again, if it is a snapshot here. The service may run.
+    /// Reads the state that `options` name, and stores the chunks that `sink` lacks. If the previous state `before` has
+    /// a snapshot here, only the differences are read. The service may run.
     ///
     /// # Errors
-    /// The state is no snapshot here, a file cannot be read, or the sink returns an error.
+    /// The state has no snapshot here, a file cannot be read, or the sink returns an error.
     pub fn read(
         &self,
         options: &CaptureOptions<'_>,
         before: Option<&SealedManifest>,
         sink: &mut dyn ChunkSink,
     ) -> Result<(SealedManifest, CaptureReport), SnapshotError> {
-        let held = self.hold()?;
-        let new = held.of(options.ckpt);
+        let dir = self.open_folder()?;
+        let new = dir.of(options.ckpt);
         let usable = |before: &&SealedManifest| {
-            before.page_bytes == options.page_bytes && !options.full && held.has(before.ckpt)
+            before.page_bytes == options.page_bytes && !options.full && dir.has(before.ckpt)
         };
         if let Some(before) = before.filter(usable) {
-            let changes = changes(&held.of(before.ckpt), &new)?;
+            let changes = changes(&dir.of(before.ckpt), &new)?;
             return Ok(capture_changes(&new, options.ckpt, before, &changes, sink)?);
         }
         let captured = capture(&new, options, sink)?;
         Ok((captured.manifest, captured.report))
     }
 
-    /// Makes the stored state `to` a snapshot. Only what differs from `from` is written, if that is one.
+    /// Creates a snapshot of the stored state `to`. If `from` has a snapshot here, only the differences are written.
     ///
     /// # Errors
     /// A chunk cannot be read, or the disk fails or is full.
@@ -181,22 +182,23 @@ impl Snapshots {
         chunks: &dyn ChunkSource,
         options: RestoreOptions,
     ) -> Result<(), SnapshotError> {
-        let held = self.hold()?;
-        let next = held.next()?;
+        let dir = self.open_folder()?;
+        let next = dir.next()?;
         let write = |from: &SealedManifest| -> Result<(), SnapshotError> {
-            subvolume::writable(&held.of(from.ckpt), &next)?;
+            subvolume::writable(&dir.of(from.ckpt), &next)?;
             Ok(update(from, to, chunks, &next, options)?)
         };
-        // A snapshot may hold what is in no state, such as a socket in a folder that is to be removed.
-        if from.filter(|from| held.has(from.ckpt)).is_none_or(|from| write(from).is_err()) {
-            held.next()?;
+        // The update can fail on an entry that no state lists, such as a socket in a folder that must be removed. Then
+        // start from an empty folder.
+        if from.filter(|from| dir.has(from.ckpt)).is_none_or(|from| write(from).is_err()) {
+            dir.next()?;
             subvolume::create(&next)?;
-            let nothing =
+            let empty =
                 ManifestBuilder::new(CkptId::default(), to.layer, to.page_bytes).seal()?;
-            update(&nothing, to, chunks, &next, options)?;
+            update(&empty, to, chunks, &next, options)?;
         }
-        subvolume::delete(&held.of(to.ckpt))?;
-        subvolume::snapshot(&next, &held.of(to.ckpt))?;
+        subvolume::delete(&dir.of(to.ckpt))?;
+        subvolume::snapshot(&next, &dir.of(to.ckpt))?;
         Ok(subvolume::delete(&next)?)
     }
 
@@ -206,15 +208,15 @@ impl Snapshots {
     /// The disk fails.
     pub fn keep(&self, states: &[CkptId]) -> Result<(), BtrfsError> {
         let mut old = self.states()?.into_iter().filter(|state| !states.contains(state));
-        self.with(|held| old.try_for_each(|state| subvolume::delete(&held.of(state))))
+        self.with(|dir| old.try_for_each(|state| subvolume::delete(&dir.of(state))))
     }
 
-    /// Runs `work` in the folder. Its errors name the folder as users know it.
-    fn with<T>(&self, work: impl FnOnce(&Held) -> Result<T, BtrfsError>) -> Result<T, BtrfsError> {
-        let held = self.hold()?;
-        work(&held).map_err(|mut error| {
+    /// Opens the folder and runs `work`. Errors get the folder's normal path instead of the path in `/proc`.
+    fn with<T>(&self, work: impl FnOnce(&OpenFolder) -> Result<T, BtrfsError>) -> Result<T, BtrfsError> {
+        let dir = self.open_folder()?;
+        work(&dir).map_err(|mut error| {
             if let BtrfsError::Io { path, .. } = &mut error
-                && let Ok(below) = path.strip_prefix(held.0.proc_path())
+                && let Ok(below) = path.strip_prefix(dir.0.proc_path())
             {
                 *path = self.folder.join(below);
             }
@@ -222,14 +224,14 @@ impl Snapshots {
         })
     }
 
-    fn hold(&self) -> Result<Held, BtrfsError> {
-        let held = Folder::open_real(&self.real)
-            .and_then(|folder| owned_by(&Status::of(&folder)?, self.owner).map(|()| Held(folder)));
-        held.map_err(name("open", &self.folder))
+    fn open_folder(&self) -> Result<OpenFolder, BtrfsError> {
+        let dir = Folder::open_real(&self.real)
+            .and_then(|folder| owned_by(&Status::of(&folder)?, self.owner).map(|()| OpenFolder(folder)));
+        dir.map_err(io_err("open", &self.folder))
     }
 }
 
-impl Held {
+impl OpenFolder {
     fn has(&self, name: impl ToString) -> bool {
         self.0.status(name.to_string()).is_ok_and(|found| found.is_folder())
     }
@@ -238,7 +240,7 @@ impl Held {
         self.at(&state.to_string())
     }
 
-    /// The place for what is half-made.
+    /// The path for an unfinished subvolume. Deletes a leftover there.
     fn next(&self) -> Result<PathBuf, BtrfsError> {
         let next = self.at(NEXT);
         subvolume::delete(&next)?;
@@ -250,8 +252,8 @@ impl Held {
     }
 }
 
-/// The state that a snapshot holds, by its name.
-fn named(path: &Path) -> Option<CkptId> {
+/// Parses the state id from the name of a snapshot.
+fn parse_state_id(path: &Path) -> Option<CkptId> {
     let (epoch, seq) = path.file_name()?.to_str()?.split_once('.')?;
     Some(CkptId { epoch: epoch.parse().ok()?, seq: seq.parse().ok()? })
 }

@@ -23,30 +23,30 @@ pub(super) enum Step {
     Rename { from: Vec<u8>, to: Vec<u8> },
     /// A file or an empty folder is gone.
     Remove { path: Vec<u8> },
-    /// Owner, mode, times, attributes or size.
+    /// The owner, mode, times, attributes or size have changed.
     Touch { path: Vec<u8> },
-    /// Bytes of the file.
+    /// A byte range of the file was written.
     Write { path: Vec<u8>, at: u64, bytes: u64 },
 }
 
 /// Calls `each` with all steps of a stream, in their order.
 pub(super) fn steps(from: &mut impl Read, mut each: impl FnMut(Step)) -> Result<(), BtrfsError> {
     let mut header = [0; MAGIC.len() + 4];
-    from.read_exact(&mut header).map_err(cut)?;
+    from.read_exact(&mut header).map_err(read_error)?;
     if !header.starts_with(MAGIC) {
         return Err(BtrfsError::Stream("it does not begin with the name of its format"));
     }
     let mut body = Vec::new();
     loop {
         let mut head = [0; 10];
-        from.read_exact(&mut head).map_err(cut)?;
+        from.read_exact(&mut head).map_err(read_error)?;
         let [a, b, c, d, e, f, ..] = head;
         let len = u32::from_le_bytes([a, b, c, d]) as usize;
         if len > COMMAND_BYTES_MAX {
             return Err(BtrfsError::Stream("a command is too long"));
         }
         body.resize(len, 0);
-        from.read_exact(&mut body).map_err(cut)?;
+        from.read_exact(&mut body).map_err(read_error)?;
         match step(u16::from_le_bytes([e, f]), &Attributes(&body))? {
             Some(step) => each(step),
             None if u16::from_le_bytes([e, f]) == END => return Ok(()),
@@ -108,7 +108,7 @@ impl Attributes<'_> {
     }
 }
 
-fn cut(error: io::Error) -> BtrfsError {
+fn read_error(error: io::Error) -> BtrfsError {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => BtrfsError::Stream("it ends too early"),
         _ => BtrfsError::Io { doing: "read", path: "the list of changes".into(), source: error },

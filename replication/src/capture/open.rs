@@ -1,4 +1,5 @@
-//! The files that processes can change without a trace, as `/proc` shows them.
+//! Finds in `/proc` the files that processes have open for writing or mapped. Such files can change without a
+//! notification.
 
 #![allow(clippy::disallowed_methods, reason = "the kernel makes these paths")]
 
@@ -10,10 +11,10 @@ use std::os::unix::fs::MetadataExt;
 /// The files to which the processes of a service can write at this moment, by inode number.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum OpenFiles {
-    /// Any file may be among them.
+    /// Any file may be open or mapped.
     #[default]
     Unknown,
-    /// These, and no others.
+    /// The complete lists.
     Known {
         /// Files that are open for writing.
         open: BTreeSet<u64>,
@@ -36,7 +37,7 @@ impl OpenFiles {
             let read = read_maps(process, is_writable, &mut mapped)
                 .and_then(|()| read_open(process, &mut open));
             match read {
-                // It has ended.
+                // The process has exited.
                 Err(error) if is_gone(&error) => {}
                 Err(_) => return Self::Unknown,
                 Ok(()) => {}
@@ -60,25 +61,26 @@ impl OpenFiles {
     }
 }
 
-/// The files of which these processes have a shared mapping, by inode number. One that is only for reading counts, too:
-/// `mprotect` can make it writable without a trace. `None` if this process may not inspect one of them.
+/// The files of which these processes have a shared mapping, by inode number. A read-only mapping counts too, because
+/// `mprotect` can make it writable unnoticed. `None` if one of the processes cannot be inspected.
 pub fn shared_mappings(processes: impl IntoIterator<Item = i32>) -> Option<BTreeSet<u64>> {
     let mut mapped = BTreeSet::new();
     let read = |process| read_maps(process, |_| true, &mut mapped);
-    let is_whole = processes.into_iter().map(read).filter_map(Result::err).all(|it| is_gone(&it));
-    is_whole.then_some(mapped)
+    let is_complete = processes.into_iter().map(read).filter_map(Result::err).all(|it| is_gone(&it));
+    is_complete.then_some(mapped)
 }
 
-/// Adds the shared mappings whose mode `counts`. Lines are such as `7f00-7f10 rw-s 00000000 08:01 1234  /data/file`.
+/// Adds the shared mappings whose mode passes `filter`. An example line:
+/// `7f00-7f10 rw-s 00000000 08:01 1234  /data/file`.
 fn read_maps(
     process: i32,
-    counts: fn(&[u8]) -> bool,
+    filter: fn(&[u8]) -> bool,
     mapped: &mut BTreeSet<u64>,
 ) -> io::Result<()> {
     let maps = fs::read(format!("/proc/{process}/maps"))?;
     for line in maps.split(|&byte| byte == b'\n') {
         let mut fields = line.split(|&byte| byte == b' ');
-        let is_shared = fields.nth(1).is_some_and(|mode| counts(mode) && mode.ends_with(b"s"));
+        let is_shared = fields.nth(1).is_some_and(|mode| filter(mode) && mode.ends_with(b"s"));
         let inode =
             fields.nth(2).and_then(|inode| std::str::from_utf8(inode).ok()?.parse::<u64>().ok());
         mapped.extend(inode.filter(|inode| is_shared && *inode != 0));
@@ -98,7 +100,7 @@ fn read_open(process: i32, open: &mut BTreeSet<u64>) -> io::Result<()> {
         match file {
             Ok(file) if file.is_file() => drop(open.insert(file.ino())),
             Ok(_) => {}
-            // It was closed meanwhile.
+            // The file was closed meanwhile.
             Err(error) if is_gone(&error) => {}
             Err(error) => return Err(error),
         }

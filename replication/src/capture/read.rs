@@ -12,15 +12,15 @@ use std::thread::available_parallelism;
 use hedgerow_sys::beneath::{Access, Status};
 use rustix::fs::SeekFrom;
 
-use super::{CaptureError, RACY_COARSE_NS, RACY_NS, RACY_OPEN_NS, name};
+use super::{CaptureError, RACY_COARSE_NS, RACY_NS, RACY_OPEN_NS, io_err};
 use crate::chunk::{ChunkId, ChunkSink, is_zero};
 use crate::cursor::{EntryRef, is_gone};
 use crate::log::Ranges;
 use crate::manifest::{Extent, FileBody, put_chunk};
 
-/// Files from this size on are read by several threads while a service waits.
-const SHARED_BYTES_MIN: u64 = 4 << 20;
-/// This many threads at most.
+/// While a service is paused, several threads read a file of at least this size.
+const PARALLEL_BYTES_MIN: u64 = 4 << 20;
+/// The maximum number of threads for one file.
 const CORES_MAX: usize = 8;
 
 /// The inode data of a file. If it is equal, the content is probably equal, too.
@@ -51,11 +51,11 @@ impl Stat {
         }
     }
 
-    /// Git's racy rule: false if the file was touched so shortly before `now_ns` that a later write could leave
-    /// the same times. With `open`, a write may still be on its way to a slow disk.
+    /// Git's racy rule: false if the file changed so shortly before `now_ns` that a later write could leave the same
+    /// times. The margin is larger for an `open` file, because a write to a slow disk may still be in progress.
     pub(super) fn is_older_than(&self, now_ns: i64, open: bool) -> bool {
-        let whole = |ns: i128| ns % 1_000_000_000 == 0;
-        let coarse = whole(self.mtime_ns) && whole(self.ctime_ns);
+        let is_full_second = |ns: i128| ns % 1_000_000_000 == 0;
+        let coarse = is_full_second(self.mtime_ns) && is_full_second(self.ctime_ns);
         let racy_ns = match (open, coarse) {
             (true, _) => RACY_OPEN_NS,
             (false, true) => RACY_COARSE_NS,
@@ -70,14 +70,14 @@ impl Stat {
 fn open(entry_ref: &EntryRef<'_>) -> Result<Option<(File, Stat)>, CaptureError> {
     let pinned = match entry_ref.folder.pin(entry_ref.name) {
         Ok(pinned) if pinned.status().is_file() => pinned,
-        Err(error) if !is_gone(&error) => return Err(name("open", &entry_ref.shown)(error)),
+        Err(error) if !is_gone(&error) => return Err(io_err("open", &entry_ref.shown)(error)),
         _ => return Ok(None),
     };
-    let file = pinned.open(Access::Read).map_err(name("open", &entry_ref.shown))?;
+    let file = pinned.open(Access::Read).map_err(io_err("open", &entry_ref.shown))?;
     Ok(Some((file, Stat::of(pinned.status()))))
 }
 
-/// Reads a file once. `None` if it is gone, or no longer a regular file. `all_cores`: a service waits.
+/// Reads a file once. `None` if it is gone, or no longer a regular file. Set `all_cores` if the service is paused.
 pub(super) fn read(
     entry_ref: &EntryRef<'_>,
     chunk_bytes: u32,
@@ -85,12 +85,12 @@ pub(super) fn read(
     sink: &mut dyn ChunkSink,
 ) -> Result<Option<Read>, CaptureError> {
     let Some((file, stat)) = open(entry_ref)? else { return Ok(None) };
-    let place = &*entry_ref.shown;
+    let path = &*entry_ref.shown;
     let content =
-        Content { place, file: &file, size: stat.size, chunk: u64::from(chunk_bytes.max(1)) };
+        Content { path, file: &file, size: stat.size, chunk: u64::from(chunk_bytes.max(1)) };
     let mut body = FileBody { size: stat.size, extents: Vec::new() };
     let mut read_bytes = 0;
-    let cores = match all_cores && stat.size >= SHARED_BYTES_MIN {
+    let cores = match all_cores && stat.size >= PARALLEL_BYTES_MIN {
         true => available_parallelism().map_or(1, |cores| cores.get().min(CORES_MAX)),
         false => 1,
     };
@@ -126,21 +126,21 @@ pub(super) fn read(
             }
         }
     }
-    let after = Stat::of(&Status::of(&file).map_err(name("look at", place))?);
+    let after = Stat::of(&Status::of(&file).map_err(io_err("look at", path))?);
     Ok(Some(Read { body, stat, settled: stat == after, read_bytes }))
 }
 
-/// An open file, and how to cut it.
+/// An open file and its chunk size.
 #[derive(Clone, Copy)]
 struct Content<'a> {
-    place: &'a Path,
+    path: &'a Path,
     file: &'a File,
     size: u64,
     chunk: u64,
 }
 
 enum Piece<'a> {
-    /// This many chunks.
+    /// A hole, with its length in chunks.
     Hole(u64),
     /// One chunk.
     Data(&'a [u8]),
@@ -154,45 +154,45 @@ struct Part {
 }
 
 impl Content<'_> {
-    /// Reads a range that begins with a chunk. Returns how many bytes were read.
+    /// Reads a range that starts at a chunk boundary. Returns how many bytes were read.
     fn each(
         &self,
         range: Range<u64>,
-        then: impl FnMut(Piece<'_>) -> Result<(), CaptureError>,
+        on_piece: impl FnMut(Piece<'_>) -> Result<(), CaptureError>,
     ) -> Result<u64, CaptureError> {
-        self.each_in(&mut Data { file: self.file, start: 0, end: 0 }, range, then)
+        self.each_in(&mut Data { file: self.file, start: 0, end: 0 }, range, on_piece)
     }
 
-    /// The same, with what earlier ranges have found out about the holes.
+    /// Like `each`, but reuses the holes that were found for earlier ranges.
     fn each_in(
         &self,
         data: &mut Data<'_>,
         range: Range<u64>,
-        mut then: impl FnMut(Piece<'_>) -> Result<(), CaptureError>,
+        mut on_piece: impl FnMut(Piece<'_>) -> Result<(), CaptureError>,
     ) -> Result<u64, CaptureError> {
         let mut bytes = Vec::new();
         let (mut at, mut read_bytes) = (range.start, 0);
         while at < range.end {
-            let next = data.next_from(at, self.size).map_err(name("find holes of", self.place))?;
+            let next = data.next_from(at, self.size).map_err(io_err("find holes of", self.path))?;
             let next = next.min(range.end);
             let skipped = (next - at) / self.chunk;
             if skipped > 0 {
                 // The last chunk may be shorter, and can be a hole too.
                 let rest =
                     if next == self.size { (next - at).div_ceil(self.chunk) } else { skipped };
-                then(Piece::Hole(rest))?;
+                on_piece(Piece::Hole(rest))?;
                 at = at.saturating_add(rest.saturating_mul(self.chunk));
                 continue;
             }
             self.read(at, &mut bytes)?;
-            then(Piece::Data(&bytes))?;
+            on_piece(Piece::Data(&bytes))?;
             read_bytes += bytes.len() as u64;
             at += bytes.len() as u64;
         }
         Ok(read_bytes)
     }
 
-    /// Names all chunks, with several threads.
+    /// Computes the ids of all chunks, with several threads.
     fn hash(&self, threads: usize) -> Result<Vec<Part>, CaptureError> {
         let part = self.size.div_ceil(self.chunk).div_ceil(threads as u64) * self.chunk;
         let hash = |from: u64| {
@@ -232,15 +232,15 @@ impl Content<'_> {
         let len = self.chunk.min(self.size - at);
         bytes.resize(usize::try_from(len).unwrap_or_default(), 0);
         match self.file.read_exact_at(bytes, at) {
-            // The file shrank: it is not settled, and the rest reads as zeros this time.
+            // The file shrank. The rest reads as zeros, and the caller notices the changed size.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => bytes.fill(0),
-            read => read.map_err(name("read", self.place))?,
+            read => read.map_err(io_err("read", self.path))?,
         }
         Ok(())
     }
 }
 
-/// Where the file has data, as far as the file system says.
+/// The current data range of a sparse file, from `SEEK_DATA` and `SEEK_HOLE`.
 struct Data<'a> {
     file: &'a File,
     start: u64,
@@ -255,7 +255,7 @@ impl Data<'_> {
             (self.start, self.end) = match seek(SeekFrom::Data(at)) {
                 Ok(start) => (start, seek(SeekFrom::Hole(start)).unwrap_or(size).min(size)),
                 Err(rustix::io::Errno::NXIO) => (size, size),
-                // No such call here: all is data.
+                // The file system lacks `SEEK_DATA`, so treat everything as data.
                 Err(rustix::io::Errno::INVAL) => (at, size),
                 Err(error) => return Err(error.into()),
             };
@@ -264,8 +264,8 @@ impl Data<'_> {
     }
 }
 
-/// Reads the written parts of a file that is paused. The rest is as it was `before`. Returns how many bytes were
-/// read, too.
+/// Reads the written ranges of a file that cannot change now, and takes the rest from `before`. Also returns how many
+/// bytes were read.
 pub(super) fn read_written(
     entry_ref: &EntryRef<'_>,
     before: &FileBody,
@@ -273,10 +273,10 @@ pub(super) fn read_written(
     chunk_bytes: u32,
     sink: &mut dyn ChunkSink,
 ) -> Result<(FileBody, u64), CaptureError> {
-    let place = &*entry_ref.shown;
-    let gone = || name("open", place)(ErrorKind::NotFound.into());
-    let (file, Stat { size, .. }) = open(entry_ref)?.ok_or_else(gone)?;
-    let content = Content { place, file: &file, size, chunk: u64::from(chunk_bytes.max(1)) };
+    let path = &*entry_ref.shown;
+    let not_found = || io_err("open", path)(ErrorKind::NotFound.into());
+    let (file, Stat { size, .. }) = open(entry_ref)?.ok_or_else(not_found)?;
+    let content = Content { path, file: &file, size, chunk: u64::from(chunk_bytes.max(1)) };
     patch(content, before, written.iter().cloned(), sink)
 }
 
@@ -290,12 +290,12 @@ pub(super) fn read_touched(
     sink: &mut dyn ChunkSink,
 ) -> Result<Option<Read>, CaptureError> {
     let Some((file, stat)) = open(entry_ref)? else { return Ok(None) };
-    let (place, size) = (&*entry_ref.shown, stat.size);
-    let content = Content { place, file: &file, size, chunk: u64::from(chunk_bytes.max(1)) };
-    let same = if size == before.size { u64::MAX } else { size.min(before.size) };
-    let parts = touched.ranges().take_while(|part| part.start < same);
-    let (body, read_bytes) = patch(content, before, parts.chain(once(same..u64::MAX)), sink)?;
-    let after = Stat::of(&Status::of(&file).map_err(name("look at", place))?);
+    let (path, size) = (&*entry_ref.shown, stat.size);
+    let content = Content { path, file: &file, size, chunk: u64::from(chunk_bytes.max(1)) };
+    let same_until = if size == before.size { u64::MAX } else { size.min(before.size) };
+    let parts = touched.ranges().take_while(|part| part.start < same_until);
+    let (body, read_bytes) = patch(content, before, parts.chain(once(same_until..u64::MAX)), sink)?;
+    let after = Stat::of(&Status::of(&file).map_err(io_err("look at", path))?);
     Ok(Some(Read { body, stat, settled: stat == after, read_bytes }))
 }
 
@@ -308,13 +308,13 @@ fn patch(
 ) -> Result<(FileBody, u64), CaptureError> {
     let Content { file, size, chunk, .. } = content;
     let chunks = size.div_ceil(chunk);
-    // One for all ranges: the search for the next hole may cross the whole file.
+    // Shared by all ranges, because the search for the next hole may cross the entire file.
     let mut data = Data { file, start: 0, end: 0 };
     let mut body = FileBody { size, extents: Vec::new() };
     let mut known = before.chunks(chunk as u32).peekable();
     let (mut next, mut read_bytes) = (0, 0);
     for range in written.chain(once(u64::MAX..u64::MAX)) {
-        // Ranges may begin in the chunk in which the one before ends.
+        // A range may begin in the last chunk of the previous range.
         let first = (range.start / chunk).clamp(next, chunks.max(next));
         while let Some(at) = known.next_if(|at| at.index < first) {
             if at.index >= next {

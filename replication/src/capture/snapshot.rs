@@ -1,14 +1,14 @@
-//! Captures a snapshot, reading only what differs from the snapshot before.
+//! Captures a snapshot, and reads only what differs from the previous snapshot.
 //!
-//! Everything else is taken from the state that was made of the snapshot before. So the work follows what has
-//! changed, also in a large file, and nothing must be remembered but that state.
+//! Everything else comes from the manifest of the previous snapshot. So the work is proportional to the changes, also
+//! in a large file, and only that manifest must be kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use super::{CaptureError, CaptureReport, name, read, walk};
+use super::{CaptureError, CaptureReport, io_err, read, walk};
 use crate::btrfs::Changes;
 use crate::chunk::ChunkSink;
 use crate::cursor::Cursor;
@@ -38,17 +38,17 @@ pub fn capture_changes(
         sink,
         linked: before.entries.iter().filter_map(link).flatten().collect(),
         found: BTreeMap::new(),
-        to_inspect: changes.entries.iter().map(|(path, was)| (path.clone(), was.clone())).collect(),
+        to_inspect: changes.entries.iter().map(|(path, old_path)| (path.clone(), old_path.clone())).collect(),
         hard_links: BTreeMap::new(),
         report: CaptureReport::default(),
     };
     job.keep_unchanged();
     job.follow_moved_folders()?;
     job.inspect()?;
-    job.name_links();
-    let own = super::meta_of(&job.root.top())?;
+    job.resolve_hard_links();
+    let root_meta = super::meta_of(&job.root.top())?;
     let mut builder = ManifestBuilder::new(ckpt, before.layer, before.page_bytes)
-        .root(own)
+        .root(root_meta)
         .ancestor(before.hash());
     for (path, Entry { meta, kind, .. }) in job.found {
         builder.entry(path, meta, kind);
@@ -65,7 +65,7 @@ struct Job<'a> {
     /// Files that had several names. Changes are listed under one of them, so all are inspected.
     linked: BTreeSet<RelPath>,
     found: BTreeMap<RelPath, Entry>,
-    /// Entries to inspect, with their names in the snapshot before.
+    /// The entries to inspect, with their names in the previous snapshot.
     to_inspect: Vec<(RelPath, Option<RelPath>)>,
     /// The names of each file that has several, by inode number.
     hard_links: BTreeMap<u64, BTreeSet<RelPath>>,
@@ -75,16 +75,16 @@ struct Job<'a> {
 impl Job<'_> {
     /// Reuses entries that have the same name as before.
     fn keep_unchanged(&mut self) {
-        let mut left = BTreeSet::new();
+        let mut stale_folders = BTreeSet::new();
         for entry in &self.before.entries {
             let path = &entry.path;
             let touched = self.changes.entries.get(path);
-            let replaced = touched.is_some_and(|was| was.as_ref() != Some(path));
+            let replaced = touched.is_some_and(|old_path| old_path.as_ref() != Some(path));
             let inside =
-                !left.is_empty() && path.parent().is_some_and(|above| left.contains(&above));
+                !stale_folders.is_empty() && path.parent().is_some_and(|parent| stale_folders.contains(&parent));
             if inside || replaced || self.changes.gone.contains(path) {
                 if entry.kind == Kind::Folder {
-                    left.insert(path.clone());
+                    stale_folders.insert(path.clone());
                 }
             } else if touched.is_none() {
                 self.keep(path.clone(), entry);
@@ -94,30 +94,30 @@ impl Job<'_> {
 
     /// Reuses the entries of folders that moved.
     fn follow_moved_folders(&mut self) -> Result<(), CaptureError> {
-        let moved = |(path, was): (&RelPath, &Option<RelPath>)| {
-            let was = was.clone().filter(|was| was != path)?;
-            Some((path.clone(), was))
+        let moved = |(path, old_path): (&RelPath, &Option<RelPath>)| {
+            let old_path = old_path.clone().filter(|old_path| old_path != path)?;
+            Some((path.clone(), old_path))
         };
         let mut folders: Vec<_> = self.changes.entries.iter().filter_map(moved).collect();
-        while let Some((folder, was)) = folders.pop() {
-            let place = self.root.shown(&folder);
-            let entry_ref = self.root.at(&folder).map_err(name("look at", &place))?;
+        while let Some((folder, old_path)) = folders.pop() {
+            let full_path = self.root.shown(&folder);
+            let entry_ref = self.root.at(&folder).map_err(io_err("look at", &full_path))?;
             if !walk::stat(&entry_ref)?.is_folder() {
                 continue;
             }
             let names = entry_ref.folder.folder(entry_ref.name).and_then(|folder| folder.list());
-            for last in names.map_err(name("list", &place))? {
-                let last = last.map_err(name("list", &place))?;
-                let path = folder.join(last.as_bytes())?;
+            for file_name in names.map_err(io_err("list", &full_path))? {
+                let file_name = file_name.map_err(io_err("list", &full_path))?;
+                let path = folder.join(file_name.as_bytes())?;
                 if self.changes.entries.contains_key(&path) {
                     continue;
                 }
-                let was = was.join(last.as_bytes())?;
-                match self.before.entry(&was) {
+                let old_path = old_path.join(file_name.as_bytes())?;
+                match self.before.entry(&old_path) {
                     Some(entry) => {
                         self.keep(path.clone(), entry);
                         if entry.kind == Kind::Folder {
-                            folders.push((path, was));
+                            folders.push((path, old_path));
                         }
                     }
                     // For example, a socket.
@@ -147,9 +147,9 @@ impl Job<'_> {
 
     fn inspect(&mut self) -> Result<(), CaptureError> {
         let mut bodies: BTreeMap<u64, FileBody> = BTreeMap::new();
-        while let Some((path, was)) = self.to_inspect.pop() {
+        while let Some((path, old_path)) = self.to_inspect.pop() {
             let seen = walk::scan(&mut self.root, &path)?.map(|(_, seen)| seen);
-            let Some(walk::Seen { meta, kind, status }) = seen else {
+            let Some(walk::EntryInfo { meta, kind, status }) = seen else {
                 self.report.unsettled.push(path);
                 continue;
             };
@@ -162,17 +162,17 @@ impl Job<'_> {
                     continue;
                 }
                 walk::EntryKind::File { inode } => {
-                    let number = status.inode;
+                    let ino = status.inode;
                     if inode.is_some() {
-                        self.hard_links.entry(number).or_default().insert(path.clone());
-                        self.inspect_first_name(was.as_ref(), number)?;
+                        self.hard_links.entry(ino).or_default().insert(path.clone());
+                        self.inspect_first_name(old_path.as_ref(), ino)?;
                     }
-                    Kind::File(match bodies.get(&number) {
+                    Kind::File(match bodies.get(&ino) {
                         Some(body) => body.clone(),
                         None => {
-                            let body = self.read(&path, was.as_ref(), number)?;
+                            let body = self.read(&path, old_path.as_ref(), ino)?;
                             if inode.is_some() {
-                                bodies.insert(number, body.clone());
+                                bodies.insert(ino, body.clone());
                             }
                             body
                         }
@@ -184,19 +184,19 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// A file has got one more name. The change may be listed under the new name only.
+    /// Also inspects the old name of a file that has a new hard link. A change may be listed under the new name only.
     fn inspect_first_name(
         &mut self,
-        was: Option<&RelPath>,
-        number: u64,
+        old_path: Option<&RelPath>,
+        ino: u64,
     ) -> Result<(), CaptureError> {
-        let Some(was) = was.filter(|was| self.found.contains_key(*was)) else { return Ok(()) };
-        let known = self.hard_links.get(&number).is_some_and(|names| names.contains(was));
+        let Some(old_path) = old_path.filter(|old_path| self.found.contains_key(*old_path)) else { return Ok(()) };
+        let known = self.hard_links.get(&ino).is_some_and(|names| names.contains(old_path));
         if !known
-            && walk::scan(&mut self.root, was)?.is_some_and(|(_, it)| it.status.inode == number)
+            && walk::scan(&mut self.root, old_path)?.is_some_and(|(_, it)| it.status.inode == ino)
         {
-            self.found.remove(was);
-            self.to_inspect.push((was.clone(), Some(was.clone())));
+            self.found.remove(old_path);
+            self.to_inspect.push((old_path.clone(), Some(old_path.clone())));
         }
         Ok(())
     }
@@ -205,34 +205,34 @@ impl Job<'_> {
     fn read(
         &mut self,
         path: &RelPath,
-        was: Option<&RelPath>,
-        number: u64,
+        old_path: Option<&RelPath>,
+        ino: u64,
     ) -> Result<FileBody, CaptureError> {
-        let whole = 0..u64::MAX;
-        let entry = was.and_then(|was| self.before.entry(was));
+        let entire_file = 0..u64::MAX;
+        let entry = old_path.and_then(|old_path| self.before.entry(old_path));
         let body = match entry.map(|entry| &entry.kind) {
             Some(Kind::File(body)) => Some(body),
             Some(Kind::HardLink(first)) => self.before.file(first),
             _ => None,
         };
         let body = body.filter(|body| self.holds(body));
-        let written: &[Range<u64>] = match self.changes.written.get(&number) {
-            _ if body.is_none() => std::slice::from_ref(&whole),
+        let written: &[Range<u64>] = match self.changes.written.get(&ino) {
+            _ if body.is_none() => std::slice::from_ref(&entire_file),
             Some(written) => written,
             None => &[],
         };
-        let nothing = FileBody::default();
-        let before = body.unwrap_or(&nothing);
-        let place = self.root.shown(path);
-        let entry_ref = self.root.at(path).map_err(name("open", &place))?;
+        let empty = FileBody::default();
+        let before = body.unwrap_or(&empty);
+        let full_path = self.root.shown(path);
+        let entry_ref = self.root.at(path).map_err(io_err("open", &full_path))?;
         let (body, read_bytes) =
             read::read_written(&entry_ref, before, written, self.before.chunk_bytes, self.sink)?;
         self.report.read_bytes += read_bytes;
         Ok(body)
     }
 
-    /// Of several names of a file, the first one stands for it.
-    fn name_links(&mut self) {
+    /// Keeps the first name of each file as a file entry, and turns its other names into hard link entries.
+    fn resolve_hard_links(&mut self) {
         for names in self.hard_links.values() {
             let mut names = names.iter();
             let Some(first) = names.next() else { continue };

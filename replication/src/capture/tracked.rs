@@ -1,4 +1,4 @@
-//! A folder that is scanned repeatedly: what is known of it, and what may have changed since.
+//! Incremental scans of a folder: a cache of its entries, and the detection of changes.
 //!
 //! A capture has two scans. The first one reads while the service runs and may take its time. For the second one the service is
 //! paused, and only what may have changed since is scanned again. A file may have changed if
@@ -7,9 +7,9 @@
 //! - a process has it open for writing, or mapped. Writes through memory are not reported;
 //! - it has several names, since the kernel reports a change under one of them only.
 //!
-//! A file of these is read again, unless its times prove that nothing was written. The times are unreliable
+//! Such a file is read again, unless its timestamps show that nothing was written. The timestamps are unreliable
 //!
-//! - if a write was reported. The times change before the data does, and a slow disk may come in between;
+//! - if a write was reported. The timestamps change before the data, and a slow disk may delay the data;
 //! - if the file was mapped when it was read. The first store into a page of a fresh mapping changes the times, and
 //!   later ones do not;
 //! - if the file was touched just before it was read;
@@ -29,7 +29,7 @@ use self::logged::Logged;
 use super::open::OpenFiles;
 use super::read::{self, Read, Stat};
 use super::watch::{Changes, Watch};
-use super::{CaptureError, CaptureReport, name, walk};
+use super::{CaptureError, CaptureReport, io_err, walk};
 use crate::chunk::{ChunkSink, chunk_bytes_for};
 use crate::cursor::{Cursor, EntryRef, is_gone};
 use crate::hash::ManifestHash;
@@ -41,8 +41,8 @@ use crate::path::RelPath;
 /// How often a changing file is read before it is listed as unsettled.
 const READ_ATTEMPTS: u32 = 3;
 
-/// In a folder with more entries, a change is not noticed if it was made under another name of a file which came and went between
-/// two scans. A full scan finds it.
+/// A file can be changed through a hard link that is created and removed between two scans. Up to this number of
+/// entries, the entire folder is then scanned. In a larger folder, only a full scan finds that change.
 const SCAN_ALL_ENTRIES_MAX: usize = 1_000;
 
 /// The parameters of one scan.
@@ -50,31 +50,31 @@ const SCAN_ALL_ENTRIES_MAX: usize = 1_000;
 pub struct Scan<'a> {
     /// The wall clock, in nanoseconds since 1970. File times come from the same clock.
     pub now_ns: i64,
-    /// Read after `now_ns`, and before this scan begins.
+    /// The open files of the service. List them after reading `now_ns`, and before this scan begins.
     pub open: &'a OpenFiles,
     /// Whether the service is paused. Only then the folder can be sealed afterwards.
     pub still: bool,
-    /// Reads every byte, whatever is known.
+    /// Reads every byte, and ignores the cache.
     pub full: bool,
 }
 
-/// A folder, and all that is known about it.
+/// A folder with the cached results of its last scan.
 #[derive(Debug)]
 pub struct TrackedFolder {
-    /// It has no links. The folder is open only during a scan, so that its disk can be unmounted.
+    /// The path without links. The folder is open only during a scan, so that its disk can be unmounted.
     root: PathBuf,
-    /// Device and inode of the root: a disk may be mounted there.
-    place: (u64, u64),
+    /// Device and inode of the root. They change if a disk is mounted there.
+    root_id: (u64, u64),
     page_bytes: u32,
     chunk_bytes: u32,
     /// Whether a write through memory changes the times of a file here.
     times_are_reliable: bool,
-    own: Meta,
-    pub(super) entries: BTreeMap<RelPath, Known>,
+    root_meta: Meta,
+    pub(super) entries: BTreeMap<RelPath, CachedEntry>,
     /// `None` before the first scan, and if the limits of inotify are reached.
     watch: Option<Watch>,
     watched: bool,
-    /// Files that the last scan has left to the next one.
+    /// The files that the last scan has postponed to the next scan.
     postponed: BTreeSet<RelPath>,
     /// Whether the folder differs from the state that was sealed last.
     changed: bool,
@@ -82,50 +82,51 @@ pub struct TrackedFolder {
     needs_recheck: bool,
     /// Whether the folder is idle: each change since the last scan is detectable. See [`idle`].
     is_idle: bool,
-    /// At the last scan. A process may have written to one of them since, and closed it under a former name.
+    /// The open files at the last scan. Since then, a process may have written to one of them, and closed it under a
+    /// former name.
     open: OpenFiles,
-    /// Set if the last scan was a logged one, and has succeeded.
+    /// Set if the last scan used the write log, and has succeeded.
     logged: Option<Logged>,
     pub(super) report: CaptureReport,
 }
 
-/// What is known about an entry.
+/// The result of the last scan of an entry.
 #[derive(Clone, Debug)]
-pub(super) struct Known {
+pub(super) struct CachedEntry {
     meta: Meta,
     /// Never a hard link: those are found when the folder is sealed.
     kind: Kind,
-    /// (Device, number) of a file with several names.
+    /// Device and inode number of a file with hard links.
     hard_link: Option<(u64, u64)>,
     /// The inode data of a file when it was read.
     stat: Option<Stat>,
-    /// The file system on which it was found.
+    /// The file system of the entry.
     device: u64,
     /// True if every later write changes the inode data.
-    provable: bool,
+    times_trusted: bool,
     /// True if the file had to be read while the service was paused.
     busy: bool,
 }
 
-impl Known {
+impl CachedEntry {
     fn is_folder(&self) -> bool {
         self.kind == Kind::Folder
     }
 
-    /// What a state says about the entry.
+    /// The parts of the entry that go into a manifest.
     fn content(&self) -> (&Meta, &Kind, Option<(u64, u64)>) {
         (&self.meta, &self.kind, self.hard_link)
     }
 }
 
 impl TrackedFolder {
-    /// Nothing is known about the folder yet. With `watched`, the kernel reports changes if it can.
+    /// Starts with an empty cache. With `watched`, inotify reports changes if it is available.
     ///
     /// # Errors
     /// The folder cannot be inspected.
     pub fn new(root: &Path, page_bytes: u32, watched: bool) -> Result<Self, CaptureError> {
         #[expect(clippy::disallowed_methods, reason = "the caller chooses this path")]
-        let real = fs::canonicalize(root).map_err(name("look at", root))?;
+        let real = fs::canonicalize(root).map_err(io_err("look at", root))?;
         Self::without_links(&real, page_bytes, watched)
     }
 
@@ -145,11 +146,11 @@ impl TrackedFolder {
         let top = root.top();
         let stat = walk::stat(&top)?;
         Ok(Self {
-            place: (stat.device, stat.inode),
+            root_id: (stat.device, stat.inode),
             watch: None,
             watched,
             times_are_reliable: times_are_reliable(top.folder),
-            own: walk::meta_of(&top, &stat)?,
+            root_meta: walk::meta_of(&top, &stat)?,
             root: top.shown,
             page_bytes,
             chunk_bytes: chunk_bytes_for(page_bytes),
@@ -164,7 +165,7 @@ impl TrackedFolder {
         })
     }
 
-    /// Whether this is still the path of the folder: a link on the way may have changed.
+    /// Whether `root` still resolves to the folder. A symlink in the path may have changed.
     #[expect(clippy::disallowed_methods, reason = "nothing is opened")]
     pub fn is_at(&self, root: &Path) -> bool {
         fs::canonicalize(root).is_ok_and(|root| root == self.root)
@@ -178,7 +179,7 @@ impl TrackedFolder {
         self.scan_in(open(&self.root)?, scan, sink)
     }
 
-    /// The released name of [`Self::scan`].
+    /// The name of [`Self::scan`] in earlier releases.
     #[doc(hidden)]
     pub fn look(&mut self, scan: Scan<'_>, sink: &mut dyn ChunkSink) -> Result<(), CaptureError> {
         self.scan(scan, sink)
@@ -194,17 +195,17 @@ impl TrackedFolder {
         let changes = self.watch.as_mut().map_or(Changes::Unknown, Watch::take);
         let were_open = std::mem::replace(&mut self.open, scan.open.clone());
         let stat = walk::stat(&root.top())?;
-        let own = walk::meta_of(&root.top(), &stat)?;
-        self.changed |= own != self.own;
-        self.own = own;
-        // The watch is still on the former folder.
-        let is_other = std::mem::replace(&mut self.place, (stat.device, stat.inode)) != self.place;
+        let root_meta = walk::meta_of(&root.top(), &stat)?;
+        self.changed |= root_meta != self.root_meta;
+        self.root_meta = root_meta;
+        // If the root was replaced, the watch is still on the former folder.
+        let root_replaced = std::mem::replace(&mut self.root_id, (stat.device, stat.inode)) != self.root_id;
         if std::mem::take(&mut self.needs_recheck) {
             self.reread_missing(sink);
         }
         let mut job = Job { root, scan, sink, hard_links: BTreeMap::new() };
         let (folders, mut paths) = match changes {
-            Changes::Known { folders, paths, written } if !is_other => {
+            Changes::Known { folders, paths, written } if !root_replaced => {
                 self.invalidate_times(&written);
                 if scan.full {
                     return self.scan_folder(None, &mut job);
@@ -217,55 +218,55 @@ impl TrackedFolder {
             }
         };
         paths.append(&mut self.postponed);
-        let may_change = |known: &Known| {
-            let inode = known.stat.as_ref().map(|stat| stat.inode);
+        let may_change = |cached: &CachedEntry| {
+            let inode = cached.stat.as_ref().map(|stat| stat.inode);
             let open = |inode| scan.open.may_change(inode) || were_open.may_change(inode);
-            known.hard_link.is_some() || inode.is_some_and(open)
+            cached.hard_link.is_some() || inode.is_some_and(open)
         };
-        let open = self.entries.iter().filter(|(_, known)| may_change(known));
+        let open = self.entries.iter().filter(|(_, cached)| may_change(cached));
         paths.extend(open.map(|(path, _)| path.clone()));
-        // A folder comes before what is in it.
+        // A folder sorts before its entries.
         for path in folders {
             self.scan_folder(Some(path), &mut job)?;
         }
         let new: Vec<RelPath> =
             paths.iter().filter(|path| !self.entries.contains_key(*path)).cloned().collect();
         self.visit_all(paths, &mut job)?;
-        // A name that came and went may have been one more name of an old file, which was changed under it.
-        let came_and_went = new.iter().any(|path| !self.entries.contains_key(path));
-        if came_and_went && self.entries.len() <= SCAN_ALL_ENTRIES_MAX {
+        // A name that was created and removed may have been a hard link through which an old file was changed.
+        let had_transient_name = new.iter().any(|path| !self.entries.contains_key(path));
+        if had_transient_name && self.entries.len() <= SCAN_ALL_ENTRIES_MAX {
             return self.scan_folder(None, &mut job);
         }
-        // The kernel does not report that a file has got another name.
+        // The kernel does not report a new hard link under the file's old name.
         let hard_links: BTreeSet<u64> = job.hard_links.keys().map(|(_, inode)| *inode).collect();
-        let got_hard_link = |known: &Known| {
-            let inode = known.stat.as_ref().map(|stat| stat.inode);
-            known.hard_link.is_none() && inode.is_some_and(|inode| hard_links.contains(&inode))
+        let got_hard_link = |cached: &CachedEntry| {
+            let inode = cached.stat.as_ref().map(|stat| stat.inode);
+            cached.hard_link.is_none() && inode.is_some_and(|inode| hard_links.contains(&inode))
         };
         let paths = match job.hard_links.is_empty() {
             true => BTreeSet::new(),
             false => {
-                let all = self.entries.iter().filter(|(_, known)| got_hard_link(known));
+                let all = self.entries.iter().filter(|(_, cached)| got_hard_link(cached));
                 all.map(|(path, _)| path.clone()).collect()
             }
         };
         self.visit_all(paths, &mut job)
     }
 
-    /// The times of these files prove nothing.
+    /// Marks the timestamps of these files as unreliable.
     fn invalidate_times(&mut self, written: &BTreeSet<RelPath>) {
         let mut hard_links = BTreeSet::new();
         for path in written {
-            if let Some(known) = self.entries.get_mut(path) {
-                known.provable = false;
-                hard_links.extend(known.hard_link);
+            if let Some(cached) = self.entries.get_mut(path) {
+                cached.times_trusted = false;
+                hard_links.extend(cached.hard_link);
             }
         }
         if !hard_links.is_empty() {
-            let same = |known: &&mut Known| {
-                known.hard_link.is_some_and(|hard_link| hard_links.contains(&hard_link))
+            let same = |cached: &&mut CachedEntry| {
+                cached.hard_link.is_some_and(|hard_link| hard_links.contains(&hard_link))
             };
-            self.entries.values_mut().filter(same).for_each(|known| known.provable = false);
+            self.entries.values_mut().filter(same).for_each(|cached| cached.times_trusted = false);
         }
     }
 
@@ -275,9 +276,9 @@ impl TrackedFolder {
         job: &mut Job<'_, '_>,
     ) -> Result<(), CaptureError> {
         for path in paths {
-            let known = self.entries.remove(&path);
-            let was_folder = known.as_ref().is_some_and(Known::is_folder);
-            if self.visit(&path, known, job)? && !was_folder {
+            let cached = self.entries.remove(&path);
+            let was_folder = cached.as_ref().is_some_and(CachedEntry::is_folder);
+            if self.visit(&path, cached, job)? && !was_folder {
                 self.scan_folder(Some(path), job)?;
             }
         }
@@ -289,23 +290,24 @@ impl TrackedFolder {
         self.changed
     }
 
-    /// A scan has failed, or the state that was sealed last was not stored: the next scan covers everything.
+    /// Makes the next scan check everything. Call this if a scan has failed, or if the last sealed state was not
+    /// stored.
     pub fn doubt(&mut self) {
         (self.changed, self.needs_recheck, self.watch) = (true, true, None);
     }
 
     fn reread_missing(&mut self, sink: &dyn ChunkSink) {
-        for (path, known) in &mut self.entries {
-            if let Kind::File(body) = &known.kind
+        for (path, cached) in &mut self.entries {
+            if let Kind::File(body) = &cached.kind
                 && !body.chunks(self.chunk_bytes).all(|at| sink.holds(&at.id))
             {
-                known.provable = false;
+                cached.times_trusted = false;
                 self.postponed.insert(path.clone());
             }
         }
     }
 
-    /// The state of the folder at the last scan, for which the service was paused.
+    /// Builds the manifest from the last scan. The service must have been paused for that scan.
     ///
     /// # Errors
     /// The folder is too large for a manifest.
@@ -315,31 +317,31 @@ impl TrackedFolder {
         layer: Layer,
         ancestor: Option<ManifestHash>,
     ) -> Result<SealedManifest, ManifestError> {
-        let mut builder = ManifestBuilder::new(ckpt, layer, self.page_bytes).root(self.own.clone());
+        let mut builder = ManifestBuilder::new(ckpt, layer, self.page_bytes).root(self.root_meta.clone());
         if let Some(ancestor) = ancestor {
             builder = builder.ancestor(ancestor);
         }
         let mut first = BTreeMap::new();
-        for (path, known) in &self.entries {
-            let other = known.hard_link.and_then(|hard_link| match first.get(&hard_link) {
+        for (path, cached) in &self.entries {
+            let other = cached.hard_link.and_then(|hard_link| match first.get(&hard_link) {
                 Some(other) => Some(RelPath::clone(other)),
                 None => first.insert(hard_link, path.clone()),
             });
             match other {
                 Some(other) => builder.entry(path.clone(), Meta::default(), Kind::HardLink(other)),
-                None => builder.entry(path.clone(), known.meta.clone(), known.kind.clone()),
+                None => builder.entry(path.clone(), cached.meta.clone(), cached.kind.clone()),
             }
         }
         self.changed = false;
         builder.seal()
     }
 
-    /// What the last scan skipped, or could not settle.
+    /// The skipped and the possibly inconsistent files of the last scan.
     pub fn report(&self) -> &CaptureReport {
         &self.report
     }
 
-    /// Scans everything in a folder; `None` is the folder itself. What is known about its files still helps.
+    /// Scans a folder recursively; `None` is the root. Unchanged files still come from the cache.
     fn scan_folder(
         &mut self,
         folder: Option<RelPath>,
@@ -351,7 +353,7 @@ impl TrackedFolder {
                 std::mem::take(&mut self.entries)
             }
             Some(folder) => {
-                if !self.entries.get(folder).is_some_and(Known::is_folder) {
+                if !self.entries.get(folder).is_some_and(CachedEntry::is_folder) {
                     return Ok(());
                 }
                 let inside: Vec<RelPath> =
@@ -361,35 +363,35 @@ impl TrackedFolder {
         };
         let mut folders = vec![folder];
         while let Some(folder) = folders.pop() {
-            let place = folder.as_ref().map_or_else(|| self.root.clone(), |it| job.root.shown(it));
+            let full_path = folder.as_ref().map_or_else(|| self.root.clone(), |it| job.root.shown(it));
             let entry_ref = match job.root.enter(folder.as_ref()) {
-                // It has just vanished, and its own folder reports that.
+                // The folder has just vanished. The watch on its parent reports that.
                 Err(error) if is_gone(&error) => continue,
-                other => other.map_err(name("list", &place))?,
+                other => other.map_err(io_err("list", &full_path))?,
             };
-            // Changes that come after this line are reported, and those before it are seen.
+            // The watch reports the changes after this line, and this scan sees the earlier changes.
             if self.watch.as_mut().is_some_and(|watch| !watch.add(entry_ref.folder, folder.clone()))
             {
                 (self.watch, self.watched) = (None, false);
             }
-            if let Some(known) = folder.as_ref().and_then(|folder| self.entries.get_mut(folder))
+            if let Some(cached) = folder.as_ref().and_then(|folder| self.entries.get_mut(folder))
                 && let Ok(meta) = super::meta_of(&entry_ref)
             {
-                self.changed |= known.meta != meta;
-                known.meta = meta;
+                self.changed |= cached.meta != meta;
+                cached.meta = meta;
             }
             let listed = match entry_ref.folder.list() {
                 Err(error) if folder.is_some() && is_gone(&error) => continue,
-                other => other.map_err(name("list", &place))?,
+                other => other.map_err(io_err("list", &full_path))?,
             };
             for entry in listed {
-                let entry = entry.map_err(name("list", &place))?;
+                let entry = entry.map_err(io_err("list", &full_path))?;
                 let path = match &folder {
                     Some(folder) => folder.join(entry.as_bytes())?,
                     None => RelPath::new(entry.as_bytes())?,
                 };
-                let known = before.remove(&path);
-                if self.visit(&path, known, job)? {
+                let cached = before.remove(&path);
+                if self.visit(&path, cached, job)? {
                     folders.push(Some(path));
                 }
             }
@@ -402,10 +404,10 @@ impl TrackedFolder {
     fn visit(
         &mut self,
         path: &RelPath,
-        known: Option<Known>,
+        cached: Option<CachedEntry>,
         job: &mut Job<'_, '_>,
     ) -> Result<bool, CaptureError> {
-        let found = match self.find(path, known.as_ref(), job) {
+        let found = match self.find(path, cached.as_ref(), job) {
             // The service may have replaced the entry between two calls.
             Err(CaptureError::Io { .. }) if !job.scan.still => {
                 self.postponed.insert(path.clone());
@@ -413,9 +415,9 @@ impl TrackedFolder {
             }
             found => found?,
         };
-        self.changed |= known.as_ref().map(Known::content) != found.as_ref().map(Known::content);
-        let is_folder = found.as_ref().is_some_and(Known::is_folder);
-        if known.as_ref().is_some_and(Known::is_folder) && !is_folder {
+        self.changed |= cached.as_ref().map(CachedEntry::content) != found.as_ref().map(CachedEntry::content);
+        let is_folder = found.as_ref().is_some_and(CachedEntry::is_folder);
+        if cached.as_ref().is_some_and(CachedEntry::is_folder) && !is_folder {
             self.entries.retain(|other, _| !path.inside().contains(other));
         }
         self.entries.extend(found.map(|found| (path.clone(), found)));
@@ -425,18 +427,18 @@ impl TrackedFolder {
     fn find(
         &mut self,
         path: &RelPath,
-        known: Option<&Known>,
+        cached: Option<&CachedEntry>,
         job: &mut Job<'_, '_>,
-    ) -> Result<Option<Known>, CaptureError> {
+    ) -> Result<Option<CachedEntry>, CaptureError> {
         if path.as_bytes() == walk::LOST_AND_FOUND.as_bytes() {
             return Ok(None);
         }
-        let is_folder = |path| self.entries.get(&path).is_some_and(Known::is_folder);
+        let is_folder = |path| self.entries.get(&path).is_some_and(CachedEntry::is_folder);
         if !path.parent().is_none_or(is_folder) {
             return Ok(None);
         }
         let Some((entry_ref, seen)) = walk::scan(&mut job.root, path)? else { return Ok(None) };
-        let walk::Seen { meta, kind, status } = seen;
+        let walk::EntryInfo { meta, kind, status } = seen;
         let device = status.device;
         let kind = match kind {
             walk::EntryKind::Folder => Kind::Folder,
@@ -452,65 +454,65 @@ impl TrackedFolder {
                 let file = match other {
                     Some(other) => Some(other.clone()),
                     None => {
-                        self.file(path, (&entry_ref, Stat::of(&status)), known, job.scan, job.sink)?
+                        self.file(path, (&entry_ref, Stat::of(&status)), cached, job.scan, job.sink)?
                     }
                 };
                 job.hard_links.extend(hard_link.map(|hard_link| (hard_link, path.clone())));
-                return Ok(file.map(|file| Known { meta, hard_link, device, ..file }));
+                return Ok(file.map(|file| CachedEntry { meta, hard_link, device, ..file }));
             }
         };
-        Ok(Some(Known {
+        Ok(Some(CachedEntry {
             meta,
             kind,
             hard_link: None,
             stat: None,
             device,
-            provable: false,
+            times_trusted: false,
             busy: false,
         }))
     }
 
-    /// The content of a file, as it is known or by reading it; `None` if it vanished.
+    /// The content of a file, from the cache or from the disk; `None` if the file has vanished.
     fn file(
         &mut self,
         path: &RelPath,
         (entry_ref, seen): (&EntryRef<'_>, Stat),
-        known: Option<&Known>,
-        Scan { now_ns, open, still, full }: Scan<'_>,
+        cached: Option<&CachedEntry>,
+        Scan { now_ns, open, still: paused, full }: Scan<'_>,
         sink: &mut dyn ChunkSink,
-    ) -> Result<Option<Known>, CaptureError> {
+    ) -> Result<Option<CachedEntry>, CaptureError> {
         let mut busy = false;
         let mut before: Option<FileBody> = None;
-        if let Some(known) = known
-            && let Kind::File(body) = &known.kind
+        if let Some(cached) = cached
+            && let Kind::File(body) = &cached.kind
         {
-            let unchanged = known.provable
+            let unchanged = cached.times_trusted
                 && (self.times_are_reliable || self.watch.is_none())
-                && known.stat.as_ref().is_some_and(|stat| !open.are_mapped(stat.inode))
-                && known.stat == Some(seen)
+                && cached.stat.as_ref().is_some_and(|stat| !open.are_mapped(stat.inode))
+                && cached.stat == Some(seen)
                 && body.chunks(self.chunk_bytes).all(|at| sink.holds(&at.id));
             if unchanged && !full {
-                return Ok(Some(Known { busy: false, ..known.clone() }));
+                return Ok(Some(CachedEntry { busy: false, ..cached.clone() }));
             }
             // A file that changes all the time is read only while the service is paused.
-            if known.busy && !still && !full {
+            if cached.busy && !paused && !full {
                 self.postponed.insert(path.clone());
-                return Ok(Some(known.clone()));
+                return Ok(Some(cached.clone()));
             }
             if unchanged {
                 before = Some(body.clone());
             }
-            busy = still;
+            busy = paused;
         }
-        let attempts = if still { READ_ATTEMPTS } else { 1 };
+        let attempts = if paused { READ_ATTEMPTS } else { 1 };
         for attempt in 1..=attempts {
-            let Some(read) = read::read(entry_ref, self.chunk_bytes, still, sink)? else { break };
+            let Some(read) = read::read(entry_ref, self.chunk_bytes, paused, sink)? else { break };
             let Read { body, stat, settled, read_bytes } = read;
             self.report.read_bytes += read_bytes;
             if !settled && attempt < attempts {
                 continue;
             }
-            if !settled && still {
+            if !settled && paused {
                 self.report.unsettled.push(path.clone());
             } else if !settled {
                 self.postponed.insert(path.clone());
@@ -518,8 +520,8 @@ impl TrackedFolder {
             if settled && before.is_some_and(|before| before != body) {
                 self.report.missed.push(path.clone());
             }
-            return Ok(Some(Known {
-                provable: settled
+            return Ok(Some(CachedEntry {
+                times_trusted: settled
                     && !open.are_mapped(stat.inode)
                     && stat.is_older_than(now_ns, open.may_change(stat.inode)),
                 meta: Meta::default(),
@@ -530,7 +532,7 @@ impl TrackedFolder {
                 busy,
             }));
         }
-        if still {
+        if paused {
             self.report.unsettled.push(path.clone());
         }
         Ok(None)
@@ -546,7 +548,7 @@ struct Job<'a, 's> {
 }
 
 fn open(real: &Path) -> Result<Cursor, CaptureError> {
-    Ok(Cursor::new(Folder::open_real(real).map_err(name("look at", real))?, real))
+    Ok(Cursor::new(Folder::open_real(real).map_err(io_err("look at", real))?, real))
 }
 
 /// Whether the file system at `root` changes the times of a file when a mapping of it is first written to.

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use hedgerow_sys::beneath::{Kind, Status};
 
-use super::{CaptureError, name};
+use super::{CaptureError, io_err};
 use crate::cursor::{Cursor, EntryRef, is_gone};
 use crate::manifest::{Meta, XATTR_BYTES_MAX, XATTRS_MAX, Xattr};
 use crate::path::{Blob, RelPath};
@@ -16,12 +16,11 @@ use crate::place::MARK;
 /// overlayfs marks. Others (labels of the host's security modules) belong to the host.
 const XATTR_PREFIXES: [&[u8]; 4] =
     [b"user.", b"security.capability", b"system.posix_acl_", b"trusted.overlay."];
-/// A file system keeps repaired files there. It has this folder at its top, where a disk is mounted, and it is not part of a
-/// state.
+/// The folder at the root of a file system in which `fsck` puts repaired files. It is not part of a state.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 const XATTR_LIST_BYTES_MAX: usize = 64 << 10;
 
-pub(super) struct Seen {
+pub(super) struct EntryInfo {
     pub(super) meta: Meta,
     pub(super) kind: EntryKind,
     pub(super) status: Status,
@@ -38,16 +37,16 @@ pub(super) enum EntryKind {
     Special,
 }
 
-/// The entry at `path`, and its place; `None` if it has vanished.
+/// Inspects the entry at `path`, and also returns a reference to it. `None` if the entry has vanished.
 pub(super) fn scan<'a>(
     root: &'a mut Cursor,
     path: &'a RelPath,
-) -> Result<Option<(EntryRef<'a>, Seen)>, CaptureError> {
+) -> Result<Option<(EntryRef<'a>, EntryInfo)>, CaptureError> {
     let shown = root.shown(path);
     let (status, entry_ref) =
         match root.at(path).and_then(|entry_ref| Ok((entry_ref.status()?, entry_ref))) {
             Err(error) if is_gone(&error) => return Ok(None),
-            other => other.map_err(name("look at", &shown))?,
+            other => other.map_err(io_err("look at", &shown))?,
         };
     let kind = match status.kind {
         Kind::File => {
@@ -56,18 +55,18 @@ pub(super) fn scan<'a>(
         Kind::Folder => EntryKind::Folder,
         Kind::Link => {
             let text =
-                entry_ref.folder.read_link(entry_ref.name).map_err(name("read link", &shown))?;
+                entry_ref.folder.read_link(entry_ref.name).map_err(io_err("read link", &shown))?;
             EntryKind::Symlink(Blob(text.into_os_string().into_vec()))
         }
         _ if status.whiteout => EntryKind::Whiteout,
         _ => EntryKind::Special,
     };
     let meta = meta_of(&entry_ref, &status)?;
-    Ok(Some((entry_ref, Seen { meta, kind, status })))
+    Ok(Some((entry_ref, EntryInfo { meta, kind, status })))
 }
 
 pub(super) fn stat(entry_ref: &EntryRef<'_>) -> Result<Status, CaptureError> {
-    entry_ref.status().map_err(name("look at", &entry_ref.shown))
+    entry_ref.status().map_err(io_err("look at", &entry_ref.shown))
 }
 
 pub(super) fn meta_of(entry_ref: &EntryRef<'_>, status: &Status) -> Result<Meta, CaptureError> {
@@ -78,7 +77,7 @@ pub(super) fn meta_of(entry_ref: &EntryRef<'_>, status: &Status) -> Result<Meta,
         gid: status.gid,
         mtime_ns: seconds.saturating_mul(1_000_000_000).saturating_add(ns.into()),
         xattrs: xattrs(&entry_ref.proc_path())
-            .map_err(name("read the attributes of", &entry_ref.shown))?,
+            .map_err(io_err("read the attributes of", &entry_ref.shown))?,
     })
 }
 
@@ -88,9 +87,9 @@ pub fn is_copied_xattr(name: &[u8]) -> bool {
 }
 
 #[expect(clippy::disallowed_methods, reason = "one name in a held folder, which is not followed")]
-fn xattrs(place: &Path) -> io::Result<Vec<Xattr>> {
+fn xattrs(path: &Path) -> io::Result<Vec<Xattr>> {
     let mut all = Vec::new();
-    let list = match sized(XATTR_LIST_BYTES_MAX, |into| rustix::fs::llistxattr(place, into)) {
+    let list = match read_value(XATTR_LIST_BYTES_MAX, |into| rustix::fs::llistxattr(path, into)) {
         Err(rustix::io::Errno::NOTSUP) => return Ok(all),
         list => list?,
     };
@@ -101,8 +100,8 @@ fn xattrs(place: &Path) -> io::Result<Vec<Xattr>> {
         if all.len() == XATTRS_MAX {
             return Err(io::Error::other("more than 32 extended attributes"));
         }
-        match sized(XATTR_BYTES_MAX, |into| rustix::fs::lgetxattr(place, attribute, into)) {
-            // Removed in between.
+        match read_value(XATTR_BYTES_MAX, |into| rustix::fs::lgetxattr(path, attribute, into)) {
+            // The attribute was removed after the listing.
             Err(rustix::io::Errno::NODATA) => {}
             value => all.push(Xattr { name: Blob(attribute.to_vec()), value: Blob(value?) }),
         }
@@ -111,8 +110,8 @@ fn xattrs(place: &Path) -> io::Result<Vec<Xattr>> {
     Ok(all)
 }
 
-/// Reads a value that is mostly short, and at most `max` bytes.
-fn sized(
+/// Reads a value of at most `max` bytes. Tries a small buffer first, because most values are short.
+fn read_value(
     max: usize,
     read: impl Fn(&mut [u8]) -> rustix::io::Result<usize>,
 ) -> rustix::io::Result<Vec<u8>> {

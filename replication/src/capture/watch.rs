@@ -1,7 +1,7 @@
 //! Changes in a folder, as the kernel reports them (inotify).
 //!
-//! A folder with many idle files then costs nothing. The kernel does not report writes through memory, and of
-//! a file with several names only changes under one of them.
+//! With inotify, unchanged files cost nothing. The kernel does not report writes through a memory mapping. It reports a
+//! change of a file with hard links under one name only.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::MaybeUninit;
@@ -20,7 +20,7 @@ const BUFFER_BYTES: usize = 32 << 10;
 #[derive(Debug)]
 pub(super) struct Watch {
     queue: OwnedFd,
-    /// The folders by their number in the queue. `None` is the root.
+    /// The folders by watch descriptor. `None` is the root.
     folders: BTreeMap<i32, Option<RelPath>>,
 }
 
@@ -47,7 +47,7 @@ impl Watch {
     }
 
     /// Watches a folder, but not the folders in it. False if the limit of watches is reached.
-    pub(super) fn add(&mut self, place: &Folder, folder: Option<RelPath>) -> bool {
+    pub(super) fn add(&mut self, dir: &Folder, folder: Option<RelPath>) -> bool {
         let flags = WatchFlags::MODIFY
             | WatchFlags::ATTRIB
             | WatchFlags::CLOSE_WRITE
@@ -57,12 +57,12 @@ impl Watch {
             | WatchFlags::DELETE_SELF
             | WatchFlags::MOVE_SELF
             | WatchFlags::ONLYDIR;
-        let added = inotify::add_watch(&self.queue, place.proc_path(), flags);
-        added.map(|number| self.folders.insert(number, folder)).is_ok()
+        let added = inotify::add_watch(&self.queue, dir.proc_path(), flags);
+        added.map(|wd| self.folders.insert(wd, folder)).is_ok()
     }
 
     /// Whether nothing was reported since the last [`Watch::take`].
-    pub(super) fn is_silent(&self) -> bool {
+    pub(super) fn has_no_events(&self) -> bool {
         ioctl_fionread(&self.queue) == Ok(0)
     }
 
@@ -71,7 +71,7 @@ impl Watch {
         let (mut folders, mut paths) = (BTreeSet::new(), BTreeSet::new());
         let mut written = BTreeSet::new();
         let mut buffer = [const { MaybeUninit::uninit() }; BUFFER_BYTES];
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         let mut reader = inotify::Reader::new(&self.queue, &mut buffer);
         loop {
             let event = match reader.next() {
@@ -80,19 +80,19 @@ impl Watch {
                 Err(Errno::INTR) => continue,
                 Err(_) => return Changes::Unknown,
             };
-            let what = event.events();
-            if what.intersects(ReadFlags::QUEUE_OVERFLOW | ReadFlags::UNMOUNT) {
+            let mask = event.events();
+            if mask.intersects(ReadFlags::QUEUE_OVERFLOW | ReadFlags::UNMOUNT) {
                 return Changes::Unknown;
             }
             let Some(folder) = self.folders.get(&event.wd()) else { continue };
-            if what.contains(ReadFlags::IGNORED) {
-                gone.push(event.wd());
+            if mask.contains(ReadFlags::IGNORED) {
+                removed.push(event.wd());
                 continue;
             }
             let Some(name) = event.file_name() else {
                 match folder {
                     Some(folder) => drop(paths.insert(folder.clone())),
-                    None if what.intersects(ReadFlags::DELETE_SELF | ReadFlags::MOVE_SELF) => {
+                    None if mask.intersects(ReadFlags::DELETE_SELF | ReadFlags::MOVE_SELF) => {
                         return Changes::Unknown;
                     }
                     None => {}
@@ -106,33 +106,33 @@ impl Watch {
             let Ok(path) = path else { return Changes::Unknown };
             let entries =
                 ReadFlags::CREATE | ReadFlags::DELETE | ReadFlags::MOVED_FROM | ReadFlags::MOVED_TO;
-            if what.intersects(entries) {
+            if mask.intersects(entries) {
                 // The time of the folder has changed, too.
                 paths.extend(folder.clone());
-                if what.contains(ReadFlags::ISDIR) {
+                if mask.contains(ReadFlags::ISDIR) {
                     folders.insert(path.clone());
                 }
             }
-            if what.contains(ReadFlags::MOVED_FROM) && what.contains(ReadFlags::ISDIR) {
-                // The watches would continue with the former names.
+            if mask.contains(ReadFlags::MOVED_FROM) && mask.contains(ReadFlags::ISDIR) {
+                // Remove the watches of a moved folder. They would report the former paths.
                 let inside = path.inside();
-                let moved = |(number, folder): (&i32, &Option<RelPath>)| {
+                let moved = |(wd, folder): (&i32, &Option<RelPath>)| {
                     let folder = folder.as_ref()?;
-                    (*folder == path || inside.contains(folder)).then_some(*number)
+                    (*folder == path || inside.contains(folder)).then_some(*wd)
                 };
-                for number in self.folders.iter().filter_map(moved).collect::<Vec<_>>() {
-                    // It may have been deleted since.
-                    let _ = inotify::remove_watch(&self.queue, number);
-                    self.folders.remove(&number);
+                for wd in self.folders.iter().filter_map(moved).collect::<Vec<_>>() {
+                    // The folder may have been deleted since.
+                    let _ = inotify::remove_watch(&self.queue, wd);
+                    self.folders.remove(&wd);
                 }
             }
-            if what.intersects(ReadFlags::MODIFY | ReadFlags::CLOSE_WRITE) {
+            if mask.intersects(ReadFlags::MODIFY | ReadFlags::CLOSE_WRITE) {
                 written.insert(path.clone());
             }
             paths.insert(path);
         }
-        for number in gone {
-            self.folders.remove(&number);
+        for wd in removed {
+            self.folders.remove(&wd);
         }
         Changes::Known { folders, paths, written }
     }

@@ -10,12 +10,12 @@ use crate::hash::{ChunkId, ManifestHash};
 use crate::manifest::SealedManifest;
 use crate::store::StoreError;
 
-/// Holds the chunks of the old state, and takes the chunks of the new state.
+/// Provides the chunks of the old state, and stores the chunks of the new state.
 pub trait ChunkStore {
     /// A verified chunk of the old state, or a chunk that was saved.
     fn load(&mut self, id: &ChunkId) -> Result<Vec<u8>, StoreError>;
 
-    /// Keeps `bytes`, whose name is `id`.
+    /// Stores `bytes`, whose hash is `id`.
     fn save(&mut self, id: ChunkId, bytes: &[u8]) -> Result<(), StoreError>;
 }
 
@@ -50,7 +50,7 @@ impl Decoder {
         Ok(Self { head, first: sequence.chunks.len(), sequence, new_bytes: 0 })
     }
 
-    /// Applies the next frame. After [`DeltaError::Damaged`] the right frame may follow; other errors end the delta.
+    /// Applies the next frame. After [`DeltaError::Damaged`], the frame can be retried. Other errors are final.
     pub fn frame(&mut self, bytes: &[u8], chunks: &mut dyn ChunkStore) -> Result<(), DeltaError> {
         let frame = Frame::open(&self.head, self.done(), bytes)?;
         let mut columns = frame.unpack().ok_or_else(|| self.defect("does not decompress"))?;
@@ -68,7 +68,7 @@ impl Decoder {
         if steps.is_done() { Ok(()) } else { Err(self.defect("has bytes left over")) }
     }
 
-    /// Returns the new state if it is the state that the head names.
+    /// Returns the new state if it matches the hash in the head.
     pub fn finish(self, chunks: &mut dyn ChunkStore) -> Result<SealedManifest, DeltaError> {
         if self.done() < self.head.chunks() {
             return Err(DeltaError::Unfinished { done: self.done(), chunks: self.head.chunks() });
@@ -79,13 +79,13 @@ impl Decoder {
         for number in self.first + content.len()..self.sequence.chunks.len() {
             outline.extend(self.sequence.uncached(number, &mut |id| chunks.load(id))?);
         }
-        let bytes = outline::fill(&outline, content.iter().map(|(id, _)| *id))
+        let bytes = outline::to_manifest(&outline, content.iter().map(|(id, _)| *id))
             .filter(|bytes| ManifestHash::of(bytes) == self.head.to)
             .ok_or_else(wrong)?;
         let state = SealedManifest::open(bytes)?;
-        // An outline could hold names of its own, for which no content has arrived.
-        let is_whole = state.chunks().eq(content.iter().copied());
-        if is_whole && state.ckpt == self.head.ckpt { Ok(state) } else { Err(wrong()) }
+        // A forged outline could contain chunk hashes for which no content has arrived.
+        let is_complete = state.chunks().eq(content.iter().copied());
+        if is_complete && state.ckpt == self.head.ckpt { Ok(state) } else { Err(wrong()) }
     }
 
     fn prefix(
@@ -116,7 +116,7 @@ impl Decoder {
             let Some(&(id, len)) = self.sequence.chunks.get(number).filter(|_| offset == 0) else {
                 return Err(self.defect("keeps a chunk that is not there"));
             };
-            // A file may have the same bytes as the old outline, which is in no store.
+            // A chunk of a file may equal a chunk of the old outline. No store has that chunk, so save it.
             if self.is_content()
                 && let Some(bytes) = self.sequence.outlines.remove(&id)
             {
@@ -146,7 +146,7 @@ impl Decoder {
                 Step::Difference { shift, bytes } => {
                     self.copy(&mut chunk, at + bytes.len(), shift, chunks)?;
                     let pairs = chunk[at..].iter_mut().zip(bytes);
-                    pairs.for_each(|(byte, more)| *byte = byte.wrapping_add(*more));
+                    pairs.for_each(|(byte, difference)| *byte = byte.wrapping_add(*difference));
                 }
             }
         }

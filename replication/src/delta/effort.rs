@@ -1,16 +1,17 @@
-//! How much processor time a frame gets, and how a sender chooses that.
+//! Compression levels, and their adaptive choice.
 //!
-//! A sender makes the next frame while the link carries the last one. So the best effort is the highest effort that
-//! keeps the link busy (after Ha et al., VM handoff). This module has no clock: the caller measures.
+//! A sender compresses the next frame while the link transmits the previous frame. So the best level is the highest
+//! level that keeps the link busy (after Ha et al., VM handoff). This module has no clock: the caller measures.
 
 use std::fmt;
 use std::time::Duration;
 
-/// Frames may take this part of the spare processor time. The rest is the reserve for content that is harder to pack.
+/// Compression may use this fraction of the spare processor time. The rest is a reserve for content that compresses
+/// more slowly.
 const BUDGET: f64 = 0.7;
 /// The weight of a measurement falls to about a third after this many further bytes.
-const MEMORY_BYTES: f64 = 256.0 * 1024.0;
-/// The time for a shorter frame is mostly a fixed cost, such as a round trip.
+const DECAY_BYTES: f64 = 256.0 * 1024.0;
+/// Shorter frames are not measured: their time is mostly a fixed cost, such as a round trip.
 const SAMPLE_BYTES_MIN: usize = 16 << 10;
 
 /// The compression level. A higher level gives a smaller delta, and takes longer. The receiver need not know the level.
@@ -60,7 +61,7 @@ impl Effort {
         }
     }
 
-    /// The processor time for one byte of a frame, relative to the lowest effort.
+    /// The processor time per byte of a frame, relative to the lowest level.
     fn cost(self) -> f64 {
         match self {
             Self::Fastest => 1.0,
@@ -80,16 +81,17 @@ impl fmt::Display for Effort {
 /// Chooses the compression level for each frame. Keep one governor for each receiver.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Governor {
-    /// Bytes for each second of the link.
+    /// The throughput of the link, in bytes per second.
     link: Ratio,
-    /// Bytes of frames for each second of processor time, at the lowest effort.
+    /// Frame bytes per second of processor time, at the lowest level.
     speed: Ratio,
-    /// Processor time for each second in which frames were made.
+    /// The ratio of processor time to wall time during compression.
     share: Ratio,
 }
 
 impl Governor {
-    /// Records that the link needed `busy` for a frame of this many bytes. Time in which it had nothing to carry does not count.
+    /// Records that the link needed the time `busy` for a frame of this size. Idle time of the link must not be
+    /// included.
     pub fn on_delivered(&mut self, bytes: u64, busy: Duration) {
         if bytes >= SAMPLE_BYTES_MIN as u64 {
             self.link.add(bytes as f64, bytes as f64, busy.as_secs_f64());
@@ -127,14 +129,14 @@ impl Governor {
     }
 }
 
-/// The ratio of two sums in which old measurements fade.
+/// The ratio of two exponentially decaying sums.
 #[derive(Clone, Copy, Debug, Default)]
 struct Ratio(f64, f64);
 
 impl Ratio {
-    fn add(&mut self, bytes: f64, above: f64, below: f64) {
-        let kept = (-bytes / MEMORY_BYTES).exp();
-        *self = Self(self.0 * kept + above, self.1 * kept + below);
+    fn add(&mut self, bytes: f64, numerator: f64, denominator: f64) {
+        let decay = (-bytes / DECAY_BYTES).exp();
+        *self = Self(self.0 * decay + numerator, self.1 * decay + denominator);
     }
 
     fn value(&self) -> Option<f64> {

@@ -23,36 +23,36 @@ use crate::store::StoreError;
 const FRAME_BYTES: usize = 64 << 10;
 /// A frame covers at most this many bytes of new chunks, so that one call takes a short time.
 const READ_BYTES_MAX: usize = 16 << 20;
-/// A literal of this length may gain by a prefix.
+/// A literal of at least this length may compress better with a prefix.
 const PREFIX_LITERAL_BYTES_MIN: usize = 16;
 /// [`Encoder::update_index_in_part`] reads this many old bytes for each changed byte, within these limits.
 const INDEXED_FOR_EACH_BYTE: u64 = 16;
 const INDEXED_BYTES_MIN: u64 = 1 << 20;
 const INDEXED_BYTES_MAX: u64 = 128 << 20;
 
-/// Makes the frames of one delta. It borrows nothing, so the store can do other work between two frames.
+/// Makes the frames of one delta. The encoder borrows nothing, so the store can do other work between two frames.
 ///
-/// It holds 8 MiB of chunks, the outlines of both states, and about 110 bytes for each chunk of the new state.
+/// Memory: 8 MiB of chunks, the outlines of both states, and about 110 bytes for each chunk of the new state.
 pub struct Encoder {
     head: Head,
     sequence: Sequence,
-    /// The first place of each chunk in the sequence.
+    /// The number of the first occurrence of each chunk in the sequence.
     numbers: HashMap<Key, u32>,
-    /// For each chunk of the new state: the old chunk at the same place of the same file.
-    homes: Vec<Option<u32>>,
+    /// For each chunk of the new state: the old chunk at the same offset of the same file.
+    counterparts: Vec<Option<u32>>,
     /// The number of the new state's first chunk.
     first: usize,
     next: usize,
-    /// The shift of the last copy.
+    /// The shift of the last copy: its source position minus its target position.
     shift: i64,
-    /// This many plain bytes gave a frame of the usual length last time.
+    /// The target for the uncompressed size of a frame, from the compression ratio of the last frame.
     plain_goal: usize,
     /// The chunks of earlier frames of which more than a quarter were literals.
-    fresh: Vec<usize>,
+    literal_chunks: Vec<usize>,
     debt: Debt,
 }
 
-/// A frame that is being filled.
+/// A frame that is being built.
 struct Draft {
     steps: StepWriter,
     gaps: Gaps,
@@ -76,8 +76,8 @@ impl Encoder {
                 new_bytes += u64::from(*len);
             }
         }
-        let mut homes = old.map(|old| homes(new, old)).unwrap_or_default();
-        homes.extend((old_outline as u32..first as u32).map(Some));
+        let mut counterparts = old.map(|old| counterparts(new, old)).unwrap_or_default();
+        counterparts.extend((old_outline as u32..first as u32).map(Some));
         let head = Head {
             from: old.map(SealedManifest::hash),
             to: new.hash(),
@@ -92,12 +92,12 @@ impl Encoder {
             head,
             sequence,
             numbers,
-            homes,
+            counterparts,
             first,
             next: first,
             shift,
             plain_goal,
-            fresh: Vec::new(),
+            literal_chunks: Vec::new(),
             debt: Debt::default(),
         }
     }
@@ -107,10 +107,10 @@ impl Encoder {
         &self.head
     }
 
-    /// Makes the index describe the old state. Call it before the first frame, or moved content is not found.
+    /// Indexes the old state. Call this before the first frame, or moved content is not found.
     ///
-    /// It reads the old chunks that the index lacks, up to `read_bytes_max`, and the replaced chunks first. An index
-    /// that was used for the delta to the old state lacks none.
+    /// Reads the old chunks that the index lacks, up to `read_bytes_max`, and the replaced chunks first. An index that
+    /// was used for the delta to the old state is complete already.
     pub fn update_index(&self, index: &mut Index, chunks: &dyn ChunkSource, read_bytes_max: u64) {
         let (old, new) = self.sequence.chunks.split_at(self.first);
         let mut roles = vec![Role::Leaves; old.len()];
@@ -144,8 +144,8 @@ impl Encoder {
         }
     }
 
-    /// [`Encoder::update_index`] with the limit of a board. After a restart the index is empty. Each delta fills a
-    /// part of the index, so a small commit never waits until a large state is read.
+    /// [`Encoder::update_index`] with the read limit that boards use. After a restart the index is empty. Each delta
+    /// rebuilds only a part of the index, so a small commit never waits until a large state is read.
     #[doc(hidden)]
     pub fn update_index_in_part(&self, index: &mut Index, chunks: &dyn ChunkSource) {
         let bytes = self.head.new_bytes * INDEXED_FOR_EACH_BYTE;
@@ -158,10 +158,10 @@ impl Encoder {
         (self.next - self.first) as u32
     }
 
-    /// The next frame begins behind this many chunks: see [`DeltaReceiver::done`](super::DeltaReceiver::done).
+    /// Skips the first `done` chunks: see [`DeltaReceiver::done`](super::DeltaReceiver::done).
     pub fn resume_at(&mut self, done: u32) {
         self.next = self.first + done.min(self.head.chunks()) as usize;
-        self.fresh.clear();
+        self.literal_chunks.clear();
     }
 
     /// True after the last frame.
@@ -209,8 +209,8 @@ impl Encoder {
             }
         }
         let prefix = self.prefix(&mut draft, chunks, effort);
-        let place = (self.done(), (number - self.next) as u32);
-        let frame = frame::seal(&self.head, place, &draft.steps.columns, &prefix, effort)
+        let span = (self.done(), (number - self.next) as u32);
+        let frame = frame::seal(&self.head, span, &draft.steps.columns, &prefix, effort)
             .map_err(DeltaError::Compress)?;
         let goal = draft.steps.len_bytes() as u64 * FRAME_BYTES as u64 / frame.len() as u64;
         self.plain_goal = goal.clamp(FRAME_BYTES as u64, PLAIN_BYTES_MAX as u64 / 2) as usize;
@@ -218,8 +218,8 @@ impl Encoder {
         Ok(frame)
     }
 
-    fn home(&self, number: usize) -> Option<usize> {
-        Some((*self.homes.get(number - self.first)?)? as usize)
+    fn counterpart(&self, number: usize) -> Option<usize> {
+        Some((*self.counterparts.get(number - self.first)?)? as usize)
     }
 
     /// The earlier chunks that are equal to the chunks from `number` on.
@@ -227,7 +227,7 @@ impl Encoder {
         let all = &self.sequence.chunks;
         let (shifted, _) = self.sequence.locate(self.sequence.start(number) + self.shift);
         let anywhere = self.numbers[&key(&all[number].0)] as usize;
-        let mut sources = self.home(number).into_iter().chain([shifted, anywhere]);
+        let mut sources = self.counterpart(number).into_iter().chain([shifted, anywhere]);
         let source = sources.find(|source| *source < number && all[*source] == all[number])?;
         let count = all[source..].iter().zip(&all[number..]).take_while(|(a, b)| a == b).count();
         Some(source..source + count)
@@ -246,8 +246,8 @@ impl Encoder {
         if new.len() != len as usize {
             return Err(StoreError::ChunkMissing { id });
         }
-        let home =
-            self.home(number).map(|home| self.sequence.start(home) - self.sequence.start(number));
+        let counterpart =
+            self.counterpart(number).map(|old| self.sequence.start(old) - self.sequence.start(number));
         let mut matcher = Matcher {
             sequence: &mut self.sequence,
             chunks,
@@ -258,7 +258,7 @@ impl Encoder {
             new,
         };
         let before = draft.literal_bytes();
-        let (mut at, mut shift) = (0, home.unwrap_or(self.shift));
+        let (mut at, mut shift) = (0, counterpart.unwrap_or(self.shift));
         draft.steps.chunks(Chunks::New { len: new.len() }, self.head.chunk_bytes);
         for found in matcher.matches(self.shift, shift) {
             draft.gap(&mut matcher, at..found.start, if at == 0 { found.shift } else { shift });
@@ -268,7 +268,7 @@ impl Encoder {
         draft.gap(&mut matcher, at..new.len(), shift);
         self.shift = shift;
         if (draft.literal_bytes() - before) * 4 > new.len() {
-            self.fresh.push(number);
+            self.literal_chunks.push(number);
         }
         index.insert(key(&id), Role::Stays, new);
         Ok(new.len())
@@ -279,11 +279,11 @@ impl Encoder {
         let capacity = effort.prefix_bytes(draft.literal_bytes());
         let mut replaced: Vec<_> = draft.replaced.range(..self.next).collect();
         replaced.sort_by_key(|(_, bytes)| std::cmp::Reverse(**bytes));
-        let fresh = self.fresh.iter().rev().filter(|number| **number < self.next);
-        let fresh = fresh.take(capacity / 2 / self.head.chunk_bytes as usize);
+        let literal_chunks = self.literal_chunks.iter().rev().filter(|number| **number < self.next);
+        let literal_chunks = literal_chunks.take(capacity / 2 / self.head.chunk_bytes as usize);
         let (mut numbers, mut bytes) = (Vec::new(), 0);
         let read = &mut |id: &_| chunks.read_chunk(id);
-        let candidates = fresh.chain(replaced.iter().map(|(number, _)| *number));
+        let candidates = literal_chunks.chain(replaced.iter().map(|(number, _)| *number));
         for number in candidates.take(PREFIX_BYTES_MAX / self.head.chunk_bytes as usize) {
             if bytes < capacity && !numbers.contains(number) {
                 bytes += self.sequence.chunks[*number].1 as usize;
@@ -323,20 +323,20 @@ impl Draft {
     }
 }
 
-/// For each chunk of `new`: the number of the chunk of `old` at the same place of the same file.
-fn homes(new: &Manifest, old: &Manifest) -> Vec<Option<u32>> {
-    let (mut old_files, mut first, mut homes) = (old.files().peekable(), 0, Vec::new());
+/// For each chunk of `new`: the number of the chunk of `old` at the same offset of the same file.
+fn counterparts(new: &Manifest, old: &Manifest) -> Vec<Option<u32>> {
+    let (mut old_files, mut first, mut counterparts) = (old.files().peekable(), 0, Vec::new());
     for (entry, body) in new.files() {
-        while let Some((_, passed)) = old_files.next_if(|(old, _)| old.path < entry.path) {
-            first += passed.chunks(old.chunk_bytes).count() as u32;
+        while let Some((_, skipped)) = old_files.next_if(|(old, _)| old.path < entry.path) {
+            first += skipped.chunks(old.chunk_bytes).count() as u32;
         }
         let same = old_files.peek().filter(|(old, _)| old.path == entry.path);
         let chunks = same.into_iter().flat_map(|(_, body)| body.chunks(old.chunk_bytes));
         let mut chunks = chunks.map(|at| at.index).zip(first..).peekable();
         for at in body.chunks(new.chunk_bytes) {
             while chunks.next_if(|(index, _)| *index < at.index).is_some() {}
-            homes.push(chunks.next_if(|(index, _)| *index == at.index).map(|(_, number)| number));
+            counterparts.push(chunks.next_if(|(index, _)| *index == at.index).map(|(_, number)| number));
         }
     }
-    homes
+    counterparts
 }

@@ -46,13 +46,13 @@ pub enum DeltaError {
         /// All chunks.
         chunks: u32,
     },
-    /// The result is not the state that the head names.
+    /// The result does not match the hash in the head.
     #[error("the delta does not give state {expected:.12}: ask for the whole state")]
     WrongResult {
-        /// The state that the head names.
+        /// The hash in the head.
         expected: ManifestHash,
     },
-    /// The result is no valid manifest.
+    /// The result is not a valid manifest.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
     /// zstd failed.
@@ -64,9 +64,9 @@ pub enum DeltaError {
 }
 
 impl DeltaError {
-    /// Whether the receiver must ask for the whole state after this error of
-    /// [`DeltaReceiver::finish`](super::DeltaReceiver::finish). A damaged frame is fetched again, and a full disk has
-    /// no space for the whole state either.
+    /// Whether the receiver must request a full copy after this error of
+    /// [`DeltaReceiver::finish`](super::DeltaReceiver::finish). That does not help with a damaged frame, which is
+    /// fetched again, or with a full disk.
     #[doc(hidden)]
     pub fn blames_old_state(&self) -> bool {
         match self {

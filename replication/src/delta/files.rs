@@ -10,8 +10,8 @@
 //! # Ok::<(), files::FileError>(())
 //! ```
 //!
-//! A delta file carries content, names, permissions and links. It carries no owners, times, extended attributes, or
-//! setuid and setgid bits. It fits every copy of the old files that has the same names and content.
+//! A delta file includes content, names, permissions and links, but no owners, times, extended attributes, or setuid
+//! and setgid bits. It applies to every copy of the old files that has the same names and content.
 //!
 //! ```text
 //! file = (length u32, little-endian | bytes)*        the head, then the frames
@@ -34,7 +34,7 @@ use crate::capture::CaptureError;
 use crate::place::remove_tree;
 use crate::restore::RestoreError;
 
-/// The facts about a delta file.
+/// A description of a delta file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[non_exhaustive]
 pub struct Summary {
@@ -73,7 +73,7 @@ pub enum FileError {
     /// An input is a socket, a pipe or a device.
     #[error("{} is not a file, folder or link: a delta cannot carry it", .0.display())]
     Special(PathBuf),
-    /// An input changed.
+    /// An input changed while it was read.
     #[error("{} changed while it was read: stop the program that writes to it", .0.display())]
     Unsettled(PathBuf),
     /// The delta starts from other files.
@@ -169,11 +169,11 @@ pub fn inspect(delta: &Path) -> Result<Summary, FileError> {
     Ok(Summary { folder: head.ckpt == FOLDER, from, to, delta_bytes: records.end, frames, makeup })
 }
 
-/// Reads the parts of a delta file.
+/// Reads the length-prefixed records of a delta file.
 struct Records<'a> {
     path: &'a Path,
     file: BufReader<File>,
-    /// The place of the last part.
+    /// The byte range of the last record.
     start: u64,
     end: u64,
 }
@@ -188,7 +188,7 @@ impl<'a> Records<'a> {
         Ok((records, head))
     }
 
-    /// A part with a wrong length is empty, and so damaged.
+    /// A record with a wrong length is returned as empty, so that the caller reports damage.
     fn next(&mut self) -> Result<Option<Vec<u8>>, FileError> {
         self.start = self.end;
         let len = match self.take(4)?[..] {

@@ -6,14 +6,14 @@
 //! ```
 //!
 //! Numbers are LEB128. The checksum is the first 8 bytes of a BLAKE3 over the hash of the head, the number of chunks
-//! before the frame (u32, little-endian) and the frame. So a frame fits only one place of one delta.
+//! before the frame (u32, little-endian) and the frame. So a frame is valid at only one position of one delta.
 
 use std::io;
 
 use zstd::zstd_safe::{CCtx, CParameter};
 
 use super::{DeltaError, Effort, Head};
-use crate::codec::{self, Reader, put_varint, refused};
+use crate::codec::{self, Reader, put_varint, zstd_error};
 
 /// The longest frame, in bytes. Most frames are shorter than 100 KiB.
 pub const FRAME_BYTES_MAX: usize = PLAIN_BYTES_MAX + 1024;
@@ -23,7 +23,7 @@ pub(super) const PLAIN_BYTES_MAX: usize = 1 << 20;
 pub(super) const PREFIX_BYTES_MAX: usize = 2 << 20;
 pub(super) const SUM_BYTES: usize = 8;
 pub(super) const COLUMNS: usize = Column::Literals as usize + 1;
-/// zstd makes no shorter column smaller.
+/// Shorter columns are stored uncompressed, because zstd cannot shrink them.
 const PACKED_FROM_BYTES: usize = 24;
 
 /// The columns in their order. `steps.rs` describes their content.
@@ -74,7 +74,8 @@ impl<'a> Frame<'a> {
         body.is_empty().then_some(frame)
     }
 
-    /// All columns, but with zeros as literals: the real ones need the prefix, which another column names.
+    /// Decompresses all columns except the literals, which stay zeros. The literals need the prefix, which another
+    /// column lists.
     pub(super) fn unpack(&self) -> Option<Columns> {
         let mut columns = Columns::default();
         let [others @ .., literals] = &mut columns;
@@ -99,15 +100,15 @@ pub(super) fn seal(
     effort: Effort,
 ) -> io::Result<Vec<u8>> {
     let (mut frame, mut context) = (Vec::new(), CCtx::create());
-    context.set_parameter(CParameter::CompressionLevel(effort.level())).map_err(refused)?;
+    context.set_parameter(CParameter::CompressionLevel(effort.level())).map_err(zstd_error)?;
     put_varint(&mut frame, chunks);
     for (number, plain) in columns.iter().enumerate() {
         if number == Column::Literals as usize {
-            context.ref_prefix(prefix).map_err(refused)?;
+            context.ref_prefix(prefix).map_err(zstd_error)?;
         }
         let mut packed = Vec::with_capacity(zstd::zstd_safe::compress_bound(plain.len()));
         let shrinks = plain.len() >= PACKED_FROM_BYTES
-            && context.compress2(&mut packed, plain).map_err(refused)? < plain.len();
+            && context.compress2(&mut packed, plain).map_err(zstd_error)? < plain.len();
         let stored = if shrinks { &packed } else { plain };
         put_varint(&mut frame, plain.len() as u32);
         put_varint(&mut frame, stored.len() as u32);

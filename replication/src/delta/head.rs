@@ -13,14 +13,14 @@ use crate::wire::{self, Magic, WireError};
 /// The longest head, in bytes.
 pub const HEAD_BYTES_MAX: usize = 256;
 const MAGIC: Magic = *b"HGD\x01";
-/// A manifest has no space for more names.
+/// The maximum number of chunk hashes that fit into a manifest.
 const CONTENT_CHUNKS_MAX: u32 = (MANIFEST_BYTES_MAX / 32) as u32;
 
-/// Names the two states of a delta, and limits the work of its receiver.
+/// Identifies the two states of a delta, and limits the work of its receiver.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Head {
-    /// The old state; `None` if the delta holds a whole state.
+    /// The old state; `None` if the delta is a full copy.
     pub from: Option<ManifestHash>,
     /// The new state.
     pub to: ManifestHash,
@@ -28,7 +28,7 @@ pub struct Head {
     pub ckpt: CkptId,
     /// The length of all chunks that the old state lacks, in bytes.
     pub new_bytes: u64,
-    /// No chunk of either state is longer.
+    /// The maximum chunk size in both states.
     pub(super) chunk_bytes: u32,
     pub(super) content_chunks: u32,
     pub(super) outline_chunks: u32,

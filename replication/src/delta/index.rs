@@ -1,15 +1,15 @@
 //! The block index: finds the chunk and the offset of 32 given bytes.
 //!
-//! A hash table holds one block of every `stride` bytes. An entry names its chunk by a *slot*, so it stays true wherever the
-//! chunk is in later states. When a chunk leaves the state, its slot gets a new generation. This frees all entries of the chunk
-//! at once. The index gives only hints: the matcher compares the bytes.
+//! A hash table holds one block of every `stride` bytes. An entry refers to its chunk by a *slot*, so the entry stays
+//! valid if the chunk moves in later states. When a chunk leaves the state, its slot gets a new generation. This frees
+//! all entries of the chunk at once. The index gives only hints: the matcher compares the bytes.
 
 use std::collections::HashSet;
 use std::fmt;
 
 use crate::hash::ChunkId;
 
-/// An index never holds more bytes. A larger state gets a coarser index.
+/// The memory limit of an index. A larger state gets a coarser index.
 pub const INDEX_BYTES_MAX: usize = 32_000_000;
 pub(super) const BLOCK_BYTES: usize = 32;
 const ENTRIES_MIN: usize = 1 << 10;
@@ -18,7 +18,7 @@ const SLOTS_MAX: usize = 1 << 20;
 const _: () =
     assert!(ENTRIES_MAX * size_of::<Entry>() + SLOTS_MAX * size_of::<Slot>() <= INDEX_BYTES_MAX);
 
-/// The first bytes of a chunk's name.
+/// The first bytes of a chunk's hash.
 pub(super) type Key = [u8; 8];
 
 pub(super) fn key(id: &ChunkId) -> Key {
@@ -47,11 +47,11 @@ struct Slot {
     role: Role,
 }
 
-/// The part that a chunk has in the present round.
+/// The status of a slot's chunk in the current round.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     Free,
-    /// Only the old state has the chunk. New chunks take its entries over.
+    /// Only the old state has the chunk. New chunks may replace its entries.
     Leaves,
     /// The new state has the chunk.
     Stays,
@@ -74,7 +74,8 @@ impl Index {
         self.stride = BLOCK_BYTES * blocks.div_ceil(self.table.len()).max(1);
         self.free_from = 0;
         for slot in self.slots.iter_mut().filter(|slot| slot.role != Role::Free) {
-            // A chunk that was leaving has lost entries. If a second delta starts from it, it is indexed again.
+            // A chunk with the role `Leaves` has lost entries. Free its slot, so that a second delta from the same
+            // state indexes the chunk again.
             slot.role = if slot.role == Role::Leaves { Role::Free } else { role(&slot.key) };
             slot.generation = slot.generation.wrapping_add((slot.role == Role::Free).into());
         }
@@ -87,28 +88,28 @@ impl Index {
         let blocks = bytes.as_chunks::<BLOCK_BYTES>().0.iter().zip(0u64..);
         let mut entries = Vec::with_capacity(bytes.len() / self.stride + 1);
         for (block, offset) in blocks.step_by(self.stride / BLOCK_BYTES) {
-            // zstd encodes a short pattern that repeats in fewer bytes than a copy takes.
+            // Skip a short repeating pattern: zstd encodes it in fewer bytes than a copy takes.
             if block[..BLOCK_BYTES - 8] != block[8..] {
-                let (place, tag) = self.hash(block);
-                entries.push((place, tag << 40 | owner | offset));
+                let (bucket, tag) = self.hash(block);
+                entries.push((bucket, tag << 40 | owner | offset));
             }
         }
         // This loop has no branch, so the processor waits for many cache misses at once.
-        let found: Vec<Entry> = entries.iter().map(|(place, _)| self.table[*place]).collect();
-        for ((place, new), old) in entries.into_iter().zip(found) {
-            // Content that changes in each round must not push out content that never changes.
-            let yields = self
+        let found: Vec<Entry> = entries.iter().map(|(bucket, _)| self.table[*bucket]).collect();
+        for ((bucket, new), old) in entries.into_iter().zip(found) {
+            // Content that changes in each round must not evict content that never changes.
+            let replace = self
                 .owner(old)
                 .is_none_or(|slot| slot.role == Role::Leaves && old >> 40 == new >> 40);
-            self.table[place] = if yields { new } else { old };
+            self.table[bucket] = if replace { new } else { old };
         }
     }
 
     /// A chunk that probably holds this block, and the offset of the block.
     #[inline]
     pub(super) fn find(&self, block: &[u8; BLOCK_BYTES]) -> Option<(Key, usize)> {
-        let (place, tag) = self.hash(block);
-        let entry = *self.table.get(place).filter(|entry| *entry >> 40 == tag)?;
+        let (bucket, tag) = self.hash(block);
+        let entry = *self.table.get(bucket).filter(|entry| *entry >> 40 == tag)?;
         Some((self.owner(entry)?.key, (entry & 0xfff) as usize * BLOCK_BYTES))
     }
 
@@ -130,7 +131,7 @@ impl Index {
         Some(self.free_from)
     }
 
-    /// The place of a block in the table, and its tag. A wrong hint costs a read from the disk, so the tag is long.
+    /// The bucket of a block in the table, and its tag. A wrong hint costs a read from the disk, so the tag is long.
     #[inline]
     fn hash(&self, block: &[u8; BLOCK_BYTES]) -> (usize, u64) {
         let word = |at: usize| u64::from_le_bytes(block.as_chunks().0[at]);

@@ -1,8 +1,9 @@
 //! Finds the parts of a new chunk that the receiver has already.
 //!
-//! The first pass finds *anchors*: long copies, with a shift that was good recently or by the index. The second pass looks for
-//! short copies between two anchors, with the shifts of these anchors. So a changed number in a moved record costs only its own
-//! bytes. bsdiff rests on the same idea (Percival, 2003).
+//! The *shift* of a copy is its source position minus its target position. The first pass finds *anchors*: long copies,
+//! with a recently used shift or with a shift from the index. The second pass looks for short copies between two
+//! anchors, with the shifts of these anchors. So a changed number in a moved record costs only its own bytes. bsdiff
+//! uses the same idea (Percival, 2003).
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -15,23 +16,23 @@ use crate::chunk::ChunkSource;
 const ANCHOR_BYTES_MIN: usize = 24;
 /// The shortest anchor from the index. Its shift costs about four bytes.
 const FAR_BYTES_MIN: usize = 48;
-/// Records of one kind often share shorter ranges by chance.
+/// The shortest match that counts as long. Similar records often share shorter ranges by chance.
 const LONG_BYTES_MIN: usize = 128;
 /// A new shift must match this many bytes that the known shifts miss.
 const GAIN_BYTES_MIN: usize = 20;
-/// The shortest copy that continues with the same shift after a few bytes.
+/// The shortest copy that continues with the same shift within `NEAR_BYTES`.
 const SHORT_BYTES_MIN: usize = 4;
-/// "A few bytes" in that rule.
+/// The maximum distance between a short copy and the previous copy.
 const NEAR_BYTES: usize = 12;
 /// The shortest copy elsewhere between two anchors.
-const LONE_BYTES_MIN: usize = 20;
+const ISOLATED_BYTES_MIN: usize = 20;
 /// The search for an anchor advances by this many bytes.
 const WINDOW_BYTES: usize = 256;
 /// Following a hint of the index costs as much as this many look-ups.
 const HINT_COST: usize = 100;
 /// A byte of a long copy is worth this many look-ups.
 const BYTE_CREDIT: usize = 32;
-/// So much [`Debt`] makes look-ups rarer.
+/// Each multiple of this [`Debt`] selects the next step size for look-ups.
 const DEBT_LEVEL: usize = 32 << 10;
 
 /// The bytes `start..end` of the new chunk are in the sequence with this shift.
@@ -42,15 +43,15 @@ pub(super) struct Match {
     pub(super) shift: i64,
 }
 
-/// The work that the index has caused without a result, counted in look-ups.
+/// A backoff for the index: the cost of unsuccessful searches, counted in look-ups.
 ///
-/// A look-up misses the processor's cache, and a hint may read a chunk. So content that the index does not help with is
-/// looked up at fewer places. Long copies are still found then, and pay the debt.
+/// A look-up misses the processor's cache, and a hint may read a chunk. So where the index does not help, fewer offsets
+/// are looked up. Long copies are still found then, and reduce the debt.
 #[derive(Default)]
 pub(super) struct Debt(usize);
 
 impl Debt {
-    /// The distance between look-ups. It is prime, so that it meets the blocks of the index at every shift.
+    /// The distance between look-ups. A prime distance hits some blocks of the index, whatever the shift is.
     fn step(&self) -> usize {
         [1, 7, 7, 29, 29][self.0 / DEBT_LEVEL]
     }
@@ -70,7 +71,7 @@ pub(super) struct Matcher<'a> {
     pub(super) chunks: &'a dyn ChunkSource,
     pub(super) index: &'a Index,
     pub(super) debt: &'a mut Debt,
-    /// The first place of each chunk in the sequence.
+    /// The number of the first occurrence of each chunk in the sequence.
     pub(super) numbers: &'a HashMap<Key, u32>,
     /// The number of the new chunk. The receiver has only the chunks before it.
     pub(super) number: usize,
@@ -78,20 +79,20 @@ pub(super) struct Matcher<'a> {
 }
 
 impl Matcher<'_> {
-    /// All matches, ascending and without overlap. `last` is the shift of the bytes before the chunk. `home` is the
-    /// shift to the same place of the old file.
-    pub(super) fn matches(&mut self, mut last: i64, home: i64) -> Vec<Match> {
+    /// All matches, ascending and without overlap. `last` is the shift of the bytes before the chunk. `unmoved` is the
+    /// shift to the same offset of the old file.
+    pub(super) fn matches(&mut self, mut last: i64, unmoved: i64) -> Vec<Match> {
         let (mut all, mut at) = (Vec::new(), 0);
-        for anchor in self.anchors([last, last, home]) {
-            self.fill(at..anchor.start, [last, anchor.shift, home], &mut all);
+        for anchor in self.anchors([last, last, unmoved]) {
+            self.match_gap(at..anchor.start, [last, anchor.shift, unmoved], &mut all);
             all.push(anchor);
             (at, last) = (anchor.end, anchor.shift);
         }
-        self.fill(at..self.new.len(), [last, last, home], &mut all);
+        self.match_gap(at..self.new.len(), [last, last, unmoved], &mut all);
         all
     }
 
-    /// The bytes of the sequence that lie at `at` with this shift, up to the end of their chunk.
+    /// The source bytes for the offset `at` with this shift, up to the end of their chunk.
     #[inline]
     pub(super) fn source(&mut self, at: usize, shift: i64) -> &[u8] {
         let (number, offset) = self.locate(at, shift);
@@ -108,7 +109,7 @@ impl Matcher<'_> {
             let done = anchors.last().map_or(0, |last| last.end);
             let to = (at + WINDOW_BYTES).min(len);
             let near = self.earliest(&shifts, at..to, done..len, ANCHOR_BYTES_MIN);
-            // Short anchors may be chance. Then the index is asked about their bytes, too.
+            // A short anchor may be a coincidence, so also search the index for its bytes.
             let to = near.map_or(to, |near| match near.end - near.start < LONG_BYTES_MIN {
                 true => near.end,
                 false => near.start,
@@ -118,7 +119,7 @@ impl Matcher<'_> {
                 at = to;
                 continue;
             };
-            anchors.extend(near.filter(|near| near.start + LONE_BYTES_MIN < found.start));
+            anchors.extend(near.filter(|near| near.start + ISOLATED_BYTES_MIN < found.start));
             while anchors.pop_if(|last| last.start >= found.start).is_some() {}
             found.start = found.start.max(anchors.last().map_or(0, |last| last.end));
             at = found.end.max(found.start);
@@ -132,7 +133,7 @@ impl Matcher<'_> {
         anchors
     }
 
-    /// The first match that the index knows, and that is better than the rival shifts.
+    /// The first match from the index that is better than the shifts in `alternatives`.
     fn by_index(&mut self, starts: Range<usize>, alternatives: [i64; 2]) -> Option<Match> {
         let step = self.debt.step();
         for at in (starts.start.next_multiple_of(step)..starts.end).step_by(step) {
@@ -167,13 +168,13 @@ impl Matcher<'_> {
     }
 
     /// Appends the short matches in a gap between anchors. The first shift is the shift before the gap.
-    fn fill(&mut self, mut gap: Range<usize>, shifts: [i64; 3], all: &mut Vec<Match>) {
+    fn match_gap(&mut self, mut gap: Range<usize>, shifts: [i64; 3], all: &mut Vec<Match>) {
         let mut last = shifts[0];
         while gap.len() >= SHORT_BYTES_MIN {
             let near = gap.start..gap.end.min(gap.start + NEAR_BYTES);
             let found = self
                 .first(last, near, gap.clone(), SHORT_BYTES_MIN)
-                .or_else(|| self.earliest(&shifts, gap.clone(), gap.clone(), LONE_BYTES_MIN));
+                .or_else(|| self.earliest(&shifts, gap.clone(), gap.clone(), ISOLATED_BYTES_MIN));
             let Some(found) = found else { return };
             all.push(found);
             (gap.start, last) = (found.end, found.shift);
@@ -189,8 +190,8 @@ impl Matcher<'_> {
         len_min: usize,
     ) -> Option<Match> {
         let mut best: Option<Match> = None;
-        for (place, shift) in shifts.iter().enumerate() {
-            if !shifts[..place].contains(shift)
+        for (index, shift) in shifts.iter().enumerate() {
+            if !shifts[..index].contains(shift)
                 && let Some(found) = self.first(*shift, search.clone(), bounds.clone(), len_min)
                 && best.is_none_or(|best| is_better(found, best))
             {
@@ -201,7 +202,7 @@ impl Matcher<'_> {
         best
     }
 
-    /// The first match of at least `len_min` bytes that touches `search` and lies within `bounds`.
+    /// The first match of at least `len_min` bytes that overlaps `search` and is within `bounds`.
     fn first(
         &mut self,
         shift: i64,

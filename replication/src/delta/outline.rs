@@ -1,10 +1,10 @@
-//! The outline of a state: the bytes of its manifest without the names of chunks.
+//! The outline of a state: the bytes of its manifest without the chunk hashes.
 //!
-//! A name is 32 bytes that do not compress, and the receiver can compute it. The outline is cut out of the bytes,
-//! because a manifest that is encoded again may have another hash.
+//! A hash is 32 bytes that do not compress, and the receiver can compute it. The hashes are cut out of the encoded
+//! bytes, because a manifest that is encoded again may get another hash.
 //!
 //! ```text
-//! outline = (length | this many bytes of the manifest | number of names that follow them)*
+//! outline = (length | this many bytes of the manifest | number of hashes that follow them)*
 //! ```
 
 use crate::chunk::CHUNK_BYTES;
@@ -17,15 +17,15 @@ pub(super) const OUTLINE_CHUNK_BYTES: u32 = CHUNK_BYTES;
 pub(super) const OUTLINE_CHUNKS_MAX: u32 = MANIFEST_BYTES_MAX as u32 / OUTLINE_CHUNK_BYTES + 1;
 
 pub(super) fn outline_of(state: &SealedManifest) -> Vec<u8> {
-    let mut names = state.chunks().map(|(id, _)| id.0).peekable();
+    let mut hashes = state.chunks().map(|(id, _)| id.0).peekable();
     let (mut rest, mut outline) = (state.bytes(), Vec::new());
     while !rest.is_empty() {
-        let next = names.peek().and_then(|name| rest.windows(32).position(|bytes| bytes == name));
+        let next = hashes.peek().and_then(|hash| rest.windows(32).position(|bytes| bytes == hash));
         let (text, after) = rest.split_at(next.unwrap_or(rest.len()));
         let mut count = 0;
         rest = after;
-        while let Some(name) = names.next_if(|name| rest.starts_with(name)) {
-            rest = &rest[name.len()..];
+        while let Some(hash) = hashes.next_if(|hash| rest.starts_with(hash)) {
+            rest = &rest[hash.len()..];
             count += 1;
         }
         put_varint(&mut outline, text.len() as u32);
@@ -35,15 +35,15 @@ pub(super) fn outline_of(state: &SealedManifest) -> Vec<u8> {
     outline
 }
 
-/// The bytes of the manifest. `None` if the outline is malformed, or has places for more or fewer names.
-pub(super) fn fill(outline: &[u8], mut names: impl Iterator<Item = ChunkId>) -> Option<Vec<u8>> {
+/// Rebuilds the bytes of the manifest. `None` if the outline is malformed, or expects another number of hashes.
+pub(super) fn to_manifest(outline: &[u8], mut hashes: impl Iterator<Item = ChunkId>) -> Option<Vec<u8>> {
     let (mut reader, mut manifest) = (Reader(outline), Vec::new());
     while !reader.is_empty() {
         let len = reader.varint()?;
         manifest.extend_from_slice(reader.bytes(len as usize)?);
         for _ in 0..reader.varint()? {
-            manifest.extend_from_slice(&names.next()?.0);
+            manifest.extend_from_slice(&hashes.next()?.0);
         }
     }
-    names.next().is_none().then_some(manifest)
+    hashes.next().is_none().then_some(manifest)
 }

@@ -1,14 +1,14 @@
 //! Receives a delta into a store, and resumes it after a disconnect or a crash.
 //!
-//! Frames are appended to a file, each behind its length. Progress needs no other record: the frames are checked again, and the
-//! delta continues behind the last good frame. The last frame stays in memory. So a delta of one frame, which is the usual case,
-//! writes and syncs nothing but its pack.
+//! Frames are appended to a file, each with a length prefix. The file is also the record of progress: on resume, the
+//! frames are checked again, and the delta continues after the last good frame. The final frame stays in memory. So a
+//! delta of one frame, which is the usual case, writes and syncs only its pack.
 
 use super::frame::{FRAME_BYTES_MAX, Frame};
 use super::{ChunkStore, Decoder, DeltaError, Head};
 use crate::hash::ChunkId;
 use crate::manifest::SealedManifest;
-use crate::receive::{PART_SYNC_BYTES, keep};
+use crate::receive::{PART_SYNC_BYTES, store_chunk};
 use crate::store::{Disk, DiskFile, Draft, Durable, Store, StoreError};
 
 const LENGTH_BYTES: u64 = 4;
@@ -33,8 +33,8 @@ pub struct DeltaReceiver {
 impl DeltaReceiver {
     /// Begins or resumes a delta.
     ///
-    /// It refuses a delta from a state that is not here, another state under the number of a stored checkpoint, and
-    /// a delta that may exceed the quota. The caller must check that the sender may send this state.
+    /// Fails if the old state is missing, if a different state is stored under the same checkpoint id, or if the delta
+    /// may exceed the quota. The caller must check that the sender may send this state.
     pub fn open(store: &mut Store, instance: &str, head: Head) -> Result<Self, DeltaError> {
         head.check()?;
         store.check_conflict(instance, head.ckpt, head.to)?;
@@ -59,7 +59,7 @@ impl DeltaReceiver {
         } else {
             store.drop_transfers(instance)?;
             store.check_quota(head.reserved_bytes())?;
-            store.note_transfer(instance, head.id(), (&head).into());
+            store.add_transfer(instance, head.id(), (&head).into());
         }
         Ok(receiver)
     }
@@ -69,7 +69,7 @@ impl DeltaReceiver {
         self.done
     }
 
-    /// Takes frames from the first one on, whatever has arrived.
+    /// Discards the progress, and expects the first frame again.
     pub fn rewind(&mut self) {
         (self.done, self.end, self.last) = (0, 0, None);
     }
@@ -79,7 +79,7 @@ impl DeltaReceiver {
         self.done == self.head.chunks()
     }
 
-    /// Takes the next frame. A refused frame changes nothing.
+    /// Stores the next frame. A refused frame changes nothing.
     pub fn accept(&mut self, frame: &[u8]) -> Result<(), DeltaError> {
         let done = self.done + Frame::open(&self.head, self.done, frame)?.chunks;
         let end = self.end + LENGTH_BYTES + frame.len() as u64;
@@ -112,7 +112,7 @@ impl DeltaReceiver {
     pub fn finish(self, store: &mut Store) -> Result<Durable, DeltaError> {
         let applied = self.apply(store);
         if !matches!(applied, Err(DeltaError::Unfinished { .. } | DeltaError::Damaged { .. })) {
-            // A file that stays does no harm.
+            // A leftover file is harmless.
             _ = store.drop_transfers(&self.instance);
         }
         applied
@@ -142,7 +142,7 @@ impl DeltaReceiver {
     }
 
     fn create_files(&self) -> Result<DiskFile, StoreError> {
-        // An attempt that failed may have left them.
+        // A failed attempt may have left these files.
         self.disk.remove(&self.part_path)?;
         self.disk.remove(&self.head_path)?;
         let mut head = self.disk.create(&self.head_path)?;
@@ -163,7 +163,7 @@ impl DeltaReceiver {
         }
     }
 
-    /// The bytes of the frame at an offset of the file. They are empty, and so damaged, if no frame fits there.
+    /// The frame at an offset of the file. If its length is invalid, the result is empty, and fails the checksum test.
     fn stored_frame(&self, at: u64) -> Result<Vec<u8>, StoreError> {
         let Some(part) = &self.part else { return Ok(Vec::new()) };
         let Some(rest) = part.len_bytes()?.checked_sub(at + LENGTH_BYTES) else {
@@ -186,6 +186,6 @@ impl ChunkStore for NewPack<'_> {
     }
 
     fn save(&mut self, id: ChunkId, bytes: &[u8]) -> Result<(), StoreError> {
-        keep(&mut self.0, id, bytes)
+        store_chunk(&mut self.0, id, bytes)
     }
 }

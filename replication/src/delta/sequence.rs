@@ -1,6 +1,6 @@
 //! The sequence: all chunks of the old state, then all chunks of the new state, with a cache of their content.
 //!
-//! Byte `b` of chunk `n` has the *position* `n * chunk_bytes + b`. Positions behind a short chunk hold nothing.
+//! Byte `b` of chunk `n` has the *position* `n * chunk_bytes + b`. Positions after the end of a short chunk are unused.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +15,12 @@ const CACHE_BYTES: usize = 8 << 20;
 pub(super) type Read<'a> = dyn FnMut(&ChunkId) -> Result<Vec<u8>, StoreError> + 'a;
 
 pub(super) struct Sequence {
-    /// The name and the length of each chunk.
+    /// The hash and the length of each chunk.
     pub(super) chunks: Vec<(ChunkId, u32)>,
     /// The chunks of outlines. No store has them.
     pub(super) outlines: BTreeMap<ChunkId, Vec<u8>>,
     chunk_bits: u32,
-    /// The low bits of a chunk's number choose its entry.
+    /// A direct-mapped cache, indexed by the low bits of a chunk's number.
     cache: Vec<(usize, Vec<u8>)>,
 }
 
@@ -51,8 +51,8 @@ impl Sequence {
         (number as i64) << self.chunk_bits
     }
 
-    /// The number of the chunk at a position, and the offset in this chunk. No chunk has the number that a negative
-    /// position gets.
+    /// The number of the chunk at a position, and the offset in this chunk. A negative position gives an invalid
+    /// number.
     pub(super) fn locate(&self, position: i64) -> (usize, usize) {
         let number = usize::try_from(position >> self.chunk_bits).unwrap_or(usize::MAX);
         (number, (position & (self.start(1) - 1)) as usize)

@@ -1,13 +1,14 @@
 //! The content of the columns of a frame: the steps that build its chunks.
 //!
-//! The *shift* of a step is the position of its source in the sequence, minus the position of its target. Bytes that moved
-//! together have one shift, whatever changed between them. Both sides remember the last [`RECENT`] shifts of a frame. The *code*
-//! of a shift is its place in this list. A new shift has [`RECENT`] plus the place of the nearest one.
+//! The *shift* of a step is the position of its source in the sequence, minus the position of its target. Bytes that
+//! moved together have one shift, whatever changed between them. Both sides remember the last [`RECENT`] shifts of a
+//! frame. The *code* of a shift is its index in this list. The code of a new shift is [`RECENT`] plus the index of the
+//! nearest recent shift.
 //!
 //! | column | content, numbers in LEB128 |
 //! |---|---|
 //! | `Prefix` | the numbers of the chunks of the prefix, each minus the number before it (zigzag) |
-//! | `Chunks` | kept chunks: 2 × count, then a code. A new chunk: 2 × the bytes that it is short, + 1 |
+//! | `Chunks` | kept chunks: 2 × count, then a code. A new chunk: 2 × (chunk size − its length) + 1 |
 //! | `Steps` | 4 × value + kind. The value of a copy or a seek is a code; other values are lengths |
 //! | `LengthsLow`, `LengthsHigh` | the two bytes of the length of each copy |
 //! | `Distances` | each new shift minus the nearest recent one (zigzag) |
@@ -60,18 +61,18 @@ impl Step<'_> {
 struct Recent([i64; RECENT]);
 
 impl Recent {
-    fn note(&mut self, code: usize, shift: i64) {
+    fn move_to_front(&mut self, code: usize, shift: i64) {
         self.0.copy_within(..code.min(RECENT - 1), 1);
         self.0[0] = shift;
     }
 }
 
-/// Fills the columns of a frame.
+/// Writes the columns of a frame.
 #[derive(Default)]
 pub(super) struct StepWriter {
     pub(super) columns: Columns,
     recent: Recent,
-    /// The bytes that the present chunk still lacks.
+    /// The remaining bytes of the current chunk.
     rest: usize,
 }
 
@@ -132,7 +133,7 @@ impl StepWriter {
             put_signed(self.column(Column::Distances), shift - recent[nearest]);
             RECENT + nearest
         });
-        self.recent.note(code, shift);
+        self.recent.move_to_front(code, shift);
         code as u32
     }
 
@@ -217,8 +218,8 @@ impl<'a> StepReader<'a> {
                 recent.get(near)?.checked_add(self.column(Column::Distances).signed()?)?
             }
         };
-        self.recent.note(code, shift);
-        // Every source lies before its target.
+        self.recent.move_to_front(code, shift);
+        // A source must come before its target.
         (shift < 0).then_some(shift)
     }
 
@@ -231,19 +232,19 @@ fn literal_column(len: usize) -> Column {
     if len <= SHORT_BYTES_MAX { Column::ShortLiterals } else { Column::Literals }
 }
 
-/// The origin of the content of a new state. The list of its files counts as content.
+/// Statistics of a delta: where the content of the new state comes from. The list of files counts as content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Makeup {
     /// Chunks that the receiver has already.
     pub kept_chunks: u32,
-    /// All other chunks. The next three numbers divide their bytes.
+    /// All other chunks. The next three fields add up to their size.
     pub new_chunks: u32,
     /// Bytes that are copied from bytes that the receiver has.
     pub copied_bytes: u64,
     /// Bytes that are sent as differences to such bytes.
     pub difference_bytes: u64,
-    /// Bytes that are sent themselves, before compression.
+    /// Bytes that are sent as literals, before compression.
     pub literal_bytes: u64,
 }
 

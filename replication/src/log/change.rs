@@ -4,7 +4,7 @@ use super::{WRITE_BYTES_MAX, is_copied_xattr};
 use crate::manifest::XATTR_BYTES_MAX;
 use crate::path::{self, NAME_BYTES_MAX, PATH_BYTES_MAX};
 
-/// The metadata of an entry after a change, without its attributes.
+/// The metadata of an entry after a change, without its extended attributes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Stamp {
     /// Permission bits with setuid, setgid and sticky. Other bits are not logged.
@@ -30,7 +30,7 @@ pub enum NewEntry<'a> {
     Whiteout,
 }
 
-/// A change that a folder has had. Log it after it was made, and in the order in which the changes were made.
+/// One change of a folder. Log each change after it was made, and in the original order.
 ///
 /// Paths are relative to the root, and the empty path is the root itself. `inode` is the number of the file on the
 /// active board, and `mtime_ns` is its time after the change.
@@ -39,30 +39,30 @@ pub enum NewEntry<'a> {
 pub enum Change<'a> {
     /// At most [`WRITE_BYTES_MAX`] bytes were written.
     Write { path: &'a [u8], inode: u64, offset: u64, bytes: &'a [u8], mtime_ns: i64 },
-    /// A file was cut off, or extended with zeros.
+    /// A file was truncated, or extended with zeros.
     Resize { path: &'a [u8], inode: u64, size: u64, mtime_ns: i64 },
     /// A part of a file reads as zeros. The size stays.
     Hole { path: &'a [u8], inode: u64, offset: u64, length: u64, mtime_ns: i64 },
     /// A new entry. Whatever had this inode number before is gone.
     Create { path: &'a [u8], inode: u64, entry: NewEntry<'a>, stamp: Stamp },
-    /// One more name.
+    /// A new hard link.
     Link { from: &'a [u8], to: &'a [u8] },
-    /// An entry has replaced what was at `to`. With `exchange`, the two have changed places.
+    /// An entry has replaced what was at `to`. With `exchange`, the two entries were swapped.
     Rename { from: &'a [u8], to: &'a [u8], exchange: bool },
-    /// A name is gone: that of a file, or of an empty folder.
+    /// A file or an empty folder was removed.
     Remove { path: &'a [u8] },
-    /// New metadata. A folder needs it also when its names have changed, since its time changes then.
+    /// New metadata. Also needed for a folder whose entries have changed, because its modification time changes.
     Stamp { path: &'a [u8], stamp: Stamp },
     /// An extended attribute was set, or removed (`None`).
     Xattr { path: &'a [u8], name: &'a [u8], value: Option<&'a [u8]> },
     /// The content of a file without a logged name has changed. Only captures need this.
     Touch { inode: u64 },
-    /// A write without its bytes. Only captures need this, and no target accepts it.
+    /// A write without its bytes. Only captures need this, and a receiving board refuses it.
     Omitted { path: &'a [u8], inode: u64, offset: u64, length: u64 },
 }
 
 impl<'a> Change<'a> {
-    /// The path that it names, and the second one of a link or a rename.
+    /// The path of the change, and the second path of a link or a rename.
     pub(super) fn paths(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let paths = match *self {
             Self::Write { path, .. }
@@ -79,7 +79,7 @@ impl<'a> Change<'a> {
         paths.into_iter().flatten()
     }
 
-    /// Why no log may hold this change.
+    /// Why this change is invalid; `None` if it is valid.
     pub(super) fn defect(&self) -> Option<&'static str> {
         let may_be_root = matches!(self, Self::Stamp { .. } | Self::Xattr { .. });
         let is_valid = |it: &[u8]| (may_be_root && it.is_empty()) || path::defect(it).is_none();

@@ -1,4 +1,4 @@
-//! Why a log could not be read, kept or replayed.
+//! Why a log could not be read, stored or replayed.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use thiserror::Error;
 use super::{INBOX_BYTES_MAX, Position};
 use crate::manifest::CkptId;
 
-/// Why a log could not be read, kept or replayed.
+/// Why a log could not be read, stored or replayed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum LogError {
@@ -32,12 +32,12 @@ pub enum LogError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// Bytes that are not the record of this position.
+    /// The bytes at this position are not a valid record.
     #[error("the write log is damaged at {at}: a record {why}")]
     Damaged {
         /// Where the record begins.
         at: Position,
-        /// What is wrong with it.
+        /// What is wrong with the record.
         why: &'static str,
     },
     /// Another release has written the segment.
@@ -47,13 +47,13 @@ pub enum LogError {
     Format {
         /// Which segment.
         segment: CkptId,
-        /// The number that it names.
+        /// The format version in the segment.
         format: u64,
     },
-    /// Records that do not continue the inbox.
+    /// The received records start after the end of the inbox.
     #[error("records at {at} do not continue the write log, which ends at {end}")]
     Gap {
-        /// Where they begin.
+        /// Where the records begin.
         at: Position,
         /// Where the inbox ends.
         end: Position,
@@ -64,10 +64,10 @@ pub enum LogError {
     /// An earlier write or sync has failed, so nothing is known to be durable.
     #[error("the write log has had a fault of its disk: open it again")]
     Failed,
-    /// A change could not be made. The folder has a part of the log.
+    /// A change could not be applied. The log is only partly replayed.
     #[error("could not replay the change at {at} on {path}: {source}", path = path.display())]
     Replay {
-        /// Where its record begins.
+        /// Where the record of the change begins.
         at: Position,
         /// Which file.
         path: PathBuf,
@@ -76,6 +76,6 @@ pub enum LogError {
     },
 }
 
-pub(super) fn name(doing: &'static str, segment: CkptId) -> impl FnOnce(io::Error) -> LogError {
+pub(super) fn io_err(doing: &'static str, segment: CkptId) -> impl FnOnce(io::Error) -> LogError {
     move |source| LogError::Io { doing, segment, source }
 }

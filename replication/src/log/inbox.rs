@@ -1,4 +1,4 @@
-//! The log of a target board: verified, contiguous, and durable after each sync.
+//! The write log on a receiving board: verified, contiguous, and durable after each sync.
 //!
 //! An fsync of the service waits for [`Inbox::append`] and [`Inbox::sync`], so they mostly cost one write and one
 //! `fdatasync`. A file that grows needs a commit of the file system's journal too, so zeros are written ahead of the records.
@@ -6,8 +6,10 @@
 //! A failed sync may leave bytes and names that can be read, but never reach the disk (module [`vfs`](crate::vfs)). Two
 //! rules let the next [`Inbox::open`] repair that:
 //!
-//! - The name of a segment is durable before its first byte is written. So only an empty file is in doubt, and is made again.
-//! - At most [`UNSYNCED_BYTES_MAX`] of a segment are not synced. So only that much at its end is in doubt, and is written again.
+//! - The name of a segment is durable before its first byte is written. So only an empty file may not be durable, and
+//!   is created again.
+//! - At most [`UNSYNCED_BYTES_MAX`] of a segment are not synced. So only that many bytes at its end may not be durable,
+//!   and are written again.
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};
@@ -16,14 +18,14 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::error::name;
+use super::error::io_err;
 use super::record::{self, Record};
 use super::segment::{Segment, id_of, unless_missing};
 use super::{Change, INBOX_BYTES_MAX, LogError, Position};
 use crate::manifest::CkptId;
 use crate::vfs::{OsVfs, Vfs};
 
-/// Keeps the log that the active board sends. Only one inbox may use a folder at a time.
+/// Stores the log that the active board sends. Only one inbox may use a folder at a time.
 #[derive(Debug)]
 pub struct Inbox {
     disk: Arc<dyn Vfs>,
@@ -43,55 +45,55 @@ struct Tail {
     unsynced_bytes: usize,
     /// Whether the file has grown since the last sync.
     has_grown: bool,
-    /// This many zeros are written ahead the next time.
+    /// The size of the next preallocation with zeros.
     ahead_bytes: u64,
 }
 
 impl Inbox {
-    /// Opens the inbox of a board whose newest state is `held`, and creates its folder if necessary. It continues at the end
-    /// of what is contiguous from that state, and makes all that durable.
+    /// Opens the inbox of a board whose newest state is `newest`, and creates the folder if necessary. The contiguous log
+    /// after that state is made durable, and the inbox continues at its end.
     ///
     /// # Errors
     /// The disk returns an error, or a segment has an unknown format.
-    pub fn open(folder: &Path, held: CkptId) -> Result<Self, LogError> {
+    pub fn open(folder: &Path, newest: CkptId) -> Result<Self, LogError> {
         let failed = |source| LogError::Folder { doing: "create", path: folder.to_owned(), source };
         create_durably(folder).map_err(failed)?;
-        Self::open_on(Arc::new(OsVfs::at(folder)), held)
+        Self::open_on(Arc::new(OsVfs::at(folder)), newest)
     }
 
     /// As [`Inbox::open`], with the segments at the root of `disk`.
     ///
     /// # Errors
     /// As for [`Inbox::open`].
-    pub fn open_on(disk: Arc<dyn Vfs>, held: CkptId) -> Result<Self, LogError> {
-        let files = disk.list("").map_err(name("look for", held))?.into_iter();
+    pub fn open_on(disk: Arc<dyn Vfs>, newest: CkptId) -> Result<Self, LogError> {
+        let files = disk.list("").map_err(io_err("look for", newest))?.into_iter();
         let closed = files.filter_map(|it| Some((id_of(&it.name)?, it.len_bytes))).collect();
-        let end = Position::of(held);
+        let end = Position::of(newest);
         let mut inbox = Self { disk, end, tail: None, closed, dropped_bytes: 0, failed: false };
-        inbox.enter(held)?;
+        inbox.enter(newest)?;
         Ok(inbox)
     }
 
-    /// The position behind all that was appended. Only [`Inbox::sync`] says what is durable.
+    /// The position after the last appended record. Only [`Inbox::sync`] returns the durable position.
     pub fn end(&self) -> Position {
         self.end
     }
 
-    /// Bytes that were found behind the last intact record, and erased. A power cut leaves some that were never confirmed.
-    /// Without one, the disk has damaged a record.
+    /// The bytes that were found after the last intact record, and erased. A power cut can leave such bytes, which were
+    /// never acknowledged. If there was no power cut, the disk has damaged a record.
     pub fn dropped_bytes(&self) -> u64 {
         self.dropped_bytes
     }
 
-    /// The board has stored the state `held`. If the log ends before that state, it continues there.
-    pub fn skip_to(&mut self, held: CkptId) {
-        if self.end < Position::of(held) {
+    /// Call this when the board has stored the state `newest`. A log that ends before that state continues at that state.
+    pub fn skip_to(&mut self, newest: CkptId) {
+        if self.end < Position::of(newest) {
             // The next append or sync reports a failure.
-            _ = self.on_disk(|inbox| inbox.enter(held));
+            _ = self.unless_failed(|inbox| inbox.enter(newest));
         }
     }
 
-    /// Verifies and appends whole records that begin at `at`. Those before the end of the inbox are ignored.
+    /// Verifies and appends complete records that begin at `at`. Records before the end of the inbox are ignored.
     ///
     /// # Errors
     /// The records leave a gap or are damaged, the inbox is full, or the disk returns an error. Open the inbox again then.
@@ -110,10 +112,10 @@ impl Inbox {
                 // The end of the inbox must be between two of these records.
                 verify(self.end, new)?;
             }
-            if new.len() as u64 > self.allocated_bytes() {
+            if new.len() as u64 > self.remaining_bytes() {
                 return Err(LogError::Full);
             }
-            self.on_disk(|inbox| if new.is_empty() { Ok(()) } else { inbox.write(new, next) })?;
+            self.unless_failed(|inbox| if new.is_empty() { Ok(()) } else { inbox.write(new, next) })?;
             match next {
                 Some(id) if length < bytes.len() => {
                     (at, bytes) = (Position::of(id), &bytes[length..])
@@ -123,15 +125,15 @@ impl Inbox {
         }
     }
 
-    /// Makes all that was appended durable, and returns the position behind it.
+    /// Makes all appended records durable, and returns the position after them.
     ///
     /// # Errors
     /// The disk returns an error. Open the inbox again then.
     pub fn sync(&mut self) -> Result<Position, LogError> {
-        self.on_disk(|inbox| {
+        self.unless_failed(|inbox| {
             if inbox.tail.as_ref().is_some_and(Tail::wants_zeros) {
-                let allocated_bytes = inbox.allocated_bytes();
-                inbox.tail.iter_mut().for_each(|tail| tail.fill_ahead(allocated_bytes));
+                let remaining_bytes = inbox.remaining_bytes();
+                inbox.tail.iter_mut().for_each(|tail| tail.preallocate(remaining_bytes));
             }
             inbox.tail.as_mut().map_or(Ok(()), Tail::sync)
         })?;
@@ -146,7 +148,7 @@ impl Inbox {
     }
 
     /// Runs `act`, unless the disk has failed before.
-    fn on_disk(
+    fn unless_failed(
         &mut self,
         act: impl FnOnce(&mut Self) -> Result<(), LogError>,
     ) -> Result<(), LogError> {
@@ -156,7 +158,7 @@ impl Inbox {
         act(self).inspect_err(|_| self.failed = true)
     }
 
-    /// Continues behind the state `id`, and behind all that the disk already has from there on.
+    /// Moves to the segment of the state `id`, and then to the end of the contiguous records that the disk already has.
     fn enter(&mut self, mut id: CkptId) -> Result<(), LogError> {
         loop {
             self.closed.extend(self.tail.take().map(|it| (it.segment.id, it.segment.len_bytes)));
@@ -164,12 +166,12 @@ impl Inbox {
             let Some(segment) = Segment::open(&*self.disk, id)? else { return Ok(()) };
             self.closed.remove(&id);
             if segment.len_bytes == 0 {
-                return self.disk.remove(&id.to_string()).map_err(name("remove", id));
+                return self.disk.remove(&id.to_string()).map_err(io_err("remove", id));
             }
             let found = segment.scan(0, u64::MAX, |_, _| Ok(()))?;
             let stray_bytes = segment.stray_bytes(found.offset)?;
             let tail = self.tail.insert(Tail::new(segment));
-            tail.repair(found.offset, stray_bytes).map_err(name("repair", id))?;
+            tail.repair(found.offset, stray_bytes).map_err(io_err("repair", id))?;
             self.dropped_bytes += stray_bytes;
             self.end.offset = found.offset;
             let Some(next) = found.next else { return Ok(()) };
@@ -177,14 +179,14 @@ impl Inbox {
         }
     }
 
-    /// Writes verified records at the end. `next` is the state that the last one names.
+    /// Appends verified records. `next` is the id of the next segment, if the last record ends this segment.
     fn write(&mut self, bytes: &[u8], next: Option<CkptId>) -> Result<(), LogError> {
         let id = self.end.state;
         let tail = match &mut self.tail {
             Some(tail) => tail,
             none => {
-                let file = self.disk.create(&id.to_string()).map_err(name("create", id))?;
-                self.disk.sync_folder("").map_err(name("create", id))?;
+                let file = self.disk.create(&id.to_string()).map_err(io_err("create", id))?;
+                self.disk.sync_folder("").map_err(io_err("create", id))?;
                 none.insert(Tail::new(Segment { id, file, len_bytes: 0 }))
             }
         };
@@ -192,7 +194,7 @@ impl Inbox {
             if tail.unsynced_bytes + piece.len() > UNSYNCED_BYTES_MAX {
                 tail.sync()?;
             }
-            tail.write(self.end.offset, piece).map_err(name("write", id))?;
+            tail.write(self.end.offset, piece).map_err(io_err("write", id))?;
             self.end = self.end.after(piece.len());
         }
         let Some(next) = next else { return Ok(()) };
@@ -201,7 +203,7 @@ impl Inbox {
     }
 
     /// How many bytes may be appended.
-    fn allocated_bytes(&self) -> u64 {
+    fn remaining_bytes(&self) -> u64 {
         let closed = self.closed.values().map(|len| FILE_BYTES_MIN.max(*len));
         INBOX_BYTES_MAX.saturating_sub(closed.fold(self.end.offset, u64::saturating_add))
     }
@@ -221,14 +223,14 @@ impl Tail {
         Ok(())
     }
 
-    /// Zeros pay off for many small syncs. Bulk data would only be written twice.
+    /// Preallocation with zeros speeds up many small syncs. For bulk data it would only double the writes.
     fn wants_zeros(&self) -> bool {
         self.has_grown && self.unsynced_bytes < BULK_BYTES_MIN
     }
 
-    fn fill_ahead(&mut self, allocated_bytes: u64) {
-        // They only save time, so a full disk is not a failure yet.
-        _ = self.write_zeros(self.segment.len_bytes, self.ahead_bytes.min(allocated_bytes));
+    fn preallocate(&mut self, remaining_bytes: u64) {
+        // The zeros only save time, so a full disk is not a failure yet.
+        _ = self.write_zeros(self.segment.len_bytes, self.ahead_bytes.min(remaining_bytes));
         self.ahead_bytes = AHEAD_BYTES_MAX.min(self.ahead_bytes * 2);
     }
 
@@ -242,13 +244,14 @@ impl Tail {
 
     fn sync(&mut self) -> Result<(), LogError> {
         if self.unsynced_bytes > 0 {
-            self.segment.file.sync_data().map_err(name("sync", self.segment.id))?;
+            self.segment.file.sync_data().map_err(io_err("sync", self.segment.id))?;
         }
         (self.unsynced_bytes, self.has_grown) = (0, false);
         Ok(())
     }
 
-    /// Makes the records before `end` durable. What is behind them is erased, so that it never joins later records.
+    /// Makes the records before `end` durable. Erases the bytes after them, so that these never become part of later
+    /// records.
     fn repair(&mut self, end: u64, stray_bytes: u64) -> io::Result<()> {
         let start = end.saturating_sub(UNSYNCED_BYTES_MAX as u64);
         let mut maybe_unsynced = vec![0; (end - start) as usize];
@@ -260,15 +263,16 @@ impl Tail {
     }
 }
 
-/// Checks records up to the end of their segment. Returns their length, and the state that the last one names.
+/// Checks records up to the end of their segment. Returns their length, and the id of the next segment if this one
+/// ends.
 fn verify(from: Position, bytes: &[u8]) -> Result<(usize, Option<CkptId>), LogError> {
     let mut length = 0;
     while length < bytes.len() {
         let at = from.after(length);
-        let whole = record::first(&bytes[length..]).filter(|whole| record::verifies(whole, at));
-        let whole = whole.ok_or(LogError::Damaged { at, why: "does not match its checksum" })?;
-        length += whole.len();
-        match record::decode(whole, at)? {
+        let encoded = record::first(&bytes[length..]).filter(|encoded| record::verifies(encoded, at));
+        let encoded = encoded.ok_or(LogError::Damaged { at, why: "does not match its checksum" })?;
+        length += encoded.len();
+        match record::decode(encoded, at)? {
             Record::Next(id) => return Ok((length, Some(id))),
             Record::Change(Change::Omitted { .. }) => {
                 return Err(LogError::Damaged { at, why: "is a write without its bytes" });
@@ -279,15 +283,15 @@ fn verify(from: Position, bytes: &[u8]) -> Result<(usize, Option<CkptId>), LogEr
     Ok((length, None))
 }
 
-/// Any folder on the way may be new, also if an earlier process has made it.
+/// Creates the folder and syncs its ancestors. An earlier process may have created any of them without a sync.
 fn create_durably(folder: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     let real = folder.canonicalize()?;
     let device = real.metadata()?.dev();
-    for above in real.ancestors().skip(1) {
-        match File::open(above) {
-            Ok(above) if above.metadata()?.dev() == device => above.sync_all()?,
-            // This user has made nothing on another disk, or in a folder that denies it access.
+    for ancestor in real.ancestors().skip(1) {
+        match File::open(ancestor) {
+            Ok(ancestor) if ancestor.metadata()?.dev() == device => ancestor.sync_all()?,
+            // This user cannot have created an ancestor on another disk, or in an inaccessible folder.
             Ok(_) => break,
             Err(error) if error.kind() == ErrorKind::PermissionDenied => break,
             Err(error) => return Err(error),

@@ -3,10 +3,10 @@
 use super::{Change, LogError, NewEntry, Position, RECORD_BYTES_MAX, Stamp};
 use crate::manifest::CkptId;
 
-/// What a segment consists of.
+/// One record of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Record<'a> {
-    /// The first record of a segment, and no other. It names the format.
+    /// Always and only the first record of a segment. It contains the format version.
     Begin,
     Change(Change<'a>),
     /// The last record of a segment: this state was captured here.
@@ -17,7 +17,7 @@ pub(super) enum Record<'a> {
 pub(super) fn encode(record: &Record<'_>, at: Position, into: &mut Vec<u8>) {
     let start = into.len();
     into.extend([0; LENGTH_BYTES]);
-    let mut body = Out(into);
+    let mut body = BodyWriter(into);
     match record {
         Record::Begin => body.tag(BEGIN).number(FORMAT),
         Record::Next(id) => body.tag(NEXT).number(id.epoch).number(id.seq),
@@ -29,32 +29,32 @@ pub(super) fn encode(record: &Record<'_>, at: Position, into: &mut Vec<u8>) {
     into.extend(sum);
 }
 
-/// The length of the whole record with which `bytes` begin. `None` if they do not begin with a possible length.
+/// The total length of the first record in `bytes`. `None` if the length prefix is missing or invalid.
 pub(super) fn length(bytes: &[u8]) -> Option<usize> {
     let body = u32::from_le_bytes(*bytes.first_chunk()?) as usize;
     (1..=RECORD_BYTES_MAX - FRAME_BYTES).contains(&body).then(|| body + FRAME_BYTES)
 }
 
-/// The whole record with which `bytes` begin, not verified.
+/// The first record in `bytes`, if it is complete. The record is not verified.
 pub(super) fn first(bytes: &[u8]) -> Option<&[u8]> {
     bytes.get(..length(bytes)?)
 }
 
-/// Whether a whole record was written for the position `at`, and is undamaged.
-pub(super) fn verifies(whole: &[u8], at: Position) -> bool {
-    whole.split_last_chunk().is_some_and(|(rest, sum)| checksum(at, rest) == *sum)
+/// Whether an encoded record was written for the position `at`, and is undamaged.
+pub(super) fn verifies(encoded: &[u8], at: Position) -> bool {
+    encoded.split_last_chunk().is_some_and(|(rest, sum)| checksum(at, rest) == *sum)
 }
 
-/// The state that a whole record names, if it is a [`Record::Next`].
-pub(super) fn next_of(whole: &[u8]) -> Option<CkptId> {
-    let mut body = In::body_of(whole);
+/// The state in an encoded record, if that is a [`Record::Next`].
+pub(super) fn next_of(encoded: &[u8]) -> Option<CkptId> {
+    let mut body = BodyReader::body_of(encoded);
     (body.byte()? == NEXT).then(|| body.id())?
 }
 
-/// Decodes and checks a whole record that [`verifies`].
-pub(super) fn decode(whole: &[u8], at: Position) -> Result<Record<'_>, LogError> {
+/// Decodes and validates a record that has passed [`verifies`].
+pub(super) fn decode(encoded: &[u8], at: Position) -> Result<Record<'_>, LogError> {
     let damaged = |why| Err(LogError::Damaged { at, why });
-    let mut body = In::body_of(whole);
+    let mut body = BodyReader::body_of(encoded);
     let record = match body.byte() {
         Some(BEGIN) => match body.number() {
             Some(FORMAT) => Some(Record::Begin),
@@ -69,7 +69,7 @@ pub(super) fn decode(whole: &[u8], at: Position) -> Result<Record<'_>, LogError>
     };
     match record {
         _ if (record == Record::Begin) != (at.offset == 0) => damaged("is out of place"),
-        // So every chain of segments has an end.
+        // This check rules out a cycle of segments.
         Record::Next(id) if id <= at.state => damaged("leads back to an earlier state"),
         Record::Change(change) => change.defect().map_or(Ok(record), damaged),
         Record::Begin | Record::Next(_) => Ok(record),
@@ -77,16 +77,16 @@ pub(super) fn decode(whole: &[u8], at: Position) -> Result<Record<'_>, LogError>
 }
 
 fn checksum(at: Position, length_and_body: &[u8]) -> [u8; CHECKSUM_BYTES] {
-    let place = [at.state.epoch, at.state.seq, at.offset].map(u64::to_le_bytes);
+    let position = [at.state.epoch, at.state.seq, at.offset].map(u64::to_le_bytes);
     let mut hasher = blake3::Hasher::new();
     // The body is first, since BLAKE3 is fastest on input that begins at one of its own chunks.
-    let hash = hasher.update(length_and_body).update(place.as_flattened()).finalize();
+    let hash = hasher.update(length_and_body).update(position.as_flattened()).finalize();
     core::array::from_fn(|index| hash.as_bytes()[index])
 }
 
-struct Out<'a>(&'a mut Vec<u8>);
+struct BodyWriter<'a>(&'a mut Vec<u8>);
 
-impl Out<'_> {
+impl BodyWriter<'_> {
     fn change(&mut self, change: &Change<'_>) -> &mut Self {
         match *change {
             Change::Write { path, inode, offset, bytes, mtime_ns } => {
@@ -161,13 +161,13 @@ impl Out<'_> {
     }
 }
 
-/// The rest of a body.
-struct In<'a>(&'a [u8]);
+/// The unread part of a record's body.
+struct BodyReader<'a>(&'a [u8]);
 
-impl<'a> In<'a> {
-    fn body_of(whole: &'a [u8]) -> Self {
-        let end = whole.len().saturating_sub(CHECKSUM_BYTES);
-        Self(whole.get(LENGTH_BYTES..end).unwrap_or_default())
+impl<'a> BodyReader<'a> {
+    fn body_of(encoded: &'a [u8]) -> Self {
+        let end = encoded.len().saturating_sub(CHECKSUM_BYTES);
+        Self(encoded.get(LENGTH_BYTES..end).unwrap_or_default())
     }
 
     fn change(&mut self, tag: u8) -> Option<Change<'a>> {
@@ -217,8 +217,8 @@ impl<'a> In<'a> {
     }
 
     fn stamp(&mut self) -> Option<Stamp> {
-        let mut small = || u32::try_from(self.number()?).ok();
-        let (mode, uid, gid) = (small().filter(|mode| *mode <= MODE_BITS)?, small()?, small()?);
+        let mut read_u32 = || u32::try_from(self.number()?).ok();
+        let (mode, uid, gid) = (read_u32().filter(|mode| *mode <= MODE_BITS)?, read_u32()?, read_u32()?);
         Some(Stamp { mode, uid, gid, mtime_ns: self.time()? })
     }
 

@@ -19,7 +19,7 @@ use rustix::fs::{FileType, Mode, XattrFlags};
 use rustix::io::Errno;
 
 use self::files::{Files, punch};
-use self::rights::{above, with_rights};
+use self::rights::{parent_of, with_rights};
 use super::segment::Segment;
 use super::{Change, LogError, NewEntry, Position, Stamp};
 use crate::cursor::EntryRef;
@@ -37,18 +37,18 @@ pub struct Replayed {
     pub bytes: u64,
     /// The position at which the folder is now.
     pub end: Position,
-    /// Bytes behind `end` that are not intact records, as for [`Inbox::dropped_bytes`](super::Inbox::dropped_bytes).
+    /// Bytes after `end` that are not intact records, as for [`Inbox::dropped_bytes`](super::Inbox::dropped_bytes).
     pub dropped_bytes: u64,
 }
 
-/// Applies all that the log in `folder` has behind the state `from` to `root`, and makes it durable.
+/// Applies all changes after the state `from` to `root`, and makes the result durable. `folder` contains the log.
 ///
 /// `root` must hold exactly that state, and nothing else may use it. Without a segment of that state nothing happens. The log
 /// ends at the first record that is torn or corrupt. One call of the service can have several records, so the last call may be
 /// applied in part, as after a power cut.
 ///
 /// # Errors
-/// A disk refuses, the format is unknown, or a change does not fit the folder. After an error or a crash, restore the state
+/// A disk fails, the format is unknown, or a change cannot be applied. After an error or a crash, restore the state
 /// before the next replay.
 pub fn replay(
     folder: &Path,
@@ -125,14 +125,14 @@ impl Target {
                 with_rights(root, &[from, to], || root.hard_link(os(from), root, os(to)))
             }
             Change::Rename { from, to, exchange } => {
-                files.give_up(root, to)?;
+                files.close_path(root, to)?;
                 with_rights(root, &[from, to], || match exchange {
                     true => root.exchange(os(from), root, os(to)),
                     false => root.rename(os(from), root, os(to)),
                 })
             }
             Change::Remove { path } => {
-                files.give_up(root, path)?;
+                files.close_path(root, path)?;
                 with_rights(root, &[path], || match root.remove_file(os(path)) {
                     Err(error) if error.kind() == ErrorKind::IsADirectory => {
                         root.remove_folder(os(path))
@@ -149,7 +149,7 @@ impl Target {
 
     fn stamp(&mut self, path: &[u8], Stamp { mode, uid, gid, mtime_ns }: Stamp) -> io::Result<()> {
         let (meta, options) = (Meta { mode, uid, gid, mtime_ns, xattrs: Vec::new() }, self.options);
-        self.at(path, above(path), |entry_ref| {
+        self.at(path, parent_of(path), |entry_ref| {
             set_meta(&meta, entry_ref, None, options).map_err(|error| match error {
                 RestoreError::Io { source, .. } => source,
                 other => io::Error::other(other),
@@ -159,9 +159,10 @@ impl Target {
 
     #[expect(clippy::disallowed_methods, reason = "one name in a held folder, not followed")]
     fn xattr(&mut self, path: &[u8], name: &[u8], value: Option<&[u8]>) -> io::Result<()> {
-        // Only these need the right to write. An access list sets the mode, which must not be put back then.
-        let needs = if name.starts_with(b"user.") { Some(path) } else { above(path) };
-        let set = self.at(path, needs, |entry_ref| {
+        // Only `user.` attributes need write permission on the entry. An ACL sets the mode, so the old mode must not be
+        // restored after it.
+        let access_path = if name.starts_with(b"user.") { Some(path) } else { parent_of(path) };
+        let set = self.at(path, access_path, |entry_ref| {
             let set = match value {
                 Some(it) => {
                     rustix::fs::lsetxattr(entry_ref.proc_path(), name, it, XattrFlags::empty())
@@ -169,33 +170,34 @@ impl Target {
                 None => rustix::fs::lremovexattr(entry_ref.proc_path(), name),
             };
             match set {
-                // The kernel removes some by itself, such as the capabilities of a file that is written to.
+                // The kernel removes some attributes by itself, such as the capabilities of a file that is written to.
                 Err(Errno::NODATA) if value.is_none() => Ok(()),
                 set => Ok(set?),
             }
         });
-        // This test changes the mode, so it must not come before the attempt with all rights.
+        // `may_refuse_meta` changes the mode, so it must run after the attempt above.
         set.or_else(|error| {
-            let may_refuse = self.at(path, above(path), |entry_ref| {
+            let may_refuse = self.at(path, parent_of(path), |entry_ref| {
                 Ok(may_refuse_meta(entry_ref, &entry_ref.status()?))
             });
             if may_refuse.unwrap_or(false) { Ok(()) } else { Err(error) }
         })
     }
 
-    /// Changes the metadata at `path`, with all rights on the way to `needs`.
+    /// Changes the metadata at `path`. If necessary, the owner temporarily gets all permissions on `access_path` and its
+    /// ancestors.
     fn at<T>(
         &mut self,
         path: &[u8],
-        needs: Option<&[u8]>,
+        access_path: Option<&[u8]>,
         act: impl Fn(&EntryRef<'_>) -> io::Result<T>,
     ) -> io::Result<T> {
         let Self { root, files, .. } = self;
-        let parent = above(path).unwrap_or_default();
+        let parent = parent_of(path).unwrap_or_default();
         let name = os(path.rsplit(|byte| *byte == b'/').next().unwrap_or_default());
-        // An earlier write must not set its time and its mode afterwards.
-        files.close(&with_rights(root, above(path).as_slice(), || root.status(os(path)))?)?;
-        with_rights(root, needs.as_slice(), || {
+        // Close a cached descriptor first. Closing it later would overwrite the new time and mode.
+        files.close(&with_rights(root, parent_of(path).as_slice(), || root.status(os(path)))?)?;
+        with_rights(root, access_path.as_slice(), || {
             act(&EntryRef { folder: &root.folder(os(parent))?, name, shown: PathBuf::new() })
         })
     }
@@ -207,7 +209,7 @@ impl Target {
     }
 }
 
-/// The entry is private until it gets its stamp.
+/// Only the owner can access the entry until its metadata is set.
 fn create(root: &Folder, path: &OsStr, entry: NewEntry<'_>) -> io::Result<()> {
     match entry {
         NewEntry::File => root.create(path, 0o600).map(drop),

@@ -5,18 +5,19 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::error::name;
+use super::error::io_err;
 use super::record::{self, LENGTH_BYTES, Record};
 use super::{Change, LogError, Position, SEGMENT_BYTES_MAX};
 use crate::chunk::is_zero;
 use crate::manifest::CkptId;
 use crate::vfs::{Vfs, VfsFile};
 
-/// Whole records of one segment of a [`Writer`](super::Writer), and the position behind them.
+/// Reads complete records from one segment of a [`Writer`](super::Writer). Also returns the position after them.
 ///
-/// They begin at `from`, and end at `to` at the latest, which the writer must have flushed. They are at most `bytes_max`
-/// long, unless the first one alone is longer. They are empty only if `from` is not before `to`. Behind the last record of a
-/// segment comes the start of the next one. No checksum is computed: the [`Inbox`](super::Inbox) does that.
+/// The records begin at `from`, and end no later than `to`, which the writer must have flushed. The result is at most
+/// `bytes_max` long, unless the first record alone is longer. It is empty only if `from` is not before `to`. The
+/// position after the last record of a segment is the start of the next segment. Checksums are left to the
+/// [`Inbox`](super::Inbox).
 ///
 /// `None` if nothing continues at `from`: the segment was removed or is full, or the log broke there.
 ///
@@ -33,9 +34,9 @@ pub fn read(
     }
     let file = match File::open(folder.join(from.state.to_string())) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        file => file.map_err(name("open", from.state))?,
+        file => file.map_err(io_err("open", from.state))?,
     };
-    read_in(&file, from, to, bytes_max).map_err(name("read", from.state))
+    read_in(&file, from, to, bytes_max).map_err(io_err("read", from.state))
 }
 
 fn read_in(
@@ -58,10 +59,10 @@ fn read_in(
     }
     let (mut taken, mut next) = (0, None);
     while next.is_none()
-        && let Some(whole) = record::first(&bytes[taken..])
+        && let Some(encoded) = record::first(&bytes[taken..])
     {
-        taken += whole.len();
-        next = record::next_of(whole);
+        taken += encoded.len();
+        next = record::next_of(encoded);
     }
     bytes.truncate(taken);
     Ok(Some((bytes, next.map_or(from.after(taken), Position::of))))
@@ -127,23 +128,23 @@ pub(super) struct Segment {
 /// Where the verified records of a segment end.
 pub(super) struct Scanned {
     pub(super) offset: u64,
-    /// The state that the last of them names.
+    /// The next segment, if the last record ends this segment.
     pub(super) next: Option<CkptId>,
 }
 
 impl Segment {
     pub(super) fn open(disk: &dyn Vfs, id: CkptId) -> Result<Option<Self>, LogError> {
-        let found = unless_missing(disk.open(&id.to_string())).map_err(name("open", id))?;
+        let found = unless_missing(disk.open(&id.to_string())).map_err(io_err("open", id))?;
         let Some(file) = found else { return Ok(None) };
-        Ok(Some(Self { id, len_bytes: file.len_bytes().map_err(name("open", id))?, file }))
+        Ok(Some(Self { id, len_bytes: file.len_bytes().map_err(io_err("open", id))?, file }))
     }
 
-    /// Hands each change between two offsets to `then`. It ends early at bytes that do not verify.
+    /// Calls `on_change` for each change between two offsets. Stops early at a record with a wrong length or checksum.
     pub(super) fn scan(
         &self,
         from: u64,
         to: u64,
-        mut then: impl FnMut(Position, Change<'_>) -> Result<(), LogError>,
+        mut on_change: impl FnMut(Position, Change<'_>) -> Result<(), LogError>,
     ) -> Result<Scanned, LogError> {
         let mut at = Position { state: self.id, offset: from };
         let mut buffer = Vec::new();
@@ -154,21 +155,21 @@ impl Segment {
                 return Ok(Scanned { offset: at.offset, next: None });
             }
             buffer.resize(left.min(wanted.max(BUFFER_BYTES) as u64) as usize, 0);
-            self.file.read_at(at.offset, &mut buffer).map_err(name("read", self.id))?;
+            self.file.read_at(at.offset, &mut buffer).map_err(io_err("read", self.id))?;
             let mut rest = buffer.as_slice();
-            while let Some(whole) = record::first(rest) {
-                if !record::verifies(whole, at) {
+            while let Some(encoded) = record::first(rest) {
+                if !record::verifies(encoded, at) {
                     return Ok(Scanned { offset: at.offset, next: None });
                 }
-                let behind = at.after(whole.len());
-                match record::decode(whole, at)? {
+                let after = at.after(encoded.len());
+                match record::decode(encoded, at)? {
                     Record::Begin => {}
-                    Record::Change(change) => then(at, change)?,
+                    Record::Change(change) => on_change(at, change)?,
                     Record::Next(id) => {
-                        return Ok(Scanned { offset: behind.offset, next: Some(id) });
+                        return Ok(Scanned { offset: after.offset, next: Some(id) });
                     }
                 }
-                (at, rest) = (behind, &rest[whole.len()..]);
+                (at, rest) = (after, &rest[encoded.len()..]);
             }
             wanted = match record::length(rest) {
                 Some(length) => length,
@@ -184,7 +185,7 @@ impl Segment {
         while end > offset {
             let start = end.saturating_sub(BUFFER_BYTES as u64).max(offset);
             buffer.resize((end - start) as usize, 0);
-            self.file.read_at(start, &mut buffer).map_err(name("read", self.id))?;
+            self.file.read_at(start, &mut buffer).map_err(io_err("read", self.id))?;
             if !is_zero(&buffer) {
                 let zeros = buffer.iter().rev().take_while(|byte| **byte == 0).count();
                 return Ok(end - zeros as u64 - offset);

@@ -10,8 +10,8 @@ use crate::chunk::CHUNK_BYTES;
 use crate::path::RelPath;
 use crate::vfs::OsVfs;
 
-/// Which parts of which files have changed between two positions, and which names. Its memory is bounded: beyond a limit it
-/// says "the whole file" or "any name".
+/// The file ranges and the paths that have changed between two log positions. To bound the memory, large sets are
+/// replaced by "the entire file" or "any path".
 #[derive(Clone, Debug)]
 pub struct Touched {
     pub(crate) from: Position,
@@ -30,12 +30,12 @@ pub struct Touched {
 pub(crate) struct Names {
     /// The entry may have other metadata, or another inode number.
     pub(crate) changed: BTreeSet<RelPath>,
-    /// The name may stand for something else, or for nothing. So may all below it.
+    /// The entry was created, replaced or removed. Its entire subtree may have changed.
     pub(crate) replaced: BTreeSet<RelPath>,
     bytes: usize,
 }
 
-/// Parts of a file: the ends of ranges by their starts, in bytes. No two of them touch.
+/// Byte ranges of a file, as a map from start to end. The ranges neither overlap nor touch.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Ranges(BTreeMap<u64, u64>);
 
@@ -71,7 +71,8 @@ impl Touched {
     }
 
     fn add(&mut self, change: Change<'_>) {
-        // On exFAT and overlayfs a file can get another number. Then only its path leads to what is known of it.
+        // On exFAT and overlayfs, the inode number of a file can change. A scan then finds the cached entry only by its
+        // path.
         if let Change::Write { path, inode, .. }
         | Change::Hole { path, inode, .. }
         | Change::Omitted { path, inode, .. }
@@ -88,13 +89,13 @@ impl Touched {
             | Change::Omitted { inode, offset, length, .. } => {
                 self.add_range(inode, offset..offset + length);
             }
-            // The file may grow again, and has zeros there then.
+            // Everything after the new size counts as changed: the file may grow again, with zeros.
             Change::Resize { inode, size, .. } => self.add_range(inode, size..u64::MAX),
             Change::Create { path, inode, .. } => {
-                self.add_range(inode, WHOLE);
+                self.add_range(inode, ENTIRE_FILE);
                 self.add_name(path, true);
             }
-            Change::Touch { inode } => self.add_range(inode, WHOLE),
+            Change::Touch { inode } => self.add_range(inode, ENTIRE_FILE),
             Change::Link { from, to } => {
                 self.add_name(from, false);
                 self.add_name(to, true);
@@ -111,7 +112,7 @@ impl Touched {
         self.ranges -= parts.0.len();
         parts.add(range);
         if self.ranges + parts.0.len() > RANGES_MAX {
-            parts.add(WHOLE);
+            parts.add(ENTIRE_FILE);
         }
         self.ranges += parts.0.len();
     }
@@ -132,7 +133,7 @@ impl Touched {
 }
 
 impl Ranges {
-    /// Adds the chunks in which `range` lies.
+    /// Adds `range`, extended to chunk boundaries.
     pub(crate) fn add(&mut self, range: Range<u64>) {
         if range.is_empty() {
             return;
@@ -154,12 +155,12 @@ impl Ranges {
     }
 }
 
-const WHOLE: Range<u64> = 0..u64::MAX;
+const ENTIRE_FILE: Range<u64> = 0..u64::MAX;
 /// The maximum number of files whose content has changed. Each costs about 250 bytes.
 const FILES_MAX: usize = 1 << 17;
 /// The maximum number of ranges of all files together. Beyond that, a file that gets one more counts as changed everywhere.
 const RANGES_MAX: usize = 1 << 19;
 /// The maximum memory for names.
 const NAMES_BYTES_MAX: usize = 16 << 20;
-/// What a name costs beside its bytes.
+/// The memory overhead of one name.
 const NAME_OVERHEAD_BYTES: usize = 64;

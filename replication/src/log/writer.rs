@@ -1,7 +1,7 @@
 //! The log of the active board: plain files, buffered, never synced.
 //!
-//! The folder itself is what the active keeps durable. This log only feeds the targets and the next capture, so it may be
-//! lost at any time: it is *broken* then, and the next state repairs it.
+//! The active board keeps the folder itself durable. This log only serves the receiving boards and the next capture, so
+//! it may be lost at any time. The log is then *broken* until the next state starts a new segment.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -33,7 +33,7 @@ struct Open {
 }
 
 impl Writer {
-    /// A log that is broken until its first cut. It creates the folder, and removes the segments of earlier writers.
+    /// Creates the folder, and removes the segments of earlier writers. The log counts as broken until the first `cut`.
     ///
     /// # Errors
     /// The disk returns an error.
@@ -54,7 +54,7 @@ impl Writer {
             return;
         }
         let is_logged = match change.paths().any(is_lost_and_found) {
-            // No target has the entry that a link or a rename brings from there.
+            // A link or a rename that involves `lost+found` cannot be replayed, because no copy has that folder.
             true => !matches!(change, Change::Link { .. } | Change::Rename { .. }),
             false => change.defect().is_none() && open.push_change(*change),
         };
@@ -63,7 +63,7 @@ impl Writer {
         }
     }
 
-    /// Writes all changes to the files, and returns the position behind them. `None` if the log is broken.
+    /// Writes all changes to the files, and returns the position after them. `None` if the log is broken.
     pub fn flush(&mut self) -> Option<Position> {
         if self.open.as_mut().is_some_and(|open| !open.flush()) {
             self.abandon();
@@ -76,10 +76,12 @@ impl Writer {
         self.open.as_ref().map(|open| open.flushed)
     }
 
-    /// The folder is in the state `id` now: ends the open segment, and begins that of `id`. This repairs a broken log.
+    /// Rotates the log: ends the current segment, and begins the segment of the new state `id`. This repairs a broken
+    /// log.
     ///
     /// An `id` that is not greater than the last one breaks the log, since a position must never have two meanings.
-    /// An `id` of epoch 0 is no state: its segment continues no other one, and only serves [`Touched`](super::Touched).
+    /// An `id` of epoch 0 is not a real state. No other segment links to its segment, which only serves
+    /// [`Touched`](super::Touched).
     pub fn cut(&mut self, id: CkptId) {
         let before = self.open.take().filter(|_| id.epoch != 0);
         if id.epoch != 0 && self.last_cut.is_some_and(|last| id <= last) {
@@ -91,10 +93,10 @@ impl Writer {
             _ = super::remove_before(&self.folder, CkptId { epoch: 1, seq: 0 });
         }
         if let Some(mut before) = before {
-            // After a failure the segment has no end, so readers see that the log broke there.
+            // After a failure the segment has no `Next` record, so readers see that the log broke there.
             _ = before.push(&Record::Next(id)) && before.flush();
         }
-        // The changes may hold the service's secrets: for this user only.
+        // Only this user may read the file, because the changes may contain secrets of the service.
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(0o600);
         let file = file.open(self.folder.join(id.to_string())).ok();
@@ -104,7 +106,7 @@ impl Writer {
     /// Breaks the log. Call it after a change that cannot be logged.
     pub fn abandon(&mut self) {
         if let Some(open) = self.open.take().filter(|open| open.flushed.offset > LONG_BYTES) {
-            // The next state needs the space. What stays is removed after that state.
+            // The next state needs the space. If this fails, the file is removed after that state.
             _ = fs::remove_file(self.folder.join(open.flushed.state.to_string()));
         }
     }
@@ -150,7 +152,7 @@ impl Open {
     }
 }
 
-/// Whether `path` is `lost+found` at the top, or is in it. No state has such an entry, and no log its changes.
+/// Whether `path` is the top-level `lost+found`, or is in it. States and logs exclude these entries.
 pub fn is_lost_and_found(path: &[u8]) -> bool {
     path.split(|byte| *byte == b'/').next() == Some(LOST_AND_FOUND.as_bytes())
 }
@@ -159,7 +161,7 @@ pub fn is_lost_and_found(path: &[u8]) -> bool {
 const BUFFER_BYTES: usize = 256 << 10;
 /// A longer segment breaks the log. The part that cannot be sent holds about a million writes.
 const FILE_BYTES_MAX: u64 = SEGMENT_BYTES_MAX + (64 << 20);
-/// From this length on, a segment needs …
+/// The free space is checked each time that a segment has grown by this many bytes.
 const LONG_BYTES: u64 = 64 << 20;
-/// … this many times its length as free space.
+/// The free space must be at least this multiple of the segment's length.
 const FREE_FACTOR: u64 = 4;

@@ -82,7 +82,7 @@ fn body_of(
     Ok(body)
 }
 
-/// Puts one chunk unless it is all zeros, which is `None`: a hole.
+/// Stores one chunk and returns its id. A chunk of zeros is a hole: it is not stored, and the result is `None`.
 pub(crate) fn put_chunk(
     bytes: &[u8],
     sink: &mut dyn ChunkSink,

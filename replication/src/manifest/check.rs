@@ -64,7 +64,7 @@ fn kind_defect(kind: &Kind, manifest: &Manifest, seen: &Seen<'_>) -> Option<&'st
     match kind {
         Kind::File(body) if body.size > FILE_BYTES_MAX => Some("is longer than 2^63 bytes"),
         Kind::File(body) if !body.is_canonical() => Some("has extents that should be one"),
-        Kind::File(body) if !body.is_whole(manifest.chunk_bytes) => {
+        Kind::File(body) if !body.matches_size(manifest.chunk_bytes) => {
             Some("has more or fewer chunks than its size needs")
         }
         Kind::Symlink(text) if text.0.is_empty() || text.0.len() > PATH_BYTES_MAX => {

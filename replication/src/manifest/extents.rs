@@ -1,7 +1,7 @@
 //! The content of a file: runs of chunks and runs of holes.
 //!
-//! Each content has exactly one form: neighbouring runs differ in kind, and none is empty. This is checked
-//! *while* decoding, so that a hostile manifest cannot turn two bytes of wire into 32 of memory.
+//! Each content has one canonical form: holes and data alternate, and no run is empty. This is checked *while*
+//! decoding, so that a hostile manifest cannot expand two encoded bytes into 32 bytes of memory.
 
 use core::fmt;
 
@@ -24,21 +24,21 @@ pub struct FileBody {
 /// A run of chunks or of holes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Extent {
-    /// This many chunks of zeros, at least one.
+    /// A run of chunks of zeros.
     Hole {
-        /// How many.
+        /// The number of chunks, at least one.
         chunks: u64,
     },
     /// These chunks, at least one.
     Data(Vec<ChunkId>),
 }
 
-/// A chunk and its place in a file.
+/// A chunk and its position in a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChunkAt {
     /// Which chunk of the file, counting holes.
     pub index: u64,
-    /// Its name.
+    /// The hash of the chunk.
     pub id: ChunkId,
     /// Its length in bytes: the manifest's `chunk_bytes`, less for the last.
     pub len: u32,
@@ -74,21 +74,21 @@ impl FileBody {
     }
 
     /// Appends a hole of this many chunks; none if 0.
-    pub(crate) fn push_hole(&mut self, more: u64) {
+    pub(crate) fn push_hole(&mut self, count: u64) {
         match self.extents.last_mut() {
-            _ if more == 0 => {}
-            Some(Extent::Hole { chunks }) => *chunks += more,
-            _ => self.extents.push(Extent::Hole { chunks: more }),
+            _ if count == 0 => {}
+            Some(Extent::Hole { chunks }) => *chunks += count,
+            _ => self.extents.push(Extent::Hole { chunks: count }),
         }
     }
 
     /// True if the extents have exactly the number of chunks that the size needs.
-    pub(super) fn is_whole(&self, chunk_bytes: u32) -> bool {
+    pub(super) fn matches_size(&self, chunk_bytes: u32) -> bool {
         let sum = self.extents.iter().try_fold(0u64, |sum, run| sum.checked_add(run.count()));
         sum == Some(self.size.div_ceil(u64::from(chunk_bytes)))
     }
 
-    /// True if the form is the one form of this content.
+    /// True if holes and data alternate, and no extent is empty.
     pub(super) fn is_canonical(&self) -> bool {
         let mut before = None;
         self.extents.iter().all(|extent| {
@@ -100,7 +100,7 @@ impl FileBody {
 }
 
 impl Extent {
-    /// How many chunks the extent stands for.
+    /// The length of the extent in chunks.
     pub fn count(&self) -> u64 {
         match self {
             Self::Hole { chunks } => *chunks,

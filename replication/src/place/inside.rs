@@ -1,13 +1,13 @@
-//! Replaces what is in a folder that cannot be exchanged for another one.
+//! Replaces the content of a folder that cannot be renamed, such as a mount point.
 //!
-//! The next content is written into a folder inside. The name of that folder tells how far the replacement is,
-//! so [`settle`] can finish it after a crash at any step:
+//! The next content is written into a subfolder. The name of the subfolder records the progress, so [`settle`] can
+//! finish the replacement after a crash at any step:
 //!
 //! | name | meaning |
 //! |---|---|
-//! | [`NEXT`] | the next content is being written, and worth nothing after a crash |
-//! | `COMPLETE` | it is complete and durable; the old content moves to `OLD` |
-//! | `MOVING_UP` | the old content is away; the next one moves up |
+//! | [`NEXT`] | the next content is being written, and is discarded after a crash |
+//! | `COMPLETE` | the next content is complete and durable; the old content moves to `OLD` |
+//! | `MOVING_UP` | the old content is in `OLD`; the next content moves to the top level |
 //!
 //! Each file moves by a rename, so at every moment it is in exactly one of these folders.
 
@@ -25,8 +25,8 @@ pub(super) const NEXT: &str = ".hedgerow-next";
 const COMPLETE: &str = ".hedgerow-whole";
 const MOVING_UP: &str = ".hedgerow-rising";
 const OLD: &str = ".hedgerow-old";
-/// Names that stay where they are. The last one belongs to the file system.
-const STAY: [&str; 5] = [NEXT, COMPLETE, MOVING_UP, OLD, LOST_AND_FOUND];
+/// The names that are never moved. The last one belongs to the file system.
+const RESERVED: [&str; 5] = [NEXT, COMPLETE, MOVING_UP, OLD, LOST_AND_FOUND];
 
 /// Replaces the content of `folder` by that of `NEXT`, which must be durable.
 pub(super) fn put(folder: &Folder) -> io::Result<()> {
@@ -35,9 +35,9 @@ pub(super) fn put(folder: &Folder) -> io::Result<()> {
     settle(folder)
 }
 
-/// Finishes a replacement that a crash has interrupted, or forgets it if the next content was incomplete.
+/// Finishes a replacement that a crash has interrupted, or discards it if the next content was incomplete.
 pub(super) fn settle(folder: &Folder) -> io::Result<()> {
-    // The service can use these names, too. Anything but a folder is not ours.
+    // The service can create these names too. This module creates only folders, so remove anything else.
     for name in [COMPLETE, MOVING_UP, OLD] {
         if folder.status(name).is_ok_and(|found| !found.is_folder()) {
             folder.remove_file(name)?;
@@ -50,13 +50,13 @@ pub(super) fn settle(folder: &Folder) -> io::Result<()> {
     }
     if folder.has(MOVING_UP) {
         make_writable(folder, OsStr::new(MOVING_UP))?;
-        let rising = folder.folder(MOVING_UP)?;
-        move_all(&rising, folder)?;
-        // Some disks have no owners or modes, and the folder may belong to another user. Then it stays as its
-        // user made it.
-        let itself = |folder| EntryRef { folder, name: OsStr::new(""), shown: MOVING_UP.into() };
-        if let Ok(meta) = meta_of(&itself(&rising)) {
-            let _ = copy_metadata(&itself(folder), &meta);
+        let staging = folder.folder(MOVING_UP)?;
+        move_all(&staging, folder)?;
+        // Some disks have no owners or modes, and the folder may belong to another user. The folder then keeps its
+        // metadata.
+        let entry_of = |folder| EntryRef { folder, name: OsStr::new(""), shown: MOVING_UP.into() };
+        if let Ok(meta) = meta_of(&entry_of(&staging)) {
+            let _ = copy_metadata(&entry_of(folder), &meta);
         }
         folder.remove_tree(MOVING_UP)?;
         folder.sync()?;
@@ -69,8 +69,8 @@ pub(super) fn settle(folder: &Folder) -> io::Result<()> {
 fn move_all(from: &Folder, to: &Folder) -> io::Result<()> {
     for name in from.list()? {
         let name = name?;
-        if STAY.iter().all(|stays| name != **stays) {
-            shift(from, to, &name)?;
+        if RESERVED.iter().all(|reserved| name != **reserved) {
+            move_entry(from, to, &name)?;
         }
     }
     to.sync()?;
@@ -78,7 +78,7 @@ fn move_all(from: &Folder, to: &Folder) -> io::Result<()> {
 }
 
 /// Renames a file or a folder. To get another parent, a folder must be writable, unless root moves it.
-fn shift(from: &Folder, to: &Folder, name: &OsStr) -> io::Result<()> {
+fn move_entry(from: &Folder, to: &Folder, name: &OsStr) -> io::Result<()> {
     match from.rename(name, to, name) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
             let mode = make_writable(from, name)?;
@@ -90,13 +90,13 @@ fn shift(from: &Folder, to: &Folder, name: &OsStr) -> io::Result<()> {
 }
 
 /// Returns the mode that the folder had.
-fn make_writable(above: &Folder, name: &OsStr) -> io::Result<u32> {
-    let folder = above.pin(name)?;
-    let had = folder.status().mode;
-    if had & 0o700 != 0o700 {
-        folder.set_mode(had | 0o700)?;
+fn make_writable(parent: &Folder, name: &OsStr) -> io::Result<u32> {
+    let folder = parent.pin(name)?;
+    let old_mode = folder.status().mode;
+    if old_mode & 0o700 != 0o700 {
+        folder.set_mode(old_mode | 0o700)?;
     }
-    Ok(had)
+    Ok(old_mode)
 }
 
 #[cfg(test)]
@@ -144,7 +144,7 @@ mod tests {
             fs::create_dir(folder.join(OLD)).unwrap();
             move_all(&open(folder), &open(&folder.join(OLD))).unwrap();
         };
-        let risen: Crash = |folder| {
+        let moved_up: Crash = |folder| {
             fs::create_dir(folder.join(OLD)).unwrap();
             move_all(&open(folder), &open(&folder.join(OLD))).unwrap();
             fs::rename(folder.join(MOVING_UP).join("both"), folder.join("both")).unwrap();
@@ -155,7 +155,7 @@ mod tests {
             (COMPLETE, set_aside, "new"),
             (COMPLETE, all_set_aside, "new"),
             (MOVING_UP, all_set_aside, "new"),
-            (MOVING_UP, risen, "new"),
+            (MOVING_UP, moved_up, "new"),
         ];
         for (step, (next, crash, expected)) in crashes.into_iter().enumerate() {
             let scratch = folder(next);

@@ -1,7 +1,7 @@
 //! Writes a state into a new folder and syncs it.
 //!
-//! Some file systems keep neither owners nor modes nor attributes, such as exFAT: the options of the mount
-//! decide about them. A state gets there without them, and a hard link gets there as a second file.
+//! Some file systems, such as exFAT, store no owners, modes or attributes: the mount options determine them. There, a
+//! state is restored without this metadata, and a hard link becomes a second file.
 
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
@@ -12,22 +12,22 @@ use std::os::unix::fs::{FileExt, PermissionsExt, fchown};
 use hedgerow_sys::beneath::Status;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 
-use super::{RestoreError, RestoreOptions, name};
+use super::{RestoreError, RestoreOptions, io_err};
 use crate::chunk::ChunkSource;
 use crate::cursor::{Cursor, EntryRef};
 use crate::manifest::{ChunkAt, Entry, FileBody, Kind, Meta, SealedManifest};
 use crate::path::RelPath;
 use crate::place::Place;
 
-/// Writes the next content of `place`.
+/// Writes the state into the staging folder of `place`.
 pub(super) fn apply(
     state: &SealedManifest,
     chunks: &dyn ChunkSource,
     place: &Place,
     options: RestoreOptions,
 ) -> Result<(), RestoreError> {
-    let top = place.create_next().map_err(name("create", place.next()))?;
-    let mut root = Cursor::new(top.try_clone().map_err(name("open", place.next()))?, place.next());
+    let top = place.create_next().map_err(io_err("create", place.next()))?;
+    let mut root = Cursor::new(top.try_clone().map_err(io_err("open", place.next()))?, place.next());
     for entry in &state.entries {
         let entry_ref = at(&mut root, &entry.path)?;
         let file = match &entry.kind {
@@ -35,7 +35,7 @@ pub(super) fn apply(
                 entry_ref
                     .folder
                     .create_folder(entry_ref.name, 0o700)
-                    .map_err(name("create", &entry_ref.shown))?;
+                    .map_err(io_err("create", &entry_ref.shown))?;
                 continue;
             }
             Kind::File(body) => write_file(entry, body, state.chunk_bytes, chunks, &entry_ref)?,
@@ -48,7 +48,7 @@ pub(super) fn apply(
                     .folder
                     .create(entry_ref.name, 0o600)
                     .and_then(|mut copy| io::copy(&mut top.file(first)?, &mut copy).map(|_| copy));
-                copy.map_err(name("link", &entry_ref.shown))?
+                copy.map_err(io_err("link", &entry_ref.shown))?
             }
             Kind::Symlink(_) | Kind::Whiteout => {
                 write_special(entry, &entry_ref, options)?;
@@ -56,12 +56,12 @@ pub(super) fn apply(
             }
         };
         set_meta(&entry.meta, &entry_ref, Some(&file), options)?;
-        file.sync_all().map_err(name("sync", &entry_ref.shown))?;
+        file.sync_all().map_err(io_err("sync", &entry_ref.shown))?;
     }
     // Innermost folders first: making a folder read-only and setting its time must be its last changes.
     for entry in state.entries.iter().rev().filter(|entry| entry.kind == Kind::Folder) {
         let shown = root.shown(&entry.path);
-        let folder = root.enter(Some(&entry.path)).map_err(name("open", &shown))?;
+        let folder = root.enter(Some(&entry.path)).map_err(io_err("open", &shown))?;
         finish_folder(&entry.meta, &folder, options)?;
     }
     finish_folder(&state.root, &root.top(), options)
@@ -72,7 +72,7 @@ pub(super) fn at<'a>(
     path: &'a RelPath,
 ) -> Result<EntryRef<'a>, RestoreError> {
     let shown = root.shown(path);
-    root.at(path).map_err(name("open the folder of", &shown))
+    root.at(path).map_err(io_err("open the folder of", &shown))
 }
 
 /// Sets a folder's metadata and makes it and its names durable.
@@ -82,9 +82,9 @@ fn finish_folder(
     options: RestoreOptions,
 ) -> Result<(), RestoreError> {
     // The folder is opened first, since its mode may forbid that later.
-    let folder = entry_ref.folder.open_itself().map_err(name("open", &entry_ref.shown))?;
+    let folder = entry_ref.folder.open_itself().map_err(io_err("open", &entry_ref.shown))?;
     set_meta(meta, entry_ref, Some(&folder), options)?;
-    folder.sync_all().map_err(name("sync", &entry_ref.shown))
+    folder.sync_all().map_err(io_err("sync", &entry_ref.shown))
 }
 
 pub(super) fn write_special(
@@ -113,7 +113,7 @@ pub(super) fn write_special(
         .map_err(Into::into),
         Kind::File(_) | Kind::Folder | Kind::HardLink(_) => return Ok(()),
     };
-    made.map_err(name("create", &entry_ref.shown))?;
+    made.map_err(io_err("create", &entry_ref.shown))?;
     set_meta(&entry.meta, entry_ref, None, options)
 }
 
@@ -124,13 +124,13 @@ pub(super) fn write_file(
     chunks: &dyn ChunkSource,
     entry_ref: &EntryRef<'_>,
 ) -> Result<File, RestoreError> {
-    let place = &entry_ref.shown;
-    let file = entry_ref.folder.create(entry_ref.name, 0o600).map_err(name("create", place))?;
-    file.set_len(body.size).map_err(name("size", place))?;
+    let path = &entry_ref.shown;
+    let file = entry_ref.folder.create(entry_ref.name, 0o600).map_err(io_err("create", path))?;
+    file.set_len(body.size).map_err(io_err("size", path))?;
     for at in body.chunks(chunk_bytes) {
         let bytes = read_chunk(&at, entry, chunks)?;
         let offset = at.index * u64::from(chunk_bytes);
-        file.write_all_at(&bytes, offset).map_err(name("write", place))?;
+        file.write_all_at(&bytes, offset).map_err(io_err("write", path))?;
     }
     Ok(file)
 }
@@ -158,33 +158,33 @@ pub(crate) fn set_meta(
     open: Option<&File>,
     options: RestoreOptions,
 ) -> Result<(), RestoreError> {
-    let place = &entry_ref.shown;
-    let now =
-        open.map_or_else(|| entry_ref.status(), Status::of).map_err(name("look at", place))?;
-    let unless_kept = |error| if may_refuse_meta(entry_ref, &now) { Ok(()) } else { Err(error) };
-    if !options.ignore_owners && (now.uid, now.gid) != (meta.uid, meta.gid) {
+    let path = &entry_ref.shown;
+    let status =
+        open.map_or_else(|| entry_ref.status(), Status::of).map_err(io_err("look at", path))?;
+    let tolerate = |error| if may_refuse_meta(entry_ref, &status) { Ok(()) } else { Err(error) };
+    if !options.ignore_owners && (status.uid, status.gid) != (meta.uid, meta.gid) {
         let (uid, gid) = (Some(meta.uid), Some(meta.gid));
         open.map_or_else(
             || entry_ref.folder.set_owner(entry_ref.name, uid, gid),
             |it| fchown(it, uid, gid),
         )
-        .or_else(unless_kept)
-        .map_err(name("change the owner of", place))?;
+        .or_else(tolerate)
+        .map_err(io_err("change the owner of", path))?;
     }
-    if !now.is_link() {
+    if !status.is_link() {
         // This comes after the owner, since changing the owner clears setuid and file capabilities.
         let set = match open {
             Some(file) => file.set_permissions(Permissions::from_mode(meta.mode)),
             None => entry_ref.folder.set_mode(entry_ref.name, meta.mode),
         };
-        set.or_else(unless_kept).map_err(name("change the mode of", place))?;
+        set.or_else(tolerate).map_err(io_err("change the mode of", path))?;
     }
     for xattr in &meta.xattrs {
         let (key, value) = (xattr.name.0.as_slice(), &xattr.value.0);
         #[expect(clippy::disallowed_methods, reason = "one name in a held folder, not followed")]
         rustix::fs::lsetxattr(entry_ref.proc_path(), key, value, XattrFlags::empty())
-            .or_else(|error| unless_kept(error.into()))
-            .map_err(name("set an attribute of", place))?;
+            .or_else(|error| tolerate(error.into()))
+            .map_err(io_err("set an attribute of", path))?;
     }
     let time = Timespec {
         tv_sec: meta.mtime_ns.div_euclid(1_000_000_000),
@@ -197,18 +197,19 @@ pub(crate) fn set_meta(
             rustix::fs::utimensat(CWD, entry_ref.proc_path(), &times, AtFlags::SYMLINK_NOFOLLOW)
         }
     };
-    set.map_err(|error| name("set the time of", place)(error.into()))
+    set.map_err(|error| io_err("set the time of", path)(error.into()))
 }
 
-/// Whether a refused owner, mode or attribute is not an error, since the disk keeps none. If it is one, the mode may have changed.
-pub(crate) fn may_refuse_meta(entry_ref: &EntryRef<'_>, now: &Status) -> bool {
+/// Whether a failure to set an owner, mode or attribute can be ignored, because the disk stores none. If not, this test
+/// may have changed the mode.
+pub(crate) fn may_refuse_meta(entry_ref: &EntryRef<'_>, status: &Status) -> bool {
     // A link has no mode.
-    !now.is_link() && !keeps_modes(entry_ref)
+    !status.is_link() && !keeps_modes(entry_ref)
 }
 
 /// Whether the file system keeps the modes of files. If it does, `entry_ref` has another mode afterwards.
 fn keeps_modes(entry_ref: &EntryRef<'_>) -> bool {
-    // exFAT and its like accept such a change, and ignore it.
+    // exFAT and similar file systems accept a `chmod`, but ignore it.
     entry_ref.folder.set_mode(entry_ref.name, UNUSUAL_MODE).is_err()
         || entry_ref.status().is_ok_and(|status| status.mode & 0o777 == UNUSUAL_MODE)
 }

@@ -12,7 +12,7 @@ use std::path::Path;
 use hedgerow_sys::beneath::{Access, Folder};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::{RestoreError, RestoreOptions, apply, name};
+use super::{RestoreError, RestoreOptions, apply, io_err};
 use crate::chunk::ChunkSource;
 use crate::cursor::{Cursor, EntryRef};
 use crate::manifest::{Entry, FileBody, Kind, Meta, SealedManifest};
@@ -29,10 +29,10 @@ pub fn update(
     folder: &Path,
     options: RestoreOptions,
 ) -> Result<(), RestoreError> {
-    let top = Folder::open(folder).map_err(name("open", folder))?;
-    let mut root = Cursor::new(top.try_clone().map_err(name("open", folder))?, folder);
+    let top = Folder::open(folder).map_err(io_err("open", folder))?;
+    let mut root = Cursor::new(top.try_clone().map_err(io_err("open", folder))?, folder);
     let staying = staying(from, to);
-    // Folders whose metadata must be set again, since an entry in them came or went. `None` is the root.
+    // The folders whose metadata must be set again, because an entry was added or removed. `None` is the root.
     let mut touched = BTreeSet::from([None]);
     for entry in from.entries.iter().rev().filter(|entry| !staying.contains_key(&entry.path)) {
         let entry_ref = apply::at(&mut root, &entry.path)?;
@@ -40,7 +40,7 @@ pub fn update(
             Kind::Folder => entry_ref.folder.remove_folder(entry_ref.name),
             _ => entry_ref.folder.remove_file(entry_ref.name),
         };
-        removed.map_err(name("remove", &entry_ref.shown))?;
+        removed.map_err(io_err("remove", &entry_ref.shown))?;
         touched.insert(entry.path.parent());
     }
     for entry in &to.entries {
@@ -62,11 +62,11 @@ pub fn update(
                 continue;
             }
             (Kind::File(old), Kind::File(new)) if old != new => {
-                let place = &entry_ref.shown;
+                let shown_path = &entry_ref.shown;
                 let file =
                     entry_ref.folder.pin(entry_ref.name).and_then(|file| file.open(Access::Write));
-                let file = file.map_err(name("open", place))?;
-                let change = Change { file: &file, place, entry, chunk_bytes: to.chunk_bytes };
+                let file = file.map_err(io_err("open", shown_path))?;
+                let change = Change { file: &file, shown_path, entry, chunk_bytes: to.chunk_bytes };
                 change.write(old, new, chunks)?;
             }
             _ => {}
@@ -102,14 +102,14 @@ fn create(
         Kind::Folder => entry_ref
             .folder
             .create_folder(entry_ref.name, 0o700)
-            .map_err(name("create", &entry_ref.shown)),
+            .map_err(io_err("create", &entry_ref.shown)),
         Kind::File(body) => {
             let file = apply::write_file(entry, body, chunk_bytes, chunks, entry_ref)?;
             apply::set_meta(&entry.meta, entry_ref, Some(&file), options)
         }
         Kind::HardLink(first) => top
             .hard_link(OsStr::from_bytes(first.as_bytes()), entry_ref.folder, entry_ref.name)
-            .map_err(name("link", &entry_ref.shown)),
+            .map_err(io_err("link", &entry_ref.shown)),
         Kind::Symlink(_) | Kind::Whiteout => apply::write_special(entry, entry_ref, options),
     }
 }
@@ -121,7 +121,7 @@ fn staying<'a>(from: &'a SealedManifest, to: &SealedManifest) -> BTreeMap<&'a Re
         let Some(new) = to.entry(&old.path) else { return false };
         match (&old.kind, &new.kind) {
             (Kind::Folder, Kind::Folder) => true,
-            // A file with several names stays if it has the same ones.
+            // A file with hard links stays if its set of names is unchanged.
             (Kind::File(_), Kind::File(_)) => {
                 from.chunk_bytes == to.chunk_bytes
                     && old_names.get(&old.path) == new_names.get(&old.path)
@@ -161,7 +161,7 @@ fn change_meta(
                 reason = "one name in a held folder, not followed"
             )]
             rustix::fs::lremovexattr(entry_ref.proc_path(), xattr.name.0.as_slice())
-                .map_err(|error| name("remove an attribute of", &entry_ref.shown)(error.into()))?;
+                .map_err(|error| io_err("remove an attribute of", &entry_ref.shown)(error.into()))?;
         }
     }
     apply::set_meta(new, entry_ref, None, options)
@@ -170,7 +170,7 @@ fn change_meta(
 /// A file whose content differs.
 struct Change<'a> {
     file: &'a File,
-    place: &'a Path,
+    shown_path: &'a Path,
     entry: &'a Entry,
     chunk_bytes: u32,
 }
@@ -182,7 +182,7 @@ impl Change<'_> {
         new: &FileBody,
         chunks: &dyn ChunkSource,
     ) -> Result<(), RestoreError> {
-        self.file.set_len(new.size).map_err(name("size", self.place))?;
+        self.file.set_len(new.size).map_err(io_err("size", self.shown_path))?;
         let mut before = old.chunks(self.chunk_bytes).peekable();
         for at in new.chunks(self.chunk_bytes) {
             while let Some(hole) = before.next_if(|old| old.index < at.index) {
@@ -193,7 +193,7 @@ impl Change<'_> {
             }
             let bytes = apply::read_chunk(&at, self.entry, chunks)?;
             let offset = at.index * u64::from(self.chunk_bytes);
-            self.file.write_all_at(&bytes, offset).map_err(name("write", self.place))?;
+            self.file.write_all_at(&bytes, offset).map_err(io_err("write", self.shown_path))?;
         }
         before.try_for_each(|hole| self.clear(hole.index, new.size))
     }
@@ -206,6 +206,6 @@ impl Change<'_> {
         }
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         fallocate(self.file, flags, start, len)
-            .map_err(|error| name("clear a part of", self.place)(error.into()))
+            .map_err(|error| io_err("clear a part of", self.shown_path)(error.into()))
     }
 }

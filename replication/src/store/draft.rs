@@ -1,4 +1,4 @@
-//! A state that is being written: first its chunks, then its manifest, and then it becomes durable at once.
+//! Writes a new state: first its chunks, then its manifest. The commit makes both durable atomically.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,8 @@ impl<'s> Draft<'s> {
         if let Some((first, missing)) = pack_set.missing(state, pending) {
             return Err(StoreError::Incomplete { ckpt: state.ckpt, first, missing });
         }
-        // A piece may be corrupt. Then it is written again, or no later state could be read.
+        // A stored piece of the manifest may be corrupt. Write it again, or no later state with this piece could be
+        // read.
         let new =
             pack::pieces(state).filter(|(id, _)| self.read_chunk(id).is_err()).collect::<Vec<_>>();
         self.reserve(state.bytes().len() as u64)?;
@@ -107,7 +108,7 @@ impl<'s> Draft<'s> {
         match written {
             Ok((footer, len_bytes)) => pack_set.add(self.serial, len_bytes, footer),
             Err(error) => {
-                // Best effort: opening removes it otherwise.
+                // Best effort: `Store::open` also removes temporary files.
                 _ = disk.remove(&tmp);
                 return Err(error);
             }
@@ -146,7 +147,7 @@ impl Drop for Draft<'_> {
         if self.writer.take().is_some()
             && let Some(pack_set) = self.store.pack_sets.get(&self.instance)
         {
-            // Best effort: opening removes it otherwise.
+            // Best effort: `Store::open` also removes temporary files.
             _ = self.store.disk.remove(&pack_set.tmp_path(self.serial));
         }
     }

@@ -7,7 +7,7 @@ use thiserror::Error;
 use crate::hash::{ChunkId, ManifestHash};
 use crate::manifest::{CkptId, ManifestError};
 
-/// An operation on the store that did not happen.
+/// Why an operation on the store failed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StoreError {
@@ -21,13 +21,13 @@ pub enum StoreError {
         /// The error of the disk.
         source: io::Error,
     },
-    /// No space left. Nothing acknowledged is touched.
+    /// No space is left. Acknowledged states are not affected.
     #[error("disk full while writing {path}: free space or lower the quota, then send it again")]
     DiskFull {
         /// File, relative to the store.
         path: String,
     },
-    /// An earlier sync failed, so nobody knows what is on the disk.
+    /// An earlier sync failed, so the content of the disk is unknown.
     #[error(
         "the store stopped writing because a sync failed: check the disk, then restart the board \
          (the store checks itself when opened)"
@@ -77,28 +77,28 @@ pub enum StoreError {
         /// What was offered.
         offered: ManifestHash,
     },
-    /// The manifest names chunks that are nowhere.
+    /// The manifest lists chunks that the store lacks.
     #[error(
         "state {ckpt} lacks {missing} chunks, the first is {first:.12}: send it without ancestor"
     )]
     Incomplete {
         /// Checkpoint.
         ckpt: CkptId,
-        /// One of them.
+        /// The first missing chunk.
         first: ChunkId,
-        /// How many.
+        /// The number of missing chunks.
         missing: u64,
     },
     /// A chunk is not here.
     #[error("chunk {id:.12} is not here: fetch it from a peer that holds the state")]
     ChunkMissing {
-        /// Which.
+        /// The missing chunk.
         id: ChunkId,
     },
     /// A chunk's bytes do not match its hash.
     #[error("chunk {id:.12} in {place} is rotten: repair it from a peer, and suspect the disk")]
     ChunkRotten {
-        /// Which.
+        /// The corrupt chunk.
         id: ChunkId,
         /// File, relative to the store.
         place: String,
@@ -108,7 +108,7 @@ pub enum StoreError {
     ManifestRotten {
         /// File, relative to the store.
         place: String,
-        /// What is wrong with it.
+        /// What is wrong with the manifest.
         source: ManifestError,
     },
     /// A pack's own index is not readable.
@@ -116,14 +116,13 @@ pub enum StoreError {
     PackDamaged {
         /// File, relative to the store.
         place: String,
-        /// What is wrong with it.
+        /// What is wrong with the pack.
         why: &'static str,
     },
 }
 
 impl StoreError {
-    /// Whether something that was stored is not here any more, or is not what it was: reading it again does not
-    /// help.
+    /// Whether stored data is missing or corrupt, so that a retry does not help.
     pub fn is_loss(&self) -> bool {
         match self {
             Self::ChunkMissing { .. }

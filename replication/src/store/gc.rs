@@ -1,4 +1,4 @@
-//! Garbage collection by reference: removes everything that no kept state names.
+//! Garbage collection: removes everything that no kept state references.
 //!
 //! Three kinds of states are kept: the newest complete ones, those that the caller pins, and the ancestors of
 //! unfinished transfers. A pack that none of them needs is removed. A pack that is partly needed stays until
@@ -17,16 +17,17 @@ use super::{Disk, Draft, PackSet, State, Store, StoreError, unknown};
 use crate::hash::ChunkId;
 use crate::manifest::CkptId;
 
-/// Packs beside those of kept states before small ones are gathered.
+/// With more packs than this, small packs are merged. The packs of kept states do not count.
 const PACKS_MAX: usize = 64;
-/// The newest kept states come and go with each collection, so their manifests are read each time …
+/// This many of the newest kept states are not cached in `Referenced`, because they change with each collection.
 const RECENT: usize = 8;
-/// … and never more than this many.
+/// The cache is rebuilt if a collection would have to read more manifests than this.
 const READ_MAX: usize = 16;
 
-/// The chunks that kept states name. It saves reading their manifests again: a state may be kept for weeks.
+/// The chunks that some states reference. As a cache, this saves reading the manifests of states that are kept for
+/// weeks.
 #[derive(Debug, Default)]
-pub(super) struct Named {
+pub(super) struct Referenced {
     /// The packs with the manifests of these states.
     serials: BTreeSet<u64>,
     chunks: BTreeSet<ChunkId>,
@@ -39,7 +40,7 @@ pub struct GcReport {
     pub packs_removed: u32,
     /// Bytes freed, less those rewritten.
     pub freed_bytes: u64,
-    /// Bytes rewritten from packs that were mostly dead: the price, in SD card wear.
+    /// Bytes rewritten from packs that were mostly dead. These writes wear an SD card.
     pub rewritten_bytes: u64,
     /// Chunks that should have been rewritten, but are damaged. Their packs stay. Repair them.
     pub rotten: Vec<ChunkId>,
@@ -77,7 +78,7 @@ impl Store {
         }
     }
 
-    /// Removes everything about an instance, its folder excepted.
+    /// Removes all data of an instance, but not its folder.
     pub fn forget(&mut self, instance: &str) -> Result<(), StoreError> {
         let Some(pack_set) = self.pack_sets.get_mut(instance) else { return Ok(()) };
         let disk = &self.disk;
@@ -112,13 +113,13 @@ impl Store {
         discarded: Option<u64>,
     ) -> Result<GcReport, StoreError> {
         let mut report = GcReport::default();
-        self.remember_older(instance, keep)?;
+        self.cache_older(instance, keep)?;
         let Some(plan) = self.plan(instance, keep, discarded)? else { return Ok(report) };
         // The empty packs go first: on a full disk, this frees space for the rest.
         self.remove_packs(instance, &plan.empty, &mut report)?;
-        if !plan.gather.is_empty() {
-            let mut old: BTreeSet<u64> = plan.gather.keys().copied().collect();
-            self.gather(instance, plan.gather, &mut old, &mut report)?;
+        if !plan.compact.is_empty() {
+            let mut old: BTreeSet<u64> = plan.compact.keys().copied().collect();
+            self.compact(instance, plan.compact, &mut old, &mut report)?;
             self.remove_packs(instance, &old, &mut report)?;
         }
         let Some(pack_set) = self.pack_sets.get_mut(instance) else { return Ok(report) };
@@ -130,8 +131,8 @@ impl Store {
         Ok(report)
     }
 
-    /// Remembers what the older ones of these states name, unless that is known.
-    fn remember_older(
+    /// Caches the chunks that the older states of `keep` reference, unless the cache is still valid.
+    fn cache_older(
         &mut self,
         instance: &str,
         keep: &BTreeMap<State, u64>,
@@ -141,7 +142,7 @@ impl Store {
         let kept: BTreeSet<u64> = keep.values().copied().collect();
         if !known.is_subset(&kept) || kept.len() - known.len() > READ_MAX {
             let older = keep.values().take(keep.len().saturating_sub(RECENT)).copied();
-            pack_set.older = pack_set.named(&self.disk, older)?;
+            pack_set.older = pack_set.referenced(&self.disk, older)?;
         }
         Ok(())
     }
@@ -155,32 +156,32 @@ impl Store {
         let Some(pack_set) = self.pack_sets.get(instance) else { return Ok(None) };
         let older = &pack_set.older;
         let recent = keep.values().copied().filter(|serial| !older.serials.contains(serial));
-        let recent = pack_set.named(&self.disk, recent)?;
+        let recent = pack_set.referenced(&self.disk, recent)?;
         let is_live = |id: &ChunkId| older.chunks.contains(id) || recent.chunks.contains(id);
         let candidates =
             pack_set.packs.keys().filter(|serial| !keep.values().any(|k| k == *serial));
-        let mut tally: BTreeMap<u64, Live> =
+        let mut live_by_pack: BTreeMap<u64, Live> =
             candidates.map(|serial| (*serial, Live::default())).collect();
         let mut live_bytes = 0;
         for (id, at) in pack_set.index.iter().filter(|(id, _)| is_live(id)) {
             live_bytes += at.len_bytes();
-            if let Some(pack) = tally.get_mut(&at.serial) {
+            if let Some(pack) = live_by_pack.get_mut(&at.serial) {
                 pack.chunks.push(*id);
                 pack.len_bytes += at.len_bytes();
             }
         }
         let (quota, used) = (self.config.quota_bytes, self.used_bytes());
-        let tight = self.saves_space || used > quota / 4 * 3;
+        let low_on_space = self.saves_space || used > quota / 4 * 3;
         Ok(Some(Plan::new(
             pack_set,
-            tally,
+            live_by_pack,
             discarded,
-            if tight { live_bytes / 8 } else { live_bytes },
+            if low_on_space { live_bytes / 8 } else { live_bytes },
         )))
     }
 
     /// Copies live chunks into a new pack. Packs with damaged chunks are taken out of `old`.
-    fn gather(
+    fn compact(
         &mut self,
         instance: &str,
         packs: BTreeMap<u64, Vec<ChunkId>>,
@@ -234,15 +235,15 @@ impl Store {
 }
 
 impl PackSet {
-    /// What the manifests in these packs name.
-    fn named(&self, disk: &Disk, serials: impl Iterator<Item = u64>) -> Result<Named, StoreError> {
-        let mut named = Named::default();
+    /// The chunks that the manifests in these packs reference.
+    fn referenced(&self, disk: &Disk, serials: impl Iterator<Item = u64>) -> Result<Referenced, StoreError> {
+        let mut referenced = Referenced::default();
         for serial in serials {
-            named.chunks.extend(self.read_manifest(disk, serial)?.chunks().map(|(id, _)| id));
-            named.chunks.extend(self.manifest_pieces(disk, serial)?);
-            named.serials.insert(serial);
+            referenced.chunks.extend(self.read_manifest(disk, serial)?.chunks().map(|(id, _)| id));
+            referenced.chunks.extend(self.manifest_pieces(disk, serial)?);
+            referenced.serials.insert(serial);
         }
-        Ok(named)
+        Ok(referenced)
     }
 }
 
@@ -250,8 +251,8 @@ impl PackSet {
 struct Plan {
     /// Packs that no kept state needs.
     empty: BTreeSet<u64>,
-    /// Packs to gather, with what is alive in them.
-    gather: BTreeMap<u64, Vec<ChunkId>>,
+    /// The packs to compact, with their live chunks.
+    compact: BTreeMap<u64, Vec<ChunkId>>,
 }
 
 #[derive(Default)]
@@ -264,20 +265,20 @@ impl Plan {
     /// Decides about packs without a kept state. Limits their dead bytes and their number.
     fn new(
         pack_set: &PackSet,
-        tally: BTreeMap<u64, Live>,
+        live_by_pack: BTreeMap<u64, Live>,
         discarded: Option<u64>,
         dead_bytes_max: u64,
     ) -> Self {
         let mut plan = Self::default();
         let mut rest = Vec::new();
         let mut dead_sum = 0;
-        for (serial, live) in tally {
+        for (serial, live) in live_by_pack {
             let pack_bytes = pack_set.packs.get(&serial).map_or(0, |pack| pack.len_bytes);
             let dead_bytes = pack_bytes.saturating_sub(live.len_bytes);
             if live.chunks.is_empty() {
                 plan.empty.insert(serial);
             } else if discarded == Some(serial) {
-                plan.gather.insert(serial, live.chunks);
+                plan.compact.insert(serial, live.chunks);
             } else {
                 dead_sum += dead_bytes;
                 let dead_permille = dead_bytes.saturating_mul(1000) / pack_bytes.max(1);
@@ -285,19 +286,19 @@ impl Plan {
             }
         }
         if dead_sum > dead_bytes_max {
-            // Goes down to half of the limit, so that it does not begin again at once.
+            // Go down to half of the limit, so that the next collection need not compact again.
             rest.sort_by_key(|(dead_permille, _, serial, _)| (*dead_permille, *serial));
             while dead_sum > dead_bytes_max / 2
                 && let Some((_, dead_bytes, serial, live)) = rest.pop()
             {
                 dead_sum -= dead_bytes;
-                plan.gather.insert(serial, live.chunks);
+                plan.compact.insert(serial, live.chunks);
             }
         }
         if rest.len() > PACKS_MAX {
             rest.sort_by_key(|(_, _, serial, live)| (live.len_bytes, *serial));
             let smaller = rest.into_iter().take(PACKS_MAX / 2);
-            plan.gather.extend(smaller.map(|(_, _, serial, live)| (serial, live.chunks)));
+            plan.compact.extend(smaller.map(|(_, _, serial, live)| (serial, live.chunks)));
         }
         plan
     }

@@ -1,4 +1,4 @@
-//! A delta or a transfer that has begun and not ended, as the store knows it.
+//! The store's record of an unfinished delta or transfer.
 
 use super::{Disk, StoreError};
 use crate::delta::Head;
@@ -7,9 +7,9 @@ use crate::transfer::{HEADER_BYTES_MAX, TransferHeader};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Incoming {
-    /// How many bytes it may still write; they count against the quota.
+    /// How many bytes the transfer may still write. They count against the quota.
     pub(super) reserved_bytes: u64,
-    /// The state it is a delta against; kept by garbage collection.
+    /// The base state of the delta. Garbage collection keeps this state.
     pub(super) from: Option<ManifestHash>,
     pub(super) to: ManifestHash,
 }

@@ -31,24 +31,25 @@ const HEAD: &[u8; 8] = b"HEDGPAK1";
 const TAIL: &[u8; 8] = b"HEDGEND1";
 /// Bytes before each record's content.
 pub(super) const RECORD_HEAD_BYTES: u64 = 32 + 4;
-/// A release that does not know it says that the board must be updated.
+/// The magic bytes of a manifest that is stored in pieces. An older release sees an unknown version, and asks for an
+/// update.
 const PIECES: &[u8; 4] = b"HGM\x02";
 /// Manifests from this length on are kept in pieces.
 const PIECES_FROM_BYTES: usize = 64 << 10;
 const PIECE_BYTES: usize = 16 << 10;
 const FOOTER_ENTRY_BYTES: usize = 32 + 8 + 4;
 const TRAILER_BYTES: usize = 4 + 1 + 8 + 8 + 32 + 8 + 4 + 8 + 32 + 8;
-/// Written at once: large enough for SD cards, small enough for 1 GB boards.
+/// The size of the write buffer: large enough for SD cards, small enough for boards with 1 GB.
 const WRITE_BYTES: usize = 256 << 10;
 
-/// Where bytes are in a pack.
+/// A byte range in a pack.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Place {
     pub(super) offset: u64,
     pub(super) len: u32,
 }
 
-/// The state a pack completes.
+/// The state whose manifest is in a pack.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct PackState {
     pub(super) ckpt: CkptId,
@@ -68,7 +69,7 @@ pub(super) struct Footer {
 pub(crate) struct PackWriter {
     disk: Disk,
     path: String,
-    /// Made when the first bytes are written: a capture may find that nothing has changed.
+    /// Created on the first write, because a capture may find that nothing has changed.
     file: Option<DiskFile>,
     buffer: Vec<u8>,
     written: u64,

@@ -1,13 +1,13 @@
 //! One instance's packs and the index over them.
 //!
-//! The index maps a chunk to its newest place. A later pack wins, so that a repair has an effect. The index
-//! holds no content, and can always be built again from the footers.
+//! The index maps a chunk to its location in the newest pack that has it, so that a repaired copy replaces a damaged
+//! one. The index holds no content, and can always be rebuilt from the footers.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use super::disk::{Disk, DiskFile};
-use super::gc::Named;
+use super::gc::Referenced;
 use super::incoming::Incoming;
 use super::pack::{Footer, PackState, Place, pieces_in};
 use super::{OpenReport, State, StoreError};
@@ -26,7 +26,7 @@ pub(crate) struct PackSet {
     pub(super) damaged: Vec<String>,
     pub(crate) incoming: BTreeMap<TransferId, Incoming>,
     /// The chunks that long-kept states refer to.
-    pub(super) older: Named,
+    pub(super) older: Referenced,
     next_serial: u64,
 }
 
@@ -71,7 +71,7 @@ impl PackSet {
             index: BTreeMap::new(),
             damaged: Vec::new(),
             incoming: BTreeMap::new(),
-            older: Named::default(),
+            older: Referenced::default(),
             next_serial: 1,
         }
     }
@@ -101,7 +101,7 @@ impl PackSet {
             }
         }
         pack_set.renumber_newest(disk)?;
-        // A state is listed, and so acknowledged, only if its name cannot vanish any more.
+        // A listed state may be acknowledged, so the folder entry of its pack must be durable first.
         disk.sync_folder(name)?;
         pack_set.find_complete(disk)?;
         pack_set.drop_finished_transfers(disk, report)?;
@@ -113,7 +113,7 @@ impl PackSet {
         Ok(pack_set)
     }
 
-    /// Gives the newest pack another number, and so a name that the next sync writes.
+    /// Renames the newest pack to a new serial number, so that the next sync certainly writes its folder entry.
     ///
     /// An earlier process may have renamed the pack and died before it synced the folder, or its sync may
     /// have failed. Then the kernel still shows the name but has dropped it, and reports success for the next
@@ -152,13 +152,13 @@ impl PackSet {
         complete.filter_map(state).collect()
     }
 
-    /// The content stored under a checkpoint's number, complete or not.
+    /// The hash of the state that is stored under this checkpoint id, complete or not.
     pub(super) fn hash_of(&self, ckpt: CkptId) -> Option<ManifestHash> {
         let mut states = self.packs.values().filter_map(|pack| pack.state);
         states.find(|state| state.ckpt == ckpt).map(|state| state.hash)
     }
 
-    /// The complete state with this content.
+    /// The complete state with this hash.
     pub(crate) fn state_of(&self, hash: ManifestHash) -> Option<State> {
         self.states().into_keys().find(|state| state.hash == hash)
     }
@@ -187,12 +187,12 @@ impl PackSet {
     pub(super) fn missing(
         &self,
         manifest: &Manifest,
-        also: impl Fn(&ChunkId) -> Option<Place>,
+        pending: impl Fn(&ChunkId) -> Option<Place>,
     ) -> Option<(ChunkId, u64)> {
-        let here = |id: &ChunkId| also(id).or_else(|| Some(self.index.get(id)?.place));
+        let find = |id: &ChunkId| pending(id).or_else(|| Some(self.index.get(id)?.place));
         let mut lost = manifest
             .chunks()
-            .filter(|(id, len)| here(id).is_none_or(|place| place.len != *len))
+            .filter(|(id, len)| find(id).is_none_or(|place| place.len != *len))
             .map(|(id, _)| id);
         let first = lost.next()?;
         Some((first, lost.count() as u64 + 1))

@@ -1,8 +1,8 @@
 //! The scrub: reads everything again, slowly, and reports damaged chunks.
 //!
-//! It runs in steps of this many bytes, so that the caller can spread it over a day. A damaged chunk leaves the index at once.
-//! States that need it are not listed as complete any more, so no board takes over with them. [`Store::repair`] restores them
-//! with bytes from a peer.
+//! The scrub runs in steps of limited size, so that the caller can spread it over a day. A damaged chunk leaves the
+//! index at once. States that need the chunk are no longer listed as complete, so no board takes over with them.
+//! [`Store::repair`] restores these states with bytes from a peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -22,9 +22,9 @@ pub struct ScrubCursor {
 /// A chunk that does not match its hash.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rotten {
-    /// Whose.
+    /// The instance that has the chunk.
     pub instance: String,
-    /// Which.
+    /// The expected hash.
     pub chunk: ChunkId,
     /// In which file, relative to the store.
     pub place: String,
@@ -37,7 +37,7 @@ pub struct ScrubReport {
     pub chunks: u64,
     /// Bytes read.
     pub read_bytes: u64,
-    /// What is corrupt.
+    /// The corrupt chunks.
     pub rotten: Vec<Rotten>,
     /// States that are not complete any more, because a chunk or the manifest is damaged.
     pub lost: Vec<(String, State)>,
@@ -75,10 +75,10 @@ impl Store {
         Ok(report)
     }
 
-    /// Handles a state that could not be read, by reading it again. Its damaged chunks leave the index, so
-    /// the next capture writes them again and does not rely on them. A later pack wins, also when the store is
-    /// opened again. Returns the states that are lost, including `ckpt` if it is not complete. Returns
-    /// nothing if the state can be read after all.
+    /// Checks a state again after a read error, and removes its damaged chunks from the index. So the next capture
+    /// writes these chunks again. The newer copy then takes priority, also after the store is reopened.
+    ///
+    /// Returns the lost states, including `ckpt` if it is not complete. The result is empty if the state is readable.
     pub fn condemn(&mut self, instance: &str, ckpt: CkptId) -> Result<Vec<CkptId>, StoreError> {
         let before = self.states(instance);
         let mut ids: BTreeSet<ChunkId> = match self.manifest(instance, ckpt) {
@@ -109,8 +109,8 @@ impl Store {
         }
         let after = self.states(instance);
         let lost = before.iter().filter(|state| !after.contains(state)).map(|state| state.ckpt);
-        let here = before.iter().any(|state| state.ckpt == ckpt);
-        Ok(lost.chain((!here).then_some(ckpt)).collect())
+        let was_listed = before.iter().any(|state| state.ckpt == ckpt);
+        Ok(lost.chain((!was_listed).then_some(ckpt)).collect())
     }
 
     /// Reads and verifies every chunk of one state: before a planned move, or to check that a standby could
@@ -122,8 +122,8 @@ impl Store {
         ids.iter().try_for_each(|id| chunks.read_chunk(id).map(drop))
     }
 
-    /// Stores verified bytes of damaged or missing chunks from a peer, durably. Bytes that do not match their
-    /// name are refused with [`StoreError::ChunkRotten`], and nothing is written.
+    /// Durably stores a peer's copies of damaged or missing chunks. If any bytes do not match their hash, this fails
+    /// with [`StoreError::ChunkRotten`], and writes nothing.
     pub fn repair(
         &mut self,
         instance: &str,

@@ -1,4 +1,5 @@
-//! Makes a transfer: novel chunks become pieces, pieces become segments, and a header lists the segments.
+//! Makes a transfer. Each chunk that the ancestor lacks (a "novel" chunk) is encoded as a piece. Pieces are grouped
+//! into segments, and a header lists the segments.
 //!
 //! The compression of earlier segments predicts how much fits into the next one, so that nothing is
 //! compressed twice as a rule. If a segment becomes too large, it is split in two and made again.
@@ -86,7 +87,7 @@ pub fn encode(
         ckpt: state.ckpt,
         manifest_bytes: number(state.bytes().len())?,
         manifest_segments: number(manifest_segments)?,
-        novel_bytes: novel.iter().map(|one| u64::from(one.len)).sum(),
+        novel_bytes: novel.iter().map(|chunk| u64::from(chunk.len)).sum(),
         segments: encoder.refs,
     }
     .seal()
@@ -151,13 +152,13 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    /// The plain text of as many chunks of `range` as reach `goal` bytes, and how many those are.
+    /// Encodes chunks of `range` until the uncompressed size reaches `goal`. Returns their number and the bytes.
     fn gather(&self, range: Range<usize>, goal: usize) -> Result<(usize, Vec<u8>), TransferError> {
         let first = u32::try_from(range.start).map_err(|_| too_large())?;
         let mut pieces = Pieces::starting_at(first);
-        for one in &self.novel[range] {
-            let new = self.chunks.read_chunk(&one.id)?;
-            let base = match (one.base, self.ancestor) {
+        for chunk in &self.novel[range] {
+            let new = self.chunks.read_chunk(&chunk.id)?;
+            let base = match (chunk.base, self.ancestor) {
                 (Some(base), Some(ancestor)) => Some(ancestor.chunks.read_chunk(&base)?),
                 _ => None,
             };

@@ -22,24 +22,24 @@ pub enum TransferError {
         /// What is wrong.
         why: &'static str,
     },
-    /// The state it starts from is not here.
+    /// The base state of the transfer is not in the store.
     #[error("state {from:.12}, which this delta starts from, is not here: send without ancestor")]
     AncestorMissing {
-        /// Which.
+        /// The hash of the base state.
         from: ManifestHash,
     },
     /// The header lists no such segment.
     #[error("segment {index} refused: the transfer has {segments}; it belongs to another one")]
     NoSuchSegment {
-        /// Number claimed.
+        /// The segment number that the peer sent.
         index: u32,
-        /// How many there are.
+        /// The number of segments in the header.
         segments: u32,
     },
     /// Not the declared length. Nothing was stored.
     #[error("segment {index} refused: {bytes} bytes instead of {declared}; ask for it again")]
     SegmentLength {
-        /// Which.
+        /// The number of the segment.
         index: u32,
         /// Length offered.
         bytes: u64,
@@ -51,17 +51,17 @@ pub enum TransferError {
         "segment {index} refused: its hash is {found:.12}, not {expected:.12}; ask for it again"
     )]
     CorruptSegment {
-        /// Which.
+        /// The number of the segment.
         index: u32,
         /// Hash declared.
         expected: SegmentId,
         /// Hash found.
         found: SegmentId,
     },
-    /// The right bytes, but they are malformed: the sender is broken or hostile.
+    /// A segment matches its hash, but is malformed: the sender is faulty or hostile.
     #[error("segment {index} {why}; abandon the transfer and report the sender")]
     SegmentContent {
-        /// Which.
+        /// The number of the segment.
         index: u32,
         /// What is wrong.
         why: &'static str,
@@ -91,10 +91,10 @@ pub enum TransferError {
     /// Segments are still to come.
     #[error("{missing} segments are missing: ask for them, see `Receiver::missing`")]
     Unfinished {
-        /// How many.
+        /// The number of missing segments.
         missing: u32,
     },
-    /// More than the named limits allow.
+    /// The state needs more segments than a transfer may have.
     #[error("the state needs more than {segments_max} segments: split it into layers")]
     TooLarge {
         /// The limit.

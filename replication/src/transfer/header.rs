@@ -12,11 +12,11 @@ use crate::wire::{self, Magic, bounded};
 
 const MAGIC: Magic = *b"HGT\x01";
 
-/// What the header says. [`TransferHeader`] is the checked form.
+/// The fields of a header. [`TransferHeader`] is the checked form.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Header {
-    /// The ancestor of the delta; `None` for a whole state.
+    /// The ancestor of the delta; `None` for a full copy.
     pub from: Option<ManifestHash>,
     /// The state that results.
     pub to: ManifestHash,
@@ -26,7 +26,7 @@ pub struct Header {
     pub manifest_bytes: u32,
     /// How many of the first segments carry the manifest.
     pub manifest_segments: u32,
-    /// Sum of the lengths of the novel chunks, in bytes: what the receiver will store.
+    /// The total size of the chunks that the ancestor lacks. The receiver stores these bytes.
     pub novel_bytes: u64,
     /// Every segment. At most [`SEGMENTS_MAX`].
     #[serde(deserialize_with = "bounded::<_, _, SEGMENTS_MAX>")]
@@ -40,7 +40,7 @@ pub struct SegmentRef {
     pub id: SegmentId,
     /// Length of the compressed bytes, 1 to [`SEGMENT_PACKED_BYTES_MAX`].
     pub packed_bytes: u32,
-    /// Length of the plain text, 1 to [`SEGMENT_PLAIN_BYTES_MAX`].
+    /// The uncompressed length, 1 to [`SEGMENT_PLAIN_BYTES_MAX`].
     pub plain_bytes: u32,
 }
 
@@ -71,12 +71,12 @@ impl TransferHeader {
         Ok(Self { header, bytes, id })
     }
 
-    /// The bytes it was made from: what is sent.
+    /// The encoded header, as it is sent.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Its name.
+    /// The hash of the header, which identifies the transfer.
     pub fn id(&self) -> TransferId {
         self.id
     }
@@ -86,7 +86,7 @@ impl TransferHeader {
         self.segments.iter().map(|segment| u64::from(segment.packed_bytes)).sum()
     }
 
-    /// How much receiving it may write: the segments, the new chunks with their index, and the manifest.
+    /// How many bytes the receiver may write: the segments, the new chunks with their index, and the manifest.
     pub(crate) fn reserved_bytes(&self) -> u64 {
         const PACK_OVERHEAD_BYTES: u64 = 4096;
         let stored = self.novel_bytes.saturating_add(self.novel_bytes / 32);

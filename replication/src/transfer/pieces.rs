@@ -3,10 +3,10 @@
 //! Both boards have the ancestor and the new manifest (the receiver as soon as its segments are there). So
 //! both can list, in the same order, the *novel* chunks: those that the new manifest names and the ancestor's
 //! does not. A chunk that the ancestor has anywhere costs nothing, and a novel one is sent once, however
-//! often it occurs. Neither its name nor its base is sent, since both follow from the two manifests. For each
+//! often it occurs. Neither its hash nor its base is sent, since both follow from the two manifests. For each
 //! novel chunk, a *piece* is sent:
 //!
-//! * **runs**: the changed ranges against the ancestor's chunk at the same place of the same file; always for sparse changes;
+//! * **runs**: the changed ranges against the ancestor's chunk at the same offset of the same file; always for sparse changes;
 //! * **XOR** with it, or **raw**: for dense changes, whichever of the three compresses smallest.
 //!
 //! Pieces are collected in the plain text of a segment: operations first, literals after, because similar
@@ -22,7 +22,7 @@ use crate::manifest::Manifest;
 const RAW: u8 = 0;
 const RUNS: u8 = 1;
 const XOR: u8 = 2;
-/// Runs that need less than this part of the chunk are used without trying the other forms.
+/// Runs that need at most the chunk size divided by this number are used without trying the other forms.
 const SPARSE_PART: usize = 4;
 /// Only for comparing forms; the segment is compressed with the caller's level.
 const TRIAL_LEVEL: i32 = 1;
@@ -33,7 +33,7 @@ const HEAD_BYTES: usize = 12;
 pub(crate) struct Novel {
     pub(crate) id: ChunkId,
     pub(crate) len: u32,
-    /// The ancestor's chunk at the same place of the same file.
+    /// The ancestor's chunk at the same offset of the same file.
     pub(crate) base: Option<ChunkId>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn novel(new: &Manifest, ancestor: Option<&Manifest>) -> Vec<Novel> {
         for at in body.chunks(new.chunk_bytes).filter(|at| !known.contains(&at.id)) {
             while bases.next_if(|base| base.index < at.index).is_some() {}
             let base = bases.peek().filter(|base| base.index == at.index).map(|base| base.id);
-            match listed.get(&at.id).and_then(|place| all.get_mut(*place)) {
+            match listed.get(&at.id).and_then(|index| all.get_mut(*index)) {
                 Some(before) => before.base = before.base.or(base),
                 None => {
                     listed.insert(at.id, all.len());
@@ -63,7 +63,7 @@ pub(crate) fn novel(new: &Manifest, ancestor: Option<&Manifest>) -> Vec<Novel> {
     all
 }
 
-/// The plain text of a segment that is being filled.
+/// The uncompressed content of a segment that is being built.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Pieces {
     first: u32,
@@ -102,17 +102,17 @@ impl Pieces {
             self.literals.extend_from_slice(&literals);
             return Ok(());
         }
-        let mut mixed = new.to_vec();
-        codec::xor(&mut mixed, base);
+        let mut xored = new.to_vec();
+        codec::xor(&mut xored, base);
         let cost = |bytes: &[u8]| Ok::<_, io::Error>(codec::pack(bytes, &[], TRIAL_LEVEL)?.len());
         let runs_cost = cost(&[ops.as_slice(), &literals].concat())?;
-        let (raw_cost, xor_cost) = (cost(new)?, cost(&mixed)?);
+        let (raw_cost, xor_cost) = (cost(new)?, cost(&xored)?);
         if runs_cost <= raw_cost.min(xor_cost) {
             self.ops.extend_from_slice(&ops);
             self.literals.extend_from_slice(&literals);
         } else if xor_cost < raw_cost {
             self.ops.push(XOR);
-            self.literals.extend_from_slice(&mixed);
+            self.literals.extend_from_slice(&xored);
         } else {
             self.ops.push(RAW);
             self.literals.extend_from_slice(new);

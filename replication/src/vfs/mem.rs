@@ -1,12 +1,12 @@
 //! A simulated disk that guarantees exactly what the contract of [`Vfs`](super::Vfs) says, and no more.
 //!
-//! It keeps two versions of everything: what a reader sees now, and what is durable. A crash drops the first
-//! and keeps the second, and as much of the difference as [`Loss`] says: nothing, a torn prefix, a random
-//! subset of 512-byte sectors, or all of it. Names have two versions of their own. Faults are planned by
-//! *step*: every operation that changes or syncs something is one. So a test can count the steps of a run,
-//! and then crash before each of them in turn.
+//! The disk keeps two versions of each file and each folder entry ("name"): the visible version and the durable
+//! version. A crash keeps the durable version, and as much of the unsynced data as [`Loss`] says: nothing, a torn
+//! prefix, a random subset of 512-byte sectors, or everything. Faults are planned by *step*: each operation that
+//! changes or syncs something is one step. So a test can count the steps of a run, and then crash before each step in
+//! turn.
 //!
-//! The seed and the calls decide everything. A failed sync behaves like Linux at its worst: the unsynced
+//! The result depends only on the seed and the calls. A failed sync behaves like the worst case on Linux: the unsynced
 //! bytes (or names) stay readable, are never written, and the next sync reports success.
 //!
 //! Not modelled: slow disks, lost *reads*, two names of one file, renames between folders.
@@ -19,7 +19,7 @@ use super::{Listed, Vfs, VfsFile};
 
 const SECTOR_BYTES: usize = 512;
 
-/// What a crash removes of the unsynced data.
+/// Which unsynced data a crash loses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Loss {
     /// Everything unsynced: bytes and names.
@@ -160,7 +160,7 @@ impl MemVfs {
         disk.crash_before = None;
         disk.fail_sync_from = None;
         disk.crashed = false;
-        // A name that was given and removed again, neither durably, may come back with the next crash.
+        // A name that was created and removed without a sync may reappear after the next crash, so keep its file.
         let names = disk.names.values().chain(disk.durable_names.values()).copied().flatten();
         let named: Vec<u64> =
             names.chain(disk.unsynced_names.iter().filter_map(NameChange::file)).collect();

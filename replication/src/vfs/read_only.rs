@@ -13,7 +13,7 @@ use std::time::SystemTime;
 
 use super::{Listed, Vfs, VfsFile};
 
-/// How often the packs are listed until none is added or removed meanwhile. A busy store has one new pack a second.
+/// How often the listing is retried if a pack is added or removed meanwhile. A busy store adds one pack per second.
 const ATTEMPTS: u32 = 20;
 
 /// A disk that cannot be written. See the module documentation.

@@ -51,7 +51,7 @@ pub(crate) fn encode(
     Transfer::encode(state, chunks, ancestor, 1).unwrap()
 }
 
-/// Takes a whole transfer, or what is still missing of it.
+/// Receives the missing segments of a transfer, and finishes it.
 pub(crate) fn receive(store: &mut Store, transfer: &Transfer) -> Result<Durable, TransferError> {
     let mut receiver = Receiver::open(store, SHOP, transfer.header.bytes())?;
     for index in receiver.missing().collect::<Vec<_>>() {
@@ -68,12 +68,12 @@ pub(crate) fn delta(
     Delta::make(state, from, chunks, &mut Index::default(), Effort::Fast).unwrap()
 }
 
-/// Takes a whole delta, or its missing rest.
+/// Receives the missing frames of a delta, and finishes it.
 pub(crate) fn receive_delta(store: &mut Store, delta: &Delta) -> Result<Durable, DeltaError> {
     let mut receiver = DeltaReceiver::open(store, SHOP, delta.head)?;
     for frame in &delta.frames {
         match receiver.accept(frame) {
-            // A frame that has arrived earlier does not fit the present place.
+            // A frame that was received before fails the checksum, which covers its position.
             Err(DeltaError::Damaged { .. }) => {}
             other => other?,
         }

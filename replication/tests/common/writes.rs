@@ -19,22 +19,22 @@ use super::ckpt;
 
 /// How many states each program is captured in.
 pub(crate) const STATES: u64 = 60;
-/// Tells this test program to be the program that writes, in which folder and with which seed.
+/// The environment variable that makes this test binary the child process. It has the seed and the folder.
 const FOLDER: &str = "HEDGEROW_TEST_WRITES";
-/// Names are few, so that the calls meet the same files repeatedly.
+/// There are few file names, so that the calls hit the same files repeatedly.
 const NAMES: u64 = 6;
 const PAGE: usize = 4096;
 
-/// The program. It keeps some files open and mapped, and continues until it is killed.
+/// The main function of the child process. It keeps some files open and mapped, and runs until it is killed.
 #[test]
 fn program() {
-    let Ok(what) = std::env::var(FOLDER) else { return };
-    let (seed, root) = what.split_once(' ').unwrap();
+    let Ok(value) = std::env::var(FOLDER) else { return };
+    let (seed, root) = value.split_once(' ').unwrap();
     let (mut rng, root) = (Rng::new(seed.parse().unwrap()), PathBuf::from(root));
-    let mut kept: Vec<(File, Option<MmapMut>)> = Vec::new();
+    let mut files: Vec<(File, Option<MmapMut>)> = Vec::new();
     loop {
         // Any call may fail, because another one has removed its file.
-        let _ = random_write(&mut rng, &root, &mut kept);
+        let _ = random_write(&mut rng, &root, &mut files);
         if rng.below(8) == 0 {
             std::thread::sleep(Duration::from_micros(rng.below(3_000)));
         }
@@ -45,7 +45,7 @@ fn program() {
 fn random_write(
     rng: &mut Rng,
     root: &Path,
-    kept: &mut Vec<(File, Option<MmapMut>)>,
+    files: &mut Vec<(File, Option<MmapMut>)>,
 ) -> std::io::Result<()> {
     let any = |rng: &mut Rng| {
         let folder =
@@ -65,20 +65,20 @@ fn random_write(
             #[expect(unsafe_code, reason = "a mapping is what this tests")]
             // SAFETY: a file that is cut short meanwhile ends this program, and the test starts another one.
             let map = unsafe { MmapMut::map_mut(&file)? };
-            kept.push((file, Some(map)));
+            files.push((file, Some(map)));
         }
-        // Through a mapping that may be old: the most usual way to change a file without a trace.
+        // A write through a possibly old mapping: the most common change that neither inotify nor the timestamps show.
         3..=6 => {
-            let count = kept.len().max(1) as u64;
-            if let Some((file, Some(map))) = kept.get_mut(rng.below(count) as usize) {
+            let count = files.len().max(1) as u64;
+            if let Some((file, Some(map))) = files.get_mut(rng.below(count) as usize) {
                 let end = (file.metadata()?.len() as usize).min(map.len());
                 let at = rng.below(end.saturating_sub(8).max(1) as u64) as usize;
                 map.get_mut(at..at + 8).unwrap_or_default().fill(bytes[0]);
             }
         }
-        7 if !kept.is_empty() => drop(kept.swap_remove(rng.below(kept.len() as u64) as usize)),
+        7 if !files.is_empty() => drop(files.swap_remove(rng.below(files.len() as u64) as usize)),
         // The mapping ends, and the file stays open.
-        8 => drop(kept.last_mut().and_then(|(_, map)| map.take())),
+        8 => drop(files.last_mut().and_then(|(_, map)| map.take())),
         9 => {
             let direct = OFlags::DIRECT.bits().cast_signed();
             let file = OpenOptions::new().write(true).custom_flags(direct).open(&path)?;
@@ -92,8 +92,8 @@ fn random_write(
         }
         11 => fallocate(open()?, FallocateFlags::ZERO_RANGE, at, 100)?,
         12 => {
-            // Files that are mapped are not cut short: the program would die.
-            if kept.is_empty() {
+            // Mapped files are not truncated, because the program would die of SIGBUS.
+            if files.is_empty() {
                 open()?.set_len(at)?;
             }
         }
@@ -129,21 +129,21 @@ fn random_write(
             let link = format!("/proc/self/fd/{}", file.as_raw_fd());
             let (here, follow) = (rustix::fs::CWD, rustix::fs::AtFlags::SYMLINK_FOLLOW);
             rustix::fs::linkat(here, link, here, &path, follow)?;
-            kept.push((file, None));
+            files.push((file, None));
         }
     }
-    if let Some((file, None)) = kept.last_mut()
+    if let Some((file, None)) = files.last_mut()
         && rng.below(4) == 0
     {
         file.write_all_at(&bytes, at)?;
     }
-    if kept.len() > 4 {
-        kept.remove(0);
+    if files.len() > 4 {
+        files.remove(0);
     }
     Ok(())
 }
 
-/// Ends with the test, also if that fails.
+/// The child process. It is killed on drop, also if the test fails.
 pub(crate) struct Program(pub(crate) Child);
 
 impl Drop for Program {
@@ -183,7 +183,7 @@ pub(crate) fn now_ns() -> i64 {
     i64::try_from(now.as_nanos()).unwrap()
 }
 
-/// Everything in the folder, read again.
+/// Captures the folder without any cache.
 pub(crate) fn full_capture(root: &Path, seq: u64) -> SealedManifest {
     let options = CaptureOptions {
         ckpt: ckpt(seq),
@@ -196,10 +196,10 @@ pub(crate) fn full_capture(root: &Path, seq: u64) -> SealedManifest {
     capture(root, &options, &mut MemChunks::default()).unwrap().manifest
 }
 
-pub(crate) fn assert_same(found: &SealedManifest, real: &SealedManifest, what: &str) {
-    for (found, real) in found.entries.iter().zip(&real.entries) {
-        assert_eq!(found, real, "{what}");
+pub(crate) fn assert_same(found: &SealedManifest, expected: &SealedManifest, label: &str) {
+    for (found, expected) in found.entries.iter().zip(&expected.entries) {
+        assert_eq!(found, expected, "{label}");
     }
-    assert_eq!(found.entries.len(), real.entries.len(), "{what}");
-    assert_eq!(found.root, real.root, "{what}");
+    assert_eq!(found.entries.len(), expected.entries.len(), "{label}");
+    assert_eq!(found.root, expected.root, "{label}");
 }

@@ -1,7 +1,6 @@
-//! Power is lost before every single write, sync, rename and removal of receiving and collecting,
-//! and the disk keeps no more than it must: nothing acknowledged is lost, and nobody has to repair
-//! anything. The last tests plant the fault this is about (acknowledging before the sync) and show
-//! that the checker would see it.
+//! Simulates a power cut before each write, sync, rename and removal, while a store receives states and collects
+//! garbage. No acknowledged state may be lost, and no repair may be needed. The last tests inject the bug of an
+//! acknowledgement before the sync, to show that the checks detect it.
 
 use std::io;
 use std::sync::Arc;
@@ -18,8 +17,8 @@ use crate::common::{
     self, CHUNK, SHOP, ckpt, content, delta, encode, receive, receive_delta, state,
 };
 
-/// Six states of 16 chunks. Each changes the same ten and one other, so that most of every old pack
-/// is dead and something in it is not: collecting has to gather.
+/// Six states of 16 chunks. Each state changes the same ten chunks and one other chunk. So each old pack is mostly but
+/// not completely dead, and garbage collection must compact it.
 struct Script {
     states: Vec<SealedManifest>,
     contents: Vec<Vec<u8>>,
@@ -52,10 +51,10 @@ impl Script {
         Self { states, contents, full, deltas, framed }
     }
 
-    /// Receives and collects until the end or the first error; says what was acknowledged, and how
-    /// much was gathered.
+    /// Receives the states and collects garbage, until the first error. Adds the acknowledged states to `acked`.
+    /// Returns the bytes that the collection rewrote.
     fn run(&self, disk: &dyn Fn() -> Arc<dyn Vfs>, acked: &mut Vec<State>) -> Result<u64, String> {
-        let mut gathered_bytes = 0;
+        let mut rewritten_bytes = 0;
         let mut store = Store::open(disk(), StoreConfig::default()).map_err(|e| e.to_string())?;
         for (index, delta) in self.deltas.iter().enumerate() {
             let has_ancestor =
@@ -72,9 +71,9 @@ impl Script {
                 acked.push(state);
             }
             let report = store.gc(SHOP, &[]).map_err(|error| error.to_string())?;
-            gathered_bytes += report.rewritten_bytes;
+            rewritten_bytes += report.rewritten_bytes;
         }
-        Ok(gathered_bytes)
+        Ok(rewritten_bytes)
     }
 
     /// What must be true when the store is opened after a crash.
@@ -99,7 +98,7 @@ impl Script {
     }
 }
 
-fn same(vfs: &MemVfs) -> impl Fn() -> Arc<dyn Vfs> {
+fn factory(vfs: &MemVfs) -> impl Fn() -> Arc<dyn Vfs> {
     let vfs = vfs.clone();
     move || Arc::new(vfs.clone())
 }
@@ -126,10 +125,10 @@ fn a_killed_process_loses_nothing_acknowledged() {
 
 fn crash_everywhere(loss: Loss, seeds: u64) {
     let script = Script::new();
-    let rehearsal = MemVfs::new(0);
-    let gathered_bytes = script.run(&same(&rehearsal), &mut Vec::new()).unwrap();
-    assert!(gathered_bytes > 0, "the script has to make the collector gather");
-    let steps = rehearsal.steps();
+    let dry_run = MemVfs::new(0);
+    let rewritten_bytes = script.run(&factory(&dry_run), &mut Vec::new()).unwrap();
+    assert!(rewritten_bytes > 0, "the script has to make the collector gather");
+    let steps = dry_run.steps();
     let mut resumed = 0;
     for (seed, step) in (0..seeds).flat_map(|seed| (0..steps).map(move |step| (seed, step))) {
         let at = format!("{loss:?}, seed {seed}, before step {step}");
@@ -141,17 +140,17 @@ fn crash_everywhere(loss: Loss, seeds: u64) {
             });
         };
         vfs.crash_before_step(step);
-        script.run(&same(&vfs), &mut acked).unwrap_err();
+        script.run(&factory(&vfs), &mut acked).unwrap_err();
         vfs.crash(loss);
         check(&acked);
         let opened = common::open(&vfs);
         resumed += u32::from(!opened.unfinished(SHOP).unwrap().is_empty());
-        // What an opened store lists may be acknowledged, so it must not be postponed only.
+        // Each state that an opened store lists may be acknowledged, so it must survive a second crash.
         let listed = opened.states(SHOP);
         vfs.crash(Loss::Whole);
         assert_eq!(common::open(&vfs).states(SHOP), listed, "{at}");
         check(&acked);
-        script.run(&same(&vfs), &mut acked).unwrap_or_else(|error| panic!("{at}: {error}"));
+        script.run(&factory(&vfs), &mut acked).unwrap_or_else(|error| panic!("{at}: {error}"));
         check(&acked);
         assert_eq!(acked.last().unwrap().ckpt, ckpt(6), "{at}");
         assert_no_leftovers(&vfs, &at);
@@ -162,44 +161,44 @@ fn crash_everywhere(loss: Loss, seeds: u64) {
 
 fn assert_no_leftovers(vfs: &MemVfs, at: &str) {
     let names = vfs.list(SHOP).unwrap();
-    let odd = names.iter().find(|found| !found.name.ends_with(".pack"));
-    assert_eq!(odd, None, "{at}");
+    let leftover = names.iter().find(|found| !found.name.ends_with(".pack"));
+    assert_eq!(leftover, None, "{at}");
 }
 
 #[test]
 fn a_failed_sync_at_any_step_stops_the_store_and_loses_nothing_acknowledged() {
     let script = Script::new();
-    let rehearsal = MemVfs::new(0);
-    script.run(&same(&rehearsal), &mut Vec::new()).unwrap();
-    for step in 0..rehearsal.steps() {
+    let dry_run = MemVfs::new(0);
+    script.run(&factory(&dry_run), &mut Vec::new()).unwrap();
+    for step in 0..dry_run.steps() {
         let vfs = MemVfs::new(step);
         let mut acked = Vec::new();
         vfs.fail_sync_at_step(step);
-        if script.run(&same(&vfs), &mut acked).is_ok() {
+        if script.run(&factory(&vfs), &mut acked).is_ok() {
             continue; // No sync was left to fail.
         }
         vfs.crash(Loss::Whole);
         script.check(Arc::new(vfs.clone()), &acked).unwrap_or_else(|e| panic!("{step}: {e}"));
-        script.run(&same(&vfs), &mut acked).unwrap();
+        script.run(&factory(&vfs), &mut acked).unwrap();
     }
 }
 
 #[test]
 fn what_is_listed_or_acknowledged_after_a_failed_sync_and_a_restart_survives_a_power_cut() {
     let script = Script::new();
-    let rehearsal = MemVfs::new(0);
-    script.run(&same(&rehearsal), &mut Vec::new()).unwrap();
-    for (step, goes_on) in (0..rehearsal.steps()).flat_map(|step| [(step, false), (step, true)]) {
+    let dry_run = MemVfs::new(0);
+    script.run(&factory(&dry_run), &mut Vec::new()).unwrap();
+    for (step, resumes) in (0..dry_run.steps()).flat_map(|step| [(step, false), (step, true)]) {
         let vfs = MemVfs::new(step);
         let mut acked = Vec::new();
         vfs.fail_sync_at_step(step);
-        if script.run(&same(&vfs), &mut acked).is_ok() {
+        if script.run(&factory(&vfs), &mut acked).is_ok() {
             continue; // No sync was left to fail.
         }
         vfs.crash(Loss::Nothing);
         let listed = common::open(&vfs).states(SHOP);
-        if goes_on {
-            script.run(&same(&vfs), &mut acked).unwrap();
+        if resumes {
+            script.run(&factory(&vfs), &mut acked).unwrap();
         } else {
             acked = listed;
         }
@@ -222,8 +221,7 @@ fn after_a_failed_sync_nothing_is_acknowledged_until_reopened() {
     let _ = receive(&mut store, &script.deltas[1]).unwrap();
 }
 
-/// The planted fault: a disk that says "synced" and does nothing, which is what acknowledging
-/// before the sync comes to.
+/// The injected bug: a disk whose sync does nothing. That is equivalent to an acknowledgement before the sync.
 #[derive(Clone, Debug)]
 struct IgnoresSync {
     disk: MemVfs,
@@ -282,7 +280,7 @@ impl VfsFile for IgnoresFileSync {
     }
 }
 
-/// Whether crashes before each step, on a disk that ignores syncs, are seen as lost states.
+/// Crashes a disk that ignores syncs at many steps. Returns how many of the crashes fail the check.
 fn faults_seen(files: bool, folders: bool, loss: Loss) -> u32 {
     let script = Script::new();
     let mut seen = 0;

@@ -171,22 +171,22 @@ fn a_flipped_bit_in_any_byte_of_a_pack_is_named_and_the_state_is_fetched_again()
         let _durable = receive_delta(&mut store, &sent).unwrap();
         assert_eq!(content(&store, 1, "db"), db, "byte {byte}");
     }
-    // The first 8 bytes and the labels of the two records serve only a repair by hand.
+    // The store never reads the first 8 bytes and the headers of the two records. They only serve a manual repair.
     assert_eq!(unread, 8 + 2 * 36);
 }
 
 #[test]
-fn after_restarts_of_both_sides_a_delta_goes_on_behind_its_last_good_frame() {
+fn after_restarts_of_both_sides_a_delta_resumes_after_its_last_good_frame() {
     let (mut chunks, disk, db) =
         (MemChunks::default(), MemVfs::new(0), random_bytes(1, 44 * CHUNK));
-    let (new, mut places) = (state(1, &[("db", &db)], &mut chunks), Vec::new());
+    let (new, mut progress) = (state(1, &[("db", &db)], &mut chunks), Vec::new());
     for effort in Effort::ALL.into_iter().cycle().take(20) {
         let (mut store, mut encoder) = (open(&disk), Encoder::new(&new, None));
         let mut receiver = DeltaReceiver::open(&mut store, SHOP, *encoder.head()).unwrap();
-        places.push(receiver.done());
+        progress.push(receiver.done());
         encoder.resume_at(receiver.done());
         receiver.accept(&encoder.frame(&mut Index::default(), &chunks, effort).unwrap()).unwrap();
-        if places.len() == 3 {
+        if progress.len() == 3 {
             let part =
                 disk.list(SHOP).unwrap().into_iter().find(|file| file.name.ends_with("part"));
             disk.flip_bit(&format!("{SHOP}/{}", part.unwrap().name), 10 * CHUNK as u64, 0);
@@ -195,14 +195,14 @@ fn after_restarts_of_both_sides_a_delta_goes_on_behind_its_last_good_frame() {
             break;
         }
     }
-    assert_eq!(places[..4], [0, 8, 16, 8]);
+    assert_eq!(progress[..4], [0, 8, 16, 8]);
     assert!(content(&open(&disk), 1, "db") == db);
 }
 
 #[test]
 fn the_effort_follows_the_link_and_the_spare_processor() {
     let mut governor = Governor::default();
-    let mut settle = |mbit: f64, share: f64| {
+    let mut converge = |mbit: f64, share: f64| {
         for _ in 0..20 {
             let effort = governor.effort();
             let cpu = Duration::from_millis([4, 6, 10, 50][effort as usize]);
@@ -211,16 +211,16 @@ fn the_effort_follows_the_link_and_the_spare_processor() {
         }
         governor.effort()
     };
-    assert_eq!(settle(25.0, 1.0), Effort::Normal);
-    assert_eq!(settle(5.0, 1.0), Effort::Smallest);
-    assert_eq!(settle(25.0, 1.0), Effort::Normal);
-    assert_eq!(settle(25.0, 0.5), Effort::Fast);
-    assert_eq!(settle(1000.0, 1.0), Effort::Fastest);
+    assert_eq!(converge(25.0, 1.0), Effort::Normal);
+    assert_eq!(converge(5.0, 1.0), Effort::Smallest);
+    assert_eq!(converge(25.0, 1.0), Effort::Normal);
+    assert_eq!(converge(25.0, 0.5), Effort::Fast);
+    assert_eq!(converge(1000.0, 1.0), Effort::Fastest);
 }
 
 /// Changes `db` in one of five ways.
 fn edit(db: &mut Vec<u8>, (kind, at, from, len): (u8, usize, usize, usize)) {
-    let [at, from] = [at, from].map(|place| place % (db.len() + 1));
+    let [at, from] = [at, from].map(|offset| offset % (db.len() + 1));
     let span = |start: usize| start..(start + len).min(db.len());
     let (target, source) = (span(at), db[span(from)].to_vec());
     match kind {

@@ -1,4 +1,4 @@
-//! Real folders: capture sees everything, restore gives everything back.
+//! Round trips of real folders through capture and restore.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, FileTimes, Permissions};
@@ -17,7 +17,7 @@ use proptest::prelude::*;
 
 use crate::common::{CHUNK, MemoryDir, SHOP, ckpt, encode, open, path, receive};
 
-/// A day after every file time of these tests: hints may be trusted.
+/// One day. The tests add it to the clock, so that a capture trusts the timestamps of all files.
 const LATER_NS: i64 = 86_400_000_000_000;
 
 fn now_ns() -> i64 {
@@ -35,38 +35,38 @@ fn take(root: &Path, seq: u64, previous: Option<&Captured>, chunks: &mut MemChun
     capture(root, &options(seq, previous), chunks).unwrap()
 }
 
-/// Everything about a tree that a state promises to bring back.
+/// All properties of a tree that a restore must reproduce.
 fn snapshot(root: &Path) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     let mut todo = vec![root.to_owned()];
-    while let Some(place) = todo.pop() {
-        let meta = fs::symlink_metadata(&place).unwrap();
-        let name = place.strip_prefix(root).unwrap().to_string_lossy().into_owned();
+    while let Some(entry_path) = todo.pop() {
+        let meta = fs::symlink_metadata(&entry_path).unwrap();
+        let name = entry_path.strip_prefix(root).unwrap().to_string_lossy().into_owned();
         let kind = if meta.is_symlink() {
-            format!("link to {:?}", fs::read_link(&place).unwrap())
+            format!("link to {:?}", fs::read_link(&entry_path).unwrap())
         } else if meta.is_dir() {
-            todo.extend(fs::read_dir(&place).unwrap().map(|entry| entry.unwrap().path()));
+            todo.extend(fs::read_dir(&entry_path).unwrap().map(|entry| entry.unwrap().path()));
             "folder".to_owned()
         } else {
-            let bytes = fs::read(&place).unwrap();
+            let bytes = fs::read(&entry_path).unwrap();
             format!("file {} {}", bytes.len(), blake3::hash(&bytes))
         };
         let mode = if meta.is_symlink() { 0 } else { meta.mode() };
         let owner = (meta.uid(), meta.gid(), meta.mtime(), meta.mtime_nsec());
-        // Several names of a symlink become several symlinks: nobody can tell by using them.
-        let twin = if meta.is_file() { meta.nlink() } else { 0 };
-        all.insert(name, format!("{kind} {mode:o} {owner:?} {twin} names"));
+        // Hard links to a symlink are restored as separate symlinks, so only the link count of a file is compared.
+        let links = if meta.is_file() { meta.nlink() } else { 0 };
+        all.insert(name, format!("{kind} {mode:o} {owner:?} {links} names"));
     }
     all
 }
 
-fn set_mtime(place: &Path, seconds: u64, nanos: u32) {
+fn set_mtime(entry_path: &Path, seconds: u64, nanos: u32) {
     let time = SystemTime::UNIX_EPOCH + Duration::new(seconds, nanos);
-    File::open(place).unwrap().set_times(FileTimes::new().set_modified(time)).unwrap();
+    File::open(entry_path).unwrap().set_times(FileTimes::new().set_modified(time)).unwrap();
 }
 
-/// Through the whole pipe: store, transfer, another store, restore.
-fn through(state: &SealedManifest, from: Option<&SealedManifest>, chunks: &MemChunks, to: &Path) {
+/// Sends the state to a new store, and restores it from there to the folder `to`.
+fn round_trip(state: &SealedManifest, from: Option<&SealedManifest>, chunks: &MemChunks, to: &Path) {
     let mut standby = open(&MemVfs::new(1));
     if let Some(from) = from {
         let _ = receive(&mut standby, &encode(from, None, chunks)).unwrap();
@@ -109,7 +109,7 @@ fn a_tree_with_everything_in_it_comes_back() {
     assert!(captured.report.read_bytes < 1 << 20, "holes are not read");
 
     let copy = scratch.join("copy");
-    through(&captured.manifest, None, &chunks, &copy);
+    round_trip(&captured.manifest, None, &chunks, &copy);
     assert_eq!(snapshot(&copy), snapshot(&live));
     assert!(fs::metadata(copy.join("sparse")).unwrap().blocks() < 1000, "still sparse");
     if marked.is_ok() {
@@ -141,8 +141,8 @@ fn a_whiteout_is_part_of_a_state() {
     let live = scratch.join("live");
     fs::create_dir(&live).unwrap();
     let kind = rustix::fs::FileType::CharacterDevice;
-    let place = live.join("gone");
-    if rustix::fs::mknodat(rustix::fs::CWD, &place, kind, rustix::fs::Mode::empty(), 0).is_err() {
+    let entry_path = live.join("gone");
+    if rustix::fs::mknodat(rustix::fs::CWD, &entry_path, kind, rustix::fs::Mode::empty(), 0).is_err() {
         skip("this kernel or container forbids whiteouts");
         return;
     }
@@ -150,7 +150,7 @@ fn a_whiteout_is_part_of_a_state() {
     let captured = take(&live, 1, None, &mut chunks);
     assert_eq!(captured.manifest.entries[0].kind, Kind::Whiteout);
     let copy = scratch.join("copy");
-    through(&captured.manifest, None, &chunks, &copy);
+    round_trip(&captured.manifest, None, &chunks, &copy);
     assert_eq!(fs::symlink_metadata(copy.join("gone")).unwrap().rdev(), 0);
     assert_eq!(take(&copy, 1, None, &mut chunks).manifest.hash(), captured.manifest.hash());
 }
@@ -180,8 +180,8 @@ fn a_file_touched_around_the_last_capture_is_read_again() {
     let mut chunks = MemChunks::default();
     let touched = fs::metadata(live.join("file")).unwrap();
     let now_ns = touched.ctime() * 1_000_000_000 + touched.ctime_nsec() + 10_000_000;
-    let honest = CaptureOptions { now_ns, ..options(1, None) };
-    let first = capture(&live, &honest, &mut chunks).unwrap();
+    let real_time = CaptureOptions { now_ns, ..options(1, None) };
+    let first = capture(&live, &real_time, &mut chunks).unwrap();
     let second = take(&live, 2, Some(&first), &mut chunks);
     assert_eq!(second.report.read_bytes, 4, "touched 10 ms before the first capture");
     let third = take(&live, 3, Some(&second), &mut chunks);
@@ -329,7 +329,7 @@ fn change() -> impl Strategy<Value = Change> {
 }
 
 /// Twelve names, some inside folders that may or may not exist.
-fn place(root: &Path, name: u8) -> std::path::PathBuf {
+fn path_of(root: &Path, name: u8) -> std::path::PathBuf {
     let names = ["a", "b", "c", "d", "d-x", "d/e", "d/f", "d/g", "d/g/h", "i", "i/j", "k"];
     root.join(names[usize::from(name)])
 }
@@ -338,9 +338,9 @@ fn place(root: &Path, name: u8) -> std::path::PathBuf {
 fn apply(root: &Path, change: &Change) {
     match change {
         Change::Write(name, seed, len) => {
-            let place = place(root, *name);
-            if !fs::symlink_metadata(&place).is_ok_and(|meta| meta.is_symlink()) {
-                _ = fs::write(place, random_bytes(*seed, *len as usize));
+            let entry_path = path_of(root, *name);
+            if !fs::symlink_metadata(&entry_path).is_ok_and(|meta| meta.is_symlink()) {
+                _ = fs::write(entry_path, random_bytes(*seed, *len as usize));
             }
         }
         Change::Patch(name, at, value) => on_file(root, *name, |file| {
@@ -349,27 +349,27 @@ fn apply(root: &Path, change: &Change) {
         Change::Truncate(name, len) => on_file(root, *name, |file| {
             file.set_len(u64::from(*len)).unwrap();
         }),
-        Change::Folder(name) => _ = fs::create_dir(place(root, *name)),
-        Change::Link(from, to) => _ = fs::hard_link(place(root, *from), place(root, *to)),
-        Change::Symlink(name, text) => _ = symlink(text, place(root, *name)),
+        Change::Folder(name) => _ = fs::create_dir(path_of(root, *name)),
+        Change::Link(from, to) => _ = fs::hard_link(path_of(root, *from), path_of(root, *to)),
+        Change::Symlink(name, text) => _ = symlink(text, path_of(root, *name)),
         Change::Remove(name) => {
-            let place = place(root, *name);
-            _ = fs::remove_file(&place).or_else(|_| fs::remove_dir_all(&place));
+            let entry_path = path_of(root, *name);
+            _ = fs::remove_file(&entry_path).or_else(|_| fs::remove_dir_all(&entry_path));
         }
         Change::Mode(name, mode) => {
-            let place = place(root, *name);
-            if fs::symlink_metadata(&place).is_ok_and(|meta| !meta.is_symlink()) {
-                // A folder one cannot enter would only test the test.
-                fs::set_permissions(place, Permissions::from_mode(mode | 0o700)).unwrap();
+            let entry_path = path_of(root, *name);
+            if fs::symlink_metadata(&entry_path).is_ok_and(|meta| !meta.is_symlink()) {
+                // Keep the owner's permissions, or the test itself could not enter a folder.
+                fs::set_permissions(entry_path, Permissions::from_mode(mode | 0o700)).unwrap();
             }
         }
     }
 }
 
 fn on_file(root: &Path, name: u8, act: impl FnOnce(&File)) {
-    let place = place(root, name);
-    if fs::symlink_metadata(&place).is_ok_and(|meta| meta.is_file()) {
-        act(&File::options().write(true).open(place).unwrap());
+    let entry_path = path_of(root, name);
+    if fs::symlink_metadata(&entry_path).is_ok_and(|meta| meta.is_file()) {
+        act(&File::options().write(true).open(entry_path).unwrap());
     }
 }
 
@@ -387,16 +387,16 @@ proptest! {
         fs::create_dir(&live).unwrap();
         let mut chunks = MemChunks::default();
         first.iter().for_each(|change| apply(&live, change));
-        // Honest clock: the racy rule has to notice every change that follows at once.
-        let honest = CaptureOptions { now_ns: now_ns(), ..options(1, None) };
-        let one = capture(&live, &honest, &mut chunks).unwrap();
+        // With the real time, a capture must notice even a change directly after the previous capture.
+        let real_time = CaptureOptions { now_ns: now_ns(), ..options(1, None) };
+        let one = capture(&live, &real_time, &mut chunks).unwrap();
         second.iter().for_each(|change| apply(&live, change));
         let two = take(&live, 2, Some(&one), &mut chunks);
         let full = CaptureOptions { full: true, ..options(2, Some(&one)) };
         let checked = capture(&live, &full, &mut chunks).unwrap();
         prop_assert_eq!(two.manifest.hash(), checked.manifest.hash());
-        through(&two.manifest, Some(&one.manifest), &chunks, &scratch.join("delta"));
-        through(&two.manifest, None, &chunks, &scratch.join("full"));
+        round_trip(&two.manifest, Some(&one.manifest), &chunks, &scratch.join("delta"));
+        round_trip(&two.manifest, None, &chunks, &scratch.join("full"));
         let wanted = snapshot(&live);
         prop_assert_eq!(snapshot(&scratch.join("delta")), wanted.clone());
         prop_assert_eq!(snapshot(&scratch.join("full")), wanted);

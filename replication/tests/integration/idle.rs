@@ -45,12 +45,12 @@ impl Service {
         }
     }
 
-    /// A capture by a clock that is `ahead_ns` ahead. Returns whether it has found a change.
+    /// Captures with a clock that is `ahead_ns` ahead. Returns whether the capture has found a change.
     fn capture(&mut self, ahead_ns: i64) -> bool {
         let me = [i32::try_from(std::process::id()).unwrap()];
         let now_ns = i64::try_from(UNIX_EPOCH.elapsed().unwrap().as_nanos()).unwrap() + ahead_ns;
-        for still in [false, true] {
-            let scan = Scan { now_ns, open: &OpenFiles::of(me), still, full: false };
+        for paused in [false, true] {
+            let scan = Scan { now_ns, open: &OpenFiles::of(me), still: paused, full: false };
             self.folder.scan(scan, &mut self.chunks).unwrap();
         }
         self.folder.rest(now_ns, || shared_mappings(me));
@@ -67,9 +67,9 @@ impl Service {
         self.folder.is_unchanged()
     }
 
-    fn notices(&mut self, what: &str) {
-        assert!(!self.folder.is_unchanged(), "{what} has left no trace");
-        assert!(self.capture(0), "{what} is in no state");
+    fn assert_detects(&mut self, change: &str) {
+        assert!(!self.folder.is_unchanged(), "{change} has left no trace");
+        assert!(self.capture(0), "{change} is in no state");
     }
 }
 
@@ -113,12 +113,12 @@ fn each_write_ends_the_idle_state_and_no_read_does() {
         }),
     ];
     let mut service = Service::new();
-    for (what, write) in writes {
-        assert!(service.becomes_idle(), "before {what}");
+    for (change, write) in writes {
+        assert!(service.becomes_idle(), "before {change}");
         fs::read(service.root.join("closed")).unwrap();
         assert!(service.folder.is_unchanged());
         write(&service);
-        service.notices(what);
+        service.assert_detects(change);
     }
 }
 
@@ -131,16 +131,16 @@ fn a_folder_with_a_mapped_file_is_not_idle() {
     assert!(service.becomes_idle());
     let mut mapped = map(&writable(&service.root.join("closed")));
     mapped[0] = 2;
-    service.notices("the first store");
+    service.assert_detects("the first store");
     assert!(!service.becomes_idle());
     mapped[0] = 3;
-    service.notices("the second store");
+    service.assert_detects("the second store");
 
     let mapped = mapped.make_read_only().unwrap();
     assert!(!service.becomes_idle());
     let mut mapped = mapped.make_mut().unwrap();
     mapped[0] = 4;
-    service.notices("a store after mprotect");
+    service.assert_detects("a store after mprotect");
     drop(mapped);
     assert!(service.becomes_idle());
 }

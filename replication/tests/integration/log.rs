@@ -24,12 +24,12 @@ fn write<'a>(path: &'a str, offset: u64, bytes: &'a [u8]) -> Change<'a> {
     Change::Write { path: path.as_bytes(), inode: 7, offset, bytes, mtime_ns: 5 }
 }
 
-/// The log between two positions, in the pieces that a target would get.
+/// The log between two positions, in the batches that another board would receive.
 fn pieces(log: &Path, mut at: Position, to: Position, max: usize) -> Vec<(Position, Vec<u8>)> {
     let mut all = Vec::new();
     while at < to {
-        let (bytes, behind) = read(log, at, to, max).unwrap().unwrap();
-        all.push((std::mem::replace(&mut at, behind), bytes));
+        let (bytes, next) = read(log, at, to, max).unwrap().unwrap();
+        all.push((std::mem::replace(&mut at, next), bytes));
     }
     all
 }
@@ -55,23 +55,23 @@ fn full_capture(root: &Path) -> SealedManifest {
 }
 
 #[track_caller]
-fn assert_same(found: &Manifest, expected: &Manifest, what: &str) {
-    assert_eq!(found.root, expected.root, "{what}");
+fn assert_same(found: &Manifest, expected: &Manifest, label: &str) {
+    assert_eq!(found.root, expected.root, "{label}");
     for (found, expected) in found.entries.iter().zip(&expected.entries) {
-        assert_eq!(found, expected, "{what}");
+        assert_eq!(found, expected, "{label}");
     }
-    assert_eq!(found.entries.len(), expected.entries.len(), "{what}");
+    assert_eq!(found.entries.len(), expected.entries.len(), "{label}");
 }
 
 /// A record as the documentation describes it.
 fn framed(at: Position, body: &[u8]) -> Vec<u8> {
     let record = [&(body.len() as u32).to_le_bytes(), body].concat();
-    let place = [at.state.epoch, at.state.seq, at.offset].map(u64::to_le_bytes).concat();
-    let sum = blake3::hash(&[record.as_slice(), &place].concat());
+    let position = [at.state.epoch, at.state.seq, at.offset].map(u64::to_le_bytes).concat();
+    let sum = blake3::hash(&[record.as_slice(), &position].concat());
     [&record, &sum.as_bytes()[..8]].concat()
 }
 
-/// A segment with these bodies, whatever they are.
+/// A segment with these record bodies, which need not be valid.
 fn segment_of(seq: u64, bodies: &[&[u8]]) -> Vec<u8> {
     bodies.iter().fold(Vec::new(), |mut all, body| {
         all.extend(framed(Position { offset: all.len() as u64, ..start(seq) }, body));

@@ -1,4 +1,4 @@
-//! Hostile, odd and golden manifests.
+//! Tests with hostile and unusual manifests, and a golden test of the encoding.
 
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::manifest::{
@@ -18,7 +18,7 @@ fn sealed(entries: Vec<Entry>) -> Result<SealedManifest, ManifestError> {
     raw(|manifest| manifest.entries = entries)
 }
 
-/// Changes a good manifest, so that only what is changed can be at fault.
+/// Seals a valid manifest after `change`, so that only the change can cause an error.
 fn raw(change: impl FnOnce(&mut Manifest)) -> Result<SealedManifest, ManifestError> {
     let good = ManifestBuilder::new(ckpt(1), Layer::Instance, 4096).seal().unwrap();
     let mut manifest = (*good).clone();
@@ -26,7 +26,7 @@ fn raw(change: impl FnOnce(&mut Manifest)) -> Result<SealedManifest, ManifestErr
     manifest.seal()
 }
 
-fn why(result: Result<SealedManifest, ManifestError>) -> String {
+fn error_text(result: Result<SealedManifest, ManifestError>) -> String {
     result.unwrap_err().to_string()
 }
 
@@ -35,13 +35,13 @@ fn nothing_may_lie_below_anything_but_a_folder() {
     let link = |text: &str| Kind::Symlink(Blob(text.into()));
     let file = || Kind::File(FileBody::default());
     for parent in [link("/etc"), file(), Kind::Whiteout] {
-        let text = why(sealed(vec![entry("a", parent), entry("a/passwd", file())]));
+        let text = error_text(sealed(vec![entry("a", parent), entry("a/passwd", file())]));
         assert!(
             text.contains("entry a/passwd lies below something that is not a folder"),
             "{text}"
         );
     }
-    let text = why(sealed(vec![entry("a/b", file())]));
+    let text = error_text(sealed(vec![entry("a/b", file())]));
     assert!(text.contains("not a folder of this manifest"), "an unlisted parent: {text}");
     sealed(vec![entry("a", Kind::Folder), entry("a/b", file())]).unwrap();
 }
@@ -50,9 +50,9 @@ fn nothing_may_lie_below_anything_but_a_folder() {
 fn a_path_is_never_listed_twice_nor_out_of_order() {
     let link = || Kind::Symlink(Blob(b"/etc".to_vec()));
     let twice = sealed(vec![entry("a", link()), entry("a", Kind::Folder)]);
-    assert!(why(twice).contains("ascending"));
-    let turned = sealed(vec![entry("b", Kind::Folder), entry("a", Kind::Folder)]);
-    assert!(why(turned).contains("ascending"));
+    assert!(error_text(twice).contains("ascending"));
+    let reversed = sealed(vec![entry("b", Kind::Folder), entry("a", Kind::Folder)]);
+    assert!(error_text(reversed).contains("ascending"));
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn hard_links_point_to_earlier_files_only() {
         vec![entry("a", hard("a"))],
         vec![entry("a", Kind::Symlink(Blob(b"/etc/shadow".to_vec()))), entry("b", hard("a"))],
     ] {
-        assert!(why(sealed(entries)).contains("hard link"));
+        assert!(error_text(sealed(entries)).contains("hard link"));
     }
 }
 

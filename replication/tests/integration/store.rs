@@ -1,4 +1,4 @@
-//! The store's other promises: quota, corruption, discarding, collecting.
+//! Tests of the store: quota, corruption, discarded states and garbage collection.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ fn seqs(store: &Store) -> Vec<u64> {
 }
 
 /// Commits states of `count` checkpoints, each of which changes one of eight chunks.
-fn fill(store: &mut Store, count: u64) -> Vec<Vec<u8>> {
+fn commit_states(store: &mut Store, count: u64) -> Vec<Vec<u8>> {
     let mut db = random_bytes(0, 8 * CHUNK);
     let mut all = Vec::new();
     for seq in 1..=count {
@@ -43,7 +43,7 @@ fn commit(store: &mut Store, seq: u64, db: &[u8]) {
 fn the_last_two_states_and_the_pinned_ones_stay() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
-    let contents = fill(&mut store, 6);
+    let contents = commit_states(&mut store, 6);
     assert_eq!(seqs(&store), [1, 2, 3, 4, 5, 6]);
     store.gc(SHOP, &[ckpt(2)]).unwrap();
     assert_eq!(seqs(&store), [2, 5, 6]);
@@ -83,7 +83,7 @@ fn hundreds_of_checkpoints_neither_fill_the_disk_nor_wear_it_out() {
 }
 
 #[test]
-fn states_that_are_kept_for_long_stay_whole_while_hundreds_come_and_go() {
+fn pinned_states_stay_intact_through_hundreds_of_checkpoints() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
     let mut db = random_bytes(0, 64 * CHUNK);
@@ -94,7 +94,7 @@ fn states_that_are_kept_for_long_stay_whole_while_hundreds_come_and_go() {
         commit(&mut store, seq, &db);
         if seq % 10 == 0 {
             kept.push((seq, db.clone()));
-            // The oldest ones go, and one of the others.
+            // Unpin the oldest states, and sometimes a state in the middle.
             kept.drain(..kept.len().saturating_sub(24));
             if seq % 70 == 0 {
                 kept.remove(kept.len() / 2);
@@ -106,8 +106,8 @@ fn states_that_are_kept_for_long_stay_whole_while_hundreds_come_and_go() {
     let newest = kept.iter().map(|(seq, _)| *seq).filter(|seq| *seq < 399).chain([399, 400]);
     assert_eq!(seqs(&store), newest.collect::<Vec<_>>());
     let check = |store: &Store| {
-        for (seq, content_then) in &kept {
-            assert_eq!(content(store, *seq, "db"), *content_then, "state {seq}");
+        for (seq, expected) in &kept {
+            assert_eq!(content(store, *seq, "db"), *expected, "state {seq}");
         }
     };
     check(&store);
@@ -115,11 +115,11 @@ fn states_that_are_kept_for_long_stay_whole_while_hundreds_come_and_go() {
 }
 
 #[test]
-fn a_store_is_read_while_its_process_goes_on_and_nothing_on_the_disk_changes() {
+fn a_store_in_use_is_read_without_a_change_on_the_disk() {
     let temp = temp_dir();
     let folder = temp.path().join("store");
     let mut store = open(&OsVfs::new(&folder).unwrap());
-    let contents = fill(&mut store, 6);
+    let contents = commit_states(&mut store, 6);
     let names = || {
         let files = std::fs::read_dir(folder.join(SHOP)).unwrap();
         files.map(|file| file.unwrap().file_name()).collect::<BTreeSet<_>>()
@@ -135,8 +135,8 @@ fn a_store_is_read_while_its_process_goes_on_and_nothing_on_the_disk_changes() {
     }
     assert!(names().is_disjoint(&before));
     assert_eq!(seqs(&reader), [1, 2, 3, 4, 5, 6]);
-    for (seq, content_then) in (1..).zip(&contents) {
-        assert_eq!(content(&reader, seq, "db"), *content_then);
+    for (seq, expected) in (1..).zip(&contents) {
+        assert_eq!(content(&reader, seq, "db"), *expected);
     }
 }
 
@@ -171,7 +171,7 @@ fn the_ancestor_of_an_unfinished_transfer_stays() {
 fn a_discarded_state_stays_away_and_harms_no_other() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
-    let contents = fill(&mut store, 5);
+    let contents = commit_states(&mut store, 5);
     store.discard(SHOP, ckpt(4)).unwrap();
     for store in [Some(store), None] {
         let store = store.unwrap_or_else(|| open(&vfs));
@@ -186,7 +186,7 @@ fn a_discarded_state_stays_away_and_harms_no_other() {
 fn discarding_is_safe_at_every_step_and_final_once_it_returns() {
     let before = |seed| {
         let vfs = MemVfs::new(seed);
-        let contents = fill(&mut open(&vfs), 5);
+        let contents = commit_states(&mut open(&vfs), 5);
         (vfs, contents)
     };
     for loss in Loss::ALL {
@@ -250,7 +250,7 @@ fn a_full_disk_is_reported_and_temporary() {
 fn the_scrub_finds_rot_and_a_peer_repairs_it() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
-    let contents = fill(&mut store, 2);
+    let contents = commit_states(&mut store, 2);
     let file = store.manifest(SHOP, ckpt(2)).unwrap();
     let victim = file.file(&path("db")).unwrap().chunks(16384).nth(5).unwrap().id;
     let bytes = store.chunks(SHOP).read_chunk(&victim).unwrap();
@@ -300,7 +300,7 @@ fn the_scrub_finds_rot_and_a_peer_repairs_it() {
 fn what_a_condemned_state_lacks_is_written_again_by_the_next() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
-    let contents = fill(&mut store, 2);
+    let contents = commit_states(&mut store, 2);
     assert_eq!(store.condemn(SHOP, ckpt(2)).unwrap(), [], "it can be read");
     assert_eq!(store.condemn(SHOP, ckpt(9)).unwrap(), [ckpt(9)], "it was never there");
     let pack = format!("{SHOP}/{}", vfs.list(SHOP).unwrap()[0].name);
@@ -308,7 +308,7 @@ fn what_a_condemned_state_lacks_is_written_again_by_the_next() {
     assert_eq!(store.condemn(SHOP, ckpt(2)).unwrap(), [ckpt(1), ckpt(2)]);
     assert!(store.states(SHOP).is_empty());
     commit(&mut store, 3, &contents[1]);
-    // Nor does it rest on what is corrupt after a restart.
+    // The new state must not use the corrupt chunk, also after a restart.
     for store in [Some(store), None] {
         let store = store.unwrap_or_else(|| open(&vfs));
         assert_eq!(content(&store, 3, "db"), contents[1]);
@@ -357,7 +357,8 @@ fn a_long_manifest_is_written_in_pieces_and_only_what_changed_in_it() {
     db[1_500 * CHUNK] ^= 1;
     commit(&mut store, 2, &db);
     let second = store.used_bytes() - first;
-    // The chunk, the piece that names it, the piece with the number of the state, and their names.
+    // Written are the chunk, the manifest piece with its hash, the piece with the checkpoint id, and the ids of the
+    // pieces.
     assert!(second < 4 * CHUNK as u64, "{second} bytes for one changed chunk");
     for _ in 0..2 {
         store.gc(SHOP, &[]).unwrap();
@@ -424,7 +425,7 @@ fn instance_names_cannot_leave_the_store() {
 fn forgetting_an_instance_frees_its_space() {
     let vfs = MemVfs::new(0);
     let mut store = open(&vfs);
-    fill(&mut store, 3);
+    commit_states(&mut store, 3);
     store.forget(SHOP).unwrap();
     assert_eq!((store.used_bytes(), vfs.used_bytes()), (0, 0));
     assert!(open(&vfs).states(SHOP).is_empty());

@@ -79,15 +79,15 @@ fn a_capture_follows_nothing_that_is_swapped_between_two_steps() {
 fn a_restore_takes_no_link_for_what_a_crash_has_left() {
     let mut chunks = MemChunks::default();
     let new = state(1, &[("file", b"new")], &mut chunks);
-    for left in [".replaced-state", ".restoring-state"] {
+    for leftover in [".replaced-state", ".restoring-state"] {
         let scratch = fixture();
         let (target, outside) = (scratch.join("state"), scratch.join("outside"));
         fs::rename(&target, scratch.join(".replaced-state")).unwrap();
-        let _ = fs::remove_dir_all(scratch.join(left));
-        symlink("outside", scratch.join(left)).unwrap();
+        let _ = fs::remove_dir_all(scratch.join(leftover));
+        symlink("outside", scratch.join(leftover)).unwrap();
         settle(&target).unwrap();
         restore(&new, &chunks, &target, OPTIONS).unwrap();
-        assert!(is_untouched(&outside) && !target.is_symlink(), "{left}");
+        assert!(is_untouched(&outside) && !target.is_symlink(), "{leftover}");
         assert_eq!(fs::read(target.join("file")).unwrap(), b"new");
     }
 }

@@ -1,4 +1,4 @@
-//! The wire side: resuming, refusing, and never trusting a byte.
+//! Tests of transfers: resuming after a crash, and refusing invalid data.
 
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::receive::Accepted;
@@ -136,7 +136,8 @@ fn a_delta_is_small_and_rebuilds_the_state() {
     db[5 * CHUNK + 100..5 * CHUNK + 150].copy_from_slice(&random_bytes(2, 50));
     let second = state(2, &[("db", &db), ("copy", &db), ("log", b"one\ntwo\n")], &mut chunks);
     let delta = encode(&second, Some(&first), &chunks);
-    // "copy" repeats 256 chunk names in the manifest: one match. "db" lends it its base.
+    // "copy" repeats 256 chunk hashes in the manifest, which compress to one match. Its changed chunk uses the base
+    // from "db".
     assert!(delta.header.packed_bytes() < 2000, "{} bytes", delta.header.packed_bytes());
     let mut store = open(&MemVfs::new(0));
     let _ = receive(&mut store, &encode(&first, None, &chunks)).unwrap();

@@ -15,21 +15,21 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::common::writes::{STATES, assert_same, freeze, full_capture, now_ns, start};
 use crate::common::{MemoryDir, ckpt};
 
-fn states_are_exact(place: &Path, seed: u64) {
-    let mut program = start(place, seed);
+fn states_are_exact(dir: &Path, seed: u64) {
+    let mut program = start(dir, seed);
     let mut chunks = MemChunks::default();
-    let mut folder = TrackedFolder::new(place, 4096, true).unwrap();
+    let mut folder = TrackedFolder::new(dir, 4096, true).unwrap();
     let (mut rng, mut last) = (Rng::new(seed), None::<SealedManifest>);
     for seq in 1..=STATES {
         std::thread::sleep(Duration::from_millis(rng.below(30)));
         if program.0.try_wait().unwrap().is_some() {
-            program = start(place, seed + seq);
+            program = start(dir, seed + seq);
             continue;
         }
-        let mut scan = |still: bool| {
+        let mut scan = |paused: bool| {
             let (now_ns, open) =
                 (now_ns(), OpenFiles::of([i32::try_from(program.0.id()).unwrap()]));
-            folder.scan(Scan { now_ns, open: &open, still, full: false }, &mut chunks).unwrap();
+            folder.scan(Scan { now_ns, open: &open, still: paused, full: false }, &mut chunks).unwrap();
         };
         scan(false);
         freeze(&program.0);
@@ -38,9 +38,9 @@ fn states_are_exact(place: &Path, seed: u64) {
         let captured = folder.seal(ckpt(seq), Layer::Instance, None).unwrap();
         let before = last.replace(captured.clone());
         assert!(has_changed || before.is_some_and(|before| before.entries == captured.entries));
-        let real = full_capture(place, seq);
+        let expected = full_capture(dir, seq);
         kill_process(Pid::from_child(&program.0), Signal::CONT).unwrap();
-        assert_same(&captured, &real, &format!("seed {seed}, state {seq}"));
+        assert_same(&captured, &expected, &format!("seed {seed}, state {seq}"));
     }
 }
 
@@ -53,8 +53,8 @@ fn a_state_is_what_the_folder_holds_however_it_was_written() {
 
 #[test]
 fn states_are_exact_on_tmpfs_where_times_are_unreliable() {
-    let place = MemoryDir::new();
-    states_are_exact(&place.join(""), 11);
+    let dir = MemoryDir::new();
+    states_are_exact(&dir.join(""), 11);
 }
 
 /// A disk that is full for a while.
@@ -75,8 +75,8 @@ impl ChunkSink for Full {
 
 #[test]
 fn after_a_scan_that_failed_no_file_is_forgotten() {
-    let place = MemoryDir::new();
-    let root = place.join("");
+    let dir = MemoryDir::new();
+    let root = dir.join("");
     for name in ["a", "b", "c"] {
         fs::write(root.join(name), name).unwrap();
     }

@@ -32,10 +32,10 @@ fn is_free_soon(file: &Path) -> bool {
 
 fn loops_of(file: &Path) -> usize {
     let file = fs::canonicalize(file).unwrap();
-    let behind = |device: fs::DirEntry| fs::read_to_string(device.path().join("loop/backing_file"));
+    let backing = |device: fs::DirEntry| fs::read_to_string(device.path().join("loop/backing_file"));
     let devices =
-        fs::read_dir("/sys/block").unwrap().filter_map(|device| behind(device.unwrap()).ok());
-    devices.filter(|behind| Path::new(behind.trim_end()) == file).count()
+        fs::read_dir("/sys/block").unwrap().filter_map(|device| backing(device.unwrap()).ok());
+    devices.filter(|backing| Path::new(backing.trim_end()) == file).count()
 }
 
 #[test]
@@ -44,12 +44,12 @@ fn an_image_is_found_again_and_leaves_nothing() {
     let (file, folder) = (disk.base.join("image"), disk.base.join("disk"));
     fs::write(disk.at("kept"), b"yes").unwrap();
 
-    // Another process finds it mounted.
+    // A second `open` reuses the mounted image, as another process would.
     let again = open(&disk.base).unwrap();
     assert_eq!(loops_of(&file), 1);
     assert_eq!(fs::read(again.folder().join("kept")).unwrap(), b"yes");
 
-    // A process that was killed after it attached the file, and before it mounted it.
+    // An image that is not mounted is mounted again.
     Image::close(&file, &folder).unwrap();
     assert!(is_free_soon(&file));
     assert!(!folder.join("kept").exists());
@@ -108,7 +108,7 @@ fn an_image_grows_while_it_is_used() {
     busy.write_all_at(&random_bytes(2, 50 << 20), 50 << 20).unwrap();
     busy.sync_all().unwrap();
 
-    // A process that was killed after the file had grown.
+    // Simulate a process that was killed after the file had grown.
     let file = OpenOptions::new().write(true).open(disk.base.join("image")).unwrap();
     fallocate(&file, FallocateFlags::empty(), 0, 500 << 20).unwrap();
     assert_eq!(open(&disk.base).unwrap().capacity().unwrap().total, 500 << 20);
@@ -116,7 +116,7 @@ fn an_image_grows_while_it_is_used() {
 
 #[test]
 fn an_image_follows_the_free_space_of_its_disk() {
-    // Only for its namespace. The disk of this test is an ext4 of 2 GiB.
+    // `Disk` only provides the mount namespace here. The disk of this test is an ext4 of 2 GiB.
     let Some(own) = Disk::new() else { return };
     let (file, disk) = (own.base.join("ext4"), own.base.join("outer"));
     File::create(&file).unwrap().set_len(2 << 30).unwrap();
@@ -127,21 +127,21 @@ fn an_image_follows_the_free_space_of_its_disk() {
     );
     fs::remove_file(&file).unwrap();
     let free = || rustix::fs::statvfs(&disk).map(|it| it.f_bavail * it.f_frsize).unwrap();
-    let take = |path: &Path, bytes| {
+    let allocate = |path: &Path, bytes| {
         fallocate(File::create(path).unwrap(), FallocateFlags::empty(), 0, bytes).unwrap();
     };
 
-    let whole = free();
+    let initial = free();
     let image = open(&disk).unwrap();
     image.follow_disk().unwrap();
-    assert!((whole * 9 / 10..whole).contains(&image.capacity().unwrap().free));
-    assert!(free() > whole * 8 / 10, "the image has taken little");
-    take(&image.folder().join("video"), 1 << 30);
+    assert!((initial * 9 / 10..initial).contains(&image.capacity().unwrap().free));
+    assert!(free() > initial * 8 / 10, "the image has taken little");
+    allocate(&image.folder().join("video"), 1 << 30);
     image.follow_disk().unwrap();
-    assert!(free() < whole - (1 << 30), "the promise is reserved on the disk");
+    assert!(free() < initial - (1 << 30), "the promise is reserved on the disk");
 
     // Another program fills the disk. The service gets the usual error, and keeps what it wrote.
-    take(&disk.join("other"), free() - (1 << 20));
+    allocate(&disk.join("other"), free() - (1 << 20));
     image.follow_disk().unwrap();
     let (log, block) =
         (File::create(image.folder().join("log")).unwrap(), random_bytes(1, 1 << 20));
@@ -299,10 +299,10 @@ fn only_what_was_written_is_read_and_copied() {
     assert_eq!(standby.states().unwrap(), [ckpt(2)]);
 }
 
-/// Tells this test program to be a board, in which folder.
+/// The environment variable that makes this test binary simulate a board in the given folder.
 const BOARD: &str = "HEDGEROW_TEST_BOARD";
 
-/// A board that does everything with snapshots, until it is killed.
+/// The child process: a simulated board that repeats all snapshot operations until it is killed.
 #[test]
 fn board() {
     let Some(base) = std::env::var_os(BOARD) else { return };
@@ -376,7 +376,7 @@ fn a_board_that_is_killed_leaves_only_whole_states() {
     assert!(found > 60, "the boards had no time to do anything");
 }
 
-/// Random programs of file calls. What the changes do not name must be the same in both snapshots.
+/// Makes random file calls. Everything that `changes` does not list must be equal in both snapshots.
 #[test]
 fn nothing_changes_without_being_named() {
     let Some(disk) = Disk::new() else { return };
@@ -386,7 +386,7 @@ fn nothing_changes_without_being_named() {
     subvolume::snapshot(&live, &old).unwrap();
     for round in 1..=60_u64 {
         for call in random_bytes(round, 4 * 25).chunks(4) {
-            // Many calls are not possible at this moment.
+            // Many random calls fail, for example because the file does not exist.
             _ = random_call(&live, call);
         }
         let new = disk.at(&round.to_string());
@@ -430,11 +430,11 @@ fn tree(root: &Path) -> BTreeMap<String, fs::Metadata> {
     let (mut found, mut folders) = (BTreeMap::new(), vec![root.to_owned()]);
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).unwrap() {
-            let place = entry.unwrap().path();
-            let meta = fs::symlink_metadata(&place).unwrap();
-            let name = place.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
+            let full_path = entry.unwrap().path();
+            let meta = fs::symlink_metadata(&full_path).unwrap();
+            let name = full_path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
             if meta.is_dir() {
-                folders.push(place);
+                folders.push(full_path);
             }
             found.insert(name, meta);
         }
@@ -444,13 +444,13 @@ fn tree(root: &Path) -> BTreeMap<String, fs::Metadata> {
 
 fn compare(old: &Path, new: &Path, found: &Changes, round: u64) {
     let (before, after) = (tree(old), tree(new));
-    let above = |name: &str| {
+    let ancestors = |name: &str| {
         let ends = name.match_indices('/').map(|(at, _)| at).chain([name.len()]);
         ends.map(|end| path(&name[..end])).collect::<Vec<_>>()
     };
     for name in before.keys().filter(|name| !after.contains_key(*name)) {
         let moved = |name| found.entries.get(name).is_some_and(|was| was.as_ref() != Some(name));
-        let reported = above(name).iter().any(|name| found.gone.contains(name) || moved(name));
+        let reported = ancestors(name).iter().any(|name| found.gone.contains(name) || moved(name));
         assert!(reported, "round {round}: {name} is gone, {found:?}");
     }
     assert!(found.gone.iter().all(|name| !after.contains_key(&name.to_string())), "{found:?}");
@@ -463,7 +463,7 @@ fn compare(old: &Path, new: &Path, found: &Changes, round: u64) {
             all(old) == all(meta)
         });
         // Changes of a file with several names are listed under one of them.
-        let reported = above(name).iter().any(|name| found.entries.contains_key(name));
+        let reported = ancestors(name).iter().any(|name| found.entries.contains_key(name));
         assert!(
             same || reported || meta.nlink() > 1,
             "round {round}: {name} has changed, {found:?}"
@@ -476,8 +476,8 @@ fn compare(old: &Path, new: &Path, found: &Changes, round: u64) {
         let former = match by_number.get(&meta.ino()) {
             Some(former) if before[*former].is_file() => fs::read(old.join(former)).unwrap(),
             _ => {
-                let whole = 0..u64::MAX;
-                assert_eq!(written, [whole], "round {round}: {name} is new");
+                let entire_file = 0..u64::MAX;
+                assert_eq!(written, [entire_file], "round {round}: {name} is new");
                 continue;
             }
         };

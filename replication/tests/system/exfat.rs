@@ -1,4 +1,4 @@
-//! A state gets onto a disk with exFAT, which has no owners, modes, attributes or links.
+//! Restores a state to a disk with exFAT, which has no owners, modes, attributes or links.
 
 use std::fs::{self, Permissions};
 use std::io::{BufRead as _, BufReader};
@@ -66,7 +66,7 @@ impl Drop for ExFat {
     }
 }
 
-/// Puts what is in `live` in the place of `target`.
+/// Captures `live`, and restores the state to `target`.
 fn replace(live: &Path, target: &Path) -> Result<(), String> {
     let mut chunks = MemChunks::default();
     let (ckpt, layer) = (ckpt(1), Layer::Instance);

@@ -1,4 +1,4 @@
-//! Data on another disk: a restore leaves it there.
+//! A restore keeps the data on its disk if the target is a symlink or a mount point.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -12,7 +12,7 @@ use hedgerow_testkit::skip;
 
 use crate::common::{self, MemoryDir, state};
 
-/// Whether this process has its own mounts. If not, the test runs again in one that has.
+/// Whether this process has its own mount namespace. If not, this runs the test again in a new namespace.
 fn has_own_mounts() -> bool {
     const INSIDE: &str = "HEDGEROW_TEST_MOUNTS";
     if std::env::var_os(INSIDE).is_some() {
@@ -37,7 +37,7 @@ fn has_own_mounts() -> bool {
     false
 }
 
-/// Mounts an empty disk on this folder, which is made.
+/// Creates the folder, and mounts an empty tmpfs on it.
 fn mount(folder: &Path) {
     fs::create_dir_all(folder).unwrap();
     let mount = Command::new("mount").args(["-t", "tmpfs", "disk"]).arg(folder).status();

@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// How long a client waits for one answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The boards of one farm. They end, and their folders are removed, when this is dropped.
+/// The boards of one mesh. Dropping the site stops the boards and removes their folders.
 pub(crate) struct Site {
     pub(crate) sockets: Sockets,
     boards: Vec<Board>,
@@ -26,14 +26,14 @@ pub(crate) struct Site {
     first_port: u16,
 }
 
-/// The control sockets of the boards. Each one that runs knows where the engine is.
+/// The control sockets of the boards. Each running board knows where the engine is.
 #[derive(Clone)]
 pub(crate) struct Sockets {
     homes: Vec<PathBuf>,
 }
 
 impl Site {
-    /// Starts this many boards with the rule engine on `port`, and waits until a second board could take it over.
+    /// Starts `count` boards with the rule engine on `port`, and waits until a standby is ready.
     pub(crate) fn start(program: &Path, count: usize, port: u16) -> Self {
         let mut boards: Vec<Board> = (0..count).map(|_| Board::new(program)).collect();
         for (number, board) in boards.iter_mut().enumerate() {
@@ -53,12 +53,12 @@ impl Site {
         site
     }
 
-    /// Starts a board with these arguments. The one that founds the mesh prints a ticket.
+    /// Starts a board with these arguments. Returns the ticket if the board founds the mesh.
     pub(crate) fn up(&mut self, number: usize, port: u16, arguments: &[&str]) -> Option<String> {
         let board = &mut self.boards[number];
         let mut command = board.enter(&board.program);
         command.arg(&board.home).args(arguments);
-        // Two boards that have new ports do not find each other.
+        // The port is fixed, because two boards that both restart with new ports do not find each other.
         let listen = format!("/ip4/127.0.0.1/udp/{}/quic-v1", self.first_port + number as u16);
         command.args(["--listen", &listen, "--port", &port.to_string()]);
         let out = board.spawn(command.stdout(Stdio::piped())).stdout.take().expect("its output");
@@ -71,7 +71,7 @@ impl Site {
         self.boards[number].kill();
     }
 
-    /// Asks a board to end, and waits until it has.
+    /// Sends SIGTERM to a board, and waits until it exits.
     pub(crate) fn stop(&mut self, number: usize) {
         self.boards[number].signal(Signal::TERM);
         self.boards[number].daemon.take().expect("a board that runs").wait().expect("its end");
@@ -106,7 +106,7 @@ impl Site {
         self.settled_without(usize::MAX)
     }
 
-    /// The same, on another board than this one.
+    /// Like `settled`, but the engine must run on another board than `former`.
     pub(crate) fn settled_without(&self, former: usize) -> usize {
         let mut found = None;
         until("another board could take over", || {
@@ -129,7 +129,7 @@ impl Sockets {
         until("the engine has the port", || self.resolve().is_some_and(|it| it.ends_with(&port)));
     }
 
-    /// Where the engine can be reached, as the first board says that answers.
+    /// The address of the engine, from the first board that answers.
     pub(crate) fn resolve(&self) -> Option<String> {
         Some(self.ask("/v1/resolve/rules")?["endpoints"]["http"].as_str()?.to_owned())
     }
@@ -164,7 +164,7 @@ impl Drop for Site {
     }
 }
 
-/// Sends a request without a body. Returns the body of an answer that is no error.
+/// Sends a GET request. Returns the body of the response if the status is 200.
 fn get(mut stream: TcpStream, path: &str) -> Option<String> {
     write!(stream, "GET {path} HTTP/1.1\r\nHost: site\r\nConnection: close\r\n\r\n").ok()?;
     let mut answer = String::new();
@@ -173,7 +173,7 @@ fn get(mut stream: TcpStream, path: &str) -> Option<String> {
     head.starts_with("HTTP/1.1 200").then(|| body.to_owned())
 }
 
-/// A client that keeps its connection, and looks for the engine when it breaks.
+/// A client that keeps its connection open, and resolves the engine again when the connection breaks.
 pub(crate) struct Client {
     sockets: Sockets,
     stream: Option<BufReader<TcpStream>>,
@@ -227,7 +227,7 @@ pub(crate) struct Writer {
     thread: JoinHandle<Written>,
 }
 
-/// What a writer has seen.
+/// The results of a writer.
 pub(crate) struct Written {
     /// The rules that were acknowledged.
     pub(crate) rules: Vec<String>,
@@ -261,7 +261,7 @@ impl Writer {
         Self { stop, thread }
     }
 
-    /// Waits for one more acknowledgement and ends.
+    /// Waits for one more acknowledgement, then stops the writer.
     pub(crate) fn end(self) -> Written {
         self.stop.store(true, Ordering::Release);
         self.thread.join().expect("a writer that did not panic")

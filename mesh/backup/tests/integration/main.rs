@@ -29,7 +29,7 @@ fn hash(number: u32) -> [u8; 32] {
     blake3::hash(&chunk(number)).into()
 }
 
-/// Writes a service whose content is its range, and that has those chunks. Returns the bytes written too.
+/// Writes a service with the chunks `numbers`, and with that range as its content. Also returns the bytes written.
 fn service(draft: &Draft, name: &str, numbers: Range<u32>) -> (Service, u64) {
     let mut pack_set = draft.pack_set(name).unwrap();
     for number in numbers.clone() {
@@ -192,7 +192,7 @@ fn each_damaged_or_missing_file_is_named_with_what_it_affects() {
     let original: Vec<_> =
         files(folder.path()).into_iter().map(|it| (fs::read(&it).unwrap(), it)).collect();
     assert_eq!(original.len(), 7, "two keys, two backups, two packs and the inventory");
-    let places: [fn(usize) -> usize; 3] =
+    let offsets: [fn(usize) -> usize; 3] =
         [|length| length * 2 / 3, |length| length - 9, |length| length - 1];
     for (_, file) in &original {
         let name = file.strip_prefix(folder.path()).unwrap().to_str().unwrap();
@@ -202,12 +202,12 @@ fn each_damaged_or_missing_file_is_named_with_what_it_affects() {
             ("data" | "back", false) => vec![second.short_id()],
             _ => Vec::new(),
         };
-        for place in places.map(Some).into_iter().chain([None]) {
-            place.map_or_else(|| fs::remove_file(file).unwrap(), |place| flip(file, place));
+        for offset in offsets.map(Some).into_iter().chain([None]) {
+            offset.map_or_else(|| fs::remove_file(file).unwrap(), |offset| flip(file, offset));
             let faults = repository.check(&mut |_, _| {}).unwrap().faults;
             let [fault] = &faults[..] else { panic!("{name}: {faults:?}") };
             assert!(name.starts_with(fault.file.trim_end_matches(".retired")), "{name}: {fault}");
-            assert_eq!(fault.kind, place.map_or(FaultKind::Missing, |_| FaultKind::Damaged));
+            assert_eq!(fault.kind, offset.map_or(FaultKind::Missing, |_| FaultKind::Damaged));
             assert_eq!(
                 Vec::from_iter(fault.affected.iter().map(|it| &*it.backup)),
                 wanted,
@@ -362,7 +362,7 @@ fn two_backups_at_once_are_whole_and_a_prune_keeps_one_verified_copy() {
         commit(draft, services).unwrap();
     }
     assert_intact(&repository, 2);
-    // The prune would keep this one.
+    // Damage the copy that the prune would keep.
     flip(copies.first().unwrap(), |length| length / 2);
     (0..2).for_each(|_| drop(repository.prune(Keep::default(), &[]).unwrap()));
     assert_intact(&repository, 2);

@@ -1,4 +1,4 @@
-//! Between the types of `fuser` and those of the tree.
+//! Conversions between the types of `fuser` and the types of the tree.
 
 use std::ffi::OsStr;
 use std::mem::MaybeUninit;
@@ -14,11 +14,11 @@ use rustix::fs::{RawDir, SeekFrom, Timespec, UTIME_NOW};
 use rustix::io::{Errno, Result};
 
 use crate::nodes::Name;
-use crate::opened::Purpose;
-use crate::tree::{Caller, Numbers, Status};
+use crate::opened::AccessMode;
+use crate::tree::{Caller, InodeMap, Status};
 
 pub(crate) fn errno(error: Errno) -> fuser::Errno {
-    // The kernel would never send this kind of request again, and would treat each later fsync as successful.
+    // After `ENOSYS`, the kernel never sends this kind of request again, and treats each later fsync as successful.
     let error = if error == Errno::NOSYS { Errno::IO } else { error };
     fuser::Errno::from_i32(error.raw_os_error())
 }
@@ -27,7 +27,7 @@ pub(super) fn named(parent: INodeNo, name: &OsStr) -> Name {
     Name { parent: parent.0, text: name.as_bytes().into() }
 }
 
-pub(super) fn maker(request: &Request, owner: Owner, umask: u32) -> Caller {
+pub(super) fn creator(request: &Request, owner: Owner, umask: u32) -> Caller {
     Caller { uid: owner.uid, gid: owner.gid, pid: request.pid(), umask }
 }
 
@@ -36,11 +36,11 @@ pub(super) fn caller(request: &Request) -> Caller {
     Caller { uid, gid, pid: request.pid(), umask: 0 }
 }
 
-pub(super) fn purpose(flags: OpenFlags) -> Purpose {
+pub(super) fn access_mode(flags: OpenFlags) -> AccessMode {
     match flags.acc_mode() {
-        OpenAccMode::O_RDONLY => Purpose::Read,
-        OpenAccMode::O_WRONLY => Purpose::Write,
-        OpenAccMode::O_RDWR => Purpose::Both,
+        OpenAccMode::O_RDONLY => AccessMode::Read,
+        OpenAccMode::O_WRONLY => AccessMode::Write,
+        OpenAccMode::O_RDWR => AccessMode::ReadWrite,
     }
 }
 
@@ -53,19 +53,19 @@ pub(super) fn done(reply: ReplyEmpty) -> impl FnOnce(Result<()>) {
 
 pub(super) fn entry(reply: ReplyEntry) -> impl FnOnce(Result<(u64, Status)>) {
     |result| match result {
-        Ok((id, status)) => reply.entry(&VALID, &attributes(id, &status), Generation(0)),
+        Ok((id, status)) => reply.entry(&CACHE_TTL, &attributes(id, &status), Generation(0)),
         Err(error) => reply.error(errno(error)),
     }
 }
 
-/// Unlike an error, the kernel remembers this.
+/// Replies with a negative entry. The kernel caches this reply, but would not cache an error.
 pub(super) fn no_entry(reply: ReplyEntry) {
-    reply.entry(&VALID, &attributes(0, &Status::default()), Generation(0));
+    reply.entry(&CACHE_TTL, &attributes(0, &Status::default()), Generation(0));
 }
 
 pub(super) fn status(id: u64, reply: ReplyAttr) -> impl FnOnce(Result<Status>) {
     move |result| match result {
-        Ok(status) => reply.attr(&VALID, &attributes(id, &status)),
+        Ok(status) => reply.attr(&CACHE_TTL, &attributes(id, &status)),
         Err(error) => reply.error(errno(error)),
     }
 }
@@ -94,7 +94,7 @@ pub(super) fn attributes(id: u64, status: &Status) -> FileAttr {
 pub(super) fn list(
     folder: &OwnedFd,
     offset: u64,
-    numbers: Numbers,
+    inode_map: InodeMap,
     reply: &mut ReplyDirectory,
 ) -> Result<()> {
     rustix::fs::seek(folder, SeekFrom::Start(offset))?;
@@ -106,11 +106,12 @@ pub(super) fn list(
             Err(Errno::NOENT) => break,
             entry => entry?,
         };
-        let mut sort = entry.file_type();
-        if sort == rustix::fs::FileType::Unknown {
+        let mut file_type = entry.file_type();
+        if file_type == rustix::fs::FileType::Unknown {
             let flags = rustix::fs::AtFlags::SYMLINK_NOFOLLOW;
-            sort = match entry.file_name().to_bytes() {
-                // The parent of a top-level folder is the mount. A `stat` of it would come back as a request.
+            file_type = match entry.file_name().to_bytes() {
+                // The parent of a top-level folder is the mount. A `stat` of the mount would send a request to this
+                // server.
                 b".." => rustix::fs::FileType::Directory,
                 name => match rustix::fs::statat(folder, name, flags) {
                     Ok(stat) => rustix::fs::FileType::from_raw_mode(stat.st_mode),
@@ -118,8 +119,8 @@ pub(super) fn list(
                 },
             };
         }
-        let (id, name) = (numbers.swap(entry.ino()), entry.file_name().to_bytes());
-        if reply.add(INodeNo(id), entry.next_entry_cookie(), kind(sort), OsStr::from_bytes(name)) {
+        let (id, name) = (inode_map.swap(entry.ino()), entry.file_name().to_bytes());
+        if reply.add(INodeNo(id), entry.next_entry_cookie(), kind(file_type), OsStr::from_bytes(name)) {
             break;
         }
     }
@@ -140,9 +141,9 @@ fn kind(kind: rustix::fs::FileType) -> FileType {
 }
 
 fn system_time((seconds, nanoseconds): (i64, u32)) -> SystemTime {
-    let whole = Duration::from_secs(seconds.unsigned_abs());
+    let duration = Duration::from_secs(seconds.unsigned_abs());
     let time =
-        if seconds < 0 { UNIX_EPOCH.checked_sub(whole) } else { UNIX_EPOCH.checked_add(whole) };
+        if seconds < 0 { UNIX_EPOCH.checked_sub(duration) } else { UNIX_EPOCH.checked_add(duration) };
     time.and_then(|time| time.checked_add(Duration::from_nanos(nanoseconds.into())))
         .unwrap_or(UNIX_EPOCH)
 }
@@ -161,6 +162,6 @@ pub(super) fn timespec(time: TimeOrNow) -> Timespec {
     }
 }
 
-/// How long the kernel keeps names and attributes. Each change passes through it, so they never go stale.
-pub(super) const VALID: Duration = Duration::from_secs(365 * 24 * 3600);
+/// How long the kernel caches names and attributes. Each change passes through the kernel, so the cache is never stale.
+pub(super) const CACHE_TTL: Duration = Duration::from_secs(365 * 24 * 3600);
 const LISTING_BYTES: usize = 4096;

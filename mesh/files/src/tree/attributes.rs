@@ -9,7 +9,7 @@ use rustix::io::Result;
 use super::{Caller, Tree, or_by_path};
 use crate::nodes::NodeKind;
 
-/// What `stat` says, in types that are the same on all processors.
+/// The result of `stat`, in types that are the same on all processors.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Status {
     pub(crate) device: u64,
@@ -53,7 +53,7 @@ impl Status {
         rustix::fs::fstat(fd).map(Status::from)
     }
 
-    pub(super) fn sort(&self) -> NodeKind {
+    pub(super) fn kind(&self) -> NodeKind {
         NodeKind::of(self.mode, self.special)
     }
 
@@ -65,13 +65,14 @@ impl Status {
         Stamp { mode: self.mode & 0o7777, uid: self.uid, gid: self.gid, mtime_ns: self.mtime_ns() }
     }
 
-    /// A state keeps only the hard links of files. One record would change only one of the other names.
+    /// Whether this is a symlink or whiteout with hard links. A copy has a separate entry for each name, so one record
+    /// cannot change them all.
     pub(super) fn is_split_in_copies(&self) -> bool {
-        self.links > 1 && matches!(self.sort(), NodeKind::Symlink | NodeKind::Whiteout)
+        self.links > 1 && matches!(self.kind(), NodeKind::Symlink | NodeKind::Whiteout)
     }
 }
 
-/// What one request sets.
+/// The attributes of one `setattr` request.
 pub(crate) struct NewAttributes {
     pub(crate) mode: Option<u32>,
     pub(crate) uid: Option<u32>,
@@ -85,11 +86,11 @@ pub(crate) struct NewAttributes {
 
 impl Tree {
     pub(crate) fn set_attributes(&mut self, id: u64, new: &NewAttributes) -> Result<Status> {
-        let fd = self.reach(id)?;
+        let fd = self.node_fd(id)?;
         if let Some(size) = new.size {
             self.resize(id, size)?;
         }
-        // Each step is atomic, so the stamp is exact even if a later one fails.
+        // Each step is atomic, so the logged attributes are exact even if a later step fails.
         let result = apply(&fd, new);
         let status = self.or_abandon(Status::of(&fd))?;
         self.log_status(id, &status);
@@ -100,11 +101,11 @@ impl Tree {
 fn apply(fd: &OwnedFd, new: &NewAttributes) -> Result<()> {
     let owner = new.uid.is_some() || new.gid.is_some();
     let times = new.atime.is_some() || new.mtime.is_some();
-    // The kernel sends an empty request before a write or a `fallocate` that must clear the bits, and for a `chown`
-    // without an owner.
+    // The kernel sends an empty request before a write or a `fallocate` that must clear the setuid and setgid bits, and
+    // for a `chown` without an owner.
     let empty = !owner && !times && new.mode.is_none() && new.size.is_none();
     let cleared = match new.mode.is_none() && (new.drops_privileges || empty) {
-        true => new.caller.clears(&Status::of(fd)?),
+        true => new.caller.bits_to_clear(&Status::of(fd)?),
         false => 0,
     };
     if owner || empty {
@@ -128,10 +129,10 @@ fn apply(fd: &OwnedFd, new: &NewAttributes) -> Result<()> {
     Ok(())
 }
 
-/// It also clears the setuid and setgid bits of a file.
+/// Also clears the setuid and setgid bits of a file.
 pub(super) fn set_owner(fd: &OwnedFd, uid: Option<u32>, gid: Option<u32>) -> Result<()> {
-    let real = |id: &u32| *id != u32::MAX;
-    let (uid, gid) = (uid.filter(real).map(Uid::from_raw), gid.filter(real).map(Gid::from_raw));
+    let is_valid = |id: &u32| *id != u32::MAX;
+    let (uid, gid) = (uid.filter(is_valid).map(Uid::from_raw), gid.filter(is_valid).map(Gid::from_raw));
     rustix::fs::chownat(fd, c"", uid, gid, AtFlags::EMPTY_PATH)
 }
 

@@ -1,4 +1,4 @@
-//! Who has sent a request.
+//! The credentials of the process that sent a request.
 
 use super::Status;
 use crate::nodes::NodeKind;
@@ -9,14 +9,14 @@ pub(crate) struct Caller {
     pub(crate) gid: u32,
     /// The thread that waits for the reply, or 0.
     pub(crate) pid: u32,
-    /// Only for a new entry.
+    /// Only set for a request that creates an entry.
     pub(crate) umask: u32,
 }
 
 impl Caller {
     /// The bits of its mode that a file loses when this caller writes to it without privileges.
-    pub(super) fn clears(self, file: &Status) -> u32 {
-        if file.sort() == NodeKind::Folder {
+    pub(super) fn bits_to_clear(self, file: &Status) -> u32 {
+        if file.kind() == NodeKind::Folder {
             return 0;
         }
         let runs_as_group = file.mode & 0o010 != 0;
@@ -24,12 +24,12 @@ impl Caller {
         file.mode & SETUID | if setgid { SETGID } else { 0 }
     }
 
-    /// Whether it is root, or in the group of the file.
+    /// Whether the caller is root, or in the group of the file.
     pub(super) fn may_keep_setgid(self, file: &Status) -> bool {
         if self.uid == 0 || self.gid == file.gid {
             return true;
         }
-        // A request names only the first group.
+        // A request has only the primary group.
         let status = std::fs::read(format!("/proc/{}/status", self.pid)).unwrap_or_default();
         let status = String::from_utf8_lossy(&status);
         let groups = status.lines().find_map(|line| line.strip_prefix("Groups:"));

@@ -1,4 +1,4 @@
-//! Opens files, and changes what is in them.
+//! Opens files, and changes their content.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -10,33 +10,33 @@ use rustix::io::{Errno, Result, retry_on_intr};
 use super::attributes::set_mode;
 use super::{Caller, Status, Tree, proc_path};
 use crate::nodes::NodeKind;
-use crate::opened::Purpose;
+use crate::opened::AccessMode;
 use crate::trim::differences;
 
 impl Tree {
-    pub(crate) fn open(&mut self, id: u64, purpose: Purpose) -> Result<()> {
-        if !self.opened.share(id, purpose) {
+    pub(crate) fn open(&mut self, id: u64, access: AccessMode) -> Result<()> {
+        if !self.opened.share(id, access) {
             self.check_descriptors()?;
-            let (fd, status) = self.open_file(id, purpose != Purpose::Read)?;
-            self.opened.insert(id, purpose, fd, status.size);
+            let (fd, status) = self.open_file(id, access != AccessMode::Read)?;
+            self.opened.insert(id, access, fd, status.size);
         }
         Ok(())
     }
 
-    /// None of the caller's flags counts: the kernel turns `O_APPEND` into offsets, and `O_SYNC` into fsyncs.
+    /// Ignores the caller's flags: the kernel turns `O_APPEND` into offsets, and `O_SYNC` into fsyncs.
     fn open_file(&mut self, id: u64, writable: bool) -> Result<(Arc<OwnedFd>, Status)> {
         let access = if writable { OFlags::RDWR } else { OFlags::RDONLY };
         let flags = access | OFlags::NOATIME | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let pinned = self.reach(id)?;
+        let pinned = self.node_fd(id)?;
         let status = Status::of(&pinned)?;
         // A process that was in the folder before the mount can put a device there.
-        if status.sort() != NodeKind::File || self.numbers.swap(status.inode) != id {
+        if status.kind() != NodeKind::File || self.inode_map.swap(status.inode) != id {
             return Err(Errno::STALE);
         }
         Ok((Arc::new(rustix::fs::open(proc_path(&pinned), flags, Mode::empty())?), status))
     }
 
-    /// Returns how many bytes were written. If they are not all, the error says why.
+    /// Returns how many bytes were written, and the error after a short write.
     pub(crate) fn write(
         &mut self,
         id: u64,
@@ -51,15 +51,15 @@ impl Tree {
         let path = self.logged_path(id);
         let mut old = std::mem::take(&mut self.old);
         let overwrites = path.is_some() && offset < size;
-        let known = if overwrites { read_old(&fd, offset, bytes.len(), &mut old) } else { Ok(0) };
+        let old_length = if overwrites { read_old(&fd, offset, bytes.len(), &mut old) } else { Ok(0) };
         let (written, result) = write_all(&fd, offset, bytes);
         let clean = matches!(result, Ok(()) | Err(Errno::NOSPC | Errno::DQUOT | Errno::FBIG));
-        match (Status::of(&fd), known) {
-            (Ok(status), Ok(known)) if clean => {
-                let write = Written { offset, old: &old[..known], new: &bytes[..written], size };
+        match (Status::of(&fd), old_length) {
+            (Ok(status), Ok(old_length)) if clean => {
+                let write = Written { offset, old: &old[..old_length], new: &bytes[..written], size };
                 self.log_write(path.as_deref(), &write, &status);
                 self.opened.set_size(id, status.size);
-                if let Some(bits @ 1..) = unprivileged.map(|caller| caller.clears(&status)) {
+                if let Some(bits @ 1..) = unprivileged.map(|caller| caller.bits_to_clear(&status)) {
                     let _ = set_mode(&fd, status.mode & !bits);
                     self.log_stamp(id);
                 }
@@ -86,7 +86,8 @@ impl Tree {
             let (offset, bytes) = (write.offset + range.start as u64, &write.new[range]);
             self.journal.append(&Change::Write { path, inode, offset, bytes, mtime_ns });
         }
-        // It comes last: a log that ends before the writes must not give zeros in their place.
+        // The resize is logged last. Otherwise, a log that ends before the writes would leave zeros instead of the
+        // data.
         if needs_size {
             self.journal.append(&Change::Resize { path, inode, size: after.size, mtime_ns });
         }
@@ -113,13 +114,13 @@ impl Tree {
         let hole = mode.intersects(zeroing).then_some((offset, length));
         let size = Status::of(&fd)?.size;
         let result = retry_on_intr(|| rustix::fs::fallocate(&fd, mode, offset, length));
-        // After an error the kernel keeps the old size, though the file may have grown by a part.
+        // After an error the kernel keeps the old size, though the file may have grown partly.
         if result.is_err() && Status::of(&fd).is_ok_and(|status| status.size > size) {
             let _ = retry_on_intr(|| rustix::fs::ftruncate(&fd, size));
         }
         match result {
             Err(error @ (Errno::OPNOTSUPP | Errno::INVAL | Errno::PERM)) => Err(error),
-            // The time may have changed, and the size if it could not be put back.
+            // The time may have changed, and also the size if the truncation failed.
             Err(error @ (Errno::NOSPC | Errno::DQUOT | Errno::FBIG)) if hole.is_none() => {
                 self.after_resize(id, &fd, Ok(()), None).and(Err(error))
             }
@@ -154,10 +155,10 @@ impl Tree {
 
 struct Written<'a> {
     offset: u64,
-    /// It is shorter than `new` if the file ended there.
+    /// The overwritten bytes. Shorter than `new` if the write extends the file.
     old: &'a [u8],
     new: &'a [u8],
-    /// Of the file before.
+    /// The size of the file before the write.
     size: u64,
 }
 

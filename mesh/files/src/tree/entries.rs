@@ -1,4 +1,4 @@
-//! Makes, moves and removes names.
+//! Creates, renames and removes folder entries.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -11,28 +11,28 @@ use super::attributes::{set_mode, set_owner};
 use super::caller::{SETGID, SETUID};
 use super::{Caller, Status, Tree, proc_path, xattrs};
 use crate::nodes::{Name, NodeKind};
-use crate::opened::Purpose;
+use crate::opened::AccessMode;
 
 #[derive(Clone, Copy)]
 pub(crate) enum New<'a> {
     /// A file that is open afterwards.
-    Open(Purpose),
+    Open(AccessMode),
     Folder,
     Symlink(&'a [u8]),
-    /// Whatever the mode says, with this number of a device.
+    /// For `mknod`: the device number. The mode gives the file type.
     Node(u64),
 }
 
-/// An entry that is about to lose its name.
-struct Leaving {
+/// An entry that is about to be unlinked.
+struct Removal {
     id: u64,
-    sort: NodeKind,
-    /// Only if that is the last name by which its node can be reached.
+    kind: NodeKind,
+    /// Set only if the node has no other known name.
     fd: Option<Arc<OwnedFd>>,
 }
 
 impl Tree {
-    /// The kernel must later forget the node.
+    /// Counts as a lookup, which the kernel must later release with `FORGET`.
     pub(crate) fn create(
         &mut self,
         name: Name,
@@ -44,36 +44,37 @@ impl Tree {
         if matches!(new, New::Open(_)) {
             self.check_descriptors()?;
         }
-        let parent = self.reach(name.parent)?;
-        let inherits = xattrs::has_default_list(&parent);
+        let parent = self.node_fd(name.parent)?;
+        let inherits = xattrs::has_default_acl(&parent);
         let mode = if inherits { mode } else { mode & !(caller.umask & 0o777) };
-        let opened = make(&parent, &name.text, new, mode)?;
-        let owned = own(&parent, &name.text, opened, mode, caller);
-        let (fd, status, above) = self.or_abandon(owned).inspect_err(|_| {
+        let opened = create_entry(&parent, &name.text, new, mode)?;
+        let owned = chown_to_caller(&parent, &name.text, opened, mode, caller);
+        let (fd, status, parent_status) = self.or_abandon(owned).inspect_err(|_| {
             let folder = matches!(new, New::Folder);
             let flags = if folder { AtFlags::REMOVEDIR } else { AtFlags::empty() };
             let _ = rustix::fs::unlinkat(&parent, &*name.text, flags);
         })?;
-        let (id, parent) = (self.numbers.swap(status.inode), name.parent);
+        let (id, parent) = (self.inode_map.swap(status.inode), name.parent);
         self.log_create(&name, &status, if let New::Symlink(target) = new { target } else { b"" });
-        self.add_name(id, status.sort(), name, 1);
+        self.add_name(id, status.kind(), name, 1);
         if inherits {
-            self.log_access_lists(id, &fd);
+            self.log_acls(id, &fd);
         }
-        self.log_status(parent, &above);
-        if let New::Open(purpose) = new {
-            self.opened.insert(id, purpose, Arc::new(fd), 0);
+        self.log_status(parent, &parent_status);
+        if let New::Open(access) = new {
+            self.opened.insert(id, access, Arc::new(fd), 0);
         }
         Ok((id, status))
     }
 
-    /// No state can hold a longer path. Each capture would fail, and fsyncs would wait forever.
+    /// Refuses a path that is too long for a manifest. Otherwise each capture would fail, and fsyncs would wait
+    /// forever.
     fn check_length(&self, name: &Name) -> Result<()> {
         self.nodes.path_of(name).map(drop).ok_or(Errno::NAMETOOLONG)
     }
 
     fn log_create(&mut self, name: &Name, status: &Status, target: &[u8]) {
-        let entry = match status.sort() {
+        let entry = match status.kind() {
             NodeKind::File => NewEntry::File,
             NodeKind::Folder => NewEntry::Folder,
             NodeKind::Symlink => NewEntry::Symlink(target),
@@ -86,36 +87,36 @@ impl Tree {
         }
     }
 
-    /// The kernel must later forget the node once more.
+    /// Counts as one more lookup, which the kernel must later release with `FORGET`.
     pub(crate) fn link(&mut self, id: u64, name: Name) -> Result<(u64, Status)> {
         self.check_length(&name)?;
-        let (fd, parent) = (self.reach(id)?, self.reach(name.parent)?);
+        let (fd, parent) = (self.node_fd(id)?, self.node_fd(name.parent)?);
         let from = self.logged_path(id);
         // This follows the link in `/proc`, and no other.
         rustix::fs::linkat(CWD, proc_path(&fd), &parent, &*name.text, AtFlags::SYMLINK_FOLLOW)?;
         let status = self.or_abandon(Status::of(&fd))?;
-        if status.sort() != NodeKind::Special {
+        if status.kind() != NodeKind::Special {
             match (&from, &self.logged_name(&name)) {
                 (Some(from), Some(to)) => self.journal.append(&Change::Link { from, to }),
                 _ => self.journal.abandon(),
             }
         }
         self.log_stamp(name.parent);
-        self.add_name(id, status.sort(), name, 1);
+        self.add_name(id, status.kind(), name, 1);
         Ok((id, status))
     }
 
     pub(crate) fn remove(&mut self, name: &Name, folder: bool) -> Result<()> {
-        let leaving = self.leaving(name)?;
+        let removal = self.prepare_removal(name)?;
         let flags = if folder { AtFlags::REMOVEDIR } else { AtFlags::empty() };
-        rustix::fs::unlinkat(self.reach(name.parent)?, &*name.text, flags)?;
-        if leaving.sort != NodeKind::Special
+        rustix::fs::unlinkat(self.node_fd(name.parent)?, &*name.text, flags)?;
+        if removal.kind != NodeKind::Special
             && let Some(path) = &self.logged_name(name)
         {
             self.journal.append(&Change::Remove { path });
         }
         self.log_stamp(name.parent);
-        self.leave(leaving, name);
+        self.finish_removal(removal, name);
         Ok(())
     }
 
@@ -132,23 +133,23 @@ impl Tree {
         }
         self.check_length(to)?;
         let moved = self.status_at(from)?;
-        let (id, sort) = (self.numbers.swap(moved.inode), moved.sort());
-        let other = match self.leaving(to) {
+        let (id, kind) = (self.inode_map.swap(moved.inode), moved.kind());
+        let other = match self.prepare_removal(to) {
             Err(Errno::NOENT) => None,
             found => Some(found?),
         };
-        let (source, target) = (self.reach(from.parent)?, self.reach(to.parent)?);
+        let (source, target) = (self.node_fd(from.parent)?, self.node_fd(to.parent)?);
         rustix::fs::renameat_with(&source, &*from.text, &target, &*to.text, flags)?;
         if other.as_ref().is_some_and(|other| other.id == id) {
             // Two names of one file: nothing has happened.
             return Ok(());
         }
         let exchange = flags.contains(RenameFlags::EXCHANGE);
-        let is_logged = |sort| sort != NodeKind::Special;
-        let over_logged = other.as_ref().is_some_and(|other| is_logged(other.sort));
-        self.log_rename((from, is_logged(sort)), (to, over_logged), exchange);
+        let is_logged = |kind| kind != NodeKind::Special;
+        let target_logged = other.as_ref().is_some_and(|other| is_logged(other.kind));
+        self.log_rename((from, is_logged(kind)), (to, target_logged), exchange);
         if flags.contains(RenameFlags::WHITEOUT) {
-            match own(&source, &from.text, None, 0, caller) {
+            match chown_to_caller(&source, &from.text, None, 0, caller) {
                 Ok((_, status, _)) => self.log_create(from, &status, b""),
                 Err(_) => self.journal.abandon(),
             }
@@ -160,13 +161,13 @@ impl Tree {
         self.move_name(id, from, to);
         match other {
             Some(other) if exchange => self.move_name(other.id, to, from),
-            Some(other) => self.leave(other, to),
+            Some(other) => self.finish_removal(other, to),
             None => {}
         }
         Ok(())
     }
 
-    /// Each name comes with whether a copy has an entry there.
+    /// The flag beside each name says whether a copy of the state has an entry with that name.
     fn log_rename(&mut self, from: (&Name, bool), to: (&Name, bool), exchange: bool) {
         let (Some(source), Some(target)) = (&self.logged_name(from.0), &self.logged_name(to.0))
         else {
@@ -183,48 +184,48 @@ impl Tree {
     }
 
     fn move_name(&mut self, id: u64, from: &Name, to: &Name) {
-        if let Some(sort) = self.nodes.sort(id) {
-            self.add_name(id, sort, to.clone(), 0);
+        if let Some(kind) = self.nodes.kind(id) {
+            self.add_name(id, kind, to.clone(), 0);
             self.remove_name(id, from);
         }
     }
 
-    fn leaving(&mut self, name: &Name) -> Result<Leaving> {
+    fn prepare_removal(&mut self, name: &Name) -> Result<Removal> {
         let status = self.status_at(name)?;
-        let id = self.numbers.swap(status.inode);
+        let id = self.inode_map.swap(status.inode);
         let is_last = self.nodes.is_last_name(id, name);
         if is_last {
             self.check_descriptors()?;
         }
-        let fd = if is_last { Some(self.reach(id)?) } else { None };
-        Ok(Leaving { id, sort: status.sort(), fd })
+        let fd = if is_last { Some(self.node_fd(id)?) } else { None };
+        Ok(Removal { id, kind: status.kind(), fd })
     }
 
-    fn leave(&mut self, leaving: Leaving, name: &Name) {
-        self.orphans.extend(leaving.fd.map(|fd| (leaving.id, fd)));
-        self.remove_name(leaving.id, name);
+    fn finish_removal(&mut self, removal: Removal, name: &Name) {
+        self.orphans.extend(removal.fd.map(|fd| (removal.id, fd)));
+        self.remove_name(removal.id, name);
     }
 }
 
 /// The entry belongs to root at first, so it gets no setuid or setgid bit yet.
-fn make(parent: &OwnedFd, name: &[u8], new: New<'_>, mode: u32) -> Result<Option<OwnedFd>> {
-    let rights = Mode::from_raw_mode(mode & 0o1777);
+fn create_entry(parent: &OwnedFd, name: &[u8], new: New<'_>, mode: u32) -> Result<Option<OwnedFd>> {
+    let permissions = Mode::from_raw_mode(mode & 0o1777);
     match new {
         New::Open(_) => {
             let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOATIME;
-            return rustix::fs::openat(parent, name, flags | OFlags::CLOEXEC, rights).map(Some);
+            return rustix::fs::openat(parent, name, flags | OFlags::CLOEXEC, permissions).map(Some);
         }
-        New::Folder => rustix::fs::mkdirat(parent, name, rights)?,
+        New::Folder => rustix::fs::mkdirat(parent, name, permissions)?,
         New::Symlink(target) => rustix::fs::symlinkat(target, parent, name)?,
         New::Node(device) => {
-            rustix::fs::mknodat(parent, name, FileType::from_raw_mode(mode), rights, device)?;
+            rustix::fs::mknodat(parent, name, FileType::from_raw_mode(mode), permissions, device)?;
         }
     }
     Ok(None)
 }
 
-/// Makes the caller the owner of a new entry. Returns the entry with its status, and that of its folder.
-fn own(
+/// Makes the caller the owner of a new entry. Returns the descriptor, the entry's status and the parent's status.
+fn chown_to_caller(
     parent: &OwnedFd,
     name: &[u8],
     opened: Option<OwnedFd>,
@@ -233,8 +234,8 @@ fn own(
 ) -> Result<(OwnedFd, Status, Status)> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let fd = opened.map_or_else(|| rustix::fs::openat(parent, name, flags, Mode::empty()), Ok)?;
-    let (mut status, above) = (Status::of(&fd)?, Status::of(parent)?);
-    let gid = if above.mode & SETGID == 0 { caller.gid } else { above.gid };
+    let (mut status, parent_status) = (Status::of(&fd)?, Status::of(parent)?);
+    let gid = if parent_status.mode & SETGID == 0 { caller.gid } else { parent_status.gid };
     if (status.uid, status.gid) != (caller.uid, gid) {
         set_owner(&fd, Some(caller.uid), Some(gid))?;
         status = Status::of(&fd)?;
@@ -244,9 +245,9 @@ fn own(
     if privileges & SETGID != 0 && !caller.may_keep_setgid(&status) {
         privileges &= !SETGID;
     }
-    if privileges != 0 && status.sort() != NodeKind::Folder {
+    if privileges != 0 && status.kind() != NodeKind::Folder {
         set_mode(&fd, status.mode | privileges)?;
         status = Status::of(&fd)?;
     }
-    Ok((fd, status, above))
+    Ok((fd, status, parent_status))
 }

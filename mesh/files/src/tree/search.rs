@@ -1,7 +1,7 @@
 //! Finds another name of a file whose known names were all removed.
 //!
-//! That reads the whole folder. It is rare: the file must have a hard link that nobody has looked up, and change after
-//! the removal.
+//! The search reads the entire backing folder, but is rare: the file must have a hard link that was never looked up,
+//! and must change after the removal.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -20,12 +20,12 @@ impl Tree {
             return Ok(false);
         }
         let status = self.status(id)?;
-        let may_have_one = status.links > 0 && status.sort() != NodeKind::Folder;
-        let Some(path) = (if may_have_one { self.search(status.inode)? } else { None }) else {
+        let may_have_name = status.links > 0 && status.kind() != NodeKind::Folder;
+        let Some(path) = (if may_have_name { self.search(status.inode)? } else { None }) else {
             self.nameless.insert(id);
             return Ok(false);
         };
-        // Each step is a lookup, which is forgotten again when the next one uses it.
+        // Look up each component. Release the parent's lookup once the child holds a reference to the parent.
         let mut at = ROOT;
         for text in path.split(|&byte| byte == b'/') {
             let found = self.lookup(Name { parent: at, text: text.into() });
@@ -40,14 +40,14 @@ impl Tree {
 
     fn search(&self, inode: u64) -> Result<Option<Vec<u8>>> {
         // Each path ends with a slash, or is empty.
-        let mut ahead = vec![Vec::new()];
-        while let Some(folder) = ahead.pop() {
+        let mut pending = vec![Vec::new()];
+        while let Some(folder) = pending.pop() {
             let here = [&folder[..], b"."].concat();
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-            let how = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+            let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
             let here = OsStr::from_bytes(&here);
             let mut entries =
-                Dir::new(rustix::fs::openat2(&self.root, here, flags, Mode::empty(), how)?)?;
+                Dir::new(rustix::fs::openat2(&self.root, here, flags, Mode::empty(), resolve)?)?;
             while let Some(entry) = entries.read().transpose()? {
                 let name = entry.file_name().to_bytes();
                 let mut kind = entry.file_type();
@@ -59,10 +59,10 @@ impl Tree {
                     return Ok(Some([&folder, name].concat()));
                 }
                 if kind == FileType::Directory && name != b"." && name != b".." {
-                    if folder.len() + name.len() > PATH_BYTES_MAX || ahead.len() == AHEAD_MAX {
+                    if folder.len() + name.len() > PATH_BYTES_MAX || pending.len() == PENDING_MAX {
                         return Err(Errno::NAMETOOLONG);
                     }
-                    ahead.push([&folder, name, b"/"].concat());
+                    pending.push([&folder, name, b"/"].concat());
                 }
             }
         }
@@ -70,5 +70,5 @@ impl Tree {
     }
 }
 
-/// With more folders waiting, the search fails, and a new state is cheaper.
-const AHEAD_MAX: usize = 1 << 16;
+/// The search fails if more folders are pending. A capture of a new state is then cheaper.
+const PENDING_MAX: usize = 1 << 16;

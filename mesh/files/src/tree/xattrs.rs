@@ -1,4 +1,4 @@
-//! Extended attributes. Access lists are such attributes; the backing file system keeps them in step with the mode.
+//! Extended attributes, including ACLs. The backing file system keeps an ACL consistent with the mode.
 
 use std::os::fd::OwnedFd;
 
@@ -12,14 +12,14 @@ use super::caller::SETGID;
 use super::{Caller, Status, Tree, or_by_path};
 
 impl Tree {
-    /// Returns the length of the value. With an empty `into`, it only measures.
+    /// Returns the length of the value. An empty `into` only queries the length.
     pub(crate) fn xattr(&mut self, id: u64, name: &[u8], into: &mut [u8]) -> Result<usize> {
-        read(&*self.reach(id)?, name, into)
+        read(&*self.node_fd(id)?, name, into)
     }
 
-    /// The names, each with a NUL behind it.
+    /// The NUL-terminated names of the attributes.
     pub(crate) fn xattr_names(&mut self, id: u64, for_root: bool) -> Result<Vec<u8>> {
-        let fd = self.reach(id)?;
+        let fd = self.node_fd(id)?;
         let mut all = vec![0; BYTES_MAX];
         let length = or_by_path(rustix::fs::flistxattr(&fd, &mut all[..]), &fd, |path| {
             rustix::fs::listxattr(path, &mut all[..])
@@ -32,7 +32,7 @@ impl Tree {
             .collect())
     }
 
-    /// Without a value, it removes the attribute.
+    /// Without a value, this removes the attribute.
     pub(crate) fn set_xattr(
         &mut self,
         id: u64,
@@ -40,7 +40,7 @@ impl Tree {
         value: Option<(&[u8], XattrFlags)>,
         caller: Caller,
     ) -> Result<()> {
-        let fd = self.reach(id)?;
+        let fd = self.node_fd(id)?;
         match value {
             Some((value, flags)) => {
                 self.check_xattr_limit(id, name)?;
@@ -61,8 +61,8 @@ impl Tree {
             }
             None => self.journal.count(),
         }
-        if name == ACCESS_LIST && value.is_some() {
-            // As with `chmod`, only the group keeps this bit.
+        if name == ACCESS_ACL && value.is_some() {
+            // As with `chmod`, the setgid bit stays only if the caller is root or in the file's group.
             if status.mode & SETGID != 0 && !caller.may_keep_setgid(&status) {
                 let _ = set_mode(&fd, status.mode & !SETGID);
             }
@@ -71,7 +71,8 @@ impl Tree {
         Ok(())
     }
 
-    /// No state can hold more attributes. Each capture would fail, and fsyncs would wait forever.
+    /// Refuses more attributes than a manifest allows. Otherwise each capture would fail, and fsyncs would wait
+    /// forever.
     fn check_xattr_limit(&mut self, id: u64, name: &[u8]) -> Result<()> {
         if !is_copied_xattr(name) {
             return Ok(());
@@ -81,11 +82,11 @@ impl Tree {
         if others.count() < XATTRS_MAX { Ok(()) } else { Err(Errno::NOSPC) }
     }
 
-    /// Logs the lists that a new entry has inherited.
-    pub(super) fn log_access_lists(&mut self, id: u64, fd: &OwnedFd) {
+    /// Logs the ACLs that a new entry has inherited.
+    pub(super) fn log_acls(&mut self, id: u64, fd: &OwnedFd) {
         let Some(path) = &self.logged_path(id) else { return };
         let mut value = vec![0; BYTES_MAX];
-        for name in [ACCESS_LIST, DEFAULT_LIST] {
+        for name in [ACCESS_ACL, DEFAULT_ACL] {
             match read(fd, name, &mut value) {
                 Ok(length) => {
                     self.journal.append(&Change::Xattr {
@@ -101,9 +102,9 @@ impl Tree {
     }
 }
 
-/// In such a folder, the list takes the place of the umask.
-pub(super) fn has_default_list(folder: &OwnedFd) -> bool {
-    read(folder, DEFAULT_LIST, &mut []).is_ok_and(|length| length > 0)
+/// Whether the folder has a default ACL, which replaces the umask.
+pub(super) fn has_default_acl(folder: &OwnedFd) -> bool {
+    read(folder, DEFAULT_ACL, &mut []).is_ok_and(|length| length > 0)
 }
 
 fn read(fd: &OwnedFd, name: &[u8], into: &mut [u8]) -> Result<usize> {
@@ -116,7 +117,7 @@ fn read(fd: &OwnedFd, name: &[u8], into: &mut [u8]) -> Result<usize> {
     })
 }
 
-const ACCESS_LIST: &[u8] = b"system.posix_acl_access";
-const DEFAULT_LIST: &[u8] = b"system.posix_acl_default";
+const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
+const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 /// The kernel's limit for a value, and for a list of names.
 const BYTES_MAX: usize = 64 << 10;

@@ -1,4 +1,4 @@
-//! Fsyncs, the follower, holds and mappings.
+//! Tests of the control socket: fsyncs, progress reports, paused changes (holds) and memory mappings.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -10,7 +10,7 @@ use hedgerow_files::wire::Control;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::Position;
 
-use crate::harness::{FIRST, Fixture, Served, assert_wait, eventually, map, open};
+use crate::harness::{FIRST, Fixture, Served, assert_blocked, eventually, map, open};
 
 const SECOND: CkptId = CkptId { epoch: 1, seq: 2 };
 
@@ -39,22 +39,22 @@ fn each_kind_of_fsync_waits_for_its_own_answer() {
         let reported = follower.until(|progress| progress.ticket == ticket);
         assert_eq!(reported.end, served.control.flush().unwrap().end, "a change was not flushed");
         follower.answer(ticket - 1);
-        assert_wait(&waiting);
-        // This must not count for the next fsync.
+        assert_blocked(&waiting);
+        // This acknowledgement must not cover the next fsync.
         follower.answer(u64::MAX);
         eventually(|| waiting[0].is_finished());
     }
 }
 
 #[test]
-fn hundreds_of_fsyncs_wait_without_a_follower_and_other_calls_go_on() {
+fn hundreds_of_fsyncs_wait_without_a_follower_and_other_calls_continue() {
     let Some(served) = Served::new() else { return };
     let files = (0..200).map(|number| open(served.path(&number.to_string())).unwrap());
     let waiting: Vec<_> = files.map(|file| thread::spawn(move || file.sync_data())).collect();
     eventually(|| served.control.hold().unwrap().ticket == 200);
     served.control.release().unwrap();
     fs::write(served.path("other"), "x").unwrap();
-    assert_wait(&waiting);
+    assert_blocked(&waiting);
     let old = served.follow();
     assert_eq!(old.next().unwrap().ticket, 200);
     old.answer(50);
@@ -77,7 +77,7 @@ fn a_follower_that_does_not_read_delays_nothing_and_gets_the_newest_progress() {
 }
 
 #[test]
-fn the_follower_hears_of_changes_without_an_fsync_and_of_a_broken_log() {
+fn the_follower_is_notified_of_unsynced_changes_and_of_a_broken_log() {
     let Some(served) = Served::new() else { return };
     let follower = served.follow();
     assert_eq!(follower.next().unwrap().end, Some(Position::of(FIRST)));
@@ -103,7 +103,7 @@ fn a_hold_stops_changes_but_neither_reads_nor_answers() {
     let held = served.control.hold().unwrap();
     let write = |file: File| thread::spawn(move || file.write_all_at(b"new", 0));
     let waiting: Vec<_> = files.into_iter().map(write).collect();
-    assert_wait(&waiting);
+    assert_blocked(&waiting);
     assert_eq!(fs::read(served.path("old")).unwrap(), b"old");
     let (follower, old) = (served.follow(), File::open(served.path("old")).unwrap());
     let sync = thread::spawn(move || old.sync_all());
@@ -126,13 +126,13 @@ fn a_hold_ends_with_its_connection() {
     served.control.release().unwrap();
     let path = served.path("folder");
     let waiting = [thread::spawn(move || fs::create_dir(path).unwrap())];
-    assert_wait(&waiting);
+    assert_blocked(&waiting);
     drop(other);
     eventually(|| waiting[0].is_finished());
 }
 
 #[test]
-fn the_pages_of_a_mapping_come_by_themselves() {
+fn the_pages_of_a_mapping_are_written_back_periodically() {
     let Some(served) = Served::new() else { return };
     let file = open(served.path("file")).unwrap();
     file.set_len(8192).unwrap();
@@ -161,7 +161,7 @@ fn a_flush_waits_for_the_pages_but_not_for_an_fsync() {
         let in_time = began.elapsed() < Duration::from_secs(1);
         served.control.hold().unwrap();
         let found = backing.read("file", 1 << 20).unwrap();
-        // Under the hold, a panic would wait in `munmap`, and stop the other tests with it.
+        // Release before the assertion. During the hold, a panic would block in `munmap`, and so block the other tests.
         served.control.release().unwrap();
         assert!(!in_time || found == pages[..]);
     }

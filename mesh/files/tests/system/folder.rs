@@ -1,4 +1,4 @@
-//! What random calls do not show.
+//! File operations through the mount that the random test in `random.rs` does not cover.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -57,7 +57,7 @@ fn a_link_in_the_place_of_a_known_entry_is_not_followed() {
         symlink(target, backing.proc_path().join(name)).unwrap();
     }
     let mode = outside.join("file").metadata().unwrap().mode();
-    // The kernel still takes them for a folder and a file.
+    // The kernel's cache still has these symlinks as a folder and a file.
     assert!(fs::write(served.path("folder/new"), "x").is_err());
     let _ = rustix::fs::chmod(served.path("file"), 0o4777.into());
     let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW;
@@ -82,7 +82,7 @@ fn programs_sockets_locks_and_holes_work() {
     one.write_all_at(b"x", 1 << 20).unwrap();
     let plain = served.backing().file("file").unwrap();
     let data = |file: &fs::File| rustix::fs::seek(file, SeekFrom::Data(0));
-    // It may have a mapping with dirty pages.
+    // A file that is open for reading and writing may have a mapping with dirty pages, so the server reports no hole.
     assert_eq!(data(&one), Ok(0));
     assert_eq!(rustix::fs::seek(&one, SeekFrom::Hole(0)), Ok((1 << 20) + 1));
     drop((one, other));

@@ -62,7 +62,7 @@ impl Fixture {
         })
     }
 
-    /// The process, and its line.
+    /// Starts the server. Returns the process and its `ready` or `failed` line.
     pub(crate) fn spawn(&self) -> (Child, String) {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "harness::server_process", "--nocapture"])
@@ -85,7 +85,7 @@ impl Fixture {
         let (alive, ended) = mpsc::channel();
         let mut abort = hedgerow_files::open_abort(connection).unwrap();
         thread::spawn(move || {
-            if ended.recv_timeout(TEST_TIME) == Err(mpsc::RecvTimeoutError::Timeout) {
+            if ended.recv_timeout(TEST_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
                 let _ = abort.write_all(b"1");
             }
         });
@@ -127,7 +127,8 @@ impl Served {
         Follower(wire::follow(&self.fixture.settings.socket).unwrap())
     }
 
-    /// The mount shows the backing folder, and the log turns the copy into it. Call it once.
+    /// Checks that the mount equals the backing folder, and that the copy does after a replay of the log. Call this
+    /// only once.
     pub(crate) fn assert_replays(&self) {
         assert!(self.control.flush().unwrap().end.is_some(), "the log is broken");
         let (copy, backing) = (self.fixture.folder.path().join("copy"), self.backing());
@@ -148,11 +149,11 @@ impl Drop for Served {
 pub(crate) struct Follower(OwnedFd);
 
 impl Follower {
-    /// The first one that fits.
-    pub(crate) fn until(&self, fits: impl Fn(&Progress) -> bool) -> Progress {
+    /// Waits for the first progress report that satisfies `predicate`.
+    pub(crate) fn until(&self, predicate: impl Fn(&Progress) -> bool) -> Progress {
         loop {
             let progress = self.next().unwrap();
-            if fits(&progress) {
+            if predicate(&progress) {
                 return progress;
             }
         }
@@ -176,7 +177,7 @@ pub(crate) fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
-/// A state has none.
+/// Removes the FIFOs, which are not part of a state.
 fn remove_pipes(folder: &Path) {
     let time = folder.metadata().unwrap().modified().unwrap();
     for entry in fs::read_dir(folder).unwrap().map(Result::unwrap) {
@@ -190,16 +191,16 @@ fn remove_pipes(folder: &Path) {
 }
 
 #[track_caller]
-pub(crate) fn eventually(mut holds: impl FnMut() -> bool) {
+pub(crate) fn eventually(mut condition: impl FnMut() -> bool) {
     let began = Instant::now();
-    while !holds() {
+    while !condition() {
         assert!(began.elapsed() < TIMEOUT, "it did not happen");
         thread::sleep(Duration::from_millis(5));
     }
 }
 
 #[track_caller]
-pub(crate) fn assert_wait<T>(threads: &[JoinHandle<T>]) {
+pub(crate) fn assert_blocked<T>(threads: &[JoinHandle<T>]) {
     thread::sleep(Duration::from_millis(300));
     assert!(!threads.iter().any(JoinHandle::is_finished), "a call has returned too early");
 }
@@ -231,5 +232,5 @@ pub(crate) fn open(path: impl AsRef<Path>) -> std::io::Result<fs::File> {
 pub(crate) const FIRST: CkptId = CkptId { epoch: 1, seq: 1 };
 const SETTINGS: &str = "HEDGEROW_TEST_FILE_SERVER";
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// After this, the connection is aborted, which frees a test that hangs.
-const TEST_TIME: Duration = Duration::from_secs(120);
+/// After this time, the FUSE connection is aborted, which unblocks a test that hangs.
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);

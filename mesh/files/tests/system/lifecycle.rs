@@ -1,4 +1,4 @@
-//! How a server starts and ends.
+//! Tests of the startup and shutdown of a file server.
 
 use std::fs;
 use std::io::Write;
@@ -15,9 +15,9 @@ use crate::harness::{Fixture, Served, eventually, map, open};
 fn at_the_end_of_its_input_the_server_leaves_a_plain_folder() {
     let Some(mut fixture) = Fixture::new() else { return };
     // This is too long for the address of a socket.
-    let far = fixture.folder.path().join("x".repeat(120));
-    fs::create_dir(&far).unwrap();
-    fixture.settings.socket = far.join("socket");
+    let long_path = fixture.folder.path().join("x".repeat(120));
+    fs::create_dir(&long_path).unwrap();
+    fixture.settings.socket = long_path.join("socket");
     let mut served = fixture.serve();
     let settings = served.fixture.settings.clone();
     assert!(is_mounted(&settings.state));
@@ -56,7 +56,7 @@ fn a_killed_server_ends_while_it_waits_for_itself_and_its_mount_can_be_removed()
     let mut pages = map(&file);
     served.control.hold().unwrap();
     pages[0] = 1;
-    // The server's own thread now waits for a page that is held.
+    // The server's flusher thread now waits for a page whose write is paused.
     served.control.flush().unwrap();
     served.child.kill().unwrap();
     eventually(|| served.child.try_wait().unwrap().is_some());

@@ -1,4 +1,5 @@
-//! Random calls have the same results in the mount as in a plain folder, and the log gives that folder again.
+//! Random system calls have the same results in the mount as in a plain folder, and a replay of the log reproduces that
+//! folder.
 
 use std::fs::{self, File};
 use std::io;
@@ -23,7 +24,7 @@ fn run(seed: u64) {
     fixture.settings.waits = false;
     let (state, plain) = (fixture.settings.state.clone(), fixture.folder.path().join("plain"));
     rustix::fs::chmod(&state, 0o777.into()).unwrap();
-    // The server meets entries and hard links that it has not made.
+    // Create entries and hard links before the server starts.
     let mut before = Actor::new(&state, !seed);
     (0..STEPS / 2).for_each(|_| drop(before.step()));
     drop(before);
@@ -48,7 +49,7 @@ fn run(seed: u64) {
 struct Actor {
     root: PathBuf,
     rng: Rng,
-    /// They stay open while their names change and go.
+    /// These files stay open while they are renamed and removed.
     files: [Option<File>; 4],
 }
 
@@ -57,7 +58,7 @@ impl Actor {
         Actor { root: root.into(), rng: Rng::new(seed), files: Default::default() }
     }
 
-    /// Which call it was, and what it returned.
+    /// Makes one random call. Returns the number of the call and its result.
     fn step(&mut self) -> (u64, Result<String, Option<i32>>) {
         let (call, by_user) = (self.below(30), self.below(5) == 0);
         let mut act = || match call {

@@ -11,7 +11,7 @@ pub(crate) struct Entry {
     mode: u32,
     owner: (u32, u32),
     pub(crate) mtime: (i64, i64),
-    /// Its length and its hash.
+    /// The length and the hash of the content.
     content: (usize, u64),
     xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The first name of the same file.
@@ -24,40 +24,40 @@ impl Entry {
     }
 }
 
-/// `counts` may also clear what is not to be compared.
+/// Compares the entries that `filter` accepts. `filter` may also clear fields to exclude them.
 #[track_caller]
-pub(crate) fn assert_same(one: &Path, other: &Path, counts: impl Fn(&mut Entry) -> bool) {
+pub(crate) fn assert_same(one: &Path, other: &Path, filter: impl Fn(&mut Entry) -> bool) {
     let [mut ones, mut others] = [one, other].map(snapshot);
-    ones.retain(|_, entry| counts(entry));
-    others.retain(|_, entry| counts(entry));
+    ones.retain(|_, entry| filter(entry));
+    others.retain(|_, entry| filter(entry));
     for path in ones.keys().chain(others.keys()) {
         assert_eq!(ones.get(path), others.get(path), "{path:?} in {one:?} and {other:?}");
     }
 }
 
 fn snapshot(root: &Path) -> BTreeMap<PathBuf, Entry> {
-    let (mut all, mut firsts) = (BTreeMap::new(), BTreeMap::new());
-    let mut ahead = vec![PathBuf::from(".")];
-    while let Some(path) = ahead.pop() {
-        let fixture = root.join(&path);
-        let status = fixture.symlink_metadata().unwrap();
+    let (mut all, mut first_names) = (BTreeMap::new(), BTreeMap::new());
+    let mut pending = vec![PathBuf::from(".")];
+    while let Some(path) = pending.pop() {
+        let full_path = root.join(&path);
+        let status = full_path.symlink_metadata().unwrap();
         let kind = status.file_type();
         let mut content = Vec::new();
         if kind.is_dir() {
             let mut names = Vec::new();
-            for entry in fs::read_dir(&fixture).unwrap().map(Result::unwrap) {
+            for entry in fs::read_dir(&full_path).unwrap().map(Result::unwrap) {
                 let status = entry.metadata().unwrap();
                 assert_eq!(entry.file_type().unwrap(), status.file_type());
                 assert_eq!(entry.ino(), status.ino());
                 names.push(path.join(entry.file_name()));
             }
             names.sort();
-            ahead.extend(names);
+            pending.extend(names);
         } else if kind.is_file() {
-            content = fs::read(&fixture).unwrap();
+            content = fs::read(&full_path).unwrap();
             assert_eq!(content.len() as u64, status.len());
         } else if kind.is_symlink() {
-            content = fixture.read_link().unwrap().into_os_string().into_encoded_bytes();
+            content = full_path.read_link().unwrap().into_os_string().into_encoded_bytes();
         }
         let mut hasher = std::hash::DefaultHasher::new();
         std::hash::Hasher::write(&mut hasher, &content);
@@ -67,9 +67,9 @@ fn snapshot(root: &Path) -> BTreeMap<PathBuf, Entry> {
             owner: (status.uid(), status.gid()),
             mtime: (status.mtime(), status.mtime_nsec()),
             content: (content.len(), std::hash::Hasher::finish(&hasher)),
-            xattrs: xattrs(&fixture),
+            xattrs: xattrs(&full_path),
             first: match kind.is_file() {
-                true => firsts.entry(status.ino()).or_insert(path.clone()).clone(),
+                true => first_names.entry(status.ino()).or_insert(path.clone()).clone(),
                 false => path.clone(),
             },
         };
@@ -91,13 +91,13 @@ fn xattrs(path: &Path) -> BTreeMap<Vec<u8>, Vec<u8>> {
     names.filter(|name| hedgerow_replication::log::is_copied_xattr(name)).map(with_value).collect()
 }
 
-/// An access list that gives the owner and `user` all permissions, and the others none.
+/// An ACL that gives the owner and `user` all permissions, and others none.
 pub(crate) fn access_list(user: u32) -> Vec<u8> {
     let entries: [(u16, u16, u32); 5] =
         [(1, 7, u32::MAX), (2, 7, user), (4, 5, u32::MAX), (16, 7, u32::MAX), (32, 0, u32::MAX)];
     let mut list = 2_u32.to_le_bytes().to_vec();
-    for (tag, rights, id) in entries {
-        list.extend([&tag.to_le_bytes()[..], &rights.to_le_bytes(), &id.to_le_bytes()].concat());
+    for (tag, permissions, id) in entries {
+        list.extend([&tag.to_le_bytes()[..], &permissions.to_le_bytes(), &id.to_le_bytes()].concat());
     }
     list
 }

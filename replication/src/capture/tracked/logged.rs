@@ -1,12 +1,12 @@
-//! Scans a folder of which each change is in a [write log](crate::log). No time and no report of the kernel is needed.
+//! Scans a folder whose changes are all in a [write log](crate::log). This needs neither timestamps nor inotify.
 //!
-//! A scan is given the changes up to some position, and the service may continue while it runs. So it may see anything of what
-//! happens behind that position. But those changes are given to the next scan, which repairs exactly what they name:
+//! A scan gets the changes up to a log position. The service may keep running, so the scan may also see any later
+//! change. The next scan gets those later changes, and reads exactly the affected parts again:
 //!
-//! - What is known of the content belongs to the inode, not to the name. A chunk is right unless a later change touches it.
-//! - An entry is right, and a missing one is rightly missing, unless a later change names it or a folder above it.
-//! - A change under one name of a file holds for all. So all names of a file are inspected together, and once more if some were
-//!   not found.
+//! - Cached content belongs to the inode, not to the name. A chunk is valid unless a later change touches it.
+//! - A cached entry, or its absence, is valid unless a later change names the entry or one of its ancestors.
+//! - A change under one name of a file applies to all its names. So all names are inspected together, and once more if
+//!   some were not found.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
@@ -15,47 +15,47 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use hedgerow_sys::beneath::{Folder, Status};
 
-use super::{Known, TrackedFolder};
+use super::{CachedEntry, TrackedFolder};
 use crate::capture::read::{self, Stat};
-use crate::capture::walk::{self, EntryKind, Seen};
-use crate::capture::{CaptureError, CaptureReport, OpenFiles, name};
+use crate::capture::walk::{self, EntryKind, EntryInfo};
+use crate::capture::{CaptureError, CaptureReport, OpenFiles, io_err};
 use crate::chunk::ChunkSink;
 use crate::cursor::{Cursor, EntryRef, is_gone};
 use crate::log::{Position, Ranges, Touched};
 use crate::manifest::{FileBody, Kind};
 use crate::path::RelPath;
 
-/// What a logged scan leaves to the next one.
+/// The state that one scan with a log passes to the next scan.
 #[derive(Debug, Default)]
 pub(super) struct Logged {
-    /// The end of the changes that it was given.
+    /// The log position up to which the scan got the changes.
     to: Option<Position>,
-    /// Whether the service ran meanwhile.
-    ran: bool,
-    /// Files that it did not find. The service may just have moved them.
+    /// Whether the service ran during the scan.
+    service_ran: bool,
+    /// The files that the scan did not find. The service may just have moved them.
     lost: BTreeMap<Inode, (FileBody, Ranges)>,
 }
 
-/// Device and number.
+/// Device and inode number.
 type Inode = (u64, u64);
 
 /// One scan.
 struct Job<'s> {
-    still: bool,
+    paused: bool,
     chunk_bytes: u32,
     sink: &'s mut dyn ChunkSink,
     /// The entries that may have changed, with their previous values.
-    before: BTreeMap<RelPath, Known>,
-    /// For each file among them: one of its names there, and the parts to read again.
+    before: BTreeMap<RelPath, CachedEntry>,
+    /// For each file in `before`: one of its names, and the ranges to read again.
     stale: BTreeMap<Inode, (RelPath, Ranges)>,
     lost: BTreeMap<Inode, (FileBody, Ranges)>,
-    /// The files with several names that were found: most names that each was seen to have, and those found.
+    /// For each file with hard links: the highest link count that was seen, and the names that were found.
     hard_links: BTreeMap<Inode, (u64, Vec<RelPath>)>,
 }
 
 impl TrackedFolder {
-    /// For a folder that only a descriptor reaches, because its file server is mounted over it. `shown` is its absolute path
-    /// without links, at which [`TrackedFolder::scan`] finds it once the mount is gone.
+    /// Tracks a folder that is reachable only through a descriptor, because its file server is mounted over it. `shown`
+    /// is the absolute path without links, which [`TrackedFolder::scan`] uses once the mount is gone.
     ///
     /// # Errors
     /// The folder cannot be inspected.
@@ -63,14 +63,14 @@ impl TrackedFolder {
         Self::of(&cursor(root, shown)?, page_bytes, true)
     }
 
-    /// Scans what has changed, and stores the chunks that `sink` lacks. With `None`, it reads everything.
+    /// Scans what has changed, and stores the chunks that `sink` lacks. If `touched` is `None`, everything is read.
     ///
     /// `touched` must begin no later than the position at which the last scan began, and end at a position that was taken before
-    /// this call. `still` says that no change follows that position during the call. Only then the folder can be sealed
+    /// this call. `paused` says that no change follows that position during the call. Only then the folder can be sealed
     /// afterwards. Everything is read, too, if the last scan has failed or was not a logged one.
     ///
-    /// Chunks that `sink` has lost are read again. To keep it short, a paused scan right after a running one does not search for
-    /// them, unless [`TrackedFolder::doubt`] was called in between.
+    /// Chunks that `sink` has lost are read again. To keep the pause short, a paused scan directly after an unpaused
+    /// scan skips this check, unless [`TrackedFolder::doubt`] was called in between.
     ///
     /// # Errors
     /// A file cannot be read, or the sink returns an error.
@@ -78,25 +78,25 @@ impl TrackedFolder {
         &mut self,
         root: &Folder,
         touched: Option<&Touched>,
-        still: bool,
+        paused: bool,
         sink: &mut dyn ChunkSink,
     ) -> Result<(), CaptureError> {
         let last = self.logged.take();
         (self.report, self.is_idle) = (CaptureReport::default(), false);
         (self.watch, self.open) = (None, OpenFiles::Unknown);
-        // It stays set if this scan fails.
+        // `changed` stays set if this scan fails.
         let had_changed = std::mem::replace(&mut self.changed, true);
         let mut root = cursor(root, &self.root)?;
         let top = walk::stat(&root.top())?;
-        let own = walk::meta_of(&root.top(), &top)?;
-        let is_same = std::mem::replace(&mut self.place, (top.device, top.inode)) == self.place;
-        let known = last.zip(touched).filter(|(last, touched)| is_same && last.leads_to(touched));
-        let mut job = Job::new(still, self.chunk_bytes, sink);
+        let root_meta = walk::meta_of(&root.top(), &top)?;
+        let is_same = std::mem::replace(&mut self.root_id, (top.device, top.inode)) == self.root_id;
+        let previous = last.zip(touched).filter(|(last, touched)| is_same && last.is_followed_by(touched));
+        let mut job = Job::new(paused, self.chunk_bytes, sink);
         let (entries, postponed) = (self.entries.len(), std::mem::take(&mut self.postponed));
         let needs_recheck = std::mem::take(&mut self.needs_recheck);
-        let paths = match known {
+        let paths = match previous {
             Some((last, touched)) => {
-                let checks_sink = needs_recheck || !(still && last.ran);
+                let checks_sink = needs_recheck || !(paused && last.service_ran);
                 job.lost = last.lost;
                 self.take_dirty(touched, postponed, checks_sink, &mut job)
             }
@@ -109,33 +109,33 @@ impl TrackedFolder {
             Some(paths) => self.visit_logged(paths, &mut root, &mut job)?,
             None => self.scan_folder_logged(None, &mut root, &mut job)?,
         }
-        let differs = |(path, old): (&RelPath, &Known)| {
-            self.entries.get(path).map(Known::content) != Some(old.content())
+        let differs = |(path, old): (&RelPath, &CachedEntry)| {
+            self.entries.get(path).map(CachedEntry::content) != Some(old.content())
         };
         self.changed = had_changed
-            || own != self.own
+            || root_meta != self.root_meta
             || entries != self.entries.len()
             || job.before.iter().any(differs);
-        self.own = own;
+        self.root_meta = root_meta;
         let lost = self.finish(job);
-        self.logged = Some(Logged { to: touched.map(|touched| touched.to), ran: !still, lost });
+        self.logged = Some(Logged { to: touched.map(|touched| touched.to), service_ran: !paused, lost });
         Ok(())
     }
 
-    /// The released name of [`Self::scan_logged`].
+    /// The name of [`Self::scan_logged`] in earlier releases.
     #[doc(hidden)]
     pub fn look_logged(
         &mut self,
         root: &Folder,
         touched: Option<&Touched>,
-        still: bool,
+        paused: bool,
         sink: &mut dyn ChunkSink,
     ) -> Result<(), CaptureError> {
-        self.scan_logged(root, touched, still, sink)
+        self.scan_logged(root, touched, paused, sink)
     }
 
-    /// Moves the entries that may have changed into the job. Returns the paths to inspect, each with true if all below it is
-    /// dirty too. `None` stands for all paths.
+    /// Moves the entries that may have changed into the job. Returns the paths to inspect, each with true if its
+    /// subtree is dirty too. `None` means all paths.
     fn take_dirty(
         &mut self,
         touched: &Touched,
@@ -154,16 +154,16 @@ impl TrackedFolder {
                 self.take_below(path, job);
             }
         }
-        let named: BTreeSet<Inode> = job.before.values().filter_map(Known::inode).collect();
-        let lacks = |known: &Known| {
-            let mut chunks = known.body().into_iter().flat_map(|it| it.chunks(job.chunk_bytes));
+        let named: BTreeSet<Inode> = job.before.values().filter_map(CachedEntry::inode).collect();
+        let lacks_chunks = |cached: &CachedEntry| {
+            let mut chunks = cached.body().into_iter().flat_map(|it| it.chunks(job.chunk_bytes));
             checks_sink && chunks.any(|at| !job.sink.holds(&at.id))
         };
-        let is_dirty = |known: &Known| {
+        let is_dirty = |cached: &CachedEntry| {
             let is_named = |it: Inode| named.contains(&it) || touched.files.contains_key(&it.1);
-            touched.names.is_none() || known.inode().is_some_and(is_named) || lacks(known)
+            touched.names.is_none() || cached.inode().is_some_and(is_named) || lacks_chunks(cached)
         };
-        let more = self.entries.iter().filter(|(_, known)| is_dirty(known));
+        let more = self.entries.iter().filter(|(_, cached)| is_dirty(cached));
         for path in more.map(|(path, _)| path.clone()).collect::<Vec<_>>() {
             job.before.extend(self.entries.remove_entry(&path));
             paths.insert(path, false);
@@ -179,7 +179,7 @@ impl TrackedFolder {
         }
     }
 
-    /// A folder comes before what is in it.
+    /// Visits the paths in sorted order, so a folder comes before its entries.
     fn visit_logged(
         &mut self,
         paths: BTreeMap<RelPath, bool>,
@@ -187,10 +187,10 @@ impl TrackedFolder {
         job: &mut Job<'_>,
     ) -> Result<(), CaptureError> {
         for (path, is_replaced) in paths {
-            let was_folder = job.before.get(&path).is_some_and(Known::is_folder);
+            let was_folder = job.before.get(&path).is_some_and(CachedEntry::is_folder);
             if self.add(&path, root, job)? && (is_replaced || !was_folder) {
                 self.scan_folder_logged(Some(path), root, job)?;
-            } else if job.still && !self.entries.get(&path).is_some_and(Known::is_folder) {
+            } else if job.paused && !self.entries.get(&path).is_some_and(CachedEntry::is_folder) {
                 self.take_below(&path, job);
             }
         }
@@ -206,15 +206,15 @@ impl TrackedFolder {
     ) -> Result<(), CaptureError> {
         let mut folders = vec![folder];
         while let Some(folder) = folders.pop() {
-            let place = folder.as_ref().map_or_else(|| self.root.clone(), |it| root.shown(it));
+            let full_path = folder.as_ref().map_or_else(|| self.root.clone(), |it| root.shown(it));
             let listed =
                 match root.enter(folder.as_ref()).and_then(|entry_ref| entry_ref.folder.list()) {
-                    // The log has that change.
+                    // The log has the removal, so the next scan handles it.
                     Err(error) if folder.is_some() && is_gone(&error) => continue,
-                    other => other.map_err(name("list", &place))?,
+                    other => other.map_err(io_err("list", &full_path))?,
                 };
             for entry in listed {
-                let entry = entry.map_err(name("list", &place))?;
+                let entry = entry.map_err(io_err("list", &full_path))?;
                 let path = match &folder {
                     Some(folder) => folder.join(entry.as_bytes())?,
                     None => RelPath::new(entry.as_bytes())?,
@@ -227,14 +227,14 @@ impl TrackedFolder {
         Ok(())
     }
 
-    /// Adds the entry at `path`, unless it is known. True if a folder was added.
+    /// Adds the entry at `path`, unless it is cached. True if a folder was added.
     fn add(
         &mut self,
         path: &RelPath,
         root: &mut Cursor,
         job: &mut Job<'_>,
     ) -> Result<bool, CaptureError> {
-        let is_folder = |path| self.entries.get(&path).is_some_and(Known::is_folder);
+        let is_folder = |path| self.entries.get(&path).is_some_and(CachedEntry::is_folder);
         if self.entries.contains_key(path)
             || !path.parent().is_none_or(is_folder)
             || path.as_bytes() == walk::LOST_AND_FOUND.as_bytes()
@@ -243,13 +243,13 @@ impl TrackedFolder {
         }
         let found = match self.find_logged(path, root, job) {
             // The service may have replaced the entry between two calls.
-            Err(CaptureError::Io { .. }) if !job.still => {
+            Err(CaptureError::Io { .. }) if !job.paused => {
                 self.postponed.insert(path.clone());
                 None
             }
             found => found?,
         };
-        let is_folder = found.as_ref().is_some_and(Known::is_folder);
+        let is_folder = found.as_ref().is_some_and(CachedEntry::is_folder);
         self.entries.extend(found.map(|found| (path.clone(), found)));
         Ok(is_folder)
     }
@@ -259,8 +259,8 @@ impl TrackedFolder {
         path: &RelPath,
         root: &mut Cursor,
         job: &mut Job<'_>,
-    ) -> Result<Option<Known>, CaptureError> {
-        let Some((entry_ref, Seen { meta, kind, status })) = walk::scan(root, path)? else {
+    ) -> Result<Option<CachedEntry>, CaptureError> {
+        let Some((entry_ref, EntryInfo { meta, kind, status })) = walk::scan(root, path)? else {
             return Ok(None);
         };
         let (kind, hard_link, stat) = match kind {
@@ -275,7 +275,7 @@ impl TrackedFolder {
                 let other = hard_link.and_then(|hard_link| {
                     self.entries.get(job.hard_links.get(&hard_link)?.1.first()?)
                 });
-                let body = match other.and_then(Known::body) {
+                let body = match other.and_then(CachedEntry::body) {
                     Some(body) => Some(body.clone()),
                     None => job.content(path, &entry_ref, &status, &mut self.report)?,
                 };
@@ -289,19 +289,20 @@ impl TrackedFolder {
             }
         };
         let device = status.device;
-        Ok(Some(Known { meta, kind, hard_link, stat, device, provable: false, busy: false }))
+        Ok(Some(CachedEntry { meta, kind, hard_link, stat, device, times_trusted: false, busy: false }))
     }
 
     /// Returns the files that were not found.
     fn finish(&mut self, mut job: Job<'_>) -> BTreeMap<Inode, (FileBody, Ranges)> {
-        if job.still {
-            // All content is right now. A later scan without the log may trust times that no new write can repeat.
+        if job.paused {
+            // All cached content is correct now. A later scan without the log may trust timestamps that are too old for
+            // a new write to repeat.
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             let now_ns = i64::try_from(now.as_nanos()).unwrap_or(0);
             let is_settled = self.report.unsettled.is_empty();
-            for known in self.entries.values_mut() {
-                let is_old = known.stat.is_some_and(|stat| stat.is_older_than(now_ns, true));
-                known.provable = is_settled && is_old;
+            for cached in self.entries.values_mut() {
+                let is_old = cached.stat.is_some_and(|stat| stat.is_older_than(now_ns, true));
+                cached.times_trusted = is_settled && is_old;
             }
             self.postponed.extend(self.report.unsettled.iter().cloned());
             return BTreeMap::new();
@@ -319,15 +320,15 @@ impl TrackedFolder {
 
 impl Logged {
     /// False if changes are missing before `touched`. The start of a segment is the same as the end of the one before it.
-    fn leads_to(&self, touched: &Touched) -> bool {
+    fn is_followed_by(&self, touched: &Touched) -> bool {
         self.to.is_none_or(|to| touched.from <= to || touched.from.offset == 0)
     }
 }
 
 impl<'s> Job<'s> {
-    fn new(still: bool, chunk_bytes: u32, sink: &'s mut dyn ChunkSink) -> Self {
+    fn new(paused: bool, chunk_bytes: u32, sink: &'s mut dyn ChunkSink) -> Self {
         let (before, stale, lost, hard_links) = Default::default();
-        Self { still, chunk_bytes, sink, before, stale, lost, hard_links }
+        Self { paused, chunk_bytes, sink, before, stale, lost, hard_links }
     }
 
     /// Records which parts of the dirty files must be read again.
@@ -345,8 +346,8 @@ impl<'s> Job<'s> {
         for (inode, (body, parts)) in &mut self.lost {
             mark(*inode, body, parts);
         }
-        for (path, known) in &self.before {
-            let Some((inode, body)) = known.inode().zip(known.body()) else { continue };
+        for (path, cached) in &self.before {
+            let Some((inode, body)) = cached.inode().zip(cached.body()) else { continue };
             self.stale.entry(inode).or_insert_with(|| {
                 let mut parts = Ranges::default();
                 mark(inode, body, &mut parts);
@@ -364,11 +365,11 @@ impl<'s> Job<'s> {
         report: &mut CaptureReport,
     ) -> Result<Option<FileBody>, CaptureError> {
         let inode = (seen.device, seen.inode);
-        let known = match self.stale.get(&inode) {
-            Some((path, parts)) => self.before.get(path).and_then(Known::body).zip(Some(parts)),
+        let cached = match self.stale.get(&inode) {
+            Some((path, parts)) => self.before.get(path).and_then(CachedEntry::body).zip(Some(parts)),
             None => self.lost.get(&inode).map(|(body, parts)| (body, parts)),
         };
-        let read = match known {
+        let read = match cached {
             Some((body, parts)) if body.size == seen.len && *parts == Ranges::default() => {
                 let body = body.clone();
                 self.stale.remove(&inode);
@@ -377,11 +378,11 @@ impl<'s> Job<'s> {
             Some((body, parts)) => {
                 read::read_touched(entry_ref, body, parts, self.chunk_bytes, self.sink)
             }
-            None => read::read(entry_ref, self.chunk_bytes, self.still, self.sink),
+            None => read::read(entry_ref, self.chunk_bytes, self.paused, self.sink),
         }?;
         report.read_bytes += read.as_ref().map_or(0, |read| read.read_bytes);
         let read = read.filter(|read| read.stat.inode == seen.inode);
-        if self.still && !read.as_ref().is_some_and(|read| read.settled) {
+        if self.paused && !read.as_ref().is_some_and(|read| read.settled) {
             report.unsettled.push(path.clone());
         }
         if read.is_some() {
@@ -391,7 +392,7 @@ impl<'s> Job<'s> {
     }
 }
 
-impl Known {
+impl CachedEntry {
     fn inode(&self) -> Option<Inode> {
         self.stat.map(|stat| (self.device, stat.inode))
     }
@@ -406,5 +407,5 @@ impl Known {
 
 fn cursor(root: &Folder, shown: &Path) -> Result<Cursor, CaptureError> {
     // Unlike a clone, this handle follows no link, however `root` was opened.
-    Ok(Cursor::new(root.folder("").map_err(name("look at", shown))?, shown))
+    Ok(Cursor::new(root.folder("").map_err(io_err("look at", shown))?, shown))
 }

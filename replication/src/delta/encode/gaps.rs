@@ -10,7 +10,7 @@ const LONG_BYTES_MIN: usize = 512;
 const SAMPLE_BYTES: usize = 1024;
 const COUNTS_BITS: u32 = 14;
 
-/// The memory of the gaps in one frame.
+/// Statistics of the gaps in one frame.
 pub(super) struct Gaps {
     /// How often each short literal and each short difference was seen, by hash.
     counts: Vec<[u16; 2]>,

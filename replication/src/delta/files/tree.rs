@@ -19,10 +19,10 @@ use crate::path::RelPath;
 use crate::restore::{RestoreOptions, restore};
 use crate::store::StoreError;
 
-/// The checkpoint of a state says whether it stands for a folder or for one file.
+/// The checkpoint id of a state encodes whether the state is a folder or a single file.
 pub(super) const FOLDER: CkptId = CkptId { epoch: 0, seq: 0 };
 const FILE: CkptId = CkptId { epoch: 0, seq: 1 };
-/// The name of that one file in its state.
+/// The name of the single file in its state.
 const FILE_NAME: &str = "file";
 /// The same on every machine, so that equal files give equal states.
 const PAGE_BYTES: u32 = 4096;
@@ -40,13 +40,13 @@ pub(super) enum Side {
 #[derive(Debug, Default)]
 pub struct FileChunks {
     paths: Vec<PathBuf>,
-    /// The number of the path, the offset and the length.
-    places: BTreeMap<ChunkId, (u32, u64, u32)>,
+    /// For each chunk: the index into `paths`, the offset and the length.
+    locations: BTreeMap<ChunkId, (u32, u64, u32)>,
     open: RefCell<BTreeMap<u32, File>>,
 }
 
 impl FileChunks {
-    /// Reads a folder as a state with all its metadata, and records the place of each chunk.
+    /// Reads a folder as a state with all its metadata, and records the location of each chunk.
     pub fn capture(&mut self, folder: &Path) -> Result<SealedManifest, FileError> {
         let options = CaptureOptions {
             ckpt: FOLDER,
@@ -64,12 +64,12 @@ impl FileChunks {
             return Err(FileError::Unsettled(path.under(folder)));
         }
         for (entry, body) in captured.manifest.files() {
-            self.note(entry.path.under(folder), body);
+            self.add_file(entry.path.under(folder), body);
         }
         Ok(captured.manifest)
     }
 
-    /// Reads a file or a folder as the state that a delta file knows.
+    /// Reads a file or a folder as a state, with only the metadata that a delta file includes.
     pub(super) fn read(&mut self, path: &Path, side: Side) -> Result<SealedManifest, FileError> {
         let stat = path.metadata().map_err(failed("read", path))?;
         if !stat.is_dir() && !stat.is_file() {
@@ -82,7 +82,8 @@ impl FileChunks {
         };
         let mut state = Manifest::clone(&found);
         if side == Side::Old {
-            // Copies of the old files may differ in their permissions and hard links. The usual modes stand in.
+            // Copies of the old files may differ in their permissions and hard links. So use default modes and no hard
+            // links.
             state.root.mode = 0o755;
             for entry in &mut state.entries {
                 if let Kind::HardLink(target) = &entry.kind {
@@ -91,31 +92,31 @@ impl FileChunks {
                 entry.meta.mode = if entry.kind == Kind::Folder { 0o755 } else { 0o644 };
             }
         }
-        plain(state, 0)
+        strip_metadata(state, 0)
     }
 
     fn capture_file(&mut self, path: PathBuf, mode: u32) -> Result<SealedManifest, FileError> {
         let Some(body) = capture_file(&path, CHUNK_BYTES, &mut Discard)? else {
             return Err(FileError::Unsettled(path));
         };
-        self.note(path, &body);
+        self.add_file(path, &body);
         let mut builder = ManifestBuilder::new(FILE, Layer::Instance, PAGE_BYTES);
         let meta = Meta { mode: mode & MODE_BITS, ..Meta::default() };
         builder.entry(RelPath::new(FILE_NAME).map_err(CaptureError::from)?, meta, Kind::File(body));
         Ok(builder.seal().map_err(CaptureError::from)?)
     }
 
-    /// Takes further chunks, and keeps them in a new file.
+    /// Returns a chunk store that writes new chunks to the file `path`.
     pub(super) fn spill_to(&mut self, path: PathBuf) -> Result<Spill<'_>, FileError> {
         let file = File::create_new(&path).map_err(failed("create", &path))?;
         self.paths.push(path);
         Ok(Spill { number: self.paths.len() as u32 - 1, chunks: self, file, end: 0 })
     }
 
-    fn note(&mut self, path: PathBuf, body: &FileBody) {
+    fn add_file(&mut self, path: PathBuf, body: &FileBody) {
         for at in body.chunks(CHUNK_BYTES) {
             let offset = at.index * u64::from(CHUNK_BYTES);
-            self.places.insert(at.id, (self.paths.len() as u32, offset, at.len));
+            self.locations.insert(at.id, (self.paths.len() as u32, offset, at.len));
         }
         self.paths.push(path);
     }
@@ -128,7 +129,7 @@ impl FileChunks {
 impl ChunkSource for FileChunks {
     fn read_chunk(&self, id: &ChunkId) -> Result<Vec<u8>, StoreError> {
         let &(number, offset, len) =
-            self.places.get(id).ok_or(StoreError::ChunkMissing { id: *id })?;
+            self.locations.get(id).ok_or(StoreError::ChunkMissing { id: *id })?;
         let failed = |source| self.error("read", number, source);
         let mut open = self.open.borrow_mut();
         if !open.contains_key(&number) {
@@ -161,7 +162,7 @@ impl ChunkStore for Spill<'_> {
     fn save(&mut self, id: ChunkId, bytes: &[u8]) -> Result<(), StoreError> {
         let written = self.file.write_all_at(bytes, self.end);
         written.map_err(|source| self.chunks.error("write", self.number, source))?;
-        self.chunks.places.insert(id, (self.number, self.end, bytes.len() as u32));
+        self.chunks.locations.insert(id, (self.number, self.end, bytes.len() as u32));
         self.end += bytes.len() as u64;
         Ok(())
     }
@@ -189,7 +190,7 @@ pub(super) fn write(
     let now_ns = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_nanos() as i64);
     // Only a folder that its owner may write to can move to another parent.
     let movable = Manifest { root: Meta { mode: 0o700, ..Meta::default() }, ..state.clone() };
-    restore(&plain(movable, now_ns)?, chunks, scratch, RestoreOptions { ignore_owners: true })?;
+    restore(&strip_metadata(movable, now_ns)?, chunks, scratch, RestoreOptions { ignore_owners: true })?;
     if state.ckpt != FOLDER {
         return publish(&scratch.join(FILE_NAME), out);
     }
@@ -198,8 +199,8 @@ pub(super) fn write(
     fs::set_permissions(out, mode).map_err(failed("set the permissions of", out))
 }
 
-/// The state with only the metadata that a delta file carries.
-fn plain(mut state: Manifest, mtime_ns: i64) -> Result<SealedManifest, FileError> {
+/// Removes the metadata that a delta file does not include.
+fn strip_metadata(mut state: Manifest, mtime_ns: i64) -> Result<SealedManifest, FileError> {
     for meta in state.entries.iter_mut().map(|entry| &mut entry.meta).chain([&mut state.root]) {
         *meta = Meta { mode: meta.mode & MODE_BITS, mtime_ns, ..Meta::default() };
     }

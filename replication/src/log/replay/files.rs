@@ -11,7 +11,7 @@ use rustix::fs::{FallocateFlags, Timespec, Timestamps};
 use rustix::io::Errno;
 
 use super::os;
-use super::rights::{above, with_rights};
+use super::rights::{parent_of, with_rights};
 
 /// Open files whose times are not set yet.
 #[derive(Default)]
@@ -46,20 +46,20 @@ impl Files {
         }
         let pinned = with_rights(root, &[path], || root.pin(os(path)))?;
         let key = (pinned.status().device, pinned.status().inode);
-        if let Entry::Vacant(place) = self.open.entry(key) {
+        if let Entry::Vacant(slot) = self.open.entry(key) {
             let file = with_rights(root, &[path], || pinned.open(Access::Write))?;
-            place.insert(Open { mode: Status::of(&file)?.mode, file, mtime_ns: 0 });
+            slot.insert(Open { mode: Status::of(&file)?.mode, file, mtime_ns: 0 });
         }
         self.names.insert(path.to_vec(), key);
         Ok(key)
     }
 
-    /// Call it before `path` goes away or gets another meaning. A removed file keeps its blocks while it is open.
-    pub(super) fn give_up(&mut self, root: &Folder, path: &[u8]) -> io::Result<()> {
+    /// Call this before `path` is removed or replaced. A removed file keeps its blocks while it is open.
+    pub(super) fn close_path(&mut self, root: &Folder, path: &[u8]) -> io::Result<()> {
         self.names.clear();
-        match with_rights(root, above(path).as_slice(), || root.status(os(path))) {
+        match with_rights(root, parent_of(path).as_slice(), || root.status(os(path))) {
             Ok(status) => self.close(&status),
-            // The name is free, or the change itself fails.
+            // Either the path does not exist, or the change itself will report the error.
             Err(_) => Ok(()),
         }
     }
@@ -80,7 +80,8 @@ impl Files {
 
 impl Open {
     fn close(self) -> io::Result<()> {
-        // A write without privileges clears setuid and setgid. If the service lost them, the log says so.
+        // An unprivileged write clears setuid and setgid, so restore them. If the original file lost them, the log has
+        // a record of that.
         if self.mode & 0o6000 != 0 {
             self.file.set_permissions(Permissions::from_mode(self.mode))?;
         }

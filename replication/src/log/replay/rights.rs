@@ -1,4 +1,4 @@
-//! Lets a user without privileges change entries of its own whose modes forbid that.
+//! Lets an unprivileged user change that user's own entries, even if their modes forbid it.
 //!
 //! The service may have been root, or may have had a file open before it became read-only.
 
@@ -9,7 +9,8 @@ use rustix::io::Errno;
 
 use super::os;
 
-/// Runs `act`. If that is denied, it runs again while the owner has all rights on `paths` and on the folders above them.
+/// Runs `act`. If access is denied, retries while the owner temporarily has all permissions on `paths` and their
+/// ancestors.
 pub(super) fn with_rights<T>(
     root: &Folder,
     paths: &[&[u8]],
@@ -19,25 +20,25 @@ pub(super) fn with_rights<T>(
         Err(error) if Errno::from_io_error(&error) == Some(Errno::ACCESS) => {}
         result => return result,
     }
-    let mut opened = Vec::new();
+    let mut changed = Vec::new();
     for path in paths {
         let ancestors: Vec<&[u8]> =
-            std::iter::successors(Some(*path), |path| above(path)).collect();
-        // If a step fails, the second attempt tells what matters.
+            std::iter::successors(Some(*path), |path| parent_of(path)).collect();
+        // Errors are ignored here. The retry reports those that matter.
         for pinned in ancestors.into_iter().rev().map_while(|step| root.pin(os(step)).ok()) {
             let mode = pinned.status().mode;
             if mode & OWNER != OWNER && pinned.set_mode(mode | OWNER).is_ok() {
-                opened.push(pinned);
+                changed.push(pinned);
             }
         }
     }
     let result = act();
-    opened.iter().try_for_each(|pinned| pinned.set_mode(pinned.status().mode))?;
+    changed.iter().try_for_each(|pinned| pinned.set_mode(pinned.status().mode))?;
     result
 }
 
 /// The folder that holds `path`; `None` for the root.
-pub(super) fn above(path: &[u8]) -> Option<&[u8]> {
+pub(super) fn parent_of(path: &[u8]) -> Option<&[u8]> {
     let slash = path.iter().rposition(|byte| *byte == b'/');
     (!path.is_empty()).then(|| &path[..slash.unwrap_or(0)])
 }

@@ -1,4 +1,5 @@
-//! Random calls on a real folder: a logged capture equals a full one, and a state with its log equals the folder.
+//! Makes random calls on a real folder. A capture with the log must equal a full capture, and a replay must reproduce
+//! the folder.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -55,8 +56,8 @@ fn run_and_capture(
             service.run(calls);
             let now = service.writer.flush().unwrap();
             let touched = Touched::between(&service.log, last, now).unwrap();
-            let knows = left == 0 || service.rng.below(6) > 0;
-            let touched = Some(&touched).filter(|_| knows);
+            let has_log = left == 0 || service.rng.below(6) > 0;
+            let touched = Some(&touched).filter(|_| has_log);
             let scanned = match left {
                 0 => folder.scan_logged(&root, touched, true, chunks),
                 _ => {
@@ -85,15 +86,15 @@ fn run_and_capture(
     states
 }
 
-fn check(place: &Path, seed: u64) {
-    let (mut service, mut chunks) = (Service::new(place, seed), MemChunks::default());
+fn check(dir: &Path, seed: u64) {
+    let (mut service, mut chunks) = (Service::new(dir, seed), MemChunks::default());
     let states = run_and_capture(&mut service, &mut chunks, seed);
     let (end, state) = (service.writer.flush().unwrap(), service.rng.pick(&states).clone());
-    let mut inbox = Inbox::open(&place.join("inbox"), states[0].ckpt).unwrap();
+    let mut inbox = Inbox::open(&dir.join("inbox"), states[0].ckpt).unwrap();
     ship(&service.log, end, *service.rng.pick(&[1, 3_000, 1 << 20]), &mut inbox);
-    let (copy, options) = (place.join("copy"), RestoreOptions::default());
+    let (copy, options) = (dir.join("copy"), RestoreOptions::default());
     restore(&state, &chunks, &copy, options).unwrap();
-    let replayed = replay(&place.join("inbox"), state.ckpt, &copy, options).unwrap();
+    let replayed = replay(&dir.join("inbox"), state.ckpt, &copy, options).unwrap();
     assert_eq!((replayed.end, replayed.dropped_bytes), (end, 0));
     assert_same(
         &full_capture(&copy),
@@ -112,7 +113,7 @@ fn logged_captures_and_replays_equal_the_folder() {
 
 /// Unlike tmpfs, ext4 gives the number of a removed inode to the next file.
 #[test]
-fn they_do_so_on_a_disk() {
+fn logged_captures_and_replays_equal_the_folder_on_a_disk() {
     for seed in 1_000..1_004 {
         check(temp_dir().path(), seed);
     }

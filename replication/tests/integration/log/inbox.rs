@@ -1,4 +1,4 @@
-//! The inbox on a disk that loses power, fails and corrupts data.
+//! Tests of the write log of a receiving board (`Inbox`) with power cuts, failed syncs and corrupt data.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -30,13 +30,14 @@ fn open(disk: &MemVfs) -> Result<Inbox, LogError> {
     Inbox::open_on(Arc::new(disk.clone()), ckpt(1))
 }
 
-/// Sends everything, and syncs after every few pieces. Records each receipt.
+/// Appends all pieces, and syncs after each `every` pieces. `receipt` gets the last position that was acknowledged as
+/// durable.
 fn send(disk: &MemVfs, all: &Pieces, every: usize, receipt: &mut Position) -> Result<(), LogError> {
     let mut inbox = open(disk)?;
     assert!(inbox.end() >= *receipt, "{} is before the receipt {receipt}", inbox.end());
     *receipt = inbox.sync()?;
-    for some in all.chunks(every) {
-        some.iter().try_for_each(|(at, bytes)| inbox.append(*at, bytes))?;
+    for batch in all.chunks(every) {
+        batch.iter().try_for_each(|(at, bytes)| inbox.append(*at, bytes))?;
         *receipt = inbox.sync().inspect_err(|_| assert!(inbox.sync().is_err()))?;
     }
     Ok(())
@@ -145,7 +146,7 @@ fn a_stored_state_lets_the_inbox_skip_and_forget() {
     inbox.skip_to(ckpt(2));
     all.iter().for_each(|(at, bytes)| inbox.append(*at, bytes).unwrap());
     assert_eq!(inbox.sync().unwrap(), end);
-    // An inbox that learns of the state late keeps what was confirmed behind it.
+    // An inbox that skips to the state later keeps the acknowledged records after that state.
     let mut inbox = open(&disk).unwrap();
     inbox.skip_to(ckpt(2));
     assert_eq!(inbox.end(), end);

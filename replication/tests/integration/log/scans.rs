@@ -1,4 +1,4 @@
-//! What a logged scan reads, and what it does not.
+//! Checks which chunks a scan with the write log reads.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -46,10 +46,10 @@ impl Fixture {
         Touched::between(&self.service.log, from, self.last).unwrap()
     }
 
-    /// Returns how many chunks it has read.
-    fn scan(&mut self, touched: &Touched, still: bool) -> u64 {
+    /// Returns how many chunks the scan has read.
+    fn scan(&mut self, touched: &Touched, paused: bool) -> u64 {
         let root = Folder::open(&self.service.root).unwrap();
-        self.folder.scan_logged(&root, Some(touched), still, &mut self.chunks).unwrap();
+        self.folder.scan_logged(&root, Some(touched), paused, &mut self.chunks).unwrap();
         self.folder.report().read_bytes.div_ceil(CHUNK as u64)
     }
 

@@ -50,8 +50,8 @@ impl Service {
                 (15 | 16, _) => self.change_meta(&old),
                 _ => {
                     use NewEntry::{File, Folder, Symlink, Whiteout};
-                    let sorts = [File, File, File, File, Folder, Folder, Symlink(b"a"), Whiteout];
-                    let entry = *self.rng.pick(&sorts);
+                    let kinds = [File, File, File, File, Folder, Folder, Symlink(b"a"), Whiteout];
+                    let entry = *self.rng.pick(&kinds);
                     self.create(&new, entry);
                 }
             }
@@ -59,17 +59,17 @@ impl Service {
     }
 
     pub(crate) fn create(&mut self, path: &str, entry: NewEntry<'_>) {
-        let (place, device) = (self.root.join(path), FileType::CharacterDevice);
+        let (target, device) = (self.root.join(path), FileType::CharacterDevice);
         let is_made = match entry {
-            NewEntry::File => File::create_new(place).is_ok(),
-            NewEntry::Folder => fs::create_dir(place).is_ok(),
-            NewEntry::Symlink(text) => symlink(str::from_utf8(text).unwrap(), place).is_ok(),
-            NewEntry::Whiteout => rustix::fs::mknodat(CWD, place, device, Mode::RUSR, 0).is_ok(),
+            NewEntry::File => File::create_new(target).is_ok(),
+            NewEntry::Folder => fs::create_dir(target).is_ok(),
+            NewEntry::Symlink(text) => symlink(str::from_utf8(text).unwrap(), target).is_ok(),
+            NewEntry::Whiteout => rustix::fs::mknodat(CWD, target, device, Mode::RUSR, 0).is_ok(),
         };
         if is_made {
             let (inode, stamp) = (self.meta(path).ino(), self.stamp(path));
             self.writer.append(&Change::Create { path: path.as_bytes(), inode, entry, stamp });
-            self.log_stamp(above(path));
+            self.log_stamp(parent_of(path));
         }
     }
 
@@ -94,7 +94,7 @@ impl Service {
     pub(crate) fn link(&mut self, from: &str, to: &str) {
         if fs::hard_link(self.root.join(from), self.root.join(to)).is_ok() {
             self.writer.append(&Change::Link { from: from.as_bytes(), to: to.as_bytes() });
-            self.log_stamp(above(to));
+            self.log_stamp(parent_of(to));
         }
     }
 
@@ -107,16 +107,16 @@ impl Service {
         {
             let change = Change::Rename { from: from.as_bytes(), to: to.as_bytes(), exchange };
             self.writer.append(&change);
-            self.log_stamp(above(from));
-            self.log_stamp(above(to));
+            self.log_stamp(parent_of(from));
+            self.log_stamp(parent_of(to));
         }
     }
 
     pub(crate) fn remove(&mut self, path: &str) {
-        let place = self.root.join(path);
-        if !path.is_empty() && fs::remove_file(&place).or_else(|_| fs::remove_dir(&place)).is_ok() {
+        let target = self.root.join(path);
+        if !path.is_empty() && fs::remove_file(&target).or_else(|_| fs::remove_dir(&target)).is_ok() {
             self.writer.append(&Change::Remove { path: path.as_bytes() });
-            self.log_stamp(above(path));
+            self.log_stamp(parent_of(path));
         }
     }
 
@@ -126,11 +126,11 @@ impl Service {
     }
 
     fn change_content(&mut self, path: &str) {
-        let mut place = || {
+        let mut random_size = || {
             let within = self.rng.below(CHUNK as u64);
             self.rng.below(6) * CHUNK as u64 + *self.rng.pick(&[0, within])
         };
-        let (offset, length) = (place(), place() / 2 + 1);
+        let (offset, length) = (random_size(), random_size() / 2 + 1);
         match self.rng.below(8) {
             0 | 1 => self.resize(path, offset),
             2 => {
@@ -149,7 +149,7 @@ impl Service {
     }
 
     fn change_meta(&mut self, path: &str) {
-        let (place, meta) = (self.root.join(path), self.meta(path));
+        let (target, meta) = (self.root.join(path), self.meta(path));
         let name = *self.rng.pick(&["user.a", "user.b"]);
         let value = *self.rng.pick(&[None, Some(&b""[..]), Some(b"value")]);
         let owner = Some(self.rng.below(3) as u32);
@@ -163,11 +163,11 @@ impl Service {
                 self.open(path).set_modified(time).unwrap();
                 self.log_stamp(path);
             }
-            1 if lchown(&place, owner, owner).is_ok() => self.log_stamp(path),
+            1 if lchown(&target, owner, owner).is_ok() => self.log_stamp(path),
             _ => {
                 let set = match value {
-                    Some(value) => rustix::fs::lsetxattr(&place, name, value, XattrFlags::empty()),
-                    None => rustix::fs::lremovexattr(&place, name),
+                    Some(value) => rustix::fs::lsetxattr(&target, name, value, XattrFlags::empty()),
+                    None => rustix::fs::lremovexattr(&target, name),
                 };
                 if set.is_ok() {
                     let (path, name) = (path.as_bytes(), name.as_bytes());
@@ -213,6 +213,6 @@ fn join(folder: &str, name: &str) -> String {
     if folder.is_empty() { name.to_owned() } else { format!("{folder}/{name}") }
 }
 
-fn above(path: &str) -> &str {
+fn parent_of(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(folder, _)| folder)
 }

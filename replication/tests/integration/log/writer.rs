@@ -1,4 +1,4 @@
-//! The bytes of the active's log, and how it breaks.
+//! Tests of the write log on the active board: its byte format, and the faults that interrupt it.
 
 use std::fs;
 
@@ -72,7 +72,7 @@ fn what_is_no_part_of_a_state_is_not_logged() {
 }
 
 #[test]
-fn a_full_segment_goes_on_for_captures_only() {
+fn a_full_segment_continues_for_captures_only() {
     let scratch = temp_dir();
     let mut writer = Writer::new(scratch.path()).unwrap();
     writer.cut(ckpt(1));
