@@ -107,7 +107,7 @@ pub(crate) fn simulate(
     let reports = log.clone();
     let restore = move |from: &Restored| {
         let log = reports.clone();
-        Counter::restored(from, answers_early, Arc::new(move |says| log.note(says)))
+        Counter::restored(from, answers_early, Arc::new(move |report| log.note(report)))
     };
     let simulation = Simulation::of(plan.clone()).host_with("s0", &first, restore)?;
     Ok((simulation.run(), log.take()))

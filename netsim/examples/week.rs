@@ -2,7 +2,7 @@
 //!
 //! `cargo run --release -p hedgerow-netsim --example week`
 //!
-//! With `-- --csv`, it prints the course of the week in place of the sums.
+//! With `-- --csv`, the program prints a time series instead of the sums.
 //!
 //! The nodes do not run, since a week of their messages takes an hour. `docs/design/scaling.md` describes the model.
 
@@ -26,12 +26,12 @@ const ASLEEP_WATTS: f64 = 0.4;
 const WAKE_SECONDS: u64 = 60;
 const IDLE_SECONDS: u64 = 60;
 const START_SECONDS: u64 = 2;
-/// They never sleep.
+/// Voters never sleep.
 const VOTERS: usize = 3;
 
 /// What one instance can answer in a second.
 const RATE: f64 = 50.0;
-/// A later answer is late, seconds. The target is met if 95 % are not.
+/// The latency target, in seconds. A slower answer is late. The target is met if 95 % of the answers are in time.
 const TARGET: f64 = 0.5;
 /// Clients give up after this many seconds.
 const TIMEOUT: f64 = 10.0;
@@ -70,7 +70,7 @@ struct Totals {
     late: f64,
     instance_seconds: f64,
     awake_seconds: f64,
-    /// The highest one of its ticks.
+    /// The maximum over the ticks of the row.
     p95_seconds: f64,
 }
 
@@ -203,7 +203,7 @@ fn print_sums() {
     }
 }
 
-fn print_course() {
+fn print_time_series() {
     println!("policy,second,requests,late,worst_p95_ms,instances,boards_awake,watts");
     for policy @ (name, _) in POLICIES {
         for (second, row) in (0..).step_by(ROW_STEP as usize).zip(run(8, policy, 7)) {
@@ -221,7 +221,7 @@ fn print_course() {
 fn main() -> anyhow::Result<()> {
     match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
         [] => print_sums(),
-        [option] if option == "--csv" => print_course(),
+        [option] if option == "--csv" => print_time_series(),
         _ => anyhow::bail!("give no argument for the sums, or `--csv` for the course of the week"),
     }
     Ok(())

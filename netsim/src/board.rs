@@ -33,7 +33,7 @@ use crate::time::{self, Clock, Nanos, PPM_MAX, SECOND};
 const SIMULATED_WIRE: u16 = 4;
 const _: () = assert!(hedgerow_core::wire::WIRE_VERSION == 5, "simulate the new wire version");
 
-/// The released name.
+/// The name of `heavy_slots` in earlier releases.
 #[doc(hidden)]
 pub use self::heavy_slots as room;
 
@@ -44,7 +44,7 @@ pub struct Board {
     pub index: BoardIndex,
     /// Its identity. A new disk brings a new one.
     pub keypair: Keypair,
-    /// The public half.
+    /// The public key.
     pub id: NodeId,
     /// Number of new identities so far.
     generation: u64,
@@ -60,7 +60,7 @@ pub struct Board {
     pub node: Option<Box<Node>>,
     /// Number of the current process, counted from the first start.
     pub process: u32,
-    /// The board shall be on: `heal` starts it again.
+    /// The board should be running, so `heal` restarts it.
     pub wanted: bool,
     /// The board founds the mesh. Its ticket names no contacts and never expires.
     pub is_founder: bool,
@@ -68,17 +68,17 @@ pub struct Board {
     pub is_member: bool,
     /// The mesh let the board leave, and it was not started since.
     pub has_left: bool,
-    /// States of services that it held were lost, but its journal was not.
+    /// The board lost stored states of services, but kept its journal.
     pub has_lost: bool,
     /// At its next start the board gets a ticket that names these boards.
     pub led_to: Vec<BoardIndex>,
     /// The board was asked to leave by force.
     pub is_forced_out: bool,
-    /// Number of its pauses. The end of the last one continues the process.
+    /// Counts the pauses. Only the end of the latest pause resumes the process.
     pub pauses: u32,
     /// The interval at which the process gets the processor, if a fault limits it.
     pub stutters: Option<Nanos>,
-    /// The next such moment is in the queue.
+    /// The next time slice of `stutters` is in the event queue.
     pub grinding: bool,
     /// The whole board sleeps. This holds what waits until it wakes up.
     pub asleep: Option<Sleep>,
@@ -86,7 +86,7 @@ pub struct Board {
     pub roams: u32,
     /// The board runs an older release, which speaks only the oldest wire version.
     pub is_older: bool,
-    /// Its journal was damaged on purpose.
+    /// The journal was corrupted on purpose.
     pub rotten: bool,
     /// Input that the process has not handled.
     pub inbox: VecDeque<Wake>,
@@ -94,7 +94,7 @@ pub struct Board {
     pub peers: BTreeMap<NodeId, Peer>,
     /// The peers that the process is dialling, with the number of the dial.
     pub dialling: BTreeMap<NodeId, u32>,
-    /// The earliest timer event in the queue, by the board's clock and in true time.
+    /// The earliest timer event in the queue, by the board's clock and by the simulator's clock.
     pub armed: Option<(Time, Nanos)>,
     /// After the last call: the term in which the node believes that it is master, and the end of its lease
     /// by its own clock.
@@ -105,7 +105,7 @@ pub struct Board {
     pub commands: u64,
     /// Since when the process runs.
     pub running_since: Nanos,
-    /// True time during which its processes ran.
+    /// The total simulated time during which the board's processes ran.
     pub ran: Nanos,
     /// The current second, with the number of calls and effects in it.
     pub load: (u64, u64, u64),
@@ -295,7 +295,7 @@ pub struct Operator {
     pub credential: Credential,
 }
 
-/// The operator of the mesh, or a successor. Each is made once for a run, because its three signatures are
+/// The operator of the mesh, or a later operator. Each is made once for a run, because its three signatures are
 /// expensive.
 pub fn operator(seed: u64, successor: u64) -> Operator {
     let key = Keypair::from_seed(&seed::bytes(seed, Purpose::Keys, ROOT, 2 + successor));
@@ -330,11 +330,11 @@ fn keypair(seed: u64, index: BoardIndex, generation: u64) -> Keypair {
 }
 
 fn clock(seed: u64, index: BoardIndex, boot: u64, now: Nanos, ppm_max: i32) -> Clock {
-    let mut draw = Stream::new(seed, Purpose::Clock, u64::from(index), boot);
+    let mut rng = Stream::new(seed, Purpose::Clock, u64::from(index), boot);
     let width = u64::from(ppm_max.unsigned_abs());
-    let ppm = draw.between(0, 2 * width) as i32 - ppm_max;
-    let local = draw.between(SECOND, 40 * 86_400 * SECOND);
-    let wall_error = draw.between(0, 2 * WALL_ERROR_SECONDS_MAX) as i64;
+    let ppm = rng.between(0, 2 * width) as i32 - ppm_max;
+    let local = rng.between(SECOND, 40 * 86_400 * SECOND);
+    let wall_error = rng.between(0, 2 * WALL_ERROR_SECONDS_MAX) as i64;
     Clock::new(now, local, ppm, wall_error - WALL_ERROR_SECONDS_MAX as i64)
 }
 

@@ -1,4 +1,4 @@
-//! Campaigns run many seeds. They print one line for each failure that repeats it, and a summary.
+//! Campaigns run many seeds. They print a replay line for each failure, and a summary.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -43,9 +43,9 @@ pub struct Summary {
     pub tally: Tally,
     /// For each percentage of loss, the number of runs that had it from the beginning.
     pub losses: BTreeMap<u8, u64>,
-    /// Runs with clocks that err by up to 1 % from the beginning.
+    /// Runs with clocks that drift by up to 1 % from the beginning.
     pub drifting: u64,
-    /// Sum of the true time of all runs.
+    /// Sum of the simulated time of all runs.
     pub virtual_time: Nanos,
     /// The same, multiplied by the running nodes.
     pub node_time: Nanos,
@@ -68,7 +68,7 @@ pub fn run(plan: &Plan, watcher: Option<Box<dyn Watcher>>) -> Outcome {
     caught(|| world::run(plan, watcher))
 }
 
-/// Carries out a run. A panic becomes a finding.
+/// Executes a run. A panic becomes a finding.
 pub(crate) fn caught(run: impl FnOnce() -> Outcome) -> Outcome {
     let result = panic::catch_unwind(AssertUnwindSafe(run));
     result.unwrap_or_else(|panic| {
@@ -144,7 +144,7 @@ impl Summary {
         }
     }
 
-    /// The marks that a campaign of this size should have reached, but did not.
+    /// The coverage marks (rare situations) that a campaign of this size should have reached, but did not.
     pub fn missing_marks(&self) -> Vec<&'static str> {
         if self.runs < RUNS_FOR_MARKS { Vec::new() } else { self.masters.missing() }
     }
@@ -155,7 +155,7 @@ impl Summary {
         lines.extend(
             self.tally
                 .lines()
-                .map(|(name, injected, felt)| format!("{name:<14} {injected:>9} {felt:>9}")),
+                .map(|(name, injected, effective)| format!("{name:<14} {injected:>9} {effective:>9}")),
         );
         lines.push(format!("{:<14} {:>9} {:>9}", "lost segments", "", self.lost));
         let loss = self.losses.iter().map(|(percent, runs)| format!("{percent} %: {runs}"));
@@ -174,9 +174,9 @@ impl Summary {
             hours(self.node_time),
             self.messages
         ));
-        let (injected, felt) = self.tally.total();
+        let (injected, effective) = self.tally.total();
         let mean = |count: u64| count as f64 / self.runs.max(1) as f64;
-        lines.push(format!("per run {:.1} faults, {:.1} of them felt", mean(injected), mean(felt)));
+        lines.push(format!("per run {:.1} faults, {:.1} of them felt", mean(injected), mean(effective)));
         lines.extend(self.masters.lines(self.runs));
         if let Some((after, seed)) = self.slowest {
             let after = Seconds(after);
@@ -191,7 +191,7 @@ impl Summary {
     }
 }
 
-/// A campaign with this many runs must reach every mark.
+/// A campaign with at least this number of runs must reach every coverage mark.
 const RUNS_FOR_MARKS: u64 = 1000;
 
 /// Processor time of this process, from /proc in steps of 10 ms. Wall time where /proc does not exist.

@@ -1,16 +1,16 @@
-//! A cue lets a fault begin when a board does something, instead of at a fixed time.
+//! A cue is a trigger: it starts a fault when a board does something, instead of at a fixed time.
 //!
 //! ```toml
 //! [[fault]]
 //! when = "n4 writes Switching"
 //! at = "30s"      # not before that
-//! plus = "3ms"    # so long after it
+//! plus = "3ms"    # delay after the event
 //! do = "power-cut"
 //! node = 4
 //! ```
 //!
-//! A time in milliseconds misses its moment whenever the node changes; a cue does not. A cue counts the first
-//! time only. A cue with a question mark, as in "n4 writes Switching?", may never come.
+//! A fixed time misses its event whenever the code of the node changes; a cue does not. A cue fires only once. A cue
+//! with a question mark, as in "n4 writes Switching?", is optional: its event need not happen.
 
 use std::fmt;
 use std::str::FromStr;
@@ -48,9 +48,9 @@ pub enum Act {
     Sends(&'static str),
     /// The board gets a message or a claim with this name.
     Gets(&'static str),
-    /// A service begins on it.
+    /// A service starts on the board.
     Begins(String),
-    /// A service ends on it.
+    /// A service stops on the board.
     Ends(String),
 }
 
@@ -78,7 +78,7 @@ impl Cue {
         }
     }
 
-    /// The service that it names.
+    /// The service that the cue names.
     pub fn service(&self) -> Option<&str> {
         match &self.act {
             Act::Begins(name) | Act::Ends(name) => Some(name),
@@ -94,15 +94,15 @@ fn is_called(message: &Message, name: &str) -> bool {
 
 impl fmt::Display for Cue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (does, name) = match &self.act {
+        let (verb, name) = match &self.act {
             Act::Writes(name) => ("writes", *name),
             Act::Sends(name) => ("sends", *name),
             Act::Gets(name) => ("gets", *name),
             Act::Begins(name) => ("begins", name.as_str()),
             Act::Ends(name) => ("ends", name.as_str()),
         };
-        let may = if self.is_optional { "?" } else { "" };
-        write!(f, "n{} {does} {name}{may}", self.board)
+        let suffix = if self.is_optional { "?" } else { "" };
+        write!(f, "n{} {verb} {name}{suffix}", self.board)
     }
 }
 
@@ -110,12 +110,12 @@ impl FromStr for Cue {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let sure = text.strip_suffix('?');
-        let is_optional = sure.is_some();
-        let mut words = sure.unwrap_or(text).split_whitespace();
-        let (board, does, name) = (words.next(), words.next(), words.next());
+        let stripped = text.strip_suffix('?');
+        let is_optional = stripped.is_some();
+        let mut words = stripped.unwrap_or(text).split_whitespace();
+        let (board, verb, name) = (words.next(), words.next(), words.next());
         let board = board.and_then(|word| word.strip_prefix('n')?.parse().ok());
-        let (Some(board), Some(does), Some(name), None) = (board, does, name, words.next()) else {
+        let (Some(board), Some(verb), Some(name), None) = (board, verb, name, words.next()) else {
             return Err(format!(
                 "`{text}` is not a cue: name a board and what it does, such as \"n4 writes Switching\", \"n2 sends \
                  Take\", \"n2 gets Stored\", \"n4 begins kv\" or \"n4 ends kv\""
@@ -125,22 +125,22 @@ impl FromStr for Cue {
         let name = if name == "Saw" { "LastTableActedOn" } else { name };
         let known = |names: &[&'static str]| {
             names.iter().copied().find(|known| *known == name).ok_or_else(|| {
-                let meant = nearest(name, names.iter().copied())
+                let hint = nearest(name, names.iter().copied())
                     .map_or_else(String::new, |known| format!("did you mean `{known}`? "));
                 let known = names.join(", ");
-                format!("a board never {does} `{name}`; {meant}known are {known}")
+                format!("a board never {verb} `{name}`; {hint}known are {known}")
             })
         };
-        let said = || [&CLAIMS[..], MESSAGE_NAMES].concat();
-        let act = match does {
+        let messages = || [&CLAIMS[..], MESSAGE_NAMES].concat();
+        let act = match verb {
             "writes" => Act::Writes(known(&RECORDS)?),
-            "sends" => Act::Sends(known(&said())?),
-            "gets" => Act::Gets(known(&said())?),
+            "sends" => Act::Sends(known(&messages())?),
+            "gets" => Act::Gets(known(&messages())?),
             "begins" => Act::Begins(name.to_owned()),
             "ends" => Act::Ends(name.to_owned()),
             _ => {
                 return Err(format!(
-                    "a board writes, sends, gets, begins or ends something, but never `{does}`"
+                    "a board writes, sends, gets, begins or ends something, but never `{verb}`"
                 ));
             }
         };
@@ -187,7 +187,7 @@ mod tests {
         ] {
             assert_eq!(text.parse::<Cue>().unwrap().to_string(), text);
         }
-        for (text, said) in [
+        for (text, expected) in [
             ("4 writes Saw", "not a cue"),
             ("n4 writes", "not a cue"),
             ("n4 writes Swichting", "did you mean `Switching`? known are Belongs"),
@@ -195,7 +195,7 @@ mod tests {
             ("n4 eats Saw", "never `eats`"),
         ] {
             let error = text.parse::<Cue>().unwrap_err();
-            assert!(error.contains(said), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

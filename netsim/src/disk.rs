@@ -1,11 +1,11 @@
 //! A simulated disk with one journal, as bytes.
 //!
-//! The production code frames the records of a node, and the disk appends them. After an fsync the bytes are
-//! safe, and the node is notified. One fsync runs at a time; records that are written meanwhile go into the next
-//! one. After a crash of the process all written data is there, because the kernel has it. After a power cut
-//! all synced data is there. The rest may be lost, torn, or lack some 512-byte sectors. After a failed fsync
-//! the kernel still returns the unwritten data to readers and reports the next fsync as successful, but never
-//! writes that data, unless a later write touches the same sector.
+//! The production code encodes each record of a node as a frame, and the disk appends the frames. After an fsync the
+//! bytes are durable, and the node is notified. One fsync runs at a time; records that are written meanwhile go into
+//! the next one. After a crash of the process all written data is there, because the kernel has it. After a power cut
+//! all synced data is there. The rest may be lost, torn, or lack some 512-byte sectors. After a failed fsync the kernel
+//! still returns the unwritten data to readers and reports the next fsync as successful, but never writes that data,
+//! unless a later write touches the same sector.
 //!
 //! When a journal has grown, or is opened, a snapshot replaces it: a new file, which is synced and then
 //! renamed. The rename is atomic.
@@ -35,17 +35,17 @@ pub struct Disk {
     snapshot_bytes: u64,
     /// Records that are written but not synced.
     waiting: VecDeque<Waiting>,
-    /// Everything before this offset is safe, according to a frame that is safe itself.
+    /// Everything before this offset is durable, according to a frame that is durable itself.
     confirmed_bytes: usize,
-    /// The failure that writes meet at present.
+    /// The injected failure of writes, if any.
     failure: Option<Failure>,
     /// The current process wrote half of a record. Nothing after it counts.
-    short: bool,
+    short_write: bool,
     /// The disk has failed for the current process.
     failed: bool,
     /// Records that came while the file was being replaced.
     held: Vec<(OpId, Record)>,
-    doing: Option<Doing>,
+    action: Option<Action>,
     slow: bool,
     /// Number of the current action of the disk. Answers to older actions are ignored.
     turn: u32,
@@ -60,8 +60,8 @@ struct Waiting {
     op: OpId,
     /// The offset where its frame ends.
     end: usize,
-    /// The number of safe bytes that the frame itself states.
-    vouches: usize,
+    /// The synced length of the file, as recorded in this frame.
+    synced_len: usize,
 }
 
 /// The reason why nothing can be made durable.
@@ -73,7 +73,7 @@ pub enum Failure {
     Full,
 }
 
-/// Damage to bytes that were safe.
+/// Corruption of bytes that were durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Damage {
     /// One bit flips.
@@ -93,11 +93,11 @@ pub enum CannotOpen {
     Fails,
 }
 
-/// The answer to a record: it is safe, or never will be.
+/// The result of writing a record: the record is durable, or never will be.
 pub type Answer = (OpId, Result<(), &'static str>);
 
 #[derive(Debug)]
-enum Doing {
+enum Action {
     Fsync { upto: usize },
     Replace { file: Vec<u8> },
 }
@@ -107,7 +107,7 @@ enum Doing {
 pub struct Begun {
     /// Its duration, ns.
     pub takes: Nanos,
-    /// The number to pass to [`Disk::done`].
+    /// The sequence number of the action, for [`Disk::done`].
     pub turn: u32,
     /// True if the slow-fsync fault made it slow.
     pub slowed: bool,
@@ -124,10 +124,10 @@ impl Disk {
             waiting: VecDeque::new(),
             confirmed_bytes: 0,
             failure: None,
-            short: false,
+            short_write: false,
             failed: false,
             held: Vec::new(),
-            doing: None,
+            action: None,
             slow: false,
             turn: 0,
             latency,
@@ -140,7 +140,7 @@ impl Disk {
     /// # Errors
     /// The record is too large for a frame: a limit in the node is wrong.
     pub fn append(&mut self, op: OpId, record: Record) -> Result<Option<Begun>, String> {
-        if matches!(self.doing, Some(Doing::Replace { .. })) {
+        if matches!(self.action, Some(Action::Replace { .. })) {
             self.held.push((op, record));
             return Ok(None);
         }
@@ -158,9 +158,9 @@ impl Disk {
             return Ok((Vec::new(), None));
         }
         let mut answered = Vec::new();
-        match self.doing.take() {
+        match self.action.take() {
             None => {}
-            Some(_) if self.failure.is_some() || self.short => {
+            Some(_) if self.failure.is_some() || self.short_write => {
                 // The first error is final: nothing is written after it.
                 self.failed = true;
                 self.forget_what_is_unsynced();
@@ -168,17 +168,17 @@ impl Disk {
                 let held = std::mem::take(&mut self.held).into_iter().map(|(op, _)| op);
                 return Ok((written.chain(held).map(|op| (op, Err(FAILED))).collect(), None));
             }
-            Some(Doing::Fsync { upto }) => {
+            Some(Action::Fsync { upto }) => {
                 self.synced = upto;
-                while let Some(Waiting { op, vouches, .. }) =
+                while let Some(Waiting { op, synced_len, .. }) =
                     self.waiting.front().copied().filter(|waiting| waiting.end <= upto)
                 {
                     self.waiting.pop_front();
                     answered.push((op, Ok(())));
-                    self.confirmed_bytes = vouches;
+                    self.confirmed_bytes = synced_len;
                 }
             }
-            Some(Doing::Replace { file }) => {
+            Some(Action::Replace { file }) => {
                 self.put(file);
                 for (op, record) in std::mem::take(&mut self.held) {
                     self.write(op, &record)?;
@@ -193,18 +193,18 @@ impl Disk {
 
     /// The process has ended. The kernel still writes the data that it has.
     pub fn crash(&mut self) {
-        (self.failed, self.short) = (false, false);
+        (self.failed, self.short_write) = (false, false);
         self.waiting.clear();
         self.held.clear();
-        self.doing = None;
+        self.action = None;
         self.turn += 1;
     }
 
     /// The board loses power. Returns true if data was lost.
     pub fn cut_power(&mut self) -> bool {
-        let replaced = match self.doing.take() {
+        let replaced = match self.action.take() {
             // The rename has reached the disk, or it has not.
-            Some(Doing::Replace { file }) if self.torn.percent(50) => Some(file),
+            Some(Action::Replace { file }) if self.torn.percent(50) => Some(file),
             _ => None,
         };
         self.crash();
@@ -233,12 +233,12 @@ impl Disk {
         self.put(Vec::new());
     }
 
-    /// The bytes that are safe at present.
+    /// The bytes that are durable at present.
     pub fn image(&self) -> Vec<u8> {
         self.file[..self.synced].to_vec()
     }
 
-    /// Puts an image back while the board has no power.
+    /// Restores an image while the board has no power.
     pub fn put_back(&mut self, image: Vec<u8>) {
         self.wipe();
         self.synced = image.len();
@@ -255,8 +255,8 @@ impl Disk {
         self.failed
     }
 
-    /// Damages safe bytes that are followed by a frame which states that they are safe. Returns false if
-    /// there are none: damage in the last frames looks the same as a torn end.
+    /// Corrupts durable bytes that a later frame records as synced. Returns false if there are none: damage in the last
+    /// frames looks the same as a torn end.
     pub fn damage(&mut self, damage: Damage) -> bool {
         let (from, upto) = (journal::MAGIC.len(), self.confirmed_bytes.min(self.file.len()));
         if upto <= from {
@@ -291,9 +291,9 @@ impl Disk {
         Ok(())
     }
 
-    /// Reads the journal for a new process and writes it again, *before* the process relies on it. The data
-    /// that was read may not be safe, or may only exist in memory after a failed fsync. An empty journal
-    /// begins with the board's key. Returns the content, and how long this takes.
+    /// Reads the journal for a new process and writes it again, *before* the process relies on it. The data that was
+    /// read may not be durable, or may only exist in memory after a failed fsync. An empty journal begins with the
+    /// board's key. Returns the content, and how long this takes.
     ///
     /// # Errors
     /// The journal is damaged, which this disk never does by itself to synced bytes; or the journal cannot be
@@ -316,7 +316,7 @@ impl Disk {
         self.slow = slow;
     }
 
-    /// Replaces the file by a new one, which is safe.
+    /// Replaces the file by a new one, which is durable.
     fn put(&mut self, file: Vec<u8>) {
         (self.synced, self.snapshot_bytes, self.confirmed_bytes) =
             (file.len(), file.len() as u64, 0);
@@ -331,19 +331,19 @@ impl Disk {
         }
         for sector in self.synced / SECTOR_BYTES..self.file.len().div_ceil(SECTOR_BYTES) {
             let start = sector * SECTOR_BYTES;
-            let safe = &self.file[start..self.synced.max(start).min(self.file.len())];
-            self.unwritten_sectors.entry(sector).or_insert_with(|| safe.to_vec());
+            let durable = &self.file[start..self.synced.max(start).min(self.file.len())];
+            self.unwritten_sectors.entry(sector).or_insert_with(|| durable.to_vec());
         }
     }
 
     /// The power is gone, and so is the data of failed fsyncs. Returns true if there was any.
     fn lose_unwritten_sectors(&mut self) -> bool {
-        for (sector, safe) in &self.unwritten_sectors {
+        for (sector, durable) in &self.unwritten_sectors {
             let start = (sector * SECTOR_BYTES).min(self.file.len());
             let end = (start + SECTOR_BYTES).min(self.file.len());
             self.file[start..end].fill(0);
-            let safe = &safe[..safe.len().min(end - start)];
-            self.file[start..start + safe.len()].copy_from_slice(safe);
+            let durable = &durable[..durable.len().min(end - start)];
+            self.file[start..start + durable.len()].copy_from_slice(durable);
         }
         !std::mem::take(&mut self.unwritten_sectors).is_empty()
     }
@@ -357,24 +357,24 @@ impl Disk {
         // The rest of the last sector is written again with this record.
         self.unwritten_sectors.retain(|sector, _| (sector + 1) * SECTOR_BYTES <= self.file.len());
         self.file.extend_from_slice(&frame[..fits]);
-        self.short |= fits < frame.len();
-        let (end, vouches) = (self.file.len(), self.synced);
-        self.waiting.push_back(Waiting { op, end, vouches });
+        self.short_write |= fits < frame.len();
+        let (end, synced_len) = (self.file.len(), self.synced);
+        self.waiting.push_back(Waiting { op, end, synced_len });
         Ok(())
     }
 
     fn begin(&mut self) -> Option<Begun> {
-        if self.doing.is_some() || self.waiting.is_empty() {
+        if self.action.is_some() || self.waiting.is_empty() {
             return None;
         }
-        self.doing = Some(Doing::Fsync { upto: self.file.len() });
+        self.action = Some(Action::Fsync { upto: self.file.len() });
         Some(self.begun())
     }
 
     fn replace(&mut self) -> Result<Begun, String> {
         let scan = journal::scan(&self.file).map_err(|error| error.to_string())?;
         let file = journal::snapshot(&scan.durable).map_err(|error| error.to_string())?;
-        self.doing = Some(Doing::Replace { file });
+        self.action = Some(Action::Replace { file });
         Ok(self.begun())
     }
 
@@ -385,16 +385,16 @@ impl Disk {
     }
 
     fn latency(&mut self) -> (Nanos, bool) {
-        let mut draws = self.latency;
-        let latency = self.latency_of(&mut draws);
-        self.latency = draws;
+        let mut rng = self.latency;
+        let latency = self.latency_of(&mut rng);
+        self.latency = rng;
         latency
     }
 
     /// How long an fsync of other data on this disk takes, and whether a fault made it slow.
-    pub fn latency_of(&self, draws: &mut Stream) -> (Nanos, bool) {
-        let usual = distribution::fsync(draws);
-        let slow = draws.between(SLOW_FSYNC.0, SLOW_FSYNC.1);
+    pub fn latency_of(&self, rng: &mut Stream) -> (Nanos, bool) {
+        let usual = distribution::fsync(rng);
+        let slow = rng.between(SLOW_FSYNC.0, SLOW_FSYNC.1);
         if self.slow { (slow, true) } else { (usual, false) }
     }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::seed::{Purpose, Stream};
 use crate::time::{MILLI, Nanos};
 
-/// How long messages take.
+/// The distribution of message delays.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LinkLaw {
@@ -35,8 +35,8 @@ impl LinkLaw {
     pub fn distance(self, seed: u64, board: u64) -> Nanos {
         match self {
             Self::Wan => {
-                let mut draw = Stream::new(seed, Purpose::Distance, board, 0);
-                log_normal(&mut draw, 15 * MILLI, 0.6)
+                let mut rng = Stream::new(seed, Purpose::Distance, board, 0);
+                log_normal(&mut rng, 15 * MILLI, 0.6)
             }
             Self::Lan => 0,
         }
@@ -60,19 +60,19 @@ impl LinkLaw {
 }
 
 /// An SD card's fsync: log-normal, median 8 ms, σ 0.8, at most half a second.
-pub fn fsync(draw: &mut Stream) -> Nanos {
-    log_normal(draw, 8 * MILLI, 0.8).min(500 * MILLI)
+pub fn fsync(rng: &mut Stream) -> Nanos {
+    log_normal(rng, 8 * MILLI, 0.8).min(500 * MILLI)
 }
 
 /// A log-normal random number with this median, ns. Its logarithm has the standard deviation `sigma`.
-pub fn log_normal(draw: &mut Stream, median: Nanos, sigma: f64) -> Nanos {
-    (median as f64 * exp(sigma * normal(draw))) as Nanos
+pub fn log_normal(rng: &mut Stream, median: Nanos, sigma: f64) -> Nanos {
+    (median as f64 * exp(sigma * normal(rng))) as Nanos
 }
 
 /// A normal random number by Marsaglia's polar method, which needs no sine.
-fn normal(draw: &mut Stream) -> f64 {
+fn normal(rng: &mut Stream) -> f64 {
     loop {
-        let (x, y) = (2.0 * draw.unit() - 1.0, 2.0 * draw.unit() - 1.0);
+        let (x, y) = (2.0 * rng.unit() - 1.0, 2.0 * rng.unit() - 1.0);
         let square = x * x + y * y;
         if square < 1.0 && square > 0.0 {
             return x * (-2.0 * ln(square) / square).sqrt();
@@ -135,8 +135,8 @@ mod tests {
         let mut distances: Vec<Nanos> = (0..2001).map(|n| LinkLaw::Wan.distance(1, n)).collect();
         distances.sort_unstable();
         assert!((14 * MILLI..16 * MILLI).contains(&distances[1000]), "{}", distances[1000]);
-        let mut draw = Stream::new(1, Purpose::Delay, 0, 0);
-        let sum: Nanos = (0..10_000).map(|_| LinkLaw::Wan.jitter(draw.bits())).sum();
+        let mut rng = Stream::new(1, Purpose::Delay, 0, 0);
+        let sum: Nanos = (0..10_000).map(|_| LinkLaw::Wan.jitter(rng.bits())).sum();
         let mean = sum / 10_000;
         assert!((48 * MILLI / 10..52 * MILLI / 10).contains(&mean), "{mean}");
     }

@@ -1,4 +1,4 @@
-//! The evidence for expectations: what boards answer, and which boards really believe that they are master.
+//! The data that expectations are checked against: the answers of boards, and the real state of the simulation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::time::Nanos;
 pub struct Evidence {
     /// The boards that sleep because the mesh has decided so.
     pub asleep: Vec<BoardIndex>,
-    /// How often each board was cycled.
+    /// How often each board was power-cycled.
     pub cycles: BTreeMap<BoardIndex, u32>,
     /// The answers of running boards to `Status`. `None`: the board did not answer.
     pub views: BTreeMap<BoardIndex, Option<StatusView<Reason>>>,
@@ -24,13 +24,13 @@ pub struct Evidence {
     pub strangers: BTreeSet<BoardIndex>,
     /// Number of publications that each board has delivered to its applications.
     pub told: BTreeMap<BoardIndex, u64>,
-    /// Revoked identities. Boards that joined later never heard of them.
+    /// Revoked identities. Boards that joined later do not know them.
     pub revoked: BTreeSet<NodeId>,
     /// The identity of each board now.
     pub ids: Vec<NodeId>,
     /// Boards that were suspected or declared down while their process existed.
     pub blamed: Vec<Blame>,
-    /// All boards that really believe that they are master.
+    /// All boards that consider themselves master.
     pub masters: Vec<Master>,
     /// The real state of every instance of the plan, by its name.
     pub services: BTreeMap<String, ServiceEvidence>,
@@ -40,7 +40,7 @@ pub struct Evidence {
     pub too_heavy: Option<String>,
     /// Boards that are drained or leaving according to the newest table of any running board, in order.
     pub drained: Vec<NodeId>,
-    /// True time, ns.
+    /// Simulated time, ns.
     pub now: Nanos,
 }
 
@@ -79,19 +79,19 @@ pub struct ServiceRecord {
     pub reversals: u64,
     /// Commits that were acknowledged to its client.
     pub commits: u64,
-    /// When the last one was acknowledged.
+    /// When the last commit was acknowledged.
     pub last_commit: Option<Nanos>,
-    /// The longest time between two of them, ns.
+    /// The longest time between two acknowledged commits, ns.
     pub longest_pause: Nanos,
-    /// How often it started from an older state because an operator ordered it.
+    /// How often the instance started from an older state because an operator ordered it.
     pub set_back: u64,
-    /// Where and how it first ended on a board that had power.
+    /// Where and how the instance first ended on a board that had power.
     pub ended_alive: Option<(BoardIndex, &'static str)>,
-    /// The fewest instances of its service that were left running when it ended.
+    /// The fewest instances of the service that were left running when this instance ended.
     pub fewest_left: Option<usize>,
-    /// How often it was asked to stop after its board had sent new clients elsewhere.
+    /// How often the instance was asked to stop after its board had sent new clients elsewhere.
     pub stops_without_clients: u64,
-    /// How often it was asked to stop while it still got new clients.
+    /// How often the instance was asked to stop while it still got new clients.
     pub stops_with_clients: u64,
     /// The answers to orders of an operator: codes of refusals, and `done`.
     pub answers: BTreeSet<String>,
@@ -100,7 +100,7 @@ pub struct ServiceRecord {
 }
 
 impl ServiceRecord {
-    /// A commit was acknowledged.
+    /// Records that a commit was acknowledged.
     pub fn note_commit(&mut self, now: Nanos) {
         self.commits += 1;
         if let Some(last) = self.last_commit.replace(now) {
@@ -108,7 +108,7 @@ impl ServiceRecord {
         }
     }
 
-    /// The service runs again.
+    /// Records that the service runs again.
     pub fn is_back(&mut self, now: Nanos) {
         if let Some(since) = self.down_since.take() {
             self.longest_gap = self.longest_gap.max(now - since);
@@ -167,7 +167,7 @@ impl Evidence {
         islands
     }
 
-    pub(crate) fn nobody(&self, is_blamed: impl Fn(&Blame) -> bool) -> Result<(), String> {
+    pub(crate) fn none_blamed(&self, is_blamed: impl Fn(&Blame) -> bool) -> Result<(), String> {
         match self.blamed.iter().find(|blame| is_blamed(blame)) {
             None => Ok(()),
             Some(Blame { by, who, down: true, .. }) => Err(format!("n{by} declared n{who} down")),
@@ -210,9 +210,9 @@ impl Evidence {
             return Ok(());
         }
         let number = |id| self.ids.iter().position(|known| known == id);
-        let are: Vec<Option<usize>> = master.voters.iter().map(number).collect();
+        let actual: Vec<Option<usize>> = master.voters.iter().map(number).collect();
         Err(format!(
-            "the voters in the table of n{} are {are:?}, and unchanging: {}",
+            "the voters in the table of n{} are {actual:?}, and unchanging: {}",
             master.board, master.settled
         ))
     }
@@ -261,11 +261,11 @@ impl Evidence {
     ) -> Result<(), String> {
         let row = self.service(name)?.row.as_ref().ok_or("no table has a row for it")?;
         let id = |board: BoardIndex| self.ids[usize::from(board)];
-        let is = row.active == id(active) && row.standby == standby.map(id) && row.ready == ready;
+        let is_expected = row.active == id(active) && row.standby == standby.map(id) && row.ready == ready;
         let number = |node: &NodeId| self.ids.iter().position(|id| id == node);
         let (is_active, is_standby) = (number(&row.active), row.standby.as_ref().map(number));
         let (fill, ready) = (row.fill.as_ref().map(number), row.ready);
-        if is {
+        if is_expected {
             return Ok(());
         }
         Err(format!("active {is_active:?}, standby {is_standby:?}, fill {fill:?}, ready {ready}"))
@@ -321,7 +321,7 @@ impl Evidence {
         Ok(())
     }
 
-    pub(crate) fn each(&self, wanted: &str, of: &[BoardIndex]) -> Result<(), String> {
+    pub(crate) fn all_see_as(&self, wanted: &str, of: &[BoardIndex]) -> Result<(), String> {
         for by in self.members().filter(|by| !of.contains(by)) {
             for of in of {
                 let state = self.state(*of, by)?;
@@ -355,7 +355,7 @@ impl Evidence {
         Ok(())
     }
 
-    /// Whether each of these boards has delivered at least this many publications.
+    /// Whether each of these boards has delivered `at_least` publications or more.
     pub(crate) fn have_delivered(&self, nodes: &[BoardIndex], at_least: u64) -> Result<(), String> {
         let delivered = |node: &BoardIndex| self.told.get(node).copied().unwrap_or_default();
         let few = nodes.iter().find(|node| delivered(node) < at_least);

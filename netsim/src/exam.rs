@@ -37,7 +37,7 @@ mod shard;
 
 pub use shard::Shard;
 
-/// Other seeds that a directed scenario is tried with.
+/// The number of other seeds that a scenario is retried with.
 const OTHER_SEEDS: u64 = 200;
 /// The unit tests take two seconds.
 const UNIT_TESTS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,15 +58,15 @@ pub fn run(only: Option<&str>, shard: Shard, random: Option<&Random>) -> Result<
         .map(|(_, mutant)| mutant)
         .collect();
     ensure!(!mutants.is_empty(), "no mutant matches in this shard; {} lists them", mutants::FILE);
-    let broken = Broken::build(&root, &all)?;
+    let build = MutantBuild::build(&root, &all)?;
     if let Some(random) = random {
-        return run_random(&broken.copy, &mutants, random);
+        return run_random(&build.copy, &mutants, random);
     }
 
     let checks: BTreeSet<&Check> = mutants.iter().map(|(_, mutant)| &mutant.noticed_by).collect();
     let checks: Vec<&Check> = checks.into_iter().collect();
     in_parallel(&checks, |check| {
-        let detection = broken.noticed(None, check)?;
+        let detection = build.run_check(None, check)?;
         ensure!(detection.is_none(), "the unbroken node fails `{check}`: fix that first");
         Ok(())
     })?;
@@ -74,7 +74,7 @@ pub fn run(only: Option<&str>, shard: Shard, random: Option<&Random>) -> Result<
     println!("{:<24} {:<8} {:>6}  by", "rule", "result", "s");
     let caught = in_parallel(&mutants, |(rule, mutant)| {
         let began = Instant::now();
-        let detection = broken.noticed_with_any_seed(rule, &mutant.noticed_by)?;
+        let detection = build.run_check_with_retries(rule, &mutant.noticed_by)?;
         let (took, by) = (began.elapsed().as_secs_f64(), &mutant.noticed_by);
         match &detection {
             Some(detection) => println!("{rule:<24} caught   {took:>6.1}  {by}{}", detection.how()),
@@ -92,12 +92,12 @@ pub fn run(only: Option<&str>, shard: Shard, random: Option<&Random>) -> Result<
 /// Applies a function to all items, with one thread for each core.
 fn in_parallel<T: Sync, R: Send>(
     all: &[T],
-    what: impl Fn(&T) -> Result<R> + Sync,
+    apply: impl Fn(&T) -> Result<R> + Sync,
 ) -> Result<Vec<R>> {
     let next = AtomicUsize::new(0);
     let work = || {
         let mine = std::iter::from_fn(|| all.get(next.fetch_add(1, Ordering::Relaxed)));
-        mine.map(&what).collect::<Result<Vec<R>>>()
+        mine.map(&apply).collect::<Result<Vec<R>>>()
     };
     thread::scope(|scope| {
         let workers = thread::available_parallelism().map_or(1, usize::from);
@@ -110,14 +110,14 @@ fn in_parallel<T: Sync, R: Send>(
     })
 }
 
-/// A node that can break every rule, in a copy of the workspace.
-struct Broken {
+/// A build of a copy of the workspace that contains all mutants.
+struct MutantBuild {
     copy: Copy,
     /// The unit tests of its core.
     tests: PathBuf,
 }
 
-impl Broken {
+impl MutantBuild {
     fn build(root: &std::path::Path, mutants: &BTreeMap<String, Mutant>) -> Result<Self> {
         let began = Instant::now();
         let copy = Copy::new(root)?;
@@ -128,20 +128,20 @@ impl Broken {
         Ok(Self { copy, tests })
     }
 
-    /// Runs a check with the mutant `breaks`, or without one. Returns the failure, if any.
-    fn noticed(&self, breaks: Option<&str>, check: &Check) -> Result<Option<Detection>> {
+    /// Runs a check with the named mutant, or without a mutant. Returns the failure, if any.
+    fn run_check(&self, mutant: Option<&str>, check: &Check) -> Result<Option<Detection>> {
         match check {
-            Check::Netsim(arguments) => self.copy.detect(breaks, arguments, RUN_TIMEOUT),
+            Check::Netsim(arguments) => self.copy.detect(mutant, arguments, RUN_TIMEOUT),
             Check::UnitTests => {
-                let failing = self.copy.failing_test(&self.tests, breaks, UNIT_TESTS_TIMEOUT)?;
+                let failing = self.copy.failing_test(&self.tests, mutant, UNIT_TESTS_TIMEOUT)?;
                 Ok(failing.map(|test| Detection::of(&test)))
             }
         }
     }
 
-    /// The same; a directed scenario is also tried with other seeds, with which the unbroken node passes.
-    fn noticed_with_any_seed(&self, breaks: &str, check: &Check) -> Result<Option<Detection>> {
-        let detection = self.noticed(Some(breaks), check)?;
+    /// The same, but a scenario is also retried with other seeds, with which the unbroken node passes.
+    fn run_check_with_retries(&self, mutant: &str, check: &Check) -> Result<Option<Detection>> {
+        let detection = self.run_check(Some(mutant), check)?;
         let Check::Netsim(arguments) = check else { return Ok(detection) };
         if detection.is_some() || arguments[0] != "run" {
             return Ok(detection);
@@ -149,7 +149,7 @@ impl Broken {
         for seed in 1..=OTHER_SEEDS {
             let seeded = ["--seed".to_owned(), seed.to_string()];
             let arguments = [&arguments[..], &seeded].concat();
-            let detection = self.copy.detect(Some(breaks), &arguments, RUN_TIMEOUT)?;
+            let detection = self.copy.detect(Some(mutant), &arguments, RUN_TIMEOUT)?;
             let Some(detection) = detection else { continue };
             if self.copy.detect(None, &arguments, RUN_TIMEOUT)?.is_none() {
                 return Ok(Some(Detection { seed: Some((seed, seed + 1)), ..detection }));
@@ -164,7 +164,7 @@ impl Broken {
 pub struct Random {
     /// `campaign` and its arguments.
     pub campaign: Vec<String>,
-    /// Also makes the first failure of each as small as possible.
+    /// Also shrinks the first failing schedule of each mutant.
     pub shrink: bool,
 }
 
@@ -182,14 +182,14 @@ fn run_random(copy: &Copy, mutants: &[(&String, &Mutant)], random: &Random) -> R
             continue;
         };
         caught += 1;
-        let less = match random.shrink {
+        let summary = match random.shrink {
             true => ShrinkSummary::read(&copy.shrink(rule, &replay, SHRINK_BUDGET)?),
             false => None,
         };
-        let more = less.as_ref().map_or_else(String::new, ShrinkSummary::to_string);
-        shrunk.extend(less);
+        let suffix = summary.as_ref().map_or_else(String::new, ShrinkSummary::to_string);
+        shrunk.extend(summary);
         let nth = seed.map_or(0, |(_, nth)| nth);
-        println!("{rule:<24} {nth:>6} {took:>6.1}  {by}{more}");
+        println!("{rule:<24} {nth:>6} {took:>6.1}  {by}{suffix}");
     }
     println!(
         "{caught} of {} mutants noticed by `netsim {}`",

@@ -1,4 +1,4 @@
-//! The expectations of scenarios. They are judged only by what boards answer, as an operator would see it.
+//! The expectations of scenarios. They are checked against the answers of boards and the real state of the simulation.
 
 use std::collections::BTreeSet;
 
@@ -90,7 +90,7 @@ pub enum Expect {
         /// Whether the standby is ready to take over.
         ready: bool,
     },
-    /// Exactly this many epochs of a service have been used.
+    /// Exactly `count` epochs of a service have been used.
     Rights {
         /// The name of the service.
         service: String,
@@ -112,14 +112,14 @@ pub enum Expect {
         /// Milliseconds.
         ms: u64,
     },
-    /// This many runs of a job have begun.
+    /// Exactly `count` runs of a job have begun.
     JobRuns {
         /// The name of the service.
         service: String,
-        /// Exactly this many.
+        /// The number of runs.
         count: u64,
     },
-    /// The count of a service that scales has changed its direction at most this often.
+    /// An autoscaled service has switched between growing and shrinking at most `at_most` times.
     Reversals {
         /// The name of the service.
         service: String,
@@ -134,7 +134,7 @@ pub enum Expect {
         /// The board.
         node: BoardIndex,
     },
-    /// Each of these boards has delivered at least this many publications of other boards.
+    /// Each of these boards has delivered `at_least` or more publications of other boards.
     Told {
         /// The boards.
         nodes: Vec<BoardIndex>,
@@ -142,7 +142,7 @@ pub enum Expect {
         #[serde(rename = "at-least")]
         at_least: u64,
     },
-    /// At least this many commits of the service were acknowledged to its client.
+    /// The client of the service got `at_least` or more commits acknowledged.
     Commits {
         /// The name of the service.
         service: String,
@@ -150,7 +150,7 @@ pub enum Expect {
         #[serde(rename = "at-least")]
         at_least: u64,
     },
-    /// The service started this many times from an older state because an operator ordered it.
+    /// The service started `count` times from an older state because an operator ordered it.
     SetBack {
         /// The name of the service.
         service: String,
@@ -164,7 +164,7 @@ pub enum Expect {
         /// The code of a refusal, or `done`.
         code: String,
     },
-    /// Exactly this many instances run.
+    /// Exactly `count` instances run.
     Running {
         /// Only those of this service.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -178,7 +178,7 @@ pub enum Expect {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         boards: Option<usize>,
     },
-    /// Since the start of the run, whenever an instance of a service ended, at least this many others ran.
+    /// Since the start of the run, whenever an instance of a service ended, at least `count` others ran.
     NeverFewer {
         /// The name of the service.
         service: String,
@@ -192,9 +192,11 @@ pub enum Expect {
     },
     /// Since the start of the run, no instance has ended on a board that had power.
     NoRestarts,
-    /// Since the start of the run, no board has run more heavy instances than its 1, 2 or 4. If all boards run, none would after one death.
+    /// Since the start of the run, no board has run more heavy instances than its 1, 2 or 4 slots. If all boards run,
+    /// that would also be true after one board fails.
     HeavyWithinSlots,
-    /// Every running member says whether the mesh survives the next death, and an independent calculation agrees.
+    /// Every running member reports whether the mesh survives the failure of one more board, and an independent
+    /// calculation agrees.
     Survives {
         /// The answer.
         is: bool,
@@ -204,22 +206,22 @@ pub enum Expect {
         /// The boards.
         nodes: Vec<BoardIndex>,
     },
-    /// Exactly this many boards sleep, and every running member shows them as asleep.
+    /// Exactly `count` boards sleep, and every running member shows them as asleep.
     Asleep {
         /// How many.
         count: usize,
-        /// These are among them.
+        /// These boards are among the sleeping boards.
         #[serde(default)]
         nodes: Vec<BoardIndex>,
     },
-    /// The board was cycled exactly this often.
+    /// The board was power-cycled exactly `count` times.
     Cycled {
         /// The board.
         node: BoardIndex,
         /// How often.
         count: u32,
     },
-    /// This board says that it hears too few of the boards that it observes.
+    /// This board reports that too few of the boards that it monitors answer.
     Isolated {
         /// The board.
         node: BoardIndex,
@@ -234,15 +236,15 @@ impl Expect {
     pub fn judge(&self, evidence: &Evidence) -> Result<(), String> {
         match self {
             Self::AllUp => evidence.all_up(),
-            Self::Down { nodes } => evidence.each("down", nodes),
-            Self::Left { node } => evidence.each("left", &[*node]),
+            Self::Down { nodes } => evidence.all_see_as("down", nodes),
+            Self::Left { node } => evidence.all_see_as("left", &[*node]),
             Self::UpAmong { nodes } => evidence.up_among(nodes),
             Self::Unknown { node } => evidence.unknown(*node),
             Self::SameView => evidence.same_view(),
-            Self::NoFalseDown => evidence.nobody(|blame| blame.down && blame.falsely),
-            Self::NeverSuspected => evidence.nobody(|blame| blame.falsely),
+            Self::NoFalseDown => evidence.none_blamed(|blame| blame.down && blame.falsely),
+            Self::NeverSuspected => evidence.none_blamed(|blame| blame.falsely),
             Self::NeverDown { nodes } => {
-                evidence.nobody(|blame| blame.down && nodes.contains(&blame.who))
+                evidence.none_blamed(|blame| blame.down && nodes.contains(&blame.who))
             }
             Self::OneMaster => evidence.one_master(),
             Self::MasterAmong { nodes } => {
@@ -275,17 +277,17 @@ impl Expect {
             Self::Told { nodes, at_least } => evidence.have_delivered(nodes, *at_least),
             Self::Commits { service, at_least } => {
                 let commits = evidence.service(service)?.record.commits;
-                let are = if commits >= *at_least { Ok(()) } else { Err(()) };
-                are.map_err(|()| format!("only {commits} commits were acknowledged"))
+                let found = if commits >= *at_least { Ok(()) } else { Err(()) };
+                found.map_err(|()| format!("only {commits} commits were acknowledged"))
             }
             Self::SetBack { service, count } => {
-                let was = evidence.service(service)?.record.set_back;
-                if was == *count { Ok(()) } else { Err(format!("it happened {was} times")) }
+                let actual = evidence.service(service)?.record.set_back;
+                if actual == *count { Ok(()) } else { Err(format!("it happened {actual} times")) }
             }
             Self::Answered { service, code } => {
-                let heard = &evidence.service(service)?.record.answers;
-                let was = if heard.contains(code) { Ok(()) } else { Err(()) };
-                was.map_err(|()| format!("the answers were {heard:?}"))
+                let answers = &evidence.service(service)?.record.answers;
+                let actual = if answers.contains(code) { Ok(()) } else { Err(()) };
+                actual.map_err(|()| format!("the answers were {answers:?}"))
             }
             Self::Asleep { count, nodes } => asleep(evidence, *count, nodes),
             Self::Cycled { node, count } => cycled(evidence, *node, *count),
@@ -302,7 +304,7 @@ impl Expect {
         }
     }
 
-    /// Every board that it names.
+    /// Every board that the expectation names.
     pub fn boards(&self) -> Vec<BoardIndex> {
         match self {
             Self::Down { nodes }
@@ -349,7 +351,7 @@ impl Expect {
         }
     }
 
-    /// The service that it names.
+    /// The service that the expectation names.
     pub fn service(&self) -> Option<&str> {
         match self {
             Self::RunsOn { service, .. }
@@ -378,19 +380,19 @@ fn asleep(evidence: &Evidence, count: usize, among: &[BoardIndex]) -> Result<(),
     if asleep.len() != count || !among.iter().all(|it| asleep.contains(it)) {
         return Err(format!("these boards sleep: {asleep:?}"));
     }
-    evidence.each("asleep", asleep)
+    evidence.all_see_as("asleep", asleep)
 }
 
 fn drained(evidence: &Evidence, nodes: &[BoardIndex]) -> Result<(), String> {
     let mut wanted: Vec<_> = nodes.iter().map(|node| evidence.ids[usize::from(*node)]).collect();
     wanted.sort_unstable();
-    let are = evidence.drained.iter().map(NodeId::short).collect::<Vec<_>>();
-    if wanted == evidence.drained { Ok(()) } else { Err(format!("{} are drained", are.join(", "))) }
+    let found = evidence.drained.iter().map(NodeId::short).collect::<Vec<_>>();
+    if wanted == evidence.drained { Ok(()) } else { Err(format!("{} are drained", found.join(", "))) }
 }
 
 fn isolated(evidence: &Evidence, node: BoardIndex) -> Result<(), String> {
-    let is = format!("{:?}", evidence.view(node)?.view);
-    if is == "Isolated" { Ok(()) } else { Err(format!("n{node} says {is}")) }
+    let view = format!("{:?}", evidence.view(node)?.view);
+    if view == "Isolated" { Ok(()) } else { Err(format!("n{node} says {view}")) }
 }
 
 /// The instances that a name means: all of a service, or one such as `web.2`. Without a name, all.
@@ -409,13 +411,13 @@ fn running(
     count: usize,
     boards: Option<usize>,
 ) -> Result<(), String> {
-    let is_meant =
+    let has_version =
         |it: &&ServiceEvidence| version.is_none() || it.release.map(|it| it.number) == version;
-    let runs = instances(evidence, service).filter(is_meant).flat_map(|it| &it.runs);
+    let runs = instances(evidence, service).filter(has_version).flat_map(|it| &it.runs);
     let on: Vec<BoardIndex> = runs.map(|(board, _)| *board).collect();
     let different = on.iter().collect::<BTreeSet<_>>().len();
-    let is = on.len() == count && boards.is_none_or(|boards| boards == different);
-    if is { Ok(()) } else { Err(format!("{} run, on the boards {on:?}", on.len())) }
+    let is_expected = on.len() == count && boards.is_none_or(|boards| boards == different);
+    if is_expected { Ok(()) } else { Err(format!("{} run, on the boards {on:?}", on.len())) }
 }
 
 fn never_fewer(evidence: &Evidence, service: &str, count: usize) -> Result<(), String> {
@@ -438,16 +440,16 @@ fn no_restarts(evidence: &Evidence) -> Result<(), String> {
     ended.map_or(Ok(()), |(name, (board, how))| Err(format!("{name} ended on n{board}: {how}")))
 }
 
-fn survives(evidence: &Evidence, is: bool) -> Result<(), String> {
+fn survives(evidence: &Evidence, expected: bool) -> Result<(), String> {
     for board in evidence.members() {
         let view = evidence.view(board)?;
-        if view.survives != Some(is) {
+        if view.survives != Some(expected) {
             return Err(format!("n{board} says {:?}: {:?}", view.survives, view.survives_why));
         }
     }
     match &evidence.would_fail {
-        Some(why) if is => Err(why.clone()),
-        None if !is => Err("it survives every death on paper".to_owned()),
+        Some(why) if expected => Err(why.clone()),
+        None if !expected => Err("it survives every death on paper".to_owned()),
         _ => Ok(()),
     }
 }

@@ -1,8 +1,7 @@
 //! The faults: one variant of [`Fault`] for each, and one table each in a scenario file.
 //!
-//! A fault begins at a time. Some faults also last for a time. The world counts a fault as *injected* when it
-//! begins, and as *felt* when it makes a difference to a board. A partition that held no message back has
-//! tested nothing.
+//! A fault begins at a time. Some faults also last for a time. The simulator counts a fault as *injected* when it
+//! begins, and as *felt* when it has an effect on a board. A partition that blocked no message has tested nothing.
 
 mod envelope;
 mod kinds;
@@ -162,7 +161,7 @@ pub enum Fault {
         /// Time between two such moments, milliseconds.
         ms: u64,
     },
-    /// The whole board sleeps, with its services and their shims. Its lease clock counts on.
+    /// The whole board sleeps, with its services and their shims. Its lease clock keeps running.
     Suspend {
         /// The board.
         node: BoardIndex,
@@ -252,8 +251,8 @@ pub enum Fault {
         /// The receiver.
         to: BoardIndex,
     },
-    /// The process reports boards as silent in incarnations that they never had, and raises its own
-    /// incarnation by a large step.
+    /// The process reports boards as unreachable in incarnations that they never had, and raises its own incarnation by
+    /// a large step.
     FalseIncarnation {
         /// The sender.
         node: BoardIndex,
@@ -283,7 +282,7 @@ pub enum Fault {
         /// The receiver.
         to: BoardIndex,
     },
-    /// The process repeats its last messages to another board repeatedly.
+    /// The process resends its last messages to another board at a high rate.
     Flood {
         /// The sender.
         node: BoardIndex,
@@ -436,15 +435,15 @@ pub enum Fault {
         /// The board.
         node: BoardIndex,
     },
-    /// The operator lets this board decide alone, by force. Most of the voters are declared gone forever.
+    /// The operator makes this board the only voter, by force. Most of the voters are declared gone forever.
     RecoverMesh {
         /// The board.
         node: BoardIndex,
         /// The boards that are declared gone.
         dead: Vec<BoardIndex>,
     },
-    /// The operator revokes the identity of the board. Its agent stops when it hears of the revocation. When
-    /// the fault ends, a new board with the same name joins with a new ticket.
+    /// The operator revokes the identity of the board. Its agent stops when it receives the revocation. When the fault
+    /// ends, a new board with the same name joins with a new ticket.
     Revoke {
         /// The board.
         node: BoardIndex,
@@ -462,18 +461,18 @@ pub enum Fault {
         /// The board.
         node: BoardIndex,
     },
-    /// The operator lets the board sleep, wakes it, or has it cycled.
+    /// The operator puts the board to sleep, wakes it, or power-cycles it.
     Power {
         /// The board.
         node: BoardIndex,
         /// What to do.
         verb: hedgerow_core::state::power::PowerVerb,
     },
-    /// The board's hooks for power fail.
+    /// The board's power management hooks fail.
     HooksFail {
         /// The board.
         node: BoardIndex,
-        /// They hang until they are killed.
+        /// The hooks hang until they are killed.
         #[serde(default, skip_serializing_if = "core::ops::Not::not")]
         hangs: bool,
     },
@@ -507,9 +506,9 @@ pub const JUMP_MAX: u64 = 10 * 366 * 86_400;
 /// A fault with the time when it begins and how long it lasts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Timed {
-    /// True time when it begins, ns. For a fault with a cue: the earliest time.
+    /// The simulated time at which the fault begins, ns. With a `cue`: the earliest time.
     pub at: Nanos,
-    /// The event that it waits for, if any.
+    /// The event that triggers the fault, if any.
     pub cue: Option<Cue>,
     /// How long it lasts. `None`: until the end of the run, or the fault has no duration.
     pub lasts: Option<Nanos>,

@@ -64,7 +64,7 @@ pub fn renewed(path: &Path) -> Result<String> {
     Ok(renewed)
 }
 
-/// The path of the file from here.
+/// The path of the file, relative to the working directory.
 ///
 /// # Errors
 /// The file is not there, because this is not the workspace.
@@ -80,5 +80,5 @@ fn hash(line: &str) -> Result<String> {
     Ok(blake3::Hash::from(outcome.trace).to_hex()[..HASH_DIGITS].to_owned())
 }
 
-/// This many digits are enough to tell two runs apart.
+/// The length of a stored hash, which is enough to distinguish two runs.
 const HASH_DIGITS: usize = 32;

@@ -18,21 +18,21 @@ pub struct Hardware {
     pub class: Class,
     /// Its labels, by key.
     pub labels: BTreeMap<String, String>,
-    /// Its hooks for power.
+    /// Its power management.
     pub power: Power,
 }
 
-/// The hooks of one board.
+/// The power management hooks of one board.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Power {
-    /// What its hook `suspend` does. None: it has none.
+    /// What the `suspend` hook does. None: the board has no such hook.
     pub sleeps: Option<Sleeps>,
-    /// It may sleep when it has been idle for this many seconds. None: only on an order.
+    /// The idle time after which the board may sleep, in seconds. None: the board sleeps only on an order.
     pub sleep_after: Option<u32>,
-    /// How many seconds it takes to wake. None: 3.
+    /// The time that the board takes to wake, in seconds. None: 3.
     pub wakes_in: Option<u32>,
-    /// Whether it can switch all other boards on, and cycle them.
+    /// Whether the board can switch all other boards on, and power-cycle them.
     pub switches: bool,
 }
 
@@ -47,7 +47,7 @@ pub enum Sleeps {
 }
 
 impl Hardware {
-    /// A board of which a plan says nothing. The three classes take turns, the highest one first.
+    /// The default hardware of a board. The three classes alternate by index, the highest class first.
     pub fn usual(index: BoardIndex) -> Self {
         let (memory_mib, cores) = [(8192, 4), (4096, 6), (1024, 4)][usize::from(index) % 3];
         Self::measured(memory_mib, cores)
@@ -59,7 +59,7 @@ impl Hardware {
         Self { memory_mib, cores, class, labels: BTreeMap::new(), power: Power::default() }
     }
 
-    /// How many heavy instances it may run.
+    /// How many heavy instances the board may run.
     pub fn slots(&self) -> u64 {
         match self.class {
             Class::Low => 1,

@@ -1,8 +1,9 @@
 //! A host: everything on a board besides its agent. It has shims with their services, the folders of
 //! services, and stores of their states. All of this survives the agent's process. Shims end with the host.
 //!
-//! The simulated shim never fails by itself and always keeps its deadline. Random draws decide when it starts
-//! to kill and how long this takes, so a service may run until the last permitted moment.
+//! A shim is the process that kills a service when its lease ends. The simulated shim never fails by itself and always
+//! keeps its deadline. The start and the duration of the kill are random, so a service may run until the last permitted
+//! moment.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::store::{States, Stores};
 use crate::time::Nanos;
 use crate::write_log::{Inbox, Sender, Server};
 
-/// A capture that is running.
+/// A running capture, which stores the folder of a service as a new state.
 #[derive(Clone, Copy, Debug)]
 pub struct Capturing {
     /// The name of the new state.
@@ -40,7 +41,7 @@ pub struct Host {
     pub folders: BTreeMap<Instance, Folder>,
     /// The stores of states.
     pub store: Stores,
-    /// When states came to the stores, by the clock of this host.
+    /// When each state was stored, by the clock of this host.
     pub dates: BTreeMap<(Instance, CheckpointId), u64>,
     /// For each instance, the nodes that may fetch its states.
     pub serves: BTreeMap<Instance, Vec<NodeId>>,
@@ -54,15 +55,15 @@ pub struct Host {
     pub began: BTreeMap<Instance, u64>,
     /// If a removed service had the same name: the newest epoch of its states on this host.
     pub former: BTreeMap<Instance, Epoch>,
-    /// True if no service can be started on this host at present.
+    /// Fault `cannot-start`: no service can be started on this host.
     pub barren: bool,
-    /// True if the programs of the services are missing.
+    /// Fault `lacks-program`: the programs of the services are missing.
     pub empty: bool,
-    /// True if services do not end when they are asked to.
+    /// Fault `slow-stop`: services ignore the request to stop.
     pub stubborn: bool,
-    /// Random draws for durations.
+    /// Random numbers for durations.
     pub draws: Stream,
-    /// Random draws for fsyncs of states.
+    /// Random numbers for fsyncs of states.
     pub fsyncs: Stream,
     /// The write logs that the agent sends.
     pub(crate) senders: BTreeMap<Instance, Sender>,
@@ -92,7 +93,7 @@ pub struct Shim {
     pub spec: Digest16,
     /// The version of the service.
     pub release: Release,
-    /// The run, if the service is a job and is not only prepared.
+    /// Which run of a job this is. None if the service is no job, or is only prepared.
     pub turn: Option<hedgerow_core::service::job::Turn>,
     /// Whether the service takes a slot.
     pub is_heavy: bool,
@@ -100,11 +101,11 @@ pub struct Shim {
     pub uses_mib: u64,
     /// Whether the agent has received that measurement.
     pub is_measured: bool,
-    /// After this time nothing may run.
+    /// The end of the lease. After this time nothing may run.
     pub until: Time,
-    /// The shim starts to kill this long before that.
+    /// The shim starts to kill this long before `until`.
     pub kill_bound: Duration,
-    /// Number of the agent's process that started it.
+    /// Number of the agent's process that started the shim.
     pub process: u32,
     /// Whether the service has a state.
     pub stateful: bool,
@@ -112,11 +113,11 @@ pub struct Shim {
     pub commits: bool,
     /// What the fsyncs of the service wait for. None: it has no write log.
     pub fsync: Option<Fsync>,
-    /// Whether the log behind the state that it starts from is replayed.
+    /// Whether the write log is replayed on top of the initial state.
     pub replays: bool,
     /// Whether the service continues without a lease when its deadline has passed.
     pub keeps: bool,
-    /// True while it does so.
+    /// True while the service runs without a lease.
     pub isolated: bool,
     /// The state that the service starts from.
     pub begin: Begin,
@@ -135,9 +136,9 @@ pub struct Run {
     pub number: u32,
     /// The client writes since this time.
     pub since: Nanos,
-    /// Number of writes before that.
+    /// Number of writes before `since`.
     pub writes: u64,
-    /// It is frozen.
+    /// Whether the service is frozen.
     pub frozen: bool,
     /// Number of writes that are part of a durable capture, or that the service has synced.
     pub safe: u64,
@@ -220,13 +221,13 @@ impl Host {
         lost && self.store.ids(instance).any(|id| former.is_none_or(|former| id.epoch > *former))
     }
 
-    /// The name belongs to a new service from now on.
+    /// Records that the name of the instance belongs to a new service from now on.
     pub fn reset_instance(&mut self, instance: &Instance) {
         let newest = self.store.ids(instance).map(|id| id.epoch).max();
         self.former.extend(newest.map(|epoch| (instance.clone(), epoch)));
     }
 
-    /// The released name of [`Self::reset_instance`].
+    /// The name of [`Self::reset_instance`] in earlier releases.
     #[doc(hidden)]
     pub fn is_anew(&mut self, instance: &Instance) {
         self.reset_instance(instance);
@@ -245,7 +246,7 @@ impl Shim {
         self.dead_at.unwrap_or(Time(kill_at))
     }
 
-    /// The released name of [`Self::next_check`].
+    /// The name of [`Self::next_check`] in earlier releases.
     #[doc(hidden)]
     pub fn look_at(&self) -> Time {
         self.next_check()

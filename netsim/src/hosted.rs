@@ -14,7 +14,7 @@
 //! - `service`: one running service, with its tokio runtime, its epoch and its future;
 //! - `services`: all of them, as the world's [`Programs`](crate::program::Programs);
 //! - `states`: the content of checkpoints, by the names that the world gives them;
-//! - `log`: the notes that services make.
+//! - `log`: the log entries (notes) of services.
 
 mod log;
 mod service;
@@ -48,13 +48,13 @@ pub const OWN_CHECK: &str = "own-check";
 #[derive(Clone)]
 pub struct Simulation {
     plan: Plan,
-    hosted: BTreeMap<Instance, Arc<Kind>>,
+    hosted: BTreeMap<Instance, Arc<Factory>>,
     commit: Commit,
     commit_timeout_ms: u32,
 }
 
 /// How a service starts.
-struct Kind {
+struct Factory {
     first: Arc<Restored>,
     restore: Box<Restore>,
 }
@@ -104,7 +104,8 @@ impl Simulation {
         plan.schedule.retain(|timed| {
             !matches!(timed.fault, faults::Fault::Restore { .. } | faults::Fault::Remove { .. })
         });
-        // Rot that is aimed at copies tests the store, and makes it likely that both boards lose a state.
+        // Corruption that a copy triggers is removed too. It only tests the store, and makes it likely that both boards
+        // lose a state.
         plan.schedule.retain(|timed| {
             timed.cue.is_none() || !matches!(timed.fault, faults::Fault::StoreRot { .. })
         });
@@ -145,8 +146,8 @@ impl Simulation {
             let service: Arc<dyn Hosted> = Arc::new(restore(from)?);
             Ok(service)
         });
-        let kind = Kind { first: Arc::new(out.restored()), restore };
-        self.hosted.insert(service.instance(), Arc::new(kind));
+        let factory = Factory { first: Arc::new(out.restored()), restore };
+        self.hosted.insert(service.instance(), Arc::new(factory));
         Ok(self)
     }
 
@@ -192,11 +193,11 @@ impl Simulation {
         outcome
     }
 
-    fn run_once(&self, again: bool, watcher: Option<&MakeWatcher>) -> Outcome {
+    fn run_once(&self, is_rerun: bool, watcher: Option<&MakeWatcher>) -> Outcome {
         // The simulation makes tokio runtimes, which is not allowed on a thread that belongs to a runtime.
         let work = || {
             campaign::caught(|| {
-                let services = services::Services::new(self.clone(), again);
+                let services = services::Services::new(self.clone(), is_rerun);
                 let watcher = watcher.map(|make| make());
                 world::run_programs(&self.plan, watcher, Box::new(services))
             })

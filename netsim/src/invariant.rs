@@ -48,13 +48,13 @@ use crate::world::RULES;
 
 /// A property that must hold in every run.
 pub trait Invariant {
-    /// Its name in findings: a short sentence with hyphens in place of spaces.
+    /// The name of the invariant in findings: a short sentence with hyphens in place of spaces.
     fn name(&self) -> &'static str;
 
-    /// What must hold, in one sentence for readers who do not know the design.
+    /// A description: what must hold, in one sentence for readers who do not know the design.
     fn means(&self) -> &'static str;
 
-    /// The observations that it needs: bits of [`kind`](crate::observe::kind).
+    /// The observations that the invariant needs: bits of [`kind`](crate::observe::kind).
     fn wants(&self) -> u16;
 
     /// Checks one observation.
@@ -66,7 +66,7 @@ pub trait Invariant {
     }
 }
 
-/// All invariants, for the world of this plan.
+/// All invariants, set up for this plan.
 pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
     let boards = usize::from(plan.boards);
     vec![
@@ -105,9 +105,9 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
     ]
 }
 
-/// The description of a rule, which is an invariant or one of the rules that the world itself checks.
+/// The description of a rule, which is an invariant or one of the rules that `World` itself checks.
 pub fn means(rule: &str) -> Option<&'static str> {
-    let of_world = RULES.iter().find(|(name, _)| *name == rule).map(|(_, means)| *means);
+    let of_world = RULES.iter().find(|(name, _)| *name == rule).map(|(_, description)| *description);
     of_world.or_else(|| {
         all(&Plan::calm(0, 0, 0))
             .iter()

@@ -1,7 +1,7 @@
 //! Calculates what boards would have to run if others died.
 //!
-//! This checks the placement, so it shares no code and no constant with it. It tries every set of board failures, where the
-//! placement adds up the largest ones.
+//! This module checks the placement code, so it shares no code and no constant with that code. It tries every set of
+//! board failures, whereas the placement adds up the largest ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ pub struct Demand {
     pub used_mib: u64,
     /// Whether it takes a slot.
     pub is_heavy: bool,
-    /// For how many board failures it wants capacity.
+    /// The number of board failures for which the instance needs spare capacity.
     pub spare: u8,
 }
 
@@ -47,7 +47,7 @@ impl Demand {
 pub struct Ledger<'a>(pub Vec<(&'a Row, Demand)>);
 
 impl Ledger<'_> {
-    /// k: the highest `spare` of all instances, and at least 1.
+    /// The number of board failures to plan for: the highest `spare` of all instances, and at least 1.
     pub fn deaths(&self) -> usize {
         self.0.iter().map(|(_, demand)| usize::from(demand.spare)).fold(1, usize::max)
     }
@@ -57,43 +57,43 @@ impl Ledger<'_> {
         self.0.iter().filter(|(row, _)| row.active == board).map(|(_, demand)| *demand).collect()
     }
 
-    /// Kills every set of up to `deaths` other boards.
+    /// Checks that `board` has enough capacity after the failure of any set of up to `deaths` other boards.
     ///
     /// # Errors
     /// What the board would lack after one of these sets.
     pub fn check(&self, board: NodeId, hardware: &Hardware, deaths: usize) -> Result<(), String> {
-        let mut sent: BTreeMap<NodeId, Vec<Demand>> = BTreeMap::new();
+        let mut takeovers: BTreeMap<NodeId, Vec<Demand>> = BTreeMap::new();
         for (row, demand) in &self.0 {
             if [row.standby, row.fill].contains(&Some(board)) {
-                sent.entry(row.active).or_default().push(*demand);
+                takeovers.entry(row.active).or_default().push(*demand);
             }
         }
-        kill(hardware, &self.own(board), &Vec::from_iter(sent), deaths)
+        check_failures(hardware, &self.own(board), &Vec::from_iter(takeovers), deaths)
     }
 
     /// How many instances a board would run after the failure of `dead`.
     pub fn count_without(&self, board: NodeId, dead: NodeId) -> u64 {
-        let comes =
+        let is_taken_over =
             |row: &Row| row.active == dead && [row.standby, row.fill].contains(&Some(board));
-        self.0.iter().filter(|(row, _)| row.active == board || comes(row)).count() as u64
+        self.0.iter().filter(|(row, _)| row.active == board || is_taken_over(row)).count() as u64
     }
 
-    /// The boards that stand by for something.
+    /// The boards that are the standby of an instance.
     pub fn standbys(&self) -> BTreeSet<NodeId> {
         self.0.iter().filter_map(|(row, _)| row.standby).collect()
     }
 }
 
-/// Checks `load`, and then the same with what each of the `others` would send.
-fn kill(
+/// Checks that `load` fits, also with the instances taken over from any `deaths` of the `others`.
+fn check_failures(
     hardware: &Hardware,
     load: &[Demand],
     others: &[(NodeId, Vec<Demand>)],
     deaths: usize,
 ) -> Result<(), String> {
     fits(hardware, load)?;
-    for (at, (dead, sent)) in others.iter().enumerate().filter(|_| deaths > 0) {
-        kill(hardware, &[load, sent].concat(), &others[at + 1..], deaths - 1)
+    for (at, (dead, takeovers)) in others.iter().enumerate().filter(|_| deaths > 0) {
+        check_failures(hardware, &[load, takeovers].concat(), &others[at + 1..], deaths - 1)
             .map_err(|lack| format!("without {}, {lack}", dead.short()))?;
     }
     Ok(())
@@ -106,12 +106,12 @@ fn fits(hardware: &Hardware, load: &[Demand]) -> Result<(), String> {
         0 => demand.used_mib.max(LEAST_MIB),
         reserved => reserved,
     };
-    let (needed, there) =
+    let (needed, available) =
         (load.iter().map(memory).sum::<u64>(), hardware.memory_mib.saturating_sub(SYSTEM_MIB));
     if heavy > slots {
         Err(format!("it has {heavy} heavy instances for {slots} slots"))
-    } else if needed > there {
-        Err(format!("it needs {needed} MiB of {there}"))
+    } else if needed > available {
+        Err(format!("it needs {needed} MiB of {available}"))
     } else if count > INSTANCES_MAX {
         Err(format!("it has {count} instances"))
     } else {
@@ -119,7 +119,7 @@ fn fits(hardware: &Hardware, load: &[Demand]) -> Result<(), String> {
     }
 }
 
-/// What an instance without `reserve` counts at least.
+/// The minimum memory that is counted for an instance without `reserve`.
 const LEAST_MIB: u64 = 64;
 /// The memory that no service gets.
 const SYSTEM_MIB: u64 = 256;
@@ -137,7 +137,7 @@ mod tests {
         let others = [(1, 300), (2, 100), (3, 300)];
         let others = others
             .map(|(id, mib)| (hedgerow_core::base::id::PublicKey([id; 32]), vec![demand(mib)]));
-        let after = |deaths| kill(&board, &[demand(200)], &others, deaths);
+        let after = |deaths| check_failures(&board, &[demand(200)], &others, deaths);
         assert_eq!(after(1), Ok(()));
         assert!(after(2).is_err_and(|lack| lack.ends_with("it needs 800 MiB of 768")));
     }

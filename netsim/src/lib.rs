@@ -55,6 +55,6 @@ pub mod trace;
 pub mod world;
 mod write_log;
 
-/// The released names.
+/// The names of these modules in earlier releases.
 #[doc(hidden)]
 pub use self::{distribution as law, event_names as told, stats as story, store as shelf};

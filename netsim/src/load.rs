@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::{Nanos, SECOND};
 
-/// The policy that proposes anything at random.
+/// The name of a test policy that makes random proposals.
 pub const WILD: &str = "wild";
 
-/// How a service scales, and what its clients want. Times are in seconds.
+/// How a service scales, and the load from its clients. Times are in seconds.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct ScalePlan {
@@ -20,15 +20,15 @@ pub struct ScalePlan {
     pub min: u16,
     /// The most instances.
     pub max: u16,
-    /// How long the use must be low. 0: the default.
+    /// How long the load must be low before the service shrinks. 0: the default.
     pub shrink_after: u32,
-    /// From each of these times on, the clients want this much CPU. 100 is all of one instance.
+    /// The CPU demand, as steps of start time and level. A level of 100 saturates one instance.
     pub cpu: Vec<(u64, u64)>,
-    /// Each measurement of the CPU is off by up to this many percent of an instance.
+    /// The maximum error of a CPU measurement, in percent of an instance.
     pub noise: u64,
-    /// From each of these times on, the service has this much data. 100 is one disk.
+    /// The size of the data, as steps of start time and level. A level of 100 fills one disk.
     pub data: Vec<(u64, u64)>,
-    /// How long its `retire` command takes. 0: it has none.
+    /// How long the `retire` command takes. 0: the service has none.
     pub retire: u64,
     /// Until this time, that command fails.
     pub retire_fails_until: u64,

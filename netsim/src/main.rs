@@ -25,7 +25,7 @@ use hedgerow_netsim::{flight, golden, stats};
 
 /// Like `println`, but a closed pipe (`netsim … | head`) causes no panic, and a full disk ends the program
 /// with exit code 2.
-macro_rules! say {
+macro_rules! outln {
     ($($text:tt)*) => { print_line(format_args!($($text)*)) };
 }
 
@@ -186,33 +186,33 @@ fn main() -> ExitCode {
     }
 }
 
-/// Carries the command out. True if all is well.
+/// Executes the command. Returns true if no check failed.
 fn execute(command: Command) -> Result<bool> {
     match command {
         Command::Run { scenario, seed, show } => {
-            single(&Replay::scenario(find_scenario(&scenario)?, seed), &show)
+            run_one(&Replay::scenario(find_scenario(&scenario)?, seed), &show)
         }
         Command::Replay { line, show } if flight::is_recording(Path::new(&line)) => {
             replay_recording(Path::new(&line), &show)
         }
-        Command::Replay { line, show } => single(&named(&line)?, &show),
+        Command::Replay { line, show } => run_one(&named(&line)?, &show),
         Command::Campaign { seeds, nodes, schedule, mutant: Some(mutant), .. } => {
             let seeds = format!("{}..{}", seeds.start, seeds.end);
-            let words = ["campaign", "--seeds", &seeds, "--schedule", schedule.name()];
-            let mut words = words.map(str::to_owned).to_vec();
-            words.extend(nodes.map(|nodes| format!("--nodes={nodes}")));
-            exam::hunt(&mutant, &words)
+            let args = ["campaign", "--seeds", &seeds, "--schedule", schedule.name()];
+            let mut args = args.map(str::to_owned).to_vec();
+            args.extend(nodes.map(|nodes| format!("--nodes={nodes}")));
+            exam::hunt(&mutant, &args)
         }
         Command::Campaign { seeds, budget, nodes, schedule, keep_going, twice, mutant: None } => {
             let campaign = Campaign { seeds, nodes, schedule, budget, keep_going, twice };
             let summary = campaign.run(print_failure);
-            say!("{}", summary.text());
+            outln!("{}", summary.text());
             if summary.runs == 0 {
                 bail!("no run was made: give a longer --budget or more --seeds");
             }
             let missing = summary.missing_marks();
             if !missing.is_empty() {
-                say!("FAILED marks never reached: {}", missing.join(", "));
+                outln!("FAILED marks never reached: {}", missing.join(", "));
             }
             Ok(summary.failures.is_empty() && missing.is_empty())
         }
@@ -224,13 +224,13 @@ fn execute(command: Command) -> Result<bool> {
         Command::Updates(arguments) => {
             let result = arguments.run();
             let (Ok(report) | Err(report)) = &result;
-            say!("{report}");
+            outln!("{report}");
             Ok(result.is_ok())
         }
     }
 }
 
-/// True if enough mutants were noticed.
+/// Runs the mutation tests. Returns true if enough mutants were detected.
 fn examine(arguments: Exam) -> Result<bool> {
     let Exam { only, schedule, seeds, budget, shrink, shard, .. } = arguments;
     if let Some(list) = arguments.generated {
@@ -240,8 +240,8 @@ fn examine(arguments: Exam) -> Result<bool> {
     let campaign = |schedule: Schedule| {
         let seeds = format!("{}..{}", seeds.start, seeds.end);
         let (kind, limit) = (schedule.name(), budget.as_str());
-        let words = ["campaign", "--seeds", &seeds, "--schedule", kind, "--budget", limit];
-        exam::Random { campaign: words.map(str::to_owned).to_vec(), shrink }
+        let args = ["campaign", "--seeds", &seeds, "--schedule", kind, "--budget", limit];
+        exam::Random { campaign: args.map(str::to_owned).to_vec(), shrink }
     };
     exam::run(only.as_deref(), shard, schedule.map(campaign).as_ref())
 }
@@ -253,21 +253,21 @@ fn replay_recording(file: &Path, show: &Show) -> Result<bool> {
     let flight = flight::replay(file, to, show.all)?;
     drop(out);
     let seconds = Seconds(flight.lasted);
-    say!("{}: {} calls in {seconds} s, {} effects", file.display(), flight.calls, flight.effects);
+    outln!("{}: {} calls in {seconds} s, {} effects", file.display(), flight.calls, flight.effects);
     if flight.torn > 0 {
-        say!("  its last {} bytes are an incomplete call: the board stopped there", flight.torn);
+        outln!("  its last {} bytes are an incomplete call: the board stopped there", flight.torn);
     }
     let Some(call) = flight.differs else {
-        say!("  every call had the same effects as recorded");
+        outln!("  every call had the same effects as recorded");
         return Ok(true);
     };
-    say!("FAILED call {call} had other effects than recorded");
+    outln!("FAILED call {call} had other effects than recorded");
     let (was, is) = (&flight.version, hedgerow_core::interface::recording::VERSION);
     match was == is {
-        true => say!(
+        true => outln!(
             "  if another commit of version {is} recorded this file, replay it with that commit"
         ),
-        false => say!(
+        false => outln!(
             "  version {was} recorded this file, and this is version {is}: replay it with version {was}"
         ),
     }
@@ -283,15 +283,15 @@ fn golden(write: bool) -> Result<bool> {
     }
     let changed = golden::changed(&file)?;
     for golden::Changed { line, was, is } in &changed {
-        say!("FAILED {line}: the hash is {is}, and the file has {was}");
+        outln!("FAILED {line}: the hash is {is}, and the file has {was}");
     }
     if !changed.is_empty() {
-        say!("if you changed the core or the simulator on purpose, run: netsim golden --write");
+        outln!("if you changed the core or the simulator on purpose, run: netsim golden --write");
     }
     Ok(changed.is_empty())
 }
 
-/// False, as for every failing run. True if this run does not fail.
+/// Shrinks a failing run and returns false. Returns true if the run does not fail.
 fn shrink(replay: &Replay, budget: Duration, out: Option<&Path>) -> Result<bool> {
     if let Some(folder) = out.and_then(Path::parent).filter(|folder| !folder.as_os_str().is_empty())
         && !folder.is_dir()
@@ -299,7 +299,7 @@ fn shrink(replay: &Replay, budget: Duration, out: Option<&Path>) -> Result<bool>
         bail!("{} is not a folder, so the scenario cannot be written there", folder.display());
     }
     let Some(shrunk) = shrink::shrink(&replay.plan()?, budget) else {
-        say!("nothing to shrink: this run breaks no rule");
+        outln!("nothing to shrink: this run breaks no rule");
         return Ok(true);
     };
     let Shrunk { plan, finding, faults_before, runs, took, minimal } = shrunk;
@@ -308,10 +308,10 @@ fn shrink(replay: &Replay, budget: Duration, out: Option<&Path>) -> Result<bool>
     match out {
         Some(file) => std::fs::write(file, text)
             .with_context(|| format!("cannot write {}", file.display()))?,
-        None => say!("{text}"),
+        None => outln!("{text}"),
     }
     let boards = shrink::present(&plan).len();
-    say!(
+    outln!(
         "from {faults_before} faults to {}, on {boards} boards, in {runs} runs and {:.1} s{}",
         plan.schedule.len(),
         took.as_secs_f64(),
@@ -333,7 +333,7 @@ fn report(run: &str, out: Option<PathBuf>) -> Result<bool> {
     if !outcome.findings.is_empty() {
         print_failure(&replay, &outcome.findings);
     }
-    say!("wrote {}, {} kB: open it in a browser", out.display(), html.len().div_ceil(1000));
+    outln!("wrote {}, {} kB: open it in a browser", out.display(), html.len().div_ceil(1000));
     Ok(outcome.findings.is_empty())
 }
 
@@ -341,7 +341,7 @@ fn trace(outcome: &Outcome) -> String {
     blake3::Hash::from(outcome.trace).to_hex()[..16].to_owned()
 }
 
-fn single(replay: &Replay, show: &Show) -> Result<bool> {
+fn run_one(replay: &Replay, show: &Show) -> Result<bool> {
     let plan = replay.plan()?;
     let watcher: Option<Box<dyn Watcher>> =
         if show.timeline { Some(Box::new(Timeline::stdout(show.all))) } else { None };
@@ -350,7 +350,7 @@ fn single(replay: &Replay, show: &Show) -> Result<bool> {
     let cpu = campaign::cpu_time().saturating_sub(cpu);
     print_outcome(&plan.name, &outcome, cpu);
     if plan.heal_at.is_some() && outcome.settled_after.is_none() && outcome.findings.is_empty() {
-        say!(
+        outln!(
             "  the run ends too soon after `heal` to judge whether all boards agree after the faults"
         );
     }
@@ -362,42 +362,42 @@ fn single(replay: &Replay, show: &Show) -> Result<bool> {
 
 fn print_outcome(name: &str, outcome: &Outcome, cpu: Duration) {
     let node_seconds = outcome.node_time / SECOND;
-    say!(
+    outln!(
         "{name}: {} virtual seconds, {} messages, {} bytes per node and second, trace {}",
         Seconds(outcome.ended),
         outcome.messages,
         outcome.bytes / node_seconds.max(1),
         trace(outcome)
     );
-    for (fault, injected, felt) in outcome.tally.lines() {
-        say!("  {fault}: {injected} injected, {felt} felt");
+    for (fault, injected, effective) in outcome.tally.lines() {
+        outln!("  {fault}: {injected} injected, {effective} felt");
     }
     if let Some(after) = outcome.settled_after {
-        say!("  all boards agreed {} s after the faults", Seconds(after));
+        outln!("  all boards agreed {} s after the faults", Seconds(after));
     }
     if let Some(text) = stats::outside(&outcome.deeds.outside) {
-        say!("  {text}");
+        outln!("  {text}");
     }
     if outcome.deeds.bereft {
-        say!("  too many voters were lost for ever, so nobody can be elected");
+        outln!("  too many voters were lost for ever, so nobody can be elected");
     }
     let node_hours = node_seconds as f64 / 3600.0;
     let cpu = cpu.as_secs_f64();
     if cpu >= 0.1 {
-        say!("  {cpu:.1} s of CPU: {:.1} node-hours per CPU-second", node_hours / cpu);
+        outln!("  {cpu:.1} s of CPU: {:.1} node-hours per CPU-second", node_hours / cpu);
     }
 }
 
 fn print_failure(replay: &Replay, findings: &[Finding]) {
     for finding in findings {
         let who = finding.board.map_or_else(String::new, |board| format!(" n{board}"));
-        say!("FAILED {} at {} s:{who} {}", finding.rule, Seconds(finding.at), finding.text);
+        outln!("FAILED {} at {} s:{who} {}", finding.rule, Seconds(finding.at), finding.text);
     }
-    say!("replay: netsim replay '{replay}' --timeline");
+    outln!("replay: netsim replay '{replay}' --timeline");
 }
 
 /// The number of similar scenario names that an error message shows.
-const ALIKE_SHOWN: usize = 8;
+const SIMILAR_SHOWN: usize = 8;
 
 /// Finds a run by its replay line, its scenario file or its name in netsim/scenarios.
 fn named(run: &str) -> Result<Replay> {
@@ -410,11 +410,11 @@ fn named(run: &str) -> Result<Replay> {
 }
 
 fn find_scenario(name: &str) -> Result<PathBuf> {
-    let given = Path::new(name);
-    if given.is_file() {
-        return Ok(given.to_owned());
+    let as_path = Path::new(name);
+    if as_path.is_file() {
+        return Ok(as_path.to_owned());
     }
-    if given.exists() && !name.is_empty() {
+    if as_path.exists() && !name.is_empty() {
         bail!("{name} is not a file: give a scenario file, or the name of one in netsim/scenarios");
     }
     let folder =
@@ -438,17 +438,17 @@ fn find_scenario(name: &str) -> Result<PathBuf> {
         .filter_map(|path| Some(path.file_stem()?.to_string_lossy().into_owned()))
         .collect();
     known.sort();
-    let mut alike: Vec<&str> =
+    let mut similar: Vec<&str> =
         known.iter().map(String::as_str).filter(|known| known.contains(name)).collect();
-    alike.extend(scenario::nearest(name, known.iter().map(String::as_str)));
-    alike.truncate(ALIKE_SHOWN);
-    match alike[..] {
+    similar.extend(scenario::nearest(name, known.iter().map(String::as_str)));
+    similar.truncate(SIMILAR_SHOWN);
+    match similar[..] {
         [] => bail!("there is no scenario {name}: {} has {}", folder.display(), known.len()),
-        _ => bail!("there is no scenario {name}; did you mean {}?", alike.join(", ")),
+        _ => bail!("there is no scenario {name}; did you mean {}?", similar.join(", ")),
     }
 }
 
-/// `former-standby` for `s3-former-standby`: scripts may know a scenario by a name that begins with a code.
+/// Strips a prefix such as `s3-` from `s3-former-standby`, because scripts may use scenario names with such a code.
 fn without_code(name: &str) -> &str {
     let is_code = |code: &str| {
         code.strip_prefix(['s', 'l']).is_some_and(|number| number.parse::<u8>().is_ok())

@@ -1,10 +1,9 @@
 //! The simulated network: reliable streams over links that lose packets and can be cut, and datagrams.
 //!
-//! The control messages of Hedgerow use one connection for each pair of nodes. So a lost packet does not lose
-//! a message. It arrives one retransmission timeout later, and everything behind it waits (head-of-line
-//! blocking). A cut holds everything back. After the cut the next retransmission passes, unless one end has
-//! closed the connection, which it does when it has heard nothing for [`IDLE_TIMEOUT`]. [`datagram`] is the
-//! other service on the same links.
+//! The control messages of Hedgerow use one connection for each pair of nodes. So a lost packet does not lose a
+//! message. The message arrives one retransmission timeout later, and everything behind it waits (head-of-line
+//! blocking). A cut holds everything back. After the cut the next retransmission passes, unless one end has closed the
+//! connection because it received nothing for [`IDLE_TIMEOUT`]. [`datagram`] is the other transport on the same links.
 //!
 //! This module moves bytes and knows which boards can reach each other. `driver` decides what a process does
 //! with them.
@@ -28,7 +27,7 @@ use crate::queue::{BoardIndex, ConnIndex, Due, Queue};
 use crate::seed::{Purpose, Stream};
 use crate::time::{MILLI, Nanos, SECOND};
 
-/// An end that hears nothing for this time (and up to three seconds more) closes the connection.
+/// An end that receives nothing for this time (and up to three seconds more) closes the connection.
 pub const IDLE_TIMEOUT: Nanos = 15 * SECOND;
 const IDLE_SPREAD: Nanos = 3 * SECOND;
 /// The shortest time until the first retransmission.
@@ -40,11 +39,11 @@ const SEGMENT_BYTES: usize = 1200;
 /// The most losses of one segment in a row.
 const LOSSES_MAX: u64 = 8;
 
-/// The network of one world.
+/// The network of one simulation.
 #[derive(Debug)]
 pub struct Net {
     seed: u64,
-    law: LinkLaw,
+    distribution: LinkLaw,
     /// Percentage of segments that are lost at present.
     pub loss_percent: u64,
     /// Segments lost so far.
@@ -58,7 +57,7 @@ pub struct Net {
     pub paused: Vec<bool>,
     conns: Vec<Conn>,
     live: BTreeSet<ConnIndex>,
-    made: BTreeMap<(BoardIndex, BoardIndex), u64>,
+    conn_counts: BTreeMap<(BoardIndex, BoardIndex), u64>,
     datagrams: Datagrams,
     /// Delays of packets.
     pub(crate) conditions: LinkConditions,
@@ -90,10 +89,10 @@ pub struct End {
     pub node: NodeId,
     /// True if the process still uses the connection.
     pub open: bool,
-    /// True if this end cannot hear the other one. `quiet_count` counts the changes of this.
+    /// True if nothing from the other end can reach this end. `quiet_count` counts the changes of this flag.
     quiet: bool,
     quiet_count: u32,
-    /// Frames that wait until the peer has been let in.
+    /// Frames that wait until the peer is admitted.
     pub parked: Vec<Vec<u8>>,
 }
 
@@ -118,7 +117,7 @@ struct Segment {
     load: Load,
 }
 
-/// The content of a stream.
+/// The payload of a segment.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Load {
     /// `kind + body` of one message.
@@ -140,22 +139,22 @@ pub enum Arrival {
 
 impl Net {
     /// A network of `boards` boards without cuts.
-    pub fn new(seed: u64, law: LinkLaw, loss_percent: u64, boards: usize) -> Self {
+    pub fn new(seed: u64, distribution: LinkLaw, loss_percent: u64, boards: usize) -> Self {
         Self {
             seed,
-            law,
+            distribution,
             loss_percent,
             lost: 0,
             boards,
-            distance: (0..boards as u64).map(|board| law.distance(seed, board)).collect(),
+            distance: (0..boards as u64).map(|board| distribution.distance(seed, board)).collect(),
             cuts: vec![0; boards * boards],
             powered: vec![false; boards],
             paused: vec![false; boards],
             conns: Vec::new(),
             live: BTreeSet::new(),
-            made: BTreeMap::new(),
+            conn_counts: BTreeMap::new(),
             datagrams: Datagrams::default(),
-            conditions: LinkConditions::fair(boards),
+            conditions: LinkConditions::ideal(boards),
             nats: Nats::default(),
             memory: None,
         }
@@ -181,7 +180,7 @@ impl Net {
         self.memory.as_ref()?.hello((from, to))
     }
 
-    /// Whether packets pass from one board to another.
+    /// Whether packets from one board to another are blocked.
     pub fn is_cut(&self, from: BoardIndex, to: BoardIndex) -> bool {
         self.cuts[usize::from(from) * self.boards + usize::from(to)] > 0
     }
@@ -194,15 +193,15 @@ impl Net {
 
     /// The mean round trip between two boards, ns.
     pub fn round_trip(&self, a: BoardIndex, b: BoardIndex) -> Nanos {
-        2 * (self.base(a, b) + self.law.jitter_mean())
+        2 * (self.base(a, b) + self.distribution.jitter_mean())
     }
 
     /// The time that one packet takes, from 64 random bits.
     pub fn one_way(&self, a: BoardIndex, b: BoardIndex, bits: u64) -> Nanos {
-        self.base(a, b) + self.law.jitter(bits) + self.conditions.detour(a, b, bits >> 20)
+        self.base(a, b) + self.distribution.jitter(bits) + self.conditions.added_delay(a, b, bits >> 20)
     }
 
-    /// How often a packet is lost before it passes, from a stream of draws.
+    /// How often packet number `nth` is lost before it passes. `loss` supplies the random numbers.
     pub fn losses(&mut self, loss: &Stream, nth: u64) -> u64 {
         if self.loss_percent == 0 {
             return 0;
@@ -220,9 +219,9 @@ impl Net {
         other: (BoardIndex, NodeId),
         via: Option<BoardIndex>,
     ) -> ConnIndex {
-        let made = self.made.entry((dialler.0, other.0)).or_default();
-        *made += 1;
-        let which = *made;
+        let count = self.conn_counts.entry((dialler.0, other.0)).or_default();
+        *count += 1;
+        let which = *count;
         let direction = |from: BoardIndex, to: BoardIndex| {
             let who = u64::from(from) << 32 | u64::from(to) << 16 | u64::from(dialler.0);
             Direction {
@@ -273,9 +272,9 @@ impl Net {
 
     /// Sends from one end. The data arrives after everything that this end sent before.
     pub fn send(&mut self, now: Nanos, conn: ConnIndex, end: u8, load: Load, queue: &mut Queue) {
-        let (law, loss_percent) = (self.law, self.loss_percent);
+        let (distribution, loss_percent) = (self.distribution, self.loss_percent);
         let between = (self.end(conn, end).board, self.end(conn, 1 - end).board);
-        self.goes_out(now, between.0, self.hop(conn, end), queue);
+        self.on_outbound(now, between.0, self.hop(conn, end), queue);
         let hops = self.conns[conn as usize].hops(end);
         let directions = &mut self.conns[conn as usize].directions;
         let bytes = match &load {
@@ -283,7 +282,7 @@ impl Net {
             Load::Fin => 0,
         };
         if let (Some(memory), Load::Frame(frame)) = (&mut self.memory, &load) {
-            memory.note(between, frame);
+            memory.record(between, frame);
         }
         let direction = &mut directions[usize::from(end)];
         direction.sent += 1;
@@ -291,11 +290,11 @@ impl Net {
         let mut arrives = 100;
         for (nth, hop) in (0..).zip(hops) {
             let bits = direction.delay.at(direction.sent + (nth << 40));
-            takes += law.jitter(bits) + self.conditions.extra(now, hop, bytes, bits >> 20);
+            takes += distribution.jitter(bits) + self.conditions.extra(now, hop, bytes, bits >> 20);
             arrives = arrives * (100 - loss_percent.min(100)) / 100;
         }
         if loss_percent > 0 {
-            let rto = RTO_MIN.max(4 * (direction.base + law.jitter_mean()));
+            let rto = RTO_MIN.max(4 * (direction.base + distribution.jitter_mean()));
             let worst = direction.worst_losses(100 - arrives, bytes, &mut self.lost);
             takes += (0..worst).map(|nth| (rto << nth).min(RTO_MAX)).sum::<Nanos>();
         }
@@ -378,27 +377,27 @@ impl Net {
         found
     }
 
-    /// Must be called after each change of which boards can reach each other. Releases what can pass again,
-    /// and records which ends hear nothing.
+    /// Must be called after each change of which boards can reach each other. Releases what can pass again, and records
+    /// which ends receive nothing.
     pub fn changed(&mut self, now: Nanos, queue: &mut Queue) {
         let live: Vec<ConnIndex> = self.live.iter().copied().collect();
         for conn in live {
             for direction in 0..2 {
-                self.let_go(now, conn, direction, queue);
+                self.release_if_open(now, conn, direction, queue);
             }
             self.update_idle_timers(now, conn, queue);
         }
     }
 
     /// Releases the data of one direction, if nothing else holds it back.
-    fn let_go(&mut self, now: Nanos, conn: ConnIndex, direction: u8, queue: &mut Queue) {
+    fn release_if_open(&mut self, now: Nanos, conn: ConnIndex, direction: u8, queue: &mut Queue) {
         if !self.is_blocked(conn, direction) {
             self.conns[conn as usize].directions[usize::from(direction)]
                 .release(now, conn, direction, queue);
         }
     }
 
-    /// Whether an end has heard nothing since it was recorded with this count.
+    /// Whether an end has received nothing since its `quiet_count` became `count`.
     pub fn is_idle(&self, conn: ConnIndex, end: u8, count: u32) -> bool {
         let end = self.end(conn, end);
         end.open && end.quiet && end.quiet_count == count

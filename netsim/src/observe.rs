@@ -1,4 +1,5 @@
-//! Observations: everything that enters or leaves a node, with the true time.
+//! Observations: everything that enters or leaves a node. Each has the true time, which is the simulator's clock. The
+//! clocks of the boards drift from it.
 //!
 //! The [`Watch`] hashes all observations into the trace hash, which is equal for equal runs in any build and
 //! process. It also shows them to the invariants, and to a [`Watcher`] if there is one: the timeline, or the
@@ -42,7 +43,7 @@ pub enum What<'a> {
     },
     /// The board's disk is gone, and its identity with it.
     DiskLost,
-    /// An old journal was put back. The identity is the same.
+    /// An old journal was restored. The identity is the same.
     SetBack,
     /// A process pauses (true) or continues.
     Paused(bool),
@@ -56,7 +57,7 @@ pub enum What<'a> {
     Effect(&'a Effect),
     /// The node sends a message: the effect and its frame.
     Sent(&'a Effect, &'a [u8]),
-    /// A record is safe on the disk. The node hears of it later.
+    /// A record is durable on the disk. The node is notified later.
     Durable(OpId),
     /// A call of the node has ended.
     Called {
@@ -125,7 +126,7 @@ pub mod kind {
 }
 
 impl What<'_> {
-    /// Its bit in [`kind`].
+    /// The bit of this observation in [`kind`].
     pub fn kind(&self) -> u16 {
         match self {
             Self::Boot(_)
@@ -174,7 +175,7 @@ pub struct Findings {
     /// Rules that a fault of this run may break.
     excused: BTreeSet<&'static str>,
     /// How often each of these rules was broken.
-    outside: BTreeMap<&'static str, u64>,
+    excused_counts: BTreeMap<&'static str, u64>,
 }
 
 impl Findings {
@@ -182,7 +183,7 @@ impl Findings {
     /// because they repeat what is known.
     pub fn push(&mut self, finding: Finding) {
         if self.excused.contains(finding.rule) {
-            *self.outside.entry(finding.rule).or_default() += 1;
+            *self.excused_counts.entry(finding.rule).or_default() += 1;
         } else if self.found.len() < FINDINGS_MAX {
             self.found.push(finding);
         }
@@ -209,7 +210,7 @@ pub trait Watcher {
     /// Called for each observation.
     fn see(&mut self, seen: &Observation<'_>);
 
-    /// Called when the world itself finds a broken rule. Findings of invariants are in the outcome only.
+    /// Called when `World` itself finds a broken rule. Findings of invariants are in the outcome only.
     fn find(&mut self, finding: &Finding) {
         let _ = finding;
     }
@@ -272,7 +273,7 @@ impl Watch {
         }
     }
 
-    /// Adds a finding of the world itself.
+    /// Adds a finding of `World` itself.
     pub fn find(&mut self, at: Nanos, rule: &'static str, board: Option<BoardIndex>, text: String) {
         debug_assert!(invariant::means(rule).is_some(), "{rule} has no description");
         let finding = Finding { at, rule, board, text };
@@ -305,13 +306,13 @@ impl Watch {
     /// Ends the run: returns the trace hash, all findings and the counters.
     pub fn finish(mut self, at: Nanos) -> ([u8; 32], Vec<Finding>, RunStats) {
         // After a finding the run stops early, so what must be true at its end is not checked.
-        let whole = !self.failed();
-        for (_, invariant) in self.invariants.iter_mut().filter(|_| whole) {
+        let is_complete = !self.failed();
+        for (_, invariant) in self.invariants.iter_mut().filter(|_| is_complete) {
             invariant.finish(at, &mut self.findings);
         }
-        let mut deeds = self.stats.deeds();
-        deeds.outside = std::mem::take(&mut self.findings.outside);
-        (self.trace.finish(), self.findings.into_vec(), deeds)
+        let mut stats = self.stats.finish();
+        stats.outside = std::mem::take(&mut self.findings.excused_counts);
+        (self.trace.finish(), self.findings.into_vec(), stats)
     }
 }
 

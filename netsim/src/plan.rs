@@ -1,6 +1,6 @@
 //! A plan holds everything that decides one run. An [`Outcome`] holds the result of the run.
 //!
-//! A scenario file or a swarm seed becomes a plan, and the world runs it. Nothing else influences a run.
+//! A scenario file or a random seed becomes a plan, and `World` runs the plan. Nothing else influences a run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,11 +51,11 @@ pub struct Plan {
     pub link: LinkLaw,
     /// Percentage of segments that are lost, unless a fault sets another one.
     pub loss_percent: u8,
-    /// What carries the nodes' messages.
+    /// The transport of the nodes' messages.
     pub carrier: Carrier,
     /// Datagrams are lost in bursts of this mean length. `None`: each loss is independent.
     pub bursts: Option<Nanos>,
-    /// Clocks err by up to this much, parts per million.
+    /// The maximum drift of clocks, parts per million.
     pub ppm_max: i32,
     /// Membership timing of the node.
     pub timing: MembershipTiming,
@@ -166,30 +166,30 @@ impl Plan {
         (0..most).map(|ordinal| service.instance_at(ordinal))
     }
 
-    /// The time after the last fault within which all boards must have converged. It is the sum of these
-    /// waits: a board may have just missed a random comparison, and may lose the next one with its link; a
-    /// dead link is noticed after its idle timeout; a dial ends after its timeout; a dial that backed off
-    /// waits for its longest pause; and a member that died unnoticed must be declared down.
+    /// The time after the last fault within which all boards must have converged. It is the sum of these waits: a board
+    /// may have just missed its periodic comparison of member lists with a random peer, and may lose the next one with
+    /// its link; a dead link is noticed after its idle timeout; a dial ends after its timeout; a dial waits for its
+    /// longest backoff; and a member that died unnoticed must be declared down.
     ///
     /// Boards dial dead members in random order. An identity that was lost with its disk stays among the dead
     /// members forever, so each one makes it slower to find a living member.
     pub fn settle_bound(&self) -> Nanos {
-        let wander = self.timing.wander_interval.as_nanos() as Nanos;
+        let interval = self.timing.wander_interval.as_nanos() as Nanos;
         let down = self.timing.down_after[0].as_nanos() as Nanos
             + self.timing.ack_timeout_max.as_nanos() as Nanos;
         let wipes = self.schedule.iter().filter(|timed| timed.fault.loses_the_identity());
-        let unwritten_sectors = wipes.count() as Nanos * DIALS_PER_LOST_MEMBER * wander;
-        2 * wander + IDLE_TIMEOUT + 2 * DIAL_TIMEOUT + 2 * down + 10 * SECOND + unwritten_sectors
+        let extra_dials = wipes.count() as Nanos * DIALS_PER_LOST_MEMBER * interval;
+        2 * interval + IDLE_TIMEOUT + 2 * DIAL_TIMEOUT + 2 * down + 10 * SECOND + extra_dials
     }
 
-    /// P: the shortest true time for which a voter keeps a promise, ns.
+    /// The shortest true time for which a voter keeps its promise to a master, ns.
     fn promise(&self) -> Nanos {
         self.preset.lease.as_nanos() as Nanos * 101 / 99
     }
 
-    /// The time after the last fault within which there must be exactly one master. Dead links are noticed
-    /// and dialled again, and restarted voters stay silent for P. Some elections may fail, because two boards
-    /// stand at once or links come late, and each failure costs the longest pause.
+    /// The time after the last fault within which there must be exactly one master. Dead links are noticed and dialled
+    /// again, and restarted voters do not vote for the time of `promise`. Some elections may fail, because two boards
+    /// are candidates at once or links come late. Each failure costs the longest backoff.
     pub fn master_bound(&self) -> Nanos {
         let links = IDLE_TIMEOUT + 2 * DIAL_TIMEOUT + DIAL_PAUSE_MAX;
         links + self.promise() + CANDIDACIES * CANDIDACY_PAUSE_MAX + 5 * SECOND
@@ -203,28 +203,28 @@ impl Plan {
 }
 
 impl Plan {
-    /// The time after the last fault within which every service must run again. There must be a master, and
-    /// the standby must reach it. The standby waits for T + t and for its promise to end. The takeover is
-    /// chosen and announced. A service that failed too often also waits for its next start.
+    /// The time after the last fault within which every service must run again. There must be a master, and the standby
+    /// must reach it. The standby waits for lease and grace, and for its promise to end. The takeover is committed and
+    /// announced. A service that failed too often also waits for its next start.
     pub fn serving_bound(&self) -> Nanos {
-        let silence = (self.preset.lease + self.preset.grace).as_nanos() as Nanos;
+        let timeout = (self.preset.lease + self.preset.grace).as_nanos() as Nanos;
         let links = IDLE_TIMEOUT + 2 * DIAL_TIMEOUT + DIAL_PAUSE_MAX;
-        self.master_bound() + links + silence + self.promise() + SERVICE_PAUSE_MAX + 10 * SECOND
+        self.master_bound() + links + timeout + self.promise() + SERVICE_PAUSE_MAX + 10 * SECOND
     }
 
-    /// The time after the last fault within which every service must have a ready standby. The service must
-    /// run first. A silent standby is replaced after 2 (T + t), and the new one is filled. Both happen twice
-    /// if the first replacement is away.
+    /// The time after the last fault within which every service must have a ready standby. The service must run first.
+    /// An unreachable standby is replaced after twice the sum of lease and grace, and the new standby gets its first
+    /// copy. Both steps happen twice if the first replacement is unreachable too.
     pub fn protected_bound(&self) -> Nanos {
         let timeout = 2 * (self.preset.lease + self.preset.grace).as_nanos() as Nanos;
-        self.serving_bound() + 2 * (timeout + FILL)
+        self.serving_bound() + 2 * (timeout + FIRST_COPY)
     }
 }
 
 /// The longest pause before a service that failed too often is started again.
 const SERVICE_PAUSE_MAX: Nanos = 10 * SECOND;
 /// Time to copy a state to a new standby over a slow link.
-const FILL: Nanos = 15 * SECOND;
+const FIRST_COPY: Nanos = 15 * SECOND;
 /// The longest pause between two dials of one board, with its jitter.
 const DIAL_PAUSE_MAX: Nanos = 20 * SECOND;
 /// The longest pause between two elections of one candidate (rule `election-timer-reset`), with rank and

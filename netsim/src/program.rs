@@ -1,8 +1,8 @@
 //! Programs: real code that runs on boards in place of simulated services.
 //!
-//! The world tells a program what happens to it and when. The program returns its actions as [`Deed`]s.
-//! Without [`Programs`] every service is a simulated one. The module `hosted`, behind the feature of that
-//! name, implements this trait for services that implement `hedgerow::hosted::Hosted`.
+//! The simulator tells a program what happens to it and when. The program returns its actions as [`Deed`]s. Without
+//! [`Programs`] every service is a simulated one. The module `hosted`, behind the feature of that name, implements this
+//! trait for services that implement `hedgerow::hosted::Hosted`.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::observe::What;
 use crate::queue::BoardIndex;
 use crate::time::{Clock, Nanos};
 
-/// The place and time of something that happens to a program.
+/// The context of a call to a program: its board and the time.
 #[derive(Clone, Copy, Debug)]
 pub struct Spot {
     /// The board.
@@ -49,7 +49,7 @@ pub struct Right {
     pub kill_bound: Duration,
 }
 
-/// An action of a program.
+/// An action of a program, with its time and place.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Act {
     /// True time.
@@ -65,13 +65,13 @@ pub struct Act {
 /// An action of a program, see [`Act`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Deed {
-    /// The program asks to keep all its writes so far. The number is unique among all programs of a world.
+    /// The program asks to commit all its writes so far. The commit ID is unique among all programs of a simulation.
     Commits(u64),
     /// The program has ended by itself.
     Ends(Result<(), String>),
 }
 
-/// All programs of one world. At most one program of each instance runs on a board.
+/// All programs of one simulation. At most one program of each instance runs on a board.
 pub trait Programs {
     /// Whether this service is a program.
     fn are_of(&self, instance: &Instance) -> bool;
@@ -87,7 +87,7 @@ pub trait Programs {
         &mut self,
         spot: Spot,
         instance: &Instance,
-        right: Right,
+        lease: Right,
         origin: Origin,
     ) -> Result<(), String>;
 
@@ -97,11 +97,11 @@ pub trait Programs {
     /// Tells a program to end. Returns true if it runs.
     fn fence(&mut self, spot: Spot, instance: &Instance) -> bool;
 
-    /// Lets a frozen program continue.
+    /// Resumes a frozen program.
     fn go_on(&mut self, board: BoardIndex, instance: &Instance);
 
     /// Writes the state of a running program into its folder, and captures the folder under this name. If
-    /// `stays` is set, the program is frozen before that and stays frozen.
+    /// `stays_frozen` is set, the program is frozen before that and stays frozen.
     ///
     /// # Errors
     /// Says why nothing was captured.
@@ -110,15 +110,15 @@ pub trait Programs {
         spot: Spot,
         instance: &Instance,
         id: CheckpointId,
-        stays: bool,
+        stays_frozen: bool,
     ) -> Result<(), String>;
 
-    /// Answers a commit.
+    /// Answers the commit with this ID.
     fn answer(
         &mut self,
         board: BoardIndex,
         instance: &Instance,
-        ticket: u64,
+        commit_id: u64,
         outcome: CommitOutcome,
     );
 

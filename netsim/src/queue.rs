@@ -5,7 +5,7 @@ use std::collections::BinaryHeap;
 
 use crate::time::Nanos;
 
-/// The board with this number.
+/// The number of a board.
 pub type BoardIndex = u16;
 /// A connection. Connections are numbered from 0 in the order in which they are made.
 pub type ConnIndex = u32;
@@ -23,7 +23,7 @@ pub enum Due {
     Disk(BoardIndex, u32),
     /// A dial takes its next step.
     Dial(u32),
-    /// An end has heard nothing for too long, if its count has not changed.
+    /// The idle timeout of a connection end expires, unless the end's `quiet_count` has changed since.
     Idle(ConnIndex, u8, u32),
     /// An end of a connection learns that the connection is gone.
     Close(ConnIndex, u8),

@@ -30,7 +30,7 @@ pub use recording::{Recorder, Recording};
 
 /// The largest size of a report.
 pub const REPORT_BYTES_MAX: usize = 2 << 20;
-/// The part of it for the page itself and the texts at its head.
+/// The part of that size for the page template and the texts at its head.
 const PAGE_BYTES_MAX: usize = 128 << 10;
 /// The largest size of a replay line, a name or a finding.
 const TEXT_BYTES_MAX: usize = 16 << 10;
@@ -82,7 +82,7 @@ fn page(replay: &str, plan: &Plan, outcome: &Outcome, recording: &Recording) -> 
         _ => finding,
     });
     let data = data::data(recording, placed.as_ref(), ended, budget);
-    fill(PAGE, |name| match name {
+    render(PAGE, |name| match name {
         "style" => STYLE.to_owned(),
         "script" => scripts.clone(),
         "data" => data.clone(),
@@ -100,16 +100,16 @@ fn texts(
     outcome: &Outcome,
     recording: &Recording,
 ) -> Vec<(&'static str, String)> {
-    let (injected, felt) = outcome.tally.total();
-    let facts = format!(
-        "seed {} · {} boards · {} services · {} virtual · {injected} faults, {felt} of them felt · {} messages",
+    let (injected, effective) = outcome.tally.total();
+    let summary = format!(
+        "seed {} · {} boards · {} services · {} virtual · {injected} faults, {effective} of them felt · {} messages",
         plan.seed,
         plan.boards,
         plan.services.len(),
         data::describe(outcome.ended),
         outcome.messages
     );
-    let (state, verdict, text, means) = match outcome.findings.first() {
+    let (state, verdict, text, description) = match outcome.findings.first() {
         None => (
             "held",
             "All rules held.".to_owned(),
@@ -117,11 +117,11 @@ fn texts(
             "No rule was broken, so the picture shows the whole run.".to_owned(),
         ),
         Some(finding) => {
-            let whose = finding.board.map_or_else(String::new, |board| format!(" on n{board}"));
+            let location = finding.board.map_or_else(String::new, |board| format!(" on n{board}"));
             let at = data::describe(finding.at);
             (
                 "broken",
-                format!("The rule {} broke at {at}{whose}:", finding.rule),
+                format!("The rule {} broke at {at}{location}:", finding.rule),
                 recording.named(&finding.text),
                 invariant::means(finding.rule).unwrap_or_default().to_owned(),
             )
@@ -129,17 +129,17 @@ fn texts(
     };
     vec![
         ("name", plan.name.clone()),
-        ("facts", facts),
+        ("facts", summary),
         ("state", state.to_owned()),
         ("verdict", verdict),
         ("finding", text),
-        ("means", means),
+        ("means", description),
         ("replay", format!("netsim replay '{replay}' --timeline")),
     ]
 }
 
 /// Replaces each `{{name}}` of a template. The inserted texts are not searched again.
-fn fill(template: &str, of: impl Fn(&str) -> String) -> String {
+fn render(template: &str, of: impl Fn(&str) -> String) -> String {
     let mut parts = template.split("{{");
     let mut filled = parts.next().unwrap_or_default().to_owned();
     for part in parts {

@@ -44,7 +44,7 @@ use crate::queue::BoardIndex;
 use crate::store::States;
 use crate::time::{MILLI, Nanos, PPM_MAX, SECOND};
 
-/// The most boards of one world.
+/// The maximum number of boards in one simulation.
 pub const BOARDS_MAX: BoardIndex = 1024;
 
 #[derive(Deserialize)]
@@ -65,13 +65,13 @@ struct File {
     heal: Option<Spanned<String>>,
     settle: Option<Spanned<String>>,
     #[serde(default)]
-    late: Spanned2<BTreeSet<BoardIndex>>,
+    late: OptionalSpanned<BTreeSet<BoardIndex>>,
     #[serde(default)]
-    strangers: Spanned2<BTreeSet<BoardIndex>>,
+    strangers: OptionalSpanned<BTreeSet<BoardIndex>>,
     #[serde(default)]
-    relays: Spanned2<BTreeSet<BoardIndex>>,
+    relays: OptionalSpanned<BTreeSet<BoardIndex>>,
     #[serde(default)]
-    older: Spanned2<BTreeSet<BoardIndex>>,
+    older: OptionalSpanned<BTreeSet<BoardIndex>>,
     #[serde(default)]
     board: Vec<Spanned<BoardEntry>>,
     #[serde(default)]
@@ -85,9 +85,9 @@ struct File {
 /// `Spanned` has no default.
 #[derive(Deserialize)]
 #[serde(transparent)]
-struct Spanned2<T>(Option<Spanned<T>>);
+struct OptionalSpanned<T>(Option<Spanned<T>>);
 
-impl<T> Default for Spanned2<T> {
+impl<T> Default for OptionalSpanned<T> {
     fn default() -> Self {
         Self(None)
     }
@@ -114,7 +114,7 @@ impl fmt::Display for ScenarioError {
 impl std::error::Error for ScenarioError {}
 
 /// A mistake at a place in the text.
-struct Wrong {
+struct ParseError {
     at: Range<usize>,
     what: String,
 }
@@ -124,10 +124,10 @@ struct Wrong {
 /// # Errors
 /// The text is not a valid scenario, see [`ScenarioError`].
 pub fn parse(path: &Path, text: &str) -> Result<Plan, ScenarioError> {
-    plan(path, text).map_err(|wrong| ScenarioError {
+    plan(path, text).map_err(|invalid| ScenarioError {
         file: path.to_owned(),
-        at: line_and_column(text, wrong.at.start),
-        what: wrong.what,
+        at: line_and_column(text, invalid.at.start),
+        what: invalid.what,
     })
 }
 
@@ -138,12 +138,12 @@ pub fn parse(path: &Path, text: &str) -> Result<Plan, ScenarioError> {
 pub fn parse_line(line: &str) -> Result<Plan, ScenarioError> {
     // The plan is written as a file with many lines, so that each mistake has a line number.
     let path = Path::new("the replay line");
-    let wrong = |what: String| ScenarioError { file: path.to_owned(), at: (1, 1), what };
-    let whole: Table = toml::from_str(&format!("plan = {line}"))
-        .map_err(|error| wrong(error.message().to_owned()))?;
-    let plan = whole.get("plan").and_then(Value::as_table).filter(|_| whole.len() == 1);
+    let invalid = |what: String| ScenarioError { file: path.to_owned(), at: (1, 1), what };
+    let document: Table = toml::from_str(&format!("plan = {line}"))
+        .map_err(|error| invalid(error.message().to_owned()))?;
+    let plan = document.get("plan").and_then(Value::as_table).filter(|_| document.len() == 1);
     let mut plan = plan.cloned().ok_or_else(|| {
-        wrong(
+        invalid(
             "the text after `plan/1` is not a plan: copy the whole line after `replay:`".to_owned(),
         )
     })?;
@@ -151,12 +151,12 @@ pub fn parse_line(line: &str) -> Result<Plan, ScenarioError> {
     parse(path, &plan.to_string())
 }
 
-fn plan(path: &Path, text: &str) -> Result<Plan, Wrong> {
-    let file: File = toml::from_str(text).map_err(|error| Wrong {
+fn plan(path: &Path, text: &str) -> Result<Plan, ParseError> {
+    let file: File = toml::from_str(text).map_err(|error| ParseError {
         at: error.span().unwrap_or(0..0),
         what: with_suggestion(error.message()),
     })?;
-    let mut plan = calm_plan(path, &file)?;
+    let mut plan = base_plan(path, &file)?;
     plan.late = others(file.late, plan.boards)?;
     plan.strangers = others(file.strangers, plan.boards)?;
     let relays = known_boards(file.relays, plan.boards)?;
@@ -183,7 +183,7 @@ fn plan(path: &Path, text: &str) -> Result<Plan, Wrong> {
         known_service(&plan, &span, expect.service())?;
         if by > plan.horizon {
             let what = "`by` is after the `horizon`, where the run ends, so it would not be judged";
-            return Err(Wrong { at: span, what: what.to_owned() });
+            return Err(ParseError { at: span, what: what.to_owned() });
         }
         plan.expects.push((by, expect));
     }
@@ -191,17 +191,17 @@ fn plan(path: &Path, text: &str) -> Result<Plan, Wrong> {
 }
 
 /// The general part of a file: boards, links and times, without faults and services.
-fn calm_plan(path: &Path, file: &File) -> Result<Plan, Wrong> {
-    let wrong = |at, what: &str| Err(Wrong { at, what: what.to_owned() });
+fn base_plan(path: &Path, file: &File) -> Result<Plan, ParseError> {
+    let invalid = |at, what: &str| Err(ParseError { at, what: what.to_owned() });
     if file.about.get_ref().trim().is_empty() {
         let what = "`about` is empty: write one sentence about what the scenario shows";
-        return wrong(file.about.span(), what);
+        return invalid(file.about.span(), what);
     }
     let boards = limited(&file.nodes, 1, BOARDS_MAX, "`nodes`")?;
     let mut plan = Plan::calm(file.seed, boards, duration(&file.horizon)?);
     plan.name = path.file_stem().map_or_else(String::new, |stem| stem.to_string_lossy().into());
     if plan.horizon == 0 {
-        return wrong(file.horizon.span(), "`horizon` must be more than 0: the run ends there");
+        return invalid(file.horizon.span(), "`horizon` must be more than 0: the run ends there");
     }
     plan.link = file.link;
     plan.states = file.states;
@@ -209,7 +209,7 @@ fn calm_plan(path: &Path, file: &File) -> Result<Plan, Wrong> {
         None => plan.link.preset(),
         Some(name) => match Preset::named(name.get_ref()) {
             Some(preset) => preset,
-            None => return wrong(name.span(), "`preset` is lan, sd or wan"),
+            None => return invalid(name.span(), "`preset` is lan, sd or wan"),
         },
     };
     if let Some(loss) = &file.loss {
@@ -222,17 +222,17 @@ fn calm_plan(path: &Path, file: &File) -> Result<Plan, Wrong> {
     if let Some(heal) = file.heal.as_ref().filter(|_| plan.heal_at >= Some(plan.horizon)) {
         let what =
             "`heal` is at or after the `horizon`, where the run ends: nothing would be judged";
-        return wrong(heal.span(), what);
+        return invalid(heal.span(), what);
     }
     if let Some(settle) = file.settle.as_ref().filter(|_| plan.heal_at.is_none()) {
         let what = "`settle` is the time after `heal`: without `heal` nothing is judged by it";
-        return wrong(settle.span(), what);
+        return invalid(settle.span(), what);
     }
     Ok(plan)
 }
 
 /// Reads a fault, and checks that it can happen in this run.
-fn timed(text: &str, table: Spanned<Table>, plan: &Plan) -> Result<Timed, Wrong> {
+fn timed(text: &str, table: Spanned<Table>, plan: &Plan) -> Result<Timed, ParseError> {
     let span = table.span();
     let timed = fault(text, table, plan.boards)?;
     known_service(plan, &span, timed.fault.service())?;
@@ -243,7 +243,7 @@ fn timed(text: &str, table: Spanned<Table>, plan: &Plan) -> Result<Timed, Wrong>
         && plan.instance(service).ordinal > 0
     {
         let what = format!("`{}` takes a whole service, not `{service}`", timed.fault.name());
-        return Err(Wrong { at: span, what });
+        return Err(ParseError { at: span, what });
     }
     let what = if timed.at >= plan.horizon {
         "this fault begins at or after the `horizon`, where the run ends"
@@ -252,10 +252,10 @@ fn timed(text: &str, table: Spanned<Table>, plan: &Plan) -> Result<Timed, Wrong>
     } else {
         return Ok(timed);
     };
-    Err(Wrong { at: span, what: what.to_owned() })
+    Err(ParseError { at: span, what: what.to_owned() })
 }
 
-fn known_service(plan: &Plan, at: &Range<usize>, named: Option<&str>) -> Result<(), Wrong> {
+fn known_service(plan: &Plan, at: &Range<usize>, named: Option<&str>) -> Result<(), ParseError> {
     let Some(name) = named else { return Ok(()) };
     if plan.service_of(name).is_some() {
         return Ok(());
@@ -265,28 +265,28 @@ fn known_service(plan: &Plan, at: &Range<usize>, named: Option<&str>) -> Result<
         Some(known) => format!("there is no service `{name}`; did you mean `{known}`?"),
         None => format!("there is no service `{name}`: give it a [[service]] of its own"),
     };
-    Err(Wrong { at: at.clone(), what })
+    Err(ParseError { at: at.clone(), what })
 }
 
-/// A copied card needs a free board.
-fn spare_board(plan: &Plan, at: &Range<usize>, fault: &Fault) -> Result<(), Wrong> {
+/// A `cloned-identity` fault needs an unused board for the clone.
+fn spare_board(plan: &Plan, at: &Range<usize>, fault: &Fault) -> Result<(), ParseError> {
     match fault {
         Fault::ClonedIdentity { node, onto } if node == onto || !plan.late.contains(onto) => {
             let what = format!(
                 "`onto` must be a board that nothing else switches on: add late = [{onto}], and use it in no `join`"
             );
-            Err(Wrong { at: at.clone(), what })
+            Err(ParseError { at: at.clone(), what })
         }
         _ => Ok(()),
     }
 }
 
-fn fault(text: &str, table: Spanned<Table>, boards: BoardIndex) -> Result<Timed, Wrong> {
+fn fault(text: &str, table: Spanned<Table>, boards: BoardIndex) -> Result<Timed, ParseError> {
     let span = table.span();
     let mut table = table.into_inner();
     let cue = take_cue(text, &span, &mut table, boards)?;
     let at = take_duration(text, &span, &mut table, "at")?;
-    let at = at.or(cue.is_some().then_some(0)).ok_or_else(|| Wrong {
+    let at = at.or(cue.is_some().then_some(0)).ok_or_else(|| ParseError {
         at: span.clone(),
         what:
             "this fault has no `at`: add the time when it begins, such as at = \"10s\", or a `when`"
@@ -298,7 +298,7 @@ fn fault(text: &str, table: Spanned<Table>, boards: BoardIndex) -> Result<Timed,
     let timed = Timed { at, cue, lasts, fault };
     match validate::of_fault(&timed) {
         Ok(()) => Ok(timed),
-        Err(what) => Err(Wrong { at: span, what }),
+        Err(what) => Err(ParseError { at: span, what }),
     }
 }
 
@@ -308,53 +308,53 @@ fn take_cue(
     span: &Range<usize>,
     table: &mut Table,
     boards: BoardIndex,
-) -> Result<Option<Cue>, Wrong> {
+) -> Result<Option<Cue>, ParseError> {
     let plus = take_duration(text, span, table, "plus")?;
     let place = |key| find(text, span, key).unwrap_or(span.clone());
     let Some(when) = table.remove("when") else {
         let what = "`plus` is the time after the event in `when`: add a `when`, or use only `at`";
         return match plus {
-            Some(_) => Err(Wrong { at: place("plus"), what: what.to_owned() }),
+            Some(_) => Err(ParseError { at: place("plus"), what: what.to_owned() }),
             None => Ok(None),
         };
     };
-    let wrong = |what| Wrong { at: place("when"), what };
+    let invalid = |what| ParseError { at: place("when"), what };
     let cue = when.as_str().map_or_else(|| when.to_string(), str::to_owned);
-    let cue: Cue = cue.parse().map_err(wrong)?;
+    let cue: Cue = cue.parse().map_err(invalid)?;
     check_boards(&place("when"), &[cue.board], boards)?;
     Ok(Some(Cue { plus: plus.unwrap_or_default(), ..cue }))
 }
 
-fn expect(text: &str, table: Spanned<Table>, boards: BoardIndex) -> Result<(Nanos, Expect), Wrong> {
+fn expect(text: &str, table: Spanned<Table>, boards: BoardIndex) -> Result<(Nanos, Expect), ParseError> {
     let span = table.span();
     let mut table = table.into_inner();
-    let by = take_duration(text, &span, &mut table, "by")?.ok_or_else(|| Wrong {
+    let by = take_duration(text, &span, &mut table, "by")?.ok_or_else(|| ParseError {
         at: span.clone(),
         what: "this expectation has no `by`: add the time when it must hold, such as by = \"30s\""
             .to_owned(),
     })?;
     let expect: Expect = entry(text, &span, table, "that", "expectation")?;
     check_boards(&span, &expect.boards(), boards)?;
-    validate::of_expect(&expect).map_err(|what| Wrong { at: span, what })?;
+    validate::of_expect(&expect).map_err(|what| ParseError { at: span, what })?;
     Ok((by, expect))
 }
 
-/// Reads one entry with a tag. The place of a mistake is found by the name of its key, because the places are
-/// lost when a table is taken apart.
+/// Reads one entry with a tag. The position of a mistake is found by the name of its key, because a `Table` does not
+/// keep the positions of its values.
 fn entry<T: DeserializeOwned>(
     text: &str,
     span: &Range<usize>,
     table: Table,
     tag: &str,
     noun: &str,
-) -> Result<T, Wrong> {
+) -> Result<T, ParseError> {
     if !table.contains_key(tag) {
         let what = format!("this {noun} has no `{tag}`, which names its kind");
-        return Err(Wrong { at: span.clone(), what });
+        return Err(ParseError { at: span.clone(), what });
     }
     Value::Table(table).try_into().map_err(|error: toml::de::Error| {
         let named = quoted(error.message()).next().and_then(|name| find(text, span, name));
-        Wrong { at: named.unwrap_or(span.clone()), what: with_suggestion(error.message()) }
+        ParseError { at: named.unwrap_or(span.clone()), what: with_suggestion(error.message()) }
     })
 }
 
@@ -363,18 +363,18 @@ fn take_duration(
     span: &Range<usize>,
     table: &mut Table,
     key: &str,
-) -> Result<Option<Nanos>, Wrong> {
+) -> Result<Option<Nanos>, ParseError> {
     let Some(value) = table.remove(key) else { return Ok(None) };
     let at = find(text, span, key).unwrap_or(span.clone());
     match value.as_str().and_then(nanos) {
         Some(nanos) => Ok(Some(nanos)),
-        None => Err(Wrong { at, what: format!("`{key}` is {value}: {DURATION_HELP}") }),
+        None => Err(ParseError { at, what: format!("`{key}` is {value}: {DURATION_HELP}") }),
     }
 }
 
-fn duration(text: &Spanned<String>) -> Result<Nanos, Wrong> {
+fn duration(text: &Spanned<String>) -> Result<Nanos, ParseError> {
     let what = || format!("{:?}: {DURATION_HELP}", text.get_ref());
-    nanos(text.get_ref()).ok_or_else(|| Wrong { at: text.span(), what: what() })
+    nanos(text.get_ref()).ok_or_else(|| ParseError { at: text.span(), what: what() })
 }
 
 /// `250ms`, `10s`, `2m` or `1h` as nanoseconds; also `ns` and `us`.
@@ -398,21 +398,21 @@ fn limited<T: Copy + PartialOrd + fmt::Display>(
     low: T,
     high: T,
     name: &str,
-) -> Result<T, Wrong> {
-    let given = *value.get_ref();
-    if given < low || given > high {
-        let what = format!("{name} must be from {low} to {high}, not {given}");
-        return Err(Wrong { at: value.span(), what });
+) -> Result<T, ParseError> {
+    let number = *value.get_ref();
+    if number < low || number > high {
+        let what = format!("{name} must be from {low} to {high}, not {number}");
+        return Err(ParseError { at: value.span(), what });
     }
-    Ok(given)
+    Ok(number)
 }
 
 type Boards = Spanned<BTreeSet<BoardIndex>>;
 
 fn known_boards(
-    named: Spanned2<BTreeSet<BoardIndex>>,
+    named: OptionalSpanned<BTreeSet<BoardIndex>>,
     boards: BoardIndex,
-) -> Result<Option<Boards>, Wrong> {
+) -> Result<Option<Boards>, ParseError> {
     let Some(named) = named.0 else { return Ok(None) };
     let list: Vec<BoardIndex> = named.get_ref().iter().copied().collect();
     check_boards(&named.span(), &list, boards)?;
@@ -421,22 +421,22 @@ fn known_boards(
 
 /// Boards other than the founder.
 fn others(
-    named: Spanned2<BTreeSet<BoardIndex>>,
+    named: OptionalSpanned<BTreeSet<BoardIndex>>,
     boards: BoardIndex,
-) -> Result<BTreeSet<BoardIndex>, Wrong> {
+) -> Result<BTreeSet<BoardIndex>, ParseError> {
     let Some(named) = known_boards(named, boards)? else { return Ok(BTreeSet::new()) };
     if named.get_ref().contains(&0) {
         let what = "board 0 founds the mesh: it cannot be late or a stranger".to_owned();
-        return Err(Wrong { at: named.span(), what });
+        return Err(ParseError { at: named.span(), what });
     }
     Ok(named.into_inner())
 }
 
-fn check_boards(at: &Range<usize>, named: &[BoardIndex], boards: BoardIndex) -> Result<(), Wrong> {
+fn check_boards(at: &Range<usize>, named: &[BoardIndex], boards: BoardIndex) -> Result<(), ParseError> {
     let Some(unknown) = named.iter().find(|board| **board >= boards) else { return Ok(()) };
     let what =
         format!("there is no board {unknown}: with nodes = {boards} they are 0 to {}", boards - 1);
-    Err(Wrong { at: at.clone(), what })
+    Err(ParseError { at: at.clone(), what })
 }
 
 /// The message of serde, with the known name that is most similar to the unknown one.
@@ -527,13 +527,13 @@ mod tests {
 
     const GOOD: &str = "about = \"x\"\nnodes = 3\nhorizon = \"40s\"\n";
 
-    fn wrong(more: &str) -> String {
+    fn invalid(more: &str) -> String {
         parse(Path::new("x.toml"), &format!("{GOOD}{more}")).unwrap_err().to_string()
     }
 
     #[test]
     fn an_error_names_line_column_and_the_probable_name() {
-        for (more, said) in [
+        for (more, expected) in [
             ("lnik = \"lan\"\n", "x.toml:4:1: unknown field `lnik`"),
             ("lnik = \"lan\"\n", "did you mean `link`?"),
             (
@@ -597,14 +597,14 @@ mod tests {
                 "did you mean `Switching`?",
             ),
         ] {
-            let message = wrong(more);
-            assert!(message.contains(said), "{said:?} is not in {message:?}");
+            let message = invalid(more);
+            assert!(message.contains(expected), "{expected:?} is not in {message:?}");
         }
     }
 
     #[test]
     fn entries_without_effect_are_refused() {
-        for (more, said) in [
+        for (more, expected) in [
             ("settle = \"9s\"\n", "x.toml:4:10: `settle` is the time after `heal`"),
             (
                 "heal = \"20s\"\n[[fault]]\nat = \"21s\"\ndo = \"crash\"\nnode = 1\n",
@@ -645,8 +645,8 @@ mod tests {
             ),
             ("[[service]]\nname = \"kv\"\nat = \"1s\"\nevery = \"0s\"\n", "`every` must be"),
         ] {
-            let message = wrong(more);
-            assert!(message.contains(said), "{said:?} is not in {message:?}");
+            let message = invalid(more);
+            assert!(message.contains(expected), "{expected:?} is not in {message:?}");
         }
     }
 

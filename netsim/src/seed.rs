@@ -56,13 +56,13 @@ pub enum Purpose {
     Rough = 21,
     /// Which bit of a disk flips.
     Rot = 22,
-    /// What crashes remove from a store, and which bits of it flip.
+    /// The disk under a store of states: which data a crash loses, and which bits flip.
     Platter = 30,
     /// Which mutants are in a sample.
     Sample = 32,
 }
 
-/// One stream of draws.
+/// One stream of random numbers.
 #[derive(Clone, Copy, Debug)]
 pub struct Stream {
     key: u64,

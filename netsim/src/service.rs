@@ -1,9 +1,9 @@
 //! Services as the simulator sees them: their settings and their states.
 //!
-//! A simulated client writes to a running service every [`WRITE_INTERVAL`]. The state of an instance is the
-//! chain of all writes behind it. This chain is never stored: a [`Point`] names a run of the container and
-//! the number of writes in it, and each run knows the point that it started from. So states form a tree, and
-//! [`Ancestry`] walks towards the root to find out whether one state contains another.
+//! A simulated client writes to a running service every [`WRITE_INTERVAL`]. The state of an instance is the chain of
+//! all writes so far. This chain is never stored: a [`Point`] names a run of the container and the number of writes in
+//! it, and each run knows the point that it started from. So states form a tree, and [`Ancestry`] walks towards the
+//! root to find out whether one state contains another.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,7 +25,7 @@ use crate::time::{MILLI, Nanos};
 /// Time between two writes of a service's client.
 pub const WRITE_INTERVAL: Nanos = 50 * MILLI;
 
-/// How a run of a job ends that has done its work.
+/// The exit reason of a job run that has succeeded.
 pub(crate) const DONE: &str = "done";
 
 /// A service that an operator wants to run.
@@ -172,7 +172,7 @@ pub fn instance(name: &str) -> Instance {
 /// A state: the first writes of a run, after the state that the run started from.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Point {
-    /// The number of the run, among all runs of a world.
+    /// The number of the run, among all runs of a simulation.
     pub run: u32,
     /// The number of its writes.
     pub writes: u64,
@@ -195,7 +195,7 @@ pub enum Found {
     Nothing(String),
 }
 
-/// What really happens to services, at the moment when it happens. Only the world knows this.
+/// What really happens to services, at the moment when it happens. Only the simulator knows this.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ServiceEvent {
     /// The first instruction of a container runs.
@@ -204,7 +204,7 @@ pub enum ServiceEvent {
         instance: Instance,
         /// The epoch.
         epoch: u64,
-        /// The number of the run, among all runs of a world.
+        /// The number of the run, among all runs of a simulation.
         run: u32,
         /// The state in its folder, if any.
         from: Option<Point>,
@@ -277,7 +277,7 @@ pub enum ServiceEvent {
         /// The last write that is kept.
         point: Point,
     },
-    /// The write log behind a state of this board is durable up to this point.
+    /// The write log that follows a state of this board is durable up to this point.
     Logged {
         /// The instance.
         instance: Instance,

@@ -228,7 +228,7 @@ impl Shrinker<'_> {
             if self.is_over() {
                 return None;
             }
-            let found = self.judge(batch).into_iter().enumerate();
+            let found = self.run_batch(batch).into_iter().enumerate();
             if let Some((which, finding)) = found.filter_map(|(n, f)| Some((n, f?))).next() {
                 (self.plan, self.finding) = (batch[which].clone(), finding);
                 self.cut_here();
@@ -247,8 +247,8 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Ends the plan soon after the failure. A failure at the end of the run may be about something that did
-    /// not become true in time, so it stays. The time of a panic is unknown.
+    /// Ends the plan soon after the failure. A failure at the end of the run may be about something that did not become
+    /// true in time, so such a plan keeps its end. So does a plan with a panic, whose time is unknown.
     fn cut_here(&mut self) {
         if self.finding.at > 0
             && self.finding.at + MILLI < self.plan.horizon
@@ -259,7 +259,7 @@ impl Shrinker<'_> {
     }
 
     /// For each plan, the finding that breaks the same rule as the original one.
-    fn judge(&mut self, batch: &[Plan]) -> Vec<Option<Finding>> {
+    fn run_batch(&mut self, batch: &[Plan]) -> Vec<Option<Finding>> {
         self.runs += batch.len() as u64;
         let rule = self.finding.rule;
         let all = self.fails;
@@ -289,11 +289,11 @@ fn fits(fault: &mut Fault, boards: BoardIndex) -> bool {
     }
 }
 
-/// The size of a plan, which shall become smaller.
+/// The size of a plan, which shrinking minimizes.
 fn size(plan: &Plan) -> (usize, usize, usize, u32, Nanos) {
-    let rough = u32::from(plan.loss_percent > 0) + u32::from(plan.ppm_max > 0);
+    let noise = u32::from(plan.loss_percent > 0) + u32::from(plan.ppm_max > 0);
     let uneven: Nanos = plan.schedule.iter().map(uneven).sum();
-    (plan.schedule.len(), present(plan).len(), plan.services.len(), rough, uneven)
+    (plan.schedule.len(), present(plan).len(), plan.services.len(), noise, uneven)
 }
 
 /// The boards that take part.
@@ -302,7 +302,7 @@ pub fn present(plan: &Plan) -> BTreeSet<BoardIndex> {
     (0..plan.boards).filter(|board| !plan.late.contains(board) || joins(board)).collect()
 }
 
-/// The sum of the parts that make a fault's times uneven.
+/// A penalty for times of a fault that are not round numbers.
 fn uneven(timed: &Timed) -> Nanos {
     let of = |time: Nanos| {
         Nanos::from(!time.is_multiple_of(SECOND)) + Nanos::from(!time.is_multiple_of(100 * MILLI))
@@ -318,7 +318,7 @@ mod tests {
     #[test]
     fn the_earliest_failure_is_shrunk() {
         let mut plan = Plan::calm(1, 3, 40 * SECOND);
-        // The later failure stands first.
+        // The later failure is listed first.
         let left = |node| Expect::Left { node };
         plan.expects =
             vec![(30 * SECOND, left(1)), (20 * SECOND, left(2)), (10 * SECOND, Expect::AllUp)];

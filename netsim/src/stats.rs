@@ -1,6 +1,6 @@
 //! Counters of a run: what its masters did, and which rare states it reached.
 //!
-//! A campaign fails if none of its runs reaches one of the [`MARKS`], or if no board reports one of the
+//! A campaign fails if none of its runs reaches one of the coverage [`MARKS`], or if no board reports one of the
 //! events. Such a campaign has not tested that part of the protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,13 +16,13 @@ use crate::queue::BoardIndex;
 use crate::service::ServiceEvent;
 use crate::time::{Nanos, Seconds};
 
-/// The released name.
+/// The names of these types in earlier releases.
 #[doc(hidden)]
 pub use self::{CampaignStats as Reigns, RunStats as Deeds};
 
-/// Rare states: one voter became three; a voter was replaced; another board than the last master was elected;
-/// a master stepped down; a joint table was completed by another master than the one that made it; a service
-/// was taken over; a service was moved.
+/// Coverage marks, which are rare situations: one voter became three; a voter was replaced; another board than the last
+/// master was elected; a master stepped down; a joint table (with old and new voters) was completed by another master
+/// than the one that made it; a service was taken over; a service was moved.
 pub const MARKS: [&str; 7] = [
     "grew-to-three",
     "voter-replaced",
@@ -43,7 +43,7 @@ pub struct RunStats {
     pub masters: u64,
     /// Completed changes of the voters.
     pub voters: u64,
-    /// Versions of the table that were chosen.
+    /// Versions of the table that were committed.
     pub chosen: u64,
     /// Boards that started again.
     pub restarts: u64,
@@ -53,18 +53,17 @@ pub struct RunStats {
     pub marks: BTreeSet<&'static str>,
     /// The events that boards reported.
     pub events: BTreeSet<&'static str>,
-    /// Rules that were broken within the envelope of a fault, and how often.
+    /// Rules that were broken after a fault that is allowed to break them, and how often.
     pub outside: BTreeMap<&'static str, u64>,
     /// Time after the faults until all boards named one master.
     pub master_after: Option<Nanos>,
     /// Time after the faults until there were three living voters.
     pub voters_after: Option<Nanos>,
-    /// True if nobody could be elected at the end, because too many voters were lost forever.
+    /// True if the quorum was lost: no master could be elected at the end, because too many voters were gone forever.
     pub bereft: bool,
     /// Containers that started.
     pub starts: u64,
-    /// How often a service got a new epoch on another board because the active was silent or had lost its
-    /// state.
+    /// How often a service got a new epoch on another board because the active was unreachable or had lost its state.
     pub takeovers: u64,
     /// How often a service got a new epoch on another board because the active gave the old one up.
     pub moves: u64,
@@ -81,11 +80,11 @@ pub struct RunStats {
 }
 
 impl RunStats {
-    pub(crate) fn judged(&mut self, master: Option<Nanos>, voters: Option<Nanos>, bereft: bool) {
-        (self.master_after, self.voters_after, self.bereft) = (master, voters, bereft);
+    pub(crate) fn set_election_results(&mut self, master: Option<Nanos>, voters: Option<Nanos>, no_quorum: bool) {
+        (self.master_after, self.voters_after, self.bereft) = (master, voters, no_quorum);
     }
 
-    pub(crate) fn served(
+    pub(crate) fn set_service_results(
         &mut self,
         serving: Option<Nanos>,
         protected: Option<Nanos>,
@@ -96,9 +95,9 @@ impl RunStats {
     }
 }
 
-/// Counts while a run continues.
+/// Collects the counters during a run.
 pub(crate) struct StatsCollector {
-    deeds: RunStats,
+    stats: RunStats,
     lineage: Lineage,
     /// The board that was elected last, and its term.
     newest: Option<(BoardIndex, u64)>,
@@ -114,7 +113,7 @@ impl StatsCollector {
     pub(crate) fn new(boards: usize) -> Self {
         let lineage = Lineage::new(boards);
         Self {
-            deeds: RunStats::default(),
+            stats: RunStats::default(),
             lineage,
             newest: None,
             grown: false,
@@ -123,8 +122,8 @@ impl StatsCollector {
         }
     }
 
-    pub(crate) fn deeds(self) -> RunStats {
-        self.deeds
+    pub(crate) fn finish(self) -> RunStats {
+        self.stats
     }
 
     pub(crate) fn on(&mut self, seen: &Observation<'_>) {
@@ -140,10 +139,10 @@ impl StatsCollector {
             }
             What::Boot(_) | What::DiskLost | What::Effect(Effect::Persist { .. }) => {
                 if let What::Boot(boot) = seen.what {
-                    self.deeds.restarts += u64::from(boot.life > 1);
+                    self.stats.restarts += u64::from(boot.life > 1);
                 }
                 if let Written::New(version) = self.lineage.on(seen) {
-                    self.made(version);
+                    self.on_new_table(version);
                 }
             }
             _ => {}
@@ -158,8 +157,8 @@ impl StatsCollector {
         if term > known {
             self.newest = Some((board, term));
             if before != board {
-                self.deeds.masters += 1;
-                self.deeds.marks.insert("master-changed");
+                self.stats.masters += 1;
+                self.stats.marks.insert("master-changed");
             }
         }
     }
@@ -167,18 +166,18 @@ impl StatsCollector {
     fn service(&mut self, at: Nanos, board: BoardIndex, event: &ServiceEvent) {
         match event {
             ServiceEvent::Begins { instance, epoch, .. } => {
-                self.deeds.starts += 1;
+                self.stats.starts += 1;
                 let before = self.epochs.insert(instance.clone(), (*epoch, board, None));
                 let Some((former, _, ended)) = before.filter(|(_, on, _)| *on != board) else {
                     return;
                 };
                 if self.released.contains(&(instance.clone(), former)) {
-                    self.deeds.moves += 1;
-                    self.deeds.marks.insert(MOVED);
+                    self.stats.moves += 1;
+                    self.stats.marks.insert(MOVED);
                 } else {
-                    self.deeds.takeovers += 1;
-                    self.deeds.marks.insert(TAKEN_OVER);
-                    self.deeds.gaps.extend(ended.map(|ended| at - ended));
+                    self.stats.takeovers += 1;
+                    self.stats.marks.insert(TAKEN_OVER);
+                    self.stats.gaps.extend(ended.map(|ended| at - ended));
                 }
             }
             ServiceEvent::Ends { instance, .. } | ServiceEvent::Sleeps { instance, .. } => {
@@ -188,7 +187,7 @@ impl StatsCollector {
                 }
             }
             ServiceEvent::Acknowledged { .. } | ServiceEvent::Synced { .. } => {
-                self.deeds.commits += 1
+                self.stats.commits += 1
             }
             ServiceEvent::Kept { .. }
             | ServiceEvent::Dropped { .. }
@@ -208,22 +207,22 @@ impl StatsCollector {
     }
 
     fn event(&mut self, event: &Event) {
-        self.deeds.events.insert(event_names::name(event));
+        self.stats.events.insert(event_names::name(event));
         match event {
             Event::SteppedDown { .. } => {
-                self.deeds.marks.insert("stepped-down");
+                self.stats.marks.insert("stepped-down");
             }
             Event::TableChosen { voters, .. } => {
-                self.deeds.chosen += 1;
+                self.stats.chosen += 1;
                 if *voters == 3 {
                     self.grown = true;
-                    self.deeds.marks.insert("grew-to-three");
+                    self.stats.marks.insert("grew-to-three");
                 }
             }
             Event::VotersChanged { .. } => {
-                self.deeds.voters += 1;
+                self.stats.voters += 1;
                 if self.grown {
-                    self.deeds.marks.insert("voter-replaced");
+                    self.stats.marks.insert("voter-replaced");
                 }
             }
             _ => {}
@@ -231,30 +230,29 @@ impl StatsCollector {
     }
 
     /// A new table was written. It may replace standbys, or complete a joint table that another board began.
-    fn made(&mut self, version: hedgerow_core::state::table::Version) {
-        let Some(made) = self.lineage.get(version) else { return };
-        let Some(joint) = made.from.and_then(|from| self.lineage.get(from)) else { return };
-        let replaced = made.table.rows.iter().filter(|row| {
+    fn on_new_table(&mut self, version: hedgerow_core::state::table::Version) {
+        let Some(entry) = self.lineage.get(version) else { return };
+        let Some(joint) = entry.from.and_then(|from| self.lineage.get(from)) else { return };
+        let replaced = entry.table.rows.iter().filter(|row| {
             let before = joint.table.row(&row.instance());
             before.is_some_and(|before| {
-                let filled = before.standby.is_some() && before.standby != row.standby;
-                filled && before.epoch == row.epoch && row.standby.is_some()
+                let is_replaced = before.standby.is_some() && before.standby != row.standby;
+                is_replaced && before.epoch == row.epoch && row.standby.is_some()
             })
         });
-        self.deeds.standbys += replaced.count() as u64;
-        if made.table.incoming.is_some() || joint.table.incoming.is_none() {
+        self.stats.standbys += replaced.count() as u64;
+        if entry.table.incoming.is_some() || joint.table.incoming.is_none() {
             return;
         }
-        // Search the version that made the table joint. Later versions only carried the joint table into new
-        // terms.
+        // Search the version that made the table joint. Later versions only copied the joint table into new terms.
         let mut first = joint;
         while let Some(before) = first.from.and_then(|from| self.lineage.get(from))
             && before.table.incoming == joint.table.incoming
         {
             first = before;
         }
-        if first.by != made.by {
-            self.deeds.marks.insert(RECOVERED);
+        if first.by != entry.by {
+            self.stats.marks.insert(RECOVERED);
         }
     }
 }
@@ -280,8 +278,8 @@ pub struct CampaignStats {
     events: BTreeMap<&'static str, u64>,
     /// For each rule, how often it was broken where a fault may break it.
     outside: BTreeMap<&'static str, u64>,
-    /// Number of runs at whose end nobody could be elected.
-    bereft: u64,
+    /// Number of runs that lost their quorum.
+    quorum_losses: u64,
     starts: u64,
     takeovers: u64,
     moves: u64,
@@ -297,41 +295,41 @@ pub struct CampaignStats {
 
 impl CampaignStats {
     /// Adds one run.
-    pub(crate) fn add(&mut self, seed: u64, deeds: &RunStats) {
-        self.restarts += deeds.restarts;
-        self.standbys += deeds.standbys;
-        self.masters += deeds.masters;
-        self.voters += deeds.voters;
-        self.chosen += deeds.chosen;
-        self.bereft += u64::from(deeds.bereft);
-        self.starts += deeds.starts;
-        self.takeovers += deeds.takeovers;
-        self.moves += deeds.moves;
-        self.commits += deeds.commits;
-        self.orphans += deeds.orphans;
-        self.gaps.extend(&deeds.gaps);
-        for mark in &deeds.marks {
+    pub(crate) fn add(&mut self, seed: u64, stats: &RunStats) {
+        self.restarts += stats.restarts;
+        self.standbys += stats.standbys;
+        self.masters += stats.masters;
+        self.voters += stats.voters;
+        self.chosen += stats.chosen;
+        self.quorum_losses += u64::from(stats.bereft);
+        self.starts += stats.starts;
+        self.takeovers += stats.takeovers;
+        self.moves += stats.moves;
+        self.commits += stats.commits;
+        self.orphans += stats.orphans;
+        self.gaps.extend(&stats.gaps);
+        for mark in &stats.marks {
             *self.marks.entry(mark).or_default() += 1;
         }
-        for event in &deeds.events {
+        for event in &stats.events {
             *self.events.entry(event).or_default() += 1;
         }
-        for (rule, count) in &deeds.outside {
+        for (rule, count) in &stats.outside {
             *self.outside.entry(rule).or_default() += count;
         }
         let slower = |old: Option<_>, new: Option<Nanos>| old.max(new.map(|after| (after, seed)));
-        self.slowest_master = slower(self.slowest_master, deeds.master_after);
-        self.slowest_voters = slower(self.slowest_voters, deeds.voters_after);
-        self.slowest_serving = slower(self.slowest_serving, deeds.serving_after);
-        self.slowest_protected = slower(self.slowest_protected, deeds.protected_after);
+        self.slowest_master = slower(self.slowest_master, stats.master_after);
+        self.slowest_voters = slower(self.slowest_voters, stats.voters_after);
+        self.slowest_serving = slower(self.slowest_serving, stats.serving_after);
+        self.slowest_protected = slower(self.slowest_protected, stats.protected_after);
     }
 
     /// Marks that no run reached, and events that no board reported.
     pub(crate) fn missing(&self) -> Vec<&'static str> {
         let marks = MARKS.into_iter().filter(|mark| !self.marks.contains_key(mark));
-        let here =
+        let expected =
             event_names::EVENTS.iter().filter(|event| !event_names::IN_SCENARIOS.contains(event));
-        let events = here.copied().filter(|event| !self.events.contains_key(event));
+        let events = expected.copied().filter(|event| !self.events.contains_key(event));
         marks.chain(events).collect()
     }
 
@@ -343,7 +341,7 @@ impl CampaignStats {
             mean(self.masters),
             mean(self.voters),
             mean(self.chosen),
-            self.bereft
+            self.quorum_losses
         )];
         lines.push(format!(
             "per run {:.2} restarts of boards, {:.2} service starts, {:.2} takeovers, {:.2} moves, {:.2} standbys replaced, {:.1} acknowledged commits; {} services could not be started anywhere",

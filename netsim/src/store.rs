@@ -1,8 +1,8 @@
 //! The stores of one board.
 //!
-//! As in the real driver (its `StoreWorker`), there is one store for each instance. It opens
-//! at its first use and when the agent starts, and closes with the agent. When the agent ends during a write,
-//! a random draw decides how much was written. The world decides how long a transfer takes.
+//! As in the real driver (its `StoreWorker`), there is one store for each instance. A store opens at its first use and
+//! when the agent starts, and closes with the agent. When the agent ends during a write, a random part of the write is
+//! done. `World` decides how long a transfer takes.
 //!
 //! There are two kinds of store, and all stores of a run are of one kind. `bytes` is the production store on
 //! a simulated disk. Its states are about a thousand real bytes each, so deltas, deduplication, compression,
@@ -29,7 +29,7 @@ use self::names::Names;
 use crate::seed::{Purpose, Stream};
 use crate::service::{Found, Point};
 
-/// The released name.
+/// The name of `Stores` in earlier releases.
 #[doc(hidden)]
 pub use self::Stores as Shelves;
 
@@ -53,8 +53,8 @@ pub struct Stores {
     full: bool,
     /// The syncs that fail at present.
     failing: Option<Syncs>,
-    /// Random draws for the effects of crashes and for flipped bits.
-    draws: Stream,
+    /// Random numbers for the effects of crashes and for flipped bits.
+    rng: Stream,
 }
 
 /// Syncs of a store that fail.
@@ -66,7 +66,7 @@ pub enum Syncs {
     Names,
 }
 
-/// A whole state in transit: in the format of older boards, or as a name.
+/// A state in transit that is not sent frame by frame: in the format of older boards, or as a name.
 #[derive(Debug)]
 pub enum Packed {
     /// Its bytes.
@@ -80,7 +80,7 @@ trait InstanceStore: Debug {
     /// The complete states, as far as the agent knows.
     fn listed(&self) -> &BTreeSet<CheckpointId>;
     fn read(&self, id: CheckpointId) -> Found;
-    /// Whether a state can really be read, judged by the content of the disk.
+    /// Whether a state is intact: the content of the disk can really be read.
     fn is_sound(&self, id: CheckpointId) -> bool;
     fn begin_capture(&mut self, id: CheckpointId, point: Point);
     fn capture(&mut self, id: CheckpointId, point: Point) -> Result<(), TransferError>;
@@ -94,9 +94,9 @@ trait InstanceStore: Debug {
     fn finish(&mut self) -> Result<(), TransferError>;
     fn open(&mut self) -> Result<(), TransferError>;
     /// The agent ends during its write. The kernel still runs.
-    fn die_writing(&mut self, draws: &mut Stream);
+    fn crash_during_write(&mut self, rng: &mut Stream);
     /// The board loses power.
-    fn lose(&mut self, _loss: Loss) {}
+    fn lose_power(&mut self, _loss: Loss) {}
     fn set_full(&self, _full: bool) {}
     fn fail_syncs(&self, _which: Option<Syncs>) {}
     fn rot(&mut self, _draws: &mut Stream) {}
@@ -124,25 +124,25 @@ impl Packed {
 impl Stores {
     /// Empty stores.
     pub fn new(states: States, seed: u64, board: u64) -> Self {
-        let draws = Stream::new(seed, Purpose::Platter, board, 0);
-        Self { states, stores: BTreeMap::new(), full: false, failing: None, draws }
+        let rng = Stream::new(seed, Purpose::Platter, board, 0);
+        Self { states, stores: BTreeMap::new(), full: false, failing: None, rng }
     }
 
     /// Opens every store for an agent that starts, and returns the complete states. A store that cannot be
     /// opened is moved aside and replaced by an empty one. The second value is true if this happened.
     pub fn open(&mut self) -> (Held, bool) {
-        let mut aside = false;
+        let mut was_replaced = false;
         for store in self.stores.values_mut() {
             store.fail_syncs(self.failing);
             if store.open().is_err() {
-                aside = true;
-                *store = fresh(self.states, &mut self.draws, self.full);
+                was_replaced = true;
+                *store = fresh(self.states, &mut self.rng, self.full);
                 store.fail_syncs(self.failing);
                 // If this fails too, the store is opened when it is next used.
                 let _ = store.open();
             }
         }
-        (self.held(), aside)
+        (self.held(), was_replaced)
     }
 
     /// Whether a store has parts that cannot be read.
@@ -160,17 +160,17 @@ impl Stores {
         self.failing.is_some()
     }
 
-    /// The agent has ended. A random draw decides how much of its last write was done.
+    /// The agent has ended. A random part of its last write was done.
     pub fn close(&mut self) {
         for store in self.stores.values_mut() {
-            store.die_writing(&mut self.draws);
+            store.crash_during_write(&mut self.rng);
         }
     }
 
     /// The board has lost power after the agent ended. Some unsynced data is lost.
     pub fn cut_power(&mut self) {
         for store in self.stores.values_mut() {
-            store.lose(self.draws.pick(&[Loss::Whole, Loss::TornPrefix, Loss::Sectors]));
+            store.lose_power(self.rng.pick(&[Loss::Whole, Loss::TornPrefix, Loss::Sectors]));
         }
     }
 
@@ -190,9 +190,9 @@ impl Stores {
     pub fn rot(&mut self) -> Vec<(Instance, CheckpointId)> {
         let mut lost = Vec::new();
         for (instance, store) in &mut self.stores {
-            store.rot(&mut self.draws);
-            let unsound = store.listed().iter().filter(|id| !store.is_sound(**id));
-            lost.extend(unsound.map(|id| (instance.clone(), *id)));
+            store.rot(&mut self.rng);
+            let damaged = store.listed().iter().filter(|id| !store.is_sound(**id));
+            lost.extend(damaged.map(|id| (instance.clone(), *id)));
         }
         lost
     }
@@ -227,7 +227,7 @@ impl Stores {
         }
     }
 
-    /// Whether a state can be read.
+    /// Whether a state is intact, so that it can be read.
     pub fn is_sound(&self, instance: &Instance, id: CheckpointId) -> bool {
         self.stores.get(instance).is_some_and(|store| store.is_sound(id))
     }
@@ -240,7 +240,7 @@ impl Stores {
     /// Makes a captured state durable.
     ///
     /// # Errors
-    /// The disk refuses, or the store has stopped. Then the capture does not count.
+    /// A disk operation fails, or the store has stopped. Then the capture does not count.
     pub fn capture(
         &mut self,
         instance: &Instance,
@@ -253,7 +253,7 @@ impl Stores {
     /// Forgets all states except these and those that the store always keeps.
     ///
     /// # Errors
-    /// The disk refuses. Old states stay.
+    /// A disk operation fails. Old states stay.
     pub fn keep(
         &mut self,
         instance: &Instance,
@@ -271,7 +271,7 @@ impl Stores {
         Ok(())
     }
 
-    /// The states that this board already has, to compare with before a fetch.
+    /// The hashes of the states that this board already has. A fetch sends them, so that the peer can choose a base.
     pub fn wants(&mut self, instance: &Instance) -> Vec<ManifestHash> {
         self.store(instance).wants()
     }
@@ -301,10 +301,10 @@ impl Stores {
         self.store(instance).pack(id, theirs)
     }
 
-    /// Removes a state that could not be packed. Returns the states that no longer exist.
+    /// Removes a state that cannot be read. Returns the states that no longer exist.
     ///
     /// # Errors
-    /// The disk refuses.
+    /// A disk operation fails.
     pub fn condemn(
         &mut self,
         instance: &Instance,
@@ -316,7 +316,7 @@ impl Stores {
     /// Stores the first `count` segments of a packed state, as far as they are missing.
     ///
     /// # Errors
-    /// The disk refuses, or the transfer does not fit the states here.
+    /// A disk operation fails, or the transfer does not fit the states here.
     pub fn receive(
         &mut self,
         instance: &Instance,
@@ -330,15 +330,15 @@ impl Stores {
     /// succeeded.
     ///
     /// # Errors
-    /// The disk refuses, or the received data is wrong.
+    /// A disk operation fails, or the received data is wrong.
     pub fn finish(&mut self, instance: &Instance) -> Result<(), TransferError> {
         self.store(instance).finish()
     }
 
     /// The store of an instance. It is made at its first use.
     fn store(&mut self, instance: &Instance) -> &mut dyn InstanceStore {
-        let Self { states, stores, full, failing, draws } = self;
-        let new = || fresh(*states, draws, *full);
+        let Self { states, stores, full, failing, rng } = self;
+        let new = || fresh(*states, rng, *full);
         let store = stores.entry(instance.clone()).or_insert_with(new);
         store.fail_syncs(*failing);
         &mut **store
@@ -346,9 +346,9 @@ impl Stores {
 }
 
 /// An empty store.
-fn fresh(states: States, draws: &mut Stream, full: bool) -> Box<dyn InstanceStore> {
+fn fresh(states: States, rng: &mut Stream, full: bool) -> Box<dyn InstanceStore> {
     match states {
-        States::Bytes => Box::new(Bytes::new(draws.bits(), full)),
+        States::Bytes => Box::new(Bytes::new(rng.bits(), full)),
         States::Names => Box::new(Names::default()),
     }
 }

@@ -14,13 +14,13 @@
 //!
 //! Two of five seeds have faults that begin when a board does something (`cued`).
 //!
-//! Two of five seeds have boards that shut down in order, so that masters hand their role over (`shutdowns`).
+//! Two of five seeds have boards that shut down gracefully, so that masters hand their role over (`shutdowns`).
 //!
 //! One of eight seeds has the production store. Some of these have older boards, and all have faults that begin
 //! while a state is copied (`copies`).
 //!
-//! About one of four seeds has replicas, shards and services that fill boards, and orders that scale, move and
-//! update them (`placing`).
+//! About one of four seeds has replicas, shards and services that use up the capacity of boards, and orders that scale,
+//! move and update them (`placing`).
 //!
 //! [`Schedule::Chaos`] has ten minutes with all kinds of faults, one every 0.1 to 12 s, with services in
 //! every seed and boards that an operator drains. It is made for campaigns about failover.
@@ -54,9 +54,9 @@ pub const BOARDS: BoardIndex = 5;
 
 /// Number of boards that a seed draws: 3 to 7, and 8 to 14 in one of ten seeds.
 pub fn boards(seed: u64) -> BoardIndex {
-    let mut draw = Stream::new(seed, Purpose::Options, 1, 0);
-    let (low, high) = if draw.percent(10) { (8, BOARDS_MAX) } else { (3, 7) };
-    draw.between(low, high) as BoardIndex
+    let mut rng = Stream::new(seed, Purpose::Options, 1, 0);
+    let (low, high) = if rng.percent(10) { (8, BOARDS_MAX) } else { (3, 7) };
+    rng.between(low, high) as BoardIndex
 }
 
 /// In smaller meshes boards join one by one.
@@ -76,7 +76,7 @@ pub enum Schedule {
     Fsync,
     /// As `Swarm`, and the services scale under a load that jumps.
     Scale,
-    /// As `Swarm`, for longer, and boards sleep, wake and cycle each other.
+    /// As `Swarm`, for longer, and boards sleep, wake and power-cycle each other.
     Power,
 }
 
@@ -138,7 +138,7 @@ pub fn plan(seed: u64, boards: BoardIndex, family: Schedule) -> Plan {
     plan_with(seed, boards, family, true)
 }
 
-/// Without `places`, each service has one instance and asks nothing of its boards, and there is no job.
+/// Without `places`, each service has one instance and no placement requirements, and there is no job.
 pub(crate) fn plan_with(seed: u64, boards: BoardIndex, family: Schedule, places: bool) -> Plan {
     if family == Schedule::Fsync {
         let mut plan = plan_with(seed, boards, Schedule::Swarm, places);
@@ -191,7 +191,7 @@ pub(crate) fn plan_with(seed: u64, boards: BoardIndex, family: Schedule, places:
     }
     join_storm(&mut plan, heal_at);
     cued::add(&mut plan, heal_at, family);
-    cued::add_duels(&mut plan, heal_at, family);
+    cued::add_split_brains(&mut plan, heal_at, family);
     copies::add(&mut plan, heal_at);
     if places {
         placing::add(&mut plan, heal_at);
@@ -214,15 +214,15 @@ pub(crate) fn plan_with(seed: u64, boards: BoardIndex, family: Schedule, places:
 
 /// In half of the larger meshes, up to half of the boards join in one instant.
 fn join_storm(plan: &mut Plan, until: Nanos) {
-    let mut draw = Stream::new(plan.seed, Purpose::Options, 2, 0);
-    if plan.boards < STORM_BOARDS_MIN || !draw.percent(50) {
+    let mut rng = Stream::new(plan.seed, Purpose::Options, 2, 0);
+    if plan.boards < STORM_BOARDS_MIN || !rng.percent(50) {
         return;
     }
-    let first = draw.between(u64::from(plan.boards / 2), u64::from(plan.boards) - 2) as BoardIndex;
+    let first = rng.between(u64::from(plan.boards / 2), u64::from(plan.boards) - 2) as BoardIndex;
     let nodes: Vec<BoardIndex> =
         (first..plan.boards).filter(|board| !plan.late.contains(board)).collect();
     plan.late.extend(&nodes);
-    let at = draw.between(START, until);
+    let at = rng.between(START, until);
     plan.schedule.push(Timed { at, cue: None, lasts: None, fault: Fault::JoinStorm { nodes } });
 }
 
@@ -238,21 +238,21 @@ fn schedule(plan: &Plan, options: &mut Stream, until: Nanos, family: Schedule) -
         kinds = KINDS.to_vec();
         gap_max = 12 * SECOND;
     }
-    let mut draw = Stream::new(seed, Purpose::Faults, 0, 0);
-    let mut at = if draw.percent(20) { 0 } else { START };
+    let mut rng = Stream::new(seed, Purpose::Faults, 0, 0);
+    let mut at = if rng.percent(20) { 0 } else { START };
     let chaos = family == Schedule::Chaos;
     let after_a_loss = if chaos { AFTER_A_LOSS_CHAOS } else { AFTER_A_LOSS };
     let spares_voters = !Stream::new(seed, Purpose::Faults, 2, 0).percent(10);
     let grace = if spares_voters { preset.voter_grace.as_nanos() as Nanos } else { 0 };
     let (mut leaves, mut lost, mut schedule) = (0, None, Vec::new());
     loop {
-        at += draw.between(100 * MILLI, gap_max);
+        at += rng.between(100 * MILLI, gap_max);
         if at >= until || schedule.len() >= FAULTS_MAX {
             return schedule;
         }
-        let kind = draw.pick(&kinds);
+        let kind = rng.pick(&kinds);
         // Each fault has a random stream of its own, so removing one changes no other.
-        let mut own = Stream::new(seed, Purpose::Faults, 1, schedule.len() as u64);
+        let mut fault_rng = Stream::new(seed, Purpose::Faults, 1, schedule.len() as u64);
         let too_soon = lost.is_some_and(|before| at < before + after_a_loss + grace);
         match kind {
             Kind::Wipe if too_soon => continue,
@@ -263,35 +263,35 @@ fn schedule(plan: &Plan, options: &mut Stream, until: Nanos, family: Schedule) -
         if matches!(kind, Kind::Leave | Kind::Wipe) {
             lost = Some(at);
         }
-        schedule.push(fault(kind, at, boards, &mut own));
+        schedule.push(fault(kind, at, boards, &mut fault_rng));
     }
 }
 
-fn fault(kind: Kind, at: Nanos, boards: BoardIndex, draw: &mut Stream) -> Timed {
-    let node = draw.below(u64::from(boards)) as BoardIndex;
-    let down = draw.between(200 * MILLI, 20 * SECOND);
-    let cut = draw.between(500 * MILLI, 40 * SECOND);
+fn fault(kind: Kind, at: Nanos, boards: BoardIndex, rng: &mut Stream) -> Timed {
+    let node = rng.below(u64::from(boards)) as BoardIndex;
+    let down = rng.between(200 * MILLI, 20 * SECOND);
+    let cut = rng.between(500 * MILLI, 40 * SECOND);
     let (lasts, fault) = match kind {
         Kind::Crash => (Some(down), Fault::Crash { node }),
         Kind::PowerCut => (Some(down + SECOND), Fault::PowerCut { node }),
         Kind::Wipe => (Some(down + SECOND), Fault::Wipe { node }),
         Kind::Pause => {
-            let short = draw.percent(50);
+            let short = rng.percent(50);
             let max = if short { 800 * MILLI } else { 8 * SECOND };
-            (Some(draw.between(50 * MILLI, max)), Fault::Pause { node })
+            (Some(rng.between(50 * MILLI, max)), Fault::Pause { node })
         }
-        Kind::SlowFsync => (Some(draw.between(2 * SECOND, 30 * SECOND)), Fault::SlowFsync { node }),
-        Kind::Partition => (Some(cut), partition(boards, draw)),
+        Kind::SlowFsync => (Some(rng.between(2 * SECOND, 30 * SECOND)), Fault::SlowFsync { node }),
+        Kind::Partition => (Some(cut), partition(boards, rng)),
         Kind::OneWayCut => {
-            let other = draw.below(u64::from(boards)) as BoardIndex;
+            let other = rng.below(u64::from(boards)) as BoardIndex;
             let everyone = (0..boards).filter(|board| *board != node).collect();
-            let to = if draw.percent(50) { everyone } else { vec![other] };
-            let (from, to) = if draw.percent(50) { (vec![node], to) } else { (to, vec![node]) };
+            let to = if rng.percent(50) { everyone } else { vec![other] };
+            let (from, to) = if rng.percent(50) { (vec![node], to) } else { (to, vec![node]) };
             (Some(cut), Fault::OneWayCut { from, to })
         }
-        Kind::Loss => (Some(cut), Fault::Loss { percent: draw.pick(&[0, 5, 20, 40]) }),
+        Kind::Loss => (Some(cut), Fault::Loss { percent: rng.pick(&[0, 5, 20, 40]) }),
         Kind::ClockRate => {
-            let ppm = draw.between(0, 2 * PPM_MAX.unsigned_abs() as u64) as i32 - PPM_MAX;
+            let ppm = rng.between(0, 2 * PPM_MAX.unsigned_abs() as u64) as i32 - PPM_MAX;
             (Some(cut), Fault::ClockRate { node, ppm })
         }
         Kind::Leave => (None, Fault::Leave { node, force: false }),
@@ -300,17 +300,17 @@ fn fault(kind: Kind, at: Nanos, boards: BoardIndex, draw: &mut Stream) -> Timed 
 }
 
 /// Two or three groups. No group has all boards.
-fn partition(boards: BoardIndex, draw: &mut Stream) -> Fault {
-    let count = draw.between(2, 3) as usize;
+fn partition(boards: BoardIndex, rng: &mut Stream) -> Fault {
+    let count = rng.between(2, 3) as usize;
     let mut groups = vec![Vec::new(); count];
     for board in 0..boards {
-        groups[draw.below(count as u64) as usize].push(board);
+        groups[rng.below(count as u64) as usize].push(board);
     }
     if boards > 1
-        && let Some(whole) = groups.iter().position(|group| group.len() == usize::from(boards))
-        && let Some(alone) = groups[whole].pop()
+        && let Some(full) = groups.iter().position(|group| group.len() == usize::from(boards))
+        && let Some(alone) = groups[full].pop()
     {
-        groups[(whole + 1) % count].push(alone);
+        groups[(full + 1) % count].push(alone);
     }
     Fault::Partition { groups }
 }
@@ -325,8 +325,8 @@ const AFTER_A_LOSS: Nanos = 40 * SECOND;
 const AFTER_A_LOSS_CHAOS: Nanos = 120 * SECOND;
 /// The most faults of one run.
 const FAULTS_MAX: usize = 200;
-/// Time between the limit for convergence and the end of the run. It allows for an operator who has to help
-/// first, so that the limit fails and not the end of the run.
+/// Time between the limit for convergence and the end of the run. The limit starts later if an operator has to help
+/// first, and it should still expire before the run ends.
 const MARGIN: Nanos = 40 * SECOND;
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! True time, and the clocks of boards.
 //!
-//! The world counts true nanoseconds from 0. A board's lease clock runs up to 1 % too fast or too slow and
-//! starts at any value. A fault may change its rate, but never sets it back. The board's wall clock is wrong
-//! by some seconds. A node only sees the clocks of its board.
+//! True time is the simulator's exact clock, in nanoseconds from 0. A board's lease clock is monotonic, runs up to 1 %
+//! too fast or too slow, and starts at any value. A fault may change its rate, but never sets it back. The board's wall
+//! clock is wrong by some seconds. A node only sees the clocks of its board.
 
 use core::fmt;
 
@@ -18,7 +18,7 @@ pub const SECOND: Nanos = 1_000_000_000;
 /// The largest clock error that the protocol allows, parts per million.
 pub const PPM_MAX: i32 = 10_000;
 
-/// Unix seconds at true time 0: a day after this version was made.
+/// Unix seconds at true time 0: a day after the build date.
 const WALL_START: u64 = BUILD_UNIX + 86_400;
 
 /// One board's clocks.
@@ -77,7 +77,7 @@ impl Clock {
         (WALL_START + now / SECOND).saturating_add_signed(self.wall_error)
     }
 
-    /// Moves the wall clock by this many seconds.
+    /// Moves the wall clock by `seconds`.
     pub fn jump_wall(&mut self, seconds: i64) {
         self.wall_error = self.wall_error.saturating_add(seconds);
     }

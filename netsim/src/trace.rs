@@ -32,7 +32,7 @@ impl Trace {
             What::Belief(_) => 13,
             What::Service(_) => 14,
             What::SetBack => 15,
-            // This follows from the effects.
+            // The effects of the call are hashed already.
             What::Called { .. } => return,
         };
         let mut head = [0; 11];

@@ -1,4 +1,5 @@
-//! The world holds true time, the boards and the network between them, and decides what happens next.
+//! `World` is the simulator's main loop. It holds the exact simulated time ("true time"), the boards and the network
+//! between them, and decides what happens next.
 //!
 //! The world drives each production [`Node`](hedgerow_core::node::Node) exactly as the real driver does:
 //! first the timers that are due, then one input, then the effects of that input in order. Everything that
@@ -15,7 +16,7 @@
 //! - `write_log`: fsyncs of services, and the log that they wait for;
 //! - `capacity`: the memory of services, and the calculated effect of board failures;
 //! - `scaling`: load, policies and `retire` commands;
-//! - `power`: boards that sleep, wake and are cycled;
+//! - `power`: boards that sleep, wake and are power-cycled;
 //! - `program`: real code in place of simulated services;
 //! - `judge`: asks the boards what they see; `rules`: the rules that the world itself checks, in words.
 
@@ -62,7 +63,7 @@ use crate::seed::{Purpose, Stream};
 use crate::tally::Tally;
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::world::dial::Dial;
-use crate::world::operator::Wanted;
+use crate::world::operator::QueuedOrder;
 pub use crate::world::program::run_programs;
 pub use crate::world::rules::RULES;
 use crate::world::task::Task;
@@ -77,22 +78,22 @@ pub struct World {
     /// Every identity that ever existed, and its board.
     directory: BTreeMap<NodeId, BoardIndex>,
     dials: Vec<Dial>,
-    /// Later work of hosts and operators, by number.
+    /// Scheduled work of hosts and operators, by number.
     tasks: BTreeMap<u32, Task>,
     task: u32,
-    /// Numbers shims and fetches.
+    /// The counter for the IDs of shims and fetches.
     serial: u64,
-    /// Numbers runs of services.
+    /// The counter for the IDs of runs of services.
     runs: u32,
-    /// Numbers commits.
-    tickets: u64,
+    /// The counter for the IDs of commits.
+    commit_ids: u64,
     /// Real code that runs in place of simulated services.
     programs: Option<Box<dyn Programs>>,
     operator: Operator,
     /// The operator's last order. A member may repeat it.
     last_order: Option<SignedOrder>,
-    wanted: Vec<Wanted>,
-    /// What each order to run a service asks of a board.
+    wanted: Vec<QueuedOrder>,
+    /// The resources that each order to run a service needs.
     ordered: BTreeMap<SpecHash, Demand>,
     /// The first time that a board ran more heavy instances than it has slots.
     too_heavy: Option<String>,
@@ -100,28 +101,28 @@ pub struct World {
     records: BTreeMap<String, ServiceRecord>,
     /// Number of services that no board can start.
     orphans: u64,
-    deciders: leadership::Deciders,
+    voter_sets: leadership::VoterSets,
     scalers: scaling::Scalers,
     switches: power::Switches,
     /// Time after the faults until all services ran, and until all had standbys.
     serving_after: Option<Nanos>,
     protected_after: Option<Nanos>,
     watch: Watch,
-    /// Faults of the schedule that have begun, made a difference and not ended.
+    /// Three sets of faults of the schedule: those that have begun, have had an effect, and have not ended.
     begun: BTreeSet<u32>,
     effective: BTreeSet<u32>,
     active: BTreeSet<u32>,
-    /// Faults that still wait for their cue.
+    /// Faults that still wait for their trigger (cue).
     waiting: Vec<u32>,
-    /// Images of journals that a fault will put back: the identity, and the content of the journal.
+    /// Images of journals that a fault will restore: the identity, and the content of the journal.
     images: BTreeMap<u32, (NodeId, Vec<u8>)>,
-    /// Faults whose board is cut off at this moment.
+    /// `flap` faults whose board is cut off at this moment.
     flapped: BTreeSet<u32>,
     /// True if the schedule has faults that delay messages.
-    is_rough: bool,
+    has_delays: bool,
     /// Number of publications that each board has delivered to its application.
     delivered: BTreeMap<BoardIndex, u64>,
-    /// Forced recoveries of the mesh that were carried out.
+    /// Forced recoveries of the mesh that were executed.
     recovered: BTreeSet<u32>,
     /// Boards that were suspected or declared down while their process existed.
     blamed: Vec<Blame>,
@@ -131,7 +132,7 @@ pub struct World {
     /// Time after the faults until all boards named one master, and until there were three living voters.
     master_after: Option<Nanos>,
     voters_after: Option<Nanos>,
-    /// True if so many voters are lost forever that nobody can be elected.
+    /// True if too many voters are lost forever to elect a master.
     quorum_lost: bool,
     /// Comparisons of views since the faults: when, by which board and with which member.
     compared: Vec<(Nanos, BoardIndex, NodeId)>,
@@ -169,7 +170,7 @@ impl World {
             task: 0,
             serial: 0,
             runs: 0,
-            tickets: 0,
+            commit_ids: 0,
             programs: None,
             operator: crate::board::operator(plan.seed, 0),
             last_order: None,
@@ -178,7 +179,7 @@ impl World {
             too_heavy: None,
             records: BTreeMap::new(),
             orphans: 0,
-            deciders: Default::default(),
+            voter_sets: Default::default(),
             scalers: Default::default(),
             switches: Default::default(),
             serving_after: None,
@@ -190,7 +191,7 @@ impl World {
             waiting: Vec::new(),
             images: BTreeMap::new(),
             flapped: BTreeSet::new(),
-            is_rough: plan.schedule.iter().any(|timed| timed.fault.sort() == Sort::Weather),
+            has_delays: plan.schedule.iter().any(|timed| timed.fault.sort() == Sort::Weather),
             delivered: BTreeMap::new(),
             recovered: BTreeSet::new(),
             blamed: Vec::new(),
@@ -213,21 +214,21 @@ impl World {
 
     fn prepare(&mut self) {
         for index in 0..self.plan.boards {
-            self.introduce(index);
+            self.register_identity(index);
             if self.plan.late.contains(&index) {
                 continue;
             }
             // The founder runs when the others start.
-            let mut draw = Stream::new(self.plan.seed, Purpose::Start, u64::from(index), 0);
+            let mut rng = Stream::new(self.plan.seed, Purpose::Start, u64::from(index), 0);
             let last = if self.plan.acquainted { SECOND / 2 } else { 3 * SECOND };
-            let at = if index == 0 { 0 } else { draw.between(100 * MILLI, last) };
+            let at = if index == 0 { 0 } else { rng.between(100 * MILLI, last) };
             self.queue.push(at, Due::Start(index));
         }
         if self.plan.acquainted {
             self.prefill();
         }
         for service in self.plan.services.clone() {
-            self.want(service.at, &service.name, operator::What::Run, service.board, None);
+            self.queue_order(service.at, &service.name, operator::What::Run, service.board, None);
         }
         if self.plan.services.iter().any(|it| it.placing.scale.is_some()) {
             self.later(0, Task::Scale);
@@ -253,10 +254,10 @@ impl World {
     fn run(&mut self) {
         self.run_until(self.plan.horizon);
         if !self.over && !self.watch.failed() {
-            self.judge_cues();
+            self.check_cues();
         }
         if !self.over && !self.watch.failed() {
-            self.judge_settling();
+            self.check_settling();
         }
     }
 
@@ -270,7 +271,7 @@ impl World {
     /// Runs everything that is due until `end`.
     pub fn run_until(&mut self, end: Nanos) {
         while !self.over && !self.watch.failed() {
-            if self.programs_act(end) {
+            if self.step_programs(end) {
                 continue;
             }
             let Some((at, due)) = self.queue.pop(end) else {
@@ -279,7 +280,7 @@ impl World {
             };
             self.now = at;
             self.steps += 1;
-            self.happen(due);
+            self.handle_event(due);
         }
     }
 
@@ -297,9 +298,9 @@ impl World {
                 board.ran += self.now - board.running_since;
             }
         }
-        let (trace, findings, mut deeds) = self.watch.finish(self.now);
-        deeds.judged(self.master_after, self.voters_after, self.quorum_lost);
-        deeds.served(self.serving_after, self.protected_after, self.orphans);
+        let (trace, findings, mut stats) = self.watch.finish(self.now);
+        stats.set_election_results(self.master_after, self.voters_after, self.quorum_lost);
+        stats.set_service_results(self.serving_after, self.protected_after, self.orphans);
         Outcome {
             findings,
             trace,
@@ -311,11 +312,11 @@ impl World {
             lost: self.net.lost,
             tally: Tally::of(&self.plan.schedule, &self.begun, &self.effective),
             settled_after: self.settled_after,
-            deeds,
+            deeds: stats,
         }
     }
 
-    fn happen(&mut self, due: Due) {
+    fn handle_event(&mut self, due: Due) {
         match due {
             Due::Timer(board) => self.timer(board),
             Due::Arrive(conn, direction) => self.arrive(conn, direction),
@@ -324,12 +325,12 @@ impl World {
             Due::Dial(dial) => self.dial_step(dial),
             Due::Idle(conn, end, count) => {
                 if self.net.is_idle(conn, end, count) {
-                    self.note_silence_effect(conn);
+                    self.mark_timeout_effect(conn);
                     self.detach(conn, end, "nothing was heard for too long");
                 }
             }
             Due::Close(conn, end) => self.detach(conn, end, "closed by the other side"),
-            Due::Late(conn, end) => self.late(conn, end),
+            Due::Late(conn, end) => self.hello_timeout(conn, end),
             Due::Wall(board, process) => self.wall(board, process),
             Due::Start(board) => self.switch_on(board),
             Due::Boot(board, process) => self.boot(board, process),
@@ -338,7 +339,7 @@ impl World {
             Due::Fault(number) => self.begin(number),
             Due::Mend(number) => self.end_fault(number),
             Due::Expect(number) => self.expect(number),
-            Due::Task(number) => self.perform(number),
+            Due::Task(number) => self.run_task(number),
             Due::Heal => self.heal(),
             Due::Settle => self.settle(),
         }
@@ -347,7 +348,7 @@ impl World {
     fn arrive(&mut self, conn: ConnIndex, direction: u8) {
         let load = match self.net.arrive(self.now, conn, direction, &mut self.queue) {
             Arrival::Nothing => return,
-            Arrival::Held => return self.note_cut_effect(conn, direction),
+            Arrival::Held => return self.mark_cut_effect(conn, direction),
             Arrival::Load(load) => load,
         };
         let end = 1 - direction;
@@ -379,19 +380,19 @@ impl World {
 
     fn see(&mut self, board: BoardIndex, what: What<'_>) {
         if let What::Service(event) = what {
-            self.note_service(board, event);
+            self.record_service(board, event);
         }
         if let Some(programs) = &mut self.programs {
             programs.see(board, &what);
         }
         self.watch.see(self.now, board, what);
         if !self.waiting.is_empty() {
-            self.take_cues(Observation { at: self.now, board, what });
+            self.trigger_faults(Observation { at: self.now, board, what });
         }
     }
 
     /// Begins the faults that have waited for this observation.
-    fn take_cues(&mut self, seen: Observation<'_>) {
+    fn trigger_faults(&mut self, seen: Observation<'_>) {
         let (schedule, queue) = (&self.plan.schedule, &mut self.queue);
         let heal_at = self.plan.heal_at.unwrap_or(Nanos::MAX);
         self.waiting.retain(|number| {
@@ -419,7 +420,7 @@ impl World {
     }
 
     /// Records the identity that a board has from now on.
-    fn introduce(&mut self, board: BoardIndex) {
+    fn register_identity(&mut self, board: BoardIndex) {
         let id = self.boards[usize::from(board)].id;
         self.directory.insert(id, board);
         self.watch.name(board, id);

@@ -1,6 +1,8 @@
-//! The write log on a host: positions and receipts, without bytes. `world/write_log.rs` moves them.
+//! The model of the write log on a host: positions and receipts (acknowledgements), without bytes. `world/write_log.rs`
+//! moves them.
 //!
-//! A position is a [`Point`]. A board that holds one of the states behind which the log has no gap can reproduce each later point.
+//! A position is a [`Point`]. If a board holds a state after which the log has no gap, the board can reproduce each
+//! later point.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +16,7 @@ use crate::time::Nanos;
 /// The file server of one run. It survives the agent.
 #[derive(Debug, Default)]
 pub(crate) struct Server {
-    /// The last states at which the log was cut since it broke. None: it is broken.
+    /// The latest states that were captured since the last gap in the log. Empty: the log is broken.
     pub(crate) cuts: Vec<CheckpointId>,
     /// The fsyncs without an answer: the writes that each one covers, and when it came.
     pub(crate) waiting: Vec<(u64, Nanos)>,
@@ -38,15 +40,16 @@ pub(crate) struct Sender {
 pub(crate) struct Stream {
     /// The last receipt, while the target follows the log.
     pub(crate) receipt: Option<Point>,
-    /// Whether a piece or its receipt is in transit.
+    /// Whether a batch of the log or its receipt is in transit.
     pub(crate) is_busy: bool,
 }
 
 /// The log that a target has synced. It survives a power cut.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
-    /// The point that a replay behind each state leads to.
+    /// For each state: the point that a replay of the log from that state reaches.
     pub(crate) tails: BTreeMap<CheckpointId, Point>,
-    /// How often it was sealed. A piece that came before a seal gets no receipt after it.
+    /// How often the inbox was sealed, which happens at each start of the service here. A batch that arrived before a
+    /// seal gets no receipt after the seal.
     pub(crate) seals: u32,
 }

@@ -1,5 +1,5 @@
-//! The ledger: which boards see which others as up, which ones really run, and what was sent. All systems use
-//! the same one.
+//! Records which boards see which others as up, which boards really run, and what was sent. All compared systems use
+//! this ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,10 +13,10 @@ pub(crate) struct Counts {
     pub(crate) bytes: u64,
     /// Messages sent.
     pub(crate) messages: u64,
-    /// Bytes for each kind of message, if the system tells it.
+    /// Bytes for each kind of message, if the system reports the kind.
     pub(crate) kinds: BTreeMap<&'static str, u64>,
     /// Processes of boards that another board declared down while they ran.
-    pub(crate) false_losses: u64,
+    pub(crate) false_positives: u64,
     /// The most peers that a board was connected to at one time, without voters. 0 for systems without
     /// connections.
     pub(crate) most_links: usize,
@@ -31,8 +31,8 @@ pub(crate) struct Ledger {
     /// The number of connected peers of each board.
     links: Vec<usize>,
     voters: BTreeSet<BoardIndex>,
-    /// Processes that were declared down while they ran, as board and number.
-    falsely: BTreeSet<(BoardIndex, u64)>,
+    /// Processes that were declared down while they ran, as board and incarnation.
+    false_downs: BTreeSet<(BoardIndex, u64)>,
     counts: Counts,
     /// The board that crashed last, how many running boards still see it up, and since when none does.
     crashed: Option<(BoardIndex, usize, Option<Nanos>)>,
@@ -48,7 +48,7 @@ impl Ledger {
             runs: vec![true; boards],
             links: vec![0; boards],
             voters: BTreeSet::new(),
-            falsely: BTreeSet::new(),
+            false_downs: BTreeSet::new(),
             counts: Counts::default(),
             crashed: None,
         }
@@ -58,7 +58,7 @@ impl Ledger {
     pub(crate) fn take(&mut self) -> Counts {
         let counts = std::mem::take(&mut self.counts);
         for board in 0..self.boards {
-            self.note_links(board);
+            self.update_most_links(board);
         }
         counts
     }
@@ -68,14 +68,14 @@ impl Ledger {
         self.runs.iter().filter(|runs| **runs).count()
     }
 
-    /// The time at which the last running board noticed the last crash.
+    /// The time at which the last running board detected the last crash.
     pub(crate) fn known_to_all(&self) -> Option<Nanos> {
         self.crashed.and_then(|(.., at)| at)
     }
 
-    /// The number of running boards that have not noticed it.
-    pub(crate) fn holdouts(&self) -> usize {
-        self.crashed.map_or(0, |(_, holdouts, _)| holdouts)
+    /// The number of running boards that have not detected the last crash.
+    pub(crate) fn unaware(&self) -> usize {
+        self.crashed.map_or(0, |(_, unaware, _)| unaware)
     }
 
     pub(crate) fn sent(&mut self, kind: &'static str, bytes: usize) {
@@ -89,15 +89,15 @@ impl Ledger {
         let board = usize::from(board);
         let links = &mut self.links[board];
         *links = if on { *links + 1 } else { links.saturating_sub(1) };
-        self.note_links(board);
+        self.update_most_links(board);
     }
 
-    /// Voters have other limits for connections.
+    /// Sets the voters. `most_links` ignores voters, because they have other limits for connections.
     pub(crate) fn voters(&mut self, voters: BTreeSet<BoardIndex>) {
         self.voters = voters;
     }
 
-    fn note_links(&mut self, board: usize) {
+    fn update_most_links(&mut self, board: usize) {
         if !self.voters.contains(&(board as BoardIndex)) {
             self.counts.most_links = self.counts.most_links.max(self.links[board]);
         }
@@ -106,17 +106,17 @@ impl Ledger {
     pub(crate) fn crash(&mut self, at: Nanos, who: BoardIndex) {
         self.links[usize::from(who)] = 0;
         self.runs[usize::from(who)] = false;
-        let holdouts = (0..self.boards).filter(|by| self.counts_on(*by, who)).count();
-        self.crashed = Some((who, holdouts, (holdouts == 0).then_some(at)));
+        let unaware = (0..self.boards).filter(|by| self.sees_up(*by, who)).count();
+        self.crashed = Some((who, unaware, (unaware == 0).then_some(at)));
     }
 
-    /// `by` sees this process of `who` as down from now on.
-    pub(crate) fn down(&mut self, at: Nanos, by: BoardIndex, who: BoardIndex, life: u64) {
+    /// `by` sees this incarnation of `who` as down from now on.
+    pub(crate) fn down(&mut self, at: Nanos, by: BoardIndex, who: BoardIndex, incarnation: u64) {
         if by == who {
             return;
         }
-        if self.runs[usize::from(who)] && self.falsely.insert((who, life)) {
-            self.counts.false_losses += 1;
+        if self.runs[usize::from(who)] && self.false_downs.insert((who, incarnation)) {
+            self.counts.false_positives += 1;
         }
         self.change(at, by, who, false);
     }
@@ -130,15 +130,15 @@ impl Ledger {
         let runs = self.runs[usize::from(by)];
         let before =
             std::mem::replace(&mut self.up[usize::from(by) * self.boards + usize::from(who)], up);
-        let Some((crashed, holdouts, known)) = &mut self.crashed else { return };
+        let Some((crashed, unaware, known)) = &mut self.crashed else { return };
         if *crashed != who || before == up || !runs {
             return;
         }
-        *holdouts = if up { *holdouts + 1 } else { *holdouts - 1 };
-        *known = (*holdouts == 0).then_some(at);
+        *unaware = if up { *unaware + 1 } else { *unaware - 1 };
+        *known = (*unaware == 0).then_some(at);
     }
 
-    fn counts_on(&self, by: usize, who: BoardIndex) -> bool {
+    fn sees_up(&self, by: usize, who: BoardIndex) -> bool {
         self.runs[by] && self.up[by * self.boards + usize::from(who)]
     }
 }

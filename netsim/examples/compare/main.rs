@@ -140,7 +140,7 @@ impl Options {
         self.only.as_ref().is_none_or(is_wanted) && !(on_streams && self.bursts.is_some())
     }
 
-    /// Runs as many meshes as needed, each with all losses.
+    /// Runs as many meshes as needed, each with all loss rates.
     fn lines(&self, contestant: Contestant, boards: BoardIndex) -> Vec<Line> {
         let (crashes, usual) = match boards {
             ..=64 => (1, 60),

@@ -44,14 +44,14 @@ impl Mesh {
         // The clocks of the other system have no errors either.
         plan.ppm_max = 0;
         let ledger = Rc::new(RefCell::new(Ledger::new(boards)));
-        let scribe = Recorder { ledger: Rc::clone(&ledger), boards: BTreeMap::new() };
-        Self { world: World::measured(plan, Box::new(scribe)), ledger }
+        let recorder = Recorder { ledger: Rc::clone(&ledger), boards: BTreeMap::new() };
+        Self { world: World::measured(plan, Box::new(recorder)), ledger }
     }
 }
 
 impl System for Mesh {
     fn round(&self) -> Nanos {
-        // A comparison with a random member comes after the interval, shortened by up to an eighth. All
+        // A board compares its member list with a random member after this interval, shortened by up to an eighth. All
         // boards start at once, so a full minute would contain one comparison or two.
         let interval = MembershipTiming::default().wander_interval.as_nanos() as Nanos;
         interval - interval / 16

@@ -40,18 +40,18 @@ pub(crate) trait Name: Identity + Serialize + DeserializeOwned {
     fn of(board: BoardIndex) -> Self;
     /// The board.
     fn board(&self) -> BoardIndex;
-    /// How often the identity was renewed.
+    /// The incarnation: how often the identity was renewed.
     fn life(&self) -> u64;
 }
 
-/// 40 bytes: as long as a public key and an incarnation.
+/// 40 bytes: as long as a public key and an incarnation (`life`).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct LongName {
     key: [u8; 32],
     life: [u8; 8],
 }
 
-/// 8 bytes: an IPv4 address without port and a number.
+/// 8 bytes: an IPv4 address without port, and an incarnation (`life`).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct ShortName {
     address: [u8; 4],
@@ -110,8 +110,8 @@ impl<N: Name> Cluster<N> {
             ledger: RefCell::new(Ledger::new(boards)),
         };
         for board in 0..boards {
-            let mut draw = Stream::new(seed, Purpose::Start, u64::from(board), 0);
-            cluster.push(draw.between(100 * MILLI, SECOND / 2), board, Due::Start);
+            let mut start_rng = Stream::new(seed, Purpose::Start, u64::from(board), 0);
+            cluster.push(start_rng.between(100 * MILLI, SECOND / 2), board, Due::Start);
         }
         cluster
     }
@@ -121,11 +121,11 @@ impl<N: Name> Cluster<N> {
         self.queue.insert((at, self.sequence), (board, due));
     }
 
-    fn happen(&mut self, board: BoardIndex, due: Due<N>) {
+    fn handle_event(&mut self, board: BoardIndex, due: Due<N>) {
         let boards = self.members.len() as BoardIndex;
         let Some(member) = &mut self.members[usize::from(board)] else { return };
         // An error means that a packet was invalid or a timer came late. The protocol continues.
-        let _carries_on = match due {
+        let _ignored = match due {
             Due::Start => {
                 let others = (0..boards).filter(|other| *other != board);
                 let others = others.map(|other| Member::alive(N::of(other)));
@@ -134,10 +134,10 @@ impl<N: Name> Cluster<N> {
             Due::Timer(timer) => member.handle_timer(timer, &mut self.runtime),
             Due::Packet(bytes) => member.handle_data(&bytes, &mut self.runtime),
         };
-        self.carry_out(board);
+        self.apply_effects(board);
     }
 
-    fn carry_out(&mut self, board: BoardIndex) {
+    fn apply_effects(&mut self, board: BoardIndex) {
         while let Some((to, bytes)) = self.runtime.to_send() {
             self.ledger.borrow_mut().sent("packet", bytes.len());
             let to = to.board();
@@ -174,7 +174,7 @@ impl<N: Name> System for Cluster<N> {
         {
             self.now = entry.key().0;
             let (board, due) = entry.remove();
-            self.happen(board, due);
+            self.handle_event(board, due);
         }
         self.now = end;
     }

@@ -1,8 +1,8 @@
 //! One trial, with the same steps for every system.
 //!
-//! A mesh forms without loss. Then for each loss: the mesh settles, and is left alone while bytes are
-//! counted. Then boards lose power one after the other at random moments, the next one some time after all
-//! others have noticed the last one. Dead boards stay dead, so only few die in a small mesh.
+//! A mesh forms without packet loss. Then, for each loss rate, the mesh settles and stays idle while bytes are counted.
+//! Then boards lose power one after the other at random times. Each crash comes after all other boards have detected
+//! the previous crash. Crashed boards never restart, so a small mesh has only few crashes.
 
 use std::cell::RefMut;
 use std::collections::BTreeMap;
@@ -15,12 +15,12 @@ use hedgerow_netsim::time::{MILLI, Nanos, SECOND};
 
 use crate::ledger::{Counts, Ledger};
 
-/// Time from the start to the first loss, and after each loss.
-const CALM: Nanos = 20 * SECOND;
-/// Time from the beginning of a loss until bytes are counted.
+/// Time without packet loss: at the start, and after each loss rate.
+const LOSS_FREE: Nanos = 20 * SECOND;
+/// Time from setting a loss rate until bytes are counted.
 const SETTLE: Nanos = 20 * SECOND;
-/// A crash comes at a random moment of this time.
-const MOMENT: Nanos = 3 * SECOND;
+/// A crash comes at a random time within this window.
+const CRASH_WINDOW: Nanos = 3 * SECOND;
 /// The interval between checks whether all boards have noticed. The measured time itself is exact.
 const POLL_INTERVAL: Nanos = SECOND / 4;
 
@@ -43,9 +43,9 @@ pub(crate) trait System {
 pub(crate) struct Trial {
     pub(crate) seed: u64,
     pub(crate) boards: BoardIndex,
-    /// Per cent.
+    /// The packet loss rates, in per cent.
     pub(crate) losses: Vec<u8>,
-    /// Number of crashes at each loss.
+    /// Number of crashes at each loss rate.
     pub(crate) crashes: usize,
     /// Time for which bytes are counted at each loss before the first crash. `None`: one round.
     pub(crate) idle: Option<Nanos>,
@@ -53,18 +53,18 @@ pub(crate) struct Trial {
     pub(crate) horizon: Nanos,
 }
 
-/// The results for one loss, from one mesh or several.
+/// The results for one loss rate, from one mesh or several.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Result {
     /// Times until all boards had noticed a crash. `None`: not within the horizon.
     pub(crate) known: Vec<Option<Nanos>>,
-    pub(crate) false_losses: u64,
+    pub(crate) false_positives: u64,
     /// Time under this loss, summed over all boards.
     pub(crate) node_time: Nanos,
     pub(crate) idle_bytes: u64,
     pub(crate) idle_messages: u64,
     pub(crate) idle_kinds: BTreeMap<&'static str, u64>,
-    /// The most peers that a board was connected to in that time, without voters.
+    /// The most peers that a board was connected to while idle. Voters are not counted.
     pub(crate) most_links: usize,
     /// Time in which bytes were counted, summed over all boards.
     pub(crate) idle_time: Nanos,
@@ -77,7 +77,7 @@ impl Trial {
         let mut cpu = campaign::cpu_time();
         let mut system = form();
         let mut victims = self.victims();
-        let mut now = CALM;
+        let mut now = LOSS_FREE;
         let mut results = Vec::new();
         for loss in &self.losses {
             system.run_until(now);
@@ -86,7 +86,7 @@ impl Trial {
             let mut result = Result::default();
             now = self.phase(&mut *system, now, &mut victims, &mut result);
             system.set_loss(0);
-            now += CALM;
+            now += LOSS_FREE;
             let spent = campaign::cpu_time();
             result.cpu = spent.saturating_sub(std::mem::replace(&mut cpu, spent));
             results.push(result);
@@ -96,16 +96,16 @@ impl Trial {
 
     /// The boards in the order of their crashes, with the moment of each.
     fn victims(&self) -> impl Iterator<Item = (Nanos, BoardIndex)> + use<> {
-        let mut draw = Stream::new(self.seed, Purpose::Faults, u64::from(self.boards), 0);
+        let mut rng = Stream::new(self.seed, Purpose::Faults, u64::from(self.boards), 0);
         let mut alive: Vec<BoardIndex> = (0..self.boards).collect();
         std::iter::from_fn(move || {
-            let moment = draw.between(2 * SECOND, 2 * SECOND + MOMENT);
-            let which = draw.below(alive.len() as u64) as usize;
+            let moment = rng.between(2 * SECOND, 2 * SECOND + CRASH_WINDOW);
+            let which = rng.below(alive.len() as u64) as usize;
             Some((moment, alive.swap_remove(which)))
         })
     }
 
-    /// Runs all steps for one loss. Returns the time at which they ended.
+    /// Runs all steps for one loss rate. Returns the time at which the steps ended.
     fn phase(
         &self,
         system: &mut dyn System,
@@ -115,12 +115,12 @@ impl Trial {
     ) -> Nanos {
         let mut now = began + SETTLE;
         system.run_until(now);
-        result.add_false(system, SETTLE);
+        result.collect_counts(system, SETTLE);
         let idle = self.idle.unwrap_or(system.round());
         now += idle;
         system.run_until(now);
         let running = system.ledger().running() as u64;
-        let counts = result.add_false(system, idle);
+        let counts = result.collect_counts(system, idle);
         (result.idle_bytes, result.idle_messages) = (counts.bytes, counts.messages);
         result.idle_kinds = counts.kinds;
         result.most_links = counts.most_links;
@@ -130,13 +130,13 @@ impl Trial {
             let crashed = now + moment;
             system.crash(victim);
             let mut at = crashed;
-            while system.ledger().holdouts() > 0 && at < crashed + self.horizon {
+            while system.ledger().unaware() > 0 && at < crashed + self.horizon {
                 at += POLL_INTERVAL;
                 system.run_until(at);
             }
             let known = system.ledger().known_to_all();
             result.known.push(known.map(|known| known - crashed));
-            result.add_false(system, at - now);
+            result.collect_counts(system, at - now);
             now = at;
         }
         now
@@ -144,19 +144,19 @@ impl Trial {
 }
 
 impl Result {
-    /// Adds the false losses from the ledger for this time, and returns all its counts.
-    fn add_false(&mut self, system: &dyn System, lasted: Nanos) -> Counts {
+    /// Adds the false positives of the past period to the result, and returns all counts of the ledger.
+    fn collect_counts(&mut self, system: &dyn System, period: Nanos) -> Counts {
         let running = system.ledger().running() as u64;
         let counts = system.ledger().take();
-        self.false_losses += counts.false_losses;
-        self.node_time += running * lasted;
+        self.false_positives += counts.false_positives;
+        self.node_time += running * period;
         counts
     }
 
     /// Adds the results of another mesh.
     pub(crate) fn add(&mut self, other: &Self) {
         self.known.extend(&other.known);
-        self.false_losses += other.false_losses;
+        self.false_positives += other.false_positives;
         self.node_time += other.node_time;
         self.idle_bytes += other.idle_bytes;
         self.idle_messages += other.idle_messages;
@@ -199,7 +199,7 @@ impl Result {
     }
 
     pub(crate) fn false_per_hour(&self) -> f64 {
-        per(self.false_losses, self.node_time, 3600 * SECOND)
+        per(self.false_positives, self.node_time, 3600 * SECOND)
     }
 
     pub(crate) fn node_hours(&self) -> f64 {

@@ -31,7 +31,7 @@ pub(crate) struct Mix {
 /// becomes free.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Slots {
-    /// The application master holds its slot during the whole job. The other lists lack it.
+    /// The application master holds its slot during the whole job. The other lists do not contain this slot.
     pub(crate) master: usize,
     pub(crate) maps: Vec<usize>,
     pub(crate) reducers: Vec<usize>,
@@ -52,8 +52,8 @@ pub(crate) struct Baseline {
     pub(crate) name: &'static str,
     /// Whether the application master and the reducers get the strong workers, or the weak ones.
     is_best: bool,
-    /// Hadoop's `FifoScheduler` fills the board that asks. Its `CapacityScheduler` gives it one task, which is the default of
-    /// `maximum-offswitch-assignments`.
+    /// Hadoop's `FifoScheduler` fills the board that asks. The `CapacityScheduler` gives that board one task, which is
+    /// the default of `maximum-offswitch-assignments`.
     is_fifo: bool,
 }
 
@@ -85,9 +85,9 @@ impl Mix {
 
 impl Baseline {
     pub(crate) fn slots(self, workers: &[Kind], seed: u64) -> Slots {
-        let draw = Stream::new(seed, Purpose::Order, 0, 0);
+        let rng = Stream::new(seed, Purpose::Order, 0, 0);
         let mut asking: Vec<usize> = (0..workers.len()).collect();
-        asking.sort_by_key(|worker| draw.at(*worker as u64));
+        asking.sort_by_key(|worker| rng.at(*worker as u64));
         let containers = |worker: usize| 0..workers[worker].memory_mib / CONTAINER_MIB;
         let mut all: Vec<(u64, usize)> =
             asking.into_iter().flat_map(|it| containers(it).map(move |turn| (turn, it))).collect();

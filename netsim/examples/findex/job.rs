@@ -17,7 +17,7 @@ pub(crate) struct Job {
 
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Task {
-    /// Of one core of a Pi 3B.
+    /// Seconds on one core of a Pi 3B.
     pub(crate) cpu_seconds: f64,
     pub(crate) card_mb: f64,
     pub(crate) link_mb: f64,
@@ -43,7 +43,7 @@ impl Job {
 }
 
 impl Task {
-    /// Its time on a board that runs this many tasks.
+    /// The duration of the task on a board that runs `tasks` tasks at once.
     fn seconds(&self, board: &Kind, tasks: u32) -> f64 {
         let tasks = f64::from(tasks);
         self.cpu_seconds * PI_3B.one_core / board.one_core.min(board.all_cores / tasks)

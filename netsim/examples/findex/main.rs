@@ -19,7 +19,8 @@ use crate::cluster::{BASELINES, Classes, Mix, Slots, hedgerow};
 use crate::constants::{CHUNKS_MB, CPU_FACTORS, GIGABYTES, REDUCERS, TERASORT, WORDCOUNT};
 use crate::job::Job;
 
-/// A seed decides between boards that a scheduler finds equal. Each time is the mean of this many seeds.
+/// A seed breaks ties between boards that a scheduler ranks equal. Each reported time is the mean over this number of
+/// seeds.
 const SEEDS: u64 = 8;
 
 fn main() -> Result<()> {
@@ -56,9 +57,9 @@ fn write_mix(out: &mut impl Write, mix: Mix, seeds: std::ops::Range<u64>) -> Res
         let Job { program, chunk_mb, gigabytes, reducers, cpu_factor } = job;
         write!(out, "{pi_5},{rockpro64},{odroid_xu4},{cpu_factor},{}", program.name)?;
         write!(out, ",{chunk_mb},{gigabytes},{reducers}")?;
-        for draws in &schedulers {
-            let sum: f64 = draws.iter().map(|slots| job.seconds(&workers, slots)).sum();
-            write!(out, ",{:.2}", sum / draws.len() as f64)?;
+        for samples in &schedulers {
+            let sum: f64 = samples.iter().map(|slots| job.seconds(&workers, slots)).sum();
+            write!(out, ",{:.2}", sum / samples.len() as f64)?;
         }
         writeln!(out)?;
     }

@@ -1,4 +1,4 @@
-//! Describes a path in words.
+//! Describes a counterexample of the model checker as text.
 
 use super::properties::Mesh;
 use super::rules::{Action, Rules};
@@ -7,7 +7,8 @@ use super::state::State;
 const MASTERS: [&str; 3] = ["m1", "m2", "m3"];
 const WORKERS: [&str; 2] = ["a", "b"];
 
-/// Finds the events between states whose masters were sorted. Here the boards keep their names.
+/// Finds the actions between `states`. The checker sorts the masters of each state to use symmetry. This function
+/// replays the path without sorting, so the boards keep their names.
 pub(crate) fn steps(mesh: &Mesh, states: &[State]) -> Vec<String> {
     let mut at = mesh.first();
     let mut sentences = Vec::new();
@@ -22,7 +23,7 @@ pub(crate) fn steps(mesh: &Mesh, states: &[State]) -> Vec<String> {
             sentences.push("… and then an event that cannot be described with names".to_owned());
             return sentences;
         };
-        sentences.push(format!("{}{}", sentence(&mesh.rules, &next, action), end(&next)));
+        sentences.push(format!("{}{}", sentence(&mesh.rules, &next, action), lease_summary(&next)));
         at = next;
     }
     sentences
@@ -34,13 +35,13 @@ fn sentence(rules: &Rules, next: &State, action: Action) -> String {
     let durably = if rules.bounds.delays { "" } else { ", durably" };
     match action {
         Action::Tick => "a tick passes".to_owned(),
-        Action::Stand(one, term) => format!("{} stands in term {term}", m(one)),
+        Action::StartElection(one, term) => format!("{} stands in term {term}", m(one)),
         Action::Persist(one) => format!("{}: its vote is durable, and leaves", m(one)),
         Action::Vote(one, voter) => {
             format!("{} votes for {} in term {}{durably}", m(voter), m(one), term(one))
         }
         Action::Win(one) => format!("{} has a majority: master of term {}", m(one), term(one)),
-        Action::Beat(one, voter) => format!("{} promises {} a lease", m(voter), m(one)),
+        Action::Heartbeat(one, voter) => format!("{} promises {} a lease", m(voter), m(one)),
         Action::Answer(one) => format!("{}: an answer to its heartbeat has arrived", m(one)),
         Action::Copy(term, one) => format!("{}: the table of term {term} is durable", m(one)),
         Action::Commit(one) => {
@@ -68,7 +69,7 @@ fn sentence(rules: &Rules, next: &State, action: Action) -> String {
             format!("{} asks to take over from epoch {}", w(one), next.workers[one].asked)
         }
         Action::Take(one, master) => format!("{} votes for a takeover by {}", m(master), w(one)),
-        Action::Again(one, master) => {
+        Action::NewEpoch(one, master) => {
             format!("{} agrees that {} begins anew, under a new epoch", m(master), w(one))
         }
         Action::Learn(one, epoch) => format!("{} learns which board has epoch {epoch}", w(one)),
@@ -78,12 +79,12 @@ fn sentence(rules: &Rules, next: &State, action: Action) -> String {
         Action::CrashWorker(one, row) => {
             format!("{}: the board crashes and restarts, and knows epoch {row}", w(one))
         }
-        Action::Usurp(one) => format!("{} has heard nothing for long, and starts", w(one)),
+        Action::StartUnvoted(one) => format!("{} has heard nothing for long, and starts", w(one)),
     }
 }
 
 /// The leases after an event.
-fn end(state: &State) -> String {
+fn lease_summary(state: &State) -> String {
     let leads = MASTERS.iter().zip(&state.masters).filter_map(|(name, master)| {
         let lease =
             master.leadership().map(|leadership| leadership.lease).filter(|lease| *lease > 0)?;

@@ -63,12 +63,12 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// Its name for `--break`.
+    /// The name of the fault for `--break`.
     pub(crate) fn name(self) -> String {
         self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
     }
 
-    /// The run that finds it.
+    /// The name of the run that detects the fault.
     pub(crate) fn run(self) -> &'static str {
         match self {
             Self::NoRestartSilence

@@ -1,11 +1,12 @@
 //! A second model: which boards an fsync needs (rule `alone-only-when-unready`).
 //!
-//! It builds on what the first model shows: one table is chosen at a time, and the active has stopped before a takeover. So the
-//! master is a list of rows, and a takeover ends the run. There are one active and two targets. Writes are numbered, and a target
-//! has all up to some number. A claim stays in transit forever. Whatever depends on time in the core may happen at any moment.
+//! This model assumes what the first model proves: one table is committed at a time, and the active has stopped before
+//! a takeover. So the master is a list of rows, and a takeover ends the run. There are one active and two replication
+//! targets. Writes are numbered, and a target has all writes up to some number. A claim (the active's request to change
+//! the row) stays in transit forever. Whatever depends on time in the core may happen at any moment.
 //!
-//! Rows that the active's disk has passed are dropped, so changes of the row and restarts have no limit. One write stands for all:
-//! no rule treats two writes differently.
+//! Rows older than the row on the active's disk are dropped, so changes of the row and restarts have no limit. One
+//! write is enough, because no rule treats two writes differently.
 //!
 //! | rule | core |
 //! |---|---|
@@ -27,11 +28,12 @@ pub(crate) struct Fsyncs {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct State {
-    /// The rows that were chosen, from the one on the active's disk on. Each may reach the active at any later time, or never.
+    /// The committed rows, starting with the row on the active's disk. Each may reach the active at any later time, or
+    /// never.
     rows: [Row; ROWS_MAX],
-    /// The index of the newest one.
+    /// The index of the newest row.
     chosen: u8,
-    /// The claims for its revision that were sent. The master ignores all others.
+    /// The claims that were sent for the revision of the newest row. The master ignores all other claims.
     claims: [bool; CLAIMS.len()],
     agent: Agent,
     /// The durable part of the active's journal.
@@ -50,8 +52,8 @@ struct Row {
     revision: u8,
     standby: u8,
     is_ready: bool,
-    /// Whether the other target is being filled.
-    has_fill: bool,
+    /// Whether the other target is getting its first copy, to replace the standby.
+    has_new_target: bool,
 }
 
 /// What the agent of the active has in its memory.
@@ -59,9 +61,9 @@ struct Row {
 struct Agent {
     journal: Journal,
     receipts: [u8; 2],
-    /// The target that is needed so that it can become ready, and the last write before that.
+    /// The target that fsyncs wait for so that it can become ready, and the last write before the waiting began.
     joining: Option<(u8, u8)>,
-    /// Only with a planted fault: it has claimed `Unready` for the row that it knows.
+    /// Only with a planted fault: the agent has claimed `Unready` for the row that it knows.
     has_given_up: bool,
 }
 
@@ -69,7 +71,8 @@ struct Agent {
 struct Journal {
     /// The index of the newest row that the active knows.
     row: u8,
-    /// `Vouched` for that row, or `Switching` if it has a fill.
+    /// Whether the journal records that a target may become ready: `Vouched` for that row, or `Switching` if the row
+    /// has a new target.
     has_promised: bool,
 }
 
@@ -94,7 +97,7 @@ pub(crate) enum Event {
     Sync,
     Claim(Claim),
     Decide(Claim),
-    /// The row changes for another reason, and has a fill afterwards or not.
+    /// The row changes for another reason. The value is `has_new_target` of the new row.
     Change(bool),
     Learn(u8),
     Restart,
@@ -149,7 +152,7 @@ impl Model for Fsyncs {
             Event::Sync => next.sync(),
             Event::Claim(claim) => self.claim(&mut next, claim)?,
             Event::Decide(claim) => self.decide(&mut next, claim)?,
-            Event::Change(has_fill) => next.choose(Row { has_fill, ..state.row().raised() })?,
+            Event::Change(has_new_target) => next.choose(Row { has_new_target, ..state.row().raised() })?,
             Event::Learn(row) => learn(&mut next, row),
             Event::Restart => next.agent = Agent { journal: state.disk, ..Agent::default() },
             Event::Take => next.is_taken_over = state.row().is_ready,
@@ -185,21 +188,22 @@ impl Fsyncs {
         self.fault == Some(fault)
     }
 
-    /// `fsync_need`.
+    /// Whether an fsync must wait for `target`. In the core: `fsync_need`.
     fn needs(&self, state: &State, target: u8) -> bool {
         let (row, agent) = (state.known(), &state.agent);
         let has_promised = agent.journal.has_promised;
         let joins = agent.joining.is_some_and(|(node, _)| node == target);
         if target != row.standby {
-            return joins || row.has_fill && has_promised;
+            return joins || row.has_new_target && has_promised;
         }
         let is_dropped = self.lacks(Fault::AloneWhileReady)
-            || self.lacks(Fault::SwitchDropsTheStandby) && row.has_fill && has_promised
+            || self.lacks(Fault::SwitchDropsTheStandby) && row.has_new_target && has_promised
             || agent.has_given_up;
-        joins || row.is_ready && !is_dropped || !row.has_fill && has_promised
+        joins || row.is_ready && !is_dropped || !row.has_new_target && has_promised
     }
 
-    /// `vouch`, `switch_if_filled`: the board that joins has all that was answered without it.
+    /// Records that the joining board has all writes that were acknowledged without it. In the core: `persist_ready_intent`,
+    /// `switch_if_filled`.
     fn promise(&self, next: &mut State) -> Option<()> {
         let (target, before) = next.agent.joining?;
         let has_all = next.agent.receipts[usize::from(target)] >= before;
@@ -207,13 +211,14 @@ impl Fsyncs {
         Some(())
     }
 
-    /// `claim_of`. Unlike the core, the active may give its standby up at any time, and repeats `Ready` after a stall.
+    /// Sends a claim. In the core: `claim_of`. Unlike there, the active may give its standby up at any time, and
+    /// repeats `Ready` after a stall.
     fn claim(&self, next: &mut State, claim: Claim) -> Option<()> {
         let (row, journal) = (next.known(), next.agent.journal);
         let is_durable = next.disk == journal || self.lacks(Fault::ClaimsBeforeDurable);
         let is_due = match claim {
-            Claim::Ready => journal.has_promised && is_durable && !row.has_fill,
-            Claim::Filled => journal.has_promised && is_durable && row.has_fill,
+            Claim::Ready => journal.has_promised && is_durable && !row.has_new_target,
+            Claim::Filled => journal.has_promised && is_durable && row.has_new_target,
             Claim::Unready => true,
         };
         next.agent.has_given_up |= claim == Claim::Unready && self.lacks(Fault::AloneOnceClaimed);
@@ -221,7 +226,7 @@ impl Fsyncs {
         is_due.then_some(())
     }
 
-    /// `on_claim`.
+    /// The master applies a claim. In the core: `on_claim`.
     fn decide(&self, next: &mut State, claim: Claim) -> Option<()> {
         let row = next.claims[claim as usize].then_some(next.row())?;
         next.choose(match claim {
@@ -231,20 +236,20 @@ impl Fsyncs {
             }
             Claim::Unready => Row { is_ready: false, ..row.raised() },
             Claim::Filled => {
-                Row { standby: 1 - row.standby, is_ready: true, has_fill: false, ..row.raised() }
+                Row { standby: 1 - row.standby, is_ready: true, has_new_target: false, ..row.raised() }
             }
         })
     }
 }
 
-/// `begin_joining`.
+/// Makes fsyncs wait for the target that is to become ready. In the core: `begin_joining`.
 fn join(next: &mut State) -> Option<()> {
     let target = next.known().candidate()?;
     next.agent.joining.get_or_insert((target, next.written));
     Some(())
 }
 
-/// `assign`, `end_joining`. A promise holds for one row.
+/// The active receives a newer row. A promise is valid for one row only. In the core: `assign`, `end_joining`.
 fn learn(next: &mut State, row: u8) {
     next.agent.journal = Journal { row, has_promised: false };
     next.agent.has_given_up = false;
@@ -291,14 +296,14 @@ impl Row {
 
     /// The target that is to become ready next.
     fn candidate(self) -> Option<u8> {
-        self.has_fill.then_some(1 - self.standby).or((!self.is_ready).then_some(self.standby))
+        self.has_new_target.then_some(1 - self.standby).or((!self.is_ready).then_some(self.standby))
     }
 }
 
 /// An event in words. `next` is the state after it.
 pub(crate) fn sentence(event: Event, next: &State) -> String {
     let name = |target: u8| TARGETS[usize::from(target)];
-    let said = match event {
+    let text = match event {
         Event::Write => format!("the service makes write {}", next.written),
         Event::Answer => format!("a answers an fsync behind write {}", next.answered),
         Event::Copy(it) => format!("{} has write {}", name(it), next.held[usize::from(it)]),
@@ -318,10 +323,10 @@ pub(crate) fn sentence(event: Event, next: &State) -> String {
             format!("{} takes over, {has} the write", name(standby))
         }
     };
-    let Row { standby, is_ready, has_fill, .. } = next.row();
+    let Row { standby, is_ready, has_new_target, .. } = next.row();
     let ready = if is_ready { "ready" } else { "not ready" };
-    let fill = if has_fill { format!(", {} is filled", name(1 - standby)) } else { String::new() };
-    format!("{said}   [{} is {ready}{fill}]", name(standby))
+    let new_target = if has_new_target { format!(", {} is filled", name(1 - standby)) } else { String::new() };
+    format!("{text}   [{} is {ready}{new_target}]", name(standby))
 }
 
 const CLAIMS: [Claim; 3] = [Claim::Ready, Claim::Unready, Claim::Filled];

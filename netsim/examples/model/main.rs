@@ -59,23 +59,23 @@
 //!
 //! | rule | core |
 //! |---|---|
-//! | `stand`, `win` | `authority/candidate.rs` |
-//! | `vote`, `persist`, `beat`, `copy`, `crash_master` | `authority/voter.rs`, `authority.rs` |
+//! | `start_election`, `win` | `authority/candidate.rs` |
+//! | `vote`, `persist`, `heartbeat`, `copy`, `crash_master` | `authority/voter.rs`, `authority.rs` |
 //! | `take_answer`, `commit`, `resign` | `authority/leadership.rs` |
-//! | `propose`, `decides` | `authority/changes.rs` |
+//! | `propose`, `committed_table` | `authority/changes.rs` |
 //! | `renew_pair`, `renew_master` | `failover/grantor.rs` |
 //! | `take_grant` | `failover/active/renewal.rs` |
 //! | `start`, `learn`, `crash_worker` | `failover/active.rs` |
 //! | `ask` | `failover/standby.rs` |
-//! | `take`, `again` | `failover/claims.rs` |
-//! | `support`, `keeps_back` | `authority/support.rs` |
+//! | `take`, `new_epoch` | `failover/claims.rs` |
+//! | `support`, `defers_table` | `authority/support.rs` |
 //! | `count_support` | `failover/active/renewal.rs` |
 //!
-//! **The model allows more than the core**, so a property that holds here also holds there. It has no
-//! pre-vote, no rank, no silence of T + t, no round-trip proof and no heartbeat interval. A master without a
-//! lease may stay master. A new master forgets what it granted in an earlier term. A container that lost its
-//! epoch runs until its lease ends. A voter supports although it hears a master or an offered table waits, and
-//! support is enough for the first start under an epoch.
+//! **The model allows more than the core**, so a property that holds here also holds there. The model has no pre-vote,
+//! no rank, no timeout of T + t, no round-trip check and no heartbeat interval. A master without a lease may stay
+//! master. A new master forgets what it granted in an earlier term. A container that lost its epoch runs until its
+//! lease ends. A voter supports an active (extends its lease) even while it receives heartbeats of a master or an
+//! offered table waits. Such support is enough for the first start under an epoch.
 //!
 //! **Not covered**: liveness; states of services (`ready`, lineage, commits), because the service here has
 //! none; replacing a standby (rule `former-standby-ignored`) or a voter (rule `joint-majority`), growth,

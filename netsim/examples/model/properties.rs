@@ -53,7 +53,7 @@ impl Model for Mesh {
             Property::sometimes("a new master finds an unfinished change", |_, s: &State| {
                 s.leads().any(|(m, _)| {
                     let found = s.sent[usize::from(m.now.term)].filter(|table| table.number == 0);
-                    found.is_some_and(|table| s.rights[usize::from(table.epoch)].is_none())
+                    found.is_some_and(|table| s.owners[usize::from(table.epoch)].is_none())
                 })
             }),
             Property::sometimes("a takeover, under a higher epoch", |_, s: &State| {
@@ -62,17 +62,17 @@ impl Model for Mesh {
             Property::sometimes("an active is fenced by its lease", |mesh: &Self, s: &State| {
                 let fenced = |w: &Worker| w.began == w.row && w.runs == 0 && w.lease == 0;
                 let none_crashed = s.crashes_left.1 == mesh.rules.bounds.worker_crashes;
-                none_crashed && s.entitled(0) == Some(0) && fenced(&s.workers[0])
+                none_crashed && s.known_active(0) == Some(0) && fenced(&s.workers[0])
             }),
             Property::sometimes("an agent restarts within its lease", |_, s: &State| {
-                s.workers.iter().any(|worker| worker.silent > 0 && worker.runs > 0)
+                s.workers.iter().any(|worker| worker.restart_wait > 0 && worker.runs > 0)
             }),
             Property::sometimes("a successor waits for its own promise", |_, s: &State| {
                 let waits = |w: &Worker| w.lease > 0 && w.promise > 0 && w.runs == 0 && w.row >= 2;
-                s.entitled(1) == Some(1) && waits(&s.workers[1])
+                s.known_active(1) == Some(1) && waits(&s.workers[1])
             }),
             Property::sometimes("an active gets a new epoch for itself", |_, s: &State| {
-                s.workers[0].runs >= 2 && s.rights[1] == s.rights[2]
+                s.workers[0].runs >= 2 && s.owners[1] == s.owners[2]
             }),
             Property::sometimes(
                 "a service outlives its master and standby on support alone",
@@ -89,7 +89,7 @@ impl Model for Mesh {
                         let lacks = |voter: &usize| s.masters[*voter].table < *table;
                         (0..MASTERS)
                             .filter(lacks)
-                            .any(|voter| mesh.rules.keeps_back(s, voter, *table))
+                            .any(|voter| mesh.rules.defers_table(s, voter, *table))
                     })
             }),
             Property::sometimes("a successor runs on support alone", |mesh: &Self, s: &State| {

@@ -7,7 +7,7 @@ mod takeover;
 use super::faults::Fault;
 use super::state::{MASTERS, Master, State, Support, WORKERS};
 use election::win;
-use support::fits_death;
+use support::is_possible_after_death;
 use takeover::{ask, learn};
 
 /// The bounds of one run.
@@ -17,7 +17,8 @@ pub(crate) struct Bounds {
     pub(crate) workers: bool,
     pub(crate) terms: u8,
     pub(crate) epochs: u8,
-    /// L on the slowest clock that the core allows, which equals P on the fastest one, ticks.
+    /// The length of a lease in ticks. It is the lease time L on the slowest clock that the core allows, which equals
+    /// the promise time P on the fastest clock.
     pub(crate) lease: u8,
     pub(crate) master_crashes: u8,
     pub(crate) worker_crashes: u8,
@@ -43,43 +44,43 @@ pub(crate) enum Leases {
 pub(crate) enum Action {
     /// A tick passes.
     Tick,
-    Stand(usize, u8),
+    StartElection(usize, u8),
     /// A vote becomes durable.
     Persist(usize),
     /// The candidate's request arrives at the voter.
     Vote(usize, usize),
     Win(usize),
-    /// The master's heartbeat arrives at the voter, and the answer leaves.
-    Beat(usize, usize),
+    /// The master's heartbeat arrives at the voter, and the voter sends its answer.
+    Heartbeat(usize, usize),
     /// The answer to a heartbeat arrives.
     Answer(usize),
     /// The table of this term becomes durable on this master.
     Copy(usize, usize),
-    /// The master knows that its table is chosen, and announces it.
+    /// The master learns that a majority has stored its table, and announces the table.
     Commit(usize),
     StepDown(usize),
     CrashMaster(usize),
-    /// The same, and it comes back with an older release.
+    /// A voter crashes, and restarts with an older release.
     RestartOlder(usize),
     /// The board of this master is the standby too, and dies permanently.
     Die(usize),
-    /// The active's request arrives at its standby, and the grant leaves.
+    /// The active's request arrives at its standby, and the standby sends a grant.
     RenewPair(usize),
     /// The same, with a master as the grantor.
     RenewMaster(usize, usize),
     /// A grant arrives.
     Grant(usize),
-    /// The active's request arrives at a voter, and the support leaves.
+    /// The active's request arrives at a voter, and the voter sends its support: its part of a lease extension.
     Support(usize, usize),
     /// The support of the voters arrives.
     CountSupport(usize),
     Start(usize),
-    /// The standby sends `Take`.
+    /// The standby sends `Take`, its request for a takeover.
     Ask(usize),
     /// `Take` arrives at a master, which agrees.
     Take(usize, usize),
     /// An active asks for a new epoch for itself (an operator's `restore`).
-    Again(usize, usize),
+    NewEpoch(usize, usize),
     /// The announcement of this epoch arrives.
     Learn(usize, u8),
     /// The agent of a worker ends and starts again. Its shim and the container continue. The journal may have
@@ -88,7 +89,7 @@ pub(crate) enum Action {
     /// The same, and the container ends too.
     CrashWorker(usize, u8),
     /// Only with a planted fault: the standby starts the service without a vote.
-    Usurp(usize),
+    StartUnvoted(usize),
 }
 
 /// The rules within some bounds. A planted fault may leave one of them out.
@@ -103,7 +104,7 @@ impl Rules {
         self.fault == Some(fault)
     }
 
-    /// P for a lease of that length (`promises.rs`, `promised`).
+    /// How long a grantor is bound by granting a lease of this length (`promises.rs`, `promised`).
     fn promised(&self, lease: u8) -> u8 {
         lease - u8::from(self.lacks(Fault::NoDriftMargin))
     }
@@ -114,9 +115,9 @@ impl Rules {
         let support = self.bounds.leases != Leases::Grants;
         actions.push(Action::Tick);
         for one in 0..MASTERS {
-            actions.extend((1..=self.bounds.terms).map(|term| Action::Stand(one, term)));
+            actions.extend((1..=self.bounds.terms).map(|term| Action::StartElection(one, term)));
             for other in (0..MASTERS).filter(|other| *other != one) {
-                actions.extend([Action::Vote(one, other), Action::Beat(one, other)]);
+                actions.extend([Action::Vote(one, other), Action::Heartbeat(one, other)]);
             }
             actions.extend((1..=usize::from(self.bounds.terms)).map(|t| Action::Copy(t, one)));
             actions.extend([Action::Persist(one), Action::Win(one), Action::Answer(one)]);
@@ -128,7 +129,7 @@ impl Rules {
             for master in 0..MASTERS {
                 actions.extend(grants.then_some(Action::RenewMaster(worker, master)));
                 actions.extend(support.then_some(Action::Support(worker, master)));
-                actions.extend([Action::Take(worker, master), Action::Again(worker, master)]);
+                actions.extend([Action::Take(worker, master), Action::NewEpoch(worker, master)]);
             }
             for epoch in 1..=self.bounds.epochs {
                 actions.extend([Action::Learn(worker, epoch), Action::CrashAgent(worker, epoch)]);
@@ -140,7 +141,7 @@ impl Rules {
             actions.extend((support && self.bounds.delays).then_some(Action::CountSupport(worker)));
             actions.extend([Action::Start(worker), Action::Ask(worker)]);
             if self.lacks(Fault::SilenceIsEnough) {
-                actions.push(Action::Usurp(worker));
+                actions.push(Action::StartUnvoted(worker));
             }
         }
     }
@@ -150,11 +151,11 @@ impl Rules {
         let mut next = *state;
         match action {
             Action::Tick => self.tick(&mut next),
-            Action::Stand(candidate, term) => self.stand(&mut next, candidate, term)?,
+            Action::StartElection(candidate, term) => self.start_election(&mut next, candidate, term)?,
             Action::Persist(voter) => self.persist(&mut next, voter)?,
             Action::Vote(candidate, voter) => self.vote(&mut next, candidate, voter)?,
             Action::Win(candidate) => win(&mut next, candidate)?,
-            Action::Beat(master, voter) => self.beat(&mut next, master, voter)?,
+            Action::Heartbeat(master, voter) => self.heartbeat(&mut next, master, voter)?,
             Action::Answer(master) => {
                 next.masters[master].leadership_mut()?.take_answer();
             }
@@ -172,13 +173,13 @@ impl Rules {
             Action::Start(worker) => self.start(&mut next, worker)?,
             Action::Ask(worker) => ask(&mut next, worker)?,
             Action::Take(worker, master) => self.take(&mut next, worker, master)?,
-            Action::Again(worker, master) => self.again(&mut next, worker, master)?,
+            Action::NewEpoch(worker, master) => self.new_epoch(&mut next, worker, master)?,
             Action::Learn(worker, epoch) => learn(&mut next, worker, epoch)?,
             Action::CrashAgent(worker, row) => self.crash_worker(&mut next, worker, row, true)?,
             Action::CrashWorker(worker, row) => self.crash_worker(&mut next, worker, row, false)?,
-            Action::Usurp(worker) => self.usurp(&mut next, worker)?,
+            Action::StartUnvoted(worker) => self.start_unvoted(&mut next, worker)?,
         }
-        if state.death.is_some() && !fits_death(state, &next) {
+        if state.death.is_some() && !is_possible_after_death(state, &next) {
             return None;
         }
         for leadership in next.masters.iter_mut().filter_map(Master::leadership_mut) {
@@ -194,32 +195,32 @@ impl Rules {
 
     /// Every lease and every promise gets a tick shorter, and the shim kills a container without a lease.
     fn tick(&self, next: &mut State) {
-        let pass = |left: &mut u8| *left = left.saturating_sub(1);
+        let count_down = |left: &mut u8| *left = left.saturating_sub(1);
         let ages = !self.lacks(Fault::LeaseFromReceipt);
-        next.death.iter_mut().for_each(pass);
+        next.death.iter_mut().for_each(count_down);
         for master in &mut next.masters {
-            pass(&mut master.promise);
-            pass(&mut master.silent);
-            pass(&mut master.support.lease);
-            pass(&mut master.support.promise);
+            count_down(&mut master.promise);
+            count_down(&mut master.restart_wait);
+            count_down(&mut master.support.lease);
+            count_down(&mut master.support.promise);
             if master.support.lease == 0 {
                 master.support = Support::default();
             }
             if let Some(leadership) = master.leadership_mut() {
-                pass(&mut leadership.lease);
-                pass(&mut leadership.owed);
+                count_down(&mut leadership.lease);
+                count_down(&mut leadership.granted);
                 // Answers in transit get older too.
                 if ages {
-                    pass(&mut leadership.answer);
+                    count_down(&mut leadership.answer);
                 }
             }
         }
         for worker in &mut next.workers {
-            pass(&mut worker.lease);
-            pass(&mut worker.promise);
-            pass(&mut worker.silent);
+            count_down(&mut worker.lease);
+            count_down(&mut worker.promise);
+            count_down(&mut worker.restart_wait);
             if ages {
-                pass(&mut worker.grant);
+                count_down(&mut worker.grant);
             }
             if worker.lease == 0 {
                 worker.runs = 0;

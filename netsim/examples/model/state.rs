@@ -20,12 +20,13 @@ pub(crate) struct State {
     pub(crate) workers: [Worker; WORKERS],
     /// The newest table that was sent in each term. It may arrive at any later time, or never.
     pub(crate) sent: [Option<Table>; TERMS_MAX],
-    /// The board that each epoch belongs to, according to the first table that was announced as chosen.
+    /// The board that each epoch belongs to, according to the first table that was announced as committed.
     /// Announcements may arrive at any time too.
-    pub(crate) rights: [Option<u8>; EPOCHS_MAX],
+    pub(crate) owners: [Option<u8>; EPOCHS_MAX],
     /// Number of masters and workers that may still crash.
     pub(crate) crashes_left: (u8, u8),
-    /// The board that was master and standby is dead: the rest of the longest lease that it may have granted.
+    /// Set when the board that was master and standby is dead: the remaining time of the longest lease that it may have
+    /// granted.
     pub(crate) death: Option<u8>,
     /// A voter has answered two candidates of one term.
     pub(crate) voted_twice: bool,
@@ -38,25 +39,25 @@ pub(crate) struct State {
 pub(crate) struct Master {
     pub(crate) role: Role,
     pub(crate) now: Voted,
-    /// The durable part of it.
+    /// The durable copy of `now`.
     pub(crate) disk: Voted,
-    /// Its newest vote that has left. Only the checker uses it.
+    /// The newest vote that was sent. Only the checker uses this field.
     pub(crate) answered: Voted,
     pub(crate) promise: u8,
-    /// After a restart: the time for which its answers count for no lease.
-    pub(crate) silent: u8,
+    /// After a restart: the remaining time in which the answers of this board extend no lease.
+    pub(crate) restart_wait: u8,
     /// The newest durable table.
     pub(crate) table: Table,
     pub(crate) support: Support,
     pub(crate) board: Board,
 }
 
-/// The newest support that a voter gave to an active (rule `voters-extend-lease`).
+/// A voter's newest contribution to the lease of an active (rule `voters-extend-lease`).
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct Support {
     /// The epoch of the request. The promise is to the board that has this epoch.
     pub(crate) epoch: u8,
-    /// The rest of the time for which the active may count it. A crash of the voter does not change that.
+    /// The remaining time for which the active may count this support. A crash of the voter does not change that.
     pub(crate) lease: u8,
     pub(crate) promise: u8,
 }
@@ -65,7 +66,7 @@ pub(crate) struct Support {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) enum Board {
     Current,
-    /// A release that never supports and never keeps a table back.
+    /// A release that never supports an active and never defers a table.
     Older,
     Dead,
 }
@@ -80,23 +81,23 @@ pub(crate) struct Voted {
 pub(crate) enum Role {
     Follower,
     /// The voters whose durable votes have arrived or are in transit, one bit each.
-    Standing(u8),
+    Candidate(u8),
     Leader(Leadership),
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct Leadership {
-    /// The rest of its lease.
+    /// The remaining time of the master's lease.
     pub(crate) lease: u8,
-    /// The rest that its lease would have if the best answer in transit arrived now.
+    /// The value that `lease` would have if the best answer in transit arrived now.
     pub(crate) answer: u8,
-    /// The newest table is chosen, and the master knows.
-    pub(crate) settled: bool,
+    /// The master knows that a majority has stored its newest table.
+    pub(crate) committed: bool,
     /// The voters that have the newest table on disk, one bit each.
     pub(crate) durable: u8,
-    /// As a grantor: the rest of its promise, and the holder.
-    pub(crate) owed: u8,
-    pub(crate) owed_to: u8,
+    /// The remaining time for which a granted lease binds the master. The next field is the holder of that lease.
+    pub(crate) granted: u8,
+    pub(crate) granted_to: u8,
 }
 
 /// A table is a version and one row.
@@ -112,21 +113,21 @@ pub(crate) struct Table {
 /// A board that runs the service or stands by. Epochs count from one. Zero means none.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Worker {
-    /// The epoch of the newest row that it knows.
+    /// The epoch of the newest row that the worker knows.
     pub(crate) row: u8,
     /// The epoch under which a container last ran here.
     pub(crate) began: u8,
     /// The epoch of the container that runs.
     pub(crate) runs: u8,
-    /// The rest of its lease, which is the shim's deadline while a container runs.
+    /// The remaining time of the lease, which is the shim's deadline while a container runs.
     pub(crate) lease: u8,
-    /// The rest that its lease would have if the best grant in transit arrived now.
+    /// The value that `lease` would have if the best grant in transit arrived now.
     pub(crate) grant: u8,
-    /// As a standby: the rest of its promise to the other worker.
+    /// As a standby: the remaining time of the promise to the other worker.
     pub(crate) promise: u8,
-    /// After a restart: the time for which it neither grants nor takes over.
-    pub(crate) silent: u8,
-    /// The epoch that its `Take` would end. The `Take` stays in transit forever.
+    /// After a restart: the remaining time in which the worker neither grants a lease nor takes over.
+    pub(crate) restart_wait: u8,
+    /// The epoch that the worker's takeover request (`Take`) would end. The request stays in transit forever.
     pub(crate) asked: u8,
 }
 
@@ -136,15 +137,15 @@ impl Hash for State {
         self.masters.iter().for_each(|master| state.write_u128(master.packed()));
         let byte = |of: u128, byte: u8| of << 4 | u128::from(byte);
         let workers = self.workers.iter().fold(0, |of, w| {
-            let fields = [w.row, w.began, w.runs, w.lease, w.grant, w.promise, w.silent, w.asked];
+            let fields = [w.row, w.began, w.runs, w.lease, w.grant, w.promise, w.restart_wait, w.asked];
             fields.into_iter().fold(of, byte)
         });
         state.write_u128(workers);
         let sent = self.sent.iter().fold(0, |of, table| of << 16 | Table::packed(*table));
-        let rights = self.rights.iter().fold(sent, |of, right| byte(of, right.map_or(9, |w| w)));
+        let owners = self.owners.iter().fold(sent, |of, owner| byte(of, owner.map_or(9, |w| w)));
         let flags = u8::from(self.voted_twice) | u8::from(self.epoch_shared) << 1;
         let rest = [self.crashes_left.0, self.crashes_left.1, flags, self.death.unwrap_or(9)];
-        state.write_u128(rest.into_iter().fold(rights, byte));
+        state.write_u128(rest.into_iter().fold(owners, byte));
     }
 }
 
@@ -158,18 +159,18 @@ impl State {
             disk: Voted::default(),
             answered: Voted::default(),
             promise: 0,
-            silent: 0,
+            restart_wait: 0,
             table,
             support: Support::default(),
             board: Board::Current,
         };
-        let mut rights = [None; EPOCHS_MAX];
-        rights[1] = Some(0);
+        let mut owners = [None; EPOCHS_MAX];
+        owners[1] = Some(0);
         Self {
             masters: [master; MASTERS],
             workers: [Worker { row: 1, ..Worker::default() }; WORKERS],
             sent: [None; TERMS_MAX],
-            rights,
+            owners,
             crashes_left,
             death: None,
             voted_twice: false,
@@ -178,13 +179,13 @@ impl State {
     }
 
     /// The worker that has the epoch which this worker knows.
-    pub(crate) fn entitled(&self, worker: usize) -> Option<usize> {
-        self.rights[usize::from(self.workers[worker].row)].map(usize::from)
+    pub(crate) fn known_active(&self, worker: usize) -> Option<usize> {
+        self.owners[usize::from(self.workers[worker].row)].map(usize::from)
     }
 
     /// Records that this board got an epoch, or uses it.
     pub(crate) fn claim_epoch(&mut self, epoch: u8, worker: u8) {
-        let owner = self.rights[usize::from(epoch)].get_or_insert(worker);
+        let owner = self.owners[usize::from(epoch)].get_or_insert(worker);
         self.epoch_shared |= *owner != worker;
     }
 
@@ -220,7 +221,7 @@ fn reordered(masters: &[Master; MASTERS], places: &[u8; MASTERS]) -> [Master; MA
         moved[usize::from(place(old))] = Master {
             role: match master.role {
                 Role::Follower => Role::Follower,
-                Role::Standing(votes) => Role::Standing(bits(votes)),
+                Role::Candidate(votes) => Role::Candidate(bits(votes)),
                 Role::Leader(leadership) => {
                     Role::Leader(Leadership { durable: bits(leadership.durable), ..leadership })
                 }
@@ -247,14 +248,14 @@ impl Master {
         let voted = |v: Voted| [v.term, v.vote.map_or(9, |vote| vote)];
         let role = match self.role {
             Role::Follower => [0; 7],
-            Role::Standing(votes) => [1, votes, 0, 0, 0, 0, 0],
+            Role::Candidate(votes) => [1, votes, 0, 0, 0, 0, 0],
             Role::Leader(r) => {
-                [2, r.lease, r.answer, u8::from(r.settled), r.durable, r.owed, r.owed_to]
+                [2, r.lease, r.answer, u8::from(r.committed), r.durable, r.granted, r.granted_to]
             }
         };
         let votes = [voted(self.now), voted(self.disk), voted(self.answered)];
         let Support { epoch, lease, promise } = self.support;
-        let rest = [self.promise, self.silent, epoch, lease, promise, self.board as u8];
+        let rest = [self.promise, self.restart_wait, epoch, lease, promise, self.board as u8];
         let fields = role.into_iter().chain(votes.into_iter().flatten()).chain(rest);
         let of = fields.fold(0, |of: u128, field| of << 4 | u128::from(field));
         of << 16 | Table::packed(Some(self.table))
@@ -263,14 +264,14 @@ impl Master {
     pub(crate) fn leadership(&self) -> Option<&Leadership> {
         match &self.role {
             Role::Leader(leadership) => Some(leadership),
-            Role::Follower | Role::Standing(_) => None,
+            Role::Follower | Role::Candidate(_) => None,
         }
     }
 
     pub(crate) fn leadership_mut(&mut self) -> Option<&mut Leadership> {
         match &mut self.role {
             Role::Leader(leadership) => Some(leadership),
-            Role::Follower | Role::Standing(_) => None,
+            Role::Follower | Role::Candidate(_) => None,
         }
     }
 

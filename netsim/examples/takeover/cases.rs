@@ -15,10 +15,10 @@ pub(crate) struct Case {
     pub(crate) name: &'static str,
     /// Number of boards.
     pub(crate) boards: BoardIndex,
-    /// Only if the active is not a voter. Otherwise one voter would be left after the fault, and nobody could
-    /// be elected.
+    /// If true, the case applies only if the active is not a voter. Otherwise one voter would be left after the fault,
+    /// and no master could be elected.
     pub(crate) spares_voters: bool,
-    pub(crate) begin: fn(&mut Scene) -> Act,
+    pub(crate) begin: fn(&mut Situation) -> Injection,
 }
 
 impl Case {
@@ -29,23 +29,23 @@ impl Case {
 }
 
 /// The situation when a fault is about to begin.
-pub(crate) struct Scene {
+pub(crate) struct Situation {
     pub(crate) now: Nanos,
     pub(crate) roles: Roles,
     pub(crate) boards: BoardIndex,
-    /// T + t: after this silence of an active, its standby asks for a takeover.
-    pub(crate) silence: Nanos,
-    pub(crate) draw: Stream,
+    /// Lease and grace (T + t). A standby asks for a takeover after this time without a message from the active.
+    pub(crate) timeout: Nanos,
+    pub(crate) rng: Stream,
 }
 
 /// The faults to inject, and what must happen then.
-pub(crate) struct Act {
+pub(crate) struct Injection {
     pub(crate) schedule: Vec<Timed>,
     /// Times are measured from here.
     pub(crate) since: Nanos,
     pub(crate) goal: Goal,
-    /// As soon as another standby is being filled, the active loses power at a random moment.
-    pub(crate) then_dies_filling: bool,
+    /// If true, the active loses power at a random moment while a new standby gets its first copy.
+    pub(crate) crash_in_first_copy: bool,
 }
 
 /// What must happen.
@@ -66,7 +66,7 @@ pub(crate) enum Goal {
 }
 
 impl Goal {
-    /// How long it took. `None`: it did not happen until `end`.
+    /// How long it took to reach the goal. `None`: the goal was not reached by `end`.
     pub(crate) fn took(
         self,
         ledger: &Ledger,
@@ -92,19 +92,19 @@ impl Goal {
     }
 }
 
-impl Scene {
+impl Situation {
     /// Faults that begin now and do not end.
-    fn lasting(&self, faults: impl IntoIterator<Item = Fault>, goal: Goal) -> Act {
+    fn permanent(&self, faults: impl IntoIterator<Item = Fault>, goal: Goal) -> Injection {
         let timed = |fault| Timed { at: self.now, cue: None, lasts: None, fault };
         let schedule = faults.into_iter().map(timed).collect();
-        Act { schedule, since: self.now, goal, then_dies_filling: false }
+        Injection { schedule, since: self.now, goal, crash_in_first_copy: false }
     }
 
     /// A fault that begins now and ends after three times T + t.
-    fn passing(&self, fault: Fault, goal: Goal) -> Act {
-        let mut act = self.lasting([fault], goal);
-        act.schedule.iter_mut().for_each(|timed| timed.lasts = Some(3 * self.silence));
-        act
+    fn temporary(&self, fault: Fault, goal: Goal) -> Injection {
+        let mut injection = self.permanent([fault], goal);
+        injection.schedule.iter_mut().for_each(|timed| timed.lasts = Some(3 * self.timeout));
+        injection
     }
 
     /// All boards except these.
@@ -112,7 +112,7 @@ impl Scene {
         (0..self.boards).filter(|board| !these.contains(board)).collect()
     }
 
-    /// The active and the standby hear all boards except each other.
+    /// The active and the standby reach all boards except each other.
     fn cut_pair(&self) -> Fault {
         let Roles { active, standby, .. } = self.roles;
         Fault::Partition { groups: vec![self.without(&[standby]), self.without(&[active])] }
@@ -130,93 +130,93 @@ pub(crate) const CASES: [Case; 14] = [
     case("active cut from standby: another is ready", cut_pair),
     case("pair cut from all masters: pause", cut_masters),
     case("three-way split: from the first heal", split_three),
-    case("active sends and cannot hear", deaf),
+    case("active sends and cannot hear", inbound_cut),
     case("active and standby die: from the return of one", pair_dies),
-    case("active dies while a standby fills", dies_filling),
+    case("active dies while a standby fills", dies_in_first_copy),
     Case { boards: 2, ..case("two boards: the one without the voter dies", active_crashes) },
     case("process paused", paused),
     case("board suspended", suspended),
     case("planned move: pause", moved),
 ];
 
-/// One of five boards.
-const fn case(name: &'static str, begin: fn(&mut Scene) -> Act) -> Case {
+/// A case in a mesh of five boards.
+const fn case(name: &'static str, begin: fn(&mut Situation) -> Injection) -> Case {
     Case { name, boards: 5, spares_voters: false, begin }
 }
 
-fn active_crashes(scene: &mut Scene) -> Act {
-    scene.lasting([Fault::PowerCut { node: scene.roles.active }], Goal::TakenOver)
+fn active_crashes(setup: &mut Situation) -> Injection {
+    setup.permanent([Fault::PowerCut { node: setup.roles.active }], Goal::TakenOver)
 }
 
-fn standby_crashes(scene: &mut Scene) -> Act {
-    scene.lasting([Fault::PowerCut { node: scene.roles.standby }], Goal::Protected)
+fn standby_crashes(setup: &mut Situation) -> Injection {
+    setup.permanent([Fault::PowerCut { node: setup.roles.standby }], Goal::Protected)
 }
 
-fn master_crashes(scene: &mut Scene) -> Act {
-    scene.lasting([Fault::PowerCut { node: scene.roles.master }], Goal::NewMaster)
+fn master_crashes(setup: &mut Situation) -> Injection {
+    setup.permanent([Fault::PowerCut { node: setup.roles.master }], Goal::NewMaster)
 }
 
-fn both_crash(scene: &mut Scene) -> Act {
-    let nodes = vec![scene.roles.active, scene.roles.master];
-    scene.lasting([Fault::Blackout { nodes }], Goal::TakenOver)
+fn both_crash(setup: &mut Situation) -> Injection {
+    let nodes = vec![setup.roles.active, setup.roles.master];
+    setup.permanent([Fault::Blackout { nodes }], Goal::TakenOver)
 }
 
-fn cut_pair(scene: &mut Scene) -> Act {
-    scene.lasting([scene.cut_pair()], Goal::Protected)
+fn cut_pair(setup: &mut Situation) -> Injection {
+    setup.permanent([setup.cut_pair()], Goal::Protected)
 }
 
-fn cut_masters(scene: &mut Scene) -> Act {
-    let pair = vec![scene.roles.active, scene.roles.standby];
-    scene.lasting([Fault::Partition { groups: vec![pair] }], Goal::Untouched)
+fn cut_masters(setup: &mut Situation) -> Injection {
+    let pair = vec![setup.roles.active, setup.roles.standby];
+    setup.permanent([Fault::Partition { groups: vec![pair] }], Goal::Untouched)
 }
 
-/// First two of the three parts find each other. A random draw decides which two. The third part stays alone.
-fn split_three(scene: &mut Scene) -> Act {
-    let Roles { active, standby, .. } = scene.roles;
+/// Splits the mesh into three parts. Later two random parts reconnect, and the third part stays isolated.
+fn split_three(setup: &mut Situation) -> Injection {
+    let Roles { active, standby, .. } = setup.roles;
     let apart = Fault::Partition { groups: vec![vec![active], vec![standby]] };
-    let alone = match scene.draw.below(3) {
+    let alone = match setup.rng.below(3) {
         0 => vec![active],
         1 => vec![standby],
-        _ => scene.without(&[active, standby]),
+        _ => setup.without(&[active, standby]),
     };
-    let mut act = scene.lasting([apart, Fault::Partition { groups: vec![alone] }], Goal::Serves);
-    let lasts = scene.draw.between(2 * scene.silence, 3 * scene.silence);
-    act.schedule[0].lasts = Some(lasts);
-    act.since = scene.now + lasts;
-    act
+    let mut injection = setup.permanent([apart, Fault::Partition { groups: vec![alone] }], Goal::Serves);
+    let lasts = setup.rng.between(2 * setup.timeout, 3 * setup.timeout);
+    injection.schedule[0].lasts = Some(lasts);
+    injection.since = setup.now + lasts;
+    injection
 }
 
-fn deaf(scene: &mut Scene) -> Act {
-    let active = scene.roles.active;
-    let from = scene.without(&[active]);
-    scene.lasting([Fault::OneWayCut { from, to: vec![active] }], Goal::TakenOver)
+fn inbound_cut(setup: &mut Situation) -> Injection {
+    let active = setup.roles.active;
+    let from = setup.without(&[active]);
+    setup.permanent([Fault::OneWayCut { from, to: vec![active] }], Goal::TakenOver)
 }
 
-/// A random draw decides which of them returns, and when.
-fn pair_dies(scene: &mut Scene) -> Act {
-    let Roles { active, standby, .. } = scene.roles;
+/// Active and standby lose power. A random one of them restarts at a random time.
+fn pair_dies(setup: &mut Situation) -> Injection {
+    let Roles { active, standby, .. } = setup.roles;
     let cut = |node| Fault::PowerCut { node };
-    let mut act = scene.lasting([cut(active), cut(standby)], Goal::Serves);
-    let lasts = scene.draw.between(5 * SECOND, 15 * SECOND);
-    act.schedule[scene.draw.below(2) as usize].lasts = Some(lasts);
-    act.since = scene.now + lasts;
-    act
+    let mut injection = setup.permanent([cut(active), cut(standby)], Goal::Serves);
+    let lasts = setup.rng.between(5 * SECOND, 15 * SECOND);
+    injection.schedule[setup.rng.below(2) as usize].lasts = Some(lasts);
+    injection.since = setup.now + lasts;
+    injection
 }
 
-/// The former standby runs, but the active does not hear it.
-fn dies_filling(scene: &mut Scene) -> Act {
-    let act = scene.lasting([scene.cut_pair()], Goal::TakenOver);
-    Act { then_dies_filling: true, ..act }
+/// The former standby runs, but is cut off from the active.
+fn dies_in_first_copy(setup: &mut Situation) -> Injection {
+    let injection = setup.permanent([setup.cut_pair()], Goal::TakenOver);
+    Injection { crash_in_first_copy: true, ..injection }
 }
 
-fn paused(scene: &mut Scene) -> Act {
-    scene.passing(Fault::Pause { node: scene.roles.active }, Goal::TakenOver)
+fn paused(setup: &mut Situation) -> Injection {
+    setup.temporary(Fault::Pause { node: setup.roles.active }, Goal::TakenOver)
 }
 
-fn suspended(scene: &mut Scene) -> Act {
-    scene.passing(Fault::Suspend { node: scene.roles.active }, Goal::TakenOver)
+fn suspended(setup: &mut Situation) -> Injection {
+    setup.temporary(Fault::Suspend { node: setup.roles.active }, Goal::TakenOver)
 }
 
-fn moved(scene: &mut Scene) -> Act {
-    scene.lasting([Fault::Move { service: SERVICE.to_owned() }], Goal::Moved)
+fn moved(setup: &mut Situation) -> Injection {
+    setup.permanent([Fault::Move { service: SERVICE.to_owned() }], Goal::Moved)
 }

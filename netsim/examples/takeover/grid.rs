@@ -22,7 +22,7 @@ struct Setting {
     preset: Preset,
 }
 
-/// Prints this many runs of each cell.
+/// Prints `runs` runs of each cell.
 ///
 /// # Errors
 /// A rule was broken, or a takeover did not happen.
@@ -70,7 +70,7 @@ impl Setting {
     }
 }
 
-/// Each divides the time in which bytes are counted.
+/// The intervals of copies. Each interval divides the time in which bytes are counted.
 const EVERY_MS: [u64; 5] = [250, 1000, 2000, 5000, 10_000];
 
 const HEAD: &str = "engine,every_s,lease_s,grace_s,seed,takeover_s,lost_writes,lost_synced_writes,\

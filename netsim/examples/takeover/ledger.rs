@@ -1,5 +1,5 @@
-//! The ledger: where the service really ran, which boards were master, and what the chosen tables said, with
-//! the times.
+//! Records where the service really ran, which boards were master, and the content of the committed tables, with the
+//! times.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -24,11 +24,11 @@ pub(crate) struct Roles {
     pub(crate) active_votes: bool,
 }
 
-/// The writes that a start of the service lacks.
+/// The writes that are missing when the service starts again.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lost {
     pub(crate) writes: u64,
-    /// Those of them whose fsync was answered.
+    /// The lost writes whose fsync was acknowledged.
     pub(crate) synced: u64,
 }
 
@@ -47,7 +47,7 @@ struct Row {
     active: Option<BoardIndex>,
     /// The standby, if it is ready.
     ready: Option<BoardIndex>,
-    fill: Option<BoardIndex>,
+    new_standby: Option<BoardIndex>,
     voters: usize,
     active_votes: bool,
 }
@@ -58,17 +58,17 @@ pub(crate) struct Ledger {
     boards: BTreeMap<NodeId, BoardIndex>,
     spans: Vec<Span>,
     /// The boards that believe that they are master, and until when.
-    believers: BTreeMap<BoardIndex, Nanos>,
+    claimed_masters: BTreeMap<BoardIndex, Nanos>,
     /// For each new master: the time, the board and its term.
     elected: Vec<(Nanos, BoardIndex, u64)>,
     /// Tables that a board wrote, by term and number.
     written: BTreeMap<(u64, u64), Row>,
-    /// Chosen tables, newest last.
-    chosen: Vec<(Nanos, (u64, u64))>,
+    /// The versions of the committed tables, newest last.
+    committed: Vec<(Nanos, (u64, u64))>,
     /// The roles when the first fault began.
-    met: Option<Roles>,
+    roles_at_fault: Option<Roles>,
     /// The last write of the run that ended last, and the last write that was synced.
-    left: Option<Point>,
+    last_write: Option<Point>,
     synced: Option<Point>,
     lost: Option<Lost>,
     /// The time, the sender and the length of each message.
@@ -83,19 +83,19 @@ impl Watcher for Recorder {
         let Observation { at, board, what } = *seen;
         let mut ledger = self.0.borrow_mut();
         match what {
-            What::Belief(belief) => ledger.believes(at, board, belief),
-            What::Gone { .. } => drop(ledger.believers.remove(&board)),
+            What::Belief(belief) => ledger.record_master(at, board, belief),
+            What::Gone { .. } => drop(ledger.claimed_masters.remove(&board)),
             What::Service(event) => ledger.service(at, board, event),
-            What::Effect(Effect::Capture { freeze: true, .. }) => ledger.rests(at, board),
-            What::Effect(Effect::Thaw { .. }) => ledger.runs(at, board),
+            What::Effect(Effect::Capture { freeze: true, .. }) => ledger.end_span(at, board),
+            What::Effect(Effect::Thaw { .. }) => ledger.start_span(at, board),
             What::Effect(Effect::Persist { record: Record::Table(table), .. }) => {
-                ledger.writes(table);
+                ledger.record_table(table);
             }
             What::Effect(Effect::Event(Event::TableChosen { term, number, .. })) => {
-                ledger.chosen.push((at, (*term, *number)));
+                ledger.committed.push((at, (*term, *number)));
             }
             What::Sent(_, frame) => ledger.messages.push((at, board, frame.len())),
-            What::Fault(_, true) if ledger.met.is_none() => ledger.met = ledger.roles(at),
+            What::Fault(_, true) if ledger.roles_at_fault.is_none() => ledger.roles_at_fault = ledger.roles(at),
             _ => {}
         }
     }
@@ -106,12 +106,12 @@ impl Watcher for Recorder {
 }
 
 impl Ledger {
-    fn believes(&mut self, at: Nanos, board: BoardIndex, belief: Option<Belief>) {
+    fn record_master(&mut self, at: Nanos, board: BoardIndex, belief: Option<Belief>) {
         let Some(Belief { term, until, .. }) = belief else {
-            self.believers.remove(&board);
+            self.claimed_masters.remove(&board);
             return;
         };
-        self.believers.insert(board, until);
+        self.claimed_masters.insert(board, until);
         if self.elected.last().is_none_or(|(.., newest)| term > *newest) {
             self.elected.push((at, board, term));
         }
@@ -120,8 +120,8 @@ impl Ledger {
     fn service(&mut self, at: Nanos, board: BoardIndex, event: &ServiceEvent) {
         self.count_writes(at, event);
         match event {
-            ServiceEvent::Begins { .. } | ServiceEvent::Wakes { .. } => self.runs(at, board),
-            ServiceEvent::Ends { .. } | ServiceEvent::Sleeps { .. } => self.rests(at, board),
+            ServiceEvent::Begins { .. } | ServiceEvent::Wakes { .. } => self.start_span(at, board),
+            ServiceEvent::Ends { .. } | ServiceEvent::Sleeps { .. } => self.end_span(at, board),
             _ => {}
         }
     }
@@ -131,7 +131,7 @@ impl Ledger {
             ServiceEvent::Ends { run, .. } => {
                 // The event has only the writes that reached the disk.
                 let ran = self.spans.last().map_or(0, |span| at - span.from);
-                self.left = Some(Point { run: *run, writes: ran / WRITE_INTERVAL });
+                self.last_write = Some(Point { run: *run, writes: ran / WRITE_INTERVAL });
             }
             ServiceEvent::Synced { point, .. } => self.synced = Some(*point),
             ServiceEvent::Begins { from, .. } => {
@@ -140,13 +140,14 @@ impl Ledger {
                     last.writes.saturating_sub(kept.map_or(0, |kept| kept.writes))
                 };
                 let synced = self.synced.map_or(0, beyond);
-                self.lost = self.left.map(|left| Lost { writes: beyond(left), synced });
+                self.lost = self.last_write.map(|last_write| Lost { writes: beyond(last_write), synced });
             }
             _ => {}
         }
     }
 
-    /// What the last start lacks of the run before it, if that run was never frozen or asleep.
+    /// The writes of the previous run that the last start is missing. Valid only if that run was never frozen or
+    /// asleep.
     pub(crate) fn lost(&self) -> Option<Lost> {
         self.lost
     }
@@ -157,25 +158,25 @@ impl Ledger {
         sent.map(|(.., bytes)| *bytes as u64).sum()
     }
 
-    fn runs(&mut self, at: Nanos, board: BoardIndex) {
+    fn start_span(&mut self, at: Nanos, board: BoardIndex) {
         self.spans.push(Span { board, from: at, to: None });
     }
 
     /// The service ends, sleeps, or is frozen for its last state.
-    fn rests(&mut self, at: Nanos, board: BoardIndex) {
+    fn end_span(&mut self, at: Nanos, board: BoardIndex) {
         let mut open = self.spans.iter_mut().rev().filter(|span| span.to.is_none());
         if let Some(span) = open.find(|span| span.board == board) {
             span.to = Some(at);
         }
     }
 
-    fn writes(&mut self, table: &Table) {
+    fn record_table(&mut self, table: &Table) {
         let board = |node: &NodeId| self.boards.get(node).copied();
         let row = table.rows.first();
         let known = Row {
             active: row.and_then(|row| board(&row.active)),
             ready: row.filter(|row| row.ready).and_then(|row| board(row.standby.as_ref()?)),
-            fill: row.and_then(|row| board(row.fill.as_ref()?)),
+            new_standby: row.and_then(|row| board(row.fill.as_ref()?)),
             // While the voters change, their number is not known.
             voters: if table.incoming.is_none() { table.voters.len() } else { 0 },
             active_votes: row.is_some_and(|row| table.voters.contains(&row.active)),
@@ -183,60 +184,60 @@ impl Ledger {
         self.written.insert((table.version.term.0, table.version.number), known);
     }
 
-    /// The chosen tables with their times.
+    /// The committed tables with their times.
     fn rows(&self) -> impl DoubleEndedIterator<Item = (Nanos, Row)> {
-        self.chosen.iter().filter_map(|(at, version)| Some((*at, *self.written.get(version)?)))
+        self.committed.iter().filter_map(|(at, version)| Some((*at, *self.written.get(version)?)))
     }
 
     /// The present roles. `None` unless there is one master, the service runs on one board, all voters are
     /// there, and a standby is ready.
     pub(crate) fn roles(&self, now: Nanos) -> Option<Roles> {
-        let mut masters = self.believers.iter().filter(|(_, until)| **until > now);
+        let mut masters = self.claimed_masters.iter().filter(|(_, until)| **until > now);
         let (Some((master, _)), None) = (masters.next(), masters.next()) else { return None };
         let mut runs = self.spans.iter().filter(|span| span.to.is_none());
         let (Some(run), None) = (runs.next(), runs.next()) else { return None };
         let (_, row) = self.rows().next_back()?;
-        let grown = row.voters == if self.boards.len() < VOTERS { 1 } else { VOTERS };
-        let calm = grown && row.fill.is_none() && row.active == Some(run.board);
-        let standby = row.ready.filter(|_| calm)?;
+        let has_all_voters = row.voters == if self.boards.len() < VOTERS { 1 } else { VOTERS };
+        let is_stable = has_all_voters && row.new_standby.is_none() && row.active == Some(run.board);
+        let standby = row.ready.filter(|_| is_stable)?;
         Some(Roles { active: run.board, standby, master: *master, active_votes: row.active_votes })
     }
 
     /// The roles when the first fault began.
-    pub(crate) fn met(&self) -> Option<Roles> {
-        self.met
+    pub(crate) fn roles_at_fault(&self) -> Option<Roles> {
+        self.roles_at_fault
     }
 
     /// The first start of the service after this time, on any board except `not_on`.
     pub(crate) fn begins(&self, after: Nanos, not_on: Option<BoardIndex>) -> Option<Nanos> {
-        let is_it = |span: &&Span| span.from >= after && Some(span.board) != not_on;
-        self.spans.iter().find(is_it).map(|span| span.from)
+        let is_match = |span: &&Span| span.from >= after && Some(span.board) != not_on;
+        self.spans.iter().find(is_match).map(|span| span.from)
     }
 
     /// The time at which another board first became master after this time.
     pub(crate) fn elected(&self, after: Nanos, not: BoardIndex) -> Option<Nanos> {
-        let is_it = |(at, board, _): &&(Nanos, BoardIndex, u64)| *at >= after && *board != not;
-        self.elected.iter().find(is_it).map(|(at, ..)| *at)
+        let is_match = |(at, board, _): &&(Nanos, BoardIndex, u64)| *at >= after && *board != not;
+        self.elected.iter().find(is_match).map(|(at, ..)| *at)
     }
 
-    /// The time at which a chosen table first named another ready standby after this time.
+    /// The first time after `after` at which a committed table named a ready standby other than `not_by`.
     pub(crate) fn protected(&self, after: Nanos, not_by: BoardIndex) -> Option<Nanos> {
-        let is_it = |row: &Row| row.ready.is_some_and(|standby| standby != not_by);
-        self.rows().find(|(at, row)| *at >= after && is_it(row)).map(|(at, _)| at)
+        let is_match = |row: &Row| row.ready.is_some_and(|standby| standby != not_by);
+        self.rows().find(|(at, row)| *at >= after && is_match(row)).map(|(at, _)| at)
     }
 
-    /// The first period after this time in which another standby was being filled for this active. It lasts
-    /// from the table that says so to the first one that does not, or to the end.
-    pub(crate) fn filling(
+    /// The first period after `after` in which a new standby got its first copy from this active. The period lasts from
+    /// the first table with such a target to the first table without one, or to `end`.
+    pub(crate) fn first_copy(
         &self,
         after: Nanos,
         active: BoardIndex,
         end: Nanos,
     ) -> Option<(Nanos, Nanos)> {
-        let fills = |row: &Row| row.fill.is_some() && row.active == Some(active);
-        let mut rows = self.rows().skip_while(|(at, row)| *at < after || !fills(row));
+        let is_copying = |row: &Row| row.new_standby.is_some() && row.active == Some(active);
+        let mut rows = self.rows().skip_while(|(at, row)| *at < after || !is_copying(row));
         let (from, _) = rows.next()?;
-        let to = rows.find(|(_, row)| !fills(row)).map_or(end, |(at, _)| at);
+        let to = rows.find(|(_, row)| !is_copying(row)).map_or(end, |(at, _)| at);
         Some((from, to))
     }
 
@@ -251,5 +252,5 @@ impl Ledger {
     }
 }
 
-/// The number of voters, if this many boards are up.
+/// The number of voters, if enough boards are up.
 const VOTERS: usize = 3;

@@ -132,13 +132,13 @@ impl Options {
         let mut cells: Vec<Cell> =
             wanted.map(|(number, _)| Cell { number, link, loss, runs: Vec::new() }).collect();
         for seed in self.seed..self.seed + (self.runs * SEEDS_PER_RUN) as u64 {
-            let mut wanting: Vec<&mut Cell> =
+            let mut incomplete: Vec<&mut Cell> =
                 cells.iter_mut().filter(|cell| cell.runs.len() < self.runs).collect();
-            if wanting.is_empty() {
+            if incomplete.is_empty() {
                 break;
             }
             let Some(trial) = Trial::of(trial::plan(seed, boards, link, loss))? else { continue };
-            for cell in &mut wanting {
+            for cell in &mut incomplete {
                 let case = &CASES[cell.number];
                 if case.fits(trial.roles()) {
                     cell.runs.extend(trial.run(cell.number as u64, case)?);
@@ -185,7 +185,7 @@ impl Cell {
     }
 }
 
-/// Runs in which it never happened come last.
+/// The sort key of a run. Runs that never reached their goal come last.
 fn order(run: &Run) -> Nanos {
     run.took.unwrap_or(Nanos::MAX)
 }

@@ -17,7 +17,7 @@ use hedgerow_netsim::seed::{Purpose, Stream};
 use hedgerow_netsim::service::Service;
 use hedgerow_netsim::time::{Nanos, SECOND};
 
-use crate::cases::{Case, SERVICE, Scene};
+use crate::cases::{Case, SERVICE, Situation};
 use crate::ledger::{Ledger, Lost, Recorder, Roles};
 
 /// The time at which the operator orders the service.
@@ -74,69 +74,69 @@ impl Trial {
         }))
     }
 
-    /// The messages that the active sent shortly before that moment, without states and without headers.
+    /// The rate of the messages that the active sent shortly before the fault, without states and without headers.
     pub(crate) fn bytes_per_second(&self) -> u64 {
         self.bytes_per_second
     }
 
-    /// The roles at that moment.
+    /// The roles at the moment of the fault.
     pub(crate) fn roles(&self) -> &Roles {
         &self.roles
     }
 
-    /// The longest time to wait. Without loss, a takeover takes at most P, a rank delay and T + t. A silent
-    /// standby is replaced after 2 (T + t).
+    /// The longest time to wait. Without loss, a takeover takes at most the promise time, the election delay of the
+    /// board's rank, and one `timeout`. A standby that does not answer is replaced after two timeouts.
     fn bound(&self) -> Nanos {
-        5 * silence(&self.plan) + 10 * SECOND
+        5 * timeout(&self.plan) + 10 * SECOND
     }
 
-    /// Runs one fault. `number` is the key of its random draws. `None`: its moment did not come, because no
-    /// other standby was filled.
+    /// Runs one fault. `number` selects its random stream. `None`: the fault waited for the first copy to a new
+    /// standby, which never began.
     ///
     /// # Errors
     /// The run differs from the first one before the fault.
     pub(crate) fn run(&self, number: u64, case: &Case) -> Result<Option<Run>> {
         let seed = self.plan.seed;
-        let mut scene = Scene {
+        let mut setup = Situation {
             now: self.now,
             roles: self.roles,
             boards: self.plan.boards,
-            silence: silence(&self.plan),
-            draw: Stream::new(seed, Purpose::Faults, 1 + number, 0),
+            timeout: timeout(&self.plan),
+            rng: Stream::new(seed, Purpose::Faults, 1 + number, 0),
         };
-        let mut act = (case.begin)(&mut scene);
+        let mut injection = (case.begin)(&mut setup);
         let mut plan = self.plan.clone();
-        plan.schedule = act.schedule;
-        plan.horizon = act.since + self.bound();
+        plan.schedule = injection.schedule;
+        plan.horizon = injection.since + self.bound();
         let (mut ledger, mut outcome) = run(&plan);
         ensure!(
-            ledger.met() == Some(self.roles),
+            ledger.roles_at_fault() == Some(self.roles),
             "seed {seed}, {}: {:?} when the fault began, {:?} when it was looked at",
             case.name,
-            ledger.met(),
+            ledger.roles_at_fault(),
             self.roles
         );
-        if act.then_dies_filling && outcome.findings.is_empty() {
-            let filling = ledger.filling(act.since, self.roles.active, plan.horizon);
-            let Some((from, to)) = filling else { return Ok(None) };
-            act.since = scene.draw.between(from, to);
+        if injection.crash_in_first_copy && outcome.findings.is_empty() {
+            let first_copy = ledger.first_copy(injection.since, self.roles.active, plan.horizon);
+            let Some((from, to)) = first_copy else { return Ok(None) };
+            injection.since = setup.rng.between(from, to);
             let fault = Fault::PowerCut { node: self.roles.active };
-            plan.schedule.push(Timed { at: act.since, cue: None, lasts: None, fault });
-            plan.horizon = act.since + self.bound();
+            plan.schedule.push(Timed { at: injection.since, cue: None, lasts: None, fault });
+            plan.horizon = injection.since + self.bound();
             (ledger, outcome) = run(&plan);
         }
-        let (since, end) = (act.since, plan.horizon);
-        let took = act.goal.took(&ledger, self.roles, since, end);
+        let (since, end) = (injection.since, plan.horizon);
+        let took = injection.goal.took(&ledger, self.roles, since, end);
         let pause = ledger.longest_pause(since, end);
-        let paused = pause > 0 && !act.goal.may_pause();
+        let paused = pause > 0 && !injection.goal.may_pause();
         Ok(Some(Run { plan, took, pause, paused, lost: ledger.lost(), findings: outcome.findings }))
     }
 }
 
 /// A mesh with one service. The plan ends at a random moment, at which the faults will begin.
 pub(crate) fn plan(seed: u64, boards: BoardIndex, link: LinkLaw, loss_percent: u8) -> Plan {
-    let mut draw = Stream::new(seed, Purpose::Faults, 0, 0);
-    let now = draw.between(SETTLED, SETTLED + 10 * SECOND);
+    let mut rng = Stream::new(seed, Purpose::Faults, 0, 0);
+    let now = rng.between(SETTLED, SETTLED + 10 * SECOND);
     let mut plan = Plan::calm(seed, boards, now);
     "takeover".clone_into(&mut plan.name);
     (plan.link, plan.preset, plan.loss_percent) = (link, link.preset(), loss_percent);
@@ -158,8 +158,8 @@ pub(crate) fn plan(seed: u64, boards: BoardIndex, link: LinkLaw, loss_percent: u
     plan
 }
 
-/// T + t, ns.
-fn silence(plan: &Plan) -> Nanos {
+/// Lease and grace (T + t), in ns.
+fn timeout(plan: &Plan) -> Nanos {
     (plan.preset.lease + plan.preset.grace).as_nanos() as Nanos
 }
 

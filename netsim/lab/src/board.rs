@@ -86,23 +86,23 @@ impl Board {
     }
 
     /// A `hedgerow` command on this board. It inherits no setting but `HEDGEROW_LOG`.
-    pub fn command(&self, words: &[&str]) -> Command {
+    pub fn command(&self, args: &[&str]) -> Command {
         let mut command = self.host.command(&self.program);
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("HEDGEROW_") && name != "HEDGEROW_LOG" {
                 command.env_remove(name);
             }
         }
-        command.arg("--home").arg(self.home()).args(words).stdin(Stdio::null());
+        command.arg("--home").arg(self.home()).args(args).stdin(Stdio::null());
         command
     }
 
     /// Runs a command with `-o json`. An exit code other than 0 is an error.
-    pub fn json(&self, words: &[&str]) -> Result<Value> {
-        let ended = self.command(words).args(["-o", "json"]).output()?;
-        let why = String::from_utf8_lossy(&ended.stderr);
-        ensure!(ended.status.success(), "{} on {}: {}", words.join(" "), self.name(), why.trim());
-        Ok(serde_json::from_slice(&ended.stdout)?)
+    pub fn json(&self, args: &[&str]) -> Result<Value> {
+        let output = self.command(args).args(["-o", "json"]).output()?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "{} on {}: {}", args.join(" "), self.name(), stderr.trim());
+        Ok(serde_json::from_slice(&output.stdout)?)
     }
 
     /// The row of `hedgerow nodes` for a board.
@@ -110,7 +110,7 @@ impl Board {
         self.json(&["nodes"]).ok()?.as_array()?.iter().find(|row| row["name"] == name).cloned()
     }
 
-    /// Whether this board sees that many boards up, itself included.
+    /// Whether this board sees exactly `boards` boards up, itself included.
     pub fn sees_up(&self, boards: usize) -> bool {
         self.json(&["status"]).is_ok_and(|status| status["up"] == boards)
     }

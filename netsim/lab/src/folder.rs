@@ -16,7 +16,7 @@ pub(crate) struct Folder {
 impl Folder {
     pub(crate) fn new() -> Result<Self> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        // `/tmp` is often a tmpfs, where a board keeps no state and decides nothing.
+        // `/tmp` is often a tmpfs. A board with its data there stores no state and cannot be a voter.
         let parent = std::env::var_os("TMPDIR").map_or("/var/tmp".into(), PathBuf::from);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let path = std::path::absolute(

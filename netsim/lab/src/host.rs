@@ -11,7 +11,7 @@ use hedgerow_testkit::Namespace;
 
 use crate::Site;
 
-/// A computer at a site. Its processes end with this value.
+/// A computer at a site. Its processes are killed when this value is dropped.
 pub struct Host {
     name: String,
     folder: PathBuf,

@@ -34,7 +34,7 @@ pub use switch::Link;
 use folder::Folder;
 use switch::Switch;
 
-/// A switch, which stands for the internet, and a folder for the files of the hosts.
+/// A switch, which models the internet, and a folder for the files of the hosts.
 pub struct Lab {
     switch: Arc<Switch>,
     folder: Arc<Folder>,
@@ -85,7 +85,7 @@ impl Lab {
     }
 }
 
-/// Asks until `condition` is true, and returns how long that took.
+/// Polls until `condition` is true, and returns how long that took.
 ///
 /// # Errors
 /// `timeout` has passed.

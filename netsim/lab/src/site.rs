@@ -48,7 +48,7 @@ impl Site {
         if let Some(carrier) = &carrier {
             let shared = [100, 64, port + 1];
             route(carrier, shared, Nat::PortChanging)?;
-            lay_cable(carrier, &router, "wan", shared, FIRST_HOST)?;
+            add_veth_pair(carrier, &router, "wan", shared, FIRST_HOST)?;
         }
         let lan = if nat == Nat::Public { public_network(port) } else { [192, 168, port + 1] };
         route(&router, lan, nat)?;
@@ -91,7 +91,7 @@ impl Site {
     pub(crate) fn connect(&self, host: &Namespace) -> Result<Ipv4Addr> {
         let cable = self.0.cables.fetch_add(1, Ordering::Relaxed);
         ensure!(cable < HOSTS_MAX.into(), "a site gives out at most {HOSTS_MAX} addresses");
-        lay_cable(&self.0.router, host, "eth0", self.0.lan, FIRST_HOST + u8::try_from(cable)?)
+        add_veth_pair(&self.0.router, host, "eth0", self.0.lan, FIRST_HOST + u8::try_from(cable)?)
     }
 }
 
@@ -106,7 +106,7 @@ fn route(router: &Namespace, [a, b, c]: [u8; 3], nat: Nat) -> Result<()> {
     router.nft(&nat.rules())
 }
 
-fn lay_cable(
+fn add_veth_pair(
     router: &Namespace,
     to: &Namespace,
     name: &str,

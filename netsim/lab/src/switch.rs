@@ -30,7 +30,7 @@ impl Link {
     pub const WAN: Self = Self { delay: Duration::from_millis(25), loss: 0.0, rate: None };
 }
 
-/// The thread ends soon after this value.
+/// The thread ends soon after this value is dropped.
 pub(crate) struct Switch(Arc<Mutex<State>>);
 
 struct State {
@@ -44,7 +44,7 @@ struct State {
 struct Port {
     device: Arc<OwnedFd>,
     link: Link,
-    is_apart: bool,
+    is_isolated: bool,
     up: Queue,
     down: Queue,
 }
@@ -91,7 +91,7 @@ impl Switch {
         let ports = &mut lock(&self.0).ports;
         ensure!(ports.len() < PORTS_MAX, "a lab has at most {PORTS_MAX} sites");
         let (up, down) = Default::default();
-        ports.push(Port { device: Arc::new(device), link, is_apart: false, up, down });
+        ports.push(Port { device: Arc::new(device), link, is_isolated: false, up, down });
         Ok(u8::try_from(ports.len() - 1)?)
     }
 
@@ -101,7 +101,7 @@ impl Switch {
 
     pub(crate) fn partition(&self, apart: &[u8]) {
         for (port, number) in lock(&self.0).ports.iter_mut().zip(0..) {
-            port.is_apart = apart.contains(&number);
+            port.is_isolated = apart.contains(&number);
         }
     }
 }
@@ -130,10 +130,10 @@ fn run(state: &Weak<Mutex<State>>) {
 
 impl State {
     fn accept(&mut self, now: Instant, from: usize, bytes: &[u8]) {
-        let is_apart = self.ports[from].is_apart;
+        let is_isolated = self.ports[from].is_isolated;
         // A packet to the sender's own site is dropped: these NATs do no hairpinning.
         let is_reached = |to: &usize| {
-            *to != from && self.ports.get(*to).is_some_and(|it| it.is_apart == is_apart)
+            *to != from && self.ports.get(*to).is_some_and(|it| it.is_isolated == is_isolated)
         };
         let Some(to) = destination(bytes).filter(is_reached) else { return };
         let Port { link, up, .. } = &mut self.ports[from];

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow_lab::{Host, Lab, Link, Nat, until};
 
-const SILENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 fn host(lab: &Lab, nat: Nat, name: &str) -> Host {
     lab.site(nat, Link::default()).unwrap().host(name).unwrap()
@@ -16,25 +16,25 @@ fn host(lab: &Lab, nat: Nat, name: &str) -> Host {
 
 fn socket(host: &Host, port: u16) -> UdpSocket {
     let socket = host.within(|| Ok(UdpSocket::bind((host.address(), port))?)).unwrap();
-    socket.set_read_timeout(Some(SILENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket
 }
 
 /// Sends to an address. Returns the sender as `to` sees it, if the packet arrives.
-fn through(from: &UdpSocket, address: SocketAddr, to: &UdpSocket) -> Option<SocketAddr> {
+fn send_via(from: &UdpSocket, address: SocketAddr, to: &UdpSocket) -> Option<SocketAddr> {
     from.send_to(b"x", address).unwrap();
     to.recv_from(&mut [0]).ok().map(|(_, sender)| sender)
 }
 
-fn seen(from: &UdpSocket, by: &UdpSocket) -> Option<SocketAddr> {
-    through(from, by.local_addr().unwrap(), by)
+fn mapped_address(from: &UdpSocket, by: &UdpSocket) -> Option<SocketAddr> {
+    send_via(from, by.local_addr().unwrap(), by)
 }
 
-/// As [`seen`], for the first packet between two hosts. A new link may lose the first ARP request, and the next one follows a
+/// As [`mapped_address`], for the first packet between two hosts. A new link may lose the first ARP request, and the next one follows a
 /// second later.
-fn first_seen(from: &UdpSocket, by: &UdpSocket) -> SocketAddr {
-    seen(from, by).unwrap_or_else(|| {
-        let sender = (0..4).find_map(|_| seen(from, by)).unwrap();
+fn first_mapped_address(from: &UdpSocket, by: &UdpSocket) -> SocketAddr {
+    mapped_address(from, by).unwrap_or_else(|| {
+        let sender = (0..4).find_map(|_| mapped_address(from, by)).unwrap();
         // The earlier packets may still arrive.
         while by.recv_from(&mut [0]).is_ok() {}
         sender
@@ -62,11 +62,11 @@ fn each_nat_maps_and_filters_as_its_name_says() {
         for (name, skipped) in [("first", 0), ("second", 1)] {
             let host = site.host(name).unwrap();
             let inner = socket(&host, 4711);
-            let outer = first_seen(&inner, &peer);
-            let enters = |from| through(from, outer, &inner).is_some();
+            let outer = first_mapped_address(&inner, &peer);
+            let enters = |from| send_via(from, outer, &inner).is_some();
             assert!(enters(&peer), "{nat}");
             let (port, address) = (enters(&other_port), enters(&other_host));
-            let same = first_seen(&inner, &socket(&two, 3)) == outer;
+            let same = first_mapped_address(&inner, &socket(&two, 3)) == outer;
             let found = [outer.port() == 4711, same, port, address];
             assert_eq!(found[skipped..], expected[skipped..], "{nat}, {name} host");
             if name == "second" {
@@ -89,10 +89,10 @@ fn the_firewall_lets_only_tcp_443_out() {
     let connects = |port| {
         let address = SocketAddr::from((server.address(), port));
         let _listener = server.within(|| Ok(TcpListener::bind(address)?)).unwrap();
-        office.within(|| Ok(TcpStream::connect_timeout(&address, 2 * SILENCE)?)).is_ok()
+        office.within(|| Ok(TcpStream::connect_timeout(&address, 2 * TIMEOUT)?)).is_ok()
     };
     assert_eq!([connects(443), connects(4711)], [true, false]);
-    assert_eq!(seen(&socket(&office, 1), &socket(&server, 443)), None);
+    assert_eq!(mapped_address(&socket(&office, 1), &socket(&server, 443)), None);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn links_delay_lose_and_limit() {
     let Some(lab) = Lab::or_skip() else { return };
     let (a, b) = (host(&lab, Nat::Public, "a"), host(&lab, Nat::Public, "b"));
     let (from, to) = (socket(&a, 1), socket(&b, 1));
-    first_seen(&from, &to);
+    first_mapped_address(&from, &to);
     // The time of each arrival. A packet has 4,000 bits.
     let burst = |at: &Host, link| {
         at.site().set_link(link);
@@ -127,11 +127,11 @@ fn partitions_heal_and_hosts_move() {
     let (mut car, hub) = (host(&lab, Nat::Cone, "car"), host(&lab, Nat::Public, "hub"));
     let to = socket(&hub, 1);
     lab.partition(&[car.site()]);
-    assert_eq!(seen(&socket(&car, 1), &to), None);
+    assert_eq!(mapped_address(&socket(&car, 1), &to), None);
     lab.heal();
-    let before = seen(&socket(&car, 2), &to).unwrap();
+    let before = mapped_address(&socket(&car, 2), &to).unwrap();
     car.move_to(&lab.site(Nat::Double, Link::default()).unwrap()).unwrap();
-    assert_ne!(seen(&socket(&car, 3), &to).unwrap().ip(), before.ip());
+    assert_ne!(mapped_address(&socket(&car, 3), &to).unwrap().ip(), before.ip());
 }
 
 #[test]
@@ -158,6 +158,6 @@ fn a_killed_lab_leaves_no_process_and_no_file() {
     assert!(count() > 5);
     other.kill().unwrap();
     other.wait().unwrap();
-    until("all is gone", 60 * SILENCE, || count() == 0 && !std::fs::exists(&folder).unwrap())
+    until("all is gone", 60 * TIMEOUT, || count() == 0 && !std::fs::exists(&folder).unwrap())
         .unwrap();
 }

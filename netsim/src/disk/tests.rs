@@ -20,16 +20,16 @@ fn upto(n: u64) -> Record {
 fn acknowledged_records_survive_every_power_cut_and_the_journal_never_reads_as_damaged() {
     for seed in 0..300 {
         let mut disk = disk(seed);
-        let mut draw = Stream::new(seed, Purpose::Faults, 0, 0);
-        let (mut acknowledged, mut doing) = (0, None);
-        for n in 1..=draw.between(1, 40) {
-            doing = disk.append(OpId(n), upto(n)).unwrap().or(doing);
-            if let Some(Begun { turn, .. }) = doing
-                && draw.percent(60)
+        let mut rng = Stream::new(seed, Purpose::Faults, 0, 0);
+        let (mut acknowledged, mut action) = (0, None);
+        for n in 1..=rng.between(1, 40) {
+            action = disk.append(OpId(n), upto(n)).unwrap().or(action);
+            if let Some(Begun { turn, .. }) = action
+                && rng.percent(60)
             {
                 let (answered, next) = disk.done(turn).unwrap();
                 acknowledged = answered.last().map_or(acknowledged, |(op, _)| op.0);
-                doing = next;
+                action = next;
             }
         }
         disk.cut_power();
@@ -117,7 +117,7 @@ fn a_grown_journal_is_replaced_and_keeps_records_that_came_meanwhile() {
         next = disk.append(OpId(n), upto(n)).unwrap().or(next);
     }
     while let Some(begun) = next {
-        if matches!(disk.doing, Some(Doing::Replace { .. })) {
+        if matches!(disk.action, Some(Action::Replace { .. })) {
             disk.append(OpId(9999), upto(9999)).unwrap();
         }
         next = disk.done(begun.turn).unwrap().1;

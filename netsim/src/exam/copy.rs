@@ -1,4 +1,4 @@
-//! A copy of the workspace below the target folder, that may be broken, built and run.
+//! A copy of the workspace below the target folder, which is mutated, built and run.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,7 +18,7 @@ pub(super) const RUN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The exit code of a Rust program that panicked.
 const PANICKED: i32 = 101;
 
-/// A copy of the workspace that may be broken.
+/// A copy of the workspace that may be mutated.
 pub(super) struct Copy {
     folder: PathBuf,
     target: PathBuf,
@@ -103,7 +103,7 @@ impl Copy {
         checked(&mut cargo).map(drop)
     }
 
-    /// Builds the unit tests of the core, and says where they are. None: they do not compile.
+    /// Builds the unit tests of the core, and returns the path of the executable. None: they do not compile.
     pub(super) fn build_tests(&self) -> Result<Option<PathBuf>> {
         let mut cargo = self.cargo();
         cargo.args(["test", "--no-run", "--quiet", "--release", "--message-format", "json"]);
@@ -134,7 +134,7 @@ impl Copy {
             .env("RUSTFLAGS", "-Awarnings");
         if self.asserts {
             for check in ["debug-assertions", "overflow-checks"] {
-                // Of the core alone, so that nothing else is built again.
+                // Only for the core, so that no other dependency is rebuilt.
                 cargo.args([
                     "--config",
                     &format!("profile.release.package.hedgerow-core.{check}=true"),
@@ -145,10 +145,10 @@ impl Copy {
     }
 
     /// What `netsim shrink` printed about a failure.
-    pub(super) fn shrink(&self, breaks: &str, replay: &str, budget: &str) -> Result<String> {
+    pub(super) fn shrink(&self, mutant: &str, replay: &str, budget: &str) -> Result<String> {
         let mut command = Command::new(self.netsim());
         command.args(["shrink", replay, "--budget", budget]).current_dir(&self.folder);
-        command.env(SWITCH, breaks);
+        command.env(SWITCH, mutant);
         Ok(String::from_utf8_lossy(&command.output()?.stdout).into_owned())
     }
 
@@ -158,15 +158,15 @@ impl Copy {
         fs::copy(&from, &to).map(drop).with_context(|| format!("cannot copy {}", from.display()))
     }
 
-    /// How a run of the built netsim fails, if it does or takes longer than `timeout`. `breaks` is the rule that
-    /// the node is to break.
+    /// Runs the built netsim, and returns its failure, if any. Exceeding `timeout` is a failure. `mutant` names the
+    /// mutant to switch on.
     pub(super) fn detect(
         &self,
-        breaks: Option<&str>,
+        mutant: Option<&str>,
         arguments: &[String],
         timeout: Duration,
     ) -> Result<Option<Detection>> {
-        self.detect_with(&self.netsim(), breaks, arguments, timeout)
+        self.detect_with(&self.netsim(), mutant, arguments, timeout)
     }
 
     /// The failure of the reference build with these arguments, if any.
@@ -178,18 +178,18 @@ impl Copy {
     pub(super) fn failing_test(
         &self,
         tests: &Path,
-        breaks: Option<&str>,
+        mutant: Option<&str>,
         timeout: Duration,
     ) -> Result<Option<String>> {
-        Ok(match limited::run(tests, &[], breaks, &self.folder, timeout)? {
+        Ok(match limited::run(tests, &[], mutant, &self.folder, timeout)? {
             Ended::Exited { code: Some(0), .. } => None,
-            Ended::Exited { printed, .. } => {
-                let failed = printed.lines().find_map(|line| {
+            Ended::Exited { stdout, .. } => {
+                let failed = stdout.lines().find_map(|line| {
                     line.strip_prefix("test ")?.strip_suffix(" ... FAILED").map(str::to_owned)
                 });
                 Some(failed.unwrap_or_else(|| "all: they ended early".to_owned()))
             }
-            Ended::Stopped => Some("timeout".to_owned()),
+            Ended::TimedOut => Some("timeout".to_owned()),
         })
     }
 
@@ -213,18 +213,18 @@ impl Copy {
     fn detect_with(
         &self,
         netsim: &Path,
-        breaks: Option<&str>,
+        mutant: Option<&str>,
         arguments: &[String],
         timeout: Duration,
     ) -> Result<Option<Detection>> {
-        let (code, printed, stderr) =
-            match limited::run(netsim, arguments, breaks, &self.folder, timeout)? {
-                Ended::Stopped => return Ok(Some(Detection::of("timeout"))),
-                Ended::Exited { code, printed, stderr } => (code, printed, stderr),
+        let (code, stdout, stderr) =
+            match limited::run(netsim, arguments, mutant, &self.folder, timeout)? {
+                Ended::TimedOut => return Ok(Some(Detection::of("timeout"))),
+                Ended::Exited { code, stdout, stderr } => (code, stdout, stderr),
             };
         match code {
             Some(0) => Ok(None),
-            Some(1) => Ok(Some(Detection::read(arguments, &printed))),
+            Some(1) => Ok(Some(Detection::read(arguments, &stdout))),
             Some(PANICKED) => Ok(Some(Detection::of("panic"))),
             None => Ok(Some(Detection::of("killed-by-a-signal"))),
             Some(_) => bail!("`netsim {}` could not run: {stderr}", arguments.join(" ")),

@@ -22,21 +22,21 @@ pub(super) enum Ended {
     Exited {
         /// None: a signal ended it, such as when it was out of memory or stack.
         code: Option<i32>,
-        printed: String,
+        stdout: String,
         stderr: String,
     },
     /// The program was killed at its timeout.
-    Stopped,
+    TimedOut,
 }
 
-/// Runs a program in `folder`, which also holds what it prints meanwhile. `breaks` is the rule that it is to break.
+/// Runs a program in `folder`, which also holds the temporary output files. `mutant` names the mutant to switch on.
 ///
 /// # Errors
-/// It cannot be started, or `folder` cannot be written.
+/// The program cannot be started, or `folder` cannot be written.
 pub(super) fn run(
     program: &Path,
     arguments: &[String],
-    breaks: Option<&str>,
+    mutant: Option<&str>,
     folder: &Path,
     timeout: Duration,
 ) -> Result<Ended> {
@@ -49,7 +49,7 @@ pub(super) fn run(
         .arg(program)
         .args(arguments)
         .env_remove(SWITCH)
-        .envs(breaks.map(|rule| (SWITCH, rule)))
+        .envs(mutant.map(|rule| (SWITCH, rule)))
         .current_dir(folder)
         .stdout(File::create(&out)?)
         .stderr(File::create(&err)?)
@@ -71,10 +71,10 @@ pub(super) fn run(
         let text = String::from_utf8_lossy(&fs::read(&file)?).into_owned();
         fs::remove_file(file).map(|()| text)
     };
-    let (printed, stderr) = (take(out)?, take(err)?);
+    let (stdout, stderr) = (take(out)?, take(err)?);
     Ok(match status {
-        Some(status) => Ended::Exited { code: status.code(), printed, stderr },
-        None => Ended::Stopped,
+        Some(status) => Ended::Exited { code: status.code(), stdout, stderr },
+        None => Ended::TimedOut,
     })
 }
 
@@ -89,22 +89,22 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_by_itself_is_reported_with_all_that_it_printed() {
+    fn exit_code_and_output_are_returned() {
         let ended = shell("echo out; echo err >&2; exit 3", Duration::from_secs(60));
-        let Ended::Exited { code, printed, stderr } = ended else { panic!("stopped") };
-        assert_eq!((code, &*printed, &*stderr), (Some(3), "out\n", "err\n"));
+        let Ended::Exited { code, stdout, stderr } = ended else { panic!("stopped") };
+        assert_eq!((code, &*stdout, &*stderr), (Some(3), "out\n", "err\n"));
     }
 
     #[test]
-    fn what_never_ends_is_ended() {
+    fn an_endless_loop_is_killed() {
         let ended = shell("while :; do :; done", Duration::from_millis(50));
-        assert!(matches!(ended, Ended::Stopped));
+        assert!(matches!(ended, Ended::TimedOut));
     }
 
     #[test]
-    fn what_wants_all_memory_does_not_get_it() {
+    fn the_address_space_is_limited() {
         let ended = shell("ulimit -v", Duration::from_secs(60));
-        let Ended::Exited { printed, .. } = ended else { panic!("stopped") };
-        assert_eq!(printed.trim(), MEMORY_KIB.to_string());
+        let Ended::Exited { stdout, .. } = ended else { panic!("stopped") };
+        assert_eq!(stdout.trim(), MEMORY_KIB.to_string());
     }
 }

@@ -11,12 +11,12 @@ use serde::Deserialize;
 
 /// The file with the mutants, seen from the workspace.
 pub const FILE: &str = "netsim/mutants.toml";
-/// The code that they break.
-const BROKEN: [&str; 2] = ["mesh/core/src", "replication/src"];
+/// The folders with the code that the mutants change.
+const MUTATED_FOLDERS: [&str; 2] = ["mesh/core/src", "replication/src"];
 /// The environment variable that names the rule that a program is to break.
 pub(super) const SWITCH: &str = "NETSIM_BREAKS";
 
-/// What notices a mutant: `scenario NAME`, `campaign A..B`, `campaign A..B chaos`, or `unit-tests`.
+/// The check that detects a mutant: `scenario NAME`, `campaign A..B`, `campaign A..B chaos`, or `unit-tests`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Deserialize)]
 #[serde(try_from = "String")]
 pub enum Check {
@@ -30,8 +30,8 @@ impl TryFrom<String> for Check {
     type Error = anyhow::Error;
 
     fn try_from(text: String) -> Result<Self> {
-        let stderr_text: Vec<&str> = text.split(' ').collect();
-        let arguments = match stderr_text[..] {
+        let words: Vec<&str> = text.split(' ').collect();
+        let arguments = match words[..] {
             ["unit-tests"] => return Ok(Self::UnitTests),
             ["scenario", name] => vec!["run", name],
             ["campaign", seeds] => vec!["campaign", "--seeds", seeds],
@@ -57,9 +57,9 @@ impl fmt::Display for Check {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Mutant {
-    /// What is wrong with the node then.
+    /// A description of the bug that the mutant adds.
     pub breaks: String,
-    /// What notices it.
+    /// The check that must detect the mutant.
     pub noticed_by: Check,
     edits: Vec<Edit>,
 }
@@ -87,10 +87,10 @@ pub fn read(root: &Path) -> Result<BTreeMap<String, Mutant>> {
 /// mutants are in one build: a program breaks the rule that `SWITCH` names in its environment.
 ///
 /// # Errors
-/// A file cannot be read, or a text that is to be changed does not stand there exactly once.
+/// A file cannot be read, or a text to replace does not occur exactly once.
 pub fn switched(root: &Path, mutants: &BTreeMap<String, Mutant>) -> Result<Vec<(PathBuf, String)>> {
     let mut sources = Vec::new();
-    for folder in BROKEN {
+    for folder in MUTATED_FOLDERS {
         read_sources(&root.join(folder), &mut sources)?;
     }
     for (rule, mutant) in mutants {
@@ -110,8 +110,8 @@ struct Source<'m> {
     text: String,
     /// The text without white space, and where each of its bytes is in `text`.
     dense: String,
-    places: Vec<usize>,
-    /// Where, for which mutant, and what is put there.
+    offsets: Vec<usize>,
+    /// For each change: the byte range, the name of the mutant, and the replacement.
     changes: Vec<(Range<usize>, &'m str, &'m str)>,
 }
 
@@ -119,10 +119,10 @@ impl Source<'_> {
     fn new(path: PathBuf) -> Result<Self> {
         let text =
             fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        let seen = || text.char_indices().filter(|(_, c)| !c.is_whitespace());
-        let places = seen().flat_map(|(at, c)| at..at + c.len_utf8()).collect();
-        let dense = seen().map(|(_, c)| c).collect();
-        Ok(Self { path, text, dense, places, changes: Vec::new() })
+        let visible = || text.char_indices().filter(|(_, c)| !c.is_whitespace());
+        let offsets = visible().flat_map(|(at, c)| at..at + c.len_utf8()).collect();
+        let dense = visible().map(|(_, c)| c).collect();
+        Ok(Self { path, text, dense, offsets, changes: Vec::new() })
     }
 
     fn changed(mut self) -> Result<(PathBuf, String)> {
@@ -140,7 +140,7 @@ impl Source<'_> {
     }
 }
 
-/// `put` if `rule` is to be broken, otherwise `found`.
+/// Code that evaluates `put` if the mutant `rule` is switched on, and `found` otherwise.
 fn switch(rule: &str, put: &str, found: &str) -> String {
     let on = format!(
         "{{ static ON: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| \
@@ -155,21 +155,21 @@ fn find(sources: &[Source<'_>], edit: &Edit) -> Result<(usize, Range<usize>)> {
     let dense = |text: &str| text.split_whitespace().collect::<String>();
     let anchor = dense(edit.after.as_ref().unwrap_or(&edit.find));
     ensure!(!anchor.is_empty() && !edit.find.is_empty(), "an empty text to look for");
-    let mut places = sources
+    let mut offsets = sources
         .iter()
         .enumerate()
         .flat_map(|(source, it)| it.dense.match_indices(&anchor).map(move |(at, _)| (source, at)));
-    let (source, at) = places.next().with_context(|| format!("nothing is `{anchor}`"))?;
-    if let Some((other, _)) = places.next() {
+    let (source, at) = offsets.next().with_context(|| format!("nothing is `{anchor}`"))?;
+    if let Some((other, _)) = offsets.next() {
         let [one, other] = [source, other].map(|source| sources[source].path.display());
         bail!("`{anchor}` stands in {one}, and again in {other}");
     }
-    let Source { dense: text, places, .. } = &sources[source];
+    let Source { dense: text, offsets, .. } = &sources[source];
     let wanted = dense(&edit.find);
     let behind = if edit.after.is_some() { at + anchor.len() } else { at };
     let start = text[behind..].find(&wanted).with_context(|| format!("nothing is `{wanted}`"))?;
     let (start, end) = (behind + start, behind + start + wanted.len());
-    Ok((source, places[start]..places[end - 1] + 1))
+    Ok((source, offsets[start]..offsets[end - 1] + 1))
 }
 
 fn read_sources(folder: &Path, sources: &mut Vec<Source<'_>>) -> Result<()> {

@@ -20,7 +20,7 @@ const START: &str = r#"{"list":""#;
 pub(super) enum Outcome {
     Caught,
     Survived,
-    /// It does not build.
+    /// The mutant does not compile.
     NotViable,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Line {
     /// The name of the mutant.
     pub(super) mutant: String,
     pub(super) outcome: Outcome,
-    /// What caught it; empty if nothing did.
+    /// The check that caught the mutant, or an empty string.
     pub(super) by: String,
     /// How long it took, building included.
     pub(super) seconds: f64,
@@ -56,10 +56,10 @@ pub(super) struct Results {
 }
 
 impl Results {
-    /// Reads what the file holds of that list. Without a file nothing is kept.
+    /// Reads the saved results for the list with the digest `list`. Without a path, nothing is saved.
     ///
     /// # Errors
-    /// The file cannot be read or written, is none of results, or has results of another list.
+    /// The file cannot be read or written, is not a results file, or has results of another list.
     pub(super) fn open(path: Option<&Path>, list: &str) -> Result<Self> {
         let Some(path) = path else { return Ok(Self { known: BTreeMap::new(), file: None }) };
         let name = path.display();
@@ -67,15 +67,15 @@ impl Results {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             read => read.with_context(|| format!("cannot read {name}"))?,
         };
-        // An exam that was ended while it wrote leaves a part of a line.
-        let whole = text.rfind('\n').map_or(0, |end| end + 1);
-        let torn = &text[whole..];
+        // An exam that was killed during a write leaves an incomplete line.
+        let valid_len = text.rfind('\n').map_or(0, |end| end + 1);
+        let torn = &text[valid_len..];
         ensure!(
             torn.starts_with(START) || START.starts_with(torn),
             "{name} does not end with a result: is it the right file?"
         );
         let mut known = BTreeMap::new();
-        for (number, line) in text[..whole].lines().enumerate() {
+        for (number, line) in text[..valid_len].lines().enumerate() {
             let line: Line = serde_json::from_str(line)
                 .with_context(|| format!("{name}, line {}, is not a result", number + 1))?;
             ensure!(
@@ -87,7 +87,7 @@ impl Results {
         }
         let file = File::options().create(true).append(true).open(path);
         let file = file.with_context(|| format!("cannot write {name}"))?;
-        file.set_len(whole as u64)?;
+        file.set_len(valid_len as u64)?;
         Ok(Self { known, file: Some(file) })
     }
 

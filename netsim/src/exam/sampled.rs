@@ -45,25 +45,25 @@ pub struct Sample {
     pub size: usize,
     /// The same seed draws the same mutants from the same list.
     pub seed: u64,
-    /// The part of them that is tried.
+    /// The part of the sample that is tested.
     pub shard: Shard,
-    /// Where the results are kept. Those that are in it already are not tried again.
+    /// The results file. Mutants that already have a result there are skipped.
     pub results: Option<PathBuf>,
 }
 
 /// A mutant as `cargo mutants` lists it.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 struct Generated {
-    /// Where it is and what it does.
+    /// The location and the change of the mutant.
     name: String,
-    /// From the root of the workspace.
+    /// The path, relative to the root of the workspace.
     file: String,
-    /// The first two lines name no files.
+    /// A unified diff. Its two header lines are not valid for `git apply`.
     diff: String,
 }
 
 impl Generated {
-    /// What `git apply` takes.
+    /// The diff with a header that `git apply` accepts.
     fn patch(&self) -> Result<String> {
         let at = self.diff.find("@@ ").with_context(|| format!("{}: no diff", self.name))?;
         Ok(format!("--- a/{0}\n+++ b/{0}\n{1}", self.file, &self.diff[at..]))
@@ -89,8 +89,8 @@ fn draw(list: Vec<Generated>, seed: u64, size: usize) -> Vec<Drawn> {
 /// Tests a sample, and prints each result. Returns true if enough viable mutants were caught.
 ///
 /// # Errors
-/// There is no git or cargo, the list is none or is not of the present code, the results are of
-/// another list, or the unbroken node fails what is to notice.
+/// There is no git or cargo, the list is invalid or does not match the present code, the results belong to another
+/// list, or the unbroken node fails a check.
 pub fn run(sample: &Sample, only: Option<&str>) -> Result<bool> {
     let name = sample.list.display();
     let text = fs::read(&sample.list).with_context(|| format!("cannot read {name}"))?;
@@ -116,7 +116,7 @@ pub fn run(sample: &Sample, only: Option<&str>) -> Result<bool> {
                     Some(examiner) => examiner,
                     none => none.insert(Examiner::new()?),
                 };
-                let line = examiner.judge(nth, &mutant, &digest)?;
+                let line = examiner.test_mutant(nth, &mutant, &digest)?;
                 results.add(line.clone())?;
                 line
             }
@@ -186,7 +186,7 @@ impl Examiner {
         Ok(examiner)
     }
 
-    fn judge(&self, nth: usize, mutant: &Generated, list: &str) -> Result<Line> {
+    fn test_mutant(&self, nth: usize, mutant: &Generated, list: &str) -> Result<Line> {
         let began = Instant::now();
         let patch = self.copy.folder().join("generated.patch");
         fs::write(&patch, mutant.patch()?)?;
@@ -228,15 +228,15 @@ impl Examiner {
         while let Some(left) = left() {
             let (seeds, budget) = (format!("{first}..{SEEDS_END}"), format!("{}s", left.as_secs()));
             let kind = schedule.name();
-            let stderr_text =
+            let arguments =
                 ["campaign", "--seeds", &seeds, "--schedule", kind, "--budget", &budget];
             let detection =
-                self.copy.detect(None, &stderr_text.map(str::to_owned), left + RUN_TIMEOUT)?;
+                self.copy.detect(None, &arguments.map(str::to_owned), left + RUN_TIMEOUT)?;
             let Some(detection) = detection else { return Ok(None) };
             let replay = ["replay".to_owned(), detection.replay.clone()];
-            let is_own =
+            let is_from_mutant =
                 detection.replay.is_empty() || self.copy.unbroken_failure(&replay)?.is_none();
-            match detection.seed.filter(|_| !is_own) {
+            match detection.seed.filter(|_| !is_from_mutant) {
                 None => return Ok(Some(detection.how())),
                 Some((seed, _)) => {
                     println!("the unbroken node fails `netsim replay '{}'`, too", detection.replay);

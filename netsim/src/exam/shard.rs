@@ -26,7 +26,7 @@ impl FromStr for Shard {
 }
 
 impl Shard {
-    /// Whether the mutant with this number, from 0, is in it.
+    /// Whether the shard contains the mutant with this zero-based number.
     pub fn holds(self, nth: usize) -> bool {
         nth % self.of == self.number - 1
     }

@@ -1,9 +1,9 @@
-//! Envelopes: the rules that each kind of fault may break. Every rule is checked under every fault, and
-//! almost all of them always hold. The exceptions stand here: faults where the operator's statement is false,
-//! or where two boards cannot be told apart.
+//! The envelope of a fault is the set of invariants that the fault may break. Every invariant is checked under every
+//! fault, and almost all of them always hold. This file lists the exceptions: faults where the operator's statement is
+//! false, or where two boards cannot be distinguished.
 //!
-//! An envelope is open from the moment when the fault begins, or when the order is carried out, to the end of
-//! the run. Later decisions may depend on promises from that time.
+//! An exception applies from the moment when the fault begins, or when the order is executed, to the end of the run.
+//! The reason is that later decisions may depend on promises from that time.
 
 use super::Fault;
 
@@ -42,8 +42,8 @@ const BROKEN_BY_FALSE_RECOVERY: &[&str] = &[
 ];
 
 impl Fault {
-    /// The rules that this fault may break. `recover-mesh` may break them only if a board that is said to be
-    /// gone still runs, or comes back later and cannot hear of the recovery.
+    /// The invariants that this fault may break. `recover-mesh` may break them only if a board that was declared gone
+    /// still runs, or comes back later and cannot learn of the recovery.
     pub fn may_break(&self) -> &'static [&'static str] {
         match self {
             Self::ClonedIdentity { .. } => BROKEN_BY_CLONE,

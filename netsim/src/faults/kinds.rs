@@ -3,12 +3,12 @@
 use super::Fault;
 use crate::queue::BoardIndex;
 
-/// Groups of faults that the world handles in the same way.
+/// Categories of faults that the simulator handles in the same way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sort {
-    /// One board has a defect, which shows at the next occasion.
+    /// A board defect: it has an effect when the board next uses the defective part.
     Ailment,
-    /// Packets are late, or cannot reach a board.
+    /// A network condition: packets are late, or cannot reach a board.
     Weather,
     /// Packets do not pass.
     Cut,
@@ -16,7 +16,7 @@ pub enum Sort {
     Rogue,
     /// An operator gives an order.
     Order,
-    /// Each of these is handled on its own.
+    /// All other faults. Each has its own handling.
     Deed,
 }
 
@@ -72,7 +72,7 @@ impl Fault {
         }
     }
 
-    /// Its name in scenario files and tallies.
+    /// The name of the fault in scenario files and statistics.
     #[expect(clippy::too_many_lines, reason = "a table with one line for each fault")]
     pub fn name(&self) -> &'static str {
         match self {
@@ -150,7 +150,7 @@ impl Fault {
         }
     }
 
-    /// Its name in tallies. There, partitions also differ by the number of their groups.
+    /// The name of the fault in statistics. There, partitions also differ by the number of their groups.
     pub fn kind(&self) -> &'static str {
         let Self::Partition { groups } = self else { return self.name() };
         let named = groups.concat();
@@ -164,7 +164,7 @@ impl Fault {
         }
     }
 
-    /// Every board that it names.
+    /// Every board that the fault names.
     #[expect(clippy::too_many_lines, reason = "a table with one line for each fault")]
     pub fn boards(&self) -> Vec<BoardIndex> {
         match self {
@@ -244,7 +244,7 @@ impl Fault {
         }
     }
 
-    /// The service or the instance that it names.
+    /// The service or the instance that the fault names.
     pub fn service(&self) -> Option<&str> {
         match self {
             Self::Run { service }
@@ -291,7 +291,7 @@ impl Fault {
         ) || self.service().is_some()
     }
 
-    /// The time in milliseconds that it takes as a parameter, if any.
+    /// The `ms` parameter of the fault, if it has one.
     pub fn milliseconds(&self) -> Option<u64> {
         match self {
             Self::Delay { ms, .. }
@@ -304,7 +304,7 @@ impl Fault {
         }
     }
 
-    /// Whether it switches a board on for the first time.
+    /// Whether the fault switches `board` on for the first time.
     pub fn brings(&self, board: BoardIndex) -> bool {
         match self {
             Self::Join { node } | Self::ClonedIdentity { onto: node, .. } => *node == board,
@@ -324,7 +324,7 @@ impl Fault {
         )
     }
 
-    /// Whether it cuts the path from one board to another.
+    /// Whether the fault cuts the path from one board to another.
     pub fn cuts(&self, from: BoardIndex, to: BoardIndex) -> bool {
         match self {
             Self::Partition { groups } => {

@@ -1,7 +1,7 @@
-//! The notes that your own services make, with the time and the board.
+//! The log of your own services. An entry is a `Note`, which also has the time and the board.
 //!
-//! The world runs one service at a time on a thread, and records here which one, so a note needs no further
-//! information.
+//! The simulator runs one service at a time on a thread, and stores in a thread-local variable which one. So the caller
+//! passes only the event.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -23,7 +23,7 @@ pub struct Log<E>(Arc<Mutex<Vec<Note<E>>>>);
 /// Something that a service did or learned.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Note<E> {
-    /// True time, ns.
+    /// Simulated time, ns.
     pub at: Nanos,
     /// The board.
     pub board: BoardIndex,
@@ -54,12 +54,12 @@ impl<E: fmt::Debug> Log<E> {
     /// On other threads of the service, and outside of a simulation, this does nothing, because the time of
     /// such a note would differ in each run.
     pub fn note(&self, event: E) {
-        PRESENT.with_borrow_mut(|present| {
-            let Some(present) = present else { return };
+        CURRENT.with_borrow_mut(|current| {
+            let Some(current) = current else { return };
             let note =
-                Note { at: present.at(), board: present.spot.board, epoch: present.epoch, event };
-            present.trace.add(&note);
-            if !present.trace.again {
+                Note { at: current.at(), board: current.spot.board, epoch: current.epoch, event };
+            current.trace.add(&note);
+            if !current.trace.is_rerun {
                 self.0.lock().unwrap_or_else(PoisonError::into_inner).push(note);
             }
         });
@@ -94,12 +94,12 @@ impl<E> fmt::Debug for Log<E> {
 pub(super) struct Trace {
     hash: Arc<Mutex<blake3::Hasher>>,
     /// True in the second run: notes are compared and not kept.
-    again: bool,
+    is_rerun: bool,
 }
 
 impl Trace {
-    pub(super) fn new(again: bool) -> Self {
-        Self { hash: Arc::default(), again }
+    pub(super) fn new(is_rerun: bool) -> Self {
+        Self { hash: Arc::default(), is_rerun }
     }
 
     fn add<E: fmt::Debug>(&self, note: &Note<E>) {
@@ -113,7 +113,7 @@ impl Trace {
 }
 
 /// The service that runs at this moment.
-pub(super) struct Present {
+pub(super) struct Current {
     pub(super) spot: Spot,
     pub(super) epoch: u64,
     /// While its runtime runs: a moment on tokio's clock, and the board's clock at that moment.
@@ -121,30 +121,30 @@ pub(super) struct Present {
     pub(super) trace: Trace,
 }
 
-impl Present {
+impl Current {
     fn at(&self) -> Nanos {
         let Some((since, local)) = self.since else { return self.spot.now };
         let passed = since.elapsed().as_nanos() as u64;
         self.spot.clock.when(Time(local.0 + passed)).max(self.spot.now)
     }
 
-    /// Runs `act` as this service.
-    pub(super) fn during<T>(self, act: impl FnOnce() -> T) -> T {
-        let before = PRESENT.replace(Some(self));
-        // The service before it becomes the current one again, even after a panic.
-        let _back = Back(before);
-        act()
+    /// Runs `work` as this service.
+    pub(super) fn scope<T>(self, work: impl FnOnce() -> T) -> T {
+        let before = CURRENT.replace(Some(self));
+        // The previous service becomes the current one again, even after a panic.
+        let _guard = RestoreOnDrop(before);
+        work()
     }
 }
 
-struct Back(Option<Present>);
+struct RestoreOnDrop(Option<Current>);
 
-impl Drop for Back {
+impl Drop for RestoreOnDrop {
     fn drop(&mut self) {
-        PRESENT.set(self.0.take());
+        CURRENT.set(self.0.take());
     }
 }
 
 thread_local! {
-    static PRESENT: RefCell<Option<Present>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Current>> = const { RefCell::new(None) };
 }

@@ -1,9 +1,8 @@
-//! One running service: a tokio runtime whose clock the world controls, and the future in it.
+//! One running service: a tokio runtime whose clock the simulator controls, and the future in it.
 //!
-//! The runtime's clock is stopped except in [`Running::run`]. There, time passes until the next event of
-//! the world. All timers of the service on the way fire, and the step ends early when the service first wants
-//! something from the world. tokio's timers count whole milliseconds, and so does this clock. It follows the
-//! board's own clock with its error.
+//! The runtime's clock is stopped except in [`Running::run`]. There, time passes until the next event of the simulator.
+//! All timers of the service that are due fire. The step ends early when the service commits or ends. tokio's timers
+//! count whole milliseconds, and so does this clock. It follows the board's own clock with its drift.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,7 +22,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, advance, timeout_at};
 
-use super::log::{Present, Trace};
+use super::log::{Current, Trace};
 use crate::program::{Deed, Right, Spot};
 use crate::time::{MILLI, Nanos};
 
@@ -38,88 +37,88 @@ pub(super) struct Running {
     service: Arc<dyn Hosted>,
     granted: Arc<Granted>,
     slot: Arc<Mutex<Slot>>,
-    driven: AbortHandle,
+    task: AbortHandle,
     trace: Trace,
     /// Milliseconds that have passed for the service.
     ticks: u64,
     /// True if its process was paused at the last check.
     paused: bool,
     /// True if the service has returned without an error.
-    well: bool,
+    succeeded: bool,
 }
 
 impl Running {
     pub(super) fn start(
         service: Arc<dyn Hosted>,
         spot: Spot,
-        right: Right,
-        tickets: Arc<AtomicU64>,
+        lease: Right,
+        commit_ids: Arc<AtomicU64>,
         trace: Trace,
     ) -> Result<Self, String> {
         let mut builder = Builder::new_current_thread();
         builder.enable_time().start_paused(true);
         // `select!` polls its branches in a random order, which can be seeded only with this cfg.
         #[cfg(tokio_unstable)]
-        builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&right.epoch.to_le_bytes()));
+        builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&lease.epoch.to_le_bytes()));
         let runtime = builder.build().map_err(|error| format!("no tokio runtime: {error}"))?;
         let granted = Arc::new(Granted {
-            epoch: right.epoch,
-            kill_bound: right.kill_bound.as_nanos() as u64,
-            until: AtomicU64::new(right.until.0),
+            epoch: lease.epoch,
+            kill_bound: lease.kill_bound.as_nanos() as u64,
+            until: AtomicU64::new(lease.until.0),
             since: (runtime.block_on(async { Instant::now() }), spot.clock.local(spot.now)),
             fenced: watch::channel(false).0,
             ended: AtomicBool::new(false),
-            deeds: Mutex::default(),
+            actions: Mutex::default(),
             changed: Notify::new(),
             answers: Mutex::default(),
-            tickets,
+            commit_ids,
         });
         let slot = Arc::new(Mutex::new(Slot::default()));
-        let driven = Driven { slot: slot.clone(), granted: granted.clone() };
-        let driven = runtime.spawn(driven).abort_handle();
+        let task = ServiceTask { slot: slot.clone(), granted: granted.clone() };
+        let task = runtime.spawn(task).abort_handle();
         let running = Self {
             runtime,
             service,
             granted,
             slot,
-            driven,
+            task,
             trace,
             ticks: 0,
             paused: false,
-            well: false,
+            succeeded: false,
         };
-        running.present(spot).during(|| running.begin());
+        running.context(spot).scope(|| running.begin());
         Ok(running)
     }
 
     fn begin(&self) {
-        let (service, right) = (self.service.clone(), self.granted.clone());
+        let (service, lease) = (self.service.clone(), self.granted.clone());
         let _inside = self.runtime.enter();
-        match catch_unwind(AssertUnwindSafe(|| hosted::perform(service, right))) {
+        match catch_unwind(AssertUnwindSafe(|| hosted::perform(service, lease))) {
             Ok(future) => locked(&self.slot).future = Some(future),
-            Err(_) => self.granted.has_ended(Err("it panicked".to_owned())),
+            Err(_) => self.granted.finish(Err("it panicked".to_owned())),
         }
     }
 
-    /// Runs the service from `spot.now` to the true time `to`. Returns its first actions, which all have the
-    /// same time, or nothing.
+    /// Runs the service from `spot.now` to the simulated time `to`. Returns the first actions of the service, which all
+    /// have the same time, or nothing.
     pub(super) fn run(&mut self, spot: Spot, to: Nanos) -> Option<(Nanos, Vec<Deed>)> {
         let (start, base) = self.granted.since;
         let passed = |at| spot.clock.local(at).0.saturating_sub(base.0);
         if std::mem::take(&mut self.paused) {
             // Time has passed for the service during the pause, but none of its timers has fired.
             let missed = passed(spot.now).saturating_sub(self.ticks * MILLI);
-            let present = self.present(spot);
+            let context = self.context(spot);
             let missed = Duration::from_millis(missed / MILLI);
-            present.during(|| self.runtime.block_on(advance(missed)));
+            context.scope(|| self.runtime.block_on(advance(missed)));
             self.ticks += missed.as_millis() as u64;
         }
         let ticks = passed(to) / MILLI;
-        while self.ticks < ticks && locked(&self.granted.deeds).is_empty() {
+        while self.ticks < ticks && locked(&self.granted.actions).is_empty() {
             locked(&self.slot).polls = 0;
             let until = start + Duration::from_millis(ticks);
-            let present = Present { since: Some(self.granted.since), ..self.present(spot) };
-            let now = present.during(|| {
+            let context = Current { since: Some(self.granted.since), ..self.context(spot) };
+            let now = context.scope(|| {
                 self.runtime.block_on(async {
                     let _time_is_over = timeout_at(until, self.granted.changed.notified()).await;
                     Instant::now()
@@ -127,13 +126,13 @@ impl Running {
             });
             self.ticks = (now - start).as_millis() as u64;
         }
-        let deeds = std::mem::take(&mut *locked(&self.granted.deeds));
-        if deeds.is_empty() {
+        let actions = std::mem::take(&mut *locked(&self.granted.actions));
+        if actions.is_empty() {
             return None;
         }
-        self.well |= deeds.contains(&Deed::Ends(Ok(())));
+        self.succeeded |= actions.contains(&Deed::Ends(Ok(())));
         let at = spot.clock.when(Time(base.0 + self.ticks * MILLI));
-        Some((at.max(spot.now), deeds))
+        Some((at.max(spot.now), actions))
     }
 
     /// The process is paused.
@@ -155,7 +154,7 @@ impl Running {
     }
 
     /// The service is polled again.
-    pub(super) fn go_on(&self) {
+    pub(super) fn thaw(&self) {
         let mut slot = locked(&self.slot);
         slot.frozen = false;
         if let Some(waker) = slot.waker.take() {
@@ -169,22 +168,22 @@ impl Running {
             self.service.checkpoint(&mut out)?;
             Ok(out.restored())
         };
-        match self.present(spot).during(|| catch_unwind(AssertUnwindSafe(write))) {
+        match self.context(spot).scope(|| catch_unwind(AssertUnwindSafe(write))) {
             Ok(written) => written.map_err(|error| format!("its checkpoint failed: {error}")),
             Err(_) => Err("its checkpoint panicked".to_owned()),
         }
     }
 
-    pub(super) fn answer(&self, ticket: u64, outcome: CommitOutcome) {
-        if let Some(answer) = locked(&self.granted.answers).remove(&ticket) {
+    pub(super) fn answer(&self, commit_id: u64, outcome: CommitOutcome) {
+        if let Some(answer) = locked(&self.granted.answers).remove(&commit_id) {
             // The task that asked may have given up.
             let _ = answer.send(outcome);
         }
     }
 
     /// Whether the service returned without an error, so that its last state counts.
-    pub(super) fn ended_well(&self) -> bool {
-        self.well
+    pub(super) fn has_succeeded(&self) -> bool {
+        self.succeeded
     }
 
     /// Drops the future of the service. Other tasks that it has spawned continue.
@@ -193,8 +192,8 @@ impl Running {
         self.granted.ended.store(true, Ordering::Release);
         locked(&self.granted.answers).clear();
         let future = locked(&self.slot).future.take();
-        self.driven.abort();
-        self.present(spot).during(|| {
+        self.task.abort();
+        self.context(spot).scope(|| {
             // A panic during the cleanup was printed.
             let _ = catch_unwind(AssertUnwindSafe(|| drop(future)));
         });
@@ -205,8 +204,8 @@ impl Running {
         self.runtime.metrics().num_alive_tasks() > 0
     }
 
-    fn present(&self, spot: Spot) -> Present {
-        Present { spot, epoch: self.granted.epoch, since: None, trace: self.trace.clone() }
+    fn context(&self, spot: Spot) -> Current {
+        Current { spot, epoch: self.granted.epoch, since: None, trace: self.trace.clone() }
     }
 }
 
@@ -220,12 +219,12 @@ struct Slot {
 }
 
 /// Polls the future of a service.
-struct Driven {
+struct ServiceTask {
     slot: Arc<Mutex<Slot>>,
     granted: Arc<Granted>,
 }
 
-impl Future for Driven {
+impl Future for ServiceTask {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
@@ -248,7 +247,7 @@ impl Future for Driven {
         let future = slot.future.take();
         drop(slot);
         let _ = catch_unwind(AssertUnwindSafe(|| drop(future)));
-        self.granted.has_ended(end);
+        self.granted.finish(end);
         Poll::Ready(())
     }
 }
@@ -263,22 +262,22 @@ struct Granted {
     since: (Instant, Time),
     fenced: watch::Sender<bool>,
     ended: AtomicBool,
-    /// Its actions and wishes that the world has not handled.
-    deeds: Mutex<Vec<Deed>>,
+    /// The actions of the service that the simulator has not handled yet.
+    actions: Mutex<Vec<Deed>>,
     /// Wakes the runtime when there is such an action.
     changed: Notify,
     answers: Mutex<BTreeMap<u64, oneshot::Sender<CommitOutcome>>>,
-    tickets: Arc<AtomicU64>,
+    commit_ids: Arc<AtomicU64>,
 }
 
 impl Granted {
-    fn has_ended(&self, end: Result<(), String>) {
+    fn finish(&self, end: Result<(), String>) {
         self.ended.store(true, Ordering::Release);
-        self.does(Deed::Ends(end));
+        self.push_action(Deed::Ends(end));
     }
 
-    fn does(&self, deed: Deed) {
-        locked(&self.deeds).push(deed);
+    fn push_action(&self, action: Deed) {
+        locked(&self.actions).push(action);
         self.changed.notify_one();
     }
 }
@@ -312,10 +311,10 @@ impl hosted::Right for Granted {
             if self.ended.load(Ordering::Acquire) {
                 return Err(CommitError::Unknown);
             }
-            let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
+            let commit_id = self.commit_ids.fetch_add(1, Ordering::Relaxed);
             let (answer, outcome) = oneshot::channel();
-            locked(&self.answers).insert(ticket, answer);
-            self.does(Deed::Commits(ticket));
+            locked(&self.answers).insert(commit_id, answer);
+            self.push_action(Deed::Commits(commit_id));
             match outcome.await {
                 Ok(outcome) => outcome.into(),
                 Err(_) => Err(CommitError::Unknown),

@@ -1,4 +1,4 @@
-//! All hosted services of a simulation, as the world's programs.
+//! Implements `Programs`, the simulator's interface to real code, for all hosted services of a simulation.
 //!
 //! If several services run, time passes for all of them in steps of a millisecond. So none of them runs ahead
 //! of the actions of another one.
@@ -15,47 +15,47 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::table::CheckpointId;
 
-use super::log::{Present, Trace};
+use super::log::{Current, Trace};
 use super::service::Running;
 use super::states::States;
-use super::{Kind, Simulation};
+use super::{Factory, Simulation};
 use crate::observe::What;
 use crate::program::{Act, Origin, Programs, Right, Spot};
 use crate::queue::BoardIndex;
 use crate::time::{Clock, MILLI, Nanos};
 
 /// Commits of hosted services have numbers from here on, far above those of simulated services.
-const TICKETS: u64 = 1 << 32;
+const FIRST_COMMIT_ID: u64 = 1 << 32;
 
 /// All hosted services of a simulation.
 pub(super) struct Services {
     simulation: Simulation,
     running: BTreeMap<(BoardIndex, Instance), Running>,
     /// Tasks of services that have ended, in processes that still run.
-    left: Vec<(BoardIndex, Instance, Running)>,
+    leftovers: Vec<(BoardIndex, Instance, Running)>,
     /// Boards whose process has ended. A board that starts a service has a process again.
     gone: BTreeSet<BoardIndex>,
     states: States,
-    /// Actions that the world has not handled.
-    acts: VecDeque<Act>,
+    /// Actions of services that the simulator has not handled yet.
+    pending: VecDeque<Act>,
     /// All services have run until this time.
     at: Nanos,
-    tickets: Arc<AtomicU64>,
+    commit_ids: Arc<AtomicU64>,
     trace: Trace,
 }
 
 impl Services {
-    pub(super) fn new(simulation: Simulation, again: bool) -> Self {
+    pub(super) fn new(simulation: Simulation, is_rerun: bool) -> Self {
         Self {
             simulation,
             running: BTreeMap::new(),
-            left: Vec::new(),
+            leftovers: Vec::new(),
             gone: BTreeSet::new(),
             states: States::default(),
-            acts: VecDeque::new(),
+            pending: VecDeque::new(),
             at: 0,
-            tickets: Arc::new(AtomicU64::new(TICKETS)),
-            trace: Trace::new(again),
+            commit_ids: Arc::new(AtomicU64::new(FIRST_COMMIT_ID)),
+            trace: Trace::new(is_rerun),
         }
     }
 
@@ -65,13 +65,13 @@ impl Services {
 
     fn restore(
         &self,
-        kind: &Kind,
+        factory: &Factory,
         spot: Spot,
         epoch: u64,
         from: &hedgerow::hosted::Restored,
     ) -> Result<Arc<dyn Hosted>, String> {
-        let present = Present { spot, epoch, since: None, trace: self.trace.clone() };
-        let restored = present.during(|| catch_unwind(AssertUnwindSafe(|| (kind.restore)(from))));
+        let current = Current { spot, epoch, since: None, trace: self.trace.clone() };
+        let restored = current.scope(|| catch_unwind(AssertUnwindSafe(|| (factory.restore)(from))));
         match restored {
             Ok(Ok(service)) => Ok(service),
             Ok(Err(error)) => Err(format!("it cannot be restored from its state: {error}")),
@@ -83,21 +83,21 @@ impl Services {
     /// the time at which the step ended.
     fn step(&mut self, mut to: Nanos, clock: &dyn Fn(BoardIndex) -> Option<Clock>) -> Nanos {
         let running = self.running.iter_mut().map(|((board, it), running)| (*board, it, running));
-        let left = self.left.iter_mut().map(|(board, it, running)| (*board, &*it, running));
-        for (board, instance, running) in running.chain(left) {
+        let leftovers = self.leftovers.iter_mut().map(|(board, it, running)| (*board, &*it, running));
+        for (board, instance, running) in running.chain(leftovers) {
             let Some(clock) = clock(board) else {
                 running.pause();
                 continue;
             };
-            let Some((at, deeds)) = running.run(Spot { board, now: self.at, clock }, to) else {
+            let Some((at, actions)) = running.run(Spot { board, now: self.at, clock }, to) else {
                 continue;
             };
             to = to.min(at);
             let act = |deed| Act { at, board, instance: instance.clone(), deed };
-            self.acts.extend(deeds.into_iter().map(act));
+            self.pending.extend(actions.into_iter().map(act));
         }
-        self.left.retain(|(.., running)| running.has_tasks());
-        self.acts.make_contiguous().sort_by_key(|act| act.at);
+        self.leftovers.retain(|(.., running)| running.has_tasks());
+        self.pending.make_contiguous().sort_by_key(|act| act.at);
         to
     }
 }
@@ -108,8 +108,8 @@ impl Programs for Services {
     }
 
     fn declare(&self, spec: &mut ServiceSpec) {
-        let is_it = |instance: &&Instance| instance.service == spec.name;
-        if self.simulation.hosted.keys().any(|instance| is_it(&instance)) {
+        let has_name = |instance: &&Instance| instance.service == spec.name;
+        if self.simulation.hosted.keys().any(|instance| has_name(&instance)) {
             spec.replicate.commit = self.simulation.commit;
             spec.replicate.commit_timeout_ms = self.simulation.commit_timeout_ms;
         }
@@ -119,23 +119,23 @@ impl Programs for Services {
         &mut self,
         spot: Spot,
         instance: &Instance,
-        right: Right,
+        lease: Right,
         origin: Origin,
     ) -> Result<(), String> {
-        let Some(kind) = self.simulation.hosted.get(instance).cloned() else {
+        let Some(factory) = self.simulation.hosted.get(instance).cloned() else {
             return Err(format!("nothing hosts {instance}"));
         };
         let from = match origin {
-            Origin::First => Some(kind.first.clone()),
+            Origin::First => Some(factory.first.clone()),
             Origin::Folder => self.states.in_folder(spot.board, instance),
             Origin::State(id) => self.states.kept(instance, id),
         };
         let from = from.ok_or_else(|| format!("the simulator has forgotten {origin:?}"))?;
-        let service = self.restore(&kind, spot, right.epoch, &from)?;
+        let service = self.restore(&factory, spot, lease.epoch, &from)?;
         self.states.write(spot.board, instance, from);
         self.gone.remove(&spot.board);
-        let (tickets, trace) = (self.tickets.clone(), self.trace.clone());
-        let running = Running::start(service, spot, right, tickets, trace)?;
+        let (commit_ids, trace) = (self.commit_ids.clone(), self.trace.clone());
+        let running = Running::start(service, spot, lease, commit_ids, trace)?;
         self.running.insert((spot.board, instance.clone()), running);
         Ok(())
     }
@@ -153,7 +153,7 @@ impl Programs for Services {
 
     fn go_on(&mut self, board: BoardIndex, instance: &Instance) {
         if let Some(running) = self.of(board, instance) {
-            running.go_on();
+            running.thaw();
         }
     }
 
@@ -162,16 +162,16 @@ impl Programs for Services {
         spot: Spot,
         instance: &Instance,
         id: CheckpointId,
-        stays: bool,
+        stays_frozen: bool,
     ) -> Result<(), String> {
         if let Some(running) = self.of(spot.board, instance) {
-            if stays {
+            if stays_frozen {
                 running.freeze();
             }
             match running.checkpoint(spot) {
                 Ok(state) => self.states.write(spot.board, instance, Arc::new(state)),
                 Err(why) => {
-                    running.go_on();
+                    running.thaw();
                     return Err(why);
                 }
             }
@@ -184,20 +184,20 @@ impl Programs for Services {
         &mut self,
         board: BoardIndex,
         instance: &Instance,
-        ticket: u64,
+        commit_id: u64,
         outcome: CommitOutcome,
     ) {
         if let Some(running) = self.of(board, instance) {
-            running.answer(ticket, outcome);
+            running.answer(commit_id, outcome);
         }
     }
 
     fn end(&mut self, spot: Spot, instance: &Instance) -> Option<bool> {
         let mut running = self.running.remove(&(spot.board, instance.clone()))?;
         running.kill(spot);
-        let last = running.ended_well().then(|| running.checkpoint(spot).ok()).flatten();
+        let last = running.has_succeeded().then(|| running.checkpoint(spot).ok()).flatten();
         if running.has_tasks() && !self.gone.contains(&spot.board) {
-            self.left.push((spot.board, instance.clone(), running));
+            self.leftovers.push((spot.board, instance.clone(), running));
         }
         Some(last.map(|state| self.states.write(spot.board, instance, Arc::new(state))).is_some())
     }
@@ -205,11 +205,11 @@ impl Programs for Services {
     fn see(&mut self, board: BoardIndex, what: &What<'_>) {
         match what {
             What::Service(event) => self.states.see(board, event),
-            What::DiskLost => self.states.lose(board),
+            What::DiskLost => self.states.wipe(board),
             // When a process ends, everything that ran in it ends too.
             What::Gone { .. } => {
                 self.gone.insert(board);
-                self.left.retain(|(on, ..)| *on != board);
+                self.leftovers.retain(|(on, ..)| *on != board);
             }
             _ => {}
         }
@@ -222,15 +222,15 @@ impl Programs for Services {
         clock: &dyn Fn(BoardIndex) -> Option<Clock>,
     ) -> Option<Act> {
         self.at = self.at.max(now);
-        while self.acts.is_empty() && self.at < to {
-            self.at = match self.running.len() + self.left.len() {
+        while self.pending.is_empty() && self.at < to {
+            self.at = match self.running.len() + self.leftovers.len() {
                 0 => return None,
                 1 => self.step(to, clock),
                 _ => self.step(to.min(self.at + MILLI), clock),
             };
         }
-        match self.acts.front() {
-            Some(act) if act.at <= to => self.acts.pop_front(),
+        match self.pending.front() {
+            Some(act) if act.at <= to => self.pending.pop_front(),
             _ => None,
         }
     }

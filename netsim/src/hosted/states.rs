@@ -1,4 +1,4 @@
-//! The content of checkpoints. The world handles states only by their names.
+//! The content of checkpoints. The rest of the simulator handles states only by their IDs.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -16,15 +16,15 @@ pub(super) struct States {
     /// The content of each service's folder on each board.
     folders: BTreeMap<(BoardIndex, Instance), Arc<Restored>>,
     /// States that are being captured and are not durable yet.
-    begun: BTreeMap<(BoardIndex, Instance), (CheckpointId, Arc<Restored>)>,
+    capturing: BTreeMap<(BoardIndex, Instance), (CheckpointId, Arc<Restored>)>,
     /// Durable states, with the boards that keep them.
     kept: BTreeMap<(Instance, CheckpointId), (Arc<Restored>, BTreeSet<BoardIndex>)>,
     /// States that no board keeps any more, but that may still be in transit to one.
-    fading: VecDeque<(Instance, CheckpointId)>,
+    dropped: VecDeque<(Instance, CheckpointId)>,
 }
 
-/// The most such states that are remembered.
-const FADING_MAX: usize = 64;
+/// The maximum number of dropped states whose content is remembered.
+const DROPPED_MAX: usize = 64;
 
 impl States {
     pub(super) fn in_folder(
@@ -44,11 +44,11 @@ impl States {
         self.folders.insert((board, instance.clone()), state);
     }
 
-    /// Captures the content of a folder under this name.
+    /// Captures the content of a folder under this ID.
     pub(super) fn capture(&mut self, board: BoardIndex, instance: &Instance, id: CheckpointId) {
         let key = (board, instance.clone());
         if let Some(state) = self.folders.get(&key).cloned() {
-            self.begun.insert(key, (id, state));
+            self.capturing.insert(key, (id, state));
         }
     }
 
@@ -56,8 +56,8 @@ impl States {
         match event {
             ServiceEvent::Kept { instance, id, .. } => {
                 let captured = (board, instance.clone());
-                if self.begun.get(&captured).is_some_and(|(begun, _)| begun == id)
-                    && let Some((_, state)) = self.begun.remove(&captured)
+                if self.capturing.get(&captured).is_some_and(|(capturing, _)| capturing == id)
+                    && let Some((_, state)) = self.capturing.remove(&captured)
                 {
                     let kept = (state, BTreeSet::new());
                     self.kept.insert((instance.clone(), *id), kept);
@@ -67,20 +67,20 @@ impl States {
                 }
             }
             ServiceEvent::Dropped { instance, id } => self.drop_one(board, (instance.clone(), *id)),
-            ServiceEvent::StateLost => self.lose(board),
+            ServiceEvent::StateLost => self.wipe(board),
             _ => {}
         }
     }
 
     /// Deletes everything on this board.
-    pub(super) fn lose(&mut self, board: BoardIndex) {
-        let on_it = |(_, (_, boards)): &(_, &(_, BTreeSet<BoardIndex>))| boards.contains(&board);
-        let lost: Vec<_> = self.kept.iter().filter(on_it).map(|(key, _)| key.clone()).collect();
+    pub(super) fn wipe(&mut self, board: BoardIndex) {
+        let is_on_board = |(_, (_, boards)): &(_, &(_, BTreeSet<BoardIndex>))| boards.contains(&board);
+        let lost: Vec<_> = self.kept.iter().filter(is_on_board).map(|(key, _)| key.clone()).collect();
         for key in lost {
             self.drop_one(board, key);
         }
         self.folders.retain(|(on, _), _| *on != board);
-        self.begun.retain(|(on, _), _| *on != board);
+        self.capturing.retain(|(on, _), _| *on != board);
     }
 
     fn drop_one(&mut self, board: BoardIndex, key: (Instance, CheckpointId)) {
@@ -89,9 +89,9 @@ impl States {
         if !boards.is_empty() {
             return;
         }
-        self.fading.push_back(key);
-        if self.fading.len() > FADING_MAX
-            && let Some(oldest) = self.fading.pop_front()
+        self.dropped.push_back(key);
+        if self.dropped.len() > DROPPED_MAX
+            && let Some(oldest) = self.dropped.pop_front()
             && self.kept.get(&oldest).is_some_and(|(_, boards)| boards.is_empty())
         {
             self.kept.remove(&oldest);

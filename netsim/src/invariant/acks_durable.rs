@@ -25,8 +25,8 @@ pub(super) struct AcksDurable {
     began: BTreeMap<(BoardIndex, Instance), u64>,
     /// Starts whose record is not on the disk yet.
     writing: BTreeMap<(BoardIndex, OpId), (Instance, u64)>,
-    remembered: BTreeMap<(BoardIndex, Instance), u64>,
-    /// The newest epoch that begins from this state. Other boards may still get the state until that epoch is
+    durable_starts: BTreeMap<(BoardIndex, Instance), u64>,
+    /// For each state: the newest epoch that starts from it. Other boards may still get the state until that epoch is
     /// used.
     bases: BTreeMap<(Instance, CheckpointId), u64>,
 }
@@ -68,10 +68,10 @@ impl Invariant for AcksDurable {
                 let (at, rule) = (seen.at, self.name());
                 findings.push(Finding { at, rule, board: Some(board), text });
             }
-            What::Boot(boot) => self.recall(board, boot.durable),
+            What::Boot(boot) => self.on_restart(board, boot.durable),
             What::Durable(op) => {
                 if let Some((instance, epoch)) = self.writing.remove(&(board, op)) {
-                    self.remembered.insert((board, instance), epoch);
+                    self.durable_starts.insert((board, instance), epoch);
                 }
             }
             What::DiskLost | What::Service(ServiceEvent::StateLost) => {
@@ -101,18 +101,18 @@ impl Invariant for AcksDurable {
 }
 
 impl AcksDurable {
-    /// A board restarted. It knows only those starts that were on the disk or, if only the process had ended,
-    /// in the cache of the system.
-    fn recall(&mut self, board: BoardIndex, durable: &Durable) {
-        for tenure in durable.assigned.values() {
-            if let Some(epoch) = tenure.began {
-                let known = self.remembered.entry((board, tenure.row.instance())).or_default();
+    /// A board restarted. It knows only those starts that were on the disk or, if only the process had ended, in the
+    /// page cache.
+    fn on_restart(&mut self, board: BoardIndex, durable: &Durable) {
+        for assignment in durable.assigned.values() {
+            if let Some(epoch) = assignment.began {
+                let known = self.durable_starts.entry((board, assignment.row.instance())).or_default();
                 *known = epoch.0.max(*known);
             }
         }
         self.writing.retain(|(of, _), _| *of != board);
         self.began.retain(|(of, _), _| *of != board);
-        let own = self.remembered.iter().filter(|((of, _), _)| *of == board);
+        let own = self.durable_starts.iter().filter(|((of, _), _)| *of == board);
         self.began.extend(own.map(|(key, epoch)| (key.clone(), *epoch)));
     }
 }

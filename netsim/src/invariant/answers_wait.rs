@@ -17,39 +17,39 @@ pub(super) struct AnswersWait {
     disks: Disks,
     /// For each board: the highest term and the last term that each master sent in a heartbeat to the current
     /// process. A master that repeats old heartbeats is refused again.
-    heard: Vec<BTreeMap<NodeId, (u64, u64)>>,
+    received_terms: Vec<BTreeMap<NodeId, (u64, u64)>>,
 }
 
 impl AnswersWait {
     pub(super) fn new(boards: usize) -> Self {
-        Self { disks: Disks::new(boards), heard: vec![BTreeMap::new(); boards] }
+        Self { disks: Disks::new(boards), received_terms: vec![BTreeMap::new(); boards] }
     }
 
-    /// Says what is wrong with this message, if anything.
-    fn wrong(&self, seen: &Observation<'_>) -> Option<String> {
+    /// Describes how this message violates the invariant, if it does.
+    fn violation(&self, seen: &Observation<'_>) -> Option<String> {
         let What::Sent(Effect::Send { to, message }, _) = seen.what else { return None };
-        let kept = self.disks.of(seen.board);
+        let disk = self.disks.of(seen.board);
         let early_vote = |term: u64| {
-            let is_kept = kept.term == term && kept.vote == Some(*to);
-            (!is_kept)
+            let is_durable = disk.term == term && disk.vote == Some(*to);
+            (!is_durable)
                 .then(|| format!("sends a vote in term {term} before the vote is on its disk"))
         };
         match message {
             Message::VoteOk(ok) if ok.granted => early_vote(ok.term.0),
             Message::Handover(vote) => early_vote(vote.term.0),
             Message::AppOk(ok) => {
-                let heard = self.heard[usize::from(seen.board)].get(to);
-                let answers = heard.is_some_and(|(highest, last)| {
+                let received_terms = self.received_terms[usize::from(seen.board)].get(to);
+                let answers = received_terms.is_some_and(|(highest, last)| {
                     *highest == ok.term.0 && (*last == ok.term.0 || ok.sent != 0)
                 });
-                if answers && kept.term < ok.term.0 {
+                if answers && disk.term < ok.term.0 {
                     return Some(format!(
                         "answers a heartbeat of term {} before that term is on its disk",
                         ok.term.0
                     ));
                 }
-                (ok.durable > kept.table).then(|| {
-                    format!("confirms table {:?}, but its disk has {:?}", ok.durable, kept.table)
+                (ok.durable > disk.table).then(|| {
+                    format!("confirms table {:?}, but its disk has {:?}", ok.durable, disk.table)
                 })
             }
             _ => None,
@@ -73,17 +73,17 @@ impl Invariant for AnswersWait {
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         self.disks.on(seen);
-        let heard = &mut self.heard[usize::from(seen.board)];
+        let received_terms = &mut self.received_terms[usize::from(seen.board)];
         match seen.what {
-            What::Boot(_) => heard.clear(),
+            What::Boot(_) => received_terms.clear(),
             What::Received(Input::Received { from, message: Message::App(app) }, _) => {
-                let (highest, last) = heard.entry(*from).or_default();
+                let (highest, last) = received_terms.entry(*from).or_default();
                 *last = app.term.0;
                 *highest = (*highest).max(app.term.0);
             }
             _ => {}
         }
-        if let Some(text) = self.wrong(seen) {
+        if let Some(text) = self.violation(seen) {
             let board = Some(seen.board);
             findings.push(Finding { at: seen.at, rule: self.name(), board, text });
         }

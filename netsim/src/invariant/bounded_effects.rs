@@ -5,10 +5,10 @@
 use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};
 
-/// The most effects of one call, for each board in the world.
+/// The limit on the effects of one call grows by this for each simulated board.
 const PER_CALL_AND_BOARD: usize = 16;
 const PER_CALL: usize = 128;
-/// The most calls and effects of one second, for each board in the world.
+/// The limit on the calls and effects of one second grows by this for each simulated board.
 const PER_SECOND_AND_BOARD: u64 = 500;
 const PER_SECOND: u64 = 2000;
 

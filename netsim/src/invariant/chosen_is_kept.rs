@@ -19,19 +19,19 @@ pub(super) struct ChosenIsKept {
     disks: Disks,
     lineage: Lineage,
     /// The newest table that each identity ever had on disk.
-    had: BTreeMap<NodeId, Version>,
+    newest_stored: BTreeMap<NodeId, Version>,
 }
 
 impl ChosenIsKept {
     pub(super) fn new(boards: usize) -> Self {
         let (disks, lineage) = (Disks::new(boards), Lineage::new(boards));
-        Self { disks, lineage, had: BTreeMap::new() }
+        Self { disks, lineage, newest_stored: BTreeMap::new() }
     }
 
-    fn is_kept(&self, version: Version) -> bool {
-        let Some(made) = self.lineage.get(version) else { return false };
-        let has = |node: &&NodeId| self.had.get(*node).is_some_and(|had| *had >= version);
-        [Some(&made.table.voters), made.table.incoming.as_ref()]
+    fn is_on_majority(&self, version: Version) -> bool {
+        let Some(entry) = self.lineage.get(version) else { return false };
+        let has = |node: &&NodeId| self.newest_stored.get(*node).is_some_and(|newest| *newest >= version);
+        [Some(&entry.table.voters), entry.table.incoming.as_ref()]
             .into_iter()
             .flatten()
             .all(|side| side.iter().filter(has).count() > side.len() / 2)
@@ -55,16 +55,16 @@ impl Invariant for ChosenIsKept {
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         let _copy_or_new = self.lineage.on(seen);
         if self.disks.on(seen) {
-            let kept = self.disks.of(seen.board);
-            if let Some(node) = kept.node {
-                let had = self.had.entry(node).or_default();
-                *had = (*had).max(kept.table);
+            let disk = self.disks.of(seen.board);
+            if let Some(node) = disk.node {
+                let newest = self.newest_stored.entry(node).or_default();
+                *newest = (*newest).max(disk.table);
             }
         }
         let What::Effect(Effect::Event(Event::TableChosen { term, number, .. })) = seen.what else {
             return;
         };
-        if !self.lineage.find(*term, *number).is_some_and(|version| self.is_kept(version)) {
+        if !self.lineage.find(*term, *number).is_some_and(|version| self.is_on_majority(version)) {
             let text = format!(
                 "says that table {number} of term {term} is chosen, but too few voters have it on disk"
             );

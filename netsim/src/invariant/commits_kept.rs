@@ -15,17 +15,17 @@ use crate::observe::{Finding, Findings, Observation, What, kind};
 use crate::queue::BoardIndex;
 use crate::service::{Ancestry, Point, ServiceEvent};
 
-/// A loss that an operator has accepted.
+/// The start for which an operator has accepted a loss of writes.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Forgiven {
+enum LossScope {
     /// The service starts from exactly this state, on any board.
     From(Point),
     /// The service starts on this board, from the state that the board has.
     On(BoardIndex),
 }
 
-/// The epochs that an operator's order to go back applies to. A takeover may start from the same state before
-/// the order is carried out.
+/// The epochs that an operator's order to restore an older state applies to. A takeover may start from the same state
+/// before the order is executed.
 struct AcceptedLoss {
     /// The epoch under which the service ran when the order was given. The order applies to later epochs.
     above: u64,
@@ -35,7 +35,7 @@ struct AcceptedLoss {
 
 #[derive(Default)]
 pub(super) struct CommitsKept {
-    /// The rule of its findings, if it checks for another invariant.
+    /// The rule name in findings, if another invariant reuses this checker.
     name: Option<&'static str>,
     ancestry: Ancestry,
     /// The states in stores.
@@ -45,7 +45,7 @@ pub(super) struct CommitsKept {
     /// For each run: the newest acknowledged write.
     acknowledged: BTreeMap<Instance, BTreeMap<u32, u64>>,
     /// Orders of operators that accept a loss.
-    forgiven: BTreeMap<(Instance, Forgiven), AcceptedLoss>,
+    accepted: BTreeMap<(Instance, LossScope), AcceptedLoss>,
     /// For each run: the newest acknowledged write whose last copy a board deleted, and that board.
     deleted: BTreeMap<(Instance, u32), (u64, BoardIndex)>,
     /// The epoch of the last start.
@@ -53,16 +53,16 @@ pub(super) struct CommitsKept {
 }
 
 impl CommitsKept {
-    pub(super) fn called(name: &'static str) -> Self {
+    pub(super) fn named(name: &'static str) -> Self {
         Self { name: Some(name), ..Self::default() }
     }
 
     /// The writes that were acknowledged so far may be lost.
-    pub(super) fn give_up(&mut self, instance: &Instance) {
+    pub(super) fn allow_loss(&mut self, instance: &Instance) {
         self.acknowledged.remove(instance);
     }
 
-    /// A board can get from a sound state of its store to this point.
+    /// Records that a board can replay its write log from the intact state `id` up to `to`.
     pub(super) fn extend(&mut self, board: BoardIndex, of: &Instance, id: CheckpointId, to: Point) {
         if let Some(point) = self.stored.get_mut(&(board, of.clone(), id)) {
             *point = to.max(*point);
@@ -90,13 +90,13 @@ impl CommitsKept {
         missing.into_iter().find_map(held)
     }
 
-    /// Whether an operator has accepted the loss in this start. The order applies to the next epoch. Under
-    /// the present epoch a container may crash and start from the same state before the order is carried out.
-    fn accepts_loss(&self, instance: &Instance, what: Forgiven, epoch: u64) -> bool {
-        let Some(pardon) = self.forgiven.get(&(instance.clone(), what)) else { return false };
+    /// Whether an operator has accepted the loss in this start. The order applies to the next epoch. Under the present
+    /// epoch a container may crash and start from the same state before the order is executed.
+    fn accepts_loss(&self, instance: &Instance, scope: LossScope, epoch: u64) -> bool {
+        let Some(loss) = self.accepted.get(&(instance.clone(), scope)) else { return false };
         let begun = self.begun.get(instance).copied().unwrap_or_default();
         // If no board could start under an epoch, the order also applies to the next one.
-        epoch > pardon.above && pardon.upto.is_none_or(|upto| epoch <= upto || begun < upto)
+        epoch > loss.above && loss.upto.is_none_or(|upto| epoch <= upto || begun < upto)
     }
 
     /// Records which acknowledged writes exist nowhere any more, because this board deleted a state. A folder
@@ -146,7 +146,7 @@ impl CommitsKept {
             ServiceEvent::Spoilt { instance, id } => {
                 self.stored.remove(&(board, instance.clone(), *id));
             }
-            ServiceEvent::StateLost => self.lose(board),
+            ServiceEvent::StateLost => self.wipe(board),
             ServiceEvent::Anew { instance } => {
                 self.acknowledged.remove(instance);
                 self.deleted.retain(|(of, _), _| of != instance);
@@ -154,14 +154,14 @@ impl CommitsKept {
                 self.folders.retain(|(_, of), _| of != instance);
             }
             ServiceEvent::Forgiven { instance, from } => {
-                let forgiven = from.map_or(Forgiven::On(board), Forgiven::From);
+                let scope = from.map_or(LossScope::On(board), LossScope::From);
                 let under = self.begun.get(instance).copied().unwrap_or_default();
-                let pardon = AcceptedLoss { above: under, upto: None };
-                self.forgiven.insert((instance.clone(), forgiven), pardon);
+                let loss = AcceptedLoss { above: under, upto: None };
+                self.accepted.insert((instance.clone(), scope), loss);
             }
             ServiceEvent::Answered { instance, upto } => {
-                let all = self.forgiven.iter_mut().filter(|((of, _), _)| of == instance);
-                all.for_each(|(_, pardon)| pardon.upto = Some(*upto));
+                let all = self.accepted.iter_mut().filter(|((of, _), _)| of == instance);
+                all.for_each(|(_, loss)| loss.upto = Some(*upto));
             }
             ServiceEvent::Read { .. }
             | ServiceEvent::Opened(_)
@@ -171,7 +171,7 @@ impl CommitsKept {
         }
     }
 
-    fn lose(&mut self, board: BoardIndex) {
+    fn wipe(&mut self, board: BoardIndex) {
         self.stored.retain(|(of, ..), _| *of != board);
         self.folders.retain(|(of, _), _| *of != board);
     }
@@ -193,16 +193,16 @@ impl Invariant for CommitsKept {
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         match seen.what {
-            What::DiskLost => self.lose(seen.board),
+            What::DiskLost => self.wipe(seen.board),
             What::Service(event) => {
                 if let ServiceEvent::Begins { instance, epoch, from, stateful: true, .. } = event {
                     let lost = self.lost(instance, *from);
                     // If the service could not start where it was restored, it continues on another board.
-                    let forgiven =
+                    let accepted =
                         from.is_some_and(|from| {
-                            self.accepts_loss(instance, Forgiven::From(from), *epoch)
-                        }) | self.accepts_loss(instance, Forgiven::On(seen.board), *epoch);
-                    if let Some((point, holder)) = lost.filter(|_| !forgiven) {
+                            self.accepts_loss(instance, LossScope::From(from), *epoch)
+                        }) | self.accepts_loss(instance, LossScope::On(seen.board), *epoch);
+                    if let Some((point, holder)) = lost.filter(|_| !accepted) {
                         let from = from.map_or("nothing".to_owned(), |from| from.to_string());
                         let text = format!(
                             "starts {instance} under epoch {epoch} from {from}, without the acknowledged {point}, which n{holder} has or was the last to delete"
@@ -259,7 +259,7 @@ mod tests {
         let acknowledged = ServiceEvent::Acknowledged { instance: instance.clone(), point };
         let lost = ServiceEvent::StateLost;
         let dropped = ServiceEvent::Dropped { instance: instance.clone(), id };
-        let spoilt = ServiceEvent::Spoilt { instance: instance.clone(), id };
+        let damaged = ServiceEvent::Spoilt { instance: instance.clone(), id };
         let recreated = ServiceEvent::Anew { instance };
         let again = kept.clone();
         let all = |last: &[&ServiceEvent]| {
@@ -271,7 +271,7 @@ mod tests {
         assert_eq!(all(&[&lost]), 0, "its disk is gone");
         assert_eq!(all(&[&dropped, &lost]), 0, "the folder still had the write");
         // The folder is lost first, then the copy in the store.
-        assert_eq!(all(&[&lost, &again, &spoilt]), 0, "the disk damaged the copy");
+        assert_eq!(all(&[&lost, &again, &damaged]), 0, "the disk damaged the copy");
         assert_eq!(all(&[&lost, &again, &dropped]), 1, "the board deleted the copy");
         assert_eq!(
             all(&[&lost, &again, &dropped, &recreated]),

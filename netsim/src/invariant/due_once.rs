@@ -19,7 +19,7 @@ pub(super) struct DueOnce {
     ran: BTreeMap<(String, u64), BoardIndex>,
     /// The number of the last run that each board has begun of each job.
     open: BTreeMap<(String, BoardIndex), u64>,
-    /// The runs that did their work. The list outlives a removal, since boards may hear of a result late.
+    /// The runs that did their work. The list outlives the removal of a job, since boards may receive a result late.
     done: Vec<(String, u64)>,
 }
 
@@ -30,7 +30,7 @@ impl DueOnce {
         Self { single, ran: BTreeMap::new(), open: BTreeMap::new(), done: Vec::new() }
     }
 
-    fn breach(&mut self, seen: &Observation<'_>) -> Option<String> {
+    fn violation(&mut self, seen: &Observation<'_>) -> Option<String> {
         match seen.what {
             What::Service(ServiceEvent::Works { instance, due, number }) => {
                 let job = instance.to_string();
@@ -72,7 +72,7 @@ impl Invariant for DueOnce {
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
-        if let Some(text) = self.breach(seen) {
+        if let Some(text) = self.violation(seen) {
             findings.push(Finding {
                 at: seen.at,
                 rule: self.name(),

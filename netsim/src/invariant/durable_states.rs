@@ -1,10 +1,9 @@
 //! A state that a store has confirmed is there after any crash and can be read, unless the disk itself is
 //! damaged.
 //!
-//! The agent hears that a state is kept only after the last sync. So the next process finds this state
-//! complete after any crash or power cut, and can read it as long as the store lists it. There are two
-//! exceptions: bits on the disk have flipped, or syncs fail while a store is opened, which moves the store
-//! aside.
+//! The agent is notified that a state is stored only after the last sync. So the next process finds this state complete
+//! after any crash or power cut, and can read it as long as the store lists it. There are two exceptions: bits on the
+//! disk have flipped, or syncs fail while a store is opened, which moves the store aside.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +22,7 @@ use crate::service::{Found, ServiceEvent};
 pub(super) struct DurableStates {
     kept: BTreeMap<(BoardIndex, Instance), BTreeSet<CheckpointId>>,
     /// Boards on whose disks bits have flipped.
-    rotten: BTreeSet<BoardIndex>,
+    corrupted: BTreeSet<BoardIndex>,
     /// How many active faults make syncs fail on each board.
     failing: BTreeMap<BoardIndex, u32>,
 }
@@ -40,9 +39,9 @@ impl DurableStates {
     }
 
     /// Whether a board that opens its stores may find fewer states than it had.
-    fn is_doubtful(&self, board: BoardIndex) -> bool {
+    fn may_lose_states(&self, board: BoardIndex) -> bool {
         let fail = self.failing.get(&board).is_some_and(|faults| *faults > 0);
-        fail || self.rotten.contains(&board)
+        fail || self.corrupted.contains(&board)
     }
 
     fn service(&mut self, board: BoardIndex, event: &ServiceEvent) -> Option<String> {
@@ -55,17 +54,17 @@ impl DurableStates {
                     kept.remove(id);
                 }
             }
-            ServiceEvent::StateLost => self.lose(board),
+            ServiceEvent::StateLost => self.wipe(board),
             ServiceEvent::Opened(held) => {
-                let doubtful = self.is_doubtful(board);
-                let (instance, id) = self.missing(board, held).filter(|_| !doubtful)?;
+                let is_excused = self.may_lose_states(board);
+                let (instance, id) = self.missing(board, held).filter(|_| !is_excused)?;
                 let (of, seq) = (id.epoch.0, id.seq);
                 return Some(format!(
                     "has lost state {of}/{seq} of {instance}, which was durable in its store"
                 ));
             }
             ServiceEvent::Read { instance, id, found: Found::Nothing(why) } => {
-                if self.rotten.contains(&board) {
+                if self.corrupted.contains(&board) {
                     return None;
                 }
                 let kept = self.kept.get(&(board, instance.clone()))?;
@@ -78,9 +77,9 @@ impl DurableStates {
     }
 
     /// The board starts with an empty disk.
-    fn lose(&mut self, board: BoardIndex) {
+    fn wipe(&mut self, board: BoardIndex) {
         self.kept.retain(|(of, _), _| *of != board);
-        self.rotten.remove(&board);
+        self.corrupted.remove(&board);
     }
 }
 
@@ -100,13 +99,13 @@ impl Invariant for DurableStates {
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         match seen.what {
-            What::DiskLost => self.lose(seen.board),
-            What::Fault(Fault::StoreRot { node }, true) => _ = self.rotten.insert(*node),
+            What::DiskLost => self.wipe(seen.board),
+            What::Fault(Fault::StoreRot { node }, true) => _ = self.corrupted.insert(*node),
             What::Fault(Fault::StoreSyncError { node, .. }, began) => {
                 let failing = self.failing.entry(*node).or_default();
                 *failing = if began { *failing + 1 } else { failing.saturating_sub(1) };
             }
-            // The node lets these states go, so they need not be there, whether the store has deleted them or
+            // The node releases all other states. So those may be missing, whether the store has deleted them yet or
             // not.
             What::Effect(Effect::Keep { instance, states }) => {
                 if let Some(kept) = self.kept.get_mut(&(seen.board, instance.clone())) {

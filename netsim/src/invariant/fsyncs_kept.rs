@@ -1,7 +1,7 @@
 //! With the write log, no answered fsync is missing at a later start (rule `alone-only-when-unready`).
 //!
-//! An fsync is judged like a commit, and a stored state counts with the log behind it. There is one more exception: the active
-//! has lost its folder while the row said that no board was ready.
+//! An fsync is checked like a commit, and a stored state counts together with the write log that follows it. There is
+//! one more exception: the active has lost its folder while the row had no ready standby.
 
 use std::collections::BTreeSet;
 
@@ -28,16 +28,16 @@ pub(super) struct FsyncsKept {
 impl FsyncsKept {
     pub(super) fn new(plan: &Plan) -> Self {
         let has_log = plan.services.iter().any(|service| service.fsync.is_some());
-        Self { has_log, writes: CommitsKept::called(NAME), unready: BTreeSet::new() }
+        Self { has_log, writes: CommitsKept::named(NAME), unready: BTreeSet::new() }
     }
 
-    fn follow(&mut self, table: &Table) {
+    fn on_table(&mut self, table: &Table) {
         for row in &table.rows {
             let before = (row.instance(), row.epoch, row.revision.saturating_sub(1));
             if !row.ready {
                 self.unready.insert((row.instance(), row.epoch, row.revision));
             } else if row.lost && self.unready.remove(&before) {
-                self.writes.give_up(&row.instance());
+                self.writes.allow_loss(&row.instance());
             }
         }
     }
@@ -68,7 +68,7 @@ impl Invariant for FsyncsKept {
             }
             what => {
                 if let Some((_, Record::Table(table))) = what.record() {
-                    self.follow(table);
+                    self.on_table(table);
                 }
                 return self.writes.on(seen, findings);
             }

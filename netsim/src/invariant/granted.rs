@@ -1,4 +1,5 @@
-//! The promises that boards have made to actives, computed from the grants that they sent.
+//! The promises that boards have made to actives, computed from the lease grants that they sent. A board that grants a
+//! lease promises not to help another board run the service until the lease has ended.
 //!
 //! Several invariants use this module. It is not an invariant itself. A grant of length L binds its grantor
 //! for L (1+ρ)/(1−ρ) on the grantor's clock, with ρ = 1 %. On any clock within that bound, this is at least
@@ -27,7 +28,7 @@ pub(super) struct Promised {
     pub(super) to: NodeId,
     /// The epoch.
     pub(super) epoch: u64,
-    /// True time until which it binds at least, ns.
+    /// The promise binds at least until this true time, ns.
     pub(super) until: Nanos,
 }
 
@@ -40,10 +41,10 @@ pub(super) struct Promises {
     nodes: Vec<Option<NodeId>>,
     /// For each grantor and instance: the newest promise to each holder and epoch.
     made: BTreeMap<(NodeId, Instance), Vec<Promised>>,
-    /// The newest epoch that each holder durably gave up. `open` has the records about that which are not on
+    /// The newest epoch that each holder durably gave up. `pending` has the records about that which are not on
     /// disk yet.
     released: BTreeMap<(NodeId, Instance), u64>,
-    open: BTreeMap<(usize, OpId), (Instance, u64)>,
+    pending: BTreeMap<(usize, OpId), (Instance, u64)>,
 }
 
 impl Promises {
@@ -52,7 +53,7 @@ impl Promises {
             nodes: vec![None; boards],
             made: BTreeMap::new(),
             released: BTreeMap::new(),
-            open: BTreeMap::new(),
+            pending: BTreeMap::new(),
         }
     }
 
@@ -69,15 +70,15 @@ impl Promises {
         at: Nanos,
     ) -> impl Iterator<Item = Promised> + '_ {
         let of = instance.clone();
-        self.running(by, instance, at).filter(move |promised| {
+        self.unexpired(by, instance, at).filter(move |promised| {
             // A board that gives up an epoch runs none of the earlier epochs either.
             let given_up = self.released.get(&(promised.to, of.clone()));
             given_up.is_none_or(|upto| promised.epoch > *upto)
         })
     }
 
-    /// The same, but with promises whose holder gave the epoch up. `by` may not have heard of that yet.
-    pub(super) fn running(
+    /// The same, but including promises whose holder gave the epoch up. `by` may not know that yet.
+    pub(super) fn unexpired(
         &self,
         by: NodeId,
         instance: &Instance,
@@ -104,10 +105,10 @@ impl Promises {
         match seen.what {
             What::Boot(boot) => {
                 self.nodes[board] = Some(boot.node);
-                self.open.retain(|(of, _), _| *of != board);
+                self.pending.retain(|(of, _), _| *of != board);
                 // The record may have reached the disk although the board died before it was confirmed.
-                for (instance, tenure) in &boot.durable.assigned {
-                    if let Some((epoch, ..)) = tenure.released {
+                for (instance, assignment) in &boot.durable.assigned {
+                    if let Some((epoch, ..)) = assignment.released {
                         self.give_up(boot.node, instance.clone(), epoch.0);
                     }
                 }
@@ -115,7 +116,7 @@ impl Promises {
             What::DiskLost => self.nodes[board] = None,
             What::Durable(op) => {
                 if let (Some((instance, epoch)), Some(node)) =
-                    (self.open.remove(&(board, op)), self.nodes[board])
+                    (self.pending.remove(&(board, op)), self.nodes[board])
                 {
                     self.give_up(node, instance, epoch);
                 }
@@ -131,7 +132,7 @@ impl Promises {
                     None => made.push(Promised { to: *to, epoch, until }),
                 }
             }
-            // The row of that epoch is removed next, and a later instance of its name is another one.
+            // The row of that epoch is removed next, so a later instance with the same name is a new instance.
             What::Sent(Effect::Send { message: Message::Claim(claim), .. }, _)
                 if claim.claim == Claimed::Stopped =>
             {
@@ -140,7 +141,7 @@ impl Promises {
             }
             what => {
                 if let Some((op, Record::Released { instance, epoch, .. })) = what.record() {
-                    self.open.insert((board, op), (instance.clone(), epoch.0));
+                    self.pending.insert((board, op), (instance.clone(), epoch.0));
                 }
             }
         }

@@ -18,14 +18,14 @@ use crate::queue::BoardIndex;
 #[derive(Default)]
 pub(super) struct Incarnations {
     /// The identity and the number of the process on each board.
-    now: BTreeMap<BoardIndex, (NodeId, u32)>,
+    current: BTreeMap<BoardIndex, (NodeId, u32)>,
     /// For each identity: the process that used each incarnation.
     used: BTreeMap<NodeId, BTreeMap<u64, u32>>,
 }
 
 impl Incarnations {
-    fn uses(&mut self, seen: &Observation<'_>, incarnation: u64, findings: &mut Findings) {
-        let Some((node, process)) = self.now.get(&seen.board) else { return };
+    fn check_use(&mut self, seen: &Observation<'_>, incarnation: u64, findings: &mut Findings) {
+        let Some((node, process)) = self.current.get(&seen.board) else { return };
         let by = *self.used.entry(*node).or_default().entry(incarnation).or_insert(*process);
         if by != *process {
             let text = format!(
@@ -50,12 +50,12 @@ impl Incarnations {
         record: &Signed<NodeRecord>,
         findings: &mut Findings,
     ) {
-        // The first hello to a possible stranger has a record without an incarnation.
+        // The first `Hello` to a peer that is not admitted yet has a record without an incarnation.
         let Some(record) = record.peek().ok().filter(|record| record.incarnation.0 > 0) else {
             return;
         };
-        if self.now.get(&seen.board).is_some_and(|(node, _)| *node == record.node) {
-            self.uses(seen, record.incarnation.0, findings);
+        if self.current.get(&seen.board).is_some_and(|(node, _)| *node == record.node) {
+            self.check_use(seen, record.incarnation.0, findings);
         }
     }
 }
@@ -77,24 +77,24 @@ impl Invariant for Incarnations {
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         match seen.what {
             What::Boot(boot) => {
-                self.now.insert(seen.board, (boot.node, boot.life));
+                self.current.insert(seen.board, (boot.node, boot.life));
             }
             // With an old journal the board cannot know which incarnations it has used.
             What::SetBack => {
-                if let Some((node, _)) = self.now.get(&seen.board) {
+                if let Some((node, _)) = self.current.get(&seen.board) {
                     self.used.remove(node);
                 }
             }
             What::Effect(Effect::Event(Event::Started { incarnation, .. })) => {
-                self.uses(seen, *incarnation, findings);
+                self.check_use(seen, *incarnation, findings);
             }
             What::Sent(Effect::Send { message, .. }, _) => match message {
                 Message::Hello(hello) => self.record(seen, &hello.record, findings),
                 Message::Facts(facts) => {
                     facts.facts.iter().for_each(|fact| self.on_fact(seen, fact, findings));
                 }
-                Message::News(news) => {
-                    for item in &news.facts {
+                Message::News(update) => {
+                    for item in &update.facts {
                         if let Item::Known(fact) = item {
                             self.on_fact(seen, fact, findings);
                         }

@@ -19,7 +19,7 @@ use crate::observe::{Finding, Findings, Observation, What, kind};
 
 /// The state that a sequence of records leads to, in short form.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct Sum {
+struct Summary {
     belongs: Option<Digest16>,
     admission: Option<Digest16>,
     incarnation: u64,
@@ -35,30 +35,30 @@ struct Sum {
     recoveries: BTreeMap<Instance, Epoch>,
     pinned: Held,
     /// The newest table that the board acted on, and the longest lease that it granted.
-    saw: Version,
+    acted_on: Version,
     grants_ms: u32,
     voters: KnownVoters,
 }
 
 #[derive(Clone, Default)]
-struct Book {
-    /// True if an old journal was put back. Its content then counts as acknowledged.
-    set_back: bool,
-    acknowledged: Sum,
-    open: VecDeque<(OpId, Record)>,
+struct Expected {
+    /// True if an old journal was restored. Its content then counts as acknowledged.
+    is_restored: bool,
+    acknowledged: Summary,
+    pending: VecDeque<(OpId, Record)>,
 }
 
 pub(super) struct JournalKeeps {
-    books: Vec<Book>,
+    expected: Vec<Expected>,
 }
 
 impl JournalKeeps {
     pub(super) fn new(boards: usize) -> Self {
-        Self { books: vec![Book::default(); boards] }
+        Self { expected: vec![Expected::default(); boards] }
     }
 }
 
-impl Sum {
+impl Summary {
     fn of(durable: &Durable) -> Self {
         let members = durable.members.iter();
         Self {
@@ -75,26 +75,26 @@ impl Sum {
             assigned: durable.assigned.clone(),
             recoveries: durable.recoveries.clone(),
             pinned: durable.pinned.clone(),
-            saw: durable.last_table_acted_on,
+            acted_on: durable.last_table_acted_on,
             grants_ms: durable.grants_ms,
             voters: durable.voters.clone(),
         }
     }
 
     /// Whether both are equal. Orders that no row names may have been dropped since.
-    fn is(&self, found: &Self) -> bool {
-        let named = |sum: &Self| -> BTreeSet<[u8; 32]> {
-            let rows = sum.table.iter().flat_map(|table| &table.rows);
-            let rows = rows.chain(sum.assigned.values().map(|tenure| &tenure.row));
-            rows.map(|row| row.spec).filter(|spec| sum.specs.contains(spec)).collect()
+    fn agrees_with(&self, found: &Self) -> bool {
+        let named = |summary: &Self| -> BTreeSet<[u8; 32]> {
+            let rows = summary.table.iter().flat_map(|table| &table.rows);
+            let rows = rows.chain(summary.assigned.values().map(|entry| &entry.row));
+            rows.map(|row| row.spec).filter(|spec| summary.specs.contains(spec)).collect()
         };
-        let without = |sum: &Self| Self { specs: BTreeSet::new(), ..sum.clone() };
+        let without = |summary: &Self| Self { specs: BTreeSet::new(), ..summary.clone() };
         named(self) == named(found) && without(self) == without(found)
     }
 
-    fn with(&mut self, instance: &Instance, change: impl FnOnce(&mut KnownAssignment)) {
-        if let Some(tenure) = self.assigned.get_mut(instance) {
-            change(tenure);
+    fn update(&mut self, instance: &Instance, change: impl FnOnce(&mut KnownAssignment)) {
+        if let Some(entry) = self.assigned.get_mut(instance) {
+            change(entry);
         }
     }
 
@@ -128,7 +128,7 @@ impl Sum {
                         && self.identity.is_some_and(|me| *table.voters == [me])
                 };
                 if let Some(chosen) = self.table.as_ref().filter(alone) {
-                    self.saw = self.saw.max(chosen.version);
+                    self.acted_on = self.acted_on.max(chosen.version);
                 }
                 self.table = Some((**table).clone());
             }
@@ -142,16 +142,16 @@ impl Sum {
             }
             Record::Unassigned(instance) => drop(self.assigned.remove(instance)),
             Record::Began(instance, epoch) => {
-                self.with(instance, |tenure| tenure.began = Some(*epoch));
+                self.update(instance, |entry| entry.began = Some(*epoch));
             }
             Record::Released { instance, epoch, to, last } => {
-                self.with(instance, |tenure| tenure.released = Some((*epoch, *to, *last)));
+                self.update(instance, |entry| entry.released = Some((*epoch, *to, *last)));
             }
             Record::Switching { instance, revision } => {
-                self.with(instance, |tenure| tenure.switching = Some(*revision));
+                self.update(instance, |entry| entry.switching = Some(*revision));
             }
             Record::Vouched { instance, revision } => {
-                self.with(instance, |tenure| tenure.vouched = Some(*revision));
+                self.update(instance, |entry| entry.vouched = Some(*revision));
             }
             Record::Recovers(of, Some(epoch)) => _ = self.recoveries.insert(of.clone(), *epoch),
             Record::Recovers(of, None) => _ = self.recoveries.remove(of),
@@ -159,7 +159,7 @@ impl Sum {
                 self.pinned.insert(instance.clone(), states.iter().copied().collect());
                 self.pinned.retain(|_, states| !states.is_empty());
             }
-            Record::LastTableActedOn(version) => self.saw = self.saw.max(*version),
+            Record::LastTableActedOn(version) => self.acted_on = self.acted_on.max(*version),
             Record::Grants { lease_ms } => self.grants_ms = self.grants_ms.max(*lease_ms),
             Record::Voters(known) => self.voters = (**known).clone(),
             // No simulated service has secrets, or is updated by a move.
@@ -168,16 +168,16 @@ impl Sum {
     }
 }
 
-impl Book {
+impl Expected {
     /// Whether `found` is the result of the acknowledged records and some of the records after them.
-    fn explains(&self, found: &Sum) -> bool {
-        let mut sum = self.acknowledged.clone();
-        if sum.is(found) {
+    fn explains(&self, found: &Summary) -> bool {
+        let mut summary = self.acknowledged.clone();
+        if summary.agrees_with(found) {
             return true;
         }
-        self.open.iter().any(|(_, record)| {
-            sum.add(record);
-            sum.is(found)
+        self.pending.iter().any(|(_, record)| {
+            summary.add(record);
+            summary.agrees_with(found)
         })
     }
 }
@@ -197,11 +197,11 @@ impl Invariant for JournalKeeps {
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         let name = self.name();
-        let book = &mut self.books[usize::from(seen.board)];
+        let journal = &mut self.expected[usize::from(seen.board)];
         match seen.what {
             What::Durable(op) => {
-                if let Some((first, record)) = book.open.pop_front() {
-                    book.acknowledged.add(&record);
+                if let Some((first, record)) = journal.pending.pop_front() {
+                    journal.acknowledged.add(&record);
                     if first != op {
                         let text =
                             format!("the disk acknowledged {op:?} before the earlier {first:?}");
@@ -210,25 +210,25 @@ impl Invariant for JournalKeeps {
                     }
                 }
             }
-            What::DiskLost => *book = Book::default(),
-            What::SetBack => book.set_back = true,
+            What::DiskLost => *journal = Expected::default(),
+            What::SetBack => journal.is_restored = true,
             What::Boot(boot) => {
-                let found = Sum::of(boot.durable);
+                let found = Summary::of(boot.durable);
                 // The driver writes the identity before the first process starts.
-                book.acknowledged.identity = Some(boot.node);
-                if !book.set_back && !book.explains(&found) {
+                journal.acknowledged.identity = Some(boot.node);
+                if !journal.is_restored && !journal.explains(&found) {
                     let text = format!(
                         "the disk had acknowledged {:?}, but the journal has {found:?}",
-                        book.acknowledged
+                        journal.acknowledged
                     );
                     let board = Some(seen.board);
                     findings.push(Finding { at: seen.at, rule: name, board, text });
                 }
-                *book = Book { acknowledged: found, ..Book::default() };
+                *journal = Expected { acknowledged: found, ..Expected::default() };
             }
             what => {
                 if let Some((op, record)) = what.record() {
-                    book.open.push_back((op, record.clone()));
+                    journal.pending.push_back((op, record.clone()));
                 }
             }
         }

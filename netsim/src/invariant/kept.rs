@@ -14,7 +14,7 @@ use crate::queue::BoardIndex;
 
 /// What the disk of one board holds.
 #[derive(Clone, Default, Debug)]
-pub(super) struct Kept {
+pub(super) struct DiskState {
     /// The board's current identity.
     pub(super) node: Option<NodeId>,
     /// The newest term.
@@ -23,7 +23,7 @@ pub(super) struct Kept {
     pub(super) vote: Option<NodeId>,
     /// The newest table.
     pub(super) table: Version,
-    open: BTreeMap<OpId, Item>,
+    pending: BTreeMap<OpId, Item>,
 }
 
 #[derive(Clone, Debug)]
@@ -36,44 +36,44 @@ enum Item {
 pub(super) const WANTS: u16 = kind::LIFE | kind::EFFECT | kind::DURABLE;
 
 /// The disks of all boards.
-pub(super) struct Disks(Vec<Kept>);
+pub(super) struct Disks(Vec<DiskState>);
 
 impl Disks {
     pub(super) fn new(boards: usize) -> Self {
-        Self(vec![Kept::default(); boards])
+        Self(vec![DiskState::default(); boards])
     }
 
-    pub(super) fn of(&self, board: BoardIndex) -> &Kept {
+    pub(super) fn of(&self, board: BoardIndex) -> &DiskState {
         &self.0[usize::from(board)]
     }
 
     /// Updates the disks. Returns true if what the board holds may have changed.
     pub(super) fn on(&mut self, seen: &Observation<'_>) -> bool {
-        let kept = &mut self.0[usize::from(seen.board)];
+        let disk = &mut self.0[usize::from(seen.board)];
         match seen.what {
             What::Boot(boot) => {
                 let voter = boot.durable.voter;
                 let table = boot.durable.table.as_ref().map(|table| table.version);
-                *kept = Kept {
+                *disk = DiskState {
                     node: Some(boot.node),
                     term: voter.term.0,
                     vote: voter.vote,
                     table: table.unwrap_or_default(),
-                    open: BTreeMap::new(),
+                    pending: BTreeMap::new(),
                 };
                 true
             }
             What::DiskLost => {
-                *kept = Kept::default();
+                *disk = DiskState::default();
                 true
             }
-            What::Durable(op) => match kept.open.remove(&op) {
+            What::Durable(op) => match disk.pending.remove(&op) {
                 Some(Item::Term(term, vote)) => {
-                    (kept.term, kept.vote) = (term, vote);
+                    (disk.term, disk.vote) = (term, vote);
                     true
                 }
                 Some(Item::Table(version)) => {
-                    kept.table = version;
+                    disk.table = version;
                     true
                 }
                 None => false,
@@ -84,7 +84,7 @@ impl Disks {
                     Record::Table(table) => Some((op, Item::Table(table.version))),
                     _ => None,
                 });
-                kept.open.extend(item);
+                disk.pending.extend(item);
                 false
             }
         }

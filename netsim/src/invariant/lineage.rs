@@ -13,10 +13,10 @@ use crate::queue::BoardIndex;
 
 /// One version of the table.
 #[derive(Clone, Debug)]
-pub(crate) struct Made {
-    /// The board that made it.
+pub(crate) struct TableEntry {
+    /// The board that created this version.
     pub(crate) by: BoardIndex,
-    /// The version that it was made from, if any.
+    /// The parent version, if any.
     pub(crate) from: Option<Version>,
     /// The complete table.
     pub(crate) table: Table,
@@ -24,7 +24,7 @@ pub(crate) struct Made {
 
 /// All versions of the table in one run.
 pub(crate) struct Lineage {
-    made: BTreeMap<Version, Made>,
+    entries: BTreeMap<Version, TableEntry>,
     /// The version that each board wrote or recovered last.
     last: Vec<Option<Version>>,
 }
@@ -41,7 +41,7 @@ pub(crate) enum Written {
 
 impl Lineage {
     pub(crate) fn new(boards: usize) -> Self {
-        Self { made: BTreeMap::new(), last: vec![None; boards] }
+        Self { entries: BTreeMap::new(), last: vec![None; boards] }
     }
 
     pub(crate) fn on(&mut self, seen: &Observation<'_>) -> Written {
@@ -55,12 +55,12 @@ impl Lineage {
                 };
                 let version = table.version;
                 let from = last.replace(version);
-                match self.made.get(&version) {
+                match self.entries.get(&version) {
                     Some(known) if known.table == **table => {}
                     Some(_) => return Written::Other(version),
                     None => {
                         let table = (**table).clone();
-                        self.made.insert(version, Made { by: seen.board, from, table });
+                        self.entries.insert(version, TableEntry { by: seen.board, from, table });
                         return Written::New(version);
                     }
                 }
@@ -69,14 +69,14 @@ impl Lineage {
         Written::Nothing
     }
 
-    pub(crate) fn get(&self, version: Version) -> Option<&Made> {
-        self.made.get(&version)
+    pub(crate) fn get(&self, version: Version) -> Option<&TableEntry> {
+        self.entries.get(&version)
     }
 
     /// The version with this term and number, of the newest generation that has one.
     pub(crate) fn find(&self, term: u64, number: u64) -> Option<Version> {
-        let is_it = |version: &&Version| version.term.0 == term && version.number == number;
-        self.made.keys().rev().find(is_it).copied()
+        let is_match = |version: &&Version| version.term.0 == term && version.number == number;
+        self.entries.keys().rev().find(is_match).copied()
     }
 
     /// Whether `later` was made from `earlier`, in any number of steps.
@@ -86,7 +86,7 @@ impl Lineage {
             if version == earlier {
                 return true;
             }
-            at = self.made.get(&version).and_then(|made| made.from);
+            at = self.entries.get(&version).and_then(|entry| entry.from);
             if at.is_some_and(|from| from >= version) {
                 return false;
             }

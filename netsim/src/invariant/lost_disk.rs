@@ -10,13 +10,13 @@ use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};
 
 pub(super) struct LostDisk {
-    now: Vec<Option<NodeId>>,
+    current: Vec<Option<NodeId>>,
     lost: BTreeSet<NodeId>,
 }
 
 impl LostDisk {
     pub(super) fn new(boards: usize) -> Self {
-        Self { now: vec![None; boards], lost: BTreeSet::new() }
+        Self { current: vec![None; boards], lost: BTreeSet::new() }
     }
 }
 
@@ -35,10 +35,10 @@ impl Invariant for LostDisk {
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
-        let now = &mut self.now[usize::from(seen.board)];
+        let current = &mut self.current[usize::from(seen.board)];
         match seen.what {
-            What::Boot(boot) => *now = Some(boot.node),
-            What::DiskLost => self.lost.extend(now.take()),
+            What::Boot(boot) => *current = Some(boot.node),
+            What::DiskLost => self.lost.extend(current.take()),
             What::Sent(Effect::Send { message, .. }, _) => {
                 let votes = match message {
                     Message::VoteOk(ok) => ok.granted,
@@ -47,7 +47,7 @@ impl Invariant for LostDisk {
                     Message::Vote(_) | Message::Handover(_) => true,
                     _ => false,
                 };
-                if votes && now.is_some_and(|node| self.lost.contains(&node)) {
+                if votes && current.is_some_and(|node| self.lost.contains(&node)) {
                     let text = format!(
                         "sends {} under the identity that was lost with its disk",
                         message.name()

@@ -1,14 +1,14 @@
 //! A master never overbooks a board (rule `capacity-for-takeovers`).
 //!
-//! Each new table is compared with the one that it was made from. If it gives a board a new role, that board must be
-//! able to run its own instances and those that any k board failures would send it.
+//! Each new table is compared with its parent. If the table gives a board a new role, that board must be able to run
+//! its own instances and those that it would take over after any k board failures.
 //!
 //! | a board may be overbooked by | why |
 //! |---|---|
 //! | a takeover, a handover to the standby, a forced recovery | capacity never delays them |
 //! | a new version, or the start of a stopped instance | the instance stays with its data |
 //! | a measurement that has grown | it stops no service |
-//! | an instance without `reserve` and `heavy`, up to the board's index, as active or as standby | what fitted by the index alone still fits |
+//! | an instance without `reserve` and `heavy`, up to the number of slots, as active or as standby | what fits by the count alone is always allowed |
 //! | an instance without data whose boards have died | it may use the spare capacity, but no more |
 
 use std::collections::BTreeMap;
@@ -37,8 +37,8 @@ pub(super) struct NPlusK {
     orders: BTreeMap<SpecHash, Demand>,
     /// The first measurement of each instance: when, and MiB.
     measured: BTreeMap<Instance, (Nanos, u64)>,
-    /// Whether measurements surely reach the master. After a fault, only what the files say counts.
-    is_calm: bool,
+    /// Whether measurements are sure to reach the master. After a fault, only the values in the service files count.
+    is_fault_free: bool,
     /// Whether an operator has named a board by force.
     is_forced: bool,
 }
@@ -46,10 +46,11 @@ pub(super) struct NPlusK {
 /// The new roles of one board in one table.
 #[derive(Default)]
 struct Assigned {
-    /// The highest `spare` of the instances that keep the spare capacity free. 0: there is none.
+    /// The number of board failures to plan for: the highest `spare` of the instances that must not use the spare
+    /// capacity. 0: there is no such instance.
     deaths: usize,
-    /// The actives of those instances that ask for nothing.
-    modest_on: Vec<NodeId>,
+    /// The actives of those instances that reserve neither memory nor a slot.
+    unreserved_on: Vec<NodeId>,
 }
 
 impl NPlusK {
@@ -60,21 +61,21 @@ impl NPlusK {
             boards: BTreeMap::new(),
             orders: BTreeMap::new(),
             measured: BTreeMap::new(),
-            is_calm: plan.older.is_empty() && plan.loss_percent == 0,
+            is_fault_free: plan.older.is_empty() && plan.loss_percent == 0,
             is_forced: false,
         }
     }
 
     fn demand(&self, row: &Row, now: Nanos) -> Option<Demand> {
         let measured = self.measured.get(&row.instance());
-        let known = measured.filter(|(at, _)| self.is_calm && now >= at + KNOWN_AFTER);
+        let known = measured.filter(|(at, _)| self.is_fault_free && now >= at + KNOWN_AFTER);
         let asked = self.orders.get(&row.spec).filter(|_| !row.retiring)?;
         Some(Demand { used_mib: known.map_or(0, |(_, mib)| *mib), ..*asked })
     }
 
     /// The boards that the master has chosen for a role.
-    fn given(&self, before: &Table, after: &Table, now: Nanos) -> BTreeMap<NodeId, Assigned> {
-        let mut given: BTreeMap<NodeId, Assigned> = BTreeMap::new();
+    fn new_roles(&self, before: &Table, after: &Table, now: Nanos) -> BTreeMap<NodeId, Assigned> {
+        let mut assigned: BTreeMap<NodeId, Assigned> = BTreeMap::new();
         for row in &after.rows {
             let old = before.row(&row.instance());
             let is_new =
@@ -83,18 +84,19 @@ impl NPlusK {
                 let is_replacement = board == row.active && old.is_some();
                 let demand = self.demand(row, now).filter(|_| !(is_replacement && self.is_forced));
                 let Some(demand) = demand else { continue };
-                let given = given.entry(board).or_default();
-                given.modest_on.extend(demand.is_modest().then_some(row.active));
+                let assigned = assigned.entry(board).or_default();
+                assigned.unreserved_on.extend(demand.is_modest().then_some(row.active));
                 if !is_replacement {
                     let spare = if old.is_none() { demand.spare.max(1) } else { 1 };
-                    given.deaths = given.deaths.max(spare.into());
+                    assigned.deaths = assigned.deaths.max(spare.into());
                 }
             }
         }
-        given
+        assigned
     }
 
-    /// The new table without the changes that may overbook this board. They may have come after the master's choice.
+    /// The new table without the changes that are allowed to overbook this board. Those changes may have come after the
+    /// master's choice.
     fn ledger<'a>(&self, board: NodeId, tables: [&'a Table; 2], now: Nanos) -> Ledger<'a> {
         let entry = |row: &'a Row| {
             let demand = self.demand(row, now)?;
@@ -112,19 +114,19 @@ impl NPlusK {
         Ledger(tables[1].rows.iter().filter_map(entry).collect())
     }
 
-    fn judge(&self, before: &Table, after: &Table, now: Nanos) -> Result<(), String> {
-        for (board, given) in self.given(before, after, now) {
+    fn check_table(&self, before: &Table, after: &Table, now: Nanos) -> Result<(), String> {
+        for (board, assigned) in self.new_roles(before, after, now) {
             let Some(index) = self.boards.get(&board) else { continue };
             let hardware = &self.hardware[usize::from(*index)];
             let ledger = self.ledger(board, [before, after], now);
-            let is_within_index =
+            let is_within_slots =
                 |active: &NodeId| ledger.count_without(board, *active) <= hardware.slots();
-            if given.modest_on.iter().any(is_within_index) {
+            if assigned.unreserved_on.iter().any(is_within_slots) {
                 continue;
             }
             // A higher `spare` that comes with this table may have come after the choice.
             let earlier = self.ledger(board, [before, before], now).deaths().min(ledger.deaths());
-            let deaths = if given.deaths == 0 { 0 } else { given.deaths.max(earlier) };
+            let deaths = if assigned.deaths == 0 { 0 } else { assigned.deaths.max(earlier) };
             ledger.check(board, hardware, deaths).map_err(|lack| {
                 format!("overbooks n{index} in table {}: {lack}", after.version.number)
             })?;
@@ -155,7 +157,7 @@ impl Invariant for NPlusK {
         match seen.what {
             What::Boot(boot) => _ = self.boards.entry(boot.node).or_insert(seen.board),
             What::Fault(fault, true) => {
-                self.is_calm &= fault.sort() == Sort::Order && fault.service().is_some();
+                self.is_fault_free &= fault.sort() == Sort::Order && fault.service().is_some();
                 self.is_forced |= matches!(fault, Fault::Recover { .. });
             }
             What::Input(Input::Command { command: Command::Order(signed), .. }) => {
@@ -169,10 +171,10 @@ impl Invariant for NPlusK {
             _ => {}
         }
         let Written::New(version) = self.lineage.on(seen) else { return };
-        let Some(made) = self.lineage.get(version) else { return };
-        let Some(before) = made.from.and_then(|from| self.lineage.get(from)) else { return };
-        self.measured.retain(|instance, _| made.table.row(instance).is_some_and(|it| !it.retiring));
-        if let Err(text) = self.judge(&before.table, &made.table, seen.at) {
+        let Some(entry) = self.lineage.get(version) else { return };
+        let Some(before) = entry.from.and_then(|from| self.lineage.get(from)) else { return };
+        self.measured.retain(|instance, _| entry.table.row(instance).is_some_and(|it| !it.retiring));
+        if let Err(text) = self.check_table(&before.table, &entry.table, seen.at) {
             let board = Some(seen.board);
             findings.push(Finding { at: seen.at, rule: self.name(), board, text });
         }

@@ -17,7 +17,7 @@ use crate::time::Nanos;
 #[derive(Default)]
 pub(super) struct NoLastingFalseDown {
     running: BTreeMap<BoardIndex, NodeId>,
-    held_down: BTreeMap<BoardIndex, BTreeSet<NodeId>>,
+    declared_down: BTreeMap<BoardIndex, BTreeSet<NodeId>>,
     left: BTreeSet<NodeId>,
     healed: bool,
 }
@@ -40,7 +40,7 @@ impl Invariant for NoLastingFalseDown {
             What::Boot(boot) => {
                 self.running.insert(seen.board, boot.node);
                 self.left.remove(&boot.node);
-                self.held_down.remove(&seen.board);
+                self.declared_down.remove(&seen.board);
             }
             What::Gone { .. } => {
                 self.running.remove(&seen.board);
@@ -48,10 +48,10 @@ impl Invariant for NoLastingFalseDown {
             What::Healed => self.healed = true,
             What::Effect(Effect::Event(event)) => match event {
                 Event::MemberDown { node, .. } => {
-                    self.held_down.entry(seen.board).or_default().insert(*node);
+                    self.declared_down.entry(seen.board).or_default().insert(*node);
                 }
                 Event::MemberUp { node, .. } => {
-                    self.held_down.entry(seen.board).or_default().remove(node);
+                    self.declared_down.entry(seen.board).or_default().remove(node);
                 }
                 Event::Left => {
                     self.left.extend(self.running.get(&seen.board));
@@ -67,8 +67,8 @@ impl Invariant for NoLastingFalseDown {
             return;
         }
         for (board, node) in &self.running {
-            for (by, held) in &self.held_down {
-                let wrong = held.contains(node) && !self.left.contains(node);
+            for (by, down) in &self.declared_down {
+                let wrong = down.contains(node) && !self.left.contains(node);
                 if wrong && self.running.contains_key(by) {
                     let text = format!("still shows n{board} as down, although n{board} runs");
                     findings.push(Finding { at, rule: self.name(), board: Some(*by), text });

@@ -39,15 +39,15 @@ impl Invariant for OneContainer {
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         match seen.what {
             What::Service(ServiceEvent::Begins { instance, epoch, run, .. }) => {
-                self.runs(seen, findings, instance, *run, ("begins", *epoch));
+                self.check_start(seen, findings, instance, *run, ("begins", *epoch));
             }
             What::Service(ServiceEvent::Connected { instance, run, epoch }) => {
                 self.isolated.remove(run);
-                self.runs(seen, findings, instance, *run, ("gets a lease again", *epoch));
+                self.check_start(seen, findings, instance, *run, ("gets a lease again", *epoch));
             }
             What::Service(ServiceEvent::Wakes { run, .. }) if self.isolated.contains(run) => {}
             What::Service(ServiceEvent::Wakes { instance, run, epoch }) => {
-                self.runs(seen, findings, instance, *run, ("wakes up", *epoch));
+                self.check_start(seen, findings, instance, *run, ("wakes up", *epoch));
             }
             What::Service(
                 what @ (ServiceEvent::Ends { instance, run, .. }
@@ -66,18 +66,18 @@ impl Invariant for OneContainer {
 }
 
 impl OneContainer {
-    fn runs(
+    fn check_start(
         &mut self,
         seen: &Observation<'_>,
         findings: &mut Findings,
         instance: &Instance,
         run: u32,
-        (does, epoch): (&str, u64),
+        (verb, epoch): (&str, u64),
     ) {
         let running = self.running.entry(instance.clone()).or_default();
         if let Some((_, other, under)) = running.first() {
             let text = format!(
-                "{instance} {does} here under epoch {epoch} while n{other} runs it under epoch {under}"
+                "{instance} {verb} here under epoch {epoch} while n{other} runs it under epoch {under}"
             );
             let board = Some(seen.board);
             findings.push(Finding { at: seen.at, rule: self.name(), board, text });

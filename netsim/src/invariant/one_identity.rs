@@ -17,10 +17,10 @@ pub(super) struct OneIdentity {
     /// The identity that runs on each board.
     alive: BTreeMap<BoardIndex, NodeId>,
     /// Identities that two boards had at the same time.
-    double: BTreeSet<NodeId>,
+    duplicated: BTreeSet<NodeId>,
     /// Identities of boards that repeat old messages, and these boards.
-    echoes: BTreeSet<NodeId>,
-    echo: BTreeSet<BoardIndex>,
+    replaying_ids: BTreeSet<NodeId>,
+    replaying_boards: BTreeSet<BoardIndex>,
 }
 
 impl Invariant for OneIdentity {
@@ -40,20 +40,20 @@ impl Invariant for OneIdentity {
         match seen.what {
             What::Boot(boot) => {
                 if self.alive.values().any(|node| *node == boot.node) {
-                    self.double.insert(boot.node);
+                    self.duplicated.insert(boot.node);
                 }
                 self.alive.insert(seen.board, boot.node);
-                if self.echo.contains(&seen.board) {
-                    self.echoes.insert(boot.node);
+                if self.replaying_boards.contains(&seen.board) {
+                    self.replaying_ids.insert(boot.node);
                 }
             }
             What::Gone { .. } => drop(self.alive.remove(&seen.board)),
             What::Fault(Fault::Replay { node, .. } | Fault::Flood { node, .. }, true) => {
-                self.echo.insert(*node);
-                self.echoes.extend(self.alive.get(node));
+                self.replaying_boards.insert(*node);
+                self.replaying_ids.extend(self.alive.get(node));
             }
             What::Effect(Effect::Event(Event::Refused { node, reason: Refusal::DuplicateKey }))
-                if !self.double.contains(node) && !self.echoes.contains(node) =>
+                if !self.duplicated.contains(node) && !self.replaying_ids.contains(node) =>
             {
                 let text = format!(
                     "believes that two boards have the key of {}, but only one has it",

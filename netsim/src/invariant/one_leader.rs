@@ -78,7 +78,7 @@ impl OneLeader {
             && successor(term - 1) == self.nodes.get(&board)
     }
 
-    /// Says what is wrong with a table that a board writes, if it is a successor.
+    /// Describes how a table that the successor of a master writes violates the invariant, if it does.
     fn write(&mut self, seen: &Observation<'_>, table: &Table) -> Option<String> {
         let before = self.tables.insert(seen.board, table.clone())?;
         let leadership = (table.version.generation.0, table.version.term.0);
@@ -97,7 +97,7 @@ impl OneLeader {
         Some(format!("{what}, although leases of master n{board} may run until {}", Seconds(*end)))
     }
 
-    fn breaks(&mut self, seen: &Observation<'_>) -> Option<String> {
+    fn violation(&mut self, seen: &Observation<'_>) -> Option<String> {
         match seen.what {
             What::Belief(Some(belief)) => return self.claim(seen, belief),
             What::Boot(boot) => _ = self.nodes.insert(seen.board, boot.node),
@@ -128,7 +128,7 @@ impl Invariant for OneLeader {
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
-        if let Some(text) = self.breaks(seen) {
+        if let Some(text) = self.violation(seen) {
             let board = Some(seen.board);
             findings.push(Finding { at: seen.at, rule: self.name(), board, text });
         }

@@ -1,10 +1,9 @@
-//! The chosen tables form one line.
+//! The chosen (committed) tables form one linear history.
 //!
-//! No version ever has two contents, and of any two chosen versions the later one was made from the earlier
-//! one. The order in time does not matter: a former master may learn late that an older version of its own
-//! was chosen. Each generation has a line of its own, because a mesh that was recovered by force continues
-//! from the table of one board. Tables that others chose meanwhile are lost, and the operator has accepted
-//! that.
+//! No version ever has two contents, and of any two committed versions the later one descends from the earlier one. The
+//! order in time does not matter: a former master may learn late that an older version of its own was committed. Each
+//! generation has a history of its own, because a mesh that was recovered by force continues from the table of one
+//! board. Tables that other boards committed meanwhile are lost, and the operator has accepted that.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +62,7 @@ impl Invariant for OneOrder {
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
-        let wrong = match self.lineage.on(seen) {
+        let result = match self.lineage.on(seen) {
             Written::Other(version) => {
                 Err(format!("writes {version:?} with other content than its first writer"))
             }
@@ -74,7 +73,7 @@ impl Invariant for OneOrder {
                 _ => Ok(()),
             },
         };
-        if let Err(text) = wrong {
+        if let Err(text) = result {
             let board = Some(seen.board);
             findings.push(Finding { at: seen.at, rule: self.name(), board, text });
         }

@@ -20,7 +20,7 @@ type View = BTreeMap<NodeId, (&'static str, u64)>;
 pub(super) struct OneView {
     views: BTreeMap<BoardIndex, View>,
     strangers: Vec<BoardIndex>,
-    /// Revoked identities. Boards that join later never hear of them.
+    /// Revoked identities. Boards that join later never learn of them.
     revoked: BTreeSet<NodeId>,
     healed: bool,
 }

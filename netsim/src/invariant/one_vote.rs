@@ -1,6 +1,6 @@
 //! One identity votes for one candidate in a term, in all its processes together.
 //!
-//! A vote for another board counts when it leaves. A vote for the board itself counts when it is on disk.
+//! A vote for another board counts when it is sent. A vote for the board itself counts when it is on disk.
 
 use std::collections::BTreeMap;
 
@@ -38,8 +38,8 @@ impl Invariant for OneVote {
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         let changed = self.disks.on(seen);
-        let kept = self.disks.of(seen.board);
-        let Some(me) = kept.node else { return };
+        let disk = self.disks.of(seen.board);
+        let Some(me) = disk.node else { return };
         let (term, candidate) = match seen.what {
             What::Sent(Effect::Send { to, message: Message::VoteOk(ok) }, _) if ok.granted => {
                 (ok.term.0, *to)
@@ -47,7 +47,7 @@ impl Invariant for OneVote {
             What::Sent(Effect::Send { to, message: Message::Handover(vote) }, _) => {
                 (vote.term.0, *to)
             }
-            _ if changed && kept.vote == Some(me) => (kept.term, me),
+            _ if changed && disk.vote == Some(me) => (disk.term, me),
             _ => return,
         };
         let first = *self.votes.entry((me, term)).or_insert(candidate);

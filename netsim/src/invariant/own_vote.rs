@@ -1,4 +1,4 @@
-//! No board starts an instance while its own promise to another board binds (rule `own-vote`).
+//! No board starts an instance while a lease that it has granted to another board may still be valid (rule `own-vote`).
 
 use super::Invariant;
 use super::granted::{self, Promises};

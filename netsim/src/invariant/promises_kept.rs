@@ -1,4 +1,4 @@
-//! A grantor keeps its promises, also across restarts (rule `restart-silence`).
+//! A board that grants a lease keeps that promise, also across restarts (rule `restart-silence`).
 //!
 //! While a promise to one holder binds, the grantor promises nothing to another holder or for another epoch,
 //! and a standby does not ask to take over from that holder. A grantor that restarted does not know what it
@@ -17,26 +17,26 @@ use crate::time::{Nanos, Seconds};
 pub(super) struct PromisesKept {
     promises: Promises,
     /// For each board: the time until which promises of an earlier process may bind.
-    silent: Vec<Nanos>,
+    wait_until: Vec<Nanos>,
 }
 
 impl PromisesKept {
     pub(super) fn new(boards: usize) -> Self {
-        Self { promises: Promises::new(boards), silent: vec![0; boards] }
+        Self { promises: Promises::new(boards), wait_until: vec![0; boards] }
     }
 
-    fn breaks(&self, seen: &Observation<'_>) -> Option<String> {
+    fn violation(&self, seen: &Observation<'_>) -> Option<String> {
         let me = self.promises.node(seen)?;
         match seen.what {
             What::Sent(Effect::Send { to, message: Message::Grant(grant) }, _) => {
                 let (instance, epoch) = (&grant.instance, grant.epoch.0);
-                let silent = self.silent[usize::from(seen.board)];
-                let goes_on = |p: &granted::Promised| p.to == *to && p.epoch == epoch;
-                let same = self.promises.running(me, instance, seen.at).any(|p| goes_on(&p));
-                if seen.at < silent && !same {
+                let wait_until = self.wait_until[usize::from(seen.board)];
+                let is_renewal = |p: &granted::Promised| p.to == *to && p.epoch == epoch;
+                let same = self.promises.unexpired(me, instance, seen.at).any(|p| is_renewal(&p));
+                if seen.at < wait_until && !same {
                     return Some(format!(
                         "grants {instance}, although it restarted and may have forgotten a promise to another board that binds until {}",
-                        Seconds(silent)
+                        Seconds(wait_until)
                     ));
                 }
                 let mut binding = self.promises.binding(me, instance, seen.at);
@@ -53,11 +53,11 @@ impl PromisesKept {
                 if matches!(claim.claim, Claimed::Take { .. }) =>
             {
                 let (instance, epoch) = (&claim.instance, claim.epoch.0);
-                let silent = self.silent[usize::from(seen.board)];
-                if seen.at < silent {
+                let wait_until = self.wait_until[usize::from(seen.board)];
+                if seen.at < wait_until {
                     return Some(format!(
                         "asks to take {instance} over, although it restarted and may have forgotten a promise that binds until {}",
-                        Seconds(silent)
+                        Seconds(wait_until)
                     ));
                 }
                 let other = self.promises.binding(me, instance, seen.at).find(|p| p.to != me)?;
@@ -88,9 +88,9 @@ impl Invariant for PromisesKept {
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         if let What::Boot(boot) = seen.what {
-            self.silent[usize::from(seen.board)] = self.promises.until(boot.node);
+            self.wait_until[usize::from(seen.board)] = self.promises.until(boot.node);
         }
-        if let Some(text) = self.breaks(seen) {
+        if let Some(text) = self.violation(seen) {
             let (at, rule, board) = (seen.at, self.name(), Some(seen.board));
             findings.push(Finding { at, rule, board, text });
         }

@@ -18,7 +18,7 @@ use crate::time::{MILLI, Nanos, Seconds};
 #[derive(Clone, Default)]
 struct Voter {
     node: Option<NodeId>,
-    /// The board must be silent until this true time.
+    /// The board must not vote or confirm a lease until this true time.
     silent_until: Nanos,
     /// The longest lease that each master asked the current process for, ms.
     asked: BTreeMap<NodeId, u32>,

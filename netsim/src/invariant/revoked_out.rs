@@ -53,9 +53,9 @@ impl Invariant for RevokedOut {
                 | Effect::Event(Event::MemberUp { node: peer, .. })),
             ) if known.contains(peer) => {
                 let lets_in = matches!(effect, Effect::Admit { .. });
-                let does = if lets_in { "lets in" } else { "shows as up" };
+                let verb = if lets_in { "lets in" } else { "shows as up" };
                 let text = format!(
-                    "{does} {}, although it knows that this identity was revoked",
+                    "{verb} {}, although it knows that this identity was revoked",
                     peer.short()
                 );
                 let (at, rule) = (seen.at, self.name());

@@ -19,9 +19,9 @@ use crate::service::Placing;
 pub(super) struct ScaledSafely {
     lineage: Lineage,
     services: BTreeMap<String, Placing>,
-    /// The commands that have succeeded: the shard, its epoch, and the attempt.
+    /// The `retire` commands that have succeeded: the shard, its epoch, and the attempt.
     handed_over: BTreeSet<(Instance, Epoch, u64)>,
-    /// Each attempt, with the epochs of all shards in the table that began it.
+    /// Each attempt to retire a shard, with the epochs of all shards in the table that began the attempt.
     attempts: BTreeSet<(Instance, u64, Vec<Epoch>)>,
 }
 
@@ -36,7 +36,7 @@ impl ScaledSafely {
         }
     }
 
-    fn judge(&self, record: &ScaleRecord, before: &Table, after: &Table) -> Option<String> {
+    fn violation(&self, record: &ScaleRecord, before: &Table, after: &Table) -> Option<String> {
         let (name, placing) = (&record.service, self.services.get(&*record.service)?);
         let earlier = before.scale(name)?.last.as_ref();
         let last = record.last.as_ref().filter(|last| Some(*last) != earlier)?;
@@ -48,20 +48,20 @@ impl ScaledSafely {
             let is_new = |it: &Instance| before.row(it).is_none() && placing.spare != Some(0);
             let mut new = (*from..*to).map(instance).filter(is_new).filter_map(|it| after.row(&it));
             // Only a mesh of one board has no board for a standby.
-            let bare = new.find(|row| row.standby.is_none() && after.voters.len() > 1);
+            let unprotected = new.find(|row| row.standby.is_none() && after.voters.len() > 1);
             return (*to > scale.max)
                 .then(|| format!("gives {name} {to} instances"))
-                .or(bare.map(|row| format!("adds {} without a standby", row.instance())));
+                .or(unprotected.map(|row| format!("adds {} without a standby", row.instance())));
         }
-        let gone = before.row(&instance(*to))?;
-        let has_handed_over = before.retires(&gone.instance()).is_some_and(|attempt| {
-            self.handed_over.contains(&(gone.instance(), gone.epoch, attempt))
-                && self.attempts.contains(&(gone.instance(), attempt, epochs(before, name)))
+        let removed = before.row(&instance(*to))?;
+        let has_handed_over = before.retires(&removed.instance()).is_some_and(|attempt| {
+            self.handed_over.contains(&(removed.instance(), removed.epoch, attempt))
+                && self.attempts.contains(&(removed.instance(), attempt, epochs(before, name)))
         });
         if placing.is_sharded && !has_handed_over {
             return Some(format!(
                 "removes {}, which has not handed its data over",
-                gone.instance()
+                removed.instance()
             ));
         }
         (*to < scale.min.max(1)).then(|| format!("leaves {name} {to} instances"))
@@ -83,23 +83,23 @@ impl Invariant for ScaledSafely {
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
-        if let What::Input(Input::Command { command: Command::Provision(news), .. }) = seen.what
-            && let Provision::Retired(it, Ok(())) = news
+        if let What::Input(Input::Command { command: Command::Provision(update), .. }) = seen.what
+            && let Provision::Retired(it, Ok(())) = update
         {
             self.handed_over.insert((it.instance.clone(), it.epoch, it.attempt));
         }
         let Written::New(version) = self.lineage.on(seen) else { return };
-        let Some(made) = self.lineage.get(version) else { return };
-        let Some(before) = made.from.and_then(|from| self.lineage.get(from)) else { return };
-        for instance in made.table.rows.iter().map(Row::instance) {
-            let attempt = made.table.retires(&instance);
+        let Some(entry) = self.lineage.get(version) else { return };
+        let Some(before) = entry.from.and_then(|from| self.lineage.get(from)) else { return };
+        for instance in entry.table.rows.iter().map(Row::instance) {
+            let attempt = entry.table.retires(&instance);
             if let Some(attempt) = attempt.filter(|_| attempt != before.table.retires(&instance)) {
-                let epochs = epochs(&made.table, &instance.service);
+                let epochs = epochs(&entry.table, &instance.service);
                 self.attempts.insert((instance, attempt, epochs));
             }
         }
-        let wrong = |record| self.judge(record, &before.table, &made.table);
-        if let Some(text) = made.table.scales.iter().find_map(wrong) {
+        let check = |record| self.violation(record, &before.table, &entry.table);
+        if let Some(text) = entry.table.scales.iter().find_map(check) {
             findings.push(Finding {
                 at: seen.at,
                 rule: self.name(),

@@ -1,4 +1,5 @@
-//! No decision to sleep costs a role (rule `sleep-keeps-spares`). Each new table is compared with the one that it was made from.
+//! Putting a board to sleep never removes an active, a standby or a voter (rule `sleep-keeps-spares`). Each new table
+//! is compared with its parent.
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::state::power::PowerPhase;
@@ -24,7 +25,7 @@ impl SleepCostsNothing {
         }
     }
 
-    fn judge(&self, before: &Table, after: &Table) -> Result<(), String> {
+    fn check_table(&self, before: &Table, after: &Table) -> Result<(), String> {
         let phase = |table: &Table, node: &NodeId| table.power_of(node).map(|it| it.phase());
         for node in after.power.iter().map(|it| it.node()) {
             let has_role = |row: &&Row| {
@@ -44,12 +45,12 @@ impl SleepCostsNothing {
                 }
             }
             let loses = |row: &&Row| {
-                let is_bare =
+                let is_unprotected =
                     |it: &Row| it.epoch == row.epoch && !it.retiring && it.standby.is_none();
                 row.standby == Some(node)
                     && phase(before, &node) == Some(PowerPhase::Clearing)
                     && !self.without_spare.iter().any(|it| **it == *row.service)
-                    && after.row(&row.instance()).is_some_and(is_bare)
+                    && after.row(&row.instance()).is_some_and(is_unprotected)
             };
             if let Some(row) = before.rows.iter().find(loses) {
                 return Err(format!("leaves {} without a standby", row.instance()));
@@ -75,9 +76,9 @@ impl Invariant for SleepCostsNothing {
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         let Written::New(version) = self.lineage.on(seen) else { return };
-        let Some(made) = self.lineage.get(version) else { return };
-        let Some(before) = made.from.and_then(|from| self.lineage.get(from)) else { return };
-        if let Err(text) = self.judge(&before.table, &made.table) {
+        let Some(entry) = self.lineage.get(version) else { return };
+        let Some(before) = entry.from.and_then(|from| self.lineage.get(from)) else { return };
+        if let Err(text) = self.check_table(&before.table, &entry.table) {
             findings.push(Finding {
                 at: seen.at,
                 rule: self.name(),

@@ -1,10 +1,10 @@
 //! A board that confirmed a state starts from that state or from a newer one (rule `newest-state-at-start`).
 //!
-//! A board that starts under a new epoch has confirmed states to the active of the epoch before. All of these
-//! are captures of one chain of writes, so the newest state contains the others. The state that the board
-//! starts from must contain all of them, unless the disk or the state on it was lost since. This does not
-//! apply if another board took over in between, even if that board never started the service. It happens when
-//! a standby was being filled and was not needed.
+//! A board that starts under a new epoch has confirmed states to the active of the epoch before. All of these are
+//! captures of one chain of writes, so the newest state contains the others. The state that the board starts from must
+//! contain all of them, unless the disk or the state on it was lost since. This does not apply if another board took
+//! over in between, even if that board never started the service. That happens when a board got copies to become the
+//! next standby, and was not needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,29 +28,28 @@ pub(super) struct StatesKept {
     confirmed: BTreeMap<(BoardIndex, Instance), (CheckpointId, Point)>,
     /// The newest epoch that was used.
     used: BTreeMap<Instance, u64>,
-    /// The board that learned that it had an epoch, whether it used the epoch or not.
-    given: BTreeMap<(Instance, u64), BoardIndex>,
-    /// States to which an operator has ordered a service to go back. Boards may confirm newer states until
-    /// the order is carried out.
+    /// For each epoch: the board that recorded its assignment, whether the board used the epoch or not.
+    assigned: BTreeMap<(Instance, u64), BoardIndex>,
+    /// States that an operator has ordered to restore. Boards may confirm newer states until the order is executed.
     restored: BTreeSet<(Instance, Point)>,
-    /// Instances whose order to go back was answered. The order excuses one more start.
+    /// Instances whose restore order was answered. The order applies to one more start.
     answered: BTreeSet<Instance>,
 }
 
 impl StatesKept {
-    fn begins(&self, board: BoardIndex, event: &ServiceEvent) -> Option<String> {
+    fn check_start(&self, board: BoardIndex, event: &ServiceEvent) -> Option<String> {
         let ServiceEvent::Begins { instance, epoch, from, stateful: true, .. } = event else {
             return None;
         };
         let (id, point) = self.confirmed.get(&(board, instance.clone()))?;
         if *epoch <= id.epoch.0 {
-            // That epochs rise is another rule.
+            // `epochs_rise` checks this case.
             return None;
         }
         // The epoch that was used last before this one. The table may have changed in between.
         let used = self.used.get(instance).copied();
         let mut between = self
-            .given
+            .assigned
             .range((instance.clone(), id.epoch.0 + 1)..(instance.clone(), *epoch))
             .map(|(_, by)| *by);
         let elsewhere = between.any(|by| by != board);
@@ -97,7 +96,7 @@ impl Invariant for StatesKept {
                 self.confirmed.retain(|(of, _), _| *of != board);
             }
             What::Service(event) => {
-                if let Some(text) = self.begins(board, event) {
+                if let Some(text) = self.check_start(board, event) {
                     let (at, rule) = (seen.at, self.name());
                     findings.push(Finding { at, rule, board: Some(board), text });
                 }
@@ -112,7 +111,7 @@ impl Invariant for StatesKept {
                     ServiceEvent::Kept { instance, id, point } => {
                         self.stored.insert((board, instance.clone(), *id), *point);
                     }
-                    // An operator orders a service to go back behind confirmed states.
+                    // An operator orders a restore of a state that is older than the confirmed states.
                     ServiceEvent::Forgiven { instance, from } => {
                         self.confirmed.retain(|(_, of), _| of != instance);
                         self.restored.extend(from.map(|from| (instance.clone(), from)));
@@ -124,12 +123,12 @@ impl Invariant for StatesKept {
                         self.confirmed.retain(|(_, of), _| of != instance);
                         self.stored.retain(|(_, of, _), _| of != instance);
                         self.used.remove(instance);
-                        self.given.retain(|(of, _), _| of != instance);
+                        self.assigned.retain(|(of, _), _| of != instance);
                     }
                     ServiceEvent::Dropped { instance, id } => {
                         self.stored.remove(&(board, instance.clone(), *id));
                     }
-                    // The board may have to start from less than it has confirmed.
+                    // The state is damaged, so the board may have to start from an older state than it has confirmed.
                     ServiceEvent::Spoilt { instance, id } => {
                         self.stored.remove(&(board, instance.clone(), *id));
                         self.confirmed.remove(&(board, instance.clone()));
@@ -139,7 +138,7 @@ impl Invariant for StatesKept {
             }
             what => {
                 if let Some((_, Record::Assigned(row))) = what.record() {
-                    self.given.insert((row.instance(), row.epoch.0), board);
+                    self.assigned.insert((row.instance(), row.epoch.0), board);
                 }
             }
         }

@@ -1,5 +1,5 @@
-//! A board with an invalid ticket is never let in (rule `admission-chain`), and learns nothing about the others
-//! (rule `strangers-prove-first`).
+//! A stranger is a board with an invalid ticket. It is never admitted (rule `admission-chain`), and learns nothing
+//! about the other boards (rule `strangers-prove-first`).
 
 use std::collections::BTreeSet;
 
@@ -11,13 +11,13 @@ use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};
 
 pub(super) struct Strangers {
-    strange_boards: Vec<bool>,
+    stranger_boards: Vec<bool>,
     strangers: BTreeSet<NodeId>,
 }
 
 impl Strangers {
     pub(super) fn new(boards: usize) -> Self {
-        Self { strange_boards: vec![false; boards], strangers: BTreeSet::new() }
+        Self { stranger_boards: vec![false; boards], strangers: BTreeSet::new() }
     }
 }
 
@@ -37,7 +37,7 @@ impl Invariant for Strangers {
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         match seen.what {
             What::Boot(boot) if !boot.entitled => {
-                self.strange_boards[usize::from(seen.board)] = true;
+                self.stranger_boards[usize::from(seen.board)] = true;
                 self.strangers.insert(boot.node);
             }
             What::Effect(Effect::Admit { peer }) => self.check(seen, peer, "lets it in", findings),
@@ -53,13 +53,13 @@ impl Invariant for Strangers {
 }
 
 impl Strangers {
-    /// A member did this for `peer`, which must not be a stranger.
-    fn check(&self, seen: &Observation<'_>, peer: &NodeId, did: &str, findings: &mut Findings) {
-        let strange = self.strange_boards[usize::from(seen.board)];
-        if strange || !self.strangers.contains(peer) {
+    /// Reports a finding if a member did `action` for a `peer` that is a stranger.
+    fn check(&self, seen: &Observation<'_>, peer: &NodeId, action: &str, findings: &mut Findings) {
+        let is_stranger = self.stranger_boards[usize::from(seen.board)];
+        if is_stranger || !self.strangers.contains(peer) {
             return;
         }
-        let text = format!("{did}, although the ticket of {} is invalid", peer.short());
+        let text = format!("{action}, although the ticket of {} is invalid", peer.short());
         let (rule, board) = (self.name(), Some(seen.board));
         findings.push(Finding { at: seen.at, rule, board, text });
     }

@@ -1,6 +1,6 @@
 //! Faults that delay packets without losing them: delays, jitter, full queues and slow uplinks.
 //!
-//! They change when a segment arrives, not whether it arrives. Packets of a clogged board wait in a queue and
+//! These faults change when a segment arrives, not whether it arrives. Packets of a clogged board wait in a queue and
 //! arrive at once when the queue empties. Packets on a cut path must be sent again.
 
 use crate::queue::BoardIndex;
@@ -28,7 +28,7 @@ struct Uplink {
 }
 
 impl LinkConditions {
-    pub(super) fn fair(boards: usize) -> Self {
+    pub(super) fn ideal(boards: usize) -> Self {
         Self {
             boards,
             delays: vec![0; boards * boards],
@@ -68,7 +68,7 @@ impl LinkConditions {
     }
 
     /// The additional delay of this direction, from 64 random bits.
-    pub(crate) fn detour(&self, from: BoardIndex, to: BoardIndex, bits: u64) -> Nanos {
+    pub(crate) fn added_delay(&self, from: BoardIndex, to: BoardIndex, bits: u64) -> Nanos {
         let jitter = if self.jitter > 0 { bits % self.jitter } else { 0 };
         self.delays[usize::from(from) * self.boards + usize::from(to)] + jitter
     }
@@ -81,7 +81,7 @@ impl LinkConditions {
         bytes: usize,
         bits: u64,
     ) -> Nanos {
-        let mut extra = self.detour(from, to, bits);
+        let mut extra = self.added_delay(from, to, bits);
         if let Some(uplink) = &mut self.uplinks[usize::from(from)] {
             let takes = (bytes + HEADERS) as u64 * SECOND / uplink.bytes_per_second;
             // Packets that do not fit into a router's queue are lost and sent again, so the delay has an
@@ -92,7 +92,7 @@ impl LinkConditions {
         extra
     }
 
-    /// The time that this many bytes take to leave a board at its present rate, ns.
+    /// The time that a board needs to send `bytes` at its present rate, ns.
     pub(crate) fn bulk(&self, from: BoardIndex, bytes: u64) -> Nanos {
         let uplink = self.uplinks[usize::from(from)];
         uplink.map_or(0, |uplink| bytes.saturating_mul(SECOND) / uplink.bytes_per_second)
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn packets_wait_when_an_uplink_is_full() {
-        let mut conditions = LinkConditions::fair(2);
+        let mut conditions = LinkConditions::ideal(2);
         conditions.uplink(0, Some(1000));
         let extra = |conditions: &mut LinkConditions, now| conditions.extra(now, (0, 1), 940, 0);
         assert_eq!(extra(&mut conditions, 0), SECOND);
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn delay_and_jitter_belong_to_one_direction() {
-        let mut conditions = LinkConditions::fair(2);
+        let mut conditions = LinkConditions::ideal(2);
         conditions.delay(0, 1, 5);
         assert_eq!((conditions.extra(0, (0, 1), 1, 9), conditions.extra(0, (1, 0), 1, 9)), (5, 0));
         conditions.jitter(4);

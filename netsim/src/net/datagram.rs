@@ -1,4 +1,4 @@
-//! Datagrams: the second service on the same links.
+//! Datagrams: the second transport on the same links.
 //!
 //! Distances, jitter and loss are the same as for streams. But a lost datagram stays lost, datagrams do not
 //! wait for earlier ones, and nobody is notified about a loss. A message that needs several packets is lost with
@@ -21,14 +21,14 @@ use crate::time::Nanos;
 /// A longer datagram is sent in several packets. This size fits an Ethernet frame with the headers of a tunnel.
 const PACKET_BYTES: usize = 1400;
 
-/// The service that carries the messages of nodes.
+/// The transport for the messages of nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Carrier {
     /// One reliable stream for each connection, as in the real driver.
     #[default]
     Streams,
-    /// One datagram for each message, sent once. Greetings still use the stream, because they are sent once
-    /// on a connection and no protocol repeats them.
+    /// One datagram for each message, sent once. The handshake still uses the stream, because it is sent once on a
+    /// connection and no protocol repeats it.
     Datagrams,
 }
 
@@ -37,7 +37,7 @@ pub enum Carrier {
 pub(super) struct Datagrams {
     directions: BTreeMap<(BoardIndex, BoardIndex), Direction>,
     /// Datagrams in transit. Their numbers are used again.
-    flying: Vec<Option<Flying>>,
+    in_flight: Vec<Option<InFlight>>,
     free: Vec<u32>,
     /// Mean duration of a bad phase of a line. `None`: losses are independent.
     bad_mean: Option<Nanos>,
@@ -61,7 +61,7 @@ struct Direction {
 }
 
 #[derive(Debug)]
-struct Flying {
+struct InFlight {
     conn: ConnIndex,
     /// The end that the datagram is sent to.
     end: u8,
@@ -135,21 +135,21 @@ impl Net {
         queue: &mut Queue,
     ) {
         let from = self.end(conn, end).board;
-        self.goes_out(now, from, self.hop(conn, end), queue);
+        self.on_outbound(now, from, self.hop(conn, end), queue);
         let mut at = now;
         for (from, to) in self.hops(conn, end) {
             let Some(arrives) = self.datagram(at, from, to, frame.len()) else { return };
             at = arrives;
         }
-        let flying = Flying { conn, end: 1 - end, frame };
+        let in_flight = InFlight { conn, end: 1 - end, frame };
         let number = match self.datagrams.free.pop() {
             Some(number) => {
-                self.datagrams.flying[number as usize] = Some(flying);
+                self.datagrams.in_flight[number as usize] = Some(in_flight);
                 number
             }
             None => {
-                self.datagrams.flying.push(Some(flying));
-                (self.datagrams.flying.len() - 1) as u32
+                self.datagrams.in_flight.push(Some(in_flight));
+                (self.datagrams.in_flight.len() - 1) as u32
             }
         };
         queue.push(at, Due::Datagram(number));
@@ -161,10 +161,10 @@ impl Net {
         now: Nanos,
         number: u32,
     ) -> Option<(ConnIndex, u8, Vec<u8>)> {
-        let Flying { conn, end, frame } = self.datagrams.flying[number as usize].take()?;
+        let InFlight { conn, end, frame } = self.datagrams.in_flight[number as usize].take()?;
         self.datagrams.free.push(number);
-        let is_out = self.is_blocked(conn, 1 - end) || self.nat_blocks(now, conn, 1 - end);
-        (!is_out).then_some((conn, end, frame))
+        let is_dropped = self.is_blocked(conn, 1 - end) || self.nat_blocks(now, conn, 1 - end);
+        (!is_dropped).then_some((conn, end, frame))
     }
 }
 
@@ -201,9 +201,9 @@ mod tests {
 
     #[test]
     fn loss_does_not_delay_other_datagrams() {
-        let (calm, lossy) = (arrivals(0, 100), arrivals(20, 100));
-        assert!(calm.iter().all(Option::is_some));
-        assert!(calm.iter().zip(&lossy).all(|(calm, lossy)| lossy.is_none() || calm == lossy));
-        assert!(!calm.is_sorted(), "a later datagram may overtake an earlier one");
+        let (lossless, lossy) = (arrivals(0, 100), arrivals(20, 100));
+        assert!(lossless.iter().all(Option::is_some));
+        assert!(lossless.iter().zip(&lossy).all(|(lossless, lossy)| lossy.is_none() || lossless == lossy));
+        assert!(!lossless.is_sorted(), "a later datagram may overtake an earlier one");
     }
 }

@@ -27,7 +27,7 @@ pub(super) struct Memory {
 
 impl Memory {
     /// Remembers a frame from one board to another.
-    pub(super) fn note(&mut self, direction: (BoardIndex, BoardIndex), frame: &[u8]) {
+    pub(super) fn record(&mut self, direction: (BoardIndex, BoardIndex), frame: &[u8]) {
         let frames = self.recent.entry(direction).or_default();
         frames.push_back(frame.to_vec());
         if frames.len() > RECENT_FRAMES {
@@ -71,8 +71,8 @@ mod tests {
     fn the_last_frames_and_the_first_about_terms_and_epochs_are_kept() {
         let mut memory = Memory::default();
         for n in 0..50 {
-            memory.note((0, 1), &[16, 0, n]);
-            memory.note((0, 1), &[80, 0, n]);
+            memory.record((0, 1), &[16, 0, n]);
+            memory.record((0, 1), &[80, 0, n]);
         }
         let recent = memory.recent((0, 1));
         assert_eq!((recent.len(), recent.last()), (RECENT_FRAMES, Some(&vec![80, 0, 49])));

@@ -72,14 +72,14 @@ struct Nat {
     had_effect: bool,
 }
 
-/// The effect of a packet outward.
+/// The effect of an outbound packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Outward {
-    /// It keeps a mapping alive.
+    /// The packet keeps a mapping alive.
     Refreshes,
-    /// It opens the filter for answers, and makes a mapping if there was none.
+    /// The packet opens the filter for answers, and creates a mapping if there was none.
     Opens,
-    /// It replaces a mapping that has ended: for this peer, or for all peers.
+    /// The packet replaces an expired mapping: for this peer, or (`None`) for all peers.
     Moves(Option<BoardIndex>),
 }
 
@@ -88,7 +88,7 @@ impl Nat {
         now.saturating_sub(at) <= self.kind.expires
     }
 
-    fn lives(&self, now: Nanos) -> bool {
+    fn has_mapping(&self, now: Nanos) -> bool {
         self.sent.values().any(|at| self.is_fresh(now, *at))
     }
 
@@ -97,22 +97,22 @@ impl Nat {
     }
 
     fn outward(&mut self, now: Nanos, to: BoardIndex) -> Outward {
-        let does = match self.kind.mapping {
+        let effect = match self.kind.mapping {
             _ if self.has_sent(now, to) => Outward::Refreshes,
             Mapping::Symmetric if self.sent.contains_key(&to) => Outward::Moves(Some(to)),
-            Mapping::EndpointIndependent if !self.sent.is_empty() && !self.lives(now) => {
+            Mapping::EndpointIndependent if !self.sent.is_empty() && !self.has_mapping(now) => {
                 self.sent.clear();
                 Outward::Moves(None)
             }
             _ => Outward::Opens,
         };
         self.sent.insert(to, now);
-        does
+        effect
     }
 
     fn lets_in(&self, now: Nanos, from: BoardIndex) -> bool {
         match (self.kind.mapping, self.kind.filter) {
-            (Mapping::EndpointIndependent, Filter::Open) => self.lives(now),
+            (Mapping::EndpointIndependent, Filter::Open) => self.has_mapping(now),
             // No other board knows the port.
             _ => self.has_sent(now, from),
         }
@@ -148,8 +148,8 @@ impl Nats {
         self.0.remove(&board);
     }
 
-    /// Whether the NAT has made a difference since the last call.
-    pub(crate) fn take_felt(&mut self, board: BoardIndex) -> bool {
+    /// Whether the NAT has had an effect since the last call.
+    pub(crate) fn take_had_effect(&mut self, board: BoardIndex) -> bool {
         self.0.get_mut(&board).is_some_and(|nat| std::mem::take(&mut nat.had_effect))
     }
 
@@ -177,7 +177,7 @@ impl Nats {
 
 impl Net {
     /// A packet leaves a board. This updates the mappings of the board's NAT, if it has one.
-    pub(crate) fn goes_out(
+    pub(crate) fn on_outbound(
         &mut self,
         now: Nanos,
         from: BoardIndex,
@@ -185,17 +185,17 @@ impl Net {
         queue: &mut Queue,
     ) {
         let Some(nat) = self.nats.0.get_mut(&from) else { return };
-        let does = nat.outward(now, to);
-        nat.had_effect |= matches!(does, Outward::Moves(_));
-        let ends = match does {
+        let effect = nat.outward(now, to);
+        nat.had_effect |= matches!(effect, Outward::Moves(_));
+        let ends = match effect {
             Outward::Refreshes => return,
             Outward::Opens | Outward::Moves(_) => self.ends_of(from),
         };
         for (conn, end) in ends {
             let peer = self.hop(conn, end);
-            match does {
-                Outward::Opens if peer == to => self.let_go(now, conn, 1 - end, queue),
-                Outward::Moves(whose) if whose.is_none_or(|whose| peer == whose) => {
+            match effect {
+                Outward::Opens if peer == to => self.release_if_open(now, conn, 1 - end, queue),
+                Outward::Moves(only) if only.is_none_or(|only| peer == only) => {
                     self.lose(now, conn, queue);
                 }
                 _ => {}
@@ -217,7 +217,7 @@ impl Net {
     pub(crate) fn keep_alive(&mut self, now: Nanos, board: BoardIndex, queue: &mut Queue) {
         for (conn, end) in self.ends_of(board) {
             let to = self.hop(conn, end);
-            self.goes_out(now, board, to, queue);
+            self.on_outbound(now, board, to, queue);
         }
     }
 }
@@ -230,10 +230,10 @@ mod tests {
     use crate::queue::Due;
 
     const HOME: BoardIndex = 0;
-    const LIFE: Nanos = 30 * SECOND;
+    const TTL: Nanos = 30 * SECOND;
 
     fn cone(filter: Filter) -> Kind {
-        Kind { mapping: Mapping::EndpointIndependent, filter, expires: LIFE }
+        Kind { mapping: Mapping::EndpointIndependent, filter, expires: TTL }
     }
 
     fn symmetric() -> Kind {
@@ -270,17 +270,17 @@ mod tests {
     fn the_filter_lets_in_dials_from_recent_peers() {
         let (mut net, mut queue) = net(&[(HOME, cone(Filter::PortRestricted))]);
         assert!(!net.nats.lets_dial(0, 1, HOME) && net.nats.lets_dial(0, HOME, 1));
-        net.goes_out(0, HOME, 1, &mut queue);
-        assert!(net.nats.lets_dial(LIFE, 1, HOME) && !net.nats.lets_dial(LIFE, 2, HOME));
-        assert!(!net.nats.lets_dial(LIFE + 1, 1, HOME));
+        net.on_outbound(0, HOME, 1, &mut queue);
+        assert!(net.nats.lets_dial(TTL, 1, HOME) && !net.nats.lets_dial(TTL, 2, HOME));
+        assert!(!net.nats.lets_dial(TTL + 1, 1, HOME));
         net.nats.put(0, HOME, cone(Filter::Open), &[]);
         assert!(
-            net.nats.lets_dial(LIFE, 2, HOME),
+            net.nats.lets_dial(TTL, 2, HOME),
             "every board can use the mapping that another peer made"
         );
-        assert!(!net.nats.lets_dial(LIFE + 1, 2, HOME));
+        assert!(!net.nats.lets_dial(TTL + 1, 2, HOME));
         net.nats.remove(HOME);
-        assert!(net.nats.lets_dial(LIFE + 1, 2, HOME));
+        assert!(net.nats.lets_dial(TTL + 1, 2, HOME));
     }
 
     #[test]
@@ -288,8 +288,8 @@ mod tests {
         let (port, open) = (cone(Filter::PortRestricted), cone(Filter::Open));
         let dials = |a, b| {
             let (mut net, mut queue) = net(&[(0, a), (1, b)]);
-            net.goes_out(0, 0, 1, &mut queue);
-            net.goes_out(0, 1, 0, &mut queue);
+            net.on_outbound(0, 0, 1, &mut queue);
+            net.on_outbound(0, 1, 0, &mut queue);
             (net.nats.lets_dial(1, 0, 1), net.nats.lets_dial(1, 1, 0))
         };
         assert_eq!(dials(port, port), (true, true));
@@ -308,13 +308,13 @@ mod tests {
         let conn = connect(&mut net, HOME, 1);
         net.send(0, conn, 0, Load::Frame(vec![1]), &mut queue);
         // Packets to other peers keep the mapping alive.
-        net.goes_out(LIFE, HOME, 2, &mut queue);
-        net.send(LIFE + SECOND, conn, 1, Load::Frame(vec![2]), &mut queue);
-        assert_eq!(arrivals(&mut net, &mut queue, LIFE + 10 * SECOND), [1]);
-        assert!(net.nats.take_felt(HOME) && !net.nats.take_felt(HOME));
-        net.send(LIFE + 10 * SECOND, conn, 0, Load::Frame(vec![3]), &mut queue);
+        net.on_outbound(TTL, HOME, 2, &mut queue);
+        net.send(TTL + SECOND, conn, 1, Load::Frame(vec![2]), &mut queue);
+        assert_eq!(arrivals(&mut net, &mut queue, TTL + 10 * SECOND), [1]);
+        assert!(net.nats.take_had_effect(HOME) && !net.nats.take_had_effect(HOME));
+        net.send(TTL + 10 * SECOND, conn, 0, Load::Frame(vec![3]), &mut queue);
         assert!(!net.is_lost(conn));
-        let seen = arrivals(&mut net, &mut queue, 2 * LIFE);
+        let seen = arrivals(&mut net, &mut queue, 2 * TTL);
         assert_eq!(seen, [3, 2], "the retransmission passes");
     }
 
@@ -323,22 +323,22 @@ mod tests {
         let (mut net, mut queue) = net(&[(HOME, cone(Filter::Open))]);
         let [first, second] = [1, 2].map(|peer| connect(&mut net, HOME, peer));
         let others = connect(&mut net, 1, 2);
-        net.goes_out(0, HOME, 1, &mut queue);
-        net.goes_out(0, HOME, 2, &mut queue);
-        net.send(LIFE + 1, first, 0, Load::Frame(vec![1]), &mut queue);
+        net.on_outbound(0, HOME, 1, &mut queue);
+        net.on_outbound(0, HOME, 2, &mut queue);
+        net.send(TTL + 1, first, 0, Load::Frame(vec![1]), &mut queue);
         assert!(net.is_lost(first) && net.is_lost(second) && !net.is_lost(others));
-        assert!(net.nats.take_felt(HOME));
-        assert!(arrivals(&mut net, &mut queue, 2 * LIFE).is_empty());
+        assert!(net.nats.take_had_effect(HOME));
+        assert!(arrivals(&mut net, &mut queue, 2 * TTL).is_empty());
     }
 
     #[test]
     fn a_symmetric_nat_gives_each_peer_a_port_that_expires_by_itself() {
         let (mut net, mut queue) = net(&[(HOME, symmetric())]);
         let [first, second] = [1, 2].map(|peer| connect(&mut net, HOME, peer));
-        net.goes_out(0, HOME, 1, &mut queue);
-        net.goes_out(0, HOME, 2, &mut queue);
-        net.goes_out(LIFE, HOME, 2, &mut queue);
-        net.goes_out(LIFE + 1, HOME, 1, &mut queue);
+        net.on_outbound(0, HOME, 1, &mut queue);
+        net.on_outbound(0, HOME, 2, &mut queue);
+        net.on_outbound(TTL, HOME, 2, &mut queue);
+        net.on_outbound(TTL + 1, HOME, 1, &mut queue);
         assert!(net.is_lost(first) && !net.is_lost(second));
     }
 
@@ -346,7 +346,7 @@ mod tests {
     fn keep_alives_keep_a_mapping() {
         let (mut net, mut queue) = net(&[(HOME, cone(Filter::PortRestricted))]);
         let conn = connect(&mut net, HOME, 1);
-        net.goes_out(0, HOME, 1, &mut queue);
+        net.on_outbound(0, HOME, 1, &mut queue);
         for second in (4..=120).step_by(4) {
             net.keep_alive(second * SECOND, HOME, &mut queue);
         }

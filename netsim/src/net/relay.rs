@@ -1,7 +1,7 @@
 //! Connections over a relay: if a NAT lets no dial in, a board that both ends can reach passes the packets
 //! on.
 //!
-//! A relayed packet takes the time of both hops and [`DETOUR`], and can be lost on both. It waits while a hop
+//! A relayed packet takes the time of both hops and [`RELAY_DELAY`], and can be lost on both. It waits while a hop
 //! is cut or the relay's process is paused. When that process ends, the connection ends too. A direct
 //! connection never replaces it, as measurements behind symmetric NATs showed.
 //!
@@ -13,7 +13,7 @@ use crate::queue::{BoardIndex, ConnIndex};
 use crate::time::{MILLI, Nanos};
 
 /// The time that a relay adds to both hops. rust-libp2p took less than a millisecond in measurements.
-pub(crate) const DETOUR: Nanos = MILLI;
+pub(crate) const RELAY_DELAY: Nanos = MILLI;
 
 impl Conn {
     /// The hops of one direction: one, or two over a relay.
@@ -43,7 +43,7 @@ impl Net {
     /// The mean time that a packet takes over these hops, ns.
     pub(super) fn length(&self, mut hops: impl Iterator<Item = (BoardIndex, BoardIndex)>) -> Nanos {
         let first = hops.next().map_or(0, |(from, to)| self.base(from, to));
-        first + hops.map(|(from, to)| self.base(from, to) + DETOUR).sum::<Nanos>()
+        first + hops.map(|(from, to)| self.base(from, to) + RELAY_DELAY).sum::<Nanos>()
     }
 
     /// Connections that this board relays.
@@ -68,7 +68,7 @@ impl Net {
 
     /// Whether states cannot be copied between two boards at present. A copy takes the path of their
     /// connection. Without any NAT, a new connection opens at once.
-    pub(crate) fn is_barred(&self, a: BoardIndex, b: BoardIndex) -> bool {
+    pub(crate) fn is_copy_blocked(&self, a: BoardIndex, b: BoardIndex) -> bool {
         if !self.nats.has_any() {
             return self.is_cut(a, b) || self.is_cut(b, a) || self.conditions.is_clogged(a, b);
         }
@@ -81,7 +81,7 @@ impl Net {
         match via {
             None => self.one_way(a, b, bits),
             Some(via) => {
-                self.one_way(a, via, bits) + self.one_way(via, b, bits.rotate_left(32)) + DETOUR
+                self.one_way(a, via, bits) + self.one_way(via, b, bits.rotate_left(32)) + RELAY_DELAY
             }
         }
     }
@@ -157,9 +157,9 @@ mod tests {
             });
             net.lost
         };
-        let (straight, relayed) = (lost(None), lost(Some(RELAY)));
+        let (direct, relayed) = (lost(None), lost(Some(RELAY)));
         // Mean number of losses for each message: 0.2 / 0.8 and 0.36 / 0.64.
-        assert!((420..580).contains(&straight) && (1000..1250).contains(&relayed), "{relayed}");
+        assert!((420..580).contains(&direct) && (1000..1250).contains(&relayed), "{relayed}");
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Writes the recording as JSON for the page, within a limit of bytes.
 //!
-//! The most important data is written first: the latest bands, then marks about changes of roles, then
-//! routine marks, then messages from the latest to the earliest. The page says what did not fit.
+//! A band is a period on the timeline, and a mark is an event. The most important data is written first: the latest
+//! bands, then marks about changes of roles, then routine marks, then messages from the latest to the earliest. The
+//! page lists what did not fit.
 
 use serde_json::{Value, json};
 
@@ -29,12 +30,12 @@ pub(super) fn data(
     }
 
     bytes_left += budget * (MARKS_PERCENT - BANDS_PERCENT) / 100;
-    let weighty = |least: bool| {
+    let marks_by = |is_important: bool| {
         let marks = recording.marks.iter().rev();
-        marks.filter(move |(_, mark)| (mark.weight > 1) == least).map(mark)
+        marks.filter(move |(_, mark)| (mark.weight > 1) == is_important).map(mark)
     };
-    let (mut marks, dropped) = newest(weighty(true), &mut bytes_left);
-    let (routine, dropped_too) = newest(weighty(false), &mut bytes_left);
+    let (mut marks, dropped) = newest(marks_by(true), &mut bytes_left);
+    let (routine, dropped_too) = newest(marks_by(false), &mut bytes_left);
     marks.extend(routine);
     if dropped + dropped_too > 0 {
         left_out.push(format!("the earliest {} marks", dropped + dropped_too));

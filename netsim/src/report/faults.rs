@@ -50,14 +50,14 @@ pub(super) fn describe(fault: &Fault) -> String {
     }
 }
 
-/// The lanes that a fault covers, with the side of a partition and a description for each board.
+/// The rows of the timeline that a fault covers, with the side of a partition and a description for each board.
 pub(super) fn bands(
     fault: &Fault,
     boards: &[BoardIndex],
 ) -> Vec<(Option<BoardIndex>, String, String)> {
     match fault {
         Fault::Partition { groups } => {
-            // A bridge is shown on its first side.
+            // A board in two groups is shown in the first group.
             let side = |board: &BoardIndex| {
                 groups.iter().position(|group| group.contains(board)).unwrap_or(groups.len())
             };
@@ -70,13 +70,13 @@ pub(super) fn bands(
             boards.iter().map(band).collect()
         }
         Fault::OneWayCut { from, to } => {
-            let deaf = to.iter().map(|board| {
+            let receivers = to.iter().map(|board| {
                 (Some(*board), "deaf ".to_owned(), format!("does not hear {}", list(from)))
             });
-            let mute = from.iter().map(|board| {
+            let senders = from.iter().map(|board| {
                 (Some(*board), "mute ".to_owned(), format!("is not heard by {}", list(to)))
             });
-            mute.chain(deaf).collect()
+            senders.chain(receivers).collect()
         }
         Fault::ClockRate { node, ppm } => {
             vec![(Some(*node), String::new(), format!("clock {ppm:+} ppm"))]

@@ -1,4 +1,4 @@
-//! Which events are marked in a lane, and how they are described.
+//! Which events are marked on the timeline of the report, and how they are described.
 
 use hedgerow_core::interface::io::{Effect, Event};
 use hedgerow_core::interface::journal::Record;
@@ -10,7 +10,7 @@ use crate::queue::BoardIndex;
 use crate::service::{Point, ServiceEvent};
 use crate::timeline::Words;
 
-/// A moment in a lane.
+/// An event in a row of the timeline.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Mark {
     /// The board. `None`: the whole mesh.
@@ -25,10 +25,10 @@ pub(super) struct Mark {
     pub(super) text: String,
 }
 
-type Said = (&'static str, u8, String, String);
+type Caption = (&'static str, u8, String, String);
 
 /// The mark for an observation, if it gets one.
-pub(super) fn mark(words: &Words, seen: &Observation<'_>) -> Option<Mark> {
+pub(super) fn mark(names: &Words, seen: &Observation<'_>) -> Option<Mark> {
     let of_mesh = matches!(seen.what, What::Fault(..) | What::Healed);
     let (kind, weight, label, text) = match seen.what {
         What::Boot(boot) if boot.life == 1 => {
@@ -48,8 +48,8 @@ pub(super) fn mark(words: &Words, seen: &Observation<'_>) -> Option<Mark> {
         }
         What::Healed => caption("fault", 3, "healed", "all faults have ended"),
         What::Service(event) => service(event)?,
-        What::Effect(Effect::Event(event)) => self::event(words, event)?,
-        What::Effect(Effect::Persist { record, .. }) => self::record(words, record)?,
+        What::Effect(Effect::Event(event)) => self::event(names, event)?,
+        What::Effect(Effect::Persist { record, .. }) => self::record(names, record)?,
         What::Effect(Effect::Stop { instance, kill }) => {
             let how = if *kill { "kills" } else { "stops" };
             caption("ends", 2, &format!("{how} {instance}"), &format!("{how} {instance}"))
@@ -66,11 +66,11 @@ pub(super) fn on_elected(board: BoardIndex, term: u64) -> Mark {
     Mark { board: Some(board), kind, weight, label, text }
 }
 
-fn caption(kind: &'static str, weight: u8, label: &str, text: &str) -> Said {
+fn caption(kind: &'static str, weight: u8, label: &str, text: &str) -> Caption {
     (kind, weight, label.to_owned(), text.to_owned())
 }
 
-fn fault_begins(fault: &Fault) -> Said {
+fn fault_begins(fault: &Fault) -> Caption {
     let text = describe(fault);
     let begins = if fault.is_moment() { text.clone() } else { format!("{text} begins") };
     caption("fault", 3, fault.name(), &begins)
@@ -83,11 +83,11 @@ fn point(point: &Option<Point>) -> String {
     }
 }
 
-fn service(event: &ServiceEvent) -> Option<Said> {
+fn service(event: &ServiceEvent) -> Option<Caption> {
     about_runs(event).or_else(|| about_data(event))
 }
 
-fn about_runs(event: &ServiceEvent) -> Option<Said> {
+fn about_runs(event: &ServiceEvent) -> Option<Caption> {
     Some(match event {
         ServiceEvent::Begins { instance, epoch, run, from, .. } => caption(
             "runs",
@@ -136,7 +136,7 @@ fn about_runs(event: &ServiceEvent) -> Option<Said> {
     })
 }
 
-fn about_data(event: &ServiceEvent) -> Option<Said> {
+fn about_data(event: &ServiceEvent) -> Option<Caption> {
     Some(match event {
         ServiceEvent::Acknowledged { instance, point: upto }
         | ServiceEvent::Synced { instance, point: upto } => {
@@ -169,60 +169,60 @@ fn about_data(event: &ServiceEvent) -> Option<Said> {
     })
 }
 
-fn event(words: &Words, event: &Event) -> Option<Said> {
-    about_members(words, event).or_else(|| about_rights(words, event)).or_else(|| about_self(event))
+fn event(names: &Words, event: &Event) -> Option<Caption> {
+    about_members(names, event).or_else(|| about_roles(names, event)).or_else(|| about_self(event))
 }
 
-fn about_members(words: &Words, event: &Event) -> Option<Said> {
+fn about_members(names: &Words, event: &Event) -> Option<Caption> {
     Some(match event {
         Event::MemberUp { node, .. } => {
-            let who = words.who(node);
+            let who = names.who(node);
             caption("up", 1, &format!("{who} up"), &format!("sees {who} up"))
         }
         Event::MemberDown { node, alerters, .. } => {
-            let who = words.who(node);
+            let who = names.who(node);
             let text = format!("declares {who} down ({alerters} lost contact with it)");
             caption("down", 2, &format!("{who} down"), &text)
         }
         Event::MemberLeft { node, .. } => {
-            let who = words.who(node);
+            let who = names.who(node);
             caption("down", 2, &format!("{who} left"), &format!("sees that {who} has left"))
         }
         Event::Suspected { node, by } => {
-            let (who, by) = (words.who(node), words.who(by));
+            let (who, by) = (names.who(node), names.who(by));
             let text = format!("hears that {by} has lost contact with {who}");
             caption("suspect", 1, &format!("{who}?"), &text)
         }
         Event::Refuted { node } => {
-            let who = words.who(node);
+            let who = names.who(node);
             caption("up", 1, &format!("{who} answers"), &format!("hears from {who} again"))
         }
         Event::MasterIs { node, term, .. } => {
-            let who = words.who(node);
+            let who = names.who(node);
             let text = format!("follows {who} as master, term {term}");
             caption("follow", 1, &format!("follows {who}"), &text)
         }
         Event::Admitted { node, .. } => {
-            let who = words.who(node);
+            let who = names.who(node);
             caption("up", 1, &format!("admits {who}"), &format!("lets {who} in"))
         }
         Event::Refused { node, reason } => {
-            let text = format!("refuses {}: {reason:?}", words.who(node));
+            let text = format!("refuses {}: {reason:?}", names.who(node));
             caption("down", 2, "refuses", &text)
         }
         Event::RefusedBy { node, reason, .. } => {
-            let text = format!("is refused by {}: {reason:?}", words.who(node));
+            let text = format!("is refused by {}: {reason:?}", names.who(node));
             caption("down", 2, "refused", &text)
         }
         Event::Misbehaved { node, what } => {
-            let text = format!("{} breaks the protocol: {what}", words.who(node));
+            let text = format!("{} breaks the protocol: {what}", names.who(node));
             caption("down", 3, "misbehaved", &text)
         }
         _ => return None,
     })
 }
 
-fn about_rights(words: &Words, event: &Event) -> Option<Said> {
+fn about_roles(names: &Words, event: &Event) -> Option<Caption> {
     Some(match event {
         Event::Takes { instance, epoch } => {
             let text =
@@ -238,7 +238,7 @@ fn about_rights(words: &Words, event: &Event) -> Option<Said> {
             caption("appointed", 3, &format!("gets {instance} e{epoch}"), &text)
         }
         Event::Protected { instance, standby: Some(standby), .. } => {
-            let who = words.who(standby);
+            let who = names.who(standby);
             let text = format!("{who} is the ready standby of {instance}");
             caption("protected", 2, &format!("standby {who}"), &text)
         }
@@ -247,7 +247,7 @@ fn about_rights(words: &Words, event: &Event) -> Option<Said> {
             caption("protected", 2, "no standby", &text)
         }
         Event::Copied { instance, epoch, seq, by } => {
-            let who = words.who(by);
+            let who = names.who(by);
             let text = format!("{who} confirms state {epoch}/{seq} of {instance}");
             caption("kept", 1, &format!("{who} has {epoch}/{seq}"), &text)
         }
@@ -283,7 +283,7 @@ fn about_rights(words: &Words, event: &Event) -> Option<Said> {
     })
 }
 
-fn about_self(event: &Event) -> Option<Said> {
+fn about_self(event: &Event) -> Option<Caption> {
     Some(match event {
         Event::Isolated { silent, of, isolated: true } => {
             let text = format!("is isolated: {silent} of {of} are silent");
@@ -308,15 +308,15 @@ fn about_self(event: &Event) -> Option<Said> {
     })
 }
 
-fn record(words: &Words, record: &Record) -> Option<Said> {
+fn record(names: &Words, record: &Record) -> Option<Caption> {
     Some(match record {
         Record::Term { term, vote: Some(node), .. } => {
-            let who = words.who(node);
+            let who = names.who(node);
             let text = format!("writes its vote for {who} in term {}", term.0);
             caption("vote", 2, &format!("votes {who}"), &text)
         }
         Record::Released { instance, to, .. } => {
-            let to = words.who(to);
+            let to = names.who(to);
             let text = format!("gives {instance} up in favour of {to}");
             caption("ends", 3, &format!("gives {instance} up"), &text)
         }

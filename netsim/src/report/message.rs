@@ -15,7 +15,7 @@ use crate::time::{Nanos, SECOND};
 use crate::timeline::Words;
 
 /// How long messages are kept.
-const KEPT: Nanos = 40 * SECOND;
+const RETENTION: Nanos = 40 * SECOND;
 /// The most messages that are kept.
 const MESSAGES_MAX: usize = 30_000;
 
@@ -40,7 +40,7 @@ pub(super) struct Messages {
     kept: VecDeque<Sent>,
     /// The number of dropped messages, which is also the number of the first one that is kept.
     dropped: usize,
-    /// The messages that may still arrive, in the order in which they were sent, with their marks.
+    /// The messages that may still arrive, in the order in which they were sent, with their digests.
     in_progress: BTreeMap<Direction, VecDeque<(usize, [u8; 8])>>,
 }
 
@@ -58,26 +58,26 @@ impl Messages {
         &mut self,
         at: Nanos,
         direction: Direction,
-        words: &Words,
+        names: &Words,
         message: &Message,
         frame: &[u8],
     ) {
-        let old = |sent: &Sent| sent.sent + KEPT < at;
+        let old = |sent: &Sent| sent.sent + RETENTION < at;
         while self.kept.len() >= MESSAGES_MAX || self.kept.front().is_some_and(old) {
             self.drop_first();
         }
         let number = self.dropped + self.kept.len();
-        self.in_progress.entry(direction).or_default().push_back((number, mark(frame)));
+        self.in_progress.entry(direction).or_default().push_back((number, digest(frame)));
         let (from, to) = direction;
         let is_probe = matches!(message, Message::Probe(_) | Message::ProbeAck(_));
-        let text = text(words, message);
+        let text = text(names, message);
         self.kept.push_back(Sent { from, to, sent: at, arrived: None, text, is_probe });
     }
 
     pub(super) fn received(&mut self, at: Nanos, direction: Direction, frame: &[u8]) {
         let Some(in_progress) = self.in_progress.get_mut(&direction) else { return };
-        let wanted = mark(frame);
-        let Some(place) = in_progress.iter().position(|(_, mark)| *mark == wanted) else { return };
+        let wanted = digest(frame);
+        let Some(place) = in_progress.iter().position(|(_, digest)| *digest == wanted) else { return };
         let (number, _) = in_progress[place];
         in_progress.drain(..=place);
         let kept = number.checked_sub(self.dropped);
@@ -91,8 +91,8 @@ impl Messages {
         self.in_progress.remove(&(from, to));
     }
 
-    /// The board has a new process. Messages to the last one never arrive.
-    pub(super) fn begins(&mut self, board: BoardIndex) {
+    /// The board has a new process. Messages to the previous process never arrive.
+    pub(super) fn on_boot(&mut self, board: BoardIndex) {
         self.in_progress.retain(|(_, to), _| *to != board);
     }
 
@@ -105,16 +105,16 @@ impl Messages {
     }
 }
 
-fn mark(frame: &[u8]) -> [u8; 8] {
-    let mut mark = [0; 8];
-    mark.copy_from_slice(&blake3::hash(frame).as_bytes()[..8]);
-    mark
+fn digest(frame: &[u8]) -> [u8; 8] {
+    let mut digest = [0; 8];
+    digest.copy_from_slice(&blake3::hash(frame).as_bytes()[..8]);
+    digest
 }
 
 /// The name of a message with its important values.
-fn text(words: &Words, message: &Message) -> String {
+fn text(names: &Words, message: &Message) -> String {
     let yes = |granted: bool| if granted { "yes" } else { "no" };
-    let more = match message {
+    let details = match message {
         Message::PreVote(vote) => format!("(would you vote for me?) term {}", vote.term.0),
         Message::PreVoteOk(ok) => format!("{}, term {}", yes(ok.granted), ok.term.0),
         Message::Vote(vote) => format!("(vote for me) term {}", vote.term.0),
@@ -138,7 +138,7 @@ fn text(words: &Words, message: &Message) -> String {
         }
         Message::Claim(claim) => {
             let what = match claim.claim {
-                Claimed::Release { to, .. } => format!("release to {}", words.who(&to)),
+                Claimed::Release { to, .. } => format!("release to {}", names.who(&to)),
                 Claimed::Take { from } => format!("take, from {}/{}", from.epoch.0, from.seq),
                 Claimed::Begins(id) => format!("would begin with {}/{}", id.epoch.0, id.seq),
                 other => format!("{other:?}"),
@@ -148,11 +148,11 @@ fn text(words: &Words, message: &Message) -> String {
         Message::Offer(Offer { instance, id }) | Message::Stored(Stored { instance, id }) => {
             format!("{instance} state {}/{}", id.epoch.0, id.seq)
         }
-        Message::Ask(ask) => format!("is {} alive?", words.who(&ask.subject)),
-        Message::Answer(answer) => format!("about {}", words.who(&answer.subject)),
+        Message::Ask(ask) => format!("is {} alive?", names.who(&ask.subject)),
+        Message::Answer(answer) => format!("about {}", names.who(&answer.subject)),
         _ => return message.name().to_owned(),
     };
-    format!("{} {more}", message.name())
+    format!("{} {details}", message.name())
 }
 
 #[cfg(test)]
@@ -183,7 +183,7 @@ mod tests {
 
         let mut messages = Messages::default();
         send(&mut messages, 1);
-        messages.begins(1);
+        messages.on_boot(1);
         send(&mut messages, 20);
         messages.received(25, (0, 1), b"the same bytes");
         assert_eq!(arrivals(&messages), [None, Some(25)]);

@@ -1,4 +1,5 @@
-//! Watches a run and keeps what the report draws: bands, marks, and the messages of the last seconds.
+//! Watches a run and keeps what the report draws: periods (bands), events (marks), and the messages of the last
+//! seconds.
 //!
 //! A run ends when a rule is broken, so its last seconds matter most. The recording is limited here, and
 //! again by [`data`](super::data) when it is written.
@@ -24,12 +25,12 @@ use crate::service::ServiceEvent;
 use crate::time::{MILLI, Nanos, Seconds};
 use crate::timeline::Words;
 
-/// The most tables that are remembered until they are chosen.
+/// The maximum number of tables that are remembered until they are committed.
 const TABLES_MAX: usize = 256;
 /// The most bands, and the most marks. The earliest ones are dropped.
 const KEPT_MAX: usize = 60_000;
 
-/// Something that lasts for some time.
+/// A period in a row of the timeline, such as a fault or a role.
 #[derive(Clone, Debug)]
 pub(super) struct Band {
     /// The board. `None`: the whole mesh.
@@ -62,7 +63,7 @@ pub struct Recording {
     tables: BTreeMap<(u64, u64), Table>,
 }
 
-/// A recording that the world and the report share, so it survives a panic of the run.
+/// A recording that the simulator and the report share, so it survives a panic of the run.
 #[derive(Clone, Default, Debug)]
 pub struct Recorder(pub Rc<RefCell<Recording>>);
 
@@ -92,7 +93,7 @@ impl Recording {
         }
         match seen.what {
             What::Boot(boot) => {
-                self.messages.begins(seen.board);
+                self.messages.on_boot(seen.board);
                 self.boot(at, seen.board, &boot);
             }
             What::Input(Input::Disconnected { peer, .. }) => {
@@ -179,7 +180,7 @@ impl Recording {
     }
 
     /// Adds a band that ends at a known time.
-    fn lasting(
+    fn add_band(
         &mut self,
         (at, until): (Nanos, Nanos),
         board: BoardIndex,
@@ -197,15 +198,15 @@ impl Recording {
         if durable.voter.term.0 > 0 {
             self.term(at, board, durable.voter.term.0);
         }
-        let silences = [
+        let waits = [
             ("voter", durable.voter.lease_ms, "does not vote"),
             ("grantor", durable.grants_ms, "grants nothing and takes nothing over"),
         ];
-        for (key, lease_ms, what) in silences {
+        for (key, lease_ms, what) in waits {
             if lease_ms > 0 && boot.life > 1 {
-                let until = at + bound(lease_ms);
+                let until = at + promise_time(lease_ms);
                 let text = format!("has restarted and {what} until {} s", Seconds(until));
-                self.lasting((at, until), board, "silence", key, text);
+                self.add_band((at, until), board, "silence", key, text);
             }
         }
     }
@@ -280,7 +281,7 @@ impl Recording {
             Event::Isolated { isolated: false, .. } => self.end(at, Some(board), "isolated", ""),
             Event::TableChosen { term, number, .. } => {
                 if let Some(table) = self.tables.get(&(*term, *number)).cloned() {
-                    self.chosen(at, &table);
+                    self.on_committed(at, &table);
                 }
             }
             _ => {}
@@ -302,8 +303,8 @@ impl Recording {
         }
     }
 
-    /// A table was chosen. Updates the voters and the roles of the boards.
-    fn chosen(&mut self, at: Nanos, table: &Table) {
+    /// A table was committed. Updates the voters and the roles of the boards.
+    fn on_committed(&mut self, at: Nanos, table: &Table) {
         let voters = table.electorate();
         for board in self.boards() {
             let is_me = |node: &NodeId| self.directory.get(node) == Some(&board);
@@ -316,16 +317,16 @@ impl Recording {
                     Some((row.instance().to_string(), format!("{role}, epoch {}", row.epoch.0)))
                 })
                 .collect();
-            self.turn_into(at, board, "voter", "", text);
+            self.replace_band(at, board, "voter", "", text);
             for instance in self.instances_of(board).into_iter().chain(roles.keys().cloned()) {
                 let text = roles.get(&instance).cloned();
-                self.turn_into(at, board, "role", &instance, text);
+                self.replace_band(at, board, "role", &instance, text);
             }
         }
     }
 
     /// Ends a band and begins another one, unless both are the same.
-    fn turn_into(
+    fn replace_band(
         &mut self,
         at: Nanos,
         board: BoardIndex,
@@ -349,7 +350,7 @@ impl Recording {
     }
 
     fn grant(&mut self, at: Nanos, board: BoardIndex, to: &NodeId, grant: &Grant) {
-        let until = at + bound(grant.lease_ms);
+        let until = at + promise_time(grant.lease_ms);
         let holder = self.words.who(to);
         let text = format!(
             "has promised {} to {holder} (epoch {}) until {} s",
@@ -415,6 +416,6 @@ fn role(row: &Row, is_me: impl Fn(&NodeId) -> bool) -> Option<&'static str> {
 }
 
 /// The shortest true time for which a lease binds its grantor, with the error of both clocks.
-fn bound(lease_ms: u32) -> Nanos {
+fn promise_time(lease_ms: u32) -> Nanos {
     u64::from(lease_ms) * MILLI * 100 / 99
 }

@@ -8,7 +8,7 @@ use hedgerow_core::trust::record::{Class, LABELS_MAX};
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::{Wrong, check_boards, duration, limited, validate};
+use super::{ParseError, check_boards, duration, limited, validate};
 use crate::hardware::Hardware;
 use crate::load::ScalePlan;
 use crate::plan::Plan;
@@ -21,10 +21,10 @@ use crate::time::SECOND;
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct ServiceEntry {
     name: String,
-    /// This many equal services, each with its number behind the name.
+    /// Creates this number of equal services, each with its index appended to the name.
     many: Option<Spanned<usize>>,
     at: Spanned<String>,
-    /// The board on which it is ordered.
+    /// The board that receives the order.
     #[serde(default)]
     on: BoardIndex,
     every: Option<Spanned<String>>,
@@ -39,10 +39,10 @@ pub(super) struct ServiceEntry {
     keep_states: KeepStatesEntry,
     replicas: Option<u16>,
     shards: Option<u16>,
-    /// MiB.
+    /// The reserved memory, MiB.
     #[serde(default)]
     reserve: u32,
-    /// MiB.
+    /// The measured memory, MiB.
     #[serde(default)]
     uses: u32,
     #[serde(default)]
@@ -60,13 +60,13 @@ pub(super) struct ServiceEntry {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct JobEntry {
-    /// Without it, the job runs once.
+    /// If absent, the job runs once.
     period: Option<Spanned<String>>,
     takes: Spanned<String>,
 }
 
 impl JobEntry {
-    fn plan(&self) -> Result<JobPlan, Wrong> {
+    fn plan(&self) -> Result<JobPlan, ParseError> {
         let period = self.period.as_ref().map(duration).transpose()?;
         Ok(JobPlan { period: period.unwrap_or(0).div_ceil(SECOND), takes: duration(&self.takes)? })
     }
@@ -111,7 +111,7 @@ enum FsyncName {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct BoardEntry {
-    /// Without it: all boards.
+    /// If absent: all boards.
     nodes: Option<Vec<BoardIndex>>,
     /// MiB.
     memory: Option<Spanned<u32>>,
@@ -130,7 +130,7 @@ enum ClassName {
 }
 
 /// Puts the hardware of an entry into the plan. A later entry overrides an earlier one.
-pub(super) fn add_boards(entry: Spanned<BoardEntry>, plan: &mut Plan) -> Result<(), Wrong> {
+pub(super) fn add_boards(entry: Spanned<BoardEntry>, plan: &mut Plan) -> Result<(), ParseError> {
     let span = entry.span();
     let BoardEntry { nodes, memory, class, labels, power } = entry.into_inner();
     let nodes = nodes.unwrap_or_else(|| (0..plan.boards).collect());
@@ -154,7 +154,7 @@ pub(super) fn add_boards(entry: Spanned<BoardEntry>, plan: &mut Plan) -> Result<
         board.power = power.unwrap_or(board.power);
         board.labels.extend(labels.clone());
         if board.labels.len() > LABELS_MAX {
-            return Err(Wrong {
+            return Err(ParseError {
                 at: span,
                 what: format!("a board has {LABELS_MAX} labels at most"),
             });
@@ -165,11 +165,11 @@ pub(super) fn add_boards(entry: Spanned<BoardEntry>, plan: &mut Plan) -> Result<
 }
 
 /// Puts the services of an entry into the plan.
-pub(super) fn add_services(entry: Spanned<ServiceEntry>, plan: &mut Plan) -> Result<(), Wrong> {
+pub(super) fn add_services(entry: Spanned<ServiceEntry>, plan: &mut Plan) -> Result<(), ParseError> {
     let span = entry.span();
     let entry = entry.into_inner();
     check_boards(&span, &[entry.on], plan.boards)?;
-    let wrong = |what: String| Wrong { at: span.clone(), what };
+    let invalid = |what: String| ParseError { at: span.clone(), what };
     let names = match &entry.many {
         None => vec![entry.name.clone()],
         Some(many) => {
@@ -177,7 +177,7 @@ pub(super) fn add_services(entry: Spanned<ServiceEntry>, plan: &mut Plan) -> Res
             numbers.map(|number| format!("{}{number}", entry.name)).collect()
         }
     };
-    let placing = placing(&entry).map_err(wrong)?;
+    let placing = placing(&entry).map_err(invalid)?;
     let every = entry.every.as_ref().map(duration).transpose()?;
     let stateful = entry.state.unwrap_or(entry.replicas.is_none());
     for name in names {
@@ -208,7 +208,7 @@ pub(super) fn add_services(entry: Spanned<ServiceEntry>, plan: &mut Plan) -> Res
             placing: placing.clone(),
             job: entry.job.as_ref().map(JobEntry::plan).transpose()?,
         };
-        validate::of_service(&service, plan, entry.kilobytes).map_err(wrong)?;
+        validate::of_service(&service, plan, entry.kilobytes).map_err(invalid)?;
         plan.services.push(service);
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Spans of time inside an entry, as text: `"30s"`.
+//! Serializes durations inside an entry as text: `"30s"`.
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serializer};
@@ -7,7 +7,7 @@ use super::{DURATION_HELP, nanos, write};
 use crate::time::Nanos;
 
 pub(crate) fn serialize<S: Serializer>(span: &Nanos, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(&write::in_words(*span))
+    to.serialize_str(&write::format_duration(*span))
 }
 
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Nanos, D::Error> {

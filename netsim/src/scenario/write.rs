@@ -128,10 +128,10 @@ fn service(service: &Service) -> Table {
     if let Some(job) = service.job {
         let times =
             [("period", job.period * crate::time::SECOND), ("takes", job.takes)].into_iter();
-        let given = times.filter(|(key, time)| *time > 0 || *key == "takes");
+        let present = times.filter(|(key, time)| *time > 0 || *key == "takes");
         put(
             "job",
-            Value::Table(given.map(|(key, time)| (key.to_owned(), duration(time))).collect()),
+            Value::Table(present.map(|(key, time)| (key.to_owned(), duration(time))).collect()),
         );
     }
     put("kilobytes", i64::try_from(service.bytes / 1024).unwrap_or(i64::MAX).into());
@@ -151,9 +151,9 @@ fn placing(placing: &Placing) -> Table {
         (!near.is_empty(), "near", value(near)),
         (!constraints.is_empty(), "constraints", value(&constraints)),
     ];
-    let given = keys.into_iter().filter(|(is_given, ..)| *is_given);
+    let present = keys.into_iter().filter(|(is_given, ..)| *is_given);
     let scale = placing.scale.iter().map(|scale| ("scale".to_owned(), value(scale)));
-    given.map(|(_, key, value)| (key.to_owned(), value)).chain(scale).collect()
+    present.map(|(_, key, value)| (key.to_owned(), value)).chain(scale).collect()
 }
 
 fn board((index, hardware): (&BoardIndex, &Hardware)) -> Table {
@@ -193,11 +193,11 @@ fn value(what: &impl Serialize) -> Value {
 }
 
 fn duration(time: Nanos) -> Value {
-    in_words(time).into()
+    format_duration(time).into()
 }
 
 /// A time in the largest unit without a fraction.
-pub(super) fn in_words(time: Nanos) -> String {
+pub(super) fn format_duration(time: Nanos) -> String {
     let units = [(SECOND, "s"), (MILLI, "ms"), (1000, "us"), (1, "ns")];
     let (unit, name) =
         units.into_iter().find(|(unit, _)| time.is_multiple_of(*unit)).unwrap_or((1, "ns"));

@@ -47,18 +47,18 @@ pub(crate) struct Bytes {
     receiving: Option<Receiving>,
     /// Finds moved content for the deltas of the current process.
     index: Index,
-    /// Random draws for the effort and the length of frames.
-    draws: Stream,
+    /// Random numbers for the compression effort and the length of frames.
+    rng: Stream,
     /// See [`Bytes::failed_deltas`].
     failed_deltas: u32,
     /// The last capture of the current process.
     previous: Option<ManifestHash>,
-    /// A copy did not fit the state that it started from, so whole states are fetched until one is stored.
+    /// A delta did not match its base state, so full states are fetched until one is stored.
     without_ancestor: bool,
     /// A sync has failed. The store writes nothing until it is opened again.
     stopped: bool,
     /// Bits of the store have flipped.
-    rotten: bool,
+    corrupted: bool,
 }
 
 /// The receiver of a state, in either format.
@@ -78,12 +78,12 @@ impl Bytes {
             capturing: None,
             receiving: None,
             index: Index::default(),
-            draws: Stream::new(seed, Purpose::Platter, 0, 1),
+            rng: Stream::new(seed, Purpose::Platter, 0, 1),
             failed_deltas: 0,
             previous: None,
             without_ancestor: false,
             stopped: false,
-            rotten: false,
+            corrupted: false,
         };
         store.set_full(full);
         store
@@ -120,9 +120,9 @@ impl Bytes {
         Ok((self.store.insert(store), &mut self.index))
     }
 
-    fn note<T>(&mut self, done: Result<T, impl Into<TransferError>>) -> Result<T, TransferError> {
+    fn track<T>(&mut self, done: Result<T, impl Into<TransferError>>) -> Result<T, TransferError> {
         let done = done.map_err(Into::into);
-        self.note_store(match &done {
+        self.refresh_status(match &done {
             Err(TransferError::Store(error)) => Some(error),
             _ => None,
         });
@@ -130,10 +130,10 @@ impl Bytes {
     }
 
     /// Records what the store holds after an action, and whether it has stopped.
-    fn note_store(&mut self, error: Option<&StoreError>) {
+    fn refresh_status(&mut self, error: Option<&StoreError>) {
         if let Some(store) = &self.store {
             let states = store.states(INSTANCE);
-            self.listed = states.iter().map(|state| named(state.ckpt)).collect();
+            self.listed = states.iter().map(|state| checkpoint_id(state.ckpt)).collect();
         }
         if let Some(error) = error {
             let failed = matches!(error, StoreError::Io { doing: "sync", .. });
@@ -177,12 +177,12 @@ impl InstanceStore for Bytes {
         (self.store, self.stopped) = (None, false);
         self.listed.clear();
         let opened = self.store().map(drop);
-        self.note(opened)
+        self.track(opened)
     }
 
     /// The agent ends during its write. The kernel still runs.
-    fn die_writing(&mut self, draws: &mut Stream) {
-        let last = self.disk.steps() + draws.below(STEPS_MAX);
+    fn crash_during_write(&mut self, rng: &mut Stream) {
+        let last = self.disk.steps() + rng.below(STEPS_MAX);
         self.disk.crash_before_step(last);
         if let Some((id, point)) = self.capturing.take() {
             let _ = self.write(id, point);
@@ -199,17 +199,17 @@ impl InstanceStore for Bytes {
     }
 
     /// The board loses power.
-    fn lose(&mut self, loss: Loss) {
+    fn lose_power(&mut self, loss: Loss) {
         self.disk.crash(loss);
     }
 
     /// Flips some bits in each file.
-    fn rot(&mut self, draws: &mut Stream) {
+    fn rot(&mut self, rng: &mut Stream) {
         for found in self.disk.list(INSTANCE).unwrap_or_default() {
             for _ in 0..FLIPS {
-                let (byte, bit) = (draws.below(found.len_bytes.max(1)), draws.below(8) as u8);
+                let (byte, bit) = (rng.below(found.len_bytes.max(1)), rng.below(8) as u8);
                 self.disk.flip_bit(&format!("{INSTANCE}/{}", found.name), byte, bit);
-                (self.rotten, self.failed_deltas) = (true, 0);
+                (self.corrupted, self.failed_deltas) = (true, 0);
             }
         }
     }
@@ -233,10 +233,10 @@ impl InstanceStore for Bytes {
         }
     }
 
-    /// Whether a state can be read, judged by the content of the disk.
+    /// Whether a state is intact: the content of the disk can be read.
     fn is_sound(&self, id: CheckpointId) -> bool {
-        let unharmed = !self.rotten && self.listed.contains(&id);
-        unharmed || matches!(self.read(id), Found::State(_))
+        let is_intact = !self.corrupted && self.listed.contains(&id);
+        is_intact || matches!(self.read(id), Found::State(_))
     }
 
     fn begin_capture(&mut self, id: CheckpointId, point: Point) {
@@ -246,18 +246,18 @@ impl InstanceStore for Bytes {
     fn capture(&mut self, id: CheckpointId, point: Point) -> Result<(), TransferError> {
         self.capturing = None;
         let written = self.write(id, point);
-        self.note(written)
+        self.track(written)
     }
 
     fn keep(&mut self, states: &[CheckpointId]) -> Result<(), TransferError> {
         let pinned: Vec<CkptId> = states.iter().map(|id| ckpt(*id)).collect();
         let kept = self.store().and_then(|store| store.gc(INSTANCE, &pinned).map(drop));
-        self.note(kept)
+        self.track(kept)
     }
 
     fn forget(&mut self) -> Result<(), TransferError> {
         let forgotten = self.store().and_then(|store| store.forget(INSTANCE));
-        self.note(forgotten)
+        self.track(forgotten)
     }
 
     fn wants(&mut self) -> Vec<ManifestHash> {
@@ -285,7 +285,7 @@ impl InstanceStore for Bytes {
     fn condemn(&mut self, id: CheckpointId) -> Result<Vec<CheckpointId>, TransferError> {
         self.previous = None;
         let lost = self.store().and_then(|store| store.condemn(INSTANCE, ckpt(id)));
-        Ok(self.note(lost)?.into_iter().map(named).collect())
+        Ok(self.track(lost)?.into_iter().map(checkpoint_id).collect())
     }
 
     fn receive(&mut self, packed: &Packed, count: usize) -> Result<(), TransferError> {
@@ -304,7 +304,7 @@ impl InstanceStore for Bytes {
             self.receiving = Some(Receiving::Segments(receiver));
             Ok(())
         });
-        self.note(received)
+        self.track(received)
     }
 
     fn finish(&mut self) -> Result<(), TransferError> {
@@ -323,7 +323,7 @@ impl InstanceStore for Bytes {
                 self.without_ancestor = true;
             }
         }
-        self.note(finished)
+        self.track(finished)
     }
 }
 
@@ -333,6 +333,6 @@ fn ckpt(id: CheckpointId) -> CkptId {
 }
 
 /// The name of a state in the node.
-fn named(ckpt: CkptId) -> CheckpointId {
+fn checkpoint_id(ckpt: CkptId) -> CheckpointId {
     CheckpointId { epoch: Epoch(ckpt.epoch), seq: ckpt.seq }
 }

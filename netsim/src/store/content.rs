@@ -1,7 +1,7 @@
-//! The content of states, as bytes. It depends only on the point that a state stands for.
+//! The content of states, as bytes. The content depends only on the `Point`: the run and its number of writes.
 //!
-//! Each file needs another part of the delta format. A reader compares every byte: only the exact content of a
-//! point is a state.
+//! Each file exercises another part of the delta format. A reader compares every byte: only the exact content of a
+//! point is a valid state.
 //!
 //! | file | between two states of one run | in a delta |
 //! |---|---|---|
@@ -21,11 +21,11 @@ const WRITES: &str = "writes";
 /// The file that is the same in every state.
 const PROGRAM: &str = "program";
 const PROGRAM_BYTES: usize = 96;
-/// The number of bytes after these two numbers, which depend on the run.
+/// The number of bytes in `WRITES` after its two numbers. These bytes depend on the run.
 const RUN_BYTES: usize = 180;
 const COUNTERS: u64 = 12;
 const LOG_LINES: u64 = 24;
-/// The log gets a line after this many writes.
+/// The number of writes for each line of the log.
 const WRITES_PER_LINE: u64 = 4;
 /// The length of a counter with its key, and of a line of the log.
 const RECORD_BYTES: u64 = 16;
@@ -43,7 +43,7 @@ pub(super) fn files(point: Point) -> [(RelPath, Vec<u8>); 4] {
     ]
 }
 
-/// Finds out which point a stored state stands for.
+/// Finds the point whose content a stored state has.
 pub(super) fn read(state: &Manifest, chunks: &dyn ChunkSource) -> Found {
     let mut found = Vec::new();
     for (entry, body) in state.files() {

@@ -91,7 +91,7 @@ impl InstanceStore for Names {
         Ok(())
     }
 
-    fn die_writing(&mut self, _: &mut Stream) {
+    fn crash_during_write(&mut self, _: &mut Stream) {
         self.receiving = None;
     }
 }

@@ -12,7 +12,7 @@ use crate::service::Service;
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// Actions that faults begin after. The last two need the name of a service.
-const ACTS: [&str; 20] = [
+const ACTIONS: [&str; 20] = [
     "writes Assigned",
     "writes Table",
     "writes LastTableActedOn",
@@ -35,24 +35,24 @@ const ACTS: [&str; 20] = [
     "ends",
 ];
 /// Times from the action to the fault.
-const PLUS: [Nanos; 7] = [0, MILLI, 5 * MILLI, 20 * MILLI, 100 * MILLI, 500 * MILLI, 2 * SECOND];
+const DELAYS: [Nanos; 7] = [0, MILLI, 5 * MILLI, 20 * MILLI, 100 * MILLI, 500 * MILLI, 2 * SECOND];
 /// The longest fault, so that it can end before the schedule does.
 const LASTS_MAX: Nanos = 20 * SECOND;
 
-/// The longest fault of a duel.
-const DUEL_LASTS: Nanos = 40 * SECOND;
+/// The longest fault of a split-brain attempt.
+const SPLIT_MAX: Nanos = 40 * SECOND;
 
 /// Adds such faults to two of five seeds, and to every chaos run.
 pub(super) fn add(plan: &mut Plan, until: Nanos, family: Schedule) {
-    let mut draw = Stream::new(plan.seed, Purpose::Faults, 3, 0);
+    let mut rng = Stream::new(plan.seed, Purpose::Faults, 3, 0);
     let chaos = family == Schedule::Chaos;
-    if (!chaos && !draw.percent(40)) || until <= START + LASTS_MAX {
+    if (!chaos && !rng.percent(40)) || until <= START + LASTS_MAX {
         return;
     }
     let cues = if chaos { 12 } else { 4 };
-    for number in 0..draw.between(1, cues) {
-        let mut own = Stream::new(plan.seed, Purpose::Faults, 4, number);
-        for timed in after_a_cue(plan, until - LASTS_MAX, &mut own) {
+    for number in 0..rng.between(1, cues) {
+        let mut fault_rng = Stream::new(plan.seed, Purpose::Faults, 4, number);
+        for timed in after_a_cue(plan, until - LASTS_MAX, &mut fault_rng) {
             if plan.schedule.len() < FAULTS_MAX {
                 plan.schedule.push(timed);
             }
@@ -60,17 +60,17 @@ pub(super) fn add(plan: &mut Plan, until: Nanos, family: Schedule) {
     }
 }
 
-/// Adds duels to some of the seeds with services, and to every chaos run.
-pub(super) fn add_duels(plan: &mut Plan, until: Nanos, family: Schedule) {
-    let mut draw = Stream::new(plan.seed, Purpose::Faults, 5, 0);
+/// Adds split-brain attempts to some of the seeds with services, and to every chaos run.
+pub(super) fn add_split_brains(plan: &mut Plan, until: Nanos, family: Schedule) {
+    let mut rng = Stream::new(plan.seed, Purpose::Faults, 5, 0);
     let chaos = family == Schedule::Chaos;
-    let fits = until > START + DUEL_LASTS && plan.boards > 2 && !plan.services.is_empty();
-    if !fits || (!chaos && !draw.percent(25)) {
+    let fits = until > START + SPLIT_MAX && plan.boards > 2 && !plan.services.is_empty();
+    if !fits || (!chaos && !rng.percent(25)) {
         return;
     }
-    for number in 0..draw.between(1, if chaos { 3 } else { 1 }) {
-        let mut own = Stream::new(plan.seed, Purpose::Faults, 6, number);
-        for timed in duel(plan, until - DUEL_LASTS, &mut own) {
+    for number in 0..rng.between(1, if chaos { 3 } else { 1 }) {
+        let mut fault_rng = Stream::new(plan.seed, Purpose::Faults, 6, number);
+        for timed in split_brain(plan, until - SPLIT_MAX, &mut fault_rng) {
             if plan.schedule.len() < FAULTS_MAX {
                 plan.schedule.push(timed);
             }
@@ -78,17 +78,17 @@ pub(super) fn add_duels(plan: &mut Plan, until: Nanos, family: Schedule) {
     }
 }
 
-/// A duel of two boards that may both believe that they are the active of a service. The board that probably
-/// runs the service is cut off. The other one takes over and loses power when it starts the service. Then the
-/// two boards can only reach each other.
-fn duel(plan: &Plan, until: Nanos, draw: &mut Stream) -> Vec<Timed> {
-    let service = &plan.services[draw.below(plan.services.len() as u64) as usize];
+/// Tries to make two boards both believe that they are the active of a service. The board that probably runs the
+/// service is cut off. The other board takes over and loses power when it starts the service. Then the two boards can
+/// only reach each other.
+fn split_brain(plan: &Plan, until: Nanos, rng: &mut Stream) -> Vec<Timed> {
+    let service = &plan.services[rng.below(plan.services.len() as u64) as usize];
     let former = service.board;
     // At this time the service probably still runs where it was ordered.
-    let at = draw.between(START, until.min(START + 30 * SECOND));
-    let (cut_off, off) = (draw.between(10 * SECOND, 25 * SECOND), draw.between(SECOND, 5 * SECOND));
-    let (plus, alone) = (draw.pick(&PLUS[..5]), draw.between(20 * SECOND, DUEL_LASTS));
-    let is_slow = draw.percent(70);
+    let at = rng.between(START, until.min(START + 30 * SECOND));
+    let (cut_off, off) = (rng.between(10 * SECOND, 25 * SECOND), rng.between(SECOND, 5 * SECOND));
+    let (plus, alone) = (rng.pick(&DELAYS[..5]), rng.between(20 * SECOND, SPLIT_MAX));
+    let is_slow = rng.percent(70);
     let apart = |pair: &[BoardIndex]| {
         let others = (0..plan.boards).filter(|one| !pair.contains(one)).collect();
         Fault::Partition { groups: vec![pair.to_vec(), others] }
@@ -108,17 +108,17 @@ fn duel(plan: &Plan, until: Nanos, draw: &mut Stream) -> Vec<Timed> {
     faults
 }
 
-/// One cue, and one to three faults that begin with it. For example, a board with a slow disk loses power
+/// One trigger (cue), and one to three faults that begin with it. For example, a board with a slow disk loses power
 /// after its action, and can reach only one other board when it is back.
-fn after_a_cue(plan: &Plan, until: Nanos, draw: &mut Stream) -> Vec<Timed> {
-    let board = draw.below(u64::from(plan.boards)) as BoardIndex;
-    let other = draw.below(u64::from(plan.boards)) as BoardIndex;
-    let at = draw.between(START, until);
-    let cue = cue(&plan.services, board, draw);
-    let plus = draw.pick(&PLUS);
-    let lasts = draw.between(SECOND, LASTS_MAX);
+fn after_a_cue(plan: &Plan, until: Nanos, rng: &mut Stream) -> Vec<Timed> {
+    let board = rng.below(u64::from(plan.boards)) as BoardIndex;
+    let other = rng.below(u64::from(plan.boards)) as BoardIndex;
+    let at = rng.between(START, until);
+    let cue = cue(&plan.services, board, rng);
+    let plus = rng.pick(&DELAYS);
+    let lasts = rng.between(SECOND, LASTS_MAX);
     let rest = || (0..plan.boards).filter(move |one| *one != board);
-    let fault = match draw.below(6) {
+    let fault = match rng.below(6) {
         0..=2 => Fault::PowerCut { node: board },
         3 => Fault::Crash { node: board },
         4 => Fault::OneWayCut { from: vec![board], to: rest().collect() },
@@ -129,33 +129,33 @@ fn after_a_cue(plan: &Plan, until: Nanos, draw: &mut Stream) -> Vec<Timed> {
         Timed { at, cue: Some(cue), lasts: Some(lasts), fault }
     };
     let mut faults = vec![timed(plus, lasts, fault)];
-    if draw.percent(50) && plan.boards > 2 {
+    if rng.percent(50) && plan.boards > 2 {
         let pair = if other == board { vec![board] } else { vec![board, other] };
         let others = rest().filter(|one| *one != other).collect();
         let fault = Fault::Partition { groups: vec![pair, others] };
-        faults.push(timed(plus, draw.between(SECOND, 3 * LASTS_MAX), fault));
+        faults.push(timed(plus, rng.between(SECOND, 3 * LASTS_MAX), fault));
     }
-    if draw.percent(40) {
+    if rng.percent(40) {
         let fault = Fault::SlowFsync { node: board };
         faults.push(Timed { at, cue: None, lasts: Some(lasts), fault });
     }
     faults
 }
 
-fn cue(services: &[Service], board: BoardIndex, draw: &mut Stream) -> Cue {
-    let act = draw.pick(&ACTS);
+fn cue(services: &[Service], board: BoardIndex, rng: &mut Stream) -> Cue {
+    let act = rng.pick(&ACTIONS);
     let service = match services.len() as u64 {
         0 => None,
-        count => Some(&services[draw.below(count) as usize]),
+        count => Some(&services[rng.below(count) as usize]),
     };
     let named = act.contains(' ');
-    let words = match service {
+    let text = match service {
         _ if named => format!("n{board} {act}?"),
         Some(service) => format!("n{board} {act} {}?", service.name),
         // Without services, no service starts or ends.
         None => format!("n{board} writes Table?"),
     };
-    words.parse().expect("each act is a cue: a test draws them all")
+    text.parse().expect("each act is a cue: a test draws them all")
 }
 
 #[cfg(test)]
@@ -169,11 +169,11 @@ mod tests {
         let mut plans = (1..).map(|seed| super::super::plan(seed, 5, Schedule::Chaos));
         let services = plans.find(|plan| !plan.services.is_empty()).expect("most have").services;
         for services in [&services[..1], &[]] {
-            let mut draw = Stream::new(1, Purpose::Faults, 9, 0);
+            let mut rng = Stream::new(1, Purpose::Faults, 9, 0);
             let drawn: BTreeSet<String> =
-                (0..500).map(|_| cue(services, 3, &mut draw).to_string()).collect();
-            // Two of them need a service.
-            assert_eq!(drawn.len(), if services.is_empty() { ACTS.len() - 2 } else { ACTS.len() });
+                (0..500).map(|_| cue(services, 3, &mut rng).to_string()).collect();
+            // Two of the actions need a service.
+            assert_eq!(drawn.len(), if services.is_empty() { ACTIONS.len() - 2 } else { ACTIONS.len() });
             assert!(drawn.iter().all(|cue| cue.starts_with("n3 ") && cue.ends_with('?')));
         }
         let plans = (0..200).map(|seed| super::super::plan(seed, 5, Schedule::Swarm));

@@ -9,7 +9,8 @@ use crate::queue::BoardIndex;
 use crate::seed::{Purpose, Stream};
 use crate::time::{MILLI, Nanos, SECOND};
 
-/// A partition may last forty seconds, and boards dial dead members only once a minute.
+/// The minimum time between two address changes. A partition may last forty seconds, and boards dial dead members only
+/// once a minute.
 const ROAM_APART: Nanos = 120 * SECOND;
 
 /// The kinds of fault in this module.
@@ -73,39 +74,39 @@ const KINDS: [Kind; 22] = [
 ];
 
 /// These kinds have a random stream of their own, so that seeds without them keep their schedules.
-const LATER: [Kind; 4] = [Kind::StaleTerm, Kind::FalseIncarnation, Kind::Flood, Kind::VersionSkew];
+const KINDS_2: [Kind; 4] = [Kind::StaleTerm, Kind::FalseIncarnation, Kind::Flood, Kind::VersionSkew];
 /// The same, with another stream.
-const LAST: [Kind; 2] = [Kind::Oversize, Kind::LowMemory];
+const KINDS_3: [Kind; 2] = [Kind::Oversize, Kind::LowMemory];
 /// The same, with another stream.
-const NEWEST: [Kind; 2] = [Kind::Revoke, Kind::Publish];
+const KINDS_4: [Kind; 2] = [Kind::Revoke, Kind::Publish];
 
 pub(super) fn add(plan: &mut Plan, until: Nanos, family: Schedule) {
     let chaos = family == Schedule::Chaos;
-    let mut draw = Stream::new(plan.seed, Purpose::Rough, 0, 0);
-    if !draw.percent(50) {
+    let mut rng = Stream::new(plan.seed, Purpose::Rough, 0, 0);
+    if !rng.percent(50) {
         return;
     }
     // Each kind is used or not, as in the main schedule.
     let share = if chaos { 60 } else { 25 };
-    let mut kinds: Vec<Kind> = KINDS.into_iter().filter(|_| draw.percent(share)).collect();
-    let mut later = Stream::new(plan.seed, Purpose::Rough, 2, 0);
-    kinds.extend(LATER.into_iter().filter(|_| later.percent(share)));
-    let mut last = Stream::new(plan.seed, Purpose::Rough, 3, 0);
-    kinds.extend(LAST.into_iter().filter(|_| last.percent(share)));
-    let mut newest = Stream::new(plan.seed, Purpose::Rough, 4, 0);
-    kinds.extend(NEWEST.into_iter().filter(|_| newest.percent(share)));
-    let gap_max = if chaos { 25 * SECOND } else { draw.between(3 * SECOND, 30 * SECOND) };
+    let mut kinds: Vec<Kind> = KINDS.into_iter().filter(|_| rng.percent(share)).collect();
+    let mut rng_2 = Stream::new(plan.seed, Purpose::Rough, 2, 0);
+    kinds.extend(KINDS_2.into_iter().filter(|_| rng_2.percent(share)));
+    let mut rng_3 = Stream::new(plan.seed, Purpose::Rough, 3, 0);
+    kinds.extend(KINDS_3.into_iter().filter(|_| rng_3.percent(share)));
+    let mut rng_4 = Stream::new(plan.seed, Purpose::Rough, 4, 0);
+    kinds.extend(KINDS_4.into_iter().filter(|_| rng_4.percent(share)));
+    let gap_max = if chaos { 25 * SECOND } else { rng.between(3 * SECOND, 30 * SECOND) };
     let mut at = START;
     let mut number = 0;
     while !kinds.is_empty() {
-        at += draw.between(100 * MILLI, gap_max);
+        at += rng.between(100 * MILLI, gap_max);
         if at >= until || number >= FAULTS_MAX as u64 {
             return;
         }
-        let kind = draw.pick(&kinds);
-        let mut own = Stream::new(plan.seed, Purpose::Rough, 1, number);
+        let kind = rng.pick(&kinds);
+        let mut fault_rng = Stream::new(plan.seed, Purpose::Rough, 1, number);
         number += 1;
-        let timed = fault(kind, at, plan.boards, &mut own);
+        let timed = fault(kind, at, plan.boards, &mut fault_rng);
         if timed.fault.loses_the_identity() && !may_lose_a_disk(plan, at, chaos) {
             continue;
         }
@@ -134,17 +135,17 @@ fn may_lose_a_disk(plan: &Plan, at: Nanos, chaos: bool) -> bool {
     })
 }
 
-fn fault(kind: Kind, at: Nanos, boards: BoardIndex, draw: &mut Stream) -> Timed {
-    let node = draw.below(u64::from(boards)) as BoardIndex;
-    let other = (node + 1 + draw.below(u64::from(boards.max(2)) - 1) as BoardIndex) % boards;
-    let short = draw.between(200 * MILLI, 20 * SECOND);
-    let long = draw.between(2 * SECOND, 60 * SECOND);
-    let ms = draw.between(20, 3000);
+fn fault(kind: Kind, at: Nanos, boards: BoardIndex, rng: &mut Stream) -> Timed {
+    let node = rng.below(u64::from(boards)) as BoardIndex;
+    let other = (node + 1 + rng.below(u64::from(boards.max(2)) - 1) as BoardIndex) % boards;
+    let short = rng.between(200 * MILLI, 20 * SECOND);
+    let long = rng.between(2 * SECOND, 60 * SECOND);
+    let ms = rng.between(20, 3000);
     let (lasts, fault) = match kind {
         Kind::Delay => (Some(long), Fault::Delay { from: vec![node], to: vec![other], ms }),
         Kind::Jitter => (Some(long), Fault::Jitter { ms: ms / 3 + 1 }),
         Kind::Clog => (Some(short), Fault::Clog { node }),
-        Kind::Bandwidth => (Some(long), Fault::Bandwidth { node, kbit: draw.between(8, 512) }),
+        Kind::Bandwidth => (Some(long), Fault::Bandwidth { node, kbit: rng.between(8, 512) }),
         Kind::Flap => (Some(long), Fault::Flap { node, ms: ms + 200 }),
         Kind::Bridge => {
             let side = |bridge| (0..boards).filter(move |board| board % 2 == bridge);
@@ -155,13 +156,13 @@ fn fault(kind: Kind, at: Nanos, boards: BoardIndex, draw: &mut Stream) -> Timed 
         }
         Kind::Reset => (None, Fault::Reset { node }),
         Kind::HalfOpen => (None, Fault::HalfOpen { node }),
-        Kind::Nat => (Some(long), nat(node, draw)),
+        Kind::Nat => (Some(long), nat(node, rng)),
         Kind::Roam => (None, Fault::Roam { node }),
         Kind::CrashLoop => (Some(short), Fault::CrashLoop { node, ms: ms + 200 }),
         Kind::Stutter => (Some(short), Fault::Stutter { node, ms: ms / 4 + 1 }),
         Kind::Suspend => (Some(short), Fault::Suspend { node }),
         Kind::ClockJump => {
-            let seconds = draw.between(0, 7200) as i64 - 3600;
+            let seconds = rng.between(0, 7200) as i64 - 3600;
             (None, Fault::ClockJump { node, seconds })
         }
         Kind::BitRot => (Some(short), Fault::BitRot { node }),
@@ -179,18 +180,18 @@ fn fault(kind: Kind, at: Nanos, boards: BoardIndex, draw: &mut Stream) -> Timed 
         Kind::FalseIncarnation => (None, Fault::FalseIncarnation { node, to: other }),
         Kind::VersionSkew => (None, Fault::VersionSkew { node, to: other }),
         Kind::Flood => {
-            (Some(short), Fault::Flood { node, to: other, per_second: draw.between(20, 1000) })
+            (Some(short), Fault::Flood { node, to: other, per_second: rng.between(20, 1000) })
         }
         Kind::Blackout => (Some(short), Fault::Blackout { nodes: vec![node, other] }),
     };
     Timed { at, cue: None, lasts, fault }
 }
 
-/// Boards probe and renew every second, so a mapping of a real NAT never expires. One of half a second
-/// expires whenever a link is idle.
-fn nat(node: BoardIndex, draw: &mut Stream) -> Fault {
-    let mapping = draw.pick(&[Mapping::EndpointIndependent, Mapping::Symmetric]);
-    let filter = draw.pick(&[Filter::Open, Filter::PortRestricted]);
-    let expires = draw.pick(&[500 * MILLI, 30 * SECOND, EXPIRES]);
+/// A random NAT. Boards probe and renew every second, so a mapping of a real NAT never expires. A mapping with a
+/// timeout of half a second expires whenever a link is idle.
+fn nat(node: BoardIndex, rng: &mut Stream) -> Fault {
+    let mapping = rng.pick(&[Mapping::EndpointIndependent, Mapping::Symmetric]);
+    let filter = rng.pick(&[Filter::Open, Filter::PortRestricted]);
+    let expires = rng.pick(&[500 * MILLI, 30 * SECOND, EXPIRES]);
     Fault::Nat { node, mapping, filter, expires }
 }

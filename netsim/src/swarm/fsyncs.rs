@@ -1,5 +1,5 @@
-//! The schedule `fsync`: a swarm run whose services have the write log, with faults that begin when an active changes the
-//! boards that its fsyncs need. They have a random stream of their own.
+//! The schedule `fsync`: a swarm run whose services have the write log. Its faults begin when an active changes the set
+//! of boards that its fsyncs wait for. These faults have a random stream of their own.
 
 use hedgerow_core::service::spec::{Commit, Fsync, OnIsolation};
 
@@ -22,13 +22,13 @@ const CUES: [&str; 6] = [
 ];
 
 pub(super) fn add(plan: &mut Plan, until: Nanos) {
-    let mut draw = Stream::new(plan.seed, Purpose::Services, 100, 0);
-    // Older boards cannot read such an order.
+    let mut rng = Stream::new(plan.seed, Purpose::Services, 100, 0);
+    // Boards with an older release cannot read an order for a service with the write log.
     plan.older.clear();
     for service in plan.services.iter_mut().filter(|service| service.stateful) {
         let may_wait = service.placing.spare != Some(0);
         service.commit = Commit::Async;
-        service.fsync = Some(match draw.percent(30) {
+        service.fsync = Some(match rng.percent(30) {
             _ if service.on_isolation == OnIsolation::KeepRunning => Fsync::Local,
             true if may_wait => Fsync::Strict,
             _ => Fsync::Standby,
@@ -42,12 +42,12 @@ pub(super) fn add(plan: &mut Plan, until: Nanos) {
             Fault::Clog { node },
             Fault::Partition { groups: vec![vec![node], others()] },
         ];
-        for _ in 0..draw.below(3).min(FAULTS_MAX.saturating_sub(plan.schedule.len()) as u64) {
-            let fault = faults[draw.below(faults.len() as u64) as usize].clone();
-            let cue: Cue = format!("n{node} {}?", draw.pick(&CUES)).parse().expect("known names");
-            let cue = Some(Cue { plus: draw.between(0, 200 * MILLI), ..cue });
-            let at = draw.between(START, until - LASTS_MAX);
-            let lasts = Some(draw.between(200 * MILLI, LASTS_MAX));
+        for _ in 0..rng.below(3).min(FAULTS_MAX.saturating_sub(plan.schedule.len()) as u64) {
+            let fault = faults[rng.below(faults.len() as u64) as usize].clone();
+            let cue: Cue = format!("n{node} {}?", rng.pick(&CUES)).parse().expect("known names");
+            let cue = Some(Cue { plus: rng.between(0, 200 * MILLI), ..cue });
+            let at = rng.between(START, until - LASTS_MAX);
+            let lasts = Some(rng.between(200 * MILLI, LASTS_MAX));
             plan.schedule.push(Timed { at, cue, lasts, fault });
         }
     }

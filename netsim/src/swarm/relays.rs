@@ -9,18 +9,18 @@ use crate::seed::{Purpose, Stream};
 use crate::time::Nanos;
 
 pub(super) fn add(plan: &mut Plan, until: Nanos) {
-    let mut draw = Stream::new(plan.seed, Purpose::Rough, 10, 0);
+    let mut rng = Stream::new(plan.seed, Purpose::Rough, 10, 0);
     // A board has one NAT at a time.
     let has_nats = plan.schedule.iter().any(|timed| matches!(timed.fault, Fault::Nat { .. }));
-    if !draw.percent(15) || has_nats || plan.boards < 3 {
+    if !rng.percent(15) || has_nats || plan.boards < 3 {
         return;
     }
     // The founder is public, because the first tickets name it.
-    let public = draw.pick(&[1, 2]).min(plan.boards - 2);
+    let public = rng.pick(&[1, 2]).min(plan.boards - 2);
     plan.relays.extend(0..public);
-    let at = draw.pick(&[0, START]);
+    let at = rng.pick(&[0, START]);
     for node in public..plan.boards {
-        let mapping = draw.pick(&[Mapping::EndpointIndependent, Mapping::Symmetric]);
+        let mapping = rng.pick(&[Mapping::EndpointIndependent, Mapping::Symmetric]);
         let fault = Fault::Nat { node, mapping, filter: Filter::PortRestricted, expires: EXPIRES };
         plan.schedule.push(Timed { at, cue: None, lasts: Some(until - at), fault });
     }

@@ -42,26 +42,26 @@ pub(super) fn add(plan: &mut Plan, until: Nanos, family: Schedule) {
         true => add_store_faults(plan, until),
         false => plan.states = States::Names,
     }
-    let mut draw = Stream::new(seed, Purpose::Services, 0, 0);
-    if family == Schedule::Swarm && draw.percent(20) {
+    let mut rng = Stream::new(seed, Purpose::Services, 0, 0);
+    if family == Schedule::Swarm && rng.percent(20) {
         return;
     }
-    let count = draw.between(1, 3).min(u64::from(boards));
+    let count = rng.between(1, 3).min(u64::from(boards));
     for number in 0..count {
-        let commit = if draw.percent(70) { Commit::Standby } else { Commit::Async };
+        let commit = if rng.percent(70) { Commit::Standby } else { Commit::Async };
         let keeps = Stream::new(seed, Purpose::Services, 4, number).percent(40);
         plan.services.push(Service {
             name: format!("s{number}"),
-            at: draw.between(8 * SECOND, START + 4 * SECOND),
-            board: draw.below(u64::from(boards)) as BoardIndex,
-            every: draw.between(200, 2000) * MILLI,
+            at: rng.between(8 * SECOND, START + 4 * SECOND),
+            board: rng.below(u64::from(boards)) as BoardIndex,
+            every: rng.between(200, 2000) * MILLI,
             commit,
-            stateful: draw.percent(90),
+            stateful: rng.percent(90),
             on_isolation: match keeps && commit == Commit::Async {
                 true => OnIsolation::KeepRunning,
                 false => OnIsolation::Fence,
             },
-            bytes: draw.between(1, 600) * 1024,
+            bytes: rng.between(1, 600) * 1024,
             keep_states: KeepStates::default(),
             fsync: None,
             placing: Placing::default(),
@@ -69,25 +69,25 @@ pub(super) fn add(plan: &mut Plan, until: Nanos, family: Schedule) {
         });
     }
     let chaos = family == Schedule::Chaos;
-    if boards >= 4 && draw.percent(25) {
-        // The program stays missing. Three other boards have it.
-        let node = draw.below(u64::from(boards)) as BoardIndex;
+    if boards >= 4 && rng.percent(25) {
+        // The program stays missing on this board. At least three other boards have it.
+        let node = rng.below(u64::from(boards)) as BoardIndex;
         let fault = Fault::LacksProgram { node };
         plan.schedule.push(Timed { at: SECOND, cue: None, lasts: None, fault });
     }
     let kinds: Vec<ServiceKind> =
-        SERVICE_KINDS.into_iter().filter(|_| draw.percent(50) || chaos).collect();
-    let gap_max = if chaos { 30 * SECOND } else { draw.between(5 * SECOND, 60 * SECOND) };
+        SERVICE_KINDS.into_iter().filter(|_| rng.percent(50) || chaos).collect();
+    let gap_max = if chaos { 30 * SECOND } else { rng.between(5 * SECOND, 60 * SECOND) };
     let mut at = START + 4 * SECOND;
     let mut number = 0;
     let mut lost = None;
     while !kinds.is_empty() {
-        at += draw.between(100 * MILLI, gap_max);
+        at += rng.between(100 * MILLI, gap_max);
         if at >= until || number >= FAULTS_MAX as u64 {
             return;
         }
-        let kind = draw.pick(&kinds);
-        let mut own = Stream::new(seed, Purpose::Services, 1, number);
+        let kind = rng.pick(&kinds);
+        let mut fault_rng = Stream::new(seed, Purpose::Services, 1, number);
         number += 1;
         if kind == ServiceKind::StateLost {
             if lost.is_some_and(|before| at < before + 3 * AFTER_A_LOSS) {
@@ -95,10 +95,10 @@ pub(super) fn add(plan: &mut Plan, until: Nanos, family: Schedule) {
             }
             lost = Some(at);
         }
-        let timed = service_fault(kind, at, plan, &mut own);
+        let timed = service_fault(kind, at, plan, &mut fault_rng);
         // A stopped service is started again.
         if let Fault::Stop { service } = &timed.fault {
-            let at = at + own.between(5 * SECOND, 20 * SECOND);
+            let at = at + fault_rng.between(5 * SECOND, 20 * SECOND);
             let fault = Fault::Run { service: service.clone() };
             plan.schedule.push(Timed { at: at.min(until), cue: None, lasts: None, fault });
         }
@@ -108,18 +108,18 @@ pub(super) fn add(plan: &mut Plan, until: Nanos, family: Schedule) {
 
 /// Adds rare orders and faults of stores to half of the seeds with services.
 pub(super) fn add_rare(plan: &mut Plan, until: Nanos) {
-    let mut draw = Stream::new(plan.seed, Purpose::Services, 5, 0);
-    if plan.services.is_empty() || !draw.percent(50) {
+    let mut rng = Stream::new(plan.seed, Purpose::Services, 5, 0);
+    if plan.services.is_empty() || !rng.percent(50) {
         return;
     }
     let mut at = START + 8 * SECOND;
     loop {
-        at += draw.between(SECOND, 60 * SECOND);
-        let lasts = draw.between(SECOND, 30 * SECOND);
-        let node = draw.below(u64::from(plan.boards)) as BoardIndex;
-        let which = draw.below(plan.services.len() as u64) as usize;
+        at += rng.between(SECOND, 60 * SECOND);
+        let lasts = rng.between(SECOND, 30 * SECOND);
+        let node = rng.below(u64::from(plan.boards)) as BoardIndex;
+        let which = rng.below(plan.services.len() as u64) as usize;
         let service = plan.services[which].name.clone();
-        let (what, back) = (draw.below(3), draw.between(0, 3) as usize);
+        let (what, back) = (rng.below(3), rng.between(0, 3) as usize);
         if at + lasts >= until || plan.schedule.len() >= FAULTS_MAX {
             return;
         }
@@ -130,7 +130,7 @@ pub(super) fn add_rare(plan: &mut Plan, until: Nanos) {
                 let fault = Fault::Run { service: service.clone() };
                 plan.schedule.push(Timed { at: at + lasts, cue: None, lasts: None, fault });
                 // Only a removed service may shut down gracefully.
-                for node in (0..plan.boards).filter(|_| draw.percent(30)) {
+                for node in (0..plan.boards).filter(|_| rng.percent(30)) {
                     let fault = Fault::SlowStop { node };
                     plan.schedule.push(Timed { at, cue: None, lasts: Some(lasts), fault });
                 }
@@ -145,15 +145,15 @@ pub(super) fn add_rare(plan: &mut Plan, until: Nanos) {
 
 /// Makes disks with stores of states full, or makes their syncs fail.
 fn add_store_faults(plan: &mut Plan, until: Nanos) {
-    let mut draw = Stream::new(plan.seed, Purpose::Services, 3, 0);
+    let mut rng = Stream::new(plan.seed, Purpose::Services, 3, 0);
     let mut at = START + 4 * SECOND;
     loop {
-        at += draw.between(SECOND, 60 * SECOND);
-        let lasts = draw.between(SECOND, 20 * SECOND);
-        let node = draw.below(u64::from(plan.boards)) as BoardIndex;
-        let fault = match draw.percent(60) {
+        at += rng.between(SECOND, 60 * SECOND);
+        let lasts = rng.between(SECOND, 20 * SECOND);
+        let node = rng.below(u64::from(plan.boards)) as BoardIndex;
+        let fault = match rng.percent(60) {
             true => Fault::FullStore { node },
-            false => Fault::StoreSyncError { node, names: draw.percent(50) },
+            false => Fault::StoreSyncError { node, names: rng.percent(50) },
         };
         if at + lasts >= until {
             return;
@@ -165,15 +165,15 @@ fn add_store_faults(plan: &mut Plan, until: Nanos) {
 /// Lets an operator drain boards for some time, one after the other. If several were drained at once, too few
 /// voters might be left.
 pub(super) fn add_drains(plan: &mut Plan, until: Nanos) {
-    let mut draw = Stream::new(plan.seed, Purpose::Services, 2, 0);
+    let mut rng = Stream::new(plan.seed, Purpose::Services, 2, 0);
     let mut at = START;
     loop {
-        at += draw.between(20 * SECOND, 120 * SECOND);
-        let lasts = draw.between(10 * SECOND, 40 * SECOND);
+        at += rng.between(20 * SECOND, 120 * SECOND);
+        let lasts = rng.between(10 * SECOND, 40 * SECOND);
         if at + lasts >= until {
             return;
         }
-        let node = draw.below(u64::from(plan.boards)) as BoardIndex;
+        let node = rng.below(u64::from(plan.boards)) as BoardIndex;
         plan.schedule.push(Timed {
             at,
             cue: None,
@@ -184,11 +184,11 @@ pub(super) fn add_drains(plan: &mut Plan, until: Nanos) {
     }
 }
 
-fn service_fault(kind: ServiceKind, at: Nanos, plan: &Plan, draw: &mut Stream) -> Timed {
-    let node = draw.below(u64::from(plan.boards)) as BoardIndex;
-    let which = draw.below(plan.services.len() as u64) as usize;
+fn service_fault(kind: ServiceKind, at: Nanos, plan: &Plan, rng: &mut Stream) -> Timed {
+    let node = rng.below(u64::from(plan.boards)) as BoardIndex;
+    let which = rng.below(plan.services.len() as u64) as usize;
     let service = plan.services[which].name.clone();
-    let lasts = draw.between(SECOND, 20 * SECOND);
+    let lasts = rng.between(SECOND, 20 * SECOND);
     let (lasts, fault) = match kind {
         ServiceKind::Move => (None, Fault::Move { service }),
         ServiceKind::ServiceCrash => (None, Fault::ServiceCrash { node }),
@@ -201,5 +201,5 @@ fn service_fault(kind: ServiceKind, at: Nanos, plan: &Plan, draw: &mut Stream) -
     Timed { at, cue: None, lasts, fault }
 }
 
-/// One of this many seeds uses the production store, which nearly doubles the cost of a run.
+/// One in `BYTES_EVERY` seeds uses the production store, which nearly doubles the cost of a run.
 const BYTES_EVERY: u64 = 8;

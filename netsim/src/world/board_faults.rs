@@ -1,5 +1,5 @@
-//! Faults of one board: processes that end repeatedly or rarely get the processor, hosts that sleep,
-//! clocks that jump, and disks that fail or rot.
+//! Faults of one board: processes that end repeatedly or rarely get the processor, hosts that sleep, clocks that jump,
+//! and disks that fail or corrupt data.
 
 use hedgerow_core::interface::io::Exit;
 use hedgerow_core::service::order::Instance;
@@ -17,7 +17,7 @@ use crate::time::{MILLI, Nanos, SECOND};
 /// A process that ended is started again after this time.
 const RESTART_DELAY: Nanos = 500 * MILLI;
 /// The interval at which a board that is short of memory kills a process.
-const STARVES_EVERY: Nanos = 3 * SECOND;
+const OOM_INTERVAL: Nanos = 3 * SECOND;
 
 impl World {
     /// A process has started. Faults may decide when it ends.
@@ -48,7 +48,7 @@ impl World {
             return;
         }
         if why == CRASHES {
-            self.note_effect(
+            self.mark_effect(
                 |fault| matches!(fault, Fault::CrashLoop { node, .. } if *node == board),
             );
         }
@@ -57,7 +57,7 @@ impl World {
     }
 
     /// The kernel kills the largest user of memory, and checks again later.
-    pub(super) fn starve(&mut self, number: u32) {
+    pub(super) fn oom_kill(&mut self, number: u32) {
         let Fault::LowMemory { node } = self.plan.schedule[number as usize].fault else { return };
         if !self.active.contains(&number) {
             return;
@@ -73,7 +73,7 @@ impl World {
             self.effective.insert(number);
             self.fail(node, process, "it was killed for its memory", RESTART_DELAY);
         }
-        self.later(self.now + STARVES_EVERY, Task::Starve(number));
+        self.later(self.now + OOM_INTERVAL, Task::OomKill(number));
     }
 
     /// From now on the process gets the processor at this interval only. `None`: it gets it at any time.
@@ -93,7 +93,7 @@ impl World {
         let Some(every) = state.stutters.filter(|_| !state.grinding) else { return };
         state.grinding = true;
         let process = state.process;
-        self.note_effect(|fault| matches!(fault, Fault::Stutter { node, .. } if *node == board));
+        self.mark_effect(|fault| matches!(fault, Fault::Stutter { node, .. } if *node == board));
         self.later((now / every + 1) * every, Task::TimeSlice(board, process));
     }
 
@@ -209,9 +209,9 @@ impl World {
         }
     }
 
-    /// Cuts the power and puts the image back, unless another board has taken this place. Returns true if the
-    /// board has forgotten something.
-    pub(super) fn put_image_back(&mut self, number: u32, board: BoardIndex) -> bool {
+    /// Cuts the power and restores the image, unless the board has a new identity by now. Returns true if the journal
+    /// has lost records.
+    pub(super) fn restore_image(&mut self, number: u32, board: BoardIndex) -> bool {
         let Some((id, image)) = self.images.remove(&number) else { return false };
         self.cut_power(board);
         let state = self.board(board);
@@ -223,9 +223,9 @@ impl World {
         true
     }
 
-    /// Starts a copy of a board's card, without the states of services, on a board that was never on. Returns
-    /// false, because the fault has an effect only when a board meets both.
-    pub(super) fn copy_card(&mut self, from: BoardIndex, onto: BoardIndex) -> bool {
+    /// Starts a copy of a board's SD card, without the states of services, on a board that was never on. Returns false,
+    /// because the fault has an effect only when a third board connects to both.
+    pub(super) fn clone_board(&mut self, from: BoardIndex, onto: BoardIndex) -> bool {
         let original = &self.boards[usize::from(from)];
         let (keypair, image, has_run) =
             (original.keypair.clone(), original.disk.image(), original.process > 0);
@@ -249,9 +249,9 @@ impl World {
         copy.new_identity(seed);
     }
 
-    pub(super) fn note_failed_disk_effect(&mut self, board: BoardIndex) {
+    pub(super) fn mark_failed_disk_effect(&mut self, board: BoardIndex) {
         let faults = [Fault::FsyncError { node: board }, Fault::FullDisk { node: board }];
-        self.note_effect(|fault| faults.contains(fault));
+        self.mark_effect(|fault| faults.contains(fault));
     }
 }
 

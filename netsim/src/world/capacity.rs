@@ -23,7 +23,7 @@ impl World {
         }
     }
 
-    /// Notes it if a board runs more heavy instances than it has slots.
+    /// Records the first time that a board runs more heavy instances than it has slots.
     pub(super) fn count_heavy(&mut self, board: BoardIndex) {
         let state = &self.boards[usize::from(board)];
         let heavy = state.host.shims.values().filter(|it| it.is_heavy && it.run.is_some()).count();
@@ -44,21 +44,21 @@ impl World {
         Ledger(rows.filter_map(|row| Some((row, demand(row)?))).collect())
     }
 
-    /// Whether a board could stand by for this row, even with all measurements rounded up.
+    /// Whether a board has the capacity to be the standby of this row, even with all measurements rounded up.
     pub(super) fn could_stand_by(&self, board: &Board, row: &Row) -> bool {
-        let with_it = Row { standby: Some(board.id), fill: None, ..row.clone() };
+        let candidate = Row { standby: Some(board.id), fill: None, ..row.clone() };
         let mut ledger = self.ledger();
         for (known, demand) in &mut ledger.0 {
             let uses = self.plan.service_of(&known.service).map_or(0, |it| it.placing.uses_mib);
             demand.used_mib = u64::from(uses) * 9 / 8;
             if known.instance() == row.instance() {
-                *known = &with_it;
+                *known = &candidate;
             }
         }
         ledger.check(board.id, &board.hardware, ledger.deaths()).is_ok()
     }
 
-    /// Whether each running standby could run all that one failure would send it.
+    /// Checks that each running standby could run all that it would take over after one failure.
     fn check_standbys(&self, ledger: &Ledger<'_>) -> Result<(), String> {
         for board in ledger.standbys().iter().filter_map(|node| self.running(node)) {
             let checked = ledger.check(board.id, &board.hardware, 1);
@@ -68,7 +68,7 @@ impl World {
     }
 
     /// Whether no board has run too many heavy instances, and, while all boards run, none would after one failure.
-    pub(super) fn judge_slots(&self) -> Result<(), String> {
+    pub(super) fn check_slots(&self) -> Result<(), String> {
         self.too_heavy.clone().map_or(Ok(()), Err)?;
         if self.boards.iter().any(|board| board.wanted && board.node.is_none()) {
             return Ok(());
@@ -80,7 +80,7 @@ impl World {
     }
 
     /// Calculates the effect of each board's failure, and says why a service would not run again.
-    pub(super) fn judge_survival(&self) -> Result<(), String> {
+    pub(super) fn check_survival(&self) -> Result<(), String> {
         let ledger = self.ledger();
         let runs = |node: &NodeId| self.running(node).is_some();
         let voters = self.newest_table().map_or(&[][..], |table| &table.voters);
@@ -93,10 +93,10 @@ impl World {
                 continue;
             }
             let is_replica = self.plan.service_of(&row.service).is_some_and(|it| !it.stateful);
-            let stands_in = |(other, _): &(&Row, Demand)| {
+            let can_replace = |(other, _): &(&Row, Demand)| {
                 other.service == row.service && other.active != row.active && runs(&other.active)
             };
-            if !is_replica || !ledger.0.iter().any(stands_in) {
+            if !is_replica || !ledger.0.iter().any(can_replace) {
                 return Err(format!("nothing could take the place of {}", row.instance()));
             }
         }
@@ -105,11 +105,11 @@ impl World {
 }
 
 impl Evidence {
-    /// Whether `status` promises no survival that the mesh lacks.
+    /// Checks that no board's `status` wrongly claims that the mesh survives the next failure.
     pub(super) fn survival_is_true(&self) -> Result<(), String> {
         let Some(why) = &self.would_fail else { return Ok(()) };
-        let says = |board: &BoardIndex| self.view(*board).is_ok_and(|it| it.survives == Some(true));
-        let Some(board) = self.members().find(says) else { return Ok(()) };
+        let claims = |board: &BoardIndex| self.view(*board).is_ok_and(|it| it.survives == Some(true));
+        let Some(board) = self.members().find(claims) else { return Ok(()) };
         Err(format!("n{board} says that the mesh survives the next death, but {why}"))
     }
 }

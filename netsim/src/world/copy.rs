@@ -1,10 +1,10 @@
 //! Copies of states: how states are captured, fetched, served and deleted.
 //!
-//! The bytes are in the boards' stores ([`crate::store`]). This module decides when each step happens, and
-//! what the node and the observers hear. The steps are those of the real driver. A capture is read, then
-//! written and synced. To fetch a state, a board says what it already has, and the other side packs the rest.
-//! The board receives it, then verifies and syncs it. A capture also syncs the folder, so a service that
-//! continues there after a power cut finds at least the captured state.
+//! The bytes are in the boards' stores ([`crate::store`]). This module decides when each step happens, and what is
+//! reported to the node and the observers. The steps are those of the real driver. A capture is read, then written and
+//! synced. To fetch a state, a board lists what it already has, and the other side packs the rest. The board receives
+//! the data, then verifies and syncs it. A capture also syncs the folder, so a service that continues there after a
+//! power cut finds at least the captured state.
 //!
 //! Between boards of the present release a state travels as a delta, frame by frame ([`delta`]). If one of the
 //! boards is older, or the stores keep only names, the state is packed and received as a whole.
@@ -46,8 +46,8 @@ pub(super) struct Fetch {
     from: NodeId,
     peer: BoardIndex,
     peer_process: u32,
-    gives_up: Nanos,
-    /// Bytes that have not left the other board.
+    deadline: Nanos,
+    /// Bytes that the other board has not sent yet.
     left: u64,
     stage: Stage,
 }
@@ -55,15 +55,15 @@ pub(super) struct Fetch {
 #[derive(Debug)]
 enum Stage {
     /// The request reaches the other board. It names the states that this board already has.
-    Asks(Vec<ManifestHash>),
+    Request(Vec<ManifestHash>),
     /// The state arrives in pieces, because the rate may change on the way.
-    Arrives(Packed),
+    PackedData(Packed),
     /// The head or the next frame of a delta arrives, also in pieces.
-    Flows(Box<Flow>),
+    DeltaData(Box<Flow>),
     /// The disk has synced the state.
     Synced,
-    /// The state was there before.
-    There,
+    /// The store already has the state.
+    AlreadyStored,
 }
 
 /// The reason why there is no state.
@@ -112,9 +112,9 @@ impl World {
         let run = state.host.shims.get_mut(&instance).and_then(|shim| shim.run.as_mut());
         // If the service does not run, its folder is captured as it is, but only if it belongs to this epoch,
         // and if the service has started since the board last lost power, or syncs its files itself.
-        let of_now = |folder: &&Folder| folder.epoch == id.epoch && (!folder.lost_power || syncs);
-        let folder = state.host.folders.get(&instance).filter(of_now);
-        let lies = folder.and_then(|folder| folder.state);
+        let is_current = |folder: &&Folder| folder.epoch == id.epoch && (!folder.lost_power || syncs);
+        let folder = state.host.folders.get(&instance).filter(is_current);
+        let on_disk = folder.and_then(|folder| folder.state);
         let point = match run {
             Some(run) => {
                 if freezes {
@@ -122,7 +122,7 @@ impl World {
                 }
                 Some(run.point(now))
             }
-            None => lies,
+            None => on_disk,
         };
         let Some(point) = point else {
             let why = "there is nothing to capture".to_owned();
@@ -175,8 +175,8 @@ impl World {
                 if let Some(run) = run {
                     run.safe = run.safe.max(point.writes);
                 }
-                let sound = self.boards[usize::from(board)].host.store.is_sound(&instance, id);
-                self.see_kept(board, &instance, id, sound.then_some(point));
+                let intact = self.boards[usize::from(board)].host.store.is_sound(&instance, id);
+                self.record_stored(board, &instance, id, intact.then_some(point));
                 self.board(board).host.captured.insert(instance.clone(), (id, point));
                 Ok(Capture { bytes: self.bytes_of(&instance), ..Capture::default() })
             }
@@ -184,7 +184,7 @@ impl World {
                 if let Some(run) = run.filter(|_| frozen) {
                     run.freeze(now, false);
                 }
-                self.note_refusal(board, &instance, id, &error);
+                self.on_store_error(board, &instance, id, &error);
                 Err(error.to_string())
             }
         };
@@ -215,7 +215,7 @@ impl World {
         let after: Vec<CheckpointId> = store.ids(instance).collect();
         if let Err(error) = kept {
             // The store keeps the old states for now.
-            self.note_store_effect(board, &error);
+            self.mark_store_effect(board, &error);
         }
         for id in before.into_iter().filter(|id| !after.contains(id)) {
             let instance = instance.clone();
@@ -236,10 +236,10 @@ impl World {
         let process = self.board(board).process;
         let host = &mut self.board(board).host;
         host.fetches.insert(instance.clone(), number);
-        let there = host.store.ids(&instance).any(|own| own == id);
-        let stage = if there { Stage::There } else { Stage::Asks(host.store.wants(&instance)) };
+        let is_stored = host.store.ids(&instance).any(|own| own == id);
+        let stage = if is_stored { Stage::AlreadyStored } else { Stage::Request(host.store.wants(&instance)) };
         let Some(peer) = self.directory.get(&from).copied() else { return };
-        let takes = self.crossing(board, peer);
+        let takes = self.transit(board, peer);
         let fetch = Fetch {
             board,
             process,
@@ -249,7 +249,7 @@ impl World {
             from,
             peer,
             peer_process: 0,
-            gives_up: now + FETCH_TIMEOUT,
+            deadline: now + FETCH_TIMEOUT,
             left: 0,
             stage,
         };
@@ -263,19 +263,19 @@ impl World {
             return;
         }
         match fetch.stage {
-            Stage::There => return self.fetch_ends(fetch, Ok(())),
+            Stage::AlreadyStored => return self.fetch_ends(fetch, Ok(())),
             Stage::Synced if self.uses_deltas(&fetch) => return self.finish_delta(fetch),
             Stage::Synced => {
                 let finished = self.board(board).host.store.finish(&fetch.instance);
                 return self.fetch_ends(fetch, finished.map_err(Failure::Local));
             }
-            Stage::Asks(_) | Stage::Arrives(_) | Stage::Flows(_) => {}
+            Stage::Request(_) | Stage::PackedData(_) | Stage::DeltaData(_) => {}
         }
-        let cut = self.net.is_barred(board, peer);
+        let cut = self.net.is_copy_blocked(board, peer);
         let paused = self.net.paused[usize::from(peer)] || self.net.paused[usize::from(board)];
         if cut || paused || !self.net.powered[usize::from(peer)] {
-            self.note_cut_effect_between(board, peer);
-            if now >= fetch.gives_up {
+            self.mark_cut_effect_between(board, peer);
+            if now >= fetch.deadline {
                 return self.fetch_refused(fetch, "nothing came for too long");
             }
             return self.later(now + POLL_INTERVAL, Task::Fetch(Box::new(fetch)));
@@ -293,17 +293,17 @@ impl World {
         let Fetch { stage, peer_process, .. } = fetch;
         let fetch = Fetch { stage: Stage::Synced, ..fetch };
         match stage {
-            Stage::Asks(theirs) if self.uses_deltas(&fetch) => {
+            Stage::Request(theirs) if self.uses_deltas(&fetch) => {
                 self.send_head(Fetch { peer_process: process, ..fetch }, &theirs);
             }
-            Stage::Asks(theirs) => self.pack(Fetch { peer_process: process, ..fetch }, &theirs),
-            Stage::Arrives(_) | Stage::Flows(_) if fetch.left > 0 && process == peer_process => {
-                self.carry(Fetch { stage, ..fetch }, 0);
+            Stage::Request(theirs) => self.pack(Fetch { peer_process: process, ..fetch }, &theirs),
+            Stage::PackedData(_) | Stage::DeltaData(_) if fetch.left > 0 && process == peer_process => {
+                self.send_part(Fetch { stage, ..fetch }, 0);
             }
-            Stage::Flows(flow) if process == peer_process => self.flow(fetch, flow),
-            Stage::Flows(_) => self.fetch_refused(fetch, "the connection broke"),
-            Stage::Arrives(packed) => self.unpack(fetch, &packed, process == peer_process),
-            Stage::Synced | Stage::There => {}
+            Stage::DeltaData(flow) if process == peer_process => self.flow(fetch, flow),
+            Stage::DeltaData(_) => self.fetch_refused(fetch, "the connection broke"),
+            Stage::PackedData(packed) => self.unpack(fetch, &packed, process == peer_process),
+            Stage::Synced | Stage::AlreadyStored => {}
         }
     }
 
@@ -313,16 +313,16 @@ impl World {
         let packed = self.board(peer).host.store.pack(&fetch.instance, fetch.id, theirs);
         let packed = match packed {
             Ok(packed) => packed,
-            Err(error) => return self.not_packed(fetch, &error),
+            Err(error) => return self.on_pack_error(fetch, &error),
         };
         let left = self.bytes_of(&fetch.instance);
-        let crossing = self.crossing(peer, board);
-        self.carry(Fetch { stage: Stage::Arrives(packed), left, ..fetch }, crossing);
+        let transit = self.transit(peer, board);
+        self.send_part(Fetch { stage: Stage::PackedData(packed), left, ..fetch }, transit);
     }
 
-    /// The next piece leaves the other board: as much as it can send in [`PIECE`]. The piece arrives after
-    /// that time and `crossing`.
-    fn carry(&mut self, fetch: Fetch, crossing: Nanos) {
+    /// The other board sends the next piece: as much as it can send in [`PIECE`]. The piece arrives after that time and
+    /// `transit`.
+    fn send_part(&mut self, fetch: Fetch, transit: Nanos) {
         let per_second = match self.plan.link {
             LinkLaw::Wan => 1_000_000,
             LinkLaw::Lan => 20_000_000,
@@ -332,12 +332,12 @@ impl World {
         let piece = takes.min(PIECE);
         let sent = u128::from(fetch.left) * u128::from(piece) / u128::from(takes);
         let left = fetch.left - sent as u64;
-        self.later(self.now + crossing + piece, Task::Fetch(Box::new(Fetch { left, ..fetch })));
+        self.later(self.now + transit + piece, Task::Fetch(Box::new(Fetch { left, ..fetch })));
     }
 
     /// The other board could not pack the state. If the state cannot be read, the node of that board is notified.
-    fn not_packed(&mut self, fetch: Fetch, error: &TransferError) {
-        self.note_store_effect(fetch.peer, error);
+    fn on_pack_error(&mut self, fetch: Fetch, error: &TransferError) {
+        self.mark_store_effect(fetch.peer, error);
         if matches!(error, TransferError::Store(error) if error.is_loss()) {
             self.forget_unreadable(fetch.peer, &fetch.instance, fetch.id);
         }
@@ -362,14 +362,14 @@ impl World {
     }
 
     /// The packed state has arrived, completely or in part.
-    fn unpack(&mut self, fetch: Fetch, packed: &Packed, whole: bool) {
+    fn unpack(&mut self, fetch: Fetch, packed: &Packed, is_complete: bool) {
         let board = fetch.board;
         let all = packed.count();
         let host = &mut self.board(board).host;
-        let count = if whole { all } else { host.draws.below(all as u64 + 1) as usize };
+        let count = if is_complete { all } else { host.draws.below(all as u64 + 1) as usize };
         match host.store.receive(&fetch.instance, packed, count) {
             Err(error) => self.fetch_ends(fetch, Err(Failure::Local(error))),
-            Ok(()) if !whole => self.fetch_refused(fetch, "the connection broke"),
+            Ok(()) if !is_complete => self.fetch_refused(fetch, "the connection broke"),
             Ok(()) => {
                 let takes = self.fsync_of_state(board);
                 self.later(self.now + takes, Task::Fetch(Box::new(fetch)));
@@ -388,12 +388,12 @@ impl World {
         let result = match result {
             Ok(()) => {
                 let point = self.read_state(board, &instance, id).ok();
-                self.see_kept(board, &instance, id, point);
+                self.record_stored(board, &instance, id, point);
                 Ok(Transferred { wire_bytes: state_bytes, state_bytes, full: true })
             }
             Err(Failure::Refused(why)) => Err(NotFetched { why, own_disk: false }),
             Err(Failure::Local(error)) => {
-                self.note_refusal(board, &instance, id, &error);
+                self.on_store_error(board, &instance, id, &error);
                 let why = error.to_string();
                 Err(NotFetched { why, own_disk: is_own_disk(&error) })
             }
@@ -419,7 +419,7 @@ impl World {
             Found::State(point) => Ok(point),
             Found::OtherBytes => Err("its bytes are no state".to_owned()),
             Found::Nothing(why) => {
-                self.note_effect(|fault| *fault == Fault::StoreRot { node: board });
+                self.mark_effect(|fault| *fault == Fault::StoreRot { node: board });
                 Err(why)
             }
         }
@@ -431,27 +431,28 @@ impl World {
         let before = store.held();
         let (held, aside) = store.open();
         if store.is_damaged() {
-            self.note_effect(|fault| *fault == Fault::StoreRot { node: board });
+            self.mark_effect(|fault| *fault == Fault::StoreRot { node: board });
         }
         if aside {
-            // The program cannot read what was in the store.
+            // A store was moved aside, so the agent cannot read its states any more.
             self.board(board).has_lost = true;
-            self.note_effect(|fault| fails_syncs(fault, board));
+            self.mark_effect(|fault| fails_syncs(fault, board));
         }
         self.see(board, What::Service(&ServiceEvent::Opened(held.clone())));
-        for (instance, id) in less(&before, &held) {
+        for (instance, id) in difference(&before, &held) {
             self.see(board, What::Service(&ServiceEvent::Spoilt { instance, id }));
         }
-        // The store lacks states that the last process had let go, or whose end it had not heard of.
-        for (instance, id) in less(&held, &before) {
+        // The store may have states that the last process did not list: it had deleted them, or had not finished
+        // writing them.
+        for (instance, id) in difference(&held, &before) {
             let point = self.read_state(board, &instance, id).ok();
-            self.see_kept(board, &instance, id, point);
+            self.record_stored(board, &instance, id, point);
         }
         held
     }
 
-    /// Tells an agent that starts when its states came to the stores.
-    pub(super) fn date_stores(&mut self, board: BoardIndex, held: &Held) {
+    /// Tells a starting agent when each of its states was stored.
+    pub(super) fn report_state_times(&mut self, board: BoardIndex, held: &Held) {
         for (instance, states) in held {
             let dates = &self.boards[usize::from(board)].host.dates;
             let date = |id: &CheckpointId| Some((*id, *dates.get(&(instance.clone(), *id))?));
@@ -484,7 +485,7 @@ impl World {
         }
     }
 
-    fn see_kept(
+    fn record_stored(
         &mut self,
         board: BoardIndex,
         instance: &Instance,
@@ -499,7 +500,7 @@ impl World {
     }
 
     /// A store has refused a state.
-    fn note_refusal(
+    fn on_store_error(
         &mut self,
         board: BoardIndex,
         instance: &Instance,
@@ -513,12 +514,12 @@ impl World {
         if matches!(error, TransferError::Store(StoreError::DiskFull { .. })) {
             self.wake(board, Wake::Input(Box::new(Input::DiskNearlyFull)));
         }
-        self.note_store_effect(board, error);
+        self.mark_store_effect(board, error);
     }
 
     /// A store of a board has failed. Marks the fault that caused it as effective.
-    fn note_store_effect(&mut self, board: BoardIndex, error: &TransferError) {
-        self.note_effect(|fault| match error {
+    fn mark_store_effect(&mut self, board: BoardIndex, error: &TransferError) {
+        self.mark_effect(|fault| match error {
             TransferError::Store(StoreError::DiskFull { .. }) => {
                 *fault == Fault::FullStore { node: board }
             }
@@ -535,32 +536,32 @@ impl World {
     }
 
     /// The time that one packet takes, with its retransmissions.
-    pub(super) fn crossing(&mut self, from: BoardIndex, to: BoardIndex) -> Nanos {
+    pub(super) fn transit(&mut self, from: BoardIndex, to: BoardIndex) -> Nanos {
         let draws = &mut self.board(from).host.draws;
         let (bits, nth) = (draws.bits(), draws.below(1 << 20));
         let loss = *draws;
         let losses = self.net.losses(&loss, nth);
-        let again: Nanos = (0..losses).map(|attempt| RETRANSMISSION << attempt).sum();
-        again + self.net.one_way_by_relay(from, to, bits)
+        let retries: Nanos = (0..losses).map(|attempt| RETRANSMISSION << attempt).sum();
+        retries + self.net.one_way_by_relay(from, to, bits)
     }
 
     pub(super) fn fsync_of_state(&mut self, board: BoardIndex) -> Nanos {
         let state = self.board(board);
         let (takes, slowed) = state.disk.latency_of(&mut state.host.fsyncs);
         if slowed {
-            self.note_slow_disk_effect(board);
+            self.mark_slow_disk_effect(board);
         }
         takes
     }
 
     fn bytes_of(&self, instance: &Instance) -> u64 {
-        let is_it = |service: &&crate::service::Service| *service.name == *instance.service;
-        self.plan.services.iter().find(is_it).map_or(0, |service| service.bytes)
+        let is_match = |service: &&crate::service::Service| *service.name == *instance.service;
+        self.plan.services.iter().find(is_match).map_or(0, |service| service.bytes)
     }
 }
 
 /// States of `these` that are not in `those`.
-fn less(these: &Held, those: &Held) -> Vec<(Instance, CheckpointId)> {
+fn difference(these: &Held, those: &Held) -> Vec<(Instance, CheckpointId)> {
     let all = these.iter().flat_map(|(i, states)| states.iter().map(move |id| (i.clone(), *id)));
     all.filter(|(i, id)| those.get(i).is_none_or(|states| !states.contains(id))).collect()
 }

@@ -81,7 +81,7 @@ impl World {
             None => Phase::Failed("no address that leads anywhere"),
         };
         if phase == Phase::NoHost {
-            self.note_effect(|fault| matches!(fault, Fault::Roam { .. }));
+            self.mark_effect(|fault| matches!(fault, Fault::Roam { .. }));
         }
         let deadline = now + DIAL_TIMEOUT;
         self.dials.push(Dial {
@@ -125,13 +125,13 @@ impl World {
     }
 
     fn dial_attempt(&mut self, number: u32, dial: Dial, target: BoardIndex) {
-        self.net.goes_out(self.now, dial.from, target, &mut self.queue);
+        self.net.on_outbound(self.now, dial.from, target, &mut self.queue);
         if !self.net.nats.lets_dial(self.now, dial.from, target) {
-            self.note_effect(|fault| matches!(fault, Fault::Nat { node, .. } if *node == target));
+            self.mark_effect(|fault| matches!(fault, Fault::Nat { node, .. } if *node == target));
         }
         let dial = Dial { via: self.relay(dial.from, target), ..dial };
         if dial.via.is_none() && !self.passes(dial.from, target) {
-            self.note_cut_effect_between(dial.from, target);
+            self.mark_cut_effect_between(dial.from, target);
             return self.dial_later(number, dial, RETRY << dial.attempt.min(3));
         }
         let round_trip = self.net.round_trip(dial.from, target);
@@ -142,16 +142,16 @@ impl World {
             return self.dial_ends(number, dial, round_trip, Phase::Other);
         }
         if self.net.paused[usize::from(target)] || self.net.paused[usize::from(dial.from)] {
-            self.note_pause_effect(target);
+            self.mark_pause_effect(target);
             return self.dial_later(number, dial, STOPPED_RETRY);
         }
         let who = u64::from(dial.from) << 16 | u64::from(target);
-        let mut draw = Stream::new(self.plan.seed, Purpose::Dial, who, u64::from(number));
+        let mut rng = Stream::new(self.plan.seed, Purpose::Dial, who, u64::from(number));
         let mut takes = 0;
         for flight in 0..FLIGHTS {
             for (nth, (from, to)) in (0..).zip(hops(dial.from, dial.via, target)) {
-                takes += self.net.one_way(from, to, draw.bits());
-                let losses = self.net.losses(&draw, 16 + flight + nth * FLIGHTS);
+                takes += self.net.one_way(from, to, rng.bits());
+                let losses = self.net.losses(&rng, 16 + flight + nth * FLIGHTS);
                 takes += (0..losses).map(|nth| RETRY << nth).sum::<Nanos>();
             }
         }
@@ -161,20 +161,20 @@ impl World {
 
     fn handshake_done(&mut self, number: u32, dial: Dial, target: BoardIndex) {
         let other = &self.boards[usize::from(target)];
-        let is_there = other.node.is_some() && other.id == dial.peer;
+        let is_running = other.node.is_some() && other.id == dial.peer;
         let stopped =
             self.net.paused[usize::from(target)] || self.net.paused[usize::from(dial.from)];
         let passes = match dial.via {
             None => self.passes(dial.from, target),
             Some(via) => self.relays(via, dial.from, target),
         };
-        if !passes || !is_there || stopped {
+        if !passes || !is_running || stopped {
             return self.dial_later(number, dial, RETRY);
         }
         let dialler = self.boards[usize::from(dial.from)].id;
         self.board(dial.from).dialling.remove(&dial.peer);
         for (board, peer) in [(dial.from, target), (target, dial.from)] {
-            self.net.goes_out(self.now, board, dial.via.unwrap_or(peer), &mut self.queue);
+            self.net.on_outbound(self.now, board, dial.via.unwrap_or(peer), &mut self.queue);
         }
         let conn = self.net.connect((dial.from, dialler), (target, dial.peer), dial.via);
         self.wake(target, Wake::Attach(conn, 1));
@@ -239,7 +239,7 @@ impl World {
     }
 }
 
-/// The two directions of a connection between two boards.
+/// The hops from one board to another: one, or two over a relay.
 fn hops(
     from: BoardIndex,
     via: Option<BoardIndex>,

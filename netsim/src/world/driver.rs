@@ -1,7 +1,7 @@
 //! One process: the loop around a node.
 //!
-//! The rules are those of the real driver: due timers fire before an input, and effects are carried out in
-//! order. `gate` handles the connections.
+//! The rules are those of the real driver: due timers fire before an input, and effects are applied in order. `gate`
+//! handles the connections.
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::machine::Time;
@@ -27,7 +27,7 @@ const WALL_INTERVAL: Nanos = 10 * SECOND;
 const EXIT_AFTER: Nanos = 500 * MILLI;
 
 impl World {
-    /// Gives something to a process, now or when it continues.
+    /// Queues an input for a process, which handles the input now or when it resumes.
     pub(super) fn wake(&mut self, board: BoardIndex, wake: Wake) {
         let paused = self.net.paused[usize::from(board)];
         let state = self.board(board);
@@ -42,7 +42,7 @@ impl World {
         }
     }
 
-    /// Lets a process handle everything that it was given.
+    /// Lets a process handle all inputs in its inbox.
     pub(super) fn work(&mut self, board: BoardIndex) {
         while let Some(wake) = self.board(board).inbox.pop_front() {
             if self.watch.failed() {
@@ -53,22 +53,22 @@ impl World {
                 Wake::Attach(conn, end) => self.attach(board, conn, end),
                 Wake::Detach(conn, end, why) => self.detached(board, conn, end, why),
                 Wake::DialFailed(peer, why) => {
-                    self.give(board, Input::DialFailed { peer, why: why.to_owned() });
+                    self.deliver(board, Input::DialFailed { peer, why: why.to_owned() });
                 }
                 Wake::Persisted(op, result) => {
                     let result = result.map_err(str::to_owned);
-                    self.give(board, Input::Persisted { op, result });
+                    self.deliver(board, Input::Persisted { op, result });
                 }
                 Wake::Wall => {
                     let seconds = self.boards[usize::from(board)].clock.wall(self.now);
-                    self.give(board, Input::WallClock(seconds));
+                    self.deliver(board, Input::WallClock(seconds));
                 }
                 Wake::Addresses => {
                     let address = board::address(board, self.boards[usize::from(board)].roams);
-                    self.give(board, Input::Addresses(List::capped([address])));
+                    self.deliver(board, Input::Addresses(List::capped([address])));
                 }
-                Wake::Command(op, command) => self.give(board, Input::Command { op, command }),
-                Wake::Input(input) => self.give(board, *input),
+                Wake::Command(op, command) => self.deliver(board, Input::Command { op, command }),
+                Wake::Input(input) => self.deliver(board, *input),
             }
         }
     }
@@ -103,7 +103,7 @@ impl World {
         node.handle_timeout(local, &mut effects);
         let still_due = node.poll_timeout().filter(|timeout| timeout.at <= local);
         self.see(board, What::Fired);
-        self.carry_out(board, effects);
+        self.apply_effects(board, effects);
         if let Some(timeout) = still_due {
             let text = format!("the timer is still due after `handle_timeout`: {}", timeout.reason);
             self.find("timers-move-on", Some(board), text);
@@ -111,7 +111,7 @@ impl World {
     }
 
     /// Gives the node an input that is not a message.
-    pub(super) fn give(&mut self, board: BoardIndex, input: Input) {
+    pub(super) fn deliver(&mut self, board: BoardIndex, input: Input) {
         self.fire(board);
         self.see(board, What::Input(&input));
         self.call(board, input);
@@ -130,7 +130,7 @@ impl World {
         let Some(node) = &mut state.node else { return };
         let mut effects = std::mem::take(&mut state.effects);
         node.handle_input(local, input, &mut effects);
-        self.carry_out(board, effects);
+        self.apply_effects(board, effects);
     }
 
     fn arm(&mut self, board: BoardIndex) {
@@ -148,7 +148,7 @@ impl World {
         self.queue.push(at, Due::Timer(board));
     }
 
-    fn carry_out(
+    fn apply_effects(
         &mut self,
         board: BoardIndex,
         mut effects: hedgerow_core::interface::effects::Effects,
@@ -167,7 +167,7 @@ impl World {
         state.load.2 += count as u64;
         let in_this_second = state.load.1 + state.load.2;
         self.see(board, What::Called { effects: count, in_this_second });
-        self.note_belief(board);
+        self.update_belief(board);
         self.arm(board);
     }
 
@@ -197,7 +197,7 @@ impl World {
             Effect::Admit { peer } => self.admit(board, &peer),
             Effect::Persist { op, record } => {
                 if let Record::Table(table) = &record {
-                    self.deciders.written(table);
+                    self.voter_sets.written(table);
                 }
                 let begun = self.board(board).disk.append(op, record);
                 self.disk_begun(board, begun);
@@ -209,7 +209,7 @@ impl World {
             Effect::Reply { op, reply } => self.order_answered(op, &reply),
             Effect::Event(event) => self.event(board, &event),
             Effect::Start { instance, epoch, until, kill_bound, spec, begin } => {
-                self.note_new_shard(&instance, begin);
+                self.reset_if_new_shard(&instance, begin);
                 let start = Start { epoch, until, kill_bound, spec, begin };
                 self.start_service(board, instance, start);
             }
@@ -241,24 +241,24 @@ impl World {
 
     fn event(&mut self, board: BoardIndex, event: &Event) {
         match event {
-            Event::MemberDown { node, .. } => self.note_blame(board, node, true),
-            Event::Suspected { node, .. } => self.note_blame(board, node, false),
+            Event::MemberDown { node, .. } => self.record_suspicion(board, node, true),
+            Event::Suspected { node, .. } => self.record_suspicion(board, node, false),
             Event::Refused { node, reason: Refusal::DuplicateKey } => {
                 let boards = &self.boards;
-                let is = |board: &BoardIndex| boards[usize::from(*board)].id == *node;
-                let doubles: Vec<BoardIndex> = (0..self.plan.boards).filter(is).collect();
+                let has_key = |board: &BoardIndex| boards[usize::from(*board)].id == *node;
+                let clones: Vec<BoardIndex> = (0..self.plan.boards).filter(has_key).collect();
                 let both = |fault: &Fault| match fault {
-                    Fault::ClonedIdentity { node, onto } => doubles == [*node, *onto],
+                    Fault::ClonedIdentity { node, onto } => clones == [*node, *onto],
                     _ => false,
                 };
-                self.note_effect(both);
+                self.mark_effect(both);
             }
             Event::Topic { body, .. } => {
                 *self.delivered.entry(board).or_default() += 1;
                 let number: Option<[u8; 4]> = (&**body).try_into().ok();
                 self.effective.extend(number.map(u32::from_le_bytes));
             }
-            Event::TableChosen { term, number, .. } => self.deciders.chosen(*term, *number),
+            Event::TableChosen { term, number, .. } => self.voter_sets.committed(*term, *number),
             Event::Left => {
                 let state = self.board(board);
                 state.has_left = !state.is_forced_out;
@@ -301,7 +301,7 @@ impl World {
                 for (op, result) in answers {
                     match result {
                         Ok(()) => self.see(board, What::Durable(op)),
-                        Err(_) => self.note_failed_disk_effect(board),
+                        Err(_) => self.mark_failed_disk_effect(board),
                     }
                     self.wake(board, Wake::Persisted(op, result));
                 }
@@ -316,7 +316,7 @@ impl World {
             Ok(None) => {}
             Ok(Some(begun)) => {
                 if begun.slowed {
-                    self.note_slow_disk_effect(board);
+                    self.mark_slow_disk_effect(board);
                 }
                 self.queue.push(self.now + begun.takes, Due::Disk(board, begun.turn));
             }
@@ -341,5 +341,5 @@ impl World {
     }
 }
 
-/// The commands of the world have numbers from here on, far above those of a node's own requests.
+/// The simulator's commands have numbers from here on, far above those of a node's own requests.
 const COMMAND_OPS: u64 = 1 << 48;

@@ -1,11 +1,10 @@
 //! The connections of one process to its peers, and which messages they may carry.
 //!
-//! The rules are those of the real gate. Several connections to one peer count as one: `Connected` comes with
-//! the first, `Disconnected` with the last. Messages use the newest connection after admission, and the
-//! oldest one before it. Until the node has let a peer in, only `Hello` and `Refused` pass. Other frames that
-//! arrive wait, and other messages that are sent are dropped. A connection that is not let in within
-//! [`HELLO_TIMEOUT`] is closed. Before a connection is closed, it sends the waiting data for at most
-//! [`FLUSH_TIMEOUT`].
+//! The rules are those of the real driver's admission gate. Several connections to one peer count as one: `Connected`
+//! comes with the first, `Disconnected` with the last. Messages use the newest connection after admission, and the
+//! oldest one before it. Until the node has admitted a peer, only `Hello` and `Refused` pass. Other frames that arrive
+//! wait, and other messages that are sent are dropped. A connection that is not admitted within [`HELLO_TIMEOUT`] is
+//! closed. Before a connection is closed, it sends the waiting data for at most [`FLUSH_TIMEOUT`].
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::Input;
@@ -30,7 +29,7 @@ const FRAMES_WAITING_MAX: usize = 1024;
 /// Kinds of message that pass before admission: `Hello` and `Refused`.
 pub(super) const HELLO_KINDS: [u16; 2] = [1, 2];
 /// Kinds of message that are sent only once on a connection, so no protocol repeats them.
-const GREETING_KINDS: [u16; 3] = [1, 2, 3];
+const HANDSHAKE_KINDS: [u16; 3] = [1, 2, 3];
 
 impl World {
     pub(super) fn send(&mut self, board: BoardIndex, to: &NodeId, is_hello: bool, frame: Vec<u8>) {
@@ -41,9 +40,9 @@ impl World {
             return;
         }
         let Some((conn, end)) = peer.conns.first().copied() else { return };
-        self.note_delay_effect(board, self.net.end(conn, 1 - end).board);
-        let begins = frame.first_chunk::<2>().is_some_and(|kind| is_greeting(*kind));
-        if self.plan.carrier == Carrier::Datagrams && !begins {
+        self.mark_delay_effect(board, self.net.end(conn, 1 - end).board);
+        let needs_stream = frame.first_chunk::<2>().is_some_and(|kind| is_handshake(*kind));
+        if self.plan.carrier == Carrier::Datagrams && !needs_stream {
             return self.net.post(self.now, conn, end, frame, &mut self.queue);
         }
         if self.net.waiting(conn, end) >= FRAMES_WAITING_MAX {
@@ -81,11 +80,11 @@ impl World {
                 let text = format!("a message of a later version is reported as: {error}");
                 self.find("later-kinds-are-skipped", Some(board), text);
             }
-            Err(error) => self.give(board, Input::Garbled { from, what: error.to_string() }),
+            Err(error) => self.deliver(board, Input::Garbled { from, what: error.to_string() }),
         }
     }
 
-    /// Opens the gate. The frames that waited are handled next.
+    /// Admits a peer. The frames that waited are handled next.
     pub(super) fn admit(&mut self, board: BoardIndex, peer: &NodeId) {
         let state = &mut self.boards[usize::from(board)];
         let Some(known) = state.peers.get_mut(peer) else { return };
@@ -111,7 +110,7 @@ impl World {
         state.dialling.remove(&node);
         let known = state.peers.entry(node).or_default();
         if known.leaving || known.conns.len() >= CONNS_PER_PEER_MAX {
-            self.shut(conn, end);
+            self.send_fin(conn, end);
             self.net.close(self.now, conn, end, &mut self.queue);
             return;
         }
@@ -122,7 +121,7 @@ impl World {
         let is_first = known.conns.len() == 1;
         self.queue.push(self.now + HELLO_TIMEOUT, Due::Late(conn, end));
         if is_first {
-            self.give(board, Input::Connected { peer: node, address });
+            self.deliver(board, Input::Connected { peer: node, address });
         }
     }
 
@@ -152,7 +151,7 @@ impl World {
         peer.conns.remove(place);
         if peer.conns.is_empty() {
             state.peers.remove(&node);
-            self.give(board, Input::Disconnected { peer: node, why: why.to_owned() });
+            self.deliver(board, Input::Disconnected { peer: node, why: why.to_owned() });
         } else if place == 0 && peer.admitted {
             // Use the newest connection again.
             peer.conns.sort_unstable_by(|a, b| b.cmp(a));
@@ -160,7 +159,7 @@ impl World {
             // It is unknown whether the `Hello` arrived, so all connections are closed, and a new attempt
             // follows.
             for (conn, end) in peer.conns.clone() {
-                self.shut(conn, end);
+                self.send_fin(conn, end);
                 self.detach(conn, end, "the connection that the hello went over closed");
             }
         }
@@ -175,17 +174,17 @@ impl World {
         *leaving = true;
         for (conn, end) in conns.clone() {
             self.net.end_mut(conn, end).parked.clear();
-            self.shut(conn, end);
+            self.send_fin(conn, end);
             self.queue.push(self.now + FLUSH_TIMEOUT, Due::Close(conn, end));
         }
     }
 
     /// Sends the end of the stream after all waiting data.
-    pub(super) fn shut(&mut self, conn: ConnIndex, end: u8) {
+    pub(super) fn send_fin(&mut self, conn: ConnIndex, end: u8) {
         self.net.send(self.now, conn, end, Load::Fin, &mut self.queue);
     }
 
-    pub(super) fn late(&mut self, conn: ConnIndex, end: u8) {
+    pub(super) fn hello_timeout(&mut self, conn: ConnIndex, end: u8) {
         let at = self.net.end(conn, end);
         if !at.open {
             return;
@@ -193,13 +192,13 @@ impl World {
         let node = self.net.end(conn, 1 - end).node;
         let peer = self.boards[usize::from(at.board)].peers.get(&node);
         if peer.is_some_and(|peer| !peer.admitted) {
-            self.shut(conn, end);
+            self.send_fin(conn, end);
             self.detach(conn, end, "it was not let in in time");
         }
     }
 }
 
 /// Whether a message of this kind needs a reliable stream, even if the others use datagrams.
-fn is_greeting(kind: [u8; 2]) -> bool {
-    GREETING_KINDS.contains(&u16::from_le_bytes(kind))
+fn is_handshake(kind: [u8; 2]) -> bool {
+    HANDSHAKE_KINDS.contains(&u16::from_le_bytes(kind))
 }

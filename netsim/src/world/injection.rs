@@ -1,4 +1,4 @@
-//! How faults begin and end, and whether they made a difference.
+//! How faults begin and end, and whether they had an effect.
 
 use hedgerow_core::base::bounded::{Blob, Text};
 use hedgerow_core::base::id::{NodeId, OpId};
@@ -33,7 +33,7 @@ impl World {
         }
     }
 
-    /// Carries out the fault. Returns true if it made a difference at once.
+    /// Applies the fault. Returns true if it had an effect at once.
     fn apply(&mut self, number: u32, fault: &Fault) -> bool {
         match fault.sort() {
             Sort::Ailment => self.set_defect(fault, true),
@@ -67,7 +67,7 @@ impl World {
                 self.take_image(number, *node);
                 false
             }
-            Fault::ClonedIdentity { node, onto } => self.copy_card(*node, *onto),
+            Fault::ClonedIdentity { node, onto } => self.clone_board(*node, *onto),
             Fault::StateLost { node } => {
                 self.cut_power(*node);
                 self.boards[usize::from(*node)].wanted && self.lose_state(*node)
@@ -107,11 +107,11 @@ impl World {
                 false
             }
             Fault::LowMemory { .. } => {
-                self.later(self.now, Task::Starve(number));
+                self.later(self.now, Task::OomKill(number));
                 false
             }
             Fault::Pause { node } | Fault::Suspend { node } | Fault::CrashLoop { node, .. } => {
-                _ = self.runs(*node).then(|| self.hold_up(*node, fault));
+                _ = self.runs(*node).then(|| self.interrupt(*node, fault));
                 false
             }
             // Other groups of faults were handled above.
@@ -146,8 +146,8 @@ impl World {
         }
     }
 
-    /// A running process stops, or will soon end.
-    fn hold_up(&mut self, node: BoardIndex, fault: &Fault) {
+    /// Pauses or suspends a running process, or schedules its crash.
+    fn interrupt(&mut self, node: BoardIndex, fault: &Fault) {
         match fault {
             Fault::Pause { .. } => _ = self.pause(node),
             Fault::Suspend { .. } => self.suspend(node),
@@ -203,7 +203,7 @@ impl World {
             }
             Fault::RevokeOperator => self.replace_operator(number),
             Fault::RestoredSnapshot { node } => {
-                if self.put_image_back(number, *node) {
+                if self.restore_image(number, *node) {
                     self.effective.insert(number);
                 }
                 self.switch_on_if_wanted(*node);
@@ -252,7 +252,7 @@ impl World {
 
     /// Ends every fault and starts every board.
     pub(super) fn heal(&mut self) {
-        self.judge_cues();
+        self.check_cues();
         // If nobody installs a missing program, it stays missing, and other boards must run the service.
         let lasts = |number: &u32| {
             let timed = &self.plan.schedule[*number as usize];
@@ -285,7 +285,7 @@ impl World {
         }
     }
 
-    /// Sets or removes a defect of one board, which shows at the next occasion.
+    /// Sets or removes a defect of one board. The defect has an effect when the board next uses the defective part.
     fn set_defect(&mut self, fault: &Fault, on: bool) {
         match fault {
             Fault::SlowFsync { node } => self.board(*node).disk.set_slow(on),
@@ -341,55 +341,55 @@ impl World {
         }
     }
 
-    pub(super) fn note_effect(&mut self, is_it: impl Fn(&Fault) -> bool) {
+    pub(super) fn mark_effect(&mut self, is_cause: impl Fn(&Fault) -> bool) {
         let schedule = &self.plan.schedule;
         let effective =
-            self.active.iter().filter(|number| is_it(&schedule[**number as usize].fault));
+            self.active.iter().filter(|number| is_cause(&schedule[**number as usize].fault));
         self.effective.extend(effective);
     }
 
-    /// A message was held back.
-    pub(super) fn note_cut_effect(&mut self, conn: ConnIndex, direction: u8) {
+    /// A message was held back. Marks the faults that cut its path as effective.
+    pub(super) fn mark_cut_effect(&mut self, conn: ConnIndex, direction: u8) {
         for (from, to) in self.net.hops(conn, direction) {
-            self.note_effect(|fault| fault.cuts(from, to));
+            self.mark_effect(|fault| fault.cuts(from, to));
         }
     }
 
-    pub(super) fn note_cut_effect_between(&mut self, a: BoardIndex, b: BoardIndex) {
-        self.note_effect(|fault| fault.cuts(a, b) || fault.cuts(b, a));
+    pub(super) fn mark_cut_effect_between(&mut self, a: BoardIndex, b: BoardIndex) {
+        self.mark_effect(|fault| fault.cuts(a, b) || fault.cuts(b, a));
     }
 
-    pub(super) fn note_silence_effect(&mut self, conn: ConnIndex) {
+    pub(super) fn mark_timeout_effect(&mut self, conn: ConnIndex) {
         for (a, b) in self.net.hops(conn, 0) {
-            self.note_cut_effect_between(a, b);
-            self.note_pause_effect(a);
-            self.note_pause_effect(b);
+            self.mark_cut_effect_between(a, b);
+            self.mark_pause_effect(a);
+            self.mark_pause_effect(b);
         }
     }
 
-    pub(super) fn note_pause_effect(&mut self, board: BoardIndex) {
+    pub(super) fn mark_pause_effect(&mut self, board: BoardIndex) {
         let stops = |fault: &Fault| match fault {
             Fault::Pause { node } | Fault::Suspend { node } => *node == board,
             _ => false,
         };
-        self.note_effect(stops);
+        self.mark_effect(stops);
     }
 
-    pub(super) fn note_slow_disk_effect(&mut self, board: BoardIndex) {
-        self.note_effect(|fault| *fault == Fault::SlowFsync { node: board });
+    pub(super) fn mark_slow_disk_effect(&mut self, board: BoardIndex) {
+        self.mark_effect(|fault| *fault == Fault::SlowFsync { node: board });
     }
 
-    /// A board was suspected or declared down. This was wrong if it had run for a while without a pause or a
-    /// cut.
-    pub(super) fn note_blame(&mut self, by: BoardIndex, node: &NodeId, down: bool) {
+    /// Records that a board was suspected or declared down. That was a false positive if the board had run for a while
+    /// without a pause or a cut.
+    pub(super) fn record_suspicion(&mut self, by: BoardIndex, node: &NodeId, down: bool) {
         let Some(who) = self.directory.get(node).copied() else { return };
         let state = &self.boards[usize::from(who)];
         let has_run = state.node.is_some() && self.now - state.running_since > RUN_LONG_ENOUGH;
         if state.id != *node || !has_run || self.blamed.len() >= BLAMED_MAX {
             return;
         }
-        let hears = !self.net.is_cut(who, by) && !self.net.is_cut(by, who);
-        let falsely = hears && !self.net.paused[usize::from(who)];
+        let is_reachable = !self.net.is_cut(who, by) && !self.net.is_cut(by, who);
+        let falsely = is_reachable && !self.net.paused[usize::from(who)];
         self.blamed.push(Blame { by, who, down, falsely });
     }
 }

@@ -14,11 +14,11 @@ use crate::queue::BoardIndex;
 use crate::service::{DONE, JobPlan, ServiceEvent};
 use crate::time::{MILLI, SECOND};
 
-/// A due time may wait this many seconds: for the run before it, and for the copy of its state.
+/// The maximum delay of a run after its due time. A run may wait for the previous run, and for the copy of its state.
 const LATE_SECONDS_MAX: u64 = 45;
 
 impl World {
-    /// The answer comes later, because the node must get no input while its effects are carried out.
+    /// The answer comes later, because the node must get no input while its effects are applied.
     pub(super) fn ask_calendar(
         &mut self,
         board: BoardIndex,
@@ -71,8 +71,8 @@ impl World {
         }
     }
 
-    /// Whether the active of a job is ready for its due times, and keeps up with them. After a jump back, its clock may
-    /// go through all that has happened once more.
+    /// Whether the active of a job is ready for its due times, and keeps up with them. After a jump back, the clock may
+    /// repeat all the time that has passed, so the next due time may be far ahead.
     pub(super) fn is_job_on_schedule(&self, row: &Row) -> bool {
         let job = self.plan.service_of(&row.service).and_then(|service| service.job);
         let (Some(job), Some(Board { node: Some(node), clock, .. })) =
@@ -90,7 +90,7 @@ impl World {
         is_ready && keeps_up
     }
 
-    /// Whether this is a job with a schedule whose active has no clock. Its standby may have none either.
+    /// Whether this is a scheduled job whose active has no valid wall clock, and no running standby has one either.
     pub(super) fn lacks_clock(&self, row: &Row) -> bool {
         let job = self.plan.service_of(&row.service).and_then(|service| service.job);
         let has_none = |board: &Board| board.clock.wall(self.now) < BUILD_UNIX;

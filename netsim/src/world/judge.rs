@@ -16,12 +16,12 @@ use crate::{board, scenario};
 const CHECK_INTERVAL: Nanos = 2 * SECOND;
 /// This long after the faults, an operator looks for boards that cannot find the others.
 const OPERATOR_CHECK_AFTER: Nanos = 20 * SECOND;
-/// Boards with different views compare them every two or three seconds. This many comparisons within
-/// [`COMPARED_WITHIN`] mean that the views still differ.
+/// Boards with different views compare them every two or three seconds. This number of comparisons within
+/// [`COMPARED_WITHIN`] means that the views still differ.
 const COMPARED_OFTEN: usize = 3;
 /// The window in which comparisons are counted.
 const COMPARED_WITHIN: Nanos = 9 * SECOND;
-/// The mesh must stay converged for this many checks.
+/// The number of checks for which the mesh must stay converged.
 const CHECKS_IN_A_ROW: u64 = 5;
 
 /// Something that must be true some time after the faults.
@@ -42,8 +42,8 @@ impl World {
         }
     }
 
-    /// If the cue of a fault never comes, the scenario has not tested its subject.
-    pub(super) fn judge_cues(&mut self) {
+    /// Reports faults whose trigger (cue) never came: then the scenario has not tested its subject.
+    pub(super) fn check_cues(&mut self) {
         for number in core::mem::take(&mut self.waiting) {
             let timed = &self.plan.schedule[number as usize];
             let Some(cue) = timed.cue.as_ref().filter(|cue| !cue.is_optional) else { continue };
@@ -70,12 +70,12 @@ impl World {
         let (Some(healed), Some(within)) = (self.plan.heal_at, self.plan.settle_within) else {
             return;
         };
-        if self.needed_who_left() {
+        if self.lost_quorum_by_leaving() {
             let text =
                 "every voter runs or has left the mesh, but nobody can be elected".to_owned();
             return self.find("who-is-needed-stays", None, text);
         }
-        if self.deciders_forgot() {
+        if self.majority_cannot_elect() {
             let text = "most voters run, but nobody can be elected".to_owned();
             return self.find("who-decides-can-elect", None, text);
         }
@@ -87,7 +87,7 @@ impl World {
         let healed = self.settling_since.unwrap_or(healed);
         let after = self.now - healed;
         let requirements = self.requirements(&evidence, within);
-        self.note_requirements(&requirements, after);
+        self.record_recovery_times(&requirements, after);
         if let Some(requirement) =
             requirements.iter().find(|requirement| requirement.verdict.is_err())
         {
@@ -100,7 +100,7 @@ impl World {
                 let last = self.plan.expects.iter().map(|(by, _)| *by).max().unwrap_or_default();
                 self.over = last < self.now;
                 if !self.over {
-                    // Later expectations must be judged too, and the mesh must still be converged then.
+                    // Later expectations must be checked too, and the mesh must still be converged then.
                     self.queue.push(last + 1, Due::Settle);
                 }
                 return;
@@ -124,13 +124,13 @@ impl World {
         let or_exempt = |verdict: Result<(), String>| if exempt { Ok(()) } else { verdict };
         let requirement = |rule, within, verdict| Requirement { rule, within, verdict };
         let view = Expect::AllUp.judge(evidence).and_then(|()| Expect::SameView.judge(evidence));
-        let compare = self.judge_comparisons();
+        let compare = self.check_comparisons();
         let view = view.and(compare);
         let has_master = or_exempt(evidence.master().map(drop));
         let named = or_exempt(Expect::OneMaster.judge(evidence));
-        let voters = or_exempt(self.judge_voters(evidence));
-        let serves = or_exempt(self.judge_serving(evidence));
-        let protected = or_exempt(self.judge_protected(evidence));
+        let voters = or_exempt(self.check_voters(evidence));
+        let serves = or_exempt(self.check_serving(evidence));
+        let protected = or_exempt(self.check_protected(evidence));
         let (master_within, voters_within) = (self.plan.master_bound(), self.plan.voters_bound());
         let (serving_within, protected_within) =
             (self.plan.serving_bound(), self.plan.protected_bound());
@@ -144,7 +144,7 @@ impl World {
             requirement(
                 "updates-finish",
                 within.max(protected_within),
-                or_exempt(self.judge_updates(evidence)),
+                or_exempt(self.check_updates(evidence)),
             ),
             requirement(
                 "survival-is-true",
@@ -157,7 +157,7 @@ impl World {
     /// Boards with equal views compare them only once a minute with a random member. This does not apply if
     /// nobody can be elected any more. Then the newest table may be lost with the boards that had it, and
     /// boards that have acted on it accept no older table.
-    fn judge_comparisons(&mut self) -> Result<(), String> {
+    fn check_comparisons(&mut self) -> Result<(), String> {
         let since = self.now.saturating_sub(COMPARED_WITHIN);
         self.compared.retain(|(at, ..)| *at >= since);
         let mut pairs: BTreeMap<(BoardIndex, NodeId), usize> = BTreeMap::new();
@@ -173,7 +173,7 @@ impl World {
     }
 
     /// Records when master, voters, services and standbys were back.
-    fn note_requirements(&mut self, requirements: &[Requirement; 8], after: Nanos) {
+    fn record_recovery_times(&mut self, requirements: &[Requirement; 8], after: Nanos) {
         let [_, _, named, voters, serving, protected, ..] = requirements;
         let keep = |requirement: &Requirement, since: Option<Nanos>| {
             (requirement.verdict.is_ok() && !self.quorum_lost).then(|| since.unwrap_or(after))
@@ -235,7 +235,7 @@ impl World {
     }
 
     /// The run ends before the mesh has converged.
-    pub(super) fn judge_settling(&mut self) {
+    pub(super) fn check_settling(&mut self) {
         if let (Some(_), Some(text)) = (self.plan.settle_within, self.unsettled.take()) {
             self.find("converges-after-faults", None, format!("at the end of the run: {text}"));
         }
@@ -255,8 +255,8 @@ impl World {
             blamed: self.blamed.clone(),
             masters: self.masters(),
             services: self.services(),
-            would_fail: self.judge_survival().err(),
-            too_heavy: self.judge_slots().err(),
+            would_fail: self.check_survival().err(),
+            too_heavy: self.check_slots().err(),
             drained: self.newest_table().map_or_else(Vec::new, |table| {
                 let mut all = [&table.drained[..], &table.leaving].concat();
                 all.sort_unstable();

@@ -2,10 +2,10 @@
 //! faults.
 //!
 //! Three things must be true some time after the last fault. There is exactly one master
-//! ([`Plan::master_bound`](crate::plan::Plan::master_bound)). Every member names it. And if three boards are
-//! up, three living boards are voters ([`Plan::voters_bound`](crate::plan::Plan::voters_bound)). If so many
-//! voters were lost forever that nobody can be elected, only an operator can help. Such a run has lost its quorum:
-//! it is counted, and these rules do not apply.
+//! ([`Plan::master_bound`](crate::plan::Plan::master_bound)). Every member names that master. And if three boards are
+//! up, three running boards are voters ([`Plan::voters_bound`](crate::plan::Plan::voters_bound)). If too many voters
+//! were lost forever to elect a master, only an operator can help. Such a run has lost its quorum: it is counted, and
+//! these rules do not apply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,21 +17,22 @@ use crate::evidence::{Evidence, Master};
 use crate::observe::{Belief, What};
 use crate::queue::BoardIndex;
 
-/// The number of voters, if this many boards are up.
+/// The number of voters, if enough boards are up.
 const VOTERS: usize = 3;
 
-/// The voters of one table. Deciding needs a majority of each set.
+/// The voters of one table: one set, or the old and the new set during a change. A decision needs a majority of each
+/// set.
 type Sides = Vec<BTreeSet<NodeId>>;
 
-/// The voters of the newest chosen table, and of the tables after it.
+/// The voters of the newest committed table, and of the tables after it.
 #[derive(Default, Debug)]
-pub(super) struct Deciders {
-    /// The voters of tables that were written after the newest chosen one.
+pub(super) struct VoterSets {
+    /// The voters of tables that were written after the newest committed one.
     written: BTreeMap<Version, Sides>,
-    chosen: Sides,
+    committed: Sides,
 }
 
-impl Deciders {
+impl VoterSets {
     /// A board has written a table.
     pub(super) fn written(&mut self, table: &Table) {
         let sides = || [Some(&table.voters), table.incoming.as_ref()].into_iter().flatten();
@@ -39,32 +40,32 @@ impl Deciders {
         self.written.entry(table.version).or_insert_with(sides);
     }
 
-    /// A master has announced that this table is chosen.
-    pub(super) fn chosen(&mut self, term: u64, number: u64) {
-        let is_it = |version: &&Version| version.term.0 == term && version.number == number;
-        let Some(version) = self.written.keys().rev().find(is_it).copied() else { return };
+    /// A master has announced that this table is committed.
+    pub(super) fn committed(&mut self, term: u64, number: u64) {
+        let is_match = |version: &&Version| version.term.0 == term && version.number == number;
+        let Some(version) = self.written.keys().rev().find(is_match).copied() else { return };
         let mut later = self.written.split_off(&version);
-        self.chosen = later.remove(&version).unwrap_or_default();
+        self.committed = later.remove(&version).unwrap_or_default();
         self.written = later;
     }
 
     fn electorate(&self) -> BTreeSet<NodeId> {
-        self.chosen.iter().flatten().copied().collect()
+        self.committed.iter().flatten().copied().collect()
     }
 
     /// Whether a majority of the voters is there for each table that may be the newest one left.
-    fn can_decide(&self, there: impl Fn(&NodeId) -> bool) -> bool {
-        let most = |side: &BTreeSet<NodeId>| {
-            side.iter().filter(|node| there(node)).count() > side.len() / 2
+    fn can_decide(&self, present: impl Fn(&NodeId) -> bool) -> bool {
+        let has_majority = |side: &BTreeSet<NodeId>| {
+            side.iter().filter(|node| present(node)).count() > side.len() / 2
         };
-        let mut tables = self.written.values().chain([&self.chosen]);
-        !self.chosen.is_empty() && tables.all(|sides| sides.iter().all(most))
+        let mut tables = self.written.values().chain([&self.committed]);
+        !self.committed.is_empty() && tables.all(|sides| sides.iter().all(has_majority))
     }
 }
 
 impl World {
-    /// After every call: shows what the node believes, if that has changed.
-    pub(super) fn note_belief(&mut self, board: BoardIndex) {
+    /// Called after every call of a node. Tells the observers if the node's lease as master has changed.
+    pub(super) fn update_belief(&mut self, board: BoardIndex) {
         let now = self.now;
         let state = self.board(board);
         let local = state.clock.local(now);
@@ -75,7 +76,7 @@ impl World {
         }
     }
 
-    /// Shows what a node believes, converted to true time by the current rate of its clock.
+    /// Tells the observers about a node's lease as master, converted to true time by the current rate of its clock.
     pub(super) fn convert_belief(&mut self, board: BoardIndex) {
         let state = &self.boards[usize::from(board)];
         let table = state.node.as_ref().map(|node| node.authority().table());
@@ -90,7 +91,7 @@ impl World {
 
     /// All boards that believe at this moment that they are master.
     pub(super) fn masters(&self) -> Vec<Master> {
-        let believes = self.boards.iter().filter_map(|board| {
+        let masters = self.boards.iter().filter_map(|board| {
             let node = board.node.as_ref()?;
             let (_, until) = board.belief?;
             let table = node.authority().table();
@@ -101,7 +102,7 @@ impl World {
                 settled: table.incoming.is_none(),
             })
         });
-        believes.collect()
+        masters.collect()
     }
 
     /// Whether a running board could win an election: its table must be as new as those of a majority of its
@@ -125,32 +126,32 @@ impl World {
         })
     }
 
-    /// Whether nobody can be elected, although every voter runs or has left in order. Then the mesh has let
-    /// boards go that it needed. This is judged by the newest table that was ever chosen, since only an older
-    /// table may be left if voters lost their disks. It is also judged by the newest table that is left: it
-    /// may name voters that were never confirmed and have lost their disks.
-    pub(super) fn needed_who_left(&self) -> bool {
-        let chosen = self.deciders.electorate();
+    /// Whether no master can be elected, although every voter runs or has left gracefully. Then the mesh has let boards
+    /// leave that it needed. The check uses the newest table that was ever committed, since only an older table may
+    /// remain if voters lost their disks. It also uses the newest remaining table, which may name voters that were
+    /// never confirmed and have lost their disks.
+    pub(super) fn lost_quorum_by_leaving(&self) -> bool {
+        let committed = self.voter_sets.electorate();
         let Some(left) = self.newest_table().map(Table::electorate) else { return false };
-        // A mesh that all boards have left needs none.
+        // A mesh that all boards have left needs no master.
         if left.is_empty() {
             return false;
         }
-        let there = |id: &_| {
+        let present = |id: &_| {
             let of = self.boards.iter().find(|board| board.id == *id);
             of.is_some_and(|board| board.node.is_some() || board.has_left)
         };
-        !self.can_elect() && !chosen.is_empty() && chosen.union(&left).all(there)
+        !self.can_elect() && !committed.is_empty() && committed.union(&left).all(present)
     }
 
-    /// Whether nobody can be elected, although most voters of the known tables run. No fault excuses that.
-    pub(super) fn deciders_forgot(&self) -> bool {
-        let there = |id: &NodeId| self.boards.iter().any(|b| b.id == *id && b.node.is_some());
-        !self.can_elect() && self.deciders.can_decide(there)
+    /// Whether no master can be elected, although most voters of the known tables run. That is a bug under any fault.
+    pub(super) fn majority_cannot_elect(&self) -> bool {
+        let present = |id: &NodeId| self.boards.iter().any(|b| b.id == *id && b.node.is_some());
+        !self.can_elect() && self.voter_sets.can_decide(present)
     }
 
     /// Whether three living boards are voters, if three boards run.
-    pub(super) fn judge_voters(&self, evidence: &Evidence) -> Result<(), String> {
+    pub(super) fn check_voters(&self, evidence: &Evidence) -> Result<(), String> {
         let [master] = evidence.masters.as_slice() else {
             return Err("there is not exactly one master".to_owned());
         };
@@ -158,9 +159,9 @@ impl World {
             |id: &_| self.boards.iter().any(|board| board.id == *id && board.node.is_some());
         let living = master.voters.iter().filter(|id| alive(id)).count();
         let needed = VOTERS.min(evidence.members().count());
-        let right = needed < VOTERS
+        let is_met = needed < VOTERS
             || (master.settled && master.voters.len() == VOTERS && living == VOTERS);
-        if right { Ok(()) } else { Err(format!("only {living} living boards are voters")) }
+        if is_met { Ok(()) } else { Err(format!("only {living} living boards are voters")) }
     }
 }
 
@@ -182,20 +183,20 @@ mod tests {
             incoming: incoming.map(voters),
             ..Table::default()
         };
-        let mut deciders = Deciders::default();
-        let can = |deciders: &Deciders, there: &[u8]| {
-            deciders.can_decide(|id| there.iter().any(|number| board(*number) == *id))
+        let mut voter_sets = VoterSets::default();
+        let can = |voter_sets: &VoterSets, present: &[u8]| {
+            voter_sets.can_decide(|id| present.iter().any(|number| board(*number) == *id))
         };
-        assert!(!can(&deciders, &[1, 2, 3]), "no voters are known");
-        deciders.written(&table(1, &[1], None));
-        deciders.chosen(1, 1);
-        assert!(can(&deciders, &[1]) && !can(&deciders, &[2, 3]));
-        deciders.written(&table(2, &[1], Some(&[1, 2, 3])));
-        assert!(!can(&deciders, &[1]), "the second table may be chosen");
-        assert!(can(&deciders, &[1, 3]) && !can(&deciders, &[2, 3]));
-        deciders.chosen(1, 2);
-        deciders.written(&table(3, &[1, 2, 3], None));
-        deciders.chosen(1, 3);
-        assert!(can(&deciders, &[2, 3]) && !can(&deciders, &[1]));
+        assert!(!can(&voter_sets, &[1, 2, 3]), "no voters are known");
+        voter_sets.written(&table(1, &[1], None));
+        voter_sets.committed(1, 1);
+        assert!(can(&voter_sets, &[1]) && !can(&voter_sets, &[2, 3]));
+        voter_sets.written(&table(2, &[1], Some(&[1, 2, 3])));
+        assert!(!can(&voter_sets, &[1]), "the second table may be chosen");
+        assert!(can(&voter_sets, &[1, 3]) && !can(&voter_sets, &[2, 3]));
+        voter_sets.committed(1, 2);
+        voter_sets.written(&table(3, &[1, 2, 3], None));
+        voter_sets.committed(1, 3);
+        assert!(can(&voter_sets, &[2, 3]) && !can(&voter_sets, &[1]));
     }
 }

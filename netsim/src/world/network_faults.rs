@@ -42,7 +42,7 @@ impl World {
     fn change_nat(&mut self, number: u32, board: BoardIndex, kind: Option<Kind>) {
         let now = self.now;
         let Some(kind) = kind else {
-            self.note_nat_effect(number, board);
+            self.mark_nat_effect(number, board);
             self.net.nats.remove(board);
             return self.net.changed(now, &mut self.queue);
         };
@@ -60,15 +60,15 @@ impl World {
         if !self.active.contains(&number) {
             return;
         }
-        self.note_nat_effect(number, node);
+        self.mark_nat_effect(number, node);
         if self.boards[usize::from(node)].node.is_some() && !self.net.paused[usize::from(node)] {
             self.net.keep_alive(self.now, node, &mut self.queue);
         }
         self.later(self.now + KEEP_ALIVE, Task::KeepAlive(number));
     }
 
-    fn note_nat_effect(&mut self, number: u32, board: BoardIndex) {
-        if self.net.nats.take_felt(board) {
+    fn mark_nat_effect(&mut self, number: u32, board: BoardIndex) {
+        if self.net.nats.take_had_effect(board) {
             self.effective.insert(number);
         }
     }
@@ -142,11 +142,11 @@ impl World {
     }
 
     /// A message leaves. Marks the faults that delay it as effective.
-    pub(super) fn note_delay_effect(&mut self, from: BoardIndex, to: BoardIndex) {
-        if !self.is_rough {
+    pub(super) fn mark_delay_effect(&mut self, from: BoardIndex, to: BoardIndex) {
+        if !self.has_delays {
             return;
         }
-        self.note_effect(|fault| match fault {
+        self.mark_effect(|fault| match fault {
             Fault::Delay { from: sources, to: sinks, .. } => {
                 sources.contains(&from) && sinks.contains(&to)
             }

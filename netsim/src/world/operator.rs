@@ -25,7 +25,7 @@ use crate::time::{Nanos, SECOND};
 
 /// An order of the operator, and its result.
 #[derive(Debug)]
-pub(super) struct Wanted {
+pub(super) struct QueuedOrder {
     /// The service, one of its instances, or another subject.
     pub(super) subject: String,
     /// Orders with the same queue are given one after another. The instances of a service share one.
@@ -55,11 +55,11 @@ pub(super) enum What {
     Update(bool, Option<u32>),
     /// Ask for the moves that would spread the services better.
     Rebalance,
-    /// Restart the service from an earlier state, this many before the newest one.
+    /// Restart the service from an earlier state. The value counts back from the newest state.
     Restore(usize),
     /// Let this board run the service with the state that it has.
     Recover(BoardIndex),
-    /// These boards are gone forever, and the board that gets the order decides alone.
+    /// These boards are gone forever, and the board that gets the order becomes the only voter.
     RecoverMesh(Vec<BoardIndex>),
     /// Drain a board (true), or lift the drain (false).
     Drain(NodeId, bool),
@@ -69,8 +69,8 @@ pub(super) enum What {
 }
 
 impl World {
-    /// The operator wants to give an order. The fault has an effect when the order is carried out, so this returns
-    /// false.
+    /// Queues the order that a fault describes. The fault has an effect only when the order is executed, so this
+    /// returns false.
     pub(super) fn order_by_fault(&mut self, number: u32, fault: &Fault) -> bool {
         if let Fault::Revoke { node } = fault
             && !self.boards[usize::from(*node)].wanted
@@ -98,7 +98,7 @@ impl World {
         };
         let (subject, board) = match fault {
             Fault::Drain { node } | Fault::Power { node, .. } | Fault::Revoke { node } => {
-                (board_called(*node), 0)
+                (board_subject(*node), 0)
             }
             Fault::RecoverMesh { node, .. } => ("the mesh".to_owned(), *node),
             Fault::Rebalance => (PLACEMENT.to_owned(), 0),
@@ -108,21 +108,21 @@ impl World {
                 (name.to_owned(), self.plan.service_of(name).map_or(0, |service| service.board))
             }
         };
-        self.want(self.now, &subject, what, board, Some(number));
+        self.queue_order(self.now, &subject, what, board, Some(number));
         false
     }
 
     /// Lifts the drain. The drained identity may differ from the board's present one.
     pub(super) fn undrain(&mut self, node: BoardIndex, number: u32) {
         let drain = self.wanted.iter_mut().find(|wanted| wanted.fault == Some(number));
-        let Some(Wanted { what: What::Drain(id, _), tries, outcome, .. }) = drain else { return };
+        let Some(QueuedOrder { what: What::Drain(id, _), tries, outcome, .. }) = drain else { return };
         if *tries == 0 {
             // The drain reached no board, so it is dropped.
             *outcome = Some(false);
             return;
         }
         let what = What::Drain(*id, false);
-        self.want(self.now, &board_called(node), what, 0, None);
+        self.queue_order(self.now, &board_subject(node), what, 0, None);
     }
 
     /// The operator has a new key.
@@ -130,16 +130,16 @@ impl World {
         self.operator = board::operator(self.plan.seed, u64::from(number) + 1);
     }
 
-    /// The operator recovers the mesh and says that some boards are gone. The fault may break rules if one of
-    /// these boards runs at that moment, or runs later and does not hear of the recovery.
-    pub(super) fn judge_recovery(&mut self, fault: u32) {
+    /// The operator recovers the mesh and declares some boards gone. The fault may break rules if one of these boards
+    /// runs at that moment, or runs later and cannot learn of the recovery.
+    pub(super) fn excuse_false_recovery(&mut self, fault: u32) {
         let Fault::RecoverMesh { node, dead } = &self.plan.schedule[fault as usize].fault else {
             return;
         };
-        let there = |board: &BoardIndex| self.boards[usize::from(*board)].node.is_some();
+        let is_running = |board: &BoardIndex| self.boards[usize::from(*board)].node.is_some();
         let is_new = !self.recovered.contains(&fault);
-        let hears = |board: &BoardIndex| !self.net.is_cut(*node, *board);
-        if dead.iter().any(|board| there(board) && (is_new || !hears(board))) {
+        let is_reachable = |board: &BoardIndex| !self.net.is_cut(*node, *board);
+        if dead.iter().any(|board| is_running(board) && (is_new || !is_reachable(board))) {
             self.watch.excuse(self.plan.schedule[fault as usize].fault.may_break());
         }
         self.recovered.insert(fault);
@@ -160,7 +160,7 @@ impl World {
         .collect()
     }
 
-    pub(super) fn want(
+    pub(super) fn queue_order(
         &mut self,
         at: Nanos,
         subject: &str,
@@ -169,7 +169,7 @@ impl World {
         fault: Option<u32>,
     ) {
         let number = self.wanted.len();
-        self.wanted.push(Wanted {
+        self.wanted.push(QueuedOrder {
             subject: subject.to_owned(),
             queue: self.plan.service_of(subject).map_or(subject, |it| &it.name).to_owned(),
             what,
@@ -198,12 +198,12 @@ impl World {
         let waits = wanted.asked.is_some_and(|(_, at)| now < at + ORDER_TIMEOUT);
         let count = usize::from(self.plan.boards);
         let first = usize::from(wanted.board);
-        // Only the board that shall decide alone can get this order.
+        // A forced recovery must go to the board that is to become the only voter.
         let asked = if matches!(wanted.what, What::RecoverMesh(_)) { 1 } else { count };
         let board = (0..asked).map(|n| (first + n) % count).find(|board| {
             let state = &self.boards[*board];
-            let is_it = wanted.what == What::Revoke(state.id);
-            state.node.is_some() && state.is_member && !self.net.paused[*board] && !is_it
+            let is_revoked = wanted.what == What::Revoke(state.id);
+            state.node.is_some() && state.is_member && !self.net.paused[*board] && !is_revoked
         });
         let board = board.filter(|_| is_next && !waits).map(|board| board as BoardIndex);
         if board.is_some() && matches!(wanted.what, What::Restore(_)) {
@@ -240,10 +240,10 @@ impl World {
         let mut action = self.action(number)?;
         let demand = if let Action::Run(spec) = &action { Some(Demand::of(spec)) } else { None };
         if let Action::RecoverMesh { begins, alone, .. } = &mut action {
-            let there = &self.boards[usize::from(board)];
-            let node = there.node.as_ref()?;
+            let state = &self.boards[usize::from(board)];
+            let node = state.node.as_ref()?;
             let newest = node.authority().table().version.max(node.directory().version());
-            (*begins, *alone) = (newest.generation.number() + 1, Some(there.id));
+            (*begins, *alone) = (newest.generation.number() + 1, Some(state.id));
         }
         let order = self.order(board, number, action);
         self.ordered.extend(demand.map(|demand| (order.hash(), demand)));
@@ -270,7 +270,7 @@ impl World {
             What::Move => Action::Move(name),
             What::Power(node, verb) => Action::Power { node, verb },
             What::Drain(node, drained) => Action::Drain { node, drained },
-            // These are no orders: the root key signs a revocation, and a question changes nothing.
+            // These are no signed orders: the root key signs a revocation, and a query changes nothing.
             What::Revoke(_) | What::Rebalance => return None,
             What::RecoverMesh(dead) => {
                 let dead = List::capped(dead.iter().map(id));
@@ -309,10 +309,11 @@ impl World {
         spec
     }
 
-    /// An instance that is ordered after its removal is another one of the same name. It has no state of the removed one.
+    /// An instance that is ordered after its removal is a new instance with the same name. It has no state of the
+    /// removed one.
     fn forget_removed(&mut self, number: usize, service: &Service) {
         let earlier = self.wanted[..number].iter().rev().filter(|it| it.queue == service.name);
-        let is_done = |it: &Wanted| it.outcome == Some(true);
+        let is_done = |it: &QueuedOrder| it.outcome == Some(true);
         let since_last = earlier
             .take_while(|it| !(matches!(it.what, What::Run | What::Update(..)) && is_done(it)));
         let removals: Vec<_> =
@@ -368,7 +369,7 @@ impl World {
 
     /// A board answers an order.
     pub(super) fn order_answered(&mut self, op: OpId, reply: &Reply<Reason>) {
-        let asked = |wanted: &Wanted| wanted.asked.is_some_and(|(asked, _)| asked == op);
+        let asked = |wanted: &QueuedOrder| wanted.asked.is_some_and(|(asked, _)| asked == op);
         let Some(number) = self.wanted.iter().position(asked) else { return };
         let wanted = &mut self.wanted[number];
         wanted.asked = None;
@@ -383,13 +384,12 @@ impl World {
                 wanted.outcome = Some(true);
                 self.effective.extend(wanted.fault);
                 if let Some(fault) = wanted.fault {
-                    self.judge_recovery(fault);
+                    self.excuse_false_recovery(fault);
                 }
             }
             Reply::Error(error) => {
-                // An order with an unknown result may have been carried out, and one that lost against
-                // another change may have begun. So both have an effect, and so has a refusal that the scenario
-                // expects.
+                // An order with an unknown result may have been executed, and an order that conflicted with another
+                // change may have begun. So both count as effective, and so does a refusal that the scenario expects.
                 let is_expected = |(_, expect): &(_, Expect)| {
                     matches!(expect, Expect::Answered { service, code }
                         if *service == wanted.subject && *code == *error.code)
@@ -400,13 +400,13 @@ impl World {
                 {
                     self.effective.extend(wanted.fault);
                 }
-                // An earlier try was carried out, but its answer was lost.
+                // An earlier try was executed, but its answer was lost.
                 if wanted.what == What::Remove && wanted.tries > 1 && *error.code == *"not-found" {
                     wanted.outcome = Some(true);
                 }
-                // A version that fails must be replaced, so the operator asks for less, as the refusal says.
-                let is_crowded = *error.code == *"no-room" && wanted.tries >= CROWDED_TRIES;
-                if is_crowded && wanted.what == What::Update(false, None) {
+                // A failing version must be replaced, so the operator reserves less memory, as the refusal suggests.
+                let lacks_capacity = *error.code == *"no-room" && wanted.tries >= CAPACITY_TRIES;
+                if lacks_capacity && wanted.what == What::Update(false, None) {
                     wanted.what = What::Update(false, Some(0));
                     wanted.tries = 0;
                 }
@@ -420,7 +420,7 @@ impl World {
         let wanted = &self.wanted[number];
         if wanted.outcome.is_some() && matches!(wanted.what, What::Restore(_) | What::Recover(_)) {
             let instance = self.plan.instance(&wanted.subject);
-            // An order that the operator gave up may still be carried out.
+            // An order that the operator gave up may still be executed.
             let late = u64::from(wanted.outcome == Some(false));
             let rows = self.newest_table().map_or(&[][..], |table| &table.rows);
             let row = rows.iter().find(|row| row.instance() == instance);
@@ -436,7 +436,7 @@ impl World {
         let (board, fault) = (wanted.board, wanted.fault);
         for it in moves {
             let Some(to) = self.directory.get(&it.node).copied() else { continue };
-            self.want(self.now, &it.instance, What::MoveTo(to), board, fault);
+            self.queue_order(self.now, &it.instance, What::MoveTo(to), board, fault);
             let newest = self.wanted.len() - 1;
             PLACEMENT.clone_into(&mut self.wanted[newest].queue);
         }
@@ -464,7 +464,7 @@ impl What {
 }
 
 /// The subject of orders about a board. No service can have this name.
-fn board_called(node: BoardIndex) -> String {
+fn board_subject(node: BoardIndex) -> String {
     format!("board {node}")
 }
 
@@ -476,8 +476,8 @@ const ORDER_TIMEOUT: Nanos = 12 * SECOND;
 const POLL_INTERVAL: Nanos = SECOND;
 /// An order that may be impossible is tried this often.
 const TRIES_MAX: u32 = 4;
-/// After this many tries, the operator does not wait for capacity any more.
-const CROWDED_TRIES: u32 = 30;
+/// The number of tries after which the operator stops waiting for capacity.
+const CAPACITY_TRIES: u32 = 30;
 /// How often the operator looks for a state to go back to.
 const POLLS_MAX: u32 = 60;
 /// How long an order stays valid, seconds.

@@ -1,4 +1,4 @@
-//! Hooks for power: boards that sleep, magic packets, and switches that turn a board on or cycle it.
+//! Power management hooks: boards that sleep, Wake-on-LAN packets, and switches that turn a board on or power-cycle it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use crate::time::{MILLI, Nanos, SECOND};
 const HOOK_TAKES: Nanos = 300 * MILLI;
 /// A hook that hangs is killed after this time.
 const HOOK_TIMEOUT: Nanos = 30 * SECOND;
-/// A board that can switch others cycles one that has been down for this many seconds.
+/// A board that can switch others power-cycles a board that has been down for this time, in seconds.
 const CYCLE_AFTER_S: u32 = 30;
 /// The use of the processors that a board reports, percent.
 const USED_PERCENT: u8 = 3;
@@ -30,7 +30,7 @@ pub(super) struct Switches {
     slept: BTreeSet<BoardIndex>,
     /// The boards that are being woken.
     waking: BTreeSet<BoardIndex>,
-    /// How often each board was cycled.
+    /// How often each board was power-cycled.
     pub(super) cycles: BTreeMap<BoardIndex, u32>,
 }
 
@@ -109,7 +109,7 @@ impl World {
                 if self.sleeps(board) && self.switches.waking.insert(board) {
                     let takes =
                         self.boards[usize::from(board)].hardware.power.wakes_in.unwrap_or(3);
-                    self.later(self.now + Nanos::from(takes) * SECOND, Task::Rise(board));
+                    self.later(self.now + Nanos::from(takes) * SECOND, Task::FinishWake(board));
                 }
             }
             Hook::Cycle => self.cycle(by, board),
@@ -124,7 +124,7 @@ impl World {
         }
     }
 
-    pub(super) fn rise(&mut self, board: BoardIndex) {
+    pub(super) fn finish_wake(&mut self, board: BoardIndex) {
         self.switches.waking.remove(&board);
         let sleeps = self.sleeps(board);
         self.switches.slept.remove(&board);
@@ -144,7 +144,7 @@ impl World {
                 format!("cycles n{board}, which sleeps"),
             );
         }
-        self.note_pause_effect(board);
+        self.mark_pause_effect(board);
         // A switch does not fix a broken power supply.
         if self.boards[usize::from(board)].wanted && self.cut_power(board) {
             self.switch_on(board);
@@ -155,7 +155,7 @@ impl World {
     pub(super) fn end_all_sleep(&mut self) {
         for board in 0..self.plan.boards {
             if self.boards[usize::from(board)].hardware.power != Default::default() {
-                self.rise(board);
+                self.finish_wake(board);
                 self.ask(board, Command::Power(PowerNews::Abilities(PowerAbilities::default())));
             }
         }

@@ -1,9 +1,9 @@
 //! Journals for a mesh that has run before.
 //!
-//! When a thousand boards join one by one, they check each other's chains repeatedly. This takes a
-//! quarter of an hour of processor time and is not what a measurement is about. Here all boards start as
-//! after a power cut of the whole mesh. Each journal holds the board's own admission and every other member
-//! with the incarnation that it is about to use, so no board has an update for another one.
+//! When a thousand boards join one by one, they verify each other's signature chains repeatedly. This takes a quarter
+//! of an hour of processor time and is not what a measurement is about. Here all boards start as after a power cut of
+//! the whole mesh. Each journal holds the board's own admission and every other member with the incarnation that it is
+//! about to use, so no board has an update for another one.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ use crate::time::{self, wall};
 const FOUNDER: BoardIndex = 0;
 
 impl World {
-    /// Fills the journals of all boards that are not late.
+    /// Writes the journals of all boards that run from the start.
     pub(super) fn prefill(&mut self) {
         let boards: Vec<BoardIndex> =
             (0..self.plan.boards).filter(|board| !self.plan.late.contains(board)).collect();

@@ -42,7 +42,7 @@ impl World {
 
     /// The process cannot write its journal and ends. It is started again later.
     fn cannot_start_yet(&mut self, board: BoardIndex, process: u32) {
-        self.note_failed_disk_effect(board);
+        self.mark_failed_disk_effect(board);
         self.queue.push(self.now + RESTART_DELAY, Due::Boot(board, process));
     }
 
@@ -97,9 +97,9 @@ impl World {
             return self.find("damage-is-noticed", Some(board), text);
         }
         for fault in self.recovered.clone() {
-            self.judge_recovery(fault);
+            self.excuse_false_recovery(fault);
         }
-        self.date_stores(board, &held);
+        self.report_state_times(board, &held);
         self.find_shims(board);
         self.wake(board, Wake::Addresses);
         self.report_abilities(board);
@@ -149,7 +149,7 @@ impl World {
         self.board(board).disk.crash();
         self.relay_ends(board, true);
         for (conn, end) in connections {
-            self.shut(conn, end);
+            self.send_fin(conn, end);
             self.net.close(self.now, conn, end, &mut self.queue);
         }
         self.net.changed(self.now, &mut self.queue);
@@ -207,7 +207,7 @@ impl World {
         state.rotten = false;
         state.host.lose_state(states, seed, u64::from(board) | u64::from(state.process) << 16);
         state.new_identity(seed);
-        self.introduce(board);
+        self.register_identity(board);
         self.see(board, What::DiskLost);
     }
 

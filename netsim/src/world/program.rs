@@ -1,4 +1,5 @@
-//! Programs in place of simulated services: what the world tells them, and how it handles their actions.
+//! Programs (real code) in place of simulated services: what the simulator tells them, and how it handles their
+//! actions.
 //!
 //! Writes are counted as for a simulated service, so all invariants check programs too. Three things differ.
 //! A program decides when it commits. It ends when it is asked to, or half the kill bound before its lease
@@ -27,8 +28,8 @@ pub fn run_programs(
     world.run();
     let trace = world.programs.as_ref().map(|programs| programs.trace());
     let mut outcome = world.finish();
-    let whole = [outcome.trace, trace.unwrap_or_default()].concat();
-    outcome.trace = *blake3::hash(&whole).as_bytes();
+    let combined = [outcome.trace, trace.unwrap_or_default()].concat();
+    outcome.trace = *blake3::hash(&combined).as_bytes();
     outcome
 }
 
@@ -43,7 +44,7 @@ impl World {
 
     /// Lets programs run until the next event, but not after `end`. Returns true if a program did something
     /// first.
-    pub(super) fn programs_act(&mut self, end: Nanos) -> bool {
+    pub(super) fn step_programs(&mut self, end: Nanos) -> bool {
         let Some(programs) = &mut self.programs else { return false };
         let to = self.queue.next().map_or(end, |at| at.min(end));
         let (boards, paused) = (&self.boards, &self.net.paused);
@@ -54,19 +55,19 @@ impl World {
         let Some(act) = programs.run(self.now, to, &clock) else { return false };
         self.now = self.now.max(act.at);
         self.steps += 1;
-        self.program_did(act);
+        self.handle_program_action(act);
         true
     }
 
-    fn program_did(&mut self, act: Act) {
+    fn handle_program_action(&mut self, act: Act) {
         let (now, board, instance) = (self.now, act.board, act.instance);
         let Some(shim) = self.board(board).host.shims.get_mut(&instance) else { return };
         match act.deed {
-            Deed::Commits(ticket) => {
+            Deed::Commits(commit_id) => {
                 if let Some(run) = &mut shim.run {
                     let writes = run.point(now).writes;
-                    run.asked.insert(ticket, writes);
-                    self.report(board, &instance, Report::Commit { ticket });
+                    run.asked.insert(commit_id, writes);
+                    self.report(board, &instance, Report::Commit { ticket: commit_id });
                 }
             }
             Deed::Ends(result) => {
@@ -98,7 +99,7 @@ impl World {
     }
 
     /// The lease of a service was extended.
-    pub(super) fn program_may_act(&mut self, board: BoardIndex, instance: &Instance) {
+    pub(super) fn extend_program_lease(&mut self, board: BoardIndex, instance: &Instance) {
         let Some(programs) = &mut self.programs else { return };
         if let Some(shim) = self.boards[usize::from(board)].host.shims.get(instance) {
             programs.extend(board, instance, shim.until);
@@ -106,12 +107,12 @@ impl World {
     }
 
     /// Tells the service to end. Returns true if it is a program that runs.
-    pub(super) fn program_is_fenced(&mut self, board: BoardIndex, instance: &Instance) -> bool {
+    pub(super) fn fence_program(&mut self, board: BoardIndex, instance: &Instance) -> bool {
         let spot = self.spot(board);
         self.programs.as_mut().is_some_and(|programs| programs.fence(spot, instance))
     }
 
-    pub(super) fn program_goes_on(&mut self, board: BoardIndex, instance: &Instance) {
+    pub(super) fn resume_program(&mut self, board: BoardIndex, instance: &Instance) {
         if let Some(programs) = &mut self.programs {
             programs.go_on(board, instance);
         }
@@ -123,13 +124,13 @@ impl World {
         board: BoardIndex,
         instance: &Instance,
         id: CheckpointId,
-        stays: bool,
+        stays_frozen: bool,
     ) -> Result<(), String> {
         let spot = self.spot(board);
         let Some(programs) = self.programs.as_mut().filter(|p| p.are_of(instance)) else {
             return Ok(());
         };
-        programs.checkpoint(spot, instance, id, stays)?;
+        programs.checkpoint(spot, instance, id, stays_frozen)?;
         let shim = self.board(board).host.shims.get_mut(instance);
         if let Some(run) = shim.and_then(|shim| shim.run.as_mut()) {
             // The folder is synced before a state is captured from it.
@@ -138,15 +139,15 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn program_is_answered(
+    pub(super) fn answer_program(
         &mut self,
         board: BoardIndex,
         instance: &Instance,
-        ticket: u64,
+        commit_id: u64,
         outcome: CommitOutcome,
     ) {
         if let Some(programs) = &mut self.programs {
-            programs.answer(board, instance, ticket, outcome);
+            programs.answer(board, instance, commit_id, outcome);
         }
     }
 

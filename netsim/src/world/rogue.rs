@@ -39,71 +39,71 @@ pub(super) const LATER_KIND: u16 = 40_000;
 const LATER_KINDS: u16 = 5;
 /// The interval between two waves of a flood.
 const FLOOD_EVERY: Nanos = 20 * MILLI;
-/// A flood pauses while this many messages wait to be read. Real queues are limited too, and drop the rest.
-/// So the end of a cut or a pause does not deliver the whole flood at once.
+/// A flood pauses while more messages than this wait to be read. Real queues are limited too, and drop the rest. So the
+/// end of a cut or a pause does not deliver the whole flood at once.
 const FLOOD_WAITS_MAX: usize = 256;
 /// The distance to a false incarnation: half of the step that a board accepts for itself.
 const FAR_INCARNATION: u64 = 1 << 31;
 
 impl World {
-    /// Sends what the fault says. Returns true if it was sent.
+    /// Sends the messages of the fault. Returns true if they were sent.
     pub(super) fn send_bad_messages(&mut self, number: u32, fault: &Fault) -> bool {
         match fault {
             Fault::Garbage { node, to } => {
-                let mut draw = Stream::new(self.plan.seed, Purpose::Garbage, u64::from(number), 0);
-                let length = draw.between(1, GARBAGE_MAX) as usize;
-                let mut frame: Vec<u8> = (0..length).map(|_| draw.bits() as u8).collect();
-                if draw.percent(70)
+                let mut rng = Stream::new(self.plan.seed, Purpose::Garbage, u64::from(number), 0);
+                let length = rng.between(1, GARBAGE_MAX) as usize;
+                let mut frame: Vec<u8> = (0..length).map(|_| rng.bits() as u8).collect();
+                if rng.percent(70)
                     && let Some(last) = self.net.recent(*node, *to).last()
                 {
                     // The message begins like one of a known kind.
                     let head = last.len().min(2).min(frame.len());
                     frame[..head].copy_from_slice(&last[..head]);
                 }
-                self.say(*node, *to, vec![frame])
+                self.send_raw(*node, *to, vec![frame])
             }
             Fault::Oversize { node, to } => {
-                let mut draw = Stream::new(self.plan.seed, Purpose::Garbage, u64::from(number), 3);
+                let mut rng = Stream::new(self.plan.seed, Purpose::Garbage, u64::from(number), 3);
                 let facts = Message::from(Facts { facts: List::default() });
                 let mut frame = facts.kind().to_le_bytes().to_vec();
-                match draw.percent(50) {
+                match rng.percent(50) {
                     true => frame.resize(2 * FRAME_BYTES_MAX, 0),
                     false => frame.extend(ENDLESS),
                 }
-                self.say(*node, *to, vec![frame])
+                self.send_raw(*node, *to, vec![frame])
             }
             Fault::Truncated { node, to } => {
-                let mut draw = Stream::new(self.plan.seed, Purpose::Garbage, u64::from(number), 1);
+                let mut rng = Stream::new(self.plan.seed, Purpose::Garbage, u64::from(number), 1);
                 let mut frames = self.net.recent(*node, *to);
                 let Some(mut last) = frames.pop().filter(|frame| frame.len() > 2) else {
                     return false;
                 };
-                last.truncate(draw.between(1, last.len() as u64 - 1) as usize);
-                self.say(*node, *to, vec![last])
+                last.truncate(rng.between(1, last.len() as u64 - 1) as usize);
+                self.send_raw(*node, *to, vec![last])
             }
-            Fault::Replay { node, to } => self.say(*node, *to, self.net.recent(*node, *to)),
-            Fault::StaleTerm { node, to } => self.say(*node, *to, self.net.old(*node, *to)),
+            Fault::Replay { node, to } => self.send_raw(*node, *to, self.net.recent(*node, *to)),
+            Fault::StaleTerm { node, to } => self.send_raw(*node, *to, self.net.old(*node, *to)),
             Fault::RepeatedOrder { node, to } => {
                 let frame = self.repeated_order();
-                frame.is_some() && self.say(*node, *to, frame.into_iter().collect())
+                frame.is_some() && self.send_raw(*node, *to, frame.into_iter().collect())
             }
             Fault::FalseIncarnation { node, to } => {
-                self.say(*node, *to, self.false_incarnations(*node, *to))
+                self.send_raw(*node, *to, self.false_incarnations(*node, *to))
             }
-            Fault::FalseServing { node, to } => self.say(*node, *to, self.false_servings(*node)),
-            Fault::FalseTable { node, to } => self.say(*node, *to, self.false_tables(*node)),
+            Fault::FalseServing { node, to } => self.send_raw(*node, *to, self.false_servings(*node)),
+            Fault::FalseTable { node, to } => self.send_raw(*node, *to, self.false_tables(*node)),
             Fault::VersionSkew { node, to } => {
-                let mut draw = Stream::new(self.plan.seed, Purpose::Garbage, u64::from(number), 2);
+                let mut rng = Stream::new(self.plan.seed, Purpose::Garbage, u64::from(number), 2);
                 let mut frames = self.later_versions_record(*node, *to);
                 frames.extend((0..LATER_KINDS).map(|nth| {
-                    let body = (0..draw.between(0, GARBAGE_MAX)).map(|_| draw.bits() as u8);
+                    let body = (0..rng.between(0, GARBAGE_MAX)).map(|_| rng.bits() as u8);
                     (LATER_KIND + nth)
                         .to_le_bytes()
                         .into_iter()
                         .chain(body.collect::<Vec<_>>())
                         .collect()
                 }));
-                self.say(*node, *to, frames)
+                self.send_raw(*node, *to, frames)
             }
             Fault::Flood { .. } => {
                 self.later(self.now, Task::Flood(number, 0));
@@ -122,7 +122,7 @@ impl World {
         if !self.active.contains(&number) {
             return;
         }
-        let full = self.carrier(node, to).is_none_or(|(conn, end)| {
+        let full = self.connection(node, to).is_none_or(|(conn, end)| {
             self.net.waiting(conn, end) + self.boards[usize::from(to)].inbox.len() > FLOOD_WAITS_MAX
         });
         let frames = if full { Vec::new() } else { self.net.recent(node, to) };
@@ -130,7 +130,7 @@ impl World {
         let wave = (sent_count..sent_count + due)
             .filter_map(|nth| frames.get(nth as usize % frames.len().max(1)));
         let wave: Vec<Vec<u8>> = wave.cloned().collect();
-        if !wave.is_empty() && !self.net.paused[usize::from(node)] && self.say(node, to, wave) {
+        if !wave.is_empty() && !self.net.paused[usize::from(node)] && self.send_raw(node, to, wave) {
             self.effective.insert(number);
         }
         self.later(self.now + FLOOD_EVERY, Task::Flood(number, sent_count + due));
@@ -148,9 +148,9 @@ impl World {
         wire::encode(&Pass { seq: 1, order, epoch }.into()).ok()
     }
 
-    /// Messages that report every board as silent, in a far incarnation or in its last one, and that claim an
-    /// incarnation for the sender which it never had. The sender's node hears of this sooner or later, and
-    /// must take a higher incarnation.
+    /// Messages that report every board as unreachable, in a much higher incarnation or in the highest possible one.
+    /// They also claim an incarnation for the sender which it never had. The sender's node receives that claim sooner
+    /// or later, and must take a higher incarnation.
     fn false_incarnations(&self, node: BoardIndex, to: BoardIndex) -> Vec<Vec<u8>> {
         let state = &self.boards[usize::from(node)];
         let me = state.id;
@@ -172,7 +172,7 @@ impl World {
         frames_of(&facts)
     }
 
-    /// Messages that say of every service that this board runs it.
+    /// Messages that claim that this board runs every service.
     fn false_servings(&self, node: BoardIndex) -> Vec<Vec<u8>> {
         let Board { id, keypair, .. } = &self.boards[usize::from(node)];
         let rows = self.newest_table().map_or(&[][..], |table| &table.rows);
@@ -247,10 +247,10 @@ impl World {
         }
     }
 
-    fn say(&mut self, from: BoardIndex, to: BoardIndex, frames: Vec<Vec<u8>>) -> bool {
-        // A board that sleeps and says that it is awake would rightly be cycled.
-        let carrier = self.carrier(from, to).filter(|_| !self.sleeps(from));
-        let Some((conn, end)) = carrier else { return false };
+    fn send_raw(&mut self, from: BoardIndex, to: BoardIndex, frames: Vec<Vec<u8>>) -> bool {
+        // A sleeping board sends nothing. If it claimed to be awake, the mesh would be right to power-cycle it.
+        let connection = self.connection(from, to).filter(|_| !self.sleeps(from));
+        let Some((conn, end)) = connection else { return false };
         let has_any = !frames.is_empty();
         for frame in frames {
             self.net.send(self.now, conn, end, Load::Frame(frame), &mut self.queue);
@@ -259,14 +259,14 @@ impl World {
     }
 
     /// The connection that one board uses to talk to another.
-    fn carrier(&self, from: BoardIndex, to: BoardIndex) -> Option<(ConnIndex, u8)> {
+    fn connection(&self, from: BoardIndex, to: BoardIndex) -> Option<(ConnIndex, u8)> {
         let other = self.boards[usize::from(to)].id;
         let peer = self.boards[usize::from(from)].peers.get(&other)?;
         peer.conns.first().copied().filter(|_| peer.admitted && !peer.leaving)
     }
 }
 
-/// The messages that tell these facts.
+/// The encoded gossip messages with these facts.
 fn frames_of(facts: &[Fact]) -> Vec<Vec<u8>> {
     let messages = facts.chunks(FACTS_MAX).map(|some| Facts { facts: List::capped(some.to_vec()) });
     messages.filter_map(|facts| wire::encode(&facts.into()).ok()).collect()

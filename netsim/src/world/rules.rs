@@ -1,4 +1,4 @@
-//! The rules that the world itself checks, in addition to the invariants.
+//! The rules that `World` itself checks, in addition to the invariants.
 
 /// Each rule with its description, for readers who do not know the design.
 pub const RULES: [(&str, &str); 29] = [

@@ -32,7 +32,7 @@ type Agent = (BoardIndex, u32);
 #[derive(Default)]
 pub(super) struct Scalers {
     policies: BTreeMap<(Agent, PolicyName), Box<dyn Policy>>,
-    /// The commands that run, and since when.
+    /// The `retire` commands that run, and since when.
     commands: BTreeMap<(Agent, Retiring), Nanos>,
     /// The shards whose data is on other shards.
     handed_over: BTreeSet<Instance>,
@@ -40,22 +40,22 @@ pub(super) struct Scalers {
     counts: BTreeMap<String, (usize, Option<bool>)>,
 }
 
-/// Proposes any count and any weights, also for a service that is not its own.
-struct Wild(Stream);
+/// A test policy that proposes random counts and weights, also for services that it does not manage.
+struct RandomPolicy(Stream);
 
-impl Policy for Wild {
+impl Policy for RandomPolicy {
     fn decide(&mut self, _: Time, view: &View) -> Vec<Proposal> {
-        let draw = &mut self.0;
+        let rng = &mut self.0;
         let propose = |service: &ServiceLoad| {
             let mut service = service.clone();
-            if draw.percent(10) {
-                service.name = draw.pick(&["", "kv", "../etc"]).to_owned();
+            if rng.percent(10) {
+                service.name = rng.pick(&["", "kv", "../etc"]).to_owned();
             }
-            match draw.percent(70) {
-                true => Proposal::count(&service, draw.pick(&[0, 0, 1, 2, 3, u16::MAX]), "\n"),
+            match rng.percent(70) {
+                true => Proposal::count(&service, rng.pick(&[0, 0, 1, 2, 3, u16::MAX]), "\n"),
                 false => Proposal::weights(
                     &service,
-                    vec![draw.pick(&[0, 9]); draw.pick(&[0, 1, 99])],
+                    vec![rng.pick(&[0, 9]); rng.pick(&[0, 1, 99])],
                     "",
                 ),
             }
@@ -63,7 +63,7 @@ impl Policy for Wild {
         let mut all: Vec<_> = view.services.iter().map(propose).collect();
         let boards = view.boards.iter().chain(&view.sleepers).filter_map(|it| it.node);
         for board in boards.filter(|_| !view.sleepers.is_empty()) {
-            match draw.below(40) {
+            match rng.below(40) {
                 0 => all.push(Proposal::wake(board, "\n")),
                 1..10 => all.push(Proposal::sleep(board, "")),
                 _ => {}
@@ -77,7 +77,7 @@ impl World {
     /// One round of all agents. A plan without scaling has none.
     pub(super) fn scale(&mut self) {
         self.later(self.now + INTERVAL.as_nanos() as Nanos, Task::Scale);
-        self.note_counts();
+        self.record_counts();
         let mut before = std::mem::take(&mut self.scalers.commands);
         for board in 0..self.plan.boards {
             let state = &self.boards[usize::from(board)];
@@ -97,8 +97,8 @@ impl World {
         }
     }
 
-    /// A shard that begins empty after its namesake has retired is another one.
-    pub(super) fn note_new_shard(&mut self, instance: &Instance, begin: Begin) {
+    /// A shard that starts empty after a shard with the same name has retired is a new instance.
+    pub(super) fn reset_if_new_shard(&mut self, instance: &Instance, begin: Begin) {
         if matches!(begin, Begin::Empty { .. }) && self.scalers.handed_over.remove(instance) {
             self.boards.iter_mut().for_each(|board| board.host.reset_instance(instance));
             self.see(0, What::Service(&ServiceEvent::Anew { instance: instance.clone() }));
@@ -106,12 +106,12 @@ impl World {
     }
 
     fn ask_policy(&mut self, agent: Agent, name: PolicyName, (local, mut view): (Time, View)) {
-        let mut draw = Stream::new(self.plan.seed, Purpose::Services, 42, self.now);
-        view.services.iter_mut().for_each(|service| self.measure(service, &mut draw));
-        let wild = || (*name == *WILD).then(|| Box::new(Wild(draw)) as Box<dyn Policy>);
+        let mut rng = Stream::new(self.plan.seed, Purpose::Services, 42, self.now);
+        view.services.iter_mut().for_each(|service| self.measure(service, &mut rng));
+        let random = || (*name == *WILD).then(|| Box::new(RandomPolicy(rng)) as Box<dyn Policy>);
         let key = (agent, name.clone());
         let known = self.scalers.policies.remove(&key);
-        let Some(mut policy) = known.or_else(|| built_in(&name)).or_else(wild) else { return };
+        let Some(mut policy) = known.or_else(|| built_in(&name)).or_else(random) else { return };
         for proposal in policy.decide(local, &view) {
             self.ask(
                 agent.0,
@@ -121,7 +121,7 @@ impl World {
         self.scalers.policies.insert(key, policy);
     }
 
-    fn measure(&self, service: &mut ServiceLoad, draw: &mut Stream) {
+    fn measure(&self, service: &mut ServiceLoad, rng: &mut Stream) {
         let Some(plan) = self.scale_plan(&service.name) else { return };
         let share = level(&plan.cpu, self.now) / service.serving().count().max(1) as u64;
         let mut data = level(&plan.data, self.now);
@@ -133,7 +133,7 @@ impl World {
                 continue;
             }
             let share = if it.readiness == Readiness::Serves { share } else { 0 };
-            let noisy = (share + draw.below(2 * plan.noise + 1)).saturating_sub(plan.noise);
+            let noisy = (share + rng.below(2 * plan.noise + 1)).saturating_sub(plan.noise);
             let (used, mut board) = (noisy.min(100) * 10, BoardLoad::default());
             board.cpu = Some(Fill { used, total: 1000 });
             board.memory = Some(Fill { used: 10, total: 100 });
@@ -157,7 +157,7 @@ impl World {
         true
     }
 
-    fn note_counts(&mut self) {
+    fn record_counts(&mut self) {
         let Some(table) = self.newest_table() else { return };
         let count = |name: &str| {
             table.rows.iter().filter(|row| *row.service == *name && !row.retiring).count()
@@ -167,8 +167,8 @@ impl World {
             let (before, grew) = self.scalers.counts.entry(name.clone()).or_insert((count, None));
             if count != *before {
                 let grows = count > std::mem::replace(before, count);
-                let turns = grew.replace(grows) == Some(!grows);
-                self.records.entry(name).or_default().reversals += u64::from(turns);
+                let reverses = grew.replace(grows) == Some(!grows);
+                self.records.entry(name).or_default().reversals += u64::from(reverses);
             }
         }
     }

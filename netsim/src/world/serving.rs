@@ -19,7 +19,7 @@ use crate::service::{Service, ServiceEvent};
 
 impl World {
     /// Records an event of a service.
-    pub(super) fn note_service(&mut self, board: BoardIndex, event: &ServiceEvent) {
+    pub(super) fn record_service(&mut self, board: BoardIndex, event: &ServiceEvent) {
         let now = self.now;
         match event {
             ServiceEvent::Begins { instance, epoch, from, .. } => {
@@ -39,7 +39,7 @@ impl World {
             }
             ServiceEvent::Ends { instance, .. } | ServiceEvent::Sleeps { instance, .. } => {
                 if let ServiceEvent::Ends { how, .. } = event {
-                    self.note_end(board, instance, how);
+                    self.record_end(board, instance, how);
                 }
                 // A service that ends when its board wakes up may have been taken over long ago.
                 let elsewhere = self.boards.iter().any(|other| {
@@ -72,7 +72,7 @@ impl World {
         }
     }
 
-    fn note_end(&mut self, board: BoardIndex, instance: &Instance, how: &'static str) {
+    fn record_end(&mut self, board: BoardIndex, instance: &Instance, how: &'static str) {
         let shims = self.boards.iter().flat_map(|board| &board.host.shims);
         let left = shims.filter(|(it, shim)| it.service == instance.service && shim.run.is_some());
         let left = left.count();
@@ -84,7 +84,7 @@ impl World {
     }
 
     /// An instance is asked to stop. Returns whether its board has told the mesh to send new clients elsewhere.
-    pub(super) fn note_stop(&mut self, board: BoardIndex, instance: &Instance) -> bool {
+    pub(super) fn record_stop(&mut self, board: BoardIndex, instance: &Instance) -> bool {
         let Board { node, host, .. } = &self.boards[usize::from(board)];
         if host.shims.get(instance).is_none_or(|shim| shim.run.is_none() || shim.stopping) {
             return false;
@@ -143,7 +143,7 @@ impl World {
     }
 
     /// Whether every service that some board can start runs exactly once, under its present epoch.
-    pub(super) fn judge_serving(&mut self, evidence: &Evidence) -> Result<(), String> {
+    pub(super) fn check_serving(&mut self, evidence: &Evidence) -> Result<(), String> {
         self.orphans = 0;
         let mut verdict = Ok(());
         for (name, known) in &evidence.services {
@@ -164,7 +164,7 @@ impl World {
                 && is_used
                 && !row.retiring
                 && !self.can_serve(service, row)
-                && self.let_go(row)
+                && self.has_let_holder_leave(row)
             {
                 verdict = Err(format!("the mesh let a board leave that held the state of {name}"));
                 continue;
@@ -191,7 +191,7 @@ impl World {
     }
 
     /// Whether the instances of each service have one version, if all of them run.
-    pub(super) fn judge_updates(&self, evidence: &Evidence) -> Result<(), String> {
+    pub(super) fn check_updates(&self, evidence: &Evidence) -> Result<(), String> {
         for service in &self.plan.services {
             let all = self.plan.instances_of(service);
             let all = all.filter_map(|instance| evidence.services.get(&instance.to_string()));
@@ -207,7 +207,7 @@ impl World {
     }
 
     /// Whether every running service has a ready standby, if another board has capacity for it.
-    pub(super) fn judge_protected(&self, evidence: &Evidence) -> Result<(), String> {
+    pub(super) fn check_protected(&self, evidence: &Evidence) -> Result<(), String> {
         for (name, known) in &evidence.services {
             let Some(service) = self.plan.service_of(name) else { continue };
             let Some(row) = known.row.as_ref().filter(|row| !row.retiring) else { continue };
@@ -243,7 +243,8 @@ impl World {
         self.with_capacity(evidence, row).next().is_some()
     }
 
-    /// Boards that are up and surely have the capacity to stand by for this row. No constraint is tried.
+    /// Boards that are up and surely have the capacity to be the standby of this row. Constraints are not evaluated, so
+    /// a service with constraints gets no boards.
     fn with_capacity<'a>(
         &'a self,
         evidence: &'a Evidence,
@@ -259,22 +260,22 @@ impl World {
 
     /// Whether the mesh let a board of this row leave, although the other board of the row neither died nor
     /// lost its state.
-    fn let_go(&self, row: &Row) -> bool {
+    fn has_let_holder_leave(&self, row: &Row) -> bool {
         let of = |node: &NodeId| self.boards.iter().find(|board| board.id == *node);
         let named = || [Some(row.active), row.standby].into_iter().flatten();
         // A board that has lost states is excused until it holds a state of this service again.
-        let robbed = |b: &Board| b.has_lost && !b.host.store.has_any(&row.instance());
-        let there =
-            |node| of(&node).is_some_and(|b| b.has_left || (b.node.is_some() && !robbed(b)));
+        let lost_states = |b: &Board| b.has_lost && !b.host.store.has_any(&row.instance());
+        let is_intact =
+            |node| of(&node).is_some_and(|b| b.has_left || (b.node.is_some() && !lost_states(b)));
         !row.lost
-            && named().all(there)
+            && named().all(is_intact)
             && named().any(|node| of(&node).is_some_and(|board| board.has_left))
     }
 
     /// Whether the active or the standby of the row could run the service.
     fn can_serve(&self, service: &Service, row: &Row) -> bool {
         let instance = row.instance();
-        // A board whose states have all rotted may not have noticed it yet.
+        // A board whose states are all corrupted may not have noticed it yet.
         let holds_any = |board: &Board| {
             let store = &board.host.store;
             store.ids(&instance).any(|id| store.is_sound(&instance, id))
@@ -283,13 +284,13 @@ impl World {
             let host = &board.host;
             // If files in the folder are torn, the service needs a state from the store.
             let torn = host.is_torn(&instance, row.epoch) && service.fsync.is_none();
-            let goes_on = host.folders.get(&instance).is_some_and(|f| f.epoch == row.epoch)
+            let can_resume = host.folders.get(&instance).is_some_and(|f| f.epoch == row.epoch)
                 && (!torn || holds_any(board));
-            let begins = host.began.get(&instance) != Some(&row.epoch.0);
+            let is_first_start = host.began.get(&instance) != Some(&row.epoch.0);
             let newest = host.store.ids(&instance).next_back();
             let has_start = row.base == CheckpointId::default()
                 || newest.is_some_and(|id| host.store.is_sound(&instance, id));
-            !service.stateful || goes_on || (begins && has_start)
+            !service.stateful || can_resume || (is_first_start && has_start)
         });
         let standby = row.standby.filter(|_| row.ready || row.lost);
         let standby = standby.and_then(|standby| self.running(&standby));

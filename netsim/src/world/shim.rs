@@ -1,4 +1,5 @@
-//! Shims: how services start, run, commit and end, whatever happens to the agent.
+//! How services start, run, commit and end, whatever happens to the agent. A shim is the process beside a service that
+//! kills the service when its lease ends.
 //!
 //! A service is created frozen. Its folder gets the requested state. Only then does its first instruction
 //! run, and only if its deadline is not too close.
@@ -99,7 +100,7 @@ impl World {
         }
         let result = match self.board(board).host.empty {
             true => {
-                self.note_effect(|fault| *fault == Fault::LacksProgram { node: board });
+                self.mark_effect(|fault| *fault == Fault::LacksProgram { node: board });
                 Err("the simulated board lacks the program".to_owned())
             }
             false => Ok(()),
@@ -123,7 +124,7 @@ impl World {
         let replays = shim.replays && shim.fsync.is_some() && matches!(begin, Begin::From(_));
         if state.host.barren || state.host.empty {
             if replays {
-                let Some((_, from)) = self.begins_with(board, instance, epoch, begin) else {
+                let Some((_, from)) = self.initial_state(board, instance, epoch, begin) else {
                     return;
                 };
                 let host = &mut self.board(board).host;
@@ -132,11 +133,11 @@ impl World {
                 host.began.insert(instance.clone(), epoch.0);
                 self.report(board, instance, Report::Replayed { epoch });
             }
-            self.note_start_fault_effect(board);
+            self.mark_start_fault_effect(board);
             let why = "the simulated board cannot start anything".to_owned();
             return self.shim_ends(board, instance, "cannot start", Some(Exit::Failed { why }));
         }
-        let Some((origin, from)) = self.begins_with(board, instance, epoch, begin) else { return };
+        let Some((origin, from)) = self.initial_state(board, instance, epoch, begin) else { return };
         if let Err(why) = self.program_begins(board, instance, origin) {
             let exit = Exit::Failed { why };
             return self.shim_ends(board, instance, "cannot begin", Some(exit));
@@ -193,7 +194,7 @@ impl World {
 
     /// The source and the content of the state that a service starts from. `None`: there is no such state,
     /// and the agent was notified.
-    fn begins_with(
+    fn initial_state(
         &mut self,
         board: BoardIndex,
         instance: &Instance,
@@ -202,10 +203,10 @@ impl World {
     ) -> Option<(Origin, Option<Point>)> {
         let host = &mut self.board(board).host;
         let folder = host.folders.get(instance).filter(|folder| folder.epoch == epoch);
-        let goes_on = matches!(begin, Begin::GoOn { after_power_cut: None });
+        let resumes = matches!(begin, Begin::GoOn { after_power_cut: None });
         let commits = host.shims.get(instance).is_some_and(|shim| shim.commits);
         let has_log = host.shims.get(instance).is_some_and(|shim| shim.fsync.is_some());
-        if goes_on && commits && host.is_torn(instance, epoch) {
+        if resumes && commits && host.is_torn(instance, epoch) {
             let text = format!("{instance} continues from files that were not synced");
             self.find("nothing-torn-is-gone-on-from", Some(board), text);
             return None;
@@ -241,9 +242,9 @@ impl World {
         }
     }
 
-    fn note_start_fault_effect(&mut self, board: BoardIndex) {
+    fn mark_start_fault_effect(&mut self, board: BoardIndex) {
         let faults = [Fault::CannotStart { node: board }, Fault::LacksProgram { node: board }];
-        self.note_effect(|fault| faults.contains(fault));
+        self.mark_effect(|fault| faults.contains(fault));
     }
 
     /// Tells a new agent which services run.
@@ -272,7 +273,7 @@ impl World {
             shim.until = shim.until.max(until);
             self.connected(board, instance);
         }
-        self.program_may_act(board, instance);
+        self.extend_program_lease(board, instance);
     }
 
     /// Marks services that continue without a lease, once their deadline has passed.
@@ -311,7 +312,7 @@ impl World {
 
     pub(super) fn stop_service(&mut self, board: BoardIndex, instance: Instance, kill: bool) {
         let now = self.now;
-        let finishes_clients = !kill && self.note_stop(board, &instance);
+        let finishes_clients = !kill && self.record_stop(board, &instance);
         let host = &mut self.board(board).host;
         let Some(shim) = host.shims.get_mut(&instance) else { return };
         shim.stopping = true;
@@ -323,11 +324,11 @@ impl World {
         }
         if host.stubborn && !kill {
             takes += STOP_GRACE;
-            self.note_effect(|fault| *fault == Fault::SlowStop { node: board });
+            self.mark_effect(|fault| *fault == Fault::SlowStop { node: board });
         }
-        if self.program_is_fenced(board, &instance) {
+        if self.fence_program(board, &instance) {
             takes = if kill { 0 } else { STOP_GRACE };
-            self.program_goes_on(board, &instance);
+            self.resume_program(board, &instance);
         }
         self.later(now + takes, Task::Stopped(board, instance, serial));
     }
@@ -353,7 +354,7 @@ impl World {
         if let Some(run) = host.shims.get_mut(instance).and_then(|shim| shim.run.as_mut()) {
             run.freeze(now, false);
         }
-        self.program_goes_on(board, instance);
+        self.resume_program(board, instance);
     }
 
     /// Handles a deadline: the shim first kills the service, and the service ends a little later.
@@ -363,7 +364,7 @@ impl World {
         let local = state.clock.local(now);
         let clock = state.clock;
         let host = &mut state.host;
-        let draw = host.draws.bits();
+        let bits = host.draws.bits();
         let Some(shim) = host.shim(instance, serial) else { return };
         if local < shim.next_check() {
             let at = clock.when(shim.next_check());
@@ -375,18 +376,19 @@ impl World {
             return self.later(now + SECOND, Task::Deadline(board, instance.clone(), serial));
         }
         if shim.dead_at.is_none() {
-            // Half of the services run to the last moment. A program is dropped half the kill bound before.
+            // Half of the services run to the last moment. A program is dropped half of `kill_bound` before its lease
+            // ends.
             let left = shim.until.0.saturating_sub(local.0);
-            let spared = match draw {
+            let margin = match bits {
                 _ if is_program => shim.kill_bound.as_nanos() as u64 / 2,
-                draw if draw.is_multiple_of(2) => 0,
-                draw => (draw >> 1) % (left + 1),
+                bits if bits.is_multiple_of(2) => 0,
+                bits => (bits >> 1) % (left + 1),
             };
-            let dead_at = Time((shim.until.0 - spared).max(local.0));
+            let dead_at = Time((shim.until.0 - margin).max(local.0));
             shim.dead_at = Some(dead_at);
             if dead_at > local {
                 let at = clock.when(dead_at);
-                self.program_is_fenced(board, instance);
+                self.fence_program(board, instance);
                 return self.later(at, Task::Deadline(board, instance.clone(), serial));
             }
         }
@@ -467,24 +469,24 @@ impl World {
         !running.is_empty()
     }
 
-    /// A client asks to keep all its writes so far, and asks again some time later.
+    /// A client commits all its writes so far, and commits again some time later.
     pub(super) fn client_commits(&mut self, board: BoardIndex, instance: &Instance, serial: u64) {
         let now = self.now;
-        let (ticket, busy_gap) = (self.tickets + 1, self.busy_gap(instance));
+        let (commit_id, busy_gap) = (self.commit_ids + 1, self.busy_gap(instance));
         let state = self.board(board);
-        let is_there = state.node.is_some();
+        let has_agent = state.node.is_some();
         let gap = busy_gap.unwrap_or(state.host.draws.between(COMMIT_GAP_MIN, COMMIT_GAP_MAX));
         let Some(shim) = state.host.shim(instance, serial) else { return };
         let Some(run) = &mut shim.run else { return };
-        let asks = is_there && !run.frozen && run.asked.len() < COMMITS_MAX;
+        let asks = has_agent && !run.frozen && run.asked.len() < COMMITS_MAX;
         if asks {
             let writes = run.point(now).writes;
-            run.asked.insert(ticket, writes);
-            self.tickets = ticket;
+            run.asked.insert(commit_id, writes);
+            self.commit_ids = commit_id;
         }
         self.later(now + gap, Task::Commit(board, instance.clone(), serial));
         if asks {
-            self.report(board, instance, Report::Commit { ticket });
+            self.report(board, instance, Report::Commit { ticket: commit_id });
         }
     }
 
@@ -499,13 +501,13 @@ impl World {
         &mut self,
         board: BoardIndex,
         instance: Instance,
-        ticket: u64,
+        commit_id: u64,
         outcome: CommitOutcome,
     ) {
-        self.program_is_answered(board, &instance, ticket, outcome);
+        self.answer_program(board, &instance, commit_id, outcome);
         let shim = self.board(board).host.shims.get_mut(&instance);
         let Some(run) = shim.and_then(|shim| shim.run.as_mut()) else { return };
-        let Some(writes) = run.asked.remove(&ticket) else { return };
+        let Some(writes) = run.asked.remove(&commit_id) else { return };
         if matches!(outcome, CommitOutcome::Ok(_)) {
             let point = Point { run: run.number, writes };
             self.see(board, What::Service(&ServiceEvent::Acknowledged { instance, point }));

@@ -1,4 +1,4 @@
-//! Later work of hosts and operators. The event queue holds only the number of a task.
+//! Scheduled work of hosts and operators. The event queue holds only the number of a task.
 
 use hedgerow_core::interface::power::Switch;
 use hedgerow_core::service::job::Question;
@@ -8,7 +8,7 @@ use hedgerow_core::state::table::CheckpointId;
 
 use super::World;
 use super::copy::Fetch;
-use super::write_log::Piece;
+use super::write_log::LogBatch;
 use crate::queue::{BoardIndex, Due};
 use crate::service::Point;
 use crate::time::Nanos;
@@ -36,8 +36,8 @@ pub(super) enum Task {
     Fsync(BoardIndex, Instance, u64),
     /// An agent sends new parts of a service's write log, and reports its status.
     Log(BoardIndex, Instance, u64),
-    /// A piece of a write log takes its next step.
-    Piece(Box<Piece>),
+    /// A batch of a write log takes its next step.
+    LogBatch(Box<LogBatch>),
     /// A capture takes its snapshot, for the agent's process with this number.
     Snapshot(BoardIndex, u32, Instance, CheckpointId),
     /// A capture is durable.
@@ -57,17 +57,17 @@ pub(super) enum Task {
     /// A board behind the NAT of this fault sends keep-alives.
     KeepAlive(u32),
     /// The kernel kills a process on the board of this fault, to free memory.
-    Starve(u32),
-    /// A flood that has sent this many messages.
+    OomKill(u32),
+    /// The next wave of a flood: the number of the fault, and the count of messages sent so far.
     Flood(u32, u64),
     /// A hook of the agent's process with this number ends: true if it works.
     Switch(BoardIndex, u32, Box<Switch>, bool),
     /// A board that was woken runs again.
-    Rise(BoardIndex),
+    FinishWake(BoardIndex),
 }
 
 impl Task {
-    /// The board whose host carries the task out.
+    /// The board whose host runs the task.
     fn host(&self) -> Option<BoardIndex> {
         match self {
             Self::Check(board, ..)
@@ -84,15 +84,15 @@ impl Task {
             | Self::Snapshot(board, ..)
             | Self::Captured(board, ..) => Some(*board),
             Self::Fetch(_)
-            | Self::Piece(_)
+            | Self::LogBatch(_)
             | Self::Order(_)
             | Self::Scale
             | Self::Fail(..)
             | Self::TimeSlice(..)
             | Self::Flap(..)
             | Self::KeepAlive(_)
-            | Self::Starve(_)
-            | Self::Rise(_)
+            | Self::OomKill(_)
+            | Self::FinishWake(_)
             | Self::Flood(..) => None,
         }
     }
@@ -106,7 +106,7 @@ impl World {
         self.queue.push(at.max(self.now), Due::Task(number));
     }
 
-    pub(super) fn perform(&mut self, number: u32) {
+    pub(super) fn run_task(&mut self, number: u32) {
         if let Some(host) = self.tasks.get(&number).and_then(Task::host)
             && let Some(sleep) = &mut self.board(host).asleep
         {
@@ -143,7 +143,7 @@ impl World {
             }
             Some(Task::Fsync(board, of, serial)) => self.service_syncs(board, &of, serial),
             Some(Task::Log(board, of, serial)) => self.advance_log(board, &of, serial),
-            Some(Task::Piece(piece)) => self.piece_step(*piece),
+            Some(Task::LogBatch(batch)) => self.batch_step(*batch),
             Some(Task::Fetch(fetch)) => self.fetch_step(*fetch),
             Some(Task::Scale) => self.scale(),
             Some(Task::Order(order)) => self.try_order(order),
@@ -151,12 +151,12 @@ impl World {
             Some(Task::TimeSlice(board, process)) => self.run_time_slice(board, process),
             Some(Task::Flap(fault, cut)) => self.flap(fault, cut),
             Some(Task::KeepAlive(fault)) => self.keep_alive(fault),
-            Some(Task::Starve(fault)) => self.starve(fault),
+            Some(Task::OomKill(fault)) => self.oom_kill(fault),
             Some(Task::Flood(fault, sent_count)) => self.flood(fault, sent_count),
             Some(Task::Switch(by, process, it, works)) => {
                 self.end_switch((by, process), &it, works)
             }
-            Some(Task::Rise(board)) => self.rise(board),
+            Some(Task::FinishWake(board)) => self.finish_wake(board),
             None => {}
         }
     }

@@ -1,7 +1,9 @@
-//! The write log: how fsyncs wait for receipts, how the log reaches the targets, and how it is replayed.
+//! The write log: how fsyncs wait for receipts (acknowledgements of the target boards), how the log reaches the
+//! targets, and how it is replayed.
 //!
-//! One piece at a time is in transit to a target, with all that the service has written. It crosses the network, waits for the
-//! disk there, and its receipt crosses the network again. Occasionally the log breaks, as it does on a full disk.
+//! One batch at a time is in transit to a target, with all that the service has written. The batch crosses the network
+//! and waits for the disk there. Then its receipt crosses the network back. Occasionally the log breaks (gets a gap),
+//! as it does on a full disk.
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Epoch, NodeId};
@@ -19,9 +21,9 @@ use crate::service::{Point, ServiceEvent, WRITE_INTERVAL};
 use crate::time::{MILLI, Nanos};
 use crate::write_log::{Sender, Server};
 
-/// A piece of the log, and then its receipt.
+/// A batch of the log in transit, and then its receipt.
 #[derive(Debug)]
-pub(super) struct Piece {
+pub(super) struct LogBatch {
     /// The active, and the process of its agent.
     from: (BoardIndex, u32),
     /// The target, and the process of its agent.
@@ -37,14 +39,14 @@ pub(super) struct Piece {
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Arrives,
-    /// The disk has synced it. The inbox had this many seals when it came.
+    /// The disk has synced the batch. The value is `Inbox::seals` at the time when the batch arrived.
     Synced(u32),
     /// The answer is back: a receipt, or a refusal.
     Answered(bool),
 }
 
 impl World {
-    /// The node says which boards fsyncs need.
+    /// The node sets the boards that fsyncs wait for.
     pub(super) fn need_fsyncs(
         &mut self,
         board: BoardIndex,
@@ -95,7 +97,7 @@ impl World {
         self.report_log(board, instance);
     }
 
-    /// A capture cuts the log, and so repairs it.
+    /// A capture starts a new section of the log, and so repairs a broken log.
     pub(super) fn cut_log(&mut self, board: BoardIndex, instance: &Instance, id: CheckpointId) {
         if let Some(log) = self.server(board, instance) {
             log.cuts.drain(..log.cuts.len().saturating_sub(CUTS_MAX));
@@ -103,7 +105,7 @@ impl World {
         }
     }
 
-    /// The point that a start from the state `id` leads to, with the log behind it.
+    /// The point that a start from the state `id` reaches by replaying the log.
     pub(super) fn replay(
         &self,
         board: BoardIndex,
@@ -119,13 +121,13 @@ impl World {
         self.board(board).host.shims.get_mut(instance)?.run.as_mut()?.log.as_mut()
     }
 
-    /// The present end of the log, and its epoch, if the service runs and its agent is at work.
+    /// The present end of the log, and its epoch, if the service runs and its agent runs without a pause.
     fn log_end(&self, board: BoardIndex, instance: &Instance) -> Option<(Epoch, Point)> {
         let state = &self.boards[usize::from(board)];
         let shim = state.host.shims.get(instance)?;
         let run = shim.run.as_ref().filter(|run| run.log.is_some())?;
-        let works = state.node.is_some() && !self.net.paused[usize::from(board)];
-        works.then(|| (shim.epoch, run.point(self.now)))
+        let is_running = state.node.is_some() && !self.net.paused[usize::from(board)];
+        is_running.then(|| (shim.epoch, run.point(self.now)))
     }
 
     fn push_log(&mut self, board: BoardIndex, instance: &Instance) {
@@ -150,82 +152,82 @@ impl World {
             let Some(peer) = self.directory.get(&target).copied() else { continue };
             let to = (peer, self.board(peer).process);
             let (instance, cuts, stage) = (instance.clone(), cuts.clone(), Stage::Arrives);
-            let piece = Piece { from, to, target, instance, epoch, cuts, end, stage };
-            let takes = self.crossing(board, peer);
-            self.later(self.now + takes, Task::Piece(Box::new(piece)));
+            let batch = LogBatch { from, to, target, instance, epoch, cuts, end, stage };
+            let takes = self.transit(board, peer);
+            self.later(self.now + takes, Task::LogBatch(Box::new(batch)));
         }
     }
 
-    pub(super) fn piece_step(&mut self, piece: Piece) {
-        let ((board, process), (peer, _)) = (piece.from, piece.to);
-        let waits = match piece.stage {
+    pub(super) fn batch_step(&mut self, batch: LogBatch) {
+        let ((board, process), (peer, _)) = (batch.from, batch.to);
+        let waits = match batch.stage {
             Stage::Arrives => {
                 let is_off = !self.net.powered[usize::from(peer)];
-                self.net.is_barred(board, peer) || self.net.paused[usize::from(peer)] || is_off
+                self.net.is_copy_blocked(board, peer) || self.net.paused[usize::from(peer)] || is_off
             }
             Stage::Synced(_) => self.net.paused[usize::from(peer)],
             Stage::Answered(_) => {
-                self.net.is_barred(peer, board) || self.net.paused[usize::from(board)]
+                self.net.is_copy_blocked(peer, board) || self.net.paused[usize::from(board)]
             }
         };
         if waits && self.is_same_agent(board, process) {
-            return self.later(self.now + REPORT_INTERVAL, Task::Piece(Box::new(piece)));
+            return self.later(self.now + REPORT_INTERVAL, Task::LogBatch(Box::new(batch)));
         }
-        let (stage, takes) = match piece.stage {
+        let (stage, takes) = match batch.stage {
             _ if waits => return,
-            Stage::Arrives => match self.seals_if_taken(&piece) {
+            Stage::Arrives => match self.seals_if_taken(&batch) {
                 Some(seals) => (Stage::Synced(seals), self.fsync_of_state(peer)),
-                None => (Stage::Answered(false), self.crossing(peer, board)),
+                None => (Stage::Answered(false), self.transit(peer, board)),
             },
             Stage::Synced(seals) => {
-                (Stage::Answered(self.keep_piece(&piece, seals)), self.crossing(peer, board))
+                (Stage::Answered(self.store_batch(&batch, seals)), self.transit(peer, board))
             }
-            Stage::Answered(is_kept) => return self.piece_answered(&piece, is_kept),
+            Stage::Answered(is_kept) => return self.batch_answered(&batch, is_kept),
         };
-        self.later(self.now + takes, Task::Piece(Box::new(Piece { stage, ..piece })));
+        self.later(self.now + takes, Task::LogBatch(Box::new(LogBatch { stage, ..batch })));
     }
 
-    /// The seals of the inbox, if the node of the target takes this log.
-    fn seals_if_taken(&mut self, piece: &Piece) -> Option<u32> {
-        let sender = self.board(piece.from.0).id;
-        let state = self.board(piece.to.0);
-        let node = state.node.as_ref().filter(|node| node.id() == piece.target)?;
-        let takes = node.takes_log(&piece.instance, piece.epoch, sender);
-        takes.then(|| state.host.inboxes.entry(piece.instance.clone()).or_default().seals)
+    /// The value of `Inbox::seals`, if the node of the target accepts this log.
+    fn seals_if_taken(&mut self, batch: &LogBatch) -> Option<u32> {
+        let sender = self.board(batch.from.0).id;
+        let state = self.board(batch.to.0);
+        let node = state.node.as_ref().filter(|node| node.id() == batch.target)?;
+        let accepts = node.takes_log(&batch.instance, batch.epoch, sender);
+        accepts.then(|| state.host.inboxes.entry(batch.instance.clone()).or_default().seals)
     }
 
-    /// Puts a piece into the inbox. Returns whether the board can reproduce its end now.
-    fn keep_piece(&mut self, piece: &Piece, seals: u32) -> bool {
-        let ((peer, process), instance) = (piece.to, &piece.instance);
-        let is_there = self.is_same_agent(peer, process);
+    /// Puts a batch into the inbox. Returns whether the board can now replay up to the end of the batch.
+    fn store_batch(&mut self, batch: &LogBatch, seals: u32) -> bool {
+        let ((peer, process), instance) = (batch.to, &batch.instance);
+        let same_agent = self.is_same_agent(peer, process);
         let host = &mut self.board(peer).host;
         let held: Vec<CheckpointId> = host.store.ids(instance).collect();
-        let inbox = host.inboxes.get_mut(instance).filter(|it| is_there && it.seals == seals);
-        let first = piece.cuts.iter().position(|id| held.contains(id));
+        let inbox = host.inboxes.get_mut(instance).filter(|it| same_agent && it.seals == seals);
+        let first = batch.cuts.iter().position(|id| held.contains(id));
         let (Some(inbox), Some(first)) = (inbox, first) else { return false };
         inbox.tails.retain(|id, _| held.first().is_some_and(|oldest| id >= oldest));
-        // The piece of an agent that is gone may come after that of the next one.
-        for id in &piece.cuts[first..] {
-            let tail = inbox.tails.entry(*id).or_insert(piece.end);
-            *tail = piece.end.max(*tail);
+        // A batch from a previous process of the agent may arrive after a batch from the current process.
+        for id in &batch.cuts[first..] {
+            let tail = inbox.tails.entry(*id).or_insert(batch.end);
+            *tail = batch.end.max(*tail);
         }
-        for id in piece.cuts.iter().filter(|id| held.contains(id)) {
+        for id in batch.cuts.iter().filter(|id| held.contains(id)) {
             let logged =
-                ServiceEvent::Logged { instance: instance.clone(), id: *id, point: piece.end };
+                ServiceEvent::Logged { instance: instance.clone(), id: *id, point: batch.end };
             self.see(peer, What::Service(&logged));
         }
         true
     }
 
-    fn piece_answered(&mut self, piece: &Piece, is_kept: bool) {
-        let ((board, process), instance) = (piece.from, &piece.instance);
+    fn batch_answered(&mut self, batch: &LogBatch, is_kept: bool) {
+        let ((board, process), instance) = (batch.from, &batch.instance);
         if !self.is_same_agent(board, process) {
             return;
         }
         let sender = self.board(board).host.senders.get_mut(instance);
-        let sender = sender.filter(|sender| sender.epoch == piece.epoch);
-        let Some(stream) = sender.and_then(|it| it.streams.get_mut(&piece.target)) else { return };
-        (stream.is_busy, stream.receipt) = (false, is_kept.then_some(piece.end));
+        let sender = sender.filter(|sender| sender.epoch == batch.epoch);
+        let Some(stream) = sender.and_then(|it| it.streams.get_mut(&batch.target)) else { return };
+        (stream.is_busy, stream.receipt) = (false, is_kept.then_some(batch.end));
         self.answer_fsyncs(board, instance);
         if is_kept && self.server(board, instance).is_some_and(|log| !log.waiting.is_empty()) {
             self.push_log(board, instance);
@@ -279,9 +281,9 @@ impl World {
 
 /// The time between two reports to the node.
 const REPORT_INTERVAL: Nanos = 250 * MILLI;
-/// The log breaks in one of this many of these intervals.
+/// The mean number of report intervals between two breaks of the log.
 const BREAKS_EVERY: u64 = 400;
-/// The log reaches back behind this many states.
+/// The number of earlier states from which the log can be replayed.
 const CUTS_MAX: usize = 16;
 /// The time between two fsyncs of a service.
 const FSYNC_GAP_MIN: Nanos = 30 * MILLI;

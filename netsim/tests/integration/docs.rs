@@ -30,7 +30,7 @@ fn every_scenario_that_a_page_names_exists() {
     for (path, text) in texts("docs", "md") {
         let commands = text.split("`cargo netsim run ").skip(1);
         for scenario in commands.filter_map(|rest| rest.split('`').next()) {
-            // A word in capitals stands for any scenario.
+            // A word in capitals is a placeholder.
             let is_name = name(scenario) == scenario && scenario.to_lowercase() == scenario;
             let file = root().join(format!("netsim/scenarios/{scenario}.toml"));
             assert!(!is_name || file.exists(), "{}: {scenario}", path.display());
@@ -75,7 +75,7 @@ fn every_source_file_that_a_page_names_exists() {
     for (path, text) in texts(".", "md") {
         for word in paths(&text).filter(|word| folders.iter().any(|it| word.starts_with(it))) {
             let file = word.split('#').next().unwrap();
-            // `FILE` stands for any file.
+            // `FILE` is a placeholder.
             if !file.contains("FILE") && !root().join(file).exists() {
                 missing.push(format!("{}: {word}", path.display()));
             }

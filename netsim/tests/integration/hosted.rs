@@ -268,7 +268,8 @@ fn a_service_that_ignores_the_end_of_its_lease_is_dropped() {
     let (_, notes) = run(Behaviour::IgnoresTheFence, &faults);
     let dropped = notes[first(&notes, &Event::Dropped)].at;
     assert!(fenced > 33 * SECOND && fenced < 35 * SECOND, "{fenced}");
-    // This is half the kill bound. The clock may err by 1 %, and counts whole milliseconds.
+    // This is half the time that the shim has to kill a service. The clock may drift by 1 %, and counts whole
+    // milliseconds.
     let between = dropped - fenced;
     assert!(between.abs_diff(250 * MILLI) < 5 * MILLI, "{between}");
     let (start, _) = next_start(&notes, 30 * SECOND);

@@ -14,7 +14,7 @@ fn assert_passes(about: &str, text: &str) {
 #[test]
 fn a_constant_load_reverses_scaling_once_at_most_in_ten_minutes() {
     for percent in (0..=100).step_by(5) {
-        // 100 % fill four instances. Every other run begins with too many.
+        // A load of 100 % saturates four instances. Every second run begins with too many instances.
         let (cpu, replicas) = (4 * percent, if percent % 10 == 0 { 1 } else { 4 });
         let text = format!(
             r#"nodes = 5

@@ -16,13 +16,13 @@ pub struct Board {
     pub loss: Loss,
     /// The installed versions.
     pub slots: Slots,
-    /// The lie that this board tells.
+    /// How this board attacks the others, if it is malicious.
     pub hostile: Option<Hostile>,
     /// The error of its clock, in seconds.
     pub clock_error: i64,
-    /// Its LAN. The neighbours see a change at the next change of power or partition.
+    /// The board's LAN. The neighbours see a change at the next change of power or partition.
     pub site: u8,
-    /// Whether its bytes cost money. The neighbours see a change as they do for `site`.
+    /// Whether the board's traffic costs money. The neighbours see a change as they do for `site`.
     pub is_metered: bool,
     /// All warnings so far.
     pub warnings: Vec<String>,
@@ -74,14 +74,15 @@ impl Board {
     }
 }
 
-/// Signs notes with a checksum in place of a signature. The default id is the operator.
+/// A mock signer for notes, the signed statements that updaters exchange. It uses a checksum in place of a signature.
+/// The default id is the operator.
 #[derive(Debug)]
 pub struct Seal(pub Id);
 
 impl Seal {
-    /// A note of the operator.
-    pub fn order(says: Statement) -> Vec<u8> {
-        Self(Id::default()).seal(serde_json::json!(Note { number: 1, says }).to_string().as_bytes())
+    /// A statement that the operator has signed.
+    pub fn order(statement: Statement) -> Vec<u8> {
+        Self(Id::default()).seal(serde_json::json!(Note { number: 1, says: statement }).to_string().as_bytes())
     }
 }
 

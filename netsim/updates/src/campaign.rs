@@ -54,10 +54,10 @@ fn fault(world: &mut World, rng: &mut Rng, version: u64) {
             world.partition(&Vec::from_iter((0..world.boards.len()).filter(|_| rng.below(3) == 0)))
         }
         4 => drop(board.slots.unhealthy.insert(version)),
-        // Two liars cannot surround an honest board.
+        // At most two boards are malicious, so they cannot isolate an honest board.
         5 if at <= 2 => {
-            let lies = Hostile::all(world.publisher.repository.files());
-            board.hostile = Some(lies[rng.below(lies.len())].clone());
+            let attacks = Hostile::all(world.publisher.repository.files());
+            board.hostile = Some(attacks[rng.below(attacks.len())].clone());
         }
         6 if on => disk.set_capacity_bytes(disk.used_bytes() + rng.below(100_000) as u64),
         7 => {

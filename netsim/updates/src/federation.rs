@@ -1,4 +1,4 @@
-//! A federation: one world of gateways, and one world for each cluster.
+//! A federation: one simulated mesh of gateways, and one for each cluster.
 //!
 //! The updaters and the rule for canaries are the production code. The loop of a gateway is a model of the one in the agent.
 
@@ -17,12 +17,12 @@ const GATEWAYS: usize = 2;
 /// The time between two rounds of a gateway, and the steps in which the worlds advance.
 const ROUND_MS: u64 = 2_000;
 const STEP_MS: u64 = 100;
-/// The size of a real cluster report without its rollouts: mostly the proof of its cluster.
-const PROOF_BYTES: usize = 1_200;
+/// The size of a real cluster report without its rollouts: mostly the credentials of its cluster.
+const REPORT_BYTES: usize = 1_200;
 
 /// Clusters of three boards. Member 0 of the federation is the hub, where the publisher works.
 pub struct Federation {
-    /// The second nodes: the hub, and then two for each cluster.
+    /// The nodes of the federation's own mesh: the hub, and then two gateways for each cluster.
     pub gateways: World,
     /// The clusters. The name of each is its number.
     pub clusters: Vec<World>,
@@ -31,7 +31,7 @@ pub struct Federation {
 }
 
 impl Federation {
-    /// Clusters that trust one repository. `uplink` is the line of each gateway.
+    /// Clusters that trust one repository. `uplink` is the network link of each gateway.
     pub fn new(seed: u64, clusters: usize, uplink: Network) -> Self {
         let pool = Pool::default();
         let mut gateways = World::with_disks_in(&pool, seed, 1 + GATEWAYS * clusters);
@@ -96,27 +96,27 @@ impl Federation {
 
     fn round(&mut self, number: usize, board: usize) {
         let (at, cluster) = (1 + GATEWAYS * number + board, &mut self.clusters[number]);
-        let Some(cargo) = self.gateways.boards[at].updater.as_ref().map(Updater::cargo) else {
+        let Some(cached) = self.gateways.boards[at].updater.as_ref().map(Updater::cargo) else {
             return;
         };
         let own = cluster.boards[board].status();
         let reported = |mesh: &str| -> Vec<ClusterRollout> {
             let first = 1 + GATEWAYS * mesh.parse::<usize>().expect("a name is a number");
             let texts = self.gateways.boards[first..][..GATEWAYS].iter();
-            texts.filter_map(|it| cargo.bulletins.get(&it.id)).flat_map(read).collect()
+            texts.filter_map(|it| cached.bulletins.get(&it.id)).flat_map(read).collect()
         };
-        let canaries = cargo.releases.iter().flat_map(|it| &it.canaries);
+        let canaries = cached.releases.iter().flat_map(|it| &it.canaries);
         let reports: BTreeMap<_, _> = canaries.map(|it| (&*it.mesh, reported(&it.mesh))).collect();
-        let held = hold(&cargo.releases, (&number.to_string(), &own), |mesh| {
+        let held = hold(&cached.releases, (&number.to_string(), &own), |mesh| {
             reports[mesh].iter().collect()
         });
-        let given = (cargo.versions.timestamp, cargo.releases.iter().all(|it| it.file.is_some()));
-        if held.is_none() && given.0 > 0 && self.imported.insert(at, given) != Some(given) {
+        let offer = (cached.versions.timestamp, cached.releases.iter().all(|it| it.file.is_some()));
+        if held.is_none() && offer.0 > 0 && self.imported.insert(at, offer) != Some(offer) {
             cluster.import(board, self.gateways.boards[at].storage.clone());
         }
         let rollouts = ClusterRollout::all_in(&cluster.boards[board].status());
         let why = held.map(|it| it.to_string());
-        let text = serde_json::json!((rollouts, why, " ".repeat(PROOF_BYTES))).to_string();
+        let text = serde_json::json!((rollouts, why, " ".repeat(REPORT_BYTES))).to_string();
         self.gateways.call(at, |updater, _| updater.post_cluster_report(&text));
     }
 }

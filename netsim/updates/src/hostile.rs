@@ -1,11 +1,11 @@
-//! Members that lie. Each runs an honest updater, and changes its outgoing messages.
+//! Malicious members. Each runs an honest updater, and tampers with its outgoing messages.
 
 use hedgerow_updates::message::{self, Head};
 use hedgerow_updates::{Files, encode_files};
 
 use crate::Rng;
 
-/// One kind of lie.
+/// One kind of attack.
 #[derive(Clone, Debug)]
 pub enum Hostile {
     /// Claims the newest metadata, and answers with these files.
@@ -18,7 +18,7 @@ pub enum Hostile {
     Hoards,
     /// Claims all chunks, and answers each request with "ask another board".
     Deflects,
-    /// Sends each chunk this many milliseconds late.
+    /// Delays each chunk by this time, in milliseconds.
     Drips(u64),
 }
 
@@ -29,7 +29,7 @@ impl Hostile {
         [Offers(offered), Poisons, Garbles, Hoards, Deflects, Drips(1_900), Drips(20_000)]
     }
 
-    /// The message that leaves in place of `honest`, and its extra delay in milliseconds.
+    /// The message that is sent in place of `honest`, and its extra delay in milliseconds.
     pub(crate) fn change(&self, honest: Vec<u8>, rng: &mut Rng) -> Option<(Vec<u8>, u64)> {
         let (head, body) = message::decode(&honest)?;
         let mut flip = |bytes: &[u8]| {

@@ -22,8 +22,8 @@ impl Network {
     /// Fast Ethernet.
     pub const LAN: Self = Self { mbit: 100, delay_ms: 1, loss_percent: 0 };
 
-    /// Queues a message on a line that is busy until `free_us`, and returns when its last byte has passed.
-    pub(crate) fn pass(self, free_us: &mut u64, now_us: u64, bytes: usize) -> u64 {
+    /// Queues a message on a link that is busy until `free_us`, and returns when its last byte has passed.
+    pub(crate) fn transmit(self, free_us: &mut u64, now_us: u64, bytes: usize) -> u64 {
         *free_us = now_us.max(*free_us) + (bytes as u64 * 8).div_ceil(self.mbit);
         *free_us
     }

@@ -19,7 +19,7 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// Another `key` makes a stranger.
+    /// A publisher whose key is made from the seed `key`. Another seed than that of the mesh makes an untrusted one.
     pub fn new(key: u8) -> Self {
         let key = Key::from_seed([key; 32]);
         Self {

@@ -1,4 +1,5 @@
-//! The model of an installation, and the safety rules. It outlives each power loss, and never reads the journal.
+//! The model of an installation with A/B slots, and the safety rules. The model survives each power loss, and never
+//! reads the journal.
 
 use std::collections::{BTreeMap, BTreeSet};
 

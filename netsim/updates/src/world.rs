@@ -30,14 +30,14 @@ pub struct World {
     indexes: BTreeMap<Id, usize>,
     rings: Vec<Vec<usize>>,
     rng: Rng,
-    /// Whether its boards install nothing, and carry every release.
+    /// Whether the boards are gateways, which install nothing but store and forward every release.
     is_federation: bool,
 }
 
 enum Event {
     Boot,
     Tick,
-    /// The first byte of a message reaches the line of its receiver.
+    /// The first byte of a message reaches the downlink of its receiver.
     Arrives(usize, Vec<u8>),
     Received(usize, Vec<u8>),
     Done(Box<Task>),
@@ -77,7 +77,7 @@ impl World {
             is_federation: false,
         };
         (0..world.boards.len()).for_each(|at| world.boot(at));
-        world.show_members();
+        world.update_members();
         world
     }
 
@@ -104,15 +104,15 @@ impl World {
         self.call(0, |_, _| {});
     }
 
-    /// Makes the boards the second nodes of gateways at these sites.
+    /// Makes the boards the federation nodes of gateways at these sites.
     pub(crate) fn make_gateways(&mut self, site: impl Fn(usize) -> u8) {
         self.is_federation = true;
         self.boards.iter_mut().enumerate().for_each(|(at, board)| board.site = site(at));
         (0..self.boards.len()).for_each(|at| self.boot(at));
-        self.show_members();
+        self.update_members();
     }
 
-    /// Gives a board the metadata and the whole contents on the disk of another updater.
+    /// Imports into a board the metadata and all complete contents from the disk of another updater.
     pub(crate) fn import(&mut self, at: usize, disk: Arc<dyn Vfs>) {
         let (files, _) = read_metadata(disk.clone()).expect("the disk has a root");
         self.call(at, |updater, now| {
@@ -125,9 +125,9 @@ impl World {
         });
     }
 
-    /// Gives board 0 a note of the operator.
-    pub fn order(&mut self, says: Statement) {
-        self.call(0, |updater, _| updater.order(&Seal::order(says)).expect("the order counts"));
+    /// Gives board 0 a statement that the operator has signed.
+    pub fn order(&mut self, statement: Statement) {
+        self.call(0, |updater, _| updater.order(&Seal::order(statement)).expect("the order counts"));
     }
 
     /// Switches a board on, or cuts its power.
@@ -139,13 +139,13 @@ impl World {
         } else if board.updater.is_none() {
             self.boot(at);
         }
-        self.show_members();
+        self.update_members();
     }
 
     /// Separates these boards from the others. An empty list heals the network.
     pub fn partition(&mut self, apart: &[usize]) {
         self.boards.iter_mut().enumerate().for_each(|(at, board)| board.side = apart.contains(&at));
-        self.show_members();
+        self.update_members();
     }
 
     /// Lets time pass.
@@ -200,7 +200,7 @@ impl World {
             }
             Event::Arrives(from, message) => {
                 let done_us =
-                    self.network.pass(&mut board.down_free_us, self.now_us, message.len());
+                    self.network.transmit(&mut board.down_free_us, self.now_us, message.len());
                 self.schedule(done_us, at, Event::Received(from, message));
             }
             Event::Received(from, message) => {
@@ -218,7 +218,7 @@ impl World {
         }
     }
 
-    /// Makes one call to an updater, and carries out its effects.
+    /// Makes one call to an updater, and applies its effects.
     pub(crate) fn call(&mut self, at: usize, call: impl FnOnce(&mut Updater, Now)) {
         let now = self.now(at);
         let board = &mut self.boards[at];
@@ -263,7 +263,7 @@ impl World {
         board.sent_bytes += message.len() as u64;
         let arrives_us =
             self.now_us.max(board.up_free_us) + (self.network.delay_ms + late_ms) * 1000;
-        self.network.pass(&mut board.up_free_us, self.now_us, message.len());
+        self.network.transmit(&mut board.up_free_us, self.now_us, message.len());
         if board.side == self.boards[to].side
             && self.rng.below(100) >= self.network.loss_percent.into()
         {
@@ -282,7 +282,7 @@ impl World {
     }
 
     /// Tells each board the members that it can reach. Failure detection takes no time here.
-    fn show_members(&mut self) {
+    fn update_members(&mut self) {
         for me in 0..self.boards.len() {
             let all = || self.boards.iter().enumerate();
             let reachable =

@@ -61,7 +61,8 @@ fn only_a_signed_revocation_downgrades() {
     let old = world.publisher.repository.files();
     push(&mut world, 2, 1_000, Rollout::default());
     world.settle(2);
-    // The board has lost its metadata and one copy of its floors, and meets only the liar.
+    // The board has lost its metadata and one copy of its minimum trusted versions (`floors.a`), and reaches only the
+    // malicious board.
     world.boards[3].hostile = Some(Hostile::Offers(old));
     world.partition(&[2, 3]);
     ["metadata", "floors.a"].iter().for_each(|file| world.boards[2].disk.flip_bit(file, 2, 6));
@@ -267,7 +268,7 @@ fn a_download_resumes_and_the_next_version_reuses_its_chunks() {
 #[test]
 fn a_board_fetches_from_its_own_lan_unless_that_gives_nothing() {
     const BYTES: u64 = 4_000_000;
-    for (hostile, from_afar) in [(None, 0..BYTES / 20), (Some(Hostile::Hoards), BYTES..2 * BYTES)] {
+    for (hostile, wan_bytes) in [(None, 0..BYTES / 20), (Some(Hostile::Hoards), BYTES..2 * BYTES)] {
         let mut world = mesh(6);
         world.boards[4..].iter_mut().for_each(|board| board.site = 1);
         world.power(5, false);
@@ -278,7 +279,7 @@ fn a_board_fetches_from_its_own_lan_unless_that_gives_nothing() {
         world.power(5, true);
         let ms = world.settle(2);
         let sent: u64 = world.boards[..4].iter().map(|board| board.sent_bytes).sum();
-        assert!(from_afar.contains(&sent) && ms < 10_000, "{sent} bytes, {ms} ms");
+        assert!(wan_bytes.contains(&sent) && ms < 10_000, "{sent} bytes, {ms} ms");
     }
 }
 
@@ -312,8 +313,8 @@ fn metered_boards_on_one_lan_spare_their_uplink() {
     world.boards.iter_mut().for_each(|board| board.sent_bytes = 0);
     world.power(3, true);
     world.settle(2);
-    let from_afar: u64 = world.boards[..2].iter().map(|board| board.sent_bytes).sum();
-    assert!(from_afar < BYTES / 10, "{from_afar} bytes");
+    let wan_bytes: u64 = world.boards[..2].iter().map(|board| board.sent_bytes).sum();
+    assert!(wan_bytes < BYTES / 10, "{wan_bytes} bytes");
 }
 
 #[test]
@@ -425,7 +426,7 @@ fn a_removal_and_another_kind_in_one_push_still_remove_the_service_first() {
         world.publisher.change(1, |it| it.rollout.abort_percent = 100);
         world.push();
         world.run(30_000);
-        // Only board 1 has the service, and it hears of the push late.
+        // Only board 1 has the service, and it receives the push late.
         world.network.delay_ms = 3_000;
         add_as(&mut world, 2, Kind::Service, "");
         release_as(&mut world, 3, kind, "app.toml");

@@ -1,4 +1,5 @@
-//! The election and the work of a master: `authority/{candidate,voter,leadership,changes}.rs`.
+//! The election and the work of a master. The comment of each function starts with the names of its counterparts in the
+//! core: `authority/{candidate,voter,leadership,changes}.rs`.
 
 use super::Rules;
 use crate::faults::Fault;
@@ -8,35 +9,35 @@ impl Rules {
     /// `may_ask_for_votes`, `count_pre_votes`. The pre-vote is left out, because it changes nothing at the receiver.
     /// So a board asks for votes whenever it may. From refusals a candidate has learned the terms of the
     /// others.
-    pub(super) fn stand(&self, next: &mut State, candidate: usize, term: u8) -> Option<()> {
+    pub(super) fn start_election(&self, next: &mut State, candidate: usize, term: u8) -> Option<()> {
         let newest = next.masters.iter().map(|m| m.now.term).max()?;
-        let one = &mut next.masters[candidate];
-        let may = one.promise == 0 && one.leadership().is_none();
-        if !may || term <= one.now.term || term > newest + 1 {
+        let board = &mut next.masters[candidate];
+        let is_allowed = board.promise == 0 && board.leadership().is_none();
+        if !is_allowed || term <= board.now.term || term > newest + 1 {
             return None;
         }
-        one.now = Voted { term, vote: Some(candidate as u8) };
-        one.role = Role::Standing(0);
+        board.now = Voted { term, vote: Some(candidate as u8) };
+        board.role = Role::Candidate(0);
         self.write(next, candidate)
     }
 
     /// `on_vote`.
     pub(super) fn vote(&self, next: &mut State, candidate: usize, voter: usize) -> Option<()> {
-        let asks = next.masters[candidate];
-        let Role::Standing(_) = asks.role else { return None };
-        let one = &mut next.masters[voter];
-        let term = asks.now.term;
-        let bound = self.is_bound(one) && !self.lacks(Fault::VotesWhileBound);
-        if bound || one.now.term > term {
+        let requester = next.masters[candidate];
+        let Role::Candidate(_) = requester.role else { return None };
+        let board = &mut next.masters[voter];
+        let term = requester.now.term;
+        let bound = self.is_bound(board) && !self.lacks(Fault::VotesWhileBound);
+        if bound || board.now.term > term {
             return None;
         }
-        self.enter_term(one, term);
-        let older = asks.table < one.table && !self.lacks(Fault::StaleTableWins);
-        if older || one.now.vote.is_some() {
-            // The voter has at least heard of the term. No other board hears of that before it is durable.
+        self.enter_term(board, term);
+        let older = requester.table < board.table && !self.lacks(Fault::StaleTableWins);
+        if older || board.now.vote.is_some() {
+            // The voter has at least learned the term. No other board can observe that before the term is durable.
             return None;
         }
-        one.now.vote = Some(candidate as u8);
+        board.now.vote = Some(candidate as u8);
         if self.lacks(Fault::VoteBeforeDurable) {
             answer_candidate(next, voter);
         }
@@ -50,31 +51,31 @@ impl Rules {
 
     /// `on_term_stored`, `on_own_vote`.
     pub(super) fn persist(&self, next: &mut State, voter: usize) -> Option<()> {
-        let one = &mut next.masters[voter];
-        if one.disk == one.now {
+        let board = &mut next.masters[voter];
+        if board.disk == board.now {
             return None;
         }
-        one.store();
-        let own = one.now.vote == Some(voter as u8);
-        if own || !self.is_bound(one) || self.lacks(Fault::VotesWhileBound) {
+        board.store();
+        let own = board.now.vote == Some(voter as u8);
+        if own || !self.is_bound(board) || self.lacks(Fault::VotesWhileBound) {
             answer_candidate(next, voter);
         }
         Some(())
     }
 
-    /// `on_app`, and at the master the time that counts from when the heartbeat was *sent*. It is sent now,
-    /// because an earlier heartbeat would only be worth less.
-    pub(super) fn beat(&self, next: &mut State, master: usize, voter: usize) -> Option<()> {
+    /// `on_app`. The master's lease counts from when the heartbeat was *sent*. The model sends the heartbeat now,
+    /// because an earlier heartbeat would only give a shorter lease.
+    pub(super) fn heartbeat(&self, next: &mut State, master: usize, voter: usize) -> Option<()> {
         let term = next.masters[master].leadership().map(|_| next.masters[master].now.term)?;
         let lease = self.bounds.lease;
-        let one = &mut next.masters[voter];
-        if one.now.term > term {
+        let board = &mut next.masters[voter];
+        if board.now.term > term {
             return None;
         }
-        self.follow(one, term);
-        one.promise = one.promise.max(self.promised(lease));
-        // While a voter is silent, its answer counts for no lease.
-        let counts = one.silent == 0;
+        self.follow(board, term);
+        board.promise = board.promise.max(self.promised(lease));
+        // During the wait after a restart, a voter's answer does not extend the lease.
+        let counts = board.restart_wait == 0;
         let leadership = next.masters[master].leadership_mut()?;
         if counts {
             leadership.answer = lease;
@@ -92,19 +93,19 @@ impl Rules {
         let follows = next.masters[voter].leadership().is_none()
             || next.masters[voter].now.term != table.term;
         if follows
-            && self.keeps_back(next, voter, table)
+            && self.defers_table(next, voter, table)
             && !self.lacks(Fault::WritesWhileSupporting)
         {
             return None;
         }
-        let one = &mut next.masters[voter];
-        if usize::from(one.now.term) > term || one.table >= table {
+        let board = &mut next.masters[voter];
+        if usize::from(board.now.term) > term || board.table >= table {
             return None;
         }
         if follows {
-            self.follow(one, table.term);
+            self.follow(board, table.term);
         }
-        one.table = table;
+        board.table = table;
         let of_term = |master: &&mut Master| master.now.term == table.term;
         let masters = next.masters.iter_mut().filter(of_term);
         masters
@@ -118,10 +119,10 @@ impl Rules {
         let table = next.sent[usize::from(next.masters[master].now.term)]?;
         let leadership = next.masters[master].leadership_mut()?;
         let chosen = is_majority(leadership.durable) || self.lacks(Fault::ServesBeforeChosen);
-        if leadership.settled || !chosen {
+        if leadership.committed || !chosen {
             return None;
         }
-        leadership.settled = true;
+        leadership.committed = true;
         next.claim_epoch(table.epoch, table.active);
         Some(())
     }
@@ -142,44 +143,45 @@ impl Rules {
     /// that does nothing for some time.
     pub(super) fn crash_master(&self, next: &mut State, master: usize) -> Option<()> {
         next.crashes_left.0 = next.crashes_left.0.checked_sub(1)?;
-        let one = &mut next.masters[master];
-        one.role = Role::Follower;
-        one.now = one.disk;
-        one.support.promise = 0;
+        let board = &mut next.masters[master];
+        board.role = Role::Follower;
+        board.now = board.disk;
+        board.support.promise = 0;
         let silence = self.promised(self.bounds.lease);
-        one.silent = if self.lacks(Fault::NoRestartSilence) { 0 } else { silence };
-        one.promise = one.silent;
+        board.restart_wait = if self.lacks(Fault::NoRestartSilence) { 0 } else { silence };
+        board.promise = board.restart_wait;
         Some(())
     }
 
-    /// `is_bound`: by its own lease as master, by a promise to another master, or by a forgotten one.
-    fn is_bound(&self, one: &Master) -> bool {
-        one.promise > 0 || one.leadership().is_some_and(|leadership| leadership.lease > 0)
+    /// `is_bound`: whether a board must not vote. It is bound by its own lease as master, by a promise to another
+    /// master, or by a promise that it may have forgotten in a restart.
+    fn is_bound(&self, board: &Master) -> bool {
+        board.promise > 0 || board.leadership().is_some_and(|leadership| leadership.lease > 0)
     }
 
-    fn follow(&self, one: &mut Master, term: u8) {
-        self.enter_term(one, term);
-        one.role = Role::Follower;
-        if one.disk.term < term {
+    fn follow(&self, board: &mut Master, term: u8) {
+        self.enter_term(board, term);
+        board.role = Role::Follower;
+        if board.disk.term < term {
             // The first heartbeat of a term is answered once the term is durable.
-            one.store();
+            board.store();
         }
     }
 
-    fn enter_term(&self, one: &mut Master, term: u8) {
-        if one.now.term < term {
-            self.step_down(one);
-            one.now = Voted { term, vote: None };
+    fn enter_term(&self, board: &mut Master, term: u8) {
+        if board.now.term < term {
+            self.step_down(board);
+            board.now = Voted { term, vote: None };
         }
     }
 
-    /// `step_down`: leases that it issued as master still bind it (rule `issued-lease-binds`).
-    fn step_down(&self, one: &mut Master) {
-        let issued = one.leadership().map_or(0, |leadership| leadership.lease);
+    /// `step_down`: a former master is still bound by the leases that it issued (rule `issued-lease-binds`).
+    fn step_down(&self, board: &mut Master) {
+        let issued = board.leadership().map_or(0, |leadership| leadership.lease);
         if !self.lacks(Fault::ForgetsWhatItIssued) {
-            one.promise = one.promise.max(issued);
+            board.promise = board.promise.max(issued);
         }
-        one.role = Role::Follower;
+        board.role = Role::Follower;
     }
 }
 
@@ -202,27 +204,27 @@ impl Master {
 
 /// `count_votes`. The candidate's own promise is checked again.
 pub(super) fn win(next: &mut State, candidate: usize) -> Option<()> {
-    let one = &mut next.masters[candidate];
-    let Role::Standing(votes) = one.role else { return None };
-    if !is_majority(votes) || votes & 1 << candidate == 0 || one.promise > 0 {
+    let board = &mut next.masters[candidate];
+    let Role::Candidate(votes) = board.role else { return None };
+    if !is_majority(votes) || votes & 1 << candidate == 0 || board.promise > 0 {
         return None;
     }
-    one.role = Role::Leader(Leadership::default());
-    // The new master must have its table chosen under its own term before it decides anything.
-    let table = Table { term: one.now.term, number: 0, ..one.table };
+    board.role = Role::Leader(Leadership::default());
+    // The new master must commit its table under its own term before it decides anything.
+    let table = Table { term: board.now.term, number: 0, ..board.table };
     next.sent[usize::from(table.term)] = Some(table);
     Some(())
 }
 
-/// A vote leaves. It counts if the candidate still asks for votes in that term.
+/// Sends a vote. The vote counts if the candidate still asks for votes in that term.
 fn answer_candidate(next: &mut State, voter: usize) {
     let voted = next.masters[voter].now;
     let Some(candidate) = voted.vote else { return };
     let before = core::mem::replace(&mut next.masters[voter].answered, voted);
     next.voted_twice |= before.term == voted.term && before.vote.is_some_and(|b| b != candidate);
-    let stands = &mut next.masters[usize::from(candidate)];
-    if let Role::Standing(votes) = &mut stands.role
-        && stands.now.term == voted.term
+    let receiver = &mut next.masters[usize::from(candidate)];
+    if let Role::Candidate(votes) = &mut receiver.role
+        && receiver.now.term == voted.term
     {
         *votes |= 1 << voter;
     }

@@ -1,33 +1,34 @@
-//! Rule `voters-extend-lease`: a majority of the voters extends the lease of the active without a master.
+//! Rule `voters-extend-lease`: a majority of the voters extends the lease of the active without a master. Each of these
+//! voters "supports" the active: it promises not to write a table that moves the service for some time.
 //!
-//! A table is chosen only when a majority has written it. So one of these voters has supported the active, and
-//! has kept the table back until its promise was over.
+//! A table is committed only when a majority has written it. So one of these voters has supported the active, and has
+//! deferred the table until its promise was over.
 
 use super::{Leases, Rules};
 use crate::faults::Fault;
 use crate::state::{Board, MASTERS, Master, Role, State, Support, Table, Worker};
 
 impl Rules {
-    /// The request of an active arrives at a voter. It needs no term and no master, and the voter may be in its
-    /// restart silence. In the core, a voter also refuses while an offered table waits. That only lets its
-    /// promise end, so the model leaves it out.
+    /// The request of an active arrives at a voter. The request needs no term and no master, and the voter may be in
+    /// its wait after a restart. In the core, a voter also refuses while an offered table waits. That refusal only lets
+    /// the promise expire, so the model leaves it out.
     pub(super) fn support(&self, next: &mut State, active: usize, voter: usize) -> Option<()> {
-        let (one, epoch) = (&next.masters[voter], next.workers[active].row);
-        let leads = self.decides(next, voter).is_some();
-        if next.entitled(active) != Some(active) || leads || one.board != Board::Current {
+        let (node, epoch) = (&next.masters[voter], next.workers[active].row);
+        let leads = self.committed_table(next, voter).is_some();
+        if next.known_active(active) != Some(active) || leads || node.board != Board::Current {
             return None;
         }
         // A master has begun to write the table that it has proposed.
-        let table = one.leadership().and(next.sent[usize::from(one.now.term)]).unwrap_or(one.table);
-        let may = match self.fault {
+        let table = node.leadership().and(next.sent[usize::from(node.now.term)]).unwrap_or(node.table);
+        let is_allowed = match self.fault {
             Some(Fault::SupportsAfterMove) => true,
-            // The table with this epoch is only in its memory.
+            // The table with this epoch is only in the voter's memory.
             Some(Fault::SupportsBeforeDurable) if epoch > table.epoch => {
-                !self.keeps_back(next, voter, Table { active: active as u8, ..table })
+                !self.defers_table(next, voter, Table { active: active as u8, ..table })
             }
             _ => table.epoch == epoch && usize::from(table.active) == active,
         };
-        if !may {
+        if !is_allowed {
             return None;
         }
         let lease = self.bounds.lease;
@@ -40,31 +41,31 @@ impl Rules {
 
     /// The answers of the voters arrive. The lease lasts as long as a majority supports it.
     pub(super) fn count_support(&self, next: &mut State, active: usize) {
-        if next.entitled(active) != Some(active) {
+        if next.known_active(active) != Some(active) {
             return;
         }
-        let one = &mut next.workers[active];
-        let left = |support: Support| if support.epoch == one.row { support.lease } else { 0 };
+        let node = &mut next.workers[active];
+        let left = |support: Support| if support.epoch == node.row { support.lease } else { 0 };
         let mut leases = next.masters.map(|voter| left(voter.support));
         leases.sort_unstable();
         let needed = if self.lacks(Fault::OneSupporterIsEnough) { 1 } else { MASTERS / 2 + 1 };
-        one.lease = one.lease.max(leases[MASTERS - needed]);
+        node.lease = node.lease.max(leases[MASTERS - needed]);
     }
 
     /// Whether a promise as a supporter, remembered or forgotten, forbids this voter to write the table.
-    pub(crate) fn keeps_back(&self, state: &State, voter: usize, table: Table) -> bool {
-        let one = &state.masters[voter];
-        if self.bounds.leases == Leases::Grants || one.board != Board::Current {
+    pub(crate) fn defers_table(&self, state: &State, voter: usize, table: Table) -> bool {
+        let node = &state.masters[voter];
+        if self.bounds.leases == Leases::Grants || node.board != Board::Current {
             return false;
         }
-        let holder = state.rights[usize::from(one.support.epoch)];
-        let remembered = one.support.promise > 0 && holder != Some(table.active);
-        let forgotten = one.silent > 0 && one.table.active != table.active;
+        let holder = state.owners[usize::from(node.support.epoch)];
+        let remembered = node.support.promise > 0 && holder != Some(table.active);
+        let forgotten = node.restart_wait > 0 && node.table.active != table.active;
         remembered || (forgotten && !self.lacks(Fault::ForgetsItsSupport))
     }
 
-    /// A voter restarts with an older release, which ignores the rule. This also stands for a board that has
-    /// always had that release: until its restart, it acts like a voter that gets no request.
+    /// A voter restarts with an older release, which ignores the rule. This also models a board that has always had
+    /// that release: until its restart, the board acts like a voter that gets no request.
     pub(super) fn restart_older(&self, next: &mut State, voter: usize) -> Option<()> {
         if next.masters[voter].support.promise > 0 && !self.lacks(Fault::DowngradesWhileBound) {
             return None;
@@ -75,7 +76,7 @@ impl Rules {
 
     /// The present master and the standby are one board, and it dies while the service runs on its grants.
     pub(super) fn die(&self, next: &mut State, master: usize) -> Option<()> {
-        self.decides(next, master)?;
+        self.committed_table(next, master)?;
         let [active, standby] = next.workers;
         let unsupported = next.masters.iter().all(|voter| voter.support.lease == 0);
         if next.death.is_some() || active.runs != standby.row || !unsupported {
@@ -83,15 +84,15 @@ impl Rules {
         }
         next.death = Some(self.bounds.lease);
         next.workers[1] = Worker { row: standby.row, ..Worker::default() };
-        let one = &mut next.masters[master];
-        *one = Master { board: Board::Dead, role: Role::Follower, promise: 0, silent: 0, ..*one };
+        let node = &mut next.masters[master];
+        *node = Master { board: Board::Dead, role: Role::Follower, promise: 0, restart_wait: 0, ..*node };
         Some(())
     }
 }
 
-/// Whether an event fits the failure of master and standby: the dead board takes no part in it. Nor does the
-/// service start, so a service that runs has never stopped since the failure.
-pub(super) fn fits_death(before: &State, after: &State) -> bool {
+/// Whether an event is possible after the board of master and standby has died. The dead board must not change. The
+/// service must not start, so a service that runs has never stopped since the failure.
+pub(super) fn is_possible_after_death(before: &State, after: &State) -> bool {
     let mut masters = before.masters.iter().zip(&after.masters);
     masters.all(|(before, after)| before.board != Board::Dead || before == after)
         && before.workers[1] == after.workers[1]

@@ -33,8 +33,8 @@ impl Crowd {
             boards.push(mesh.hub.invite(site.host(&format!("pi-{number}"))?, &setup.options())?);
         }
         let all: Vec<&Board> = [&mesh.hub].into_iter().chain(&boards).collect();
-        let is_whole = || all.iter().all(|board| board.sees_up(all.len()));
-        until("all boards see all boards up", TIMEOUT, is_whole)?;
+        let all_are_up = || all.iter().all(|board| board.sees_up(all.len()));
+        until("all boards see all boards up", TIMEOUT, all_are_up)?;
         println!(
             "one mesh of {} boards, {:.1?} after the first ticket",
             all.len(),
@@ -65,7 +65,7 @@ impl Crowd {
         print("median behind NATs", std::array::from_fn(median));
         let downs: usize = all.iter().map(|it| it.log().matches("declared down").count()).sum();
         println!("a living board was declared down {downs} times, in all logs together");
-        Ok(is_whole())
+        Ok(all_are_up())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Pings from the active to its standby, first on idle links, then while the standby is filled with random bytes.
+//! Pings from the active to its standby: first on idle links, then while random bytes are copied to the standby.
 
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -29,8 +29,8 @@ impl Heartbeats {
     pub(super) fn run(&self, setup: &Setup) -> Result<bool> {
         let (bytes, rate) = (u64::from(self.size) * 1_000_000, u64::from(self.rate) * 1_000_000);
         let mesh = setup.mesh()?;
-        let go = mesh.lab.folder().join("go");
-        let command = ["sh", "-c", FILL, "sh", &go.to_string_lossy(), &bytes.to_string()];
+        let start_file = mesh.lab.folder().join("go");
+        let command = ["sh", "-c", WRITE_STATE, "sh", &start_file.to_string_lossy(), &bytes.to_string()];
         let (active, standby) = match self.download {
             true => service::run(&mesh, self.nat, &["python3", "-c", SERVE], PUBLISH)?,
             false => service::run(&mesh, self.nat, &command, "")?,
@@ -48,7 +48,7 @@ impl Heartbeats {
 
         let (before, sent, start) =
             (service::row(&active), active.host.sent_bytes()?, Instant::now());
-        std::fs::write(&go, "")?;
+        std::fs::write(&start_file, "")?;
         if self.download {
             let mut client = standby.host.within(|| Ok(TcpStream::connect("127.0.0.1:7000")?))?;
             std::thread::spawn(move || std::io::copy(&mut client, &mut std::io::sink()));
@@ -84,5 +84,5 @@ server = socket.create_server(('', int(os.environ['PORT_DATA'])))
 while True:
     with server.accept()[0] as client, contextlib.suppress(OSError):
         while True: client.sendall(bytes(65536))";
-const FILL: &str = r#"until [ -e "$1" ]; do sleep 1; done
+const WRITE_STATE: &str = r#"until [ -e "$1" ]; do sleep 1; done
 head -c "$2" /dev/urandom > large && mv large state/ && exec sleep 100000"#;

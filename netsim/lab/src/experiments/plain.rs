@@ -19,7 +19,7 @@ pub(super) fn is_direct(
     let (lab, program) = (Lab::new()?, program.canonicalize()?);
     let host = |nat, role| lab.site(nat, setup.link())?.host(role);
     let hosts = [host(Nat::Public, "relay")?, host(a, "listen")?, host(b, "dial")?];
-    let says = |host: &Host, word| {
+    let has_printed = |host: &Host, word| {
         fs::read_to_string(host.folder().join("out")).is_ok_and(|text| text.contains(word))
     };
     // DCUtR punches with the transport that the relay has seen, so both peers use the same one.
@@ -30,10 +30,10 @@ pub(super) fn is_direct(
         let out = File::create(host.folder().join("out"))?;
         children.push(host.command(&program).args([host.name(), &relay]).stdout(out).spawn()?);
         until(&format!("the plain peer `{}` is {word}", host.name()), TIMEOUT, || {
-            says(host, word)
+            has_printed(host, word)
         })?;
     }
-    let is_direct = until("a direct connection", wait, || says(&hosts[2], "direct")).is_ok();
+    let is_direct = until("a direct connection", wait, || has_printed(&hosts[2], "direct")).is_ok();
     drop(hosts);
     children.iter_mut().try_for_each(|child| child.wait().map(drop))?;
     Ok(is_direct)

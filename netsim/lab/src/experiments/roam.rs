@@ -29,7 +29,7 @@ impl Roam {
             let time = until(&format!("the board is back after {after}"), TIMEOUT, is_back)?;
             println!("after {after:16} {time:.1?} (goal {GOAL:?})");
             is_met &= time <= GOAL;
-            // The next fault shall hit the final path.
+            // Waits until the path is stable, so that the next fault hits the final path.
             std::thread::sleep(Duration::from_secs(5));
             anyhow::Ok(())
         };

@@ -1,7 +1,7 @@
 //! Sends and receives deltas with one store, in the steps of a real board.
 //!
-//! A real board chooses the effort of each frame by measuring its processor and its link. Here the effort and
-//! the length of each frame are random draws, so two attempts to send a delta have different frames.
+//! A real board chooses the compression effort of each frame by measuring its processor and its link. Here the effort
+//! and the length of each frame are random, so two attempts to send a delta have different frames.
 
 use std::fmt;
 
@@ -19,7 +19,7 @@ const ONE_FRAME_BYTES: u64 = 128 << 10;
 /// A delta that a board is sending.
 pub(crate) struct Sending {
     encoder: Encoder,
-    /// The bytes that the whole delta stands for on the link.
+    /// The simulated size of the delta on the link. The real delta is much smaller.
     link_bytes: u64,
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct Sending {
 #[derive(Debug)]
 pub(crate) struct Frame {
     pub(crate) bytes: Vec<u8>,
-    /// The bytes that the frame stands for on the link.
+    /// The simulated size of the frame on the link.
     pub(crate) link_bytes: u64,
 }
 
@@ -41,12 +41,12 @@ impl Sending {
         self.encoder.is_done()
     }
 
-    /// The next frame begins behind the chunks that the receiver has.
+    /// Skips the chunks that the receiver already has.
     pub(crate) fn resume_at(&mut self, done: u32) {
         self.encoder.resume_at(done);
     }
 
-    /// The part of `link_bytes` that lies before the next frame.
+    /// The part of `link_bytes` that comes before the next frame.
     fn sent_bytes(&self) -> u64 {
         self.link_bytes * u64::from(self.encoder.done()) / u64::from(self.encoder.head().chunks())
     }
@@ -74,13 +74,13 @@ impl Bytes {
         Ok(Sending { encoder, link_bytes })
     }
 
-    /// Makes the next frame. Frames are scaled down like the state, so a delta that stands for many bytes has
-    /// several frames.
+    /// Makes the next frame. Frames are scaled down like the state, so a delta with a large simulated size has several
+    /// frames.
     pub(crate) fn next_frame(&mut self, sending: &mut Sending) -> Result<Frame, DeltaError> {
-        let effort = self.draws.pick(&Effort::ALL);
+        let effort = self.rng.pick(&Effort::ALL);
         let new_bytes_max = match sending.link_bytes {
             ..=ONE_FRAME_BYTES => usize::MAX,
-            more => 1 + self.draws.below(1 + STATE_BYTES * ONE_FRAME_BYTES / more) as usize,
+            more => 1 + self.rng.below(1 + STATE_BYTES * ONE_FRAME_BYTES / more) as usize,
         };
         let (store, index) = self.store_and_index()?;
         let before = sending.sent_bytes();
@@ -94,15 +94,15 @@ impl Bytes {
         self.index = Index::default();
     }
 
-    /// Begins or resumes to receive a delta. `all`: its only frame comes with the head. Returns the number of
+    /// Begins or resumes to receive a delta. `is_one_frame`: its only frame comes with the head. Returns the number of
     /// chunks that have arrived before.
-    pub(crate) fn open_delta(&mut self, head: &[u8], all: bool) -> Result<u32, DeltaError> {
+    pub(crate) fn open_delta(&mut self, head: &[u8], is_one_frame: bool) -> Result<u32, DeltaError> {
         self.receiving = None;
         let head = Head::open(head)?;
         let opened = DeltaReceiver::open(self.store()?, INSTANCE, head);
         self.without_ancestor |= matches!(opened, Err(DeltaError::AncestorMissing { .. }));
-        let mut receiver = self.note_delta(opened)?;
-        if all {
+        let mut receiver = self.track_delta(opened)?;
+        if is_one_frame {
             receiver.rewind();
         }
         let done = receiver.done();
@@ -114,7 +114,7 @@ impl Bytes {
     pub(crate) fn accept_frame(&mut self, frame: &[u8]) -> Result<bool, DeltaError> {
         let mut receiver = self.take_receiver()?;
         let accepted = receiver.accept(frame);
-        self.note_delta(accepted)?;
+        self.track_delta(accepted)?;
         let is_complete = receiver.is_complete();
         self.receiving = Some(Receiving::Frames(receiver));
         Ok(is_complete)
@@ -126,12 +126,12 @@ impl Bytes {
         match &finished {
             Ok(()) => (self.without_ancestor, self.failed_deltas) = (false, 0),
             Err(error) => {
-                let blames = error.blames_old_state();
-                self.without_ancestor |= blames;
+                let base_is_bad = error.blames_old_state();
+                self.without_ancestor |= base_is_bad;
                 self.failed_deltas += u32::from(is_damage(error));
             }
         }
-        self.note_delta(finished)
+        self.track_delta(finished)
     }
 
     /// The deltas that failed on damaged data since the last state arrived, bits flipped, or the agent started.
@@ -147,8 +147,8 @@ impl Bytes {
         }
     }
 
-    fn note_delta<T>(&mut self, done: Result<T, DeltaError>) -> Result<T, DeltaError> {
-        self.note_store(match &done {
+    fn track_delta<T>(&mut self, done: Result<T, DeltaError>) -> Result<T, DeltaError> {
+        self.refresh_status(match &done {
             Err(DeltaError::Store(error)) => Some(error),
             _ => None,
         });
@@ -156,7 +156,7 @@ impl Bytes {
     }
 }
 
-/// Whether stored bytes are wrong or missing. A disk that refuses to write is another matter.
+/// Whether stored bytes are wrong or missing. A failed write does not count as damage.
 fn is_damage(error: &DeltaError) -> bool {
     match error {
         DeltaError::Store(error) => {

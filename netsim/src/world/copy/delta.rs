@@ -15,8 +15,8 @@ use crate::time::Nanos;
 use crate::world::World;
 use crate::world::task::Task;
 
-/// After bits have flipped, one attempt may fail on a stored frame and one on the old state. The third attempt
-/// brings the whole state.
+/// After bits have flipped, one attempt may fail on a stored frame and one on the old state. The third attempt fetches
+/// the full state.
 const FAILED_DELTAS_MAX: u32 = 2;
 
 /// A delta between two of its steps.
@@ -45,25 +45,25 @@ impl World {
         });
         let flow = match begun {
             Ok(flow) => flow,
-            Err(error) => return self.not_sent(fetch, error),
+            Err(error) => return self.on_send_error(fetch, error),
         };
         let left = if flow.sending.is_done() { flow.frame.link_bytes } else { 0 };
-        let crossing = self.crossing(fetch.peer, fetch.board);
-        self.carry(Fetch { stage: Stage::Flows(Box::new(flow)), left, ..fetch }, crossing);
+        let transit = self.transit(fetch.peer, fetch.board);
+        self.send_part(Fetch { stage: Stage::DeltaData(Box::new(flow)), left, ..fetch }, transit);
     }
 
     /// The head or a frame has arrived.
     pub(super) fn flow(&mut self, mut fetch: Fetch, mut flow: Box<Flow>) {
         let (board, peer) = (fetch.board, fetch.peer);
-        fetch.gives_up = self.now + FETCH_TIMEOUT;
+        fetch.deadline = self.now + FETCH_TIMEOUT;
         if let Some(head) = flow.head.take() {
-            let all = flow.sending.is_done();
-            let done = match self.store_of(board, &fetch).open_delta(&head, all) {
+            let is_one_frame = flow.sending.is_done();
+            let done = match self.store_of(board, &fetch).open_delta(&head, is_one_frame) {
                 Ok(done) => done,
-                Err(error) => return self.not_received(fetch, error),
+                Err(error) => return self.on_receive_error(fetch, error),
             };
-            if !all {
-                let round_trip = self.crossing(board, peer) + self.crossing(peer, board);
+            if !is_one_frame {
+                let round_trip = self.transit(board, peer) + self.transit(peer, board);
                 if done == 0 {
                     return self.send_frame(fetch, flow, round_trip);
                 }
@@ -77,9 +77,9 @@ impl World {
                 self.later(self.now + takes, Task::Fetch(Box::new(fetch)));
             }
             Ok(false) => self.send_next_frame(fetch, flow, 0),
-            // The network changes no byte, so the frame does not fit its place.
+            // The simulated network never corrupts bytes, so the frame itself is wrong.
             Err(error @ DeltaError::Damaged { .. }) => self.faulty_delta(fetch, &error),
-            Err(error) => self.not_received(fetch, error),
+            Err(error) => self.on_receive_error(fetch, error),
         }
     }
 
@@ -98,34 +98,34 @@ impl World {
         if let Some(newest) = newest.filter(|_| error.blames_old_state()) {
             self.forget_unreadable(board, instance, newest);
         }
-        self.not_received(fetch, error);
+        self.on_receive_error(fetch, error);
     }
 
-    fn send_next_frame(&mut self, fetch: Fetch, mut flow: Box<Flow>, crossing: Nanos) {
+    fn send_next_frame(&mut self, fetch: Fetch, mut flow: Box<Flow>, transit: Nanos) {
         match self.store_of(fetch.peer, &fetch).next_frame(&mut flow.sending) {
             Ok(frame) => flow.frame = frame,
-            Err(error) => return self.not_sent(fetch, error),
+            Err(error) => return self.on_send_error(fetch, error),
         }
-        self.send_frame(fetch, flow, crossing);
+        self.send_frame(fetch, flow, transit);
     }
 
-    fn send_frame(&mut self, fetch: Fetch, flow: Box<Flow>, crossing: Nanos) {
+    fn send_frame(&mut self, fetch: Fetch, flow: Box<Flow>, transit: Nanos) {
         let left = flow.frame.link_bytes;
-        self.carry(Fetch { stage: Stage::Flows(flow), left, ..fetch }, crossing);
+        self.send_part(Fetch { stage: Stage::DeltaData(flow), left, ..fetch }, transit);
     }
 
-    fn not_sent(&mut self, fetch: Fetch, error: DeltaError) {
+    fn on_send_error(&mut self, fetch: Fetch, error: DeltaError) {
         match error {
-            DeltaError::Store(error) => self.not_packed(fetch, &error.into()),
+            DeltaError::Store(error) => self.on_pack_error(fetch, &error.into()),
             error => self.faulty_delta(fetch, &error),
         }
     }
 
-    fn not_received(&mut self, fetch: Fetch, error: DeltaError) {
+    fn on_receive_error(&mut self, fetch: Fetch, error: DeltaError) {
         match error {
             DeltaError::Store(error) => self.fetch_ends(fetch, Err(Failure::Local(error.into()))),
             DeltaError::Damaged { .. } => {
-                self.note_effect(|fault| *fault == Fault::StoreRot { node: fetch.board });
+                self.mark_effect(|fault| *fault == Fault::StoreRot { node: fetch.board });
                 self.fetch_refused(fetch, &error.to_string());
             }
             DeltaError::AncestorMissing { .. } | DeltaError::Unfinished { .. } => {
@@ -135,7 +135,8 @@ impl World {
         }
     }
 
-    /// No fault of a disk or of the network explains this error. Boards would hide it: they fetch the whole state.
+    /// Reports an error that no fault of a disk or of the network explains. Real boards would hide such a bug, because
+    /// they fall back to the full state.
     fn faulty_delta(&mut self, fetch: Fetch, error: &DeltaError) {
         let text =
             format!("gets a faulty delta of {} from n{}: {error}", fetch.instance, fetch.peer);
