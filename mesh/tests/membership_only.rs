@@ -10,9 +10,9 @@ use tokio::time::timeout;
 #[tokio::test(flavor = "multi_thread")]
 async fn boards_exchange_messages_and_notice_a_crash_and_a_restart() -> anyhow::Result<()> {
     let mut meshes = Mesh::memory(3).await?;
-    let mut heard = meshes[0].topic::<u32>("count")?.subscribe();
+    let mut messages = meshes[0].topic::<u32>("count")?.subscribe();
     meshes[1].topic("count")?.publish(&7).await?;
-    let first = timeout(Duration::from_secs(30), heard.next()).await?;
+    let first = timeout(Duration::from_secs(30), messages.next()).await?;
     assert_eq!(first, Some(Heard::Message(meshes[1].id(), 7)));
 
     meshes.crash(2);

@@ -1,4 +1,4 @@
-//! The token bucket of all limits on rates.
+//! The token bucket that all rate limits use.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ pub(crate) struct Rate {
     pub(crate) burst: u32,
 }
 
-/// A token bucket, kept as the time at which it is full again. A fuller bucket is the smaller one.
+/// A token bucket, stored as the time at which the bucket is full again. So a fuller bucket compares as smaller.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Bucket(Option<Instant>);
 

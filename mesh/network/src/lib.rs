@@ -1,7 +1,7 @@
 //! The network of a board. Applications use the crate `hedgerow`.
 //!
 //! - [`swarm`]: connections to other boards through libp2p, also across NATs.
-//! - [`publish`]: ports on which every board answers for a service.
+//! - [`publish`]: ports on which every board accepts the clients of a service.
 //! - `names`: `NAME.local` on the LAN.
 //! - [`pace`]: flow control, so that large transfers do not delay heartbeats.
 

@@ -1,9 +1,10 @@
-//! `NAME.local`: the board that runs a service answers for its name on the LAN, by mDNS. Only services with a published
-//! port have a name, since a name without a known port leads nowhere. Of several instances, the first one has the name.
+//! `NAME.local`: the board that runs a service answers mDNS queries for the service's name on the LAN. Only services
+//! with a published port have a name, because clients need a known port. If there are several instances, the first one
+//! has the name.
 //!
-//! A machine that hears another one answer for its name renames itself (RFC 6762, section 9). So a service never takes the
-//! name of a board, which may be off for now, and a board asks the LAN before it answers for a name. The library's own probe
-//! does not fit: after a conflict it would announce `NAME-2.local`, which no client knows.
+//! A machine renames itself when another machine answers for its name (RFC 6762, section 9). So a service never takes
+//! the name of a board, even if that board is off. And a board probes the LAN before it announces a name. The probe of
+//! the mDNS library is not used: after a conflict it would announce `NAME-2.local`, which no client knows.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -21,14 +22,14 @@ use super::publish::Places;
 
 /// How long clients may cache an answer, seconds. The time is short because a dead board cannot withdraw its answers.
 const TTL_SECONDS: u32 = 10;
-/// The questions of one probe.
-const QUESTIONS: usize = 3;
-/// The time for one question. The library sends it after up to 120 ms.
-const QUESTION_TIME: Duration = Duration::from_millis(300);
+/// The number of queries in one probe.
+const PROBE_QUERIES: usize = 3;
+/// The timeout of one query. The library sends a query after up to 120 ms.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(300);
 /// The pause between two probes for a name that is in use.
 const PROBE_PAUSE: Duration = Duration::from_millis(500);
-/// For this long, an answer may come from the service's former board, or from a cache in an access point. Later the name is left
-/// alone: a probe while its owner restarts would take it away.
+/// For this long, an answer may come from the service's former board, or from a cache in an access point. After that,
+/// probing stops: a probe during a restart of the name's owner would take the name from that owner.
 const PROBE_WINDOW: Duration = Duration::from_secs(TTL_SECONDS as u64 + 5);
 
 /// Answers for the names of services until it is dropped.
@@ -47,7 +48,7 @@ impl Conflicts {
         self.all().get(service).cloned()
     }
 
-    fn note(&self, service: &str, owner: &str) {
+    fn record(&self, service: &str, owner: &str) {
         let host = label(service);
         let why = format!(
             "{host}.local does not lead to this service: {owner} has that name. Give the service another name"
@@ -62,8 +63,8 @@ impl Conflicts {
     }
 }
 
-/// Begins to answer. `hosts` are the addresses on which this board listens for other boards. `boards` gives the names of all
-/// boards of the mesh.
+/// Starts the mDNS responder. `hosts` are the addresses on which this board listens for other boards. `boards` returns
+/// the names of all boards of the mesh.
 pub fn start<F: Future<Output = Vec<String>> + Send>(
     hosts: Vec<IpAddr>,
     mut places: watch::Receiver<Places>,
@@ -78,14 +79,14 @@ pub fn start<F: Future<Output = Vec<String>> + Send>(
     let task = tokio::spawn(async move {
         let mut claims: BTreeMap<String, (Claim, Task)> = BTreeMap::new();
         loop {
-            let now = places.borrow_and_update().to_vec();
-            let boards = if now.is_empty() { Vec::new() } else { boards().await };
-            let wanted = wanted(&now, &boards);
+            let current = places.borrow_and_update().to_vec();
+            let boards = if current.is_empty() { Vec::new() } else { boards().await };
+            let wanted = wanted(&current, &boards);
             for (service, (claim, mut task)) in std::mem::take(&mut claims) {
                 if wanted.get(&service) == Some(&claim) {
                     claims.insert(service, (claim, task));
                 } else {
-                    // It must have cleaned up before the next claim of this service begins.
+                    // The old task must have cleaned up before the next claim of this service begins.
                     task.0.abort();
                     let _cancelled = (&mut task.0).await;
                 }
@@ -109,8 +110,8 @@ pub fn start<F: Future<Output = Vec<String>> + Send>(
 enum Claim {
     /// The service runs here.
     Here { port_name: String, port: u16 },
-    /// A board has the same name. Every board says so.
-    LeftToBoard,
+    /// A board has the same name. Every board reports this conflict.
+    UsedByBoard,
 }
 
 fn wanted(places: &[PublishedView], boards: &[String]) -> BTreeMap<String, Claim> {
@@ -121,7 +122,7 @@ fn wanted(places: &[PublishedView], boards: &[String]) -> BTreeMap<String, Claim
         // Avahi uses the first part of a host name such as `pi.lan`.
         let mut short_names = boards.iter().filter_map(|board| board.split('.').next());
         let claim = if short_names.any(|board| board.eq_ignore_ascii_case(&host)) {
-            Claim::LeftToBoard
+            Claim::UsedByBoard
         } else if place.target.as_ref().is_some_and(|target| target.is_here) {
             Claim::Here { port_name: place.name.clone(), port: place.port }
         } else {
@@ -132,7 +133,7 @@ fn wanted(places: &[PublishedView], boards: &[String]) -> BTreeMap<String, Claim
     wanted
 }
 
-/// What stands before `.local`.
+/// The DNS label before `.local`.
 fn label(service: &str) -> String {
     service.replace(['_', '.'], "-")
 }
@@ -141,15 +142,15 @@ fn label(service: &str) -> String {
 struct Holder {
     responder: Arc<Responder>,
     service: String,
-    /// What was registered.
+    /// The name that is registered with the daemon.
     full_name: Option<String>,
 }
 
 impl Holder {
     async fn hold(mut self, claim: Claim) {
         match claim {
-            Claim::LeftToBoard => {
-                self.responder.conflicts.note(&self.service, "a board of the mesh")
+            Claim::UsedByBoard => {
+                self.responder.conflicts.record(&self.service, "a board of the mesh")
             }
             Claim::Here { port_name, port } => {
                 if let Err(error) = self.announce(&port_name, port).await {
@@ -164,7 +165,7 @@ impl Holder {
         let Self { responder, service, .. } = self;
         let (host, began) = (format!("{}.local.", label(service)), Instant::now());
         while let Some(owner) = responder.probe(&host).await? {
-            responder.conflicts.note(service, &format!("the machine at {owner}"));
+            responder.conflicts.record(service, &format!("the machine at {owner}"));
             if began.elapsed() > PROBE_WINDOW {
                 return Ok(());
             }
@@ -215,9 +216,9 @@ impl Responder {
 
     /// The address of a machine that answers for this host name. None: the name is free.
     async fn probe(&self, host: &str) -> mdns_sd::Result<Option<IpAddr>> {
-        // A new daemon has an empty cache, and so no answers of a board that is dead.
+        // A new daemon has an empty cache, so it has no stale answers of a dead board.
         let daemon = Daemon::on(self.interfaces.clone())?;
-        for _ in 0..QUESTIONS {
+        for _ in 0..PROBE_QUERIES {
             let events = daemon.0.resolve_hostname(host, None)?;
             let answer = async {
                 while let Ok(event) = events.recv_async().await {
@@ -227,7 +228,7 @@ impl Responder {
                 }
                 None
             };
-            if let Ok(Some(owner)) = timeout(QUESTION_TIME, answer).await {
+            if let Ok(Some(owner)) = timeout(QUERY_TIMEOUT, answer).await {
                 return Ok(Some(owner));
             }
         }

@@ -1,4 +1,4 @@
-//! Published ports: every board answers on them and forwards to the boards that run the service.
+//! Published ports: every board listens on these ports, and forwards clients to the boards that run the service.
 //!
 //! ```text
 //! places (from the node) ──▶ one frontend per port   ──▶ tcp: a connection waits until the service can be reached
@@ -6,9 +6,10 @@
 //!                                                   └──▶ udp: a session for each client
 //! ```
 //!
-//! A board answers on the addresses on which it listens for other boards. Its clients go through a [`tunnel`] to the board that
-//! runs the service, which takes the [`local`] step. Only a board of wire version 3 on the same LAN is called at the port that it
-//! has announced. Several instances of a service share its clients: see [`pick`]. [`neighbours`] use the same path.
+//! A board opens the ports on the addresses on which it listens for other boards. Clients go through a [`tunnel`] to
+//! the board that runs the service, and that board makes the [`local`] connection. The exception is a board of wire
+//! version 3 on the same LAN: it is reached directly at the port that it has announced. [`pick`] balances clients over
+//! the instances of a service. Connections between services that share a network ([`neighbours`]) use the same path.
 
 mod frontend;
 #[cfg(feature = "services")]
@@ -45,12 +46,12 @@ pub use self::routes::{RouteTarget, RouteView};
 use self::traffic::Traffic;
 pub use self::traffic::{LATENCY_BOUNDS_US, PortTraffic};
 pub use self::tunnel::Tunnels;
-use self::upstream::{Destination, Upstream, takes};
+use self::upstream::{Destination, Upstream, accepts_protocol};
 pub use self::upstream::{Places, service_of};
 
 /// The maximum number of connections that can wait to be accepted, for each socket.
 const BACKLOG: u32 = 1024;
-/// The maximum number of TCP connections of all ports at once, and the most UDP sessions.
+/// The maximum number of concurrent TCP connections of all ports. UDP sessions have the same limit.
 const CLIENTS_MAX: usize = 4096;
 
 /// A task that ends when this is dropped.
@@ -92,7 +93,7 @@ impl Capacity {
     }
 }
 
-/// The published ports on which this board cannot answer, and why. Cheap to clone.
+/// The published ports on which this board cannot listen, and why. Cheap to clone.
 #[derive(Clone, Default, Debug)]
 pub struct Faults(Arc<Mutex<BTreeMap<Socket, String>>>);
 
@@ -100,7 +101,7 @@ pub struct Faults(Arc<Mutex<BTreeMap<Socket, String>>>);
 type Socket = (u16, IpAddr, Protocol);
 
 impl Faults {
-    /// Why this board does not answer on a port. None if it does.
+    /// Why this board does not listen on a port. None if there is no fault.
     pub fn of(&self, port: u16) -> Option<String> {
         let faults = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let all: BTreeSet<&str> =
@@ -122,8 +123,8 @@ impl Faults {
     }
 }
 
-/// Answers on the published ports, and carries the calls between neighbours, until the result is dropped. `hosts` are the
-/// addresses on which this board listens for other boards.
+/// Serves the published ports, and forwards connections between services that share a network, until the result is
+/// dropped. `hosts` are the addresses on which this board listens for other boards.
 pub fn start(
     hosts: Vec<IpAddr>,
     places: watch::Receiver<Places>,
@@ -134,14 +135,14 @@ pub fn start(
         let _neighbours = neighbours::start(tunnels.clone());
         let capacity =
             Capacity { traffic: tunnels.traffic.clone(), ..Capacity::new(clients_max()) };
-        answer(&hosts, places, faults, capacity, |to, places| {
+        serve_ports(&hosts, places, faults, capacity, |to, places| {
             Upstream::new(to, places, Some(tunnels.clone()))
         })
         .await;
     })
 }
 
-/// In a supervisor: answers on the own ports of its service until the result is dropped.
+/// For a container supervisor: serves the ports of its own service until the result is dropped.
 pub fn start_for_containers(places: watch::Receiver<Places>, router: Router) -> Task {
     Task::spawn(async move {
         let upstream = |to, places| Upstream {
@@ -149,12 +150,12 @@ pub fn start_for_containers(places: watch::Receiver<Places>, router: Router) -> 
             ..Upstream::new(to, places, None)
         };
         let capacity = Capacity::new(clients_max());
-        answer(&[Ipv6Addr::UNSPECIFIED.into()], places, Faults::default(), capacity, upstream)
+        serve_ports(&[Ipv6Addr::UNSPECIFIED.into()], places, Faults::default(), capacity, upstream)
             .await;
     })
 }
 
-async fn answer(
+async fn serve_ports(
     hosts: &[IpAddr],
     mut places: watch::Receiver<Places>,
     faults: Faults,
@@ -181,21 +182,21 @@ async fn answer(
 fn wanted(hosts: &[IpAddr], places: &[PublishedView]) -> BTreeMap<Socket, Destination> {
     let mut wanted = BTreeMap::new();
     let all = places.iter().flat_map(|place| [(place, Protocol::Tcp), (place, Protocol::Udp)]);
-    for (place, protocol) in all.filter(|(place, protocol)| takes(place, *protocol)) {
+    for (place, protocol) in all.filter(|(place, protocol)| accepts_protocol(place, *protocol)) {
         let to = Destination::of(place, protocol);
         let conflicts = |other: &PublishedView| {
             other.port == place.port
                 && other.scope.host.is_none()
-                && takes(other, protocol)
+                && accepts_protocol(other, protocol)
                 && !to.includes(other)
         };
         let is_shared = places.iter().any(conflicts);
-        // A socket for all addresses serves the floating ones, too.
+        // A wildcard socket also serves the floating addresses.
         let is_covered = |ip: &IpAddr| {
             let covers = |host: &IpAddr| host.is_ipv6() || host.is_ipv4() == ip.is_ipv4();
             !is_shared && hosts.iter().any(|host| host.is_unspecified() && covers(host))
         };
-        // Services that publish the same number are reached at their own addresses only.
+        // Services that publish the same port number are reached only at their own addresses.
         let own = hosts.iter().filter(|_| !is_shared);
         let open = own.chain(place.addresses.iter().filter(|ip| !is_covered(ip)));
         for host in open.filter(|_| place.scope.host.is_none()).chain(&place.scope.host) {
@@ -205,15 +206,15 @@ fn wanted(hosts: &[IpAddr], places: &[PublishedView]) -> BTreeMap<Socket, Destin
     wanted
 }
 
-/// The maximum number of clients of each protocol at once. Each one takes two of the files that this process may open, and
-/// services need some, too.
+/// The maximum number of concurrent clients of each protocol. Each client needs two file descriptors of this process,
+/// and services need some, too.
 fn clients_max() -> usize {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     usize::try_from(files / 8).unwrap_or(CLIENTS_MAX).min(CLIENTS_MAX)
 }
 
-/// Lets a socket be opened for a floating address that this board does not have now.
-fn allow_absent(socket: impl AsFd, address: SocketAddr) -> io::Result<()> {
+/// Lets a socket bind to a floating address that this board does not have now.
+fn allow_nonlocal_bind(socket: impl AsFd, address: SocketAddr) -> io::Result<()> {
     match address {
         SocketAddr::V4(_) => set_ip_freebind(socket, true)?,
         SocketAddr::V6(_) => set_ipv6_freebind(socket, true)?,
@@ -228,7 +229,7 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
         SocketAddr::V6(_) => tokio::net::TcpSocket::new_v6(),
     }?;
     socket.set_reuseaddr(true)?;
-    allow_absent(&socket, address)?;
+    allow_nonlocal_bind(&socket, address)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
@@ -237,13 +238,13 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 /// listen on loopback only.
 fn addresses(target: &Target) -> Vec<String> {
     let (host, port) = target.address.rsplit_once(':').unwrap_or_default();
-    let is_near = host.starts_with("127.");
-    let near = [format!("127.0.0.1:{port}"), format!("[{}]:{port}", Ipv6Addr::LOCALHOST)];
-    let near = near.into_iter().filter(|_| is_near);
-    near.chain([target.address.clone()]).collect()
+    let is_local = host.starts_with("127.");
+    let loopback = [format!("127.0.0.1:{port}"), format!("[{}]:{port}", Ipv6Addr::LOCALHOST)];
+    let loopback = loopback.into_iter().filter(|_| is_local);
+    loopback.chain([target.address.clone()]).collect()
 }
 
-/// The addresses to answer on, of a board that listens on these multiaddrs.
+/// The IP addresses for the published ports of a board that listens on these multiaddrs.
 pub fn hosts_of(listen: &[String]) -> Vec<IpAddr> {
     let hosts = listen.iter().filter_map(|address| address.split('/').nth(2)?.parse().ok());
     let mut hosts: Vec<IpAddr> = hosts.collect();
@@ -251,8 +252,8 @@ pub fn hosts_of(listen: &[String]) -> Vec<IpAddr> {
     if hosts.contains(&Ipv6Addr::UNSPECIFIED.into()) {
         hosts.retain(IpAddr::is_ipv6);
     }
-    let everywhere: Vec<IpAddr> = hosts.iter().copied().filter(IpAddr::is_unspecified).collect();
-    for any in everywhere {
+    let wildcards: Vec<IpAddr> = hosts.iter().copied().filter(IpAddr::is_unspecified).collect();
+    for any in wildcards {
         hosts.retain(|host| *host == any || host.is_ipv4() != any.is_ipv4());
     }
     hosts.sort_unstable();
@@ -263,7 +264,7 @@ pub fn hosts_of(listen: &[String]) -> Vec<IpAddr> {
 #[cfg(test)]
 mod spreading_tests;
 
-// Released name.
+// An alias for compatibility with earlier releases.
 #[doc(hidden)]
 pub use self::supervisor_socket as door;
 
@@ -288,15 +289,15 @@ mod tests {
             tcp.map(|(_, ip, _)| ip.to_string()).collect::<Vec<_>>()
         };
         let (shop, mail) = (place("shop", "10.0.0.5"), place("mail", "10.0.0.6"));
-        let everywhere = [ip("::")];
-        assert_eq!(sockets(&everywhere, std::slice::from_ref(&shop)), ["::"]);
+        let wildcards = [ip("::")];
+        assert_eq!(sockets(&wildcards, std::slice::from_ref(&shop)), ["::"]);
         assert_eq!(
             sockets(&[ip("10.0.0.2")], std::slice::from_ref(&shop)),
             ["10.0.0.2", "10.0.0.5"]
         );
         let replica = PublishedView { ordinal: 1, addresses: Vec::new(), ..place("shop.1", "::") };
-        assert_eq!(sockets(&everywhere, &[shop.clone(), replica.clone()]), ["::"]);
-        assert_eq!(sockets(&everywhere, &[shop, replica, mail]), ["10.0.0.5", "10.0.0.6"]);
+        assert_eq!(sockets(&wildcards, &[shop.clone(), replica.clone()]), ["::"]);
+        assert_eq!(sockets(&wildcards, &[shop, replica, mail]), ["10.0.0.5", "10.0.0.6"]);
     }
 
     #[test]

@@ -1,13 +1,14 @@
-//! The swarm: connections to other nodes, and what they may carry.
+//! The libp2p swarm: connections to other nodes, and the protocols that are allowed on them.
 //!
 //! libp2p provides transport, security, multiplexing, relays and discovery on the LAN. The protocols in
 //! [`protocol`] are our own. Hello and control carry frames: a u32 LE length and the bytes, which `proto::wire`
 //! understands. The others are plain streams. [`paths`] crosses NATs.
 //! No libp2p type leaves this module.
 //!
-//! A *stranger*, which is a peer that is not admitted, gets nothing. Until the driver calls [`Swarm::admit`], a connection
-//! carries only hello frames, and it is closed if that takes too long. An admission belongs to the peer, and lasts as long as any
-//! connection to it is open. A stranger may instead open one stream as a [`client`]; it is never admitted then.
+//! A peer that is not admitted has no access. Until the driver (the caller of this module) calls [`Swarm::admit`], a
+//! connection carries only hello frames, and it is closed if admission takes too long. An admission belongs to the
+//! peer, and lasts as long as any connection to the peer is open. An unadmitted peer may instead open one stream as a
+//! [`client`], and is then never admitted.
 //!
 //! ```text
 //!   Swarm (handle) ──dial──▶ task ── owns ── libp2p::Swarm ── Gate (behaviour) ── one Handler per
@@ -93,8 +94,8 @@ const REMOTE_INBOUND_MAX: usize = 24;
 const BLOBS_INBOUND_MAX: usize = 4;
 /// Inbound substreams for write logs open at once, per peer: one for each service.
 const LOGS_INBOUND_MAX: usize = 32;
-/// Questions about paths that are answered at once, per peer.
-const QUESTIONS_INBOUND_MAX: usize = 8;
+/// Inbound queries about paths that are answered at once, per peer.
+const QUERIES_INBOUND_MAX: usize = 8;
 /// Inbound tunnels open at once, per peer: one, and more while clients finish on former connections.
 const TUNNELS_INBOUND_MAX: usize = ESTABLISHED_PER_PEER_MAX;
 /// `open_bulk` and `open_parts` calls that wait for their connection, per peer.
@@ -103,14 +104,14 @@ const BULK_REQUESTS_MAX: usize = 8;
 const UNADMITTED_MAX: usize = 32;
 /// Clients that have proven the key of an operator. Each running command is one.
 const CLIENTS_MAX: usize = 64;
-/// Outgoing connections in their handshake. A peer behind a NAT takes three: a direct dial, a relay and a punch.
+/// Outgoing connections in their handshake. A peer behind a NAT needs three: a direct dial, a relay and a hole punch.
 const DIALS_MAX: usize = 128;
-/// Incoming connections that are not admitted and have a parked control substream.
+/// Incoming connections that are not admitted, and whose control substream waits unread for the admission.
 const PARKED_MAX: usize = 4;
 /// Established connections altogether.
 const ESTABLISHED_MAX: usize = 512;
-/// Established connections to one peer: each side may dial one through a relay, and each of these may lead to two
-/// punched ones, while two dead ones are still open.
+/// Established connections to one peer. Each side may dial one through a relay, each of these may lead to two
+/// hole-punched connections, and two dead connections may still be open.
 const ESTABLISHED_PER_PEER_MAX: usize = 8;
 /// Events that wait for the driver. Frames are among them, so this also limits their memory.
 const EVENTS_MAX: usize = 64;
@@ -124,9 +125,9 @@ const DIAL_ADDRESSES_MAX: usize = 16;
 pub struct SwarmConfig {
     /// The key that proves our identity on every connection.
     pub identity: Keypair,
-    /// Multiaddrs to listen on, such as `/ip4/0.0.0.0/udp/4711/quic-v1` and `/ip4/0.0.0.0/tcp/4711`. With
-    /// port 0, the system chooses the port. `/memory/N` stands alone, and never leaves this process. An empty
-    /// list: only dial.
+    /// Multiaddrs to listen on, such as `/ip4/0.0.0.0/udp/4711/quic-v1` and `/ip4/0.0.0.0/tcp/4711`. With port 0, the
+    /// system chooses the port. `/memory/N` works only inside this process, and cannot be combined with other
+    /// addresses. With an empty list, the swarm only dials.
     pub listen: Vec<String>,
     /// Announce ourselves on the LAN, and emit [`SwarmEvent::Discovered`]. False: open no socket for mDNS.
     pub mdns: bool,
@@ -181,7 +182,7 @@ pub enum SwarmEvent {
     Listening { address: String },
     /// We no longer listen on this address: its interface went away, or its listener broke.
     NotListening { address: String, reason: String },
-    /// The first connection to a peer; its key is proven, it is not admitted.
+    /// The first connection to a peer is open. The peer is authenticated, but not admitted.
     Connected { peer: NodeId, address: String },
     /// The last connection to a peer is gone, and so is all that was queued for it.
     Disconnected { peer: NodeId, reason: String },
@@ -201,18 +202,18 @@ pub enum SwarmEvent {
     Updates { peer: NodeId, stream: BulkStream },
     /// An admitted peer opened a stream for the write log of a service.
     Log { peer: NodeId, stream: BulkStream },
-    /// A stranger says that it is a client. It sends no hello from here on, and is closed like any stranger unless
-    /// [`Swarm::admit_client`] follows.
+    /// An unadmitted peer claims to be a client. It sends no hello from now on. Its connection times out like any
+    /// unadmitted one, unless [`Swarm::admit_client`] follows.
     Client { peer: NodeId, line: client::Line },
     /// A peer broke a rule; the connection is being closed.
     Misbehaved { peer: NodeId, what: String },
     /// The number of control frames to this peer that were dropped since the last such event.
     Dropped { peer: NodeId, frames: u64 },
-    /// mDNS saw this peer. Unproven: anyone on the LAN can say so.
+    /// mDNS found this peer. Not authenticated: anyone on the LAN can send such an announcement.
     Discovered { peer: NodeId, address: String },
     /// An admitted peer opened a stream for clients of services.
     Tunnel { peer: NodeId, stream: BulkStream },
-    /// An admitted peer has a question about paths. The swarm task answers, and does not pass this on.
+    /// An admitted peer has a query about paths. The swarm task answers the query, and does not emit this event.
     Asked { peer: NodeId, stream: BulkStream },
     /// A path event for the core.
     Paths(PathNews),
@@ -307,7 +308,7 @@ impl Swarm {
         self.hub.peer(&peer).is_some_and(|peer| peer.queue(Lane::Control, frame))
     }
 
-    /// Lets the queued frames leave. It does not wait for that.
+    /// Starts to send the queued frames, and returns at once.
     pub fn flush(&self, peer: NodeId) {
         if let Some(peer) = self.hub.peer(&peer) {
             peer.flush();
@@ -356,7 +357,7 @@ impl Swarm {
         let (done, stopped) = oneshot::channel();
         if self.commands.send(Command::Shutdown { done }).await.is_ok() {
             // An error means that the task has ended already.
-            let _stopped_or_gone = stopped.await;
+            let _ignored = stopped.await;
         }
     }
 }

@@ -1,11 +1,12 @@
-//! The floating addresses of a service: they are on this board as long as it may run the service.
+//! The floating IP addresses of a service. They are assigned to this board as long as the board may run the service.
 //!
-//! The *keeper* does this, a process beside the shim, or a thread beside a service that runs inside a program. The shim
-//! cannot do it, because the kernel may let a request about addresses wait, and the shim must never wait.
+//! The *keeper* manages the addresses. It is a separate process next to the shim, or a thread for a service that runs
+//! inside a program. The shim cannot do this work, because a kernel request about addresses may block, and the shim
+//! must never block.
 //!
-//! An address is off the board when the lease is over. Three mechanisms ensure that, and each one works without the others: the
-//! shim says when the service ends, the keeper knows when the lease ends, and the kernel removes the address by itself. For the
-//! last one, the keeper gives the address a lifetime that ends with the lease, and renews it.
+//! An address is removed when the lease ends. Three independent mechanisms ensure that: the shim reports the end of the
+//! service, the keeper knows when the lease ends, and the kernel removes the address by itself. For the third
+//! mechanism, the keeper gives the address a lifetime that ends with the lease, and renews that lifetime.
 
 mod announce;
 mod error;
@@ -29,11 +30,14 @@ use super::wire::{Notice, Request};
 
 const MS: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MS;
-/// How long another machine has to say that it has the address. On a LAN, that takes a few milliseconds.
-const ANSWER_NS: u64 = 100 * MS;
-/// The same after an answer came too late: wireless networks keep messages for devices that sleep.
-const LATE_ANSWER_NS: u64 = SECOND;
-/// The next attempt after another machine has said so. The kernel of the former active may still be removing it.
+/// How long a probe waits for a reply from another machine that has the address. On a LAN, a reply takes a few
+/// milliseconds.
+const PROBE_TIMEOUT_NS: u64 = 100 * MS;
+/// The longer timeout that is used after a reply came too late: wireless networks buffer packets for devices that
+/// sleep.
+const LONG_PROBE_TIMEOUT_NS: u64 = SECOND;
+/// The retry delay after another machine has replied. The kernel of the former active may still be removing the
+/// address.
 const RETRY_TAKEN_NS: u64 = 200 * MS;
 /// After this time, the address belongs to another machine permanently.
 const TAKEN_AFTER_NS: u64 = 2 * SECOND;
@@ -41,7 +45,7 @@ const TAKEN_AFTER_NS: u64 = 2 * SECOND;
 const RETRY_FAULT_NS: u64 = 3 * SECOND;
 /// When the address is announced on the LAN, counted from the start. Wireless networks lose such messages.
 const ANNOUNCE_AT_NS: [u64; 6] = [0, 100 * MS, 500 * MS, 1500 * MS, 4000 * MS, 8000 * MS];
-/// The time between two questions whether another machine has taken the address meanwhile.
+/// The time between two probes that check whether another machine has taken the address.
 const CONFLICT_CHECK_NS: u64 = 10 * SECOND;
 /// A keeper whose service does not start ends after this time.
 const ABANDONED_NS: u64 = 30 * SECOND;
@@ -58,61 +62,61 @@ struct AddressState {
     next: u64,
     /// Since when another machine has the address.
     taken_since: Option<u64>,
-    /// How long an answer is waited for.
+    /// The current timeout of a probe.
     timeout: u64,
     fault: Option<AddressError>,
 }
 
 #[derive(Debug)]
 enum Stage {
-    Away,
-    /// The LAN was asked whether another machine has the address.
-    Asked(Link),
-    Here {
+    Unassigned,
+    /// A probe was sent, to find out whether another machine has the address.
+    Probing(Link),
+    Assigned {
         link: Link,
         since: u64,
         renew_at: u64,
         /// The number of announcements so far.
         announced: usize,
-        /// When the LAN is asked again who has the address.
-        ask_at: u64,
+        /// When the next probe is due.
+        probe_at: u64,
     },
 }
 
 impl Floating {
     pub(crate) fn new(addresses: impl IntoIterator<Item = FloatingAddress>) -> Self {
-        let one = |address| AddressState {
+        let state = |address| AddressState {
             address,
-            stage: Stage::Away,
+            stage: Stage::Unassigned,
             next: 0,
             taken_since: None,
-            timeout: ANSWER_NS,
+            timeout: PROBE_TIMEOUT_NS,
             fault: None,
         };
-        Self(addresses.into_iter().map(one).collect())
+        Self(addresses.into_iter().map(state).collect())
     }
 
     /// Does what is due. The service may run until `valid_until`. Returns when to call this again at the latest.
     pub(crate) fn step(&mut self, now: u64, valid_until: u64) -> u64 {
-        for one in &mut self.0 {
-            one.step(now, valid_until);
+        for state in &mut self.0 {
+            state.step(now, valid_until);
         }
-        self.0.iter().map(|one| one.next).fold(valid_until, u64::min)
+        self.0.iter().map(|state| state.next).fold(valid_until, u64::min)
     }
 
-    /// Asks the LAN who has the addresses, so that the answer is there when the service starts.
-    fn ask(&mut self, now: u64) {
-        for one in &mut self.0 {
+    /// Probes the addresses early, so that the result is known when the service starts.
+    fn probe(&mut self, now: u64) {
+        for state in &mut self.0 {
             // A problem is reported when the service runs.
-            let _ = one.act(now, now);
+            let _ = state.advance(now, now);
         }
     }
 
-    /// Why an address does not lead to the service. Empty: each one does.
+    /// Why an address does not lead to the service. Empty if all addresses work.
     pub(crate) fn fault(&self) -> String {
-        let faults = self.0.iter().filter_map(|one| {
-            let why = one.fault.as_ref()?;
-            Some(format!("{} does not lead to the service: {why}", one.address.ip))
+        let faults = self.0.iter().filter_map(|state| {
+            let why = state.fault.as_ref()?;
+            Some(format!("{} does not lead to the service: {why}", state.address.ip))
         });
         faults.collect::<Vec<_>>().join("; ")
     }
@@ -120,49 +124,49 @@ impl Floating {
 
 impl Drop for Floating {
     fn drop(&mut self) {
-        self.0.iter_mut().for_each(AddressState::leave);
+        self.0.iter_mut().for_each(AddressState::release);
     }
 }
 
 impl AddressState {
     fn step(&mut self, now: u64, valid_until: u64) {
         if now >= valid_until {
-            if matches!(self.stage, Stage::Here { .. }) {
-                self.leave();
+            if matches!(self.stage, Stage::Assigned { .. }) {
+                self.release();
             }
             return;
         }
         if now < self.next {
             return;
         }
-        if let Err(why) = self.act(now, valid_until) {
-            self.leave();
+        if let Err(why) = self.advance(now, valid_until) {
+            self.release();
             self.fault = Some(why);
             self.next = now + RETRY_FAULT_NS;
         }
     }
 
-    fn act(&mut self, now: u64, valid_until: u64) -> Result<(), AddressError> {
+    fn advance(&mut self, now: u64, valid_until: u64) -> Result<(), AddressError> {
         match &self.stage {
-            Stage::Away => {
+            Stage::Unassigned => {
                 let link = lan::find(&self.address)?;
-                lan::ask_for_owner(&link, self.address.ip)?;
-                self.stage = Stage::Asked(link);
+                lan::send_probe(&link, self.address.ip)?;
+                self.stage = Stage::Probing(link);
                 self.next = now + self.timeout;
                 Ok(())
             }
-            Stage::Asked(link) => {
+            Stage::Probing(link) => {
                 let link = link.clone();
                 if let Some(owner) = lan::owner(&link, self.address.ip)? {
                     return self.on_taken(now, &owner);
                 }
                 self.taken_since = None;
                 self.fault = None;
-                let ask_at = now + CONFLICT_CHECK_NS;
-                self.stage = Stage::Here { link, since: now, renew_at: 0, announced: 0, ask_at };
-                self.stay(now, valid_until)
+                let probe_at = now + CONFLICT_CHECK_NS;
+                self.stage = Stage::Assigned { link, since: now, renew_at: 0, announced: 0, probe_at };
+                self.renew(now, valid_until)
             }
-            Stage::Here { .. } => self.stay(now, valid_until),
+            Stage::Assigned { .. } => self.renew(now, valid_until),
         }
     }
 
@@ -171,14 +175,14 @@ impl AddressState {
         if now - since >= TAKEN_AFTER_NS {
             return Err(AddressError::Taken { mac: owner.to_owned() });
         }
-        self.leave();
+        self.release();
         self.next = now + RETRY_TAKEN_NS;
         Ok(())
     }
 
     /// Renews the lifetime of the address, and announces it.
-    fn stay(&mut self, now: u64, valid_until: u64) -> Result<(), AddressError> {
-        let Stage::Here { link, since, renew_at, announced, ask_at } = &mut self.stage else {
+    fn renew(&mut self, now: u64, valid_until: u64) -> Result<(), AddressError> {
+        let Stage::Assigned { link, since, renew_at, announced, probe_at } = &mut self.stage else {
             return Ok(());
         };
         let ip = self.address.ip;
@@ -191,17 +195,17 @@ impl AddressState {
             }
             // The kernel counts whole seconds.
             let seconds = ((valid_until - now) / SECOND).max(1);
-            lan::put(link, ip, u32::try_from(seconds).unwrap_or(u32::MAX))?;
+            lan::assign(link, ip, u32::try_from(seconds).unwrap_or(u32::MAX))?;
             *renew_at = now + seconds * SECOND / 2;
         }
-        // The kernel repeats the question for a while, so an answer can be there at any time.
+        // The kernel repeats the probe for a while, so a reply can arrive at any time.
         if let Some(owner) = lan::owner(link, ip)? {
-            self.timeout = LATE_ANSWER_NS;
+            self.timeout = LONG_PROBE_TIMEOUT_NS;
             return self.on_taken(now, &owner);
         }
-        if now >= *ask_at {
-            lan::ask_for_owner(link, ip)?;
-            *ask_at = now + CONFLICT_CHECK_NS;
+        if now >= *probe_at {
+            lan::send_probe(link, ip)?;
+            *probe_at = now + CONFLICT_CHECK_NS;
         }
         if ANNOUNCE_AT_NS.get(*announced).is_some_and(|after| now >= *since + after) {
             *announced += 1;
@@ -213,14 +217,14 @@ impl AddressState {
     }
 
     /// Takes the address off this board.
-    fn leave(&mut self) {
-        if let Stage::Here { link, .. } = &self.stage
+    fn release(&mut self) {
+        if let Stage::Assigned { link, .. } = &self.stage
             && let Err(why) = lan::remove(link, self.address.ip)
         {
-            // Its lifetime ends soon.
+            // The kernel removes the address soon, at the end of its lifetime.
             eprintln!("cannot remove the address {}: {why}", self.address.ip);
         }
-        self.stage = Stage::Away;
+        self.stage = Stage::Unassigned;
         self.next = 0;
     }
 }
@@ -230,7 +234,8 @@ impl AddressState {
 pub struct Keeper(#[allow(dead_code, reason = "its end stops the thread")] mpsc::Sender<()>);
 
 impl Keeper {
-    /// `valid_until` says how long the service may run, and `report` receives the reason why an address does not lead to it.
+    /// `valid_until` returns the deadline until which the service may run. `report` receives the reason why an address
+    /// does not work.
     pub fn start(
         addresses: impl IntoIterator<Item = FloatingAddress>,
         valid_until: impl Fn() -> u64 + Send + 'static,
@@ -258,7 +263,7 @@ impl Keeper {
     }
 }
 
-/// Why the keeper beside a shim cannot begin.
+/// Why the keeper process cannot start.
 #[derive(Debug, thiserror::Error)]
 enum KeeperError {
     #[error(transparent)]
@@ -267,7 +272,7 @@ enum KeeperError {
     Lease(#[from] LeaseError),
 }
 
-/// `shim --dir FOLDER --address`: the keeper beside a shim.
+/// `shim --dir FOLDER --address`: the keeper process.
 pub(crate) fn keeper_main(dir: &Path) -> ExitCode {
     let _ = rustix::thread::set_name(c"hedgerow-lan");
     match keep(dir) {
@@ -281,11 +286,11 @@ pub(crate) fn keeper_main(dir: &Path) -> ExitCode {
 
 fn keep(dir: &Path) -> Result<(), KeeperError> {
     let files = Files::find(dir)?;
-    let beside = Beside::load(&files)?;
+    let extras = Beside::load(&files)?;
     let lease = LeaseFile::open(&files.lease())?;
-    let mut floating = Floating::new(beside.addresses);
+    let mut floating = Floating::new(extras.addresses);
     let began = clock::now_ns();
-    floating.ask(began);
+    floating.probe(began);
     loop {
         match keep_with(&files, &lease, &mut floating, began) {
             Ok(()) | Err(ClientError::NobodyThere { .. }) => return Ok(()),
@@ -296,7 +301,7 @@ fn keep(dir: &Path) -> Result<(), KeeperError> {
     }
 }
 
-/// Keeps the addresses until the service has ended, or the connection to the shim.
+/// Keeps the addresses until the service ends or the connection to the shim closes.
 fn keep_with(
     files: &Files,
     lease: &LeaseFile,
@@ -321,7 +326,7 @@ fn keep_with(
             return Ok(());
         }
         let wait = match next.saturating_sub(now) {
-            // No lease: the shim says when there is one.
+            // There is no lease. The shim sends a notice when there is one.
             0 => SECOND,
             wait => wait,
         };

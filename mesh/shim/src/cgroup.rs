@@ -1,14 +1,13 @@
 //! A cgroup (version 2) for one instance, where one is writable.
 //!
-//! It freezes and kills all processes at once, and enforces limits if its controllers are delegated. It is
-//! only used if it is available. Only runc and CRIU use version 1. Its freezer holds `SIGKILL` back, so whoever kills a service
-//! must [thaw](Cgroup::thaw_containers) its containers.
+//! The cgroup freezes and kills all processes at once, and enforces limits if its controllers are delegated. Only runc
+//! and CRIU use cgroup v1. The v1 freezer delays `SIGKILL`, so whoever kills a service must
+//! [thaw](Cgroup::thaw_containers) its containers.
 //!
-//! The kernel enforces limits only below a group that contains no process itself, or below the root group. The
-//! agent's own group contains the agent. So under systemd, each shim runs in a [scope](super::scope) of its own.
-//! There, the shim first moves all processes into one group, and then makes another one for the service. Systemd
-//! removes all groups of a scope when its last process has ended. Without a scope, the group of the service is below
-//! the one of the agent.
+//! The kernel enforces limits only below a group that contains no process itself, or below the root group. The agent's
+//! own group contains the agent. So under systemd, each shim runs in a [scope](super::scope) of its own. There, the
+//! shim first moves all processes into one group, and then makes another group for the service. Systemd removes all
+//! groups of a scope when the last process has ended. Without a scope, the service's group is below the agent's group.
 
 mod memory;
 mod usage;
@@ -60,21 +59,21 @@ impl Cgroup {
         }
         if let Some(pids) = limits.pids {
             // The init does not count as a process of the service.
-            let most = u64::from(pids) + 1;
-            cgroup.pids_limited = cgroup.write("pids.max", &most.to_string()).is_ok();
+            let limit = u64::from(pids) + 1;
+            cgroup.pids_limited = cgroup.write("pids.max", &limit.to_string()).is_ok();
         }
         Ok(cgroup)
     }
 
-    /// Moves a process into a new group of the freezer of cgroup v1, for a board without version 2. The group is never frozen.
-    /// It tells where the groups of the containers are.
+    /// Moves a process into a new group of the cgroup v1 freezer, for a board without version 2. The group is never
+    /// frozen. It only serves to find the groups of the containers.
     pub(crate) fn in_freezer(name: &str, pid: Pid) -> io::Result<Self> {
         let group = Self::left_at(Path::new(FREEZER).join(format!("{PREFIX}{name}")));
         fs::create_dir(&group.path)?;
         group.add(pid).inspect_err(|_| group.remove()).map(|()| group)
     }
 
-    /// The cgroup that an earlier shim left.
+    /// Refers to an existing cgroup, such as one that an earlier shim has created.
     pub fn left_at(path: PathBuf) -> Self {
         Self { path, memory_limited: false, pids_limited: false }
     }
@@ -107,7 +106,8 @@ impl Cgroup {
         self.thaw_containers();
     }
 
-    /// Lets killed containers die. CRIU freezes them with cgroup v1 if the board has it, and that freezer holds `SIGKILL` back.
+    /// Thaws killed containers, so that they can exit. CRIU freezes them with cgroup v1 if the board has it, and that
+    /// freezer delays `SIGKILL`.
     pub(crate) fn thaw_containers(&self) {
         let Some(groups) = self.in_version_1(FREEZER).map(fs::read_dir) else { return };
         for group in groups.into_iter().flatten().flatten() {
@@ -133,7 +133,7 @@ impl Cgroup {
         }
     }
 
-    /// Removes it, with the groups of containers below it. The kernel refuses that for a group with processes.
+    /// Removes the group, and the groups of containers below it. The kernel refuses that for a group with processes.
     pub fn remove(&self) {
         remove_groups(&self.path);
         if let Ok(name) = self.path.strip_prefix(FREEZER) {
@@ -153,8 +153,8 @@ impl Cgroup {
         empty
     }
 
-    /// Waits until no process is left in it. False if that took too long.
-    fn is_empty_before(&self, give_up_at: u64) -> io::Result<bool> {
+    /// Waits until the group has no process. False on timeout.
+    fn is_empty_before(&self, deadline: u64) -> io::Result<bool> {
         let mut file = File::open(self.path.join("cgroup.events"))?;
         loop {
             // A poll reports what has changed since this file was last read.
@@ -164,7 +164,7 @@ impl Cgroup {
             if event(&events, "populated") != Some(true) {
                 return Ok(true);
             }
-            if !ready_before(&file, PollFlags::PRI, give_up_at)? {
+            if !ready_before(&file, PollFlags::PRI, deadline)? {
                 return Ok(false);
             }
         }
@@ -190,22 +190,22 @@ fn remove_groups(top: &Path) {
 
 /// Removes the groups of shims that were killed, if they are empty.
 pub(crate) fn sweep() {
-    let above = own().unwrap_or_else(|| FREEZER.into());
-    for entry in fs::read_dir(above).into_iter().flatten().flatten() {
+    let parent = own().unwrap_or_else(|| FREEZER.into());
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let shim = name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.rsplit('-').next());
-        let is_left = shim
+        let is_orphaned = shim
             .and_then(|pid| Pid::from_raw(pid.parse().ok()?))
             .is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH));
-        if is_left {
-            let left = Cgroup::left_at(entry.path());
-            left.thaw_containers();
-            left.remove();
+        if is_orphaned {
+            let orphan = Cgroup::left_at(entry.path());
+            orphan.thaw_containers();
+            orphan.remove();
         }
     }
 }
 
-/// Lets the containers of a shim die that was killed itself.
+/// Thaws the containers that a killed shim has left behind, so that they can exit.
 pub fn thaw_left(files: &Files) {
     if let Ok(path) = fs::read_to_string(files.cgroup()) {
         Cgroup::left_at(path.into()).thaw_containers();
@@ -214,7 +214,7 @@ pub fn thaw_left(files: &Files) {
 
 /// Moves all processes of a group into one below it.
 pub fn move_processes_to_leaf(group: &Path) -> io::Result<()> {
-    let below = group.join(MOVED);
+    let below = group.join(LEAF);
     fs::create_dir(&below)?;
     for _ in 0..MOVES_MAX {
         let all = fs::read_to_string(group.join("cgroup.procs"))?;
@@ -222,16 +222,16 @@ pub fn move_processes_to_leaf(group: &Path) -> io::Result<()> {
             return Ok(());
         }
         for process in all.lines() {
-            // It may have ended.
+            // The process may have ended.
             let _ = fs::write(below.join("cgroup.procs"), process);
         }
     }
     Err(io::ErrorKind::ResourceBusy.into())
 }
 
-/// The group that has the processes of this one. It is another one after [`move_processes_to_leaf`].
+/// The group that contains the processes of `group`. After [`move_processes_to_leaf`], that is the leaf group.
 pub(crate) fn with_processes(group: PathBuf) -> PathBuf {
-    Some(group.join(MOVED)).filter(|it| it.exists()).unwrap_or(group)
+    Some(group.join(LEAF)).filter(|it| it.exists()).unwrap_or(group)
 }
 
 /// The value of a line of `cgroup.events`.
@@ -259,14 +259,14 @@ fn mount() -> Option<PathBuf> {
 
 /// The freezer of cgroup v1.
 const FREEZER: &str = "/sys/fs/cgroup/freezer";
-/// All groups of this program begin with it.
+/// The name prefix of all groups of this program.
 pub const PREFIX: &str = "hedgerow-";
 /// The group into which [`move_processes_to_leaf`] moves processes.
-const MOVED: &str = "shim";
-/// More than the few processes around a shim ever need.
+const LEAF: &str = "shim";
+/// The maximum number of passes in which processes are moved. The few processes of a shim never need that many.
 const MOVES_MAX: usize = 16;
 
-// Released name.
+// An alias for compatibility with earlier releases.
 #[doc(hidden)]
 pub use self::move_processes_to_leaf as make_room;
 
@@ -301,10 +301,10 @@ mod tests {
         let Some(living) = group("living") else { return };
         let mut dead = Command::new("true").spawn().unwrap();
         dead.wait().unwrap();
-        let left = own().unwrap().join(format!("{PREFIX}svc-0-{}", dead.id()));
-        fs::create_dir(&left).unwrap();
+        let orphan = own().unwrap().join(format!("{PREFIX}svc-0-{}", dead.id()));
+        fs::create_dir(&orphan).unwrap();
         sweep();
-        assert!(!left.exists() && living.path().exists());
+        assert!(!orphan.exists() && living.path().exists());
         living.remove();
     }
 

@@ -1,8 +1,8 @@
 //! Runs the health command of a service once, as a part of that service: with its user, environment, folder and namespaces.
 //! So the command sees no more of the board than the service does, and dies with the service.
 //!
-//! This is a process of its own, because only a process with one thread can enter namespaces. It kills the command when its
-//! standard input is closed: the agent does not wait any longer, or is dead.
+//! The check is a separate process, because only a single-threaded process can enter namespaces. It kills the command
+//! when standard input is closed, which means that the agent has stopped waiting or is dead.
 
 use std::fs::{self, File};
 use std::io;
@@ -37,10 +37,10 @@ fn check(dir: &Path, shim: &str) -> Result<(), Box<dyn std::error::Error>> {
     let _ = setsid();
     let files = Files::find(dir)?;
     let (instance, Beside { owner, health, .. }) = (Instance::load(&files)?, Beside::load(&files)?);
-    let Check::Command(words) = health.check else { return Ok(()) };
+    let Check::Command(args) = health.check else { return Ok(()) };
     // The arguments are not shown: they may have a password.
-    let shown = words.first().ok_or("the command is empty")?;
-    let check = Instance { command: words.iter().map(ToString::to_string).collect(), ..instance };
+    let program = args.first().ok_or("the command is empty")?;
+    let check = Instance { command: args.iter().map(ToString::to_string).collect(), ..instance };
     let environment = check.environment_of(&files, owner.as_ref());
     let argv = check.argv(&environment)?;
     let shim = Pid::from_raw(shim.parse()?).ok_or("no shim")?;
@@ -53,32 +53,32 @@ fn check(dir: &Path, shim: &str) -> Result<(), Box<dyn std::error::Error>> {
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     match command.spawn().and_then(wait) {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("`{shown}` failed ({status})").into()),
-        Err(error) => Err(format!("cannot run `{shown}`: {error}").into()),
+        Ok(status) => Err(format!("`{program}` failed ({status})").into()),
+        Err(error) => Err(format!("cannot run `{program}`: {error}").into()),
     }
 }
 
 /// Enters the namespaces of a service.
 pub(super) fn enter(init: Pid) -> io::Result<()> {
-    let mut spaces = Vec::new();
+    let mut namespaces = Vec::new();
     // The user namespace comes first: it gives the right to enter the others.
     for kind in ["user", "pid", "mnt"] {
         let path = format!("/proc/{init}/ns/{kind}");
         if fs::read_link(&path).ok() != fs::read_link(format!("/proc/self/ns/{kind}")).ok() {
-            spaces.push(File::open(path)?);
+            namespaces.push(File::open(path)?);
         }
     }
-    Ok(spaces
+    Ok(namespaces
         .iter()
         .try_for_each(|namespace| move_into_link_name_space(namespace.as_fd(), None))?)
 }
 
-/// Waits for the command or for the end of standard input. Nothing that the command has started stays.
+/// Waits for the command or for the end of standard input. Then kills the process group of the command.
 fn wait(mut child: Child) -> io::Result<ExitStatus> {
     let (id, agent) = (Pid::from_child(&child), io::stdin());
     let ended = pidfd_open(id, PidfdFlags::empty())?;
-    let mut both = [PollFd::new(&ended, PollFlags::IN), PollFd::new(&agent, PollFlags::IN)];
-    retry_on_intr(|| poll(&mut both, None))?;
+    let mut fds = [PollFd::new(&ended, PollFlags::IN), PollFd::new(&agent, PollFlags::IN)];
+    retry_on_intr(|| poll(&mut fds, None))?;
     let _ = kill_process_group(id, Signal::KILL);
     child.wait()
 }

@@ -1,14 +1,13 @@
 //! The agent's end of a shim's socket.
 //!
-//! A [`Connection`] never blocks by itself. [`send`](Connection::send) queues a request and writes what fits;
-//! [`receive`](Connection::receive) reads what is there. The driver keeps the connection in a
+//! A [`Connection`] never blocks by itself. [`send`](Connection::send) queues a request and writes as much as the
+//! socket accepts; [`receive`](Connection::receive) reads what has arrived. The agent keeps the connection in a
 //! `tokio::io::unix::AsyncFd` inside its one `select!`. On readable it calls `receive` until `None`, then
-//! `clear_ready`. On writable, while [`wants_write`](Connection::wants_write), it calls `flush`. So no shim
-//! needs a thread, and a shim that hangs costs the driver nothing. `Extend` is sent this way, without waiting
-//! for the answer.
+//! `clear_ready`. On writable, while [`wants_write`](Connection::wants_write), it calls `flush`. So no shim needs a
+//! thread, and a shim that hangs does not block the agent. `Extend` is sent this way, without waiting for the answer.
 //!
-//! [`call`](Connection::call) and [`next_notice`](Connection::next_notice) wait for a limited time. They are
-//! for commands, tests and blocking workers. They wait in `poll`, on the lease clock.
+//! [`call`](Connection::call) and [`next_notice`](Connection::next_notice) block, with a timeout. They are for
+//! commands, tests and blocking workers. They wait in `poll`, on the lease clock.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -29,7 +28,7 @@ use super::wire::{
     Call, FRAME_BYTES_MAX, Message, Notice, Refusal, Reply, Request, UNANSWERED, VERSION,
 };
 
-/// A connection to one shim, after the greeting.
+/// A connection to one shim, after the handshake.
 #[derive(Debug)]
 pub struct Connection {
     stream: UnixStream,
@@ -49,25 +48,25 @@ pub enum ClientError {
     /// No shim listens: it has ended (see `exit.json`), or was killed.
     #[error("no shim listens at {socket}: read exit.json, or assume that it has ended")]
     NobodyThere {
-        /// Where.
+        /// The path of the socket.
         socket: PathBuf,
     },
-    /// The connection has ended: the shim left, was killed, or dropped us because we did not read.
+    /// The connection has ended: the shim has exited, was killed, or dropped us because we did not read.
     #[error("the shim at {socket} closed the connection: connect again, else read exit.json")]
     HungUp {
-        /// Where.
+        /// The path of the socket.
         socket: PathBuf,
     },
-    /// No answer in time. The request may still be carried out.
+    /// No answer in time. The shim may still execute the request.
     #[error(
         "the shim at {socket} did not answer {request} within {waited:?}: is the board stalled?"
     )]
     TimedOut {
-        /// Where.
+        /// The path of the socket.
         socket: PathBuf,
-        /// What was asked.
+        /// The name of the request.
         request: &'static str,
-        /// How long.
+        /// The timeout.
         waited: Duration,
     },
     /// The shim refused.
@@ -76,13 +75,13 @@ pub enum ClientError {
     /// The shim does not read, and the queue to it is full.
     #[error("{OUT_BYTES_MAX} bytes wait for the shim at {socket}, which does not read: drop it")]
     Full {
-        /// Where.
+        /// The path of the socket.
         socket: PathBuf,
     },
-    /// The shim sent something that is not understood.
+    /// A protocol error: the shim sent a malformed or unexpected message.
     #[error("the shim at {socket} is not understood ({what}): does another program listen there?")]
     Nonsense {
-        /// Where.
+        /// The path of the socket.
         socket: PathBuf,
         /// What was received.
         what: String,
@@ -90,7 +89,7 @@ pub enum ClientError {
     /// The system reported an error.
     #[error("{socket}: {source}")]
     Io {
-        /// Where.
+        /// The path of the socket.
         socket: PathBuf,
         /// The error message.
         source: io::Error,
@@ -98,7 +97,7 @@ pub enum ClientError {
 }
 
 impl Connection {
-    /// Connects and greets, waiting at most `wait` for the welcome.
+    /// Connects and sends `Hello`. Waits at most `wait` for the reply.
     ///
     /// # Errors
     /// [`ClientError::NobodyThere`] if there is no shim any more, and all others but `Full`.
@@ -128,20 +127,20 @@ impl Connection {
             next_call: 1,
             notices: VecDeque::new(),
         };
-        // The welcome also proves that the pidfd names the process that listens.
+        // The reply also proves that the pidfd refers to the process that listens.
         match connection.call(Request::Hello { version: VERSION }, wait)? {
             Reply::Welcome { version } => connection.version = version,
-            other => return Err(connection.nonsense(&other)),
+            other => return Err(connection.protocol_error(&other)),
         }
         Ok(connection)
     }
 
-    /// The version spoken.
+    /// The negotiated protocol version.
     pub fn version(&self) -> u16 {
         self.version
     }
 
-    /// Queues a request and writes what fits. Returns the id that the reply will have.
+    /// Queues a request and writes as much as the socket accepts. Returns the id that the reply will have.
     ///
     /// # Errors
     /// [`ClientError::Full`] if the shim does not read, [`ClientError::HungUp`], [`ClientError::Io`].
@@ -175,7 +174,7 @@ impl Connection {
         !self.out.is_empty()
     }
 
-    /// Writes what fits.
+    /// Writes as much as the socket accepts.
     ///
     /// # Errors
     /// [`ClientError::HungUp`], [`ClientError::Io`].
@@ -185,7 +184,7 @@ impl Connection {
                 Ok(count) => drop(self.out.drain(..count)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(self.broken(error)),
+                Err(error) => return Err(self.io_error(error)),
             }
         }
         Ok(())
@@ -209,11 +208,11 @@ impl Connection {
     /// Any; a refusal is [`ClientError::Refused`].
     pub fn call(&mut self, request: Request, wait: Duration) -> Result<Reply, ClientError> {
         let name = name(&request);
-        let mine = self.send(request)?;
-        let give_up_at = after(wait);
+        let call_id = self.send(request)?;
+        let deadline = after(wait);
         loop {
             match self.receive_new()? {
-                Some(Message::Reply { id, reply }) if id == mine => {
+                Some(Message::Reply { id, reply }) if id == call_id => {
                     return match reply {
                         Reply::Refused(refusal) => Err(refusal.into()),
                         reply => Ok(reply),
@@ -227,7 +226,7 @@ impl Connection {
                     }
                     self.notices.push_back(notice);
                 }
-                None if !self.wait_until(give_up_at)? => {
+                None if !self.wait_until(deadline)? => {
                     let socket = self.socket.clone();
                     return Err(ClientError::TimedOut { socket, request: name, waited: wait });
                 }
@@ -241,12 +240,12 @@ impl Connection {
     /// # Errors
     /// As [`Connection::receive`].
     pub fn next_notice(&mut self, wait: Duration) -> Result<Option<Notice>, ClientError> {
-        let give_up_at = after(wait);
+        let deadline = after(wait);
         loop {
             match self.receive()? {
                 Some(Message::Notice(notice)) => return Ok(Some(notice)),
                 Some(Message::Reply { .. }) => {}
-                None if !self.wait_until(give_up_at)? => return Ok(None),
+                None if !self.wait_until(deadline)? => return Ok(None),
                 None => {}
             }
         }
@@ -268,7 +267,7 @@ impl Connection {
         ready_before(&self.shim, PollFlags::IN, after(wait))
     }
 
-    pub(crate) fn nonsense(&self, what: &impl core::fmt::Debug) -> ClientError {
+    pub(crate) fn protocol_error(&self, what: &impl core::fmt::Debug) -> ClientError {
         ClientError::Nonsense { socket: self.socket.clone(), what: format!("{what:?}") }
     }
 
@@ -277,10 +276,10 @@ impl Connection {
             match self.frames.pop() {
                 Ok(Some(body)) => {
                     let message = serde_json::from_slice(&body);
-                    return message.map(Some).map_err(|error| self.nonsense(&error));
+                    return message.map(Some).map_err(|error| self.protocol_error(&error));
                 }
                 Ok(None) => {}
-                Err(oversized) => return Err(self.nonsense(&oversized)),
+                Err(oversized) => return Err(self.protocol_error(&oversized)),
             }
             let mut bytes = [0; 4096];
             match self.stream.read(&mut bytes) {
@@ -288,19 +287,19 @@ impl Connection {
                 Ok(count) => self.frames.push(&bytes[..count]),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(self.broken(error)),
+                Err(error) => return Err(self.io_error(error)),
             }
         }
     }
 
-    fn wait_until(&mut self, give_up_at: u64) -> Result<bool, ClientError> {
+    fn wait_until(&mut self, deadline: u64) -> Result<bool, ClientError> {
         self.flush()?;
         let mut flags = PollFlags::IN;
         flags.set(PollFlags::OUT, self.wants_write());
-        ready_before(&self.stream, flags, give_up_at).map_err(|error| self.broken(error))
+        ready_before(&self.stream, flags, deadline).map_err(|error| self.io_error(error))
     }
 
-    fn broken(&self, source: io::Error) -> ClientError {
+    fn io_error(&self, source: io::Error) -> ClientError {
         let socket = self.socket.clone();
         match source.kind() {
             io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => {
@@ -323,13 +322,13 @@ impl AsRawFd for Connection {
     }
 }
 
-/// Whether `fd` became ready before the lease clock reached `give_up_at`.
-pub(crate) fn ready_before(fd: &impl AsFd, flags: PollFlags, give_up_at: u64) -> io::Result<bool> {
+/// Whether `fd` became ready before the lease clock reached `deadline`.
+pub(crate) fn ready_before(fd: &impl AsFd, flags: PollFlags, deadline: u64) -> io::Result<bool> {
     loop {
-        let left = Duration::from_nanos(give_up_at.saturating_sub(clock::now_ns()));
-        let left_or_never = Timespec::try_from(left).ok();
-        match poll(&mut [PollFd::new(fd, flags)], left_or_never.as_ref()) {
-            Ok(0) if left.is_zero() => return Ok(false),
+        let remaining = Duration::from_nanos(deadline.saturating_sub(clock::now_ns()));
+        let timeout = Timespec::try_from(remaining).ok();
+        match poll(&mut [PollFd::new(fd, flags)], timeout.as_ref()) {
+            Ok(0) if remaining.is_zero() => return Ok(false),
             Ok(0) | Err(rustix::io::Errno::INTR) => {}
             Ok(_) => return Ok(true),
             Err(error) => return Err(error.into()),

@@ -1,14 +1,15 @@
-//! `control.sock`: the socket on which the service asks for a commit and gets the result.
+//! `control.sock`: the socket on which a service requests a commit, which is a confirmation that the standby has all
+//! its writes.
 //!
 //! ```text
 //! service: commit\n
 //! shim:    ok 17\n | unprotected\n | fenced\n | unknown\n | error\n
 //! ```
 //!
-//! `ok N`: checkpoint N is on the ready standby, with everything before the call. `unknown`: there was a
-//! timeout, or the service may not run any longer; the state may have been kept. `error`: the line was not
-//! `commit`. A connection has one request at a time; a second line waits in the socket. While there is no
-//! agent, the service waits, since the shim cannot answer a commit itself.
+//! `ok N`: checkpoint N is on the ready standby, and has all writes from before the call. `unknown`: there was a
+//! timeout, or the service may not run any longer; the state may have been kept. `error`: the line was not `commit`. A
+//! connection has one request at a time; a second line waits in the socket. While no agent is connected, the service
+//! waits, because the shim cannot answer a commit itself.
 
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -51,7 +52,7 @@ impl Commits {
         self.listener.as_fd()
     }
 
-    /// Each connection, and whether to read it. For one that waits for an answer, only its end is watched.
+    /// Each connection, and whether to read it. A connection that waits for an answer is only watched for a hang-up.
     pub(crate) fn sources(&self) -> impl Iterator<Item = (ClientId, BorrowedFd<'_>, bool)> {
         self.list.iter().map(|it| (it.id, it.stream.as_fd(), it.waits_for.is_none()))
     }
@@ -70,7 +71,7 @@ impl Commits {
     /// Reads from a connection; returns the number of a commit that begins.
     pub(crate) fn read(&mut self, id: ClientId) -> Option<u64> {
         let client = self.list.iter_mut().find(|client| client.id == id)?;
-        client.fill();
+        client.read_input();
         let commit = self.begin(id);
         self.list.retain(|client| !client.broken);
         commit
@@ -81,8 +82,8 @@ impl Commits {
         self.list.retain(|client| client.id != id);
     }
 
-    /// Passes an answer on. If that connection asks for the next commit at once, its number is returned.
-    /// `Err` if no connection waits for this commit.
+    /// Sends the result of a commit to the service. If that connection has already requested the next commit, returns
+    /// the number of that commit. `Err` if no connection waits for this commit.
     pub(crate) fn answer(&mut self, commit: u64, result: CommitResult) -> Result<Option<u64>, ()> {
         let client =
             self.list.iter_mut().find(|client| client.waits_for == Some(commit)).ok_or(())?;
@@ -134,7 +135,7 @@ impl Commits {
 }
 
 impl Client {
-    fn fill(&mut self) {
+    fn read_input(&mut self) {
         let mut bytes = [0; LINE_BYTES_MAX];
         match self.stream.read(&mut bytes) {
             Ok(0) => self.broken = true,
@@ -157,7 +158,8 @@ impl Client {
         Some(line)
     }
 
-    /// Sends a dozen bytes to a service that waits for them. If they do not fit, it does not read at all.
+    /// Sends a short line to a service that waits for it. If even that does not fit into the socket, the service does
+    /// not read, and is disconnected.
     fn send_line(&mut self, text: &str) {
         self.broken |= self.stream.write_all(text.as_bytes()).is_err();
     }

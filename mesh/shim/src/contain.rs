@@ -1,16 +1,16 @@
-//! How the processes of a service are held together: namespaces, where the board allows them.
+//! Confines the processes of a service in namespaces, if the board allows them.
 //!
-//! Root makes a PID namespace. Other users also make a user namespace, which has only their own user and
-//! group, with the same numbers. Neither may be allowed, because of an old kernel, a container's seccomp
-//! filter or a distribution's policy. Then the shim becomes the reaper of its descendants, and kills them by
-//! walking `/proc`. [`Containment`] reports which of these works.
+//! Root creates a PID namespace. Other users also create a user namespace, which maps only their own user and group, to
+//! the same ids. Both may be forbidden by an old kernel, a container's seccomp filter or a distribution's policy. Then
+//! the shim becomes the subreaper of its descendants, and finds them in `/proc` to kill them. [`Containment`] reports
+//! which of these methods works.
 //!
-//! A policy may also allow a user namespace and then forbid to use it, as AppArmor does on Ubuntu. A process
-//! cannot leave a namespace again, so another process tries everything first.
+//! A policy may also allow creating a user namespace and then forbid using it, as AppArmor does on Ubuntu. A process
+//! cannot leave a namespace again, so a separate process tests everything first.
 //!
-//! In its mount namespace, a service has a `/proc` of its own, and its [`View`] of the data folder. It has no
-//! capability to undo that, unless the agent is root: then the service is root too. Services may need what root
-//! can do, so no capability is taken from them.
+//! In its mount namespace, a service has its own `/proc`, and a restricted [`View`] of the data folder. The service has
+//! no capability to undo that, unless the agent is root: then the service is root too. Services may need root's
+//! privileges, so no capability is taken from them.
 
 use std::fs;
 use std::io;
@@ -39,7 +39,7 @@ pub(crate) fn enter(isolate_pids: bool, other_user: bool) -> io::Result<Containm
     if isolate_pids && unshare(UnshareFlags::NEWPID).is_ok() {
         containment.pid_namespace = true;
     } else if isolate_pids && !(other_user && getuid().is_root()) && user_namespace_works() {
-        // It has one user only.
+        // The user namespace maps only one user.
         make_user_namespace()?;
         containment.pid_namespace = true;
         containment.user_namespace = true;
@@ -51,43 +51,43 @@ pub(crate) fn enter(isolate_pids: bool, other_user: bool) -> io::Result<Containm
 
 /// The isolation that the init process could set up for itself and the service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Own {
+pub(crate) struct Isolation {
     /// `/proc` shows the namespace's own processes.
     pub(crate) proc: bool,
-    /// Whether the [`View`] is in force, if there is to be one.
+    /// Whether the [`View`] is applied. None if no view was requested.
     pub(crate) view: Option<bool>,
 }
 
-impl Own {
+impl Isolation {
     /// Gives the caller, the init of a PID namespace, its own `/proc` and this view.
     ///
-    /// This needs a mount namespace. It follows the host's mounts, so that a USB stick that is plugged in
-    /// later can be seen. Afterwards the capability to mount is given up.
-    pub(crate) fn take(view: Option<&View>) -> io::Result<Self> {
-        let mut own = Self::none(view);
+    /// This needs a mount namespace. The host's mounts propagate into that namespace, so that a USB stick that is
+    /// plugged in later is visible. Afterwards the capability to mount is dropped.
+    pub(crate) fn set_up(view: Option<&View>) -> io::Result<Self> {
+        let mut isolation = Self::none(view);
         let mut shared = None;
         let unshared = unshare(UnshareFlags::NEWNS).and_then(|()| {
             shared = view.map(View::copy_shared);
             Ok(mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?)
         });
-        // Without that, each mount would be one on the whole board.
+        // Without a mount namespace, these mounts would affect the whole board.
         if unshared.is_ok() {
             let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-            own.proc = mount("proc", "/proc", "proc", flags, None).is_ok();
-            own.view = view.map(|view| {
+            isolation.proc = mount("proc", "/proc", "proc", flags, None).is_ok();
+            isolation.view = view.map(|view| {
                 // This goes to the log of the service.
-                let output =
+                let log =
                     |error: &_| eprintln!("hedgerow: cannot hide the data folder: {error}");
-                view.apply().inspect_err(output).is_ok()
+                view.apply().inspect_err(log).is_ok()
             });
-            shared.into_iter().flatten().for_each(Shared::put);
+            shared.into_iter().flatten().for_each(Shared::mount);
         }
-        // Root has none. In a user namespace, a service could undo the view with it.
+        // Root has no ambient capabilities. In a user namespace, a service could use them to undo the view.
         clear_ambient_capability_set().or_else(|error| match getuid().is_root() {
             true => Ok(()),
             false => Err(error),
         })?;
-        Ok(own)
+        Ok(isolation)
     }
 
     /// Without a PID namespace the init gets no isolation.
@@ -97,12 +97,12 @@ impl Own {
 }
 
 impl Containment {
-    /// Records what the init got.
-    pub(crate) fn add(&mut self, own: Own) {
-        self.own_proc = own.proc;
+    /// Records the isolation that the init has set up.
+    pub(crate) fn add(&mut self, isolation: Isolation) {
+        self.own_proc = isolation.proc;
         // Through the board's `/proc`, root could reach the folders that other processes see. A user namespace
         // prevents that.
-        self.data_hidden = own.view.map(|view| view && (own.proc || self.user_namespace));
+        self.data_hidden = isolation.view.map(|view| view && (isolation.proc || self.user_namespace));
     }
 }
 
@@ -148,13 +148,13 @@ pub(crate) fn try_main() -> ExitCode {
 }
 
 fn user_namespace_works() -> bool {
-    let mut trial = Command::new(SELF);
-    trial.args(["shim", "--try"]).stdin(Stdio::null()).stdout(Stdio::null());
-    trial.status().is_ok_and(|status| status.success())
+    let mut command = Command::new(SELF);
+    command.args(["shim", "--try"]).stdin(Stdio::null()).stdout(Stdio::null());
+    command.status().is_ok_and(|status| status.success())
 }
 
-/// What an init gets in the namespaces of this process.
-fn try_init() -> io::Result<Own> {
+/// The isolation that an init can set up in the namespaces of this process.
+fn try_init() -> io::Result<Isolation> {
     let mut init = Command::new(SELF);
     init.args(["shim-init", "--contained", "--probe"]).stdin(Stdio::null());
     Ok(serde_json::from_slice(&init.output()?.stdout)?)

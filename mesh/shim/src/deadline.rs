@@ -1,7 +1,7 @@
-//! The arithmetic of the deadline, without clocks and processes.
+//! The arithmetic of the lease deadline, without clocks and processes.
 //!
-//! From `until` on, no instruction of the service may run. Killing begins at `until - D`. The exact
-//! definition is in [`crate`].
+//! From `until` on, no instruction of the service may run. Killing begins at `until - D`, where D is the kill bound:
+//! the time that the kill may take. The exact definition is in [`crate`].
 
 use super::instance::Mode;
 use super::wire::{LEASE_NS_MAX, Refusal};
@@ -13,7 +13,7 @@ pub(crate) struct Deadline {
     mode: Mode,
     until: Option<u64>,
     expired: bool,
-    broken: bool,
+    overrun_reported: bool,
 }
 
 /// What to do when the deadline has passed.
@@ -24,7 +24,7 @@ pub(crate) enum Expiry {
         /// The deadline that ran out.
         until: u64,
     },
-    /// Report it and continue.
+    /// Report the expiry, and let the service continue.
     Isolate {
         /// The deadline that ran out.
         until: u64,
@@ -33,28 +33,27 @@ pub(crate) enum Expiry {
 
 impl Deadline {
     pub(crate) fn new(kill_bound_ns: u64, mode: Mode) -> Self {
-        Self { kill_bound_ns, mode, until: None, expired: false, broken: false }
+        Self { kill_bound_ns, mode, until: None, expired: false, overrun_reported: false }
     }
 
-    /// Moves the deadline to `until`, unless the present one is the same or later. Returns the deadline in
-    /// force.
+    /// Moves the deadline to `until`, unless the current deadline is the same or later. Returns the effective deadline.
     ///
-    /// A fenced service stays fenced. Otherwise only the new deadline counts, and not the time when it is
-    /// read. The grant behind it was valid all the time, even if this shim could not read it.
+    /// A fenced service stays fenced. Otherwise only the new deadline matters, and not the time at which it is
+    /// received. The lease was valid all the time, even if this shim could not read the extension earlier.
     pub(crate) fn extend(&mut self, now: u64, until: u64) -> Result<u64, Refusal> {
         if until > now.saturating_add(LEASE_NS_MAX) {
             return Err(Refusal::TooFar { max_ns: LEASE_NS_MAX });
         }
         let fenced = self.expired && self.mode == Mode::Fence;
         let old = self.until.unwrap_or(0);
-        let in_force = if fenced { old } else { old.max(until) };
-        if self.late(now, in_force) {
-            let by_ns = now - in_force.saturating_sub(self.kill_bound_ns);
+        let effective = if fenced { old } else { old.max(until) };
+        if self.is_kill_due(now, effective) {
+            let by_ns = now - effective.saturating_sub(self.kill_bound_ns);
             return Err(Refusal::DeadlinePassed { by_ns });
         }
         self.expired = false;
-        self.until = Some(in_force);
-        Ok(in_force)
+        self.until = Some(effective);
+        Ok(effective)
     }
 
     pub(crate) fn until(&self) -> Option<u64> {
@@ -74,7 +73,7 @@ impl Deadline {
     /// Whether the deadline has just passed. Returns this once.
     pub(crate) fn expire(&mut self, now: u64) -> Option<Expiry> {
         let until = self.until?;
-        if self.expired || !self.late(now, until) {
+        if self.expired || !self.is_kill_due(now, until) {
             return None;
         }
         self.expired = true;
@@ -84,13 +83,13 @@ impl Deadline {
         })
     }
 
-    /// Whether a service that is not confirmed dead breaks the bound, and by how much. Returns this once.
+    /// For a service that is not confirmed dead: by how much the kill has missed `until`. Returns a value only once.
     pub(crate) fn breaks_bound(&mut self, now: u64) -> Option<u64> {
         let by = self.overdue(now)?;
-        if self.broken {
+        if self.overrun_reported {
             return None;
         }
-        self.broken = true;
+        self.overrun_reported = true;
         Some(by)
     }
 
@@ -102,19 +101,19 @@ impl Deadline {
 
     /// When to check again, while the service is alive.
     pub(crate) fn next(&self) -> Option<u64> {
-        match (self.expired, self.broken) {
+        match (self.expired, self.overrun_reported) {
             (false, _) => self.run_until(),
             (true, false) if self.mode == Mode::Fence => self.until,
             (true, _) => None,
         }
     }
 
-    /// Whether a wake-up that was late by this much puts the bound at risk.
+    /// Whether a wake-up that was late by this much puts the kill bound at risk.
     pub(crate) fn is_late_wake(&self, late_ns: u64) -> bool {
         late_ns > self.kill_bound_ns / 2
     }
 
-    fn late(&self, now: u64, until: u64) -> bool {
+    fn is_kill_due(&self, now: u64, until: u64) -> bool {
         now >= until.saturating_sub(self.kill_bound_ns)
     }
 }
@@ -132,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn it_runs_out_d_before_until_and_says_so_once() {
+    fn expiry_is_one_kill_bound_early_and_is_reported_once() {
         let mut deadline = running(Mode::Fence);
         assert_eq!(deadline.next(), Some(1_800));
         assert_eq!(deadline.expire(1_799), None);
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_starts_within_d_of_until() {
+    fn nothing_starts_within_the_kill_bound_of_the_deadline() {
         let mut deadline = Deadline::new(D, Mode::KeepRunning);
         let refused = deadline.extend(1_900, 2_000);
         assert_eq!(refused, Err(Refusal::DeadlinePassed { by_ns: 100 }));

@@ -1,9 +1,9 @@
 //! The files of an instance that belong on disk, and the process that writes them.
 //!
-//! An SD card can stall for seconds, and a process that writes to it waits all that time. The shim must not wait, since it holds
-//! the deadline of the lease. So another process, the *writer*, writes the output of the service and its exit. The launcher
-//! starts both, joined by a socket. The writer is not a child of the shim: everything below the shim belongs to the service and
-//! dies with it.
+//! An SD card can stall for seconds, and a process that writes to it blocks all that time. The shim must not block,
+//! because it enforces the deadline of the lease. So another process, the *writer*, writes the output and the exit
+//! status of the service. The launcher starts both processes, connected by a socket. The writer is not a child of the
+//! shim: all descendants of the shim belong to the service and die with it.
 //!
 //! While the disk stalls, the socket fills up. Then the shim reads no further output, and the service waits
 //! when it writes more.
@@ -23,20 +23,19 @@ use rustix::net::{SendFlags, send};
 
 use super::client::{after, ready_before};
 use super::frames::Frames;
-use super::init::{gate, receive};
+use super::init::{stdin_socket, receive};
 use super::instance::{Beside, Files, replace};
 use super::logs::{Logs, Stream};
 use super::peers::would_wait;
 
-/// The shim has the folder now: prepare the files.
+/// The shim has locked the folder, so the writer may prepare the files.
 const BEGIN: u8 = b'b';
 const OUT: u8 = b'o';
 const ERR: u8 = b'e';
 /// The content of `exit.json`.
 const EXIT: u8 = b'x';
 
-/// The shim's end of the socket to the writer. Nothing here waits, but [`Disk::open`], [`Disk::close`]
-/// and [`Disk::hand_over`].
+/// The shim's end of the socket to the writer. Only [`Disk::open`], [`Disk::close`] and [`Disk::flush_remaining`] block.
 #[derive(Debug)]
 pub(crate) struct Disk {
     socket: UnixStream,
@@ -58,10 +57,10 @@ pub(crate) enum DiskError {
 }
 
 impl Disk {
-    /// Lets the writer at file descriptor 0 prepare the files. The start of a service may wait for the disk,
-    /// since the service is there, too.
+    /// Tells the writer, at file descriptor 0, to prepare the files. The start of a service may wait for the disk,
+    /// because the service's own files are on that disk, too.
     pub(crate) fn open() -> Result<Self, DiskError> {
-        let socket = gate()?;
+        let socket = stdin_socket()?;
         socket.set_nonblocking(true)?;
         let (unsent, gone) = (Vec::new(), false);
         let mut disk = Self { socket, unsent, lost: 0, unread: 0, gone };
@@ -84,7 +83,7 @@ impl Disk {
         !self.unsent.is_empty()
     }
 
-    /// Passes output on.
+    /// Sends output of the service to the writer.
     pub(crate) fn take(&mut self, stream: Stream, bytes: &[u8]) {
         if self.gone {
             self.unread += bytes.iter().filter(|byte| **byte == b'\n').count() as u64;
@@ -114,29 +113,30 @@ impl Disk {
         self.lost + self.unread
     }
 
-    /// Passes the exit on, and waits a moment until all files are written. The writer continues if they are not.
+    /// Sends the exit status, and waits briefly until all files are written. After a timeout, the writer continues on
+    /// its own.
     pub(crate) fn close(&mut self, exit: &[u8]) {
         self.push(EXIT, exit);
-        let give_up_at = after(CLOSE_WAIT);
-        if !self.flush_before(give_up_at) {
+        let deadline = after(CLOSE_WAIT);
+        if !self.flush_before(deadline) {
             return;
         }
         let _ = self.socket.shutdown(Shutdown::Write);
-        while !self.gone && ready_before(&self.socket, PollFlags::IN, give_up_at).unwrap_or(false) {
+        while !self.gone && ready_before(&self.socket, PollFlags::IN, deadline).unwrap_or(false) {
             self.read_reports();
         }
     }
 
-    /// Waits until the writer has everything, for instance on a busy computer. The service and its lease are over,
-    /// and all agents know it, so nothing else waits for this.
-    pub(crate) fn hand_over(mut self) {
-        self.flush_before(after(HAND_OVER_WAIT));
+    /// Waits until the writer has received everything, which takes time on a busy computer. The service and its lease
+    /// have ended, and all agents know that, so this wait delays nothing else.
+    pub(crate) fn flush_remaining(mut self) {
+        self.flush_before(after(FINAL_FLUSH_WAIT));
     }
 
     /// Waits until the writer has everything. False if that took too long.
-    fn flush_before(&mut self, give_up_at: u64) -> bool {
+    fn flush_before(&mut self, deadline: u64) -> bool {
         while self.is_full() {
-            match ready_before(&self.socket, PollFlags::OUT, give_up_at) {
+            match ready_before(&self.socket, PollFlags::OUT, deadline) {
                 Ok(true) => self.flush(),
                 Ok(false) | Err(_) => return false,
             }
@@ -178,9 +178,9 @@ pub(crate) fn writer_main(dir: &Path) -> ExitCode {
 
 fn write(dir: &Path) -> io::Result<()> {
     let _ = rustix::thread::set_name(c"hedgerow-writer");
-    let (mut shim, mut frames) = (gate()?, Frames::new(PIECE_BYTES_MAX));
+    let (mut shim, mut frames) = (stdin_socket()?, Frames::new(MESSAGE_BYTES_MAX));
     if receive(&mut shim, &mut frames)?.is_none() {
-        // Another shim has the folder.
+        // Another shim has locked the folder.
         return Ok(());
     }
     let files = Files::find(dir).map_err(io::Error::other)?;
@@ -192,8 +192,8 @@ fn write(dir: &Path) -> io::Result<()> {
     let mut logs = Logs::open(files.disk(), &containers);
     shim.write_all(&0_u64.to_le_bytes())?;
     let (mut report, mut exit) = (0, None);
-    while let Some(piece) = receive(&mut shim, &mut frames)? {
-        match piece.split_first() {
+    while let Some(message) = receive(&mut shim, &mut frames)? {
+        match message.split_first() {
             Some((&OUT, bytes)) => logs.take(Stream::Out, bytes),
             Some((&ERR, bytes)) => logs.take(Stream::Err, bytes),
             Some((&EXIT, bytes)) => exit = Some(bytes.to_vec()),
@@ -214,7 +214,7 @@ const PREPARE_WAIT: Duration = Duration::from_secs(8);
 /// How long the report of an exit may wait for the disk. All processes of the service are dead by then.
 const CLOSE_WAIT: Duration = Duration::from_millis(300);
 /// How long the last output may wait for the disk. After that, it is lost.
-const HAND_OVER_WAIT: Duration = Duration::from_secs(60);
+const FINAL_FLUSH_WAIT: Duration = Duration::from_secs(60);
 const COUNT_BYTES: usize = 8;
 /// More than the shim reads at once.
-const PIECE_BYTES_MAX: usize = 64 * 1024;
+const MESSAGE_BYTES_MAX: usize = 64 * 1024;

@@ -1,7 +1,7 @@
-//! Finds out whether a service could be started here as another user, before this board is relied on.
+//! Checks whether a service could be started here as another user, before the service depends on this board.
 //!
-//! Root can reach and run what that user cannot. So a process of its own takes the service's view of the disk,
-//! becomes the user, and looks for folder and program as a start does.
+//! Root can access and run files that this user cannot. So a separate process sets up the service's mounts, switches to
+//! the user, and looks up the folder and the program as a real start does.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use serde::{Deserialize, Serialize};
 
-use super::contain::Own;
+use super::contain::Isolation;
 use super::instance::{DataFolder, Files};
 use super::owner::{Owner, OwnerError};
 use super::program::{ProgramError, ProgramLookup};
@@ -31,13 +31,13 @@ pub(crate) struct DryRun {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CheckError {
-    /// Its program cannot be started.
+    /// The service's program cannot be started.
     #[error(transparent)]
     Program(#[from] ProgramError),
-    /// Its user cannot reach its folder.
+    /// The service's user cannot access the service's folder.
     #[error(transparent)]
     Owner(#[from] OwnerError),
-    /// The process that tries it as this user gave no result.
+    /// The dry-run process gave no result.
     #[error("cannot try it as user `{0}`: {1}")]
     NoResult(String, #[source] io::Error),
     /// That process could not become this user.
@@ -55,7 +55,7 @@ impl DryRun {
     /// Blocks until the other process has ended. `shim`: the program of the shims.
     ///
     /// # Errors
-    /// Why the service could not be started, for users.
+    /// Why the service could not be started. The message is written for users.
     pub(crate) fn run(&self, shim: &Path) -> Result<(), CheckError> {
         let failed = |error| CheckError::NoResult(self.owner.name().to_owned(), error);
         let mut child = Command::new(shim)
@@ -66,12 +66,12 @@ impl DryRun {
             .spawn()
             .map_err(failed)?;
         if let Some(mut stdin) = child.stdin.take() {
-            // If it ended early, it says why below.
+            // If the child has ended early, its output or status below gives the reason.
             let _ = stdin.write_all(serde_json::json!(self).to_string().as_bytes());
         }
-        let ended = child.wait_with_output().map_err(failed)?;
-        let result: Result<(), _> = serde_json::from_slice(&ended.stdout)
-            .map_err(|_| failed(io::Error::other(format!("it ended with {}", ended.status))))?;
+        let output = child.wait_with_output().map_err(failed)?;
+        let result: Result<(), _> = serde_json::from_slice(&output.stdout)
+            .map_err(|_| failed(io::Error::other(format!("it ended with {}", output.status))))?;
         result.map_err(CheckError::Reported)
     }
 
@@ -85,11 +85,11 @@ impl DryRun {
                 std::slice::from_ref(&self.lookup.program),
             ))
         });
-        let cannot = |error| CheckError::Assume(self.owner.name().to_owned(), error);
-        Own::take(view.as_ref()).map_err(cannot)?;
-        self.owner.assume(false).map_err(cannot)?;
+        let to_error = |error| CheckError::Assume(self.owner.name().to_owned(), error);
+        Isolation::set_up(view.as_ref()).map_err(to_error)?;
+        self.owner.assume(false).map_err(to_error)?;
         let data = self.data.as_ref().map(|data| data.path.as_path());
-        self.owner.reaches(&self.lookup.folder, data)?;
+        self.owner.check_access(&self.lookup.folder, data)?;
         Ok(self.lookup.find()?)
     }
 }

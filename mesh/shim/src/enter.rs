@@ -5,9 +5,10 @@
 //!           enters the namespaces   enters the cgroup    does the work
 //! ```
 //!
-//! Only the children of a process are in the PID namespace that it has entered. The first two processes end at once, so the
-//! init of the service adopts the third one. It is then below the shim like any other process of the service: it is paused
-//! for a copy, it dies with the lease, and no socket of the agent answers it. All three share their input and output.
+//! A process that enters a PID namespace is not in it; only its children are. The first two processes exit at once, so
+//! the init of the service adopts the third one. That process is then a descendant of the shim, like any other process
+//! of the service: it is frozen while the state is copied, it dies when the lease ends, and the agent's sockets reject
+//! it. All three processes share their input and output.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -26,24 +27,24 @@ use super::{cgroup, check, tree, view};
 pub const ENTERS: &str = "shim-enter";
 /// The subcommand by which the second process is started.
 pub(crate) const JOINS: &str = "shim-join";
-/// The subcommand by which the third process is started. The program of the board has it.
+/// The subcommand by which the third process is started. The agent's executable implements it.
 pub const INSIDE: &str = "shim-inside";
 
 /// How the program of a running service was started.
 #[derive(Debug)]
 pub struct Setting {
-    /// Its folder.
+    /// The working directory.
     pub folder: PathBuf,
     /// Its environment.
     pub env: BTreeMap<String, String>,
-    /// Its user, if its file names one.
+    /// The user, if the service file names one.
     pub owner: Option<Owner>,
     /// Whether it is the supervisor of containers.
     pub has_containers: bool,
 }
 
 impl Setting {
-    /// Reads it. `other` is a user in place of that of the service.
+    /// Reads the settings of a running service. `other` overrides the user of the service.
     ///
     /// # Errors
     /// The service does not run.
@@ -88,7 +89,7 @@ fn enter(dir: &Path, shim: &str) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The init of a service. It has a child only when the view of the service is in force.
+/// The init of a service. The init has a child only after it has set up the service's mounts.
 fn init_of(shim: Pid) -> Result<Pid, Box<dyn Error>> {
     let name = |id: Pid| fs::read_to_string(format!("/proc/{id}/comm")).unwrap_or_default();
     let mut all = tree::below(shim)?.into_iter().map(|it| it.pid);
@@ -98,8 +99,8 @@ fn init_of(shim: Pid) -> Result<Pid, Box<dyn Error>> {
 }
 
 fn join(group: Option<&Path>) -> Result<(), Box<dyn Error>> {
-    let cannot = |why: io::Error| format!("cannot enter the cgroup of the service: {why}");
-    group.map_or(Ok(()), |it| fs::write(it.join("cgroup.procs"), "0")).map_err(cannot)?;
+    let to_error = |why: io::Error| format!("cannot enter the cgroup of the service: {why}");
+    group.map_or(Ok(()), |it| fs::write(it.join("cgroup.procs"), "0")).map_err(to_error)?;
     Command::new(SELF).arg(INSIDE).spawn()?;
     Ok(())
 }

@@ -1,9 +1,11 @@
-//! The shim's handle to the file server of a service with the write log.
+//! The shim's handle to the file server, which is mounted over the state folder of a service and records all changes in
+//! a write log.
 //!
-//! The server waits for disks, so it is a process of its own. It is not a child of the shim: everything below the shim belongs to
-//! the service. A socket joins the two, and each sees the end of the other there.
+//! The server blocks on disks, so it is a separate process. It is not a child of the shim, because all descendants of
+//! the shim belong to the service. A socket connects shim and server, so each notices when the other ends.
 //!
-//! A process that waits for the server cannot die. So the shim can abort the mount, through a file that it opens beforehand.
+//! A process that waits for the server cannot be killed. So the shim can abort the mount, through a file that it opens
+//! beforehand.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, BufRead, BufReader, Write};
@@ -52,7 +54,7 @@ impl FileServer {
     pub(crate) fn start(files: &Files) -> io::Result<Self> {
         let (socket, theirs) = UnixStream::pair()?;
         let (input, output) = (OwnedFd::from(theirs.try_clone()?), OwnedFd::from(theirs));
-        part(files.dir(), "--files").stdin(input).stdout(output).status()?;
+        shim_command(files.dir(), "--files").stdin(input).stdout(output).status()?;
         socket.set_read_timeout(Some(MOUNT_WAIT))?;
         let mut message = String::new();
         BufReader::new(&socket).read_line(&mut message)?;
@@ -81,7 +83,7 @@ impl FileServer {
     }
 }
 
-fn part(dir: &Path, flag: &str) -> Command {
+fn shim_command(dir: &Path, flag: &str) -> Command {
     let mut command = Command::new(SELF);
     command.args(["shim", "--dir"]).arg(dir).arg(flag);
     command
@@ -90,19 +92,19 @@ fn part(dir: &Path, flag: &str) -> Command {
 /// `shim --dir FOLDER --files`: starts the server and ends, so that the server has no parent below the shim.
 pub(crate) fn launch_main(dir: &Path) -> ExitCode {
     #[allow(clippy::zombie_processes, reason = "it outlives this process")]
-    part(dir, "--serve-files").spawn().map_or_else(failed, |_| ExitCode::SUCCESS)
+    shim_command(dir, "--serve-files").spawn().map_or_else(failed, |_| ExitCode::SUCCESS)
 }
 
 /// `shim --dir FOLDER --serve-files`: the server.
 pub(crate) fn serve_main(dir: &Path) -> ExitCode {
     let _ = rustix::thread::set_name(c"hedgerow-files");
-    let beside = Files::new(dir).and_then(|files| Beside::load(&files)).map_err(io::Error::other);
-    let entered = beside.and_then(|beside| {
-        let log = beside.log.ok_or_else(|| io::Error::other("this instance has no write log"))?;
+    let extras = Files::new(dir).and_then(|files| Beside::load(&files)).map_err(io::Error::other);
+    let prepared = extras.and_then(|extras| {
+        let log = extras.log.ok_or_else(|| io::Error::other("this instance has no write log"))?;
         DirBuilder::new().recursive(true).mode(0o700).create(&log.folder)?;
         Ok(log)
     });
-    entered.map_or_else(failed, |WriteLog { state, folder, waits, every_ms }| {
+    prepared.map_or_else(failed, |WriteLog { state, folder, waits, every_ms }| {
         let (log, socket) = (folder.join(SEGMENTS), folder.join(SOCKET));
         hedgerow_files::serve(&hedgerow_files::Settings { state, log, socket, waits, every_ms })
     })

@@ -1,7 +1,8 @@
-//! Frames on a stream: a `u32` little-endian length and that many bytes, which are JSON for all but the writer of logs.
+//! Frames on a stream: a `u32` little-endian length and that many bytes. The bytes are JSON, except in messages to the
+//! log writer.
 //!
-//! Used at the shim's socket and at the gates of its helpers. A frame longer than its reader allows is
-//! refused by its length, before any of its body is kept.
+//! Used on the shim's socket and on the sockets to its helper processes. A frame that is too long is refused by its
+//! length, before any of its body is stored.
 
 use hedgerow_sys::frame::{Assembler, Oversize, encode};
 use serde::Serialize;
@@ -22,7 +23,7 @@ impl Frames {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// The next whole frame's body.
+    /// The body of the next complete frame.
     pub(crate) fn pop(&mut self) -> Result<Option<Vec<u8>>, Oversize> {
         let mut rest = &self.bytes[..];
         let body = self.assembler.take(&mut rest);

@@ -1,7 +1,7 @@
 //! The agent's handle for one running instance.
 //!
-//! It is the same for every runtime, because it speaks to a shim. The calls wait for the shim's answer,
-//! within named limits. A driver that must not wait uses [`Handle::connection`].
+//! The handle is the same for every runtime, because it talks to a shim. The calls wait for the shim's answer, with the
+//! timeouts below. A caller that must not block uses [`Handle::connection`].
 
 use std::fs;
 use std::time::Duration;
@@ -23,7 +23,7 @@ impl Handle {
         let mut connection = Connection::open(&files, ANSWER_WAIT)?;
         match connection.call(Request::Subscribe, ANSWER_WAIT)? {
             Reply::Status(status) => Ok(Self { files, connection, status: *status }),
-            other => Err(connection.nonsense(&other)),
+            other => Err(connection.protocol_error(&other)),
         }
     }
 
@@ -37,22 +37,22 @@ impl Handle {
                 self.status.pid = Some(pid);
                 Ok(pid)
             }
-            other => Err(self.connection.nonsense(&other)),
+            other => Err(self.connection.protocol_error(&other)),
         }
     }
 
-    /// Moves the deadline. Returns the one in force.
+    /// Moves the deadline. Returns the effective deadline.
     ///
     /// # Errors
     /// Refused if the deadline has passed or nothing runs.
     pub fn extend(&mut self, until: u64) -> Result<u64, ClientError> {
         match self.connection.call(Request::Extend { until }, ANSWER_WAIT)? {
             Reply::Extended { until } => Ok(until),
-            other => Err(self.connection.nonsense(&other)),
+            other => Err(self.connection.protocol_error(&other)),
         }
     }
 
-    /// Stops all processes of the service. Returns when all are stopped.
+    /// Pauses all processes of the service. Returns when all are paused.
     ///
     /// # Errors
     /// Refused if they do not stop within a second. Then they continue.
@@ -100,7 +100,7 @@ impl Handle {
     pub fn status(&mut self) -> Result<&Status, ClientError> {
         match self.connection.call(Request::Status, ANSWER_WAIT)? {
             Reply::Status(status) => self.status = *status,
-            other => return Err(self.connection.nonsense(&other)),
+            other => return Err(self.connection.protocol_error(&other)),
         }
         Ok(&self.status)
     }
@@ -110,10 +110,10 @@ impl Handle {
     /// # Errors
     /// [`ClientError::HungUp`] if the shim was killed, so that it is unknown how the service ended.
     pub fn wait_exit(&mut self, wait: Duration) -> Result<Option<Exit>, ClientError> {
-        let give_up_at = after(wait);
+        let deadline = after(wait);
         loop {
-            let left = give_up_at.saturating_sub(hedgerow_sys::clock::now_ns());
-            match self.connection.next_notice(Duration::from_nanos(left)) {
+            let remaining = deadline.saturating_sub(hedgerow_sys::clock::now_ns());
+            match self.connection.next_notice(Duration::from_nanos(remaining)) {
                 Ok(Some(Notice::Exited(exit))) => return Ok(Some(exit)),
                 Ok(Some(_)) => {}
                 Ok(None) => return Ok(None),
@@ -132,12 +132,12 @@ impl Handle {
         self.status.shim_pid
     }
 
-    /// Where its files are.
+    /// The paths of the instance's files.
     pub fn files(&self) -> &Files {
         &self.files
     }
 
-    /// The connection itself, for a driver that must not block.
+    /// The connection itself, for a caller that must not block.
     pub fn connection(&mut self) -> &mut Connection {
         &mut self.connection
     }
@@ -145,7 +145,7 @@ impl Handle {
     fn expect_ok(&mut self, request: Request, wait: Duration) -> Result<(), ClientError> {
         match self.connection.call(request, wait)? {
             Reply::Ok => Ok(()),
-            other => Err(self.connection.nonsense(&other)),
+            other => Err(self.connection.protocol_error(&other)),
         }
     }
 }

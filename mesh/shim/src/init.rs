@@ -1,14 +1,16 @@
 //! The two helpers between shim and service: `shim-init` and `shim-exec`.
 //!
-//! `shim-init` is pid 1 of the PID namespace. It dies with the shim, because of `PR_SET_PDEATHSIG`. If the
-//! shim died before that was set, the end of file on the gate ends it. It adopts and reaps orphans, and
-//! reports how the service ended. `shim-exec` becomes the service. It exists and has its process id, but
-//! waits at its gate until the shim has checked the deadline and releases it. Then it reads the clock once
-//! more, and execs. The gate is file descriptor 0 of each, a socket: 0 is the only descriptor that a child
-//! can find in safe Rust.
+//! Each helper gets its commands on a socket at file descriptor 0, called its *gate*. That is the only descriptor that
+//! a child can find in safe Rust.
 //!
-//! Without a namespace, `shim-init` does not die at once with the shim: it first kills all processes below
-//! it.
+//! `shim-init` is pid 1 of the PID namespace. It dies with the shim, because of `PR_SET_PDEATHSIG`. If the shim died
+//! before that was set, the end of file on the gate ends the init. The init adopts and reaps orphans, and reports how
+//! the service ended.
+//!
+//! `shim-exec` becomes the service. It already has its process id, but is *held*: it blocks on its gate until the shim
+//! has checked the deadline and releases it. Then it reads the clock once more, and execs.
+//!
+//! Without a namespace, `shim-init` does not die at once with the shim: it first kills all its descendants.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -26,7 +28,7 @@ use rustix::process::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::contain::Own;
+use super::contain::Isolation;
 use super::frames::{Frames, frame};
 use super::owner::Owner;
 use super::view::View;
@@ -67,7 +69,7 @@ pub(crate) struct Release {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Report {
     /// The process exists and is held.
-    Held(Own),
+    Held(Isolation),
     /// The service has been execed.
     Running,
     /// The release came too late, by this many nanoseconds. Nothing was executed.
@@ -80,12 +82,12 @@ pub(crate) enum Report {
     Signal(i32),
 }
 
-/// `shim-init`. With `probing`, it only tries what it can get for a service, and prints that as JSON.
+/// `shim-init`. With `probing`, it only tests which isolation is available, and prints the result as JSON.
 pub(crate) fn init_main(contained: bool, probing: bool) -> ExitCode {
     if probing {
-        return match Own::take(Some(&View::trial())) {
-            Ok(own) => {
-                println!("{}", serde_json::json!(own));
+        return match Isolation::set_up(Some(&View::for_probe())) {
+            Ok(isolation) => {
+                println!("{}", serde_json::json!(isolation));
                 ExitCode::SUCCESS
             }
             Err(_) => ExitCode::FAILURE,
@@ -111,23 +113,23 @@ pub(crate) fn exec_main(contained: bool) -> ExitCode {
 
 fn init(contained: bool) -> io::Result<()> {
     let _ = rustix::thread::set_name(c"hedgerow-init");
-    let mut shim = gate()?;
+    let mut shim = stdin_socket()?;
     let mut from_shim = Frames::new(GATE_BYTES_MAX);
     let Some(body) = receive(&mut shim, &mut from_shim)? else { return Ok(()) };
     let Ok(Gate::Prepare(view)) = serde_json::from_slice(&body) else {
         return Err(io::Error::other("the gate began with something else than a view"));
     };
-    let mut own = Own::none(view.as_ref());
+    let mut isolation = Isolation::none(view.as_ref());
     if contained {
-        own = Own::take(view.as_ref())?;
-        // This comes after the last change of credentials, which would clear it. If the shim died earlier,
-        // the gate is at its end of file.
+        isolation = Isolation::set_up(view.as_ref())?;
+        // This comes after the last change of credentials, which would clear the signal. If the shim died earlier, the
+        // gate is at its end of file.
         set_parent_process_death_signal(Some(Signal::KILL))?;
     } else {
         set_child_subreaper(Some(getpid()))?;
     }
     let (mut held, service) = spawn_held(contained)?;
-    shim.write_all(&frame(&Report::Held(own)))?;
+    shim.write_all(&frame(&Report::Held(isolation)))?;
     // The shim died or refused. The held process sees the end of file, or dies with this process.
     let Some(release) = receive(&mut shim, &mut from_shim)? else { return Ok(()) };
     send(&mut held, &release)?;
@@ -163,7 +165,7 @@ fn spawn_held(contained: bool) -> io::Result<(UnixStream, Pid)> {
 }
 
 fn exec(contained: bool) -> io::Result<()> {
-    let mut init = gate()?;
+    let mut init = stdin_socket()?;
     if !contained {
         set_parent_process_death_signal(Some(Signal::KILL))?;
     }
@@ -171,13 +173,13 @@ fn exec(contained: bool) -> io::Result<()> {
     let Ok(Gate::Release(release)) = serde_json::from_slice(&body) else {
         return Err(io::Error::other("the gate opened with something else than a release"));
     };
-    let assumed = release.owner.as_ref().map_or(Ok(()), |owner| {
+    let switched = release.owner.as_ref().map_or(Ok(()), |owner| {
         let parent = getppid();
         owner
             .assume(release.low_ports)
             .map_err(|error| format!("cannot become user `{}`: {error}", owner.name()))?;
         if !contained {
-            // The change of the user has cleared it. The parent may have died meanwhile.
+            // Changing the user has cleared the parent-death signal. The parent may have died meanwhile.
             let _ = set_parent_process_death_signal(Some(Signal::KILL));
             if getppid() != parent {
                 return Err("the shim is gone".to_owned());
@@ -185,7 +187,7 @@ fn exec(contained: bool) -> io::Result<()> {
         }
         Ok(())
     });
-    let report = match assumed {
+    let report = match switched {
         Ok(()) => become_service(&release),
         Err(why) => Report::Failed(why),
     };
@@ -198,15 +200,15 @@ fn become_service(release: &Release) -> Report {
         return Report::Failed("the command is empty".to_owned());
     };
     if let Err(error) = std::env::set_current_dir(&release.folder) {
-        let closed = release
+        let denied = release
             .owner
             .as_ref()
-            .and_then(|owner| owner.reaches(&release.folder, release.data.as_deref()).err());
-        let cannot = || format!("cannot enter {}: {error}", release.folder.display());
-        return Report::Failed(closed.map_or_else(cannot, |closed| closed.to_string()));
+            .and_then(|owner| owner.check_access(&release.folder, release.data.as_deref()).err());
+        let fallback = || format!("cannot enter {}: {error}", release.folder.display());
+        return Report::Failed(denied.map_or_else(fallback, |denied| denied.to_string()));
     }
     let path = release.env.get("PATH").map(String::as_str);
-    if let Err(fault) = program::without_fault(program, &release.folder, path) {
+    if let Err(fault) = program::check_interpreter(program, &release.folder, path) {
         return Report::Failed(fault.to_string());
     }
     // Its own session and process group: the group is what `Stop` signals.
@@ -264,7 +266,7 @@ fn kill_everything_below() {
 }
 
 /// File descriptor 0, which this process was given as a socket, closed on exec.
-pub(crate) fn gate() -> io::Result<UnixStream> {
+pub(crate) fn stdin_socket() -> io::Result<UnixStream> {
     Ok(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?))
 }
 
@@ -286,7 +288,7 @@ pub(crate) fn receive(from: &mut UnixStream, frames: &mut Frames) -> io::Result<
     }
 }
 
-/// Passes the body of a frame on unchanged.
+/// Forwards the body of a frame unchanged.
 fn send(to: &mut UnixStream, body: &[u8]) -> io::Result<()> {
     to.write_all(&hedgerow_sys::frame::encode(body))
 }
@@ -296,5 +298,5 @@ pub(crate) const GATE_BYTES_MAX: usize = 512 * 1024;
 /// The same code as shells use.
 const EXIT_CANNOT_EXEC: u8 = 127;
 const WATCHDOG_STACK_BYTES: usize = 64 * 1024;
-/// A service that forks faster than this many walks escapes. It was uncontained anyway.
+/// A service that still forks after this many scans escapes. That can only happen without a PID namespace.
 const KILL_ROUNDS_MAX: u32 = 1_000;

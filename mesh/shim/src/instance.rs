@@ -16,10 +16,10 @@ use serde::{Deserialize, Serialize};
 use super::file_server::WriteLog;
 use super::owner::Owner;
 
-/// The name of the file that a shim has locked as long as it runs.
+/// The name of the file that a shim keeps locked as long as it runs.
 pub(super) const LOCK: &str = "shim.lock";
 
-/// The beginning of the variables that tell a job about its run. The agent sets them.
+/// The prefix of the variables that tell a job about its run. The agent sets them.
 pub const JOB_VARIABLES: &str = "HEDGEROW_JOB_";
 /// The variables with metrics of the board. The agent sets those that the command of a service names.
 pub const BOARD_VARIABLES: [&str; 3] =
@@ -47,12 +47,12 @@ pub struct Instance {
     pub env: BTreeMap<String, String>,
     /// The folder it runs in, which holds its state. Absolute; must exist.
     pub folder: PathBuf,
-    /// The kill bound D in milliseconds, 1 to [`KILL_BOUND_MS_MAX`].
+    /// The kill bound D, which is the time that a kill may take: 1 to [`KILL_BOUND_MS_MAX`] milliseconds.
     pub kill_bound_ms: u32,
     /// What happens when the lease runs out.
     #[serde(default)]
     pub mode: Mode,
-    /// Bounds on what it may use.
+    /// Resource limits.
     #[serde(default)]
     pub limits: Limits,
     /// Its ports by name. All are chosen already: 0 is not allowed here, see [`super::process::free_ports`].
@@ -67,7 +67,7 @@ pub struct Instance {
 /// The folder in which an agent keeps its keys, states and sockets. Its services see only their own part.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataFolder {
-    /// Where it is.
+    /// The path of the folder.
     pub path: PathBuf,
     /// The names of the agent's own folders in it. All other folders in it are the user's.
     pub own: Vec<String>,
@@ -75,14 +75,15 @@ pub struct DataFolder {
 
 /// The whole content of `instance.json`.
 #[derive(Serialize)]
-struct Written<'a> {
+struct InstanceFile<'a> {
     #[serde(flatten)]
     instance: &'a Instance,
     #[serde(flatten)]
-    beside: &'a Beside,
+    extras: &'a Beside,
 }
 
-/// What `instance.json` holds beside the instance. An agent of release 0.1.0 writes none of it.
+/// The extra settings that `instance.json` has in addition to the instance. An agent of release 0.1.0 writes none of
+/// them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Beside {
     /// The folder that is to be hidden from the service.
@@ -93,13 +94,13 @@ pub struct Beside {
     pub(crate) owner: Option<Owner>,
     #[serde(default)]
     pub(super) disk: Option<PathBuf>,
-    /// The addresses that are on this board while the service runs.
+    /// The floating IP addresses that this board has while the service runs.
     #[serde(default)]
     pub(crate) addresses: Vec<FloatingAddress>,
-    /// How the agent, and the next one, check whether the service works. The shim does not use it.
+    /// The health check, for this agent and for a later one that adopts the service. The shim does not use it.
     #[serde(default)]
     pub health: Health,
-    /// The containers that put their names before their lines. Each gets a log of its own.
+    /// The containers that prefix their output lines with their names. Each gets its own log.
     #[serde(default)]
     pub(crate) containers: Vec<String>,
     /// With this, a file server is mounted over the state folder.
@@ -152,7 +153,7 @@ pub enum InstanceError {
     /// A field is out of range.
     #[error("instance {service}: {field} {problem}")]
     Field {
-        /// Whose instance.
+        /// The name of the service.
         service: String,
         /// Which field.
         field: &'static str,
@@ -177,7 +178,7 @@ impl Instance {
         Ok(instance)
     }
 
-    /// Checks it and writes it as `instance.json`. After a failure the old file is unchanged.
+    /// Validates the instance and writes it as `instance.json`. After a failure the old file is unchanged.
     ///
     /// # Errors
     /// If it is out of range or the folder cannot be written.
@@ -185,12 +186,12 @@ impl Instance {
         self.save_with(files, Beside::default())
     }
 
-    /// The same, with what the shim needs beside the instance.
-    pub(crate) fn save_with(&self, files: &Files, beside: Beside) -> Result<(), InstanceError> {
+    /// The same, with the extra settings for the shim.
+    pub(crate) fn save_with(&self, files: &Files, extras: Beside) -> Result<(), InstanceError> {
         self.check()?;
         let path = files.instance();
-        let beside = &Beside { disk: files.disk.clone(), ..beside };
-        let json = serde_json::to_vec_pretty(&Written { instance: self, beside })
+        let extras = &Beside { disk: files.disk.clone(), ..extras };
+        let json = serde_json::to_vec_pretty(&InstanceFile { instance: self, extras })
             .map_err(|source| InstanceError::Json { path: path.clone(), source })?;
         replace(&path, &json).map_err(|source| InstanceError::Io { path, source })
     }
@@ -200,7 +201,7 @@ impl Instance {
         u64::from(self.kill_bound_ms) * 1_000_000
     }
 
-    /// The environment of the service: nothing of the agent's but [`PASSED_ON`].
+    /// The environment of the service. Only [`PASSED_ON`] is inherited from the agent.
     ///
     /// `HEDGEROW_SERVICE`, `_ORDINAL`, `_EPOCH`, `_NODE`, `_LEASE_FILE`, `_CONTROL`, and
     /// `PORT_<NAME>` in capitals with `-` as `_`.
@@ -236,7 +237,7 @@ impl Instance {
     ) -> BTreeMap<String, String> {
         let mut all = self.environment(files);
         for (name, value) in owner.iter().flat_map(|owner| owner.environment()) {
-            // The service file may set it, too.
+            // A value from the service file has priority.
             if !self.env.contains_key(name) {
                 all.insert(name.to_owned(), value);
             }
@@ -258,7 +259,7 @@ impl Instance {
             .map(|word| self.expand(word, environment))
             .collect::<Result<_, _>>()?;
         if argv.iter().map(String::len).sum::<usize>() > COMMAND_BYTES_MAX {
-            return Err(self.wrong("command", format!("expands to over {COMMAND_BYTES_MAX} bytes")));
+            return Err(self.field_error("command", format!("expands to over {COMMAND_BYTES_MAX} bytes")));
         }
         Ok(argv)
     }
@@ -273,7 +274,7 @@ impl Instance {
         while let Some((before, tail)) = rest.split_once("${") {
             let Some((name, after)) = tail.split_once('}') else { break };
             let Some(value) = environment.get(name) else {
-                return Err(self.wrong("command", format!("names ${{{name}}}, which is not set")));
+                return Err(self.field_error("command", format!("names ${{{name}}}, which is not set")));
             };
             out.push_str(before);
             out.push_str(value);
@@ -284,18 +285,18 @@ impl Instance {
     }
 
     fn check(&self) -> Result<(), InstanceError> {
-        if !name_is_plain(&self.service) {
+        if !is_valid_name(&self.service) {
             return Err(
-                self.wrong("service", format!("must be 1 to {NAME_BYTES_MAX} of a-z 0-9 - _ ."))
+                self.field_error("service", format!("must be 1 to {NAME_BYTES_MAX} of a-z 0-9 - _ ."))
             );
         }
         if self.command.first().is_none_or(String::is_empty) {
-            return Err(self.wrong("command", "is empty; name a program".to_owned()));
+            return Err(self.field_error("command", "is empty; name a program".to_owned()));
         }
         let bytes: usize = self.command.iter().map(String::len).sum::<usize>()
             + self.env.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
         if bytes > COMMAND_BYTES_MAX {
-            return Err(self.wrong("command", format!("and env exceed {COMMAND_BYTES_MAX} bytes")));
+            return Err(self.field_error("command", format!("and env exceed {COMMAND_BYTES_MAX} bytes")));
         }
         let reserved = |key: &str| {
             key.starts_with("HEDGEROW_")
@@ -306,28 +307,28 @@ impl Instance {
         if let Some(key) =
             self.env.keys().find(|key| reserved(key) || key.contains('=') || key.is_empty())
         {
-            return Err(self.wrong("env", format!("may not set {key:?}: the name is reserved")));
+            return Err(self.field_error("env", format!("may not set {key:?}: the name is reserved")));
         }
         let strings = self.command.iter().chain(self.env.keys()).chain(self.env.values());
         if strings.into_iter().any(|text| text.contains('\0')) {
-            return Err(self.wrong("command", "or env contains a NUL byte".to_owned()));
+            return Err(self.field_error("command", "or env contains a NUL byte".to_owned()));
         }
         if !self.folder.is_absolute() {
-            return Err(self.wrong("folder", "must be an absolute path".to_owned()));
+            return Err(self.field_error("folder", "must be an absolute path".to_owned()));
         }
         if !(1..=KILL_BOUND_MS_MAX).contains(&self.kill_bound_ms) {
-            return Err(self.wrong("kill_bound_ms", format!("must be 1 to {KILL_BOUND_MS_MAX}")));
+            return Err(self.field_error("kill_bound_ms", format!("must be 1 to {KILL_BOUND_MS_MAX}")));
         }
-        if self.ports.len() > PORTS_MAX || !self.ports.keys().all(|name| name_is_plain(name)) {
-            return Err(self.wrong("ports", format!("must be at most {PORTS_MAX}, plainly named")));
+        if self.ports.len() > PORTS_MAX || !self.ports.keys().all(|name| is_valid_name(name)) {
+            return Err(self.field_error("ports", format!("must be at most {PORTS_MAX}, plainly named")));
         }
         if self.ports.values().any(|port| *port == 0) {
-            return Err(self.wrong("ports", "must be chosen: 0 is replaced before this".to_owned()));
+            return Err(self.field_error("ports", "must be chosen: 0 is replaced before this".to_owned()));
         }
         Ok(())
     }
 
-    fn wrong(&self, field: &'static str, problem: String) -> InstanceError {
+    fn field_error(&self, field: &'static str, problem: String) -> InstanceError {
         InstanceError::Field { service: self.service.clone(), field, problem }
     }
 }
@@ -341,8 +342,8 @@ impl Beside {
 
 /// The paths of the files of one instance.
 ///
-/// They are in two folders. The first one belongs on tmpfs. The second one is for the output and the exit,
-/// which must outlast the board. It can be the same folder.
+/// The files are in two folders. The first one should be on tmpfs. The second one is for the output and the exit
+/// status, which must survive a reboot. Both can be the same folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Files {
     dir: PathBuf,
@@ -374,18 +375,18 @@ impl Files {
     /// As [`Files::new`]. If there is no valid `instance.json`, all files are in `dir`.
     pub fn find(dir: &Path) -> Result<Self, InstanceError> {
         let files = Self::new(dir)?;
-        let disk = read::<Beside>(&files).ok().and_then(|beside| beside.disk);
+        let disk = read::<Beside>(&files).ok().and_then(|extras| extras.disk);
         Ok(Self { disk, ..files })
     }
 
-    /// The same, with output and exit in this folder.
+    /// The same files, with the output and the exit status in this folder.
     #[must_use]
     pub fn with_disk(self, disk: PathBuf) -> Self {
         Self { disk: Some(disk), ..self }
     }
 
     /// Removes what only a running shim needs.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn remove_runtime_files(&self) {
         let all = [self.instance(), self.socket(), self.control(), self.lease(), self.lock()];
         for path in all {
             let _ = fs::remove_file(path);
@@ -397,7 +398,7 @@ impl Files {
         &self.dir
     }
 
-    /// The folder with the output and the exit.
+    /// The folder with the output and the exit status.
     pub fn disk(&self) -> &Path {
         self.disk.as_deref().unwrap_or(&self.dir)
     }
@@ -407,7 +408,7 @@ impl Files {
         self.dir.join(Self::INSTANCE)
     }
 
-    /// How it ended, see [`super::wire::Exit`]; removed when the next one starts.
+    /// How the instance ended, see [`super::wire::Exit`]. Removed when the next run starts.
     pub fn exit(&self) -> PathBuf {
         self.disk().join("exit.json")
     }
@@ -437,7 +438,7 @@ impl Files {
         self.disk().join(Self::LOG)
     }
 
-    /// Error messages of the shim itself; a few lines per run.
+    /// The error log of the shim itself; a few lines per run.
     pub fn complaints(&self) -> PathBuf {
         self.dir.join("shim.log")
     }
@@ -457,12 +458,12 @@ fn read<T: DeserializeOwned>(files: &Files) -> Result<T, InstanceError> {
 
 /// Replaces `path` by `bytes`: a reader sees the old file or the new one.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let fresh = path.with_extension("new");
-    fs::write(&fresh, bytes)?;
-    fs::rename(fresh, path)
+    let temporary = path.with_extension("new");
+    fs::write(&temporary, bytes)?;
+    fs::rename(temporary, path)
 }
 
-fn name_is_plain(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     name.len() <= NAME_BYTES_MAX
         && name.bytes().next().is_some_and(plain)

@@ -1,14 +1,14 @@
-//! The lease file: a service in any language reads here whether it may still answer.
+//! The lease file. A service in any language can read it to check whether the service may still answer requests.
 //!
 //! It has 24 bytes: the epoch (`u64`, little-endian), valid-until (`u64`, little-endian, in nanoseconds of
 //! the lease clock, see [`hedgerow_sys::clock`]), and the first eight bytes of the BLAKE3 of those sixteen. The shim
 //! writes all of it with one `pwrite`. The reader takes all of it with one `pread`. If the checksum does not
 //! match, the reader met a write in progress, and reads again.
 //!
-//! Valid-until is the instant at which the shim *begins* to kill, `until - D`. So an answer that is given
-//! while the lease is valid has the time D to leave the board. `0` means expired: the shim writes it before
-//! every kill. No check can help a service that is paused between the check and the answer. Reject late
-//! effects in the receiving system, by the epoch.
+//! Valid-until is the instant at which the shim *begins* to kill: the end of the lease minus the kill bound D, the time
+//! that a kill may take. So a response that is sent while the file is valid has the time D to leave the board. `0`
+//! means expired: the shim writes it before every kill. No check can protect a service that is paused between the check
+//! and the response. So the receiving system should reject late effects by their epoch.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -41,7 +41,7 @@ pub enum LeaseError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// Every read in a row met a checksum that does not match.
+    /// The checksum did not match in any of several reads.
     #[error("lease file {path} is damaged: {READS_MAX} reads, no checksum matched; do not answer")]
     Torn {
         /// Which file.
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_are_these() {
+    fn the_encoding_is_stable() {
         let bytes = Lease { epoch: 3, valid_until_ns: 0x0102 }.encode();
         assert_eq!(bytes[..16], [3, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0]);
         assert_eq!(bytes[16..], blake3::hash(&bytes[..16]).as_bytes()[..8]);
@@ -171,8 +171,8 @@ mod tests {
         for cut in 1..LEASE_BYTES {
             let mut torn = new;
             torn[cut..].copy_from_slice(&old[cut..]);
-            let whole = torn == old || torn == new;
-            assert_eq!(Lease::decode(&torn).is_some(), whole, "cut at {cut}");
+            let is_intact = torn == old || torn == new;
+            assert_eq!(Lease::decode(&torn).is_some(), is_intact, "cut at {cut}");
         }
     }
 }

@@ -1,13 +1,12 @@
 //! How services run: the shim, which owns one running instance, and the runtimes that start it.
 //!
-//! **What.** A *shim* is one small process per running instance (containerd has the same part). It owns the
-//! service's process tree, its stdio, its exit status and the **lease deadline**. The agent only sends
-//! `Extend{until}`. When these messages stop, the shim kills the service without help.
+//! **What.** A *shim* is one small process per running instance, as in containerd. It owns the service's process tree,
+//! stdio, exit status and the **lease deadline**. The agent only sends `Extend{until}`. When these messages stop, the
+//! shim kills the service on its own.
 //!
-//! **Why a process of its own.** The agent may be updated, restarted, killed or stuck. Neither the service
-//! nor its deadline may depend on it. And a service runs at most once only if the process that holds the
-//! deadline does nothing else. So the shim has one thread, no async runtime, and no disk or peer that it must
-//! wait for.
+//! **Why a separate process.** The agent may be updated, restarted, killed or stuck. Neither the service nor its
+//! deadline may depend on the agent. And a service is only sure not to run twice if the process that enforces the
+//! deadline does nothing else. So the shim has one thread, no async runtime, and no disk or peer that it must wait for.
 //!
 //! ```text
 //! agent ── shim.sock ──▶ shim ── fd 0 ──▶ shim-init (pid 1 of a PID namespace) ──▶ the service
@@ -15,13 +14,13 @@
 //!                         │ exit.json, lease file                                     lease file
 //! ```
 //!
-//! **The deadline, exactly.** `until` is a reading of the lease clock ([`hedgerow_sys::clock::now_ns`]). *From
-//! `until` on, no instruction of the service may run.* D is the kill bound of the instance. The shim begins
-//! to kill at `until - D`. By `until`, the kill is confirmed, or the shim reports
-//! [`BoundBroken`](wire::Notice::BoundBroken). So the caller passes the end of its newest grant unchanged,
-//! and the service runs only while now < `until - D`. This is checked when a start is asked for, and again by
-//! the process that is about to `exec` the service. On a board that was suspended or paused, the best
-//! possible is "dead within D of resuming", because the service may be scheduled before the shim.
+//! **The deadline, exactly.** `until` is a reading of the lease clock ([`hedgerow_sys::clock::now_ns`]). *From `until`
+//! on, no instruction of the service may run.* D is the kill bound of the instance: the time that a kill may take. The
+//! shim begins to kill at `until - D`. By `until`, the kill is confirmed, or the shim reports
+//! [`BoundBroken`](wire::Notice::BoundBroken). So the caller passes the end of its newest lease unchanged, and the
+//! service runs only while now < `until - D`. This is checked when a start is requested, and again by the process that
+//! is about to `exec` the service. On a board that was suspended or paused, the best possible guarantee is "dead within
+//! D of resuming", because the service may be scheduled before the shim.
 //!
 //! **How all processes die.** The service lives in a PID namespace. When its init dies, the kernel kills the
 //! rest, also daemonised grandchildren, and the init cannot be reaped before they are gone. So a reaped init
@@ -30,8 +29,8 @@
 //! a shim that is killed together with its init.
 //!
 //! **Files.** The deadline must not wait for a stalling SD card. So sockets, lock and lease file are on tmpfs
-//! (`run_folder`), and a process of its own writes the output and the exit to the disk (`disk`). The names are
-//! in [`instance::Files`].
+//! (`run_folder`), and a separate process writes the output and the exit status to the disk (`disk`). The file names
+//! are in [`instance::Files`].
 //!
 //! **Out of scope.** The shim has no policy: the agent decides whether, where and with which state to restart. One shim is one
 //! run: a restart is a new shim in the same folder. It checks no health and makes no checkpoints. It freezes the service, but

@@ -23,9 +23,9 @@ use super::instance::Files;
 pub const LINE_BYTES_MAX: usize = 4 * 1024;
 /// Longest file.
 pub const FILE_BYTES_MAX: u64 = 256 * 1024;
-/// The current file of a log and those before it.
+/// The number of files of one log: the current file and the rotated ones.
 pub const FILES_MAX: u32 = 4;
-/// What stands between the name of a container and its line.
+/// The separator between the name of a container and its line.
 pub const LABEL_END: &str = " | ";
 
 /// Which of the two streams.
@@ -38,9 +38,9 @@ pub(crate) enum Stream {
 /// The logs of an instance, and the two unfinished lines.
 #[derive(Debug)]
 pub(crate) struct Logs {
-    /// The first one takes the lines without a label.
+    /// The first log gets the lines without a container name.
     logs: Vec<Log>,
-    /// The place of each container in `logs`.
+    /// The index in `logs` of each container.
     labels: BTreeMap<Vec<u8>, usize>,
     unfinished: [Unfinished; 2],
 }
@@ -48,7 +48,7 @@ pub(crate) struct Logs {
 #[derive(Debug, Default)]
 struct Unfinished {
     bytes: Vec<u8>,
-    /// The log that has got the first piece of this line.
+    /// The index of the log that got the first piece of this line.
     continues: Option<usize>,
 }
 
@@ -117,8 +117,8 @@ impl Logs {
             (Stream::Err, false) => " err ",
             (Stream::Err, true) => " err+ ",
         };
-        let place = *line.continues.get_or_insert_with(|| self.place_of(&line.bytes));
-        let log = &mut self.logs[place];
+        let index = *line.continues.get_or_insert_with(|| self.index_of(&line.bytes));
+        let log = &mut self.logs[index];
         log.unwritten.extend_from_slice(utc(unix_ms()).as_bytes());
         log.unwritten.extend_from_slice(name.as_bytes());
         log.unwritten.append(&mut line.bytes);
@@ -129,10 +129,10 @@ impl Logs {
         }
     }
 
-    fn place_of(&self, line: &[u8]) -> usize {
+    fn index_of(&self, line: &[u8]) -> usize {
         let (label, rest) = line.split_at(line.iter().position(|it| *it == b' ').unwrap_or(0));
-        let place = self.labels.get(label).filter(|_| rest.starts_with(LABEL_END.as_bytes()));
-        place.copied().unwrap_or(0)
+        let index = self.labels.get(label).filter(|_| rest.starts_with(LABEL_END.as_bytes()));
+        index.copied().unwrap_or(0)
     }
 }
 

@@ -1,4 +1,4 @@
-//! One request to the part of the kernel that knows interfaces, addresses, neighbours and routes, and its answers.
+//! Sends rtnetlink requests about interfaces, addresses, neighbours and routes to the kernel.
 
 use std::io;
 
@@ -10,7 +10,7 @@ use netlink_packet_route::RouteNetlinkMessage;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
 
-/// Flags of a request that makes something, or replaces it.
+/// The flags of a request that creates an object, or replaces it.
 pub const PUT: u16 = NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE;
 
 /// Sends one request to the kernel and reads its answers.
@@ -47,12 +47,12 @@ pub fn ask(message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<RouteNetl
     }
 }
 
-/// Switches on the loopback interface of this thread's network.
+/// Brings up the loopback interface of this thread's network namespace.
 pub fn loopback_up() -> io::Result<()> {
     link_up(1)
 }
 
-/// Switches on the interface with this number.
+/// Brings up the interface with this index.
 pub fn link_up(index: u32) -> io::Result<()> {
     use netlink_packet_route::link::{LinkFlags, LinkMessage};
     let mut message = LinkMessage::default();

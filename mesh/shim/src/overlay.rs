@@ -1,4 +1,4 @@
-//! Lays a writable folder over another one.
+//! Mounts a writable overlay file system over a folder.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -8,10 +8,10 @@ use std::path::Path;
 
 use rustix::mount::MountFlags;
 
-/// Shows `lower` at `target`. Changes go to `upper`, in a form that fits another board, too. `work` is an empty folder on the
-/// disk of `upper`.
+/// Mounts `lower` at `target`. Changes go to `upper`, in a format that can be copied to another board. `work` is an
+/// empty folder on the file system of `upper`.
 pub fn mount(lower: &Path, upper: &Path, work: &Path, target: &Path) -> io::Result<()> {
-    // The option string cannot hold every path, so the folders are named by numbers of this process.
+    // The option string cannot express every path, so the folders are named by file descriptors of this process.
     let open = [File::open(lower)?, File::open(upper)?, File::open(work)?];
     let [lower, upper, work] =
         open.each_ref().map(|it| format!("/proc/self/fd/{}", it.as_raw_fd()));

@@ -1,10 +1,10 @@
 //! The user that a service runs as, and that owns its folders.
 //!
-//! The agent looks the user up, since that may ask a server (LDAP) and take a while. The shim is given numbers.
-//! They differ between boards, so each board looks up the name itself.
+//! The agent looks the user up, because that may query a server (LDAP) and take a while. The shim gets numeric ids. The
+//! ids differ between boards, so each board looks up the name itself.
 //!
-//! Only root can start a process as another user. A service gives up the old user permanently, together with its groups and
-//! capabilities. It keeps the right to bind ports below 1024 if its file names such a port.
+//! Only root can start a process as another user. A service drops root permanently, together with root's groups and
+//! capabilities. It keeps the right to bind ports below 1024 if its service file names such a port.
 
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
@@ -20,12 +20,12 @@ use rustix::thread::{
 };
 use serde::{Deserialize, Serialize};
 
-/// A user of this board, with the group and the further groups of a service.
+/// A user of this board, with the primary group and the supplementary groups of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
-    /// The number of the user.
+    /// The user id.
     pub uid: u32,
-    /// The number of the primary group.
+    /// The id of the primary group.
     pub gid: u32,
     groups: Vec<u32>,
     name: String,
@@ -65,7 +65,7 @@ pub enum OwnerError {
         /// The name that was looked up.
         name: String,
     },
-    /// The data folder is closed to the user, and the service gets no view of its own.
+    /// The user has no access to the data folder, and the service gets no mount namespace of its own.
     #[error(
         "user `{user}` cannot reach the service's folder, because this system allows no namespaces: allow them, \
          or run the agent as that user"
@@ -74,7 +74,7 @@ pub enum OwnerError {
         /// The name of the user.
         user: String,
     },
-    /// A folder above the service's folder is closed to the user.
+    /// The user has no access to a folder above the service's folder.
     #[error(
         "user `{user}` cannot reach the service's folder, because {} denies it access: chmod o+x {}",
         folder.display(), shell::quoted(folder)
@@ -82,7 +82,7 @@ pub enum OwnerError {
     Closed {
         /// The name of the user.
         user: String,
-        /// The first closed folder.
+        /// The first inaccessible folder.
         folder: PathBuf,
     },
 }
@@ -91,7 +91,8 @@ impl Owner {
     /// The owner that a service file names. `None` if it names none.
     ///
     /// # Errors
-    /// This board has no such user, or its agent may not start a service as that user. For users.
+    /// This board has no such user, or its agent may not start a service as that user. The message is written for
+    /// users.
     pub fn find(user: &str, group: &str) -> Result<Option<Self>, OwnerError> {
         if user.is_empty() && group.is_empty() {
             return Ok(None);
@@ -108,7 +109,7 @@ impl Owner {
     fn look_up(user: &str, group: &str) -> Result<Self, OwnerError> {
         let failed =
             |what, name: &str, source| OwnerError::Lookup { what, name: name.to_owned(), source };
-        let lacks = |what, name: &str| OwnerError::Unknown { what, name: name.to_owned() };
+        let missing = |what, name: &str| OwnerError::Unknown { what, name: name.to_owned() };
         let number = if user.is_empty() { Some(geteuid().as_raw()) } else { number(user) };
         let account = match number {
             Some(uid) => User::from_uid(uid.into()),
@@ -116,16 +117,16 @@ impl Owner {
         };
         let account = account.map_err(|error| failed("user", user, error))?;
         let uid = number.or(account.as_ref().map(|account| account.uid.as_raw()));
-        let uid = uid.ok_or_else(|| lacks("user", user))?;
+        let uid = uid.ok_or_else(|| missing("user", user))?;
         let gid = match (group, self::number(group), &account) {
             ("", _, Some(account)) => account.gid.as_raw(),
-            // A number needs no account.
+            // A numeric id needs no account.
             ("", _, None) => uid,
             (_, Some(gid), _) => gid,
             (_, None, _) => {
                 let found =
                     Group::from_name(group).map_err(|error| failed("group", group, error))?;
-                found.ok_or_else(|| lacks("group", group))?.gid.as_raw()
+                found.ok_or_else(|| missing("group", group))?.gid.as_raw()
             }
         };
         let Some(User { name, dir: home, .. }) = account else {
@@ -145,14 +146,15 @@ impl Owner {
         [("HOME", home), ("USER", self.name.clone()), ("LOGNAME", self.name.clone())]
     }
 
-    /// Makes this process, which must have one thread, one of this user permanently. `low_ports`: it may bind ports below 1024.
+    /// Switches this process, which must have one thread, to this user permanently. `low_ports`: it may bind ports
+    /// below 1024.
     pub fn assume(&self, low_ports: bool) -> io::Result<()> {
         if !geteuid().is_root() {
-            // It is the agent's own user.
+            // The process runs as this user already: it is the agent's own user.
             return Ok(());
         }
         let (uid, gid) = (Uid::from_raw(self.uid), Gid::from_raw(self.gid));
-        // A program may open its output again by name, such as `/dev/stdout`. That needs the right to the pipe.
+        // A program may reopen its output by name, such as `/dev/stdout`. That needs access to the pipe.
         for output in [io::stdout().as_fd(), io::stderr().as_fd()] {
             let _ = rustix::fs::fchown(output, Some(uid), Some(gid));
         }
@@ -160,34 +162,34 @@ impl Owner {
         let groups: Vec<Gid> = self.groups.iter().map(|gid| Gid::from_raw(*gid)).collect();
         set_thread_groups(&groups)?;
         set_thread_res_gid(gid, gid, gid)?;
-        let keeps = low_ports && self.uid != 0;
-        set_keep_capabilities(keeps)?;
+        let keeps_capability = low_ports && self.uid != 0;
+        set_keep_capabilities(keeps_capability)?;
         set_thread_res_uid(uid, uid, uid)?;
-        if keeps {
-            // In a container, even root may lack it. Then the service says that it cannot bind its port.
+        if keeps_capability {
+            // In a container, even root may lack the capability. Then the service reports that it cannot bind its port.
             let _ = keep_low_ports();
         }
         Ok(())
     }
 
-    /// Whether this process, which has assumed the user, can reach a folder or the place where it will be. `data` is
-    /// the data folder, which services get a view of where namespaces are allowed.
+    /// Checks that this process, after it has switched to the user, can access a folder or the place where the folder
+    /// will be. `data` is the data folder, which is made accessible to services only where namespaces are allowed.
     ///
     /// # Errors
-    /// Which folder is closed to the user, and what to do. For users.
-    pub(crate) fn reaches(&self, folder: &Path, data: Option<&Path>) -> Result<(), OwnerError> {
+    /// Which folder the user cannot access, and what to do. The message is written for users.
+    pub(crate) fn check_access(&self, folder: &Path, data: Option<&Path>) -> Result<(), OwnerError> {
         match fs::metadata(folder.join(".")) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             _ => return Ok(()),
         }
         let mut ancestors: Vec<&Path> = folder.ancestors().collect();
         ancestors.reverse();
-        let closed = ancestors.into_iter().find(|at| access(*at, Access::EXEC_OK).is_err());
-        let closed = closed.unwrap_or(folder);
+        let denied = ancestors.into_iter().find(|at| access(*at, Access::EXEC_OK).is_err());
+        let denied = denied.unwrap_or(folder);
         let user = self.name.clone();
-        Err(match data.is_some_and(|data| closed.starts_with(data)) {
+        Err(match data.is_some_and(|data| denied.starts_with(data)) {
             true => OwnerError::NoNamespaces { user },
-            false => OwnerError::Closed { user, folder: closed.to_owned() },
+            false => OwnerError::Closed { user, folder: denied.to_owned() },
         })
     }
 
@@ -204,7 +206,7 @@ fn keep_low_ports() -> io::Result<()> {
     Ok(configure_capability_in_ambient_set(only, true)?)
 }
 
-/// The number of a user or group. The highest one means "no change" to the system.
+/// Parses a numeric user id or group id. The highest number means "no change" to the system.
 fn number(text: &str) -> Option<u32> {
     text.parse().ok().filter(|number| *number != u32::MAX)
 }
@@ -243,13 +245,13 @@ mod tests {
         let nobody_here = Owner::look_up("54321", "").unwrap();
         assert_eq!((nobody_here.uid, nobody_here.gid), (54_321, 54_321));
         assert_eq!(nobody_here.groups, [54_321]);
-        for (user, group, lacks) in [
+        for (user, group, missing) in [
             ("no-such-user", "", "no user `no-such-user`"),
             ("daemon", "no-such-group", "no group `no-such-group`"),
             ("4294967295", "", "no user `4294967295`"),
         ] {
             let message = Owner::look_up(user, group).unwrap_err().to_string();
-            assert!(message.contains(lacks), "{message}");
+            assert!(message.contains(missing), "{message}");
         }
         assert_eq!(Owner::find("", "").unwrap(), None);
     }

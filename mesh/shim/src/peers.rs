@@ -1,6 +1,6 @@
 //! The agents that are connected to a shim. All calls are bounded and non-blocking.
 //!
-//! Only the same user may connect, and no process of a service: whoever speaks here can extend the lease.
+//! Only the same user may connect, and no process of a service, because every connected peer can extend the lease.
 //!
 //! An agent that does not read is dropped when its buffer is full. An agent that sends invalid data gets an error and is dropped.
 //! Neither can delay the shim, since every call here returns at once.
@@ -16,7 +16,7 @@ use rustix::process::{Pid, getpid, getuid, test_kill_process};
 
 use super::frames::{Frames, frame};
 use super::shim::NAME;
-use super::tree::nearest_above;
+use super::tree::nearest_ancestor;
 use super::wire::{
     Call, FRAME_BYTES_MAX, Message, Notice, Refusal, Reply, Request, VERSION, VERSION_OLDEST,
 };
@@ -43,10 +43,10 @@ struct Peer {
     stream: UnixStream,
     frames: Frames,
     out: Vec<u8>,
-    greeted: bool,
+    got_hello: bool,
     subscribed: bool,
     /// The connection is dropped once `out` is written.
-    leaving: bool,
+    closing: bool,
     broken: bool,
 }
 
@@ -68,7 +68,7 @@ impl Peers {
         self.list.is_empty()
     }
 
-    /// Accepts new connections. Other users, services, and agents for which there is no place, are rejected.
+    /// Accepts new connections. Other users, services, and agents above the limit are rejected.
     pub(crate) fn accept(&mut self) {
         for stream in accept_all(&self.listener, |_| false) {
             let is_agent = socket_peercred(&stream).is_ok_and(|peer| !is_of_a_service(peer.pid));
@@ -77,13 +77,13 @@ impl Peers {
             }
             let (id, frames) = (self.next, Frames::new(FRAME_BYTES_MAX));
             self.next += 1;
-            let (out, greeted, subscribed) = (Vec::new(), false, false);
-            let (leaving, broken) = (false, false);
-            self.list.push(Peer { id, stream, frames, out, greeted, subscribed, leaving, broken });
+            let (out, got_hello, subscribed) = (Vec::new(), false, false);
+            let (closing, broken) = (false, false);
+            self.list.push(Peer { id, stream, frames, out, got_hello, subscribed, closing, broken });
         }
     }
 
-    /// The calls of this peer. Greetings are answered already. Call this when the peer is readable.
+    /// Reads the calls of this peer. `Hello` is answered here and not returned. Call this when the peer is readable.
     pub(crate) fn read(&mut self, id: PeerId) -> Vec<Call> {
         let Some(peer) = self.list.iter_mut().find(|peer| peer.id == id) else { return Vec::new() };
         let calls = peer.read();
@@ -150,7 +150,7 @@ impl Peer {
             Err(_) => self.broken = true,
         }
         let mut calls = Vec::new();
-        while !self.broken && !self.leaving {
+        while !self.broken && !self.closing {
             let body = match self.frames.pop() {
                 Ok(Some(body)) => body,
                 Ok(None) => break,
@@ -168,7 +168,7 @@ impl Peer {
         let call: Call = match serde_json::from_slice(body) {
             Ok(call) => call,
             Err(error) => {
-                // The request of a newer agent. The agent must learn that it is not known here.
+                // The request may come from a newer agent, which must learn that this shim does not know the request.
                 let id = serde_json::from_slice::<CallId>(body).map_or(0, |call| call.id);
                 let refusal = Refusal::Malformed { what: error.to_string() };
                 self.send(&Message::Reply { id, reply: Reply::Refused(refusal) });
@@ -181,11 +181,11 @@ impl Peer {
                 self.reject(call.id, refusal);
             }
             Request::Hello { version } => {
-                self.greeted = true;
+                self.got_hello = true;
                 let reply = Reply::Welcome { version: version.min(VERSION) };
                 self.send(&Message::Reply { id: call.id, reply });
             }
-            _ if !self.greeted => self.reject(call.id, Refusal::HelloFirst),
+            _ if !self.got_hello => self.reject(call.id, Refusal::HelloFirst),
             _ => return Some(call),
         }
         None
@@ -193,7 +193,7 @@ impl Peer {
 
     fn reject(&mut self, call: u64, refusal: Refusal) {
         self.send(&Message::Reply { id: call, reply: Reply::Refused(refusal) });
-        self.leaving = true;
+        self.closing = true;
         self.broken |= self.out.is_empty();
     }
 
@@ -218,7 +218,7 @@ impl Peer {
                 }
             }
         }
-        self.broken |= self.leaving;
+        self.broken |= self.closing;
     }
 }
 
@@ -244,20 +244,21 @@ pub(crate) fn accept_all(listener: &UnixListener, also: fn(&UCred) -> bool) -> V
 
 /// Whether a process belongs to a service on this board.
 ///
-/// All processes of a service are below its shim. An agent, its shims and its users are below none, or all
-/// below the same one, if the agent itself runs as a service.
+/// All processes of a service are descendants of its shim. An agent, its shims and its users have no shim as an
+/// ancestor. Or they all have the same one, if the agent itself runs as a service.
 pub(crate) fn is_of_a_service(process: Pid) -> bool {
-    // A process that has ended cannot be asked where it belongs. An agent does not end here.
+    // The ancestors of a process that has ended are unknown, so it counts as a service. An agent does not exit right
+    // after connecting.
     test_kill_process(process) == Err(Errno::SRCH)
-        || nearest_above(process, NAME) != nearest_above(getpid(), NAME)
+        || nearest_ancestor(process, NAME) != nearest_ancestor(getpid(), NAME)
 }
 
 /// Whether a process belongs to the service of this process, a shim.
 pub(crate) fn is_of_own_service(process: Pid) -> bool {
-    nearest_above(process, NAME) == Some(getpid())
+    nearest_ancestor(process, NAME) == Some(getpid())
 }
 
-/// Whether the error only means that there is nothing now: try again when `poll` says so.
+/// Whether the error is temporary: retry when `poll` reports that the descriptor is ready.
 pub(crate) fn would_wait(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }

@@ -1,13 +1,12 @@
 //! The interface between the agent and its runtimes, and the first runtime: a process with a state folder.
 //!
-//! A [`Runtime`] starts instances. The agent then controls each one through its [`Handle`]. The handle is the
-//! same for every runtime, because it speaks to a shim. So `start` promises that the handle can kill the
-//! instance, and that the shim can do so without any agent.
+//! A [`Runtime`] starts instances. The agent then controls each one through its [`Handle`]. The handle is the same for
+//! every runtime, because it talks to a shim. So `start` guarantees that the handle can kill the instance, and that the
+//! shim can do so without any agent.
 //!
-//! The calls here block, with named limits: spawning takes milliseconds, an answer microseconds. In an async
-//! driver, use a blocking worker for [`Runtime`], and [`Handle::connection`] as its page says. This runtime
-//! can copy the content of the state folder, but never the memory. The code that does the copying is
-//! elsewhere.
+//! The calls here block, with timeouts: spawning takes milliseconds, an answer microseconds. In async code, use a
+//! blocking worker for [`Runtime`], and use [`Handle::connection`] as documented there. With this runtime, the content
+//! of the state folder can be replicated, but never the memory. The code for that is elsewhere.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -39,7 +38,7 @@ use super::wire::{Containment, Exit};
 /// Makes instances run on this board.
 pub trait Runtime {
     /// How the processes of a service are contained here. If that does not [hold
-    /// descendants](Containment::holds_descendants), `why` says "descendants uncontained".
+    /// descendants](Containment::holds_descendants), the command `why` reports "descendants uncontained".
     ///
     /// # Errors
     /// If the shim's program cannot be run.
@@ -54,18 +53,18 @@ pub trait Runtime {
     /// Makes a shim and starts the instance under a lease that ends at `until` (lease clock, ns).
     ///
     /// # Errors
-    /// As `prepare`, and whatever the shim refuses: after a refusal nothing of it runs.
+    /// As `prepare`, and any refusal of the shim. After a refusal, no process of the instance runs.
     fn start(&self, instance: &Instance, until: u64) -> Result<Handle, RuntimeError> {
         let mut handle = self.prepare(instance)?;
         if let Err(error) = handle.start(until) {
-            // A shim that waits for another start would block the next one.
+            // A shim that still waits for a start would block the next shim.
             let _ = handle.kill();
             return Err(error.into());
         }
         Ok(handle)
     }
 
-    /// Finds what an earlier agent left. Running services continue unchanged, with the same process id.
+    /// Finds the instances of an earlier agent. Running services continue unchanged, with the same process id.
     ///
     /// # Errors
     /// If the folder cannot be read. An error of one instance does not hide the others.
@@ -76,13 +75,13 @@ pub trait Runtime {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Found {
-    /// Its shim lives; we are subscribed.
+    /// The shim is alive, and the handle is subscribed to its notices.
     Running(Box<Handle>),
     /// The instance has ended, and its exit is recorded.
     Ended {
-        /// Where.
+        /// The files of the instance.
         files: Files,
-        /// What was to run.
+        /// The specification of the instance.
         instance: Instance,
         /// How it ended.
         exit: Exit,
@@ -90,14 +89,14 @@ pub enum Found {
     /// The shim was killed, or the board was reset, so it is unknown how the service ended. Contained
     /// processes are dead.
     Died {
-        /// Where.
+        /// The files of the instance.
         files: Files,
-        /// What was to run.
+        /// The specification of the instance.
         instance: Instance,
     },
     /// A shim is there but does not answer, or its files are malformed.
     Unclear {
-        /// Where.
+        /// The files of the instance.
         files: Files,
         /// What went wrong.
         error: RuntimeError,
@@ -114,14 +113,14 @@ pub enum RuntimeError {
     /// The shim refused or does not answer.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// It runs already.
+    /// The instance runs already.
     #[error("{service}.{ordinal} has a living shim in {dir}: adopt it or kill it first")]
     AlreadyRunning {
         /// The service.
         service: String,
         /// Which instance.
         ordinal: u16,
-        /// Where.
+        /// The folder of the running shim.
         dir: PathBuf,
     },
     /// The shim could not be started.
@@ -137,15 +136,15 @@ pub enum RuntimeError {
         "its port {port} ({name}) is in use on this board already: end what uses it, or give the service another port in its file (without a number it gets a free one)"
     )]
     PortTaken {
-        /// What the service file calls it.
+        /// The name of the port in the service file.
         name: String,
-        /// Which.
+        /// The port number.
         port: u16,
     },
     /// A file could not be used.
     #[error("{path}: {source}")]
     Io {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
         /// The error of the operating system.
         source: io::Error,
@@ -181,8 +180,8 @@ impl ProcessRuntime {
         Ok(Self { program, folder, disk, data, owner, addresses, containers, health, log, scopes })
     }
 
-    /// Keeps the output and the exits of instances in this folder, which may be on a disk. What an earlier agent
-    /// has started there, with all its files, is adopted, too.
+    /// Keeps the output and the exit statuses of instances in this folder, which may be on a disk. Instances that an
+    /// earlier agent has started with all their files in this folder are adopted, too.
     #[must_use]
     pub fn with_disk(self, disk: &Path) -> Self {
         Self { disk: (disk != self.folder).then(|| disk.to_owned()), ..self }
@@ -214,7 +213,7 @@ impl ProcessRuntime {
         })
     }
 
-    /// Runs the program of the shims, if possible in a scope of its own.
+    /// Runs the shim executable, if possible in its own systemd scope.
     fn run(&self, name: &str, args: &[&OsStr]) -> Result<String, RuntimeError> {
         let failed = |what: String| RuntimeError::Launch { program: self.program.clone(), what };
         let failed_io = |error: io::Error| failed(error.to_string());
@@ -242,7 +241,7 @@ impl ProcessRuntime {
         if status.success() {
             Ok(message)
         } else {
-            Err(failed(format!("{}{status}", with_end(error_output))))
+            Err(failed(format!("{}{status}", with_separator(error_output))))
         }
     }
 
@@ -253,7 +252,7 @@ impl ProcessRuntime {
         };
         match Handle::open(files.clone()) {
             Ok(handle) => return Found::Running(Box::new(handle)),
-            // The shim may have left after we connected. Then it has written how the service ended.
+            // The shim may have exited after we connected. Then it has written how the service ended.
             Err(ClientError::NobodyThere { .. } | ClientError::HungUp { .. }) => {}
             Err(error) => return Found::Unclear { files, error: error.into() },
         }
@@ -321,7 +320,7 @@ impl ProcessRuntime {
     /// Checks whether the program of a service could be started here.
     ///
     /// # Errors
-    /// Why it could not, for users.
+    /// Why the program could not be started. The message is written for users.
     pub fn check(&self, lookup: ProgramLookup, files: &Files) -> Result<(), CheckError> {
         match self.owner.clone() {
             Some(owner) if geteuid().is_root() => {
@@ -346,7 +345,7 @@ impl Runtime for ProcessRuntime {
         let files = self.files(&instance.service, instance.ordinal)?;
         make_folder(files.dir())?;
         make_folder(files.disk())?;
-        // An earlier agent may have started it with all files on the disk.
+        // An earlier agent may have started the instance with all files on the disk.
         let earlier = Files::new(files.disk()).ok().filter(|it| it.instance().exists());
         for files in earlier.iter().chain([&files]) {
             match Connection::open(files, ANSWER_WAIT) {
@@ -362,9 +361,9 @@ impl Runtime for ProcessRuntime {
             sweep_cgroup(files);
         }
         if let Some(earlier) = earlier {
-            earlier.forget();
+            earlier.remove_runtime_files();
         }
-        let beside = Beside {
+        let extras = Beside {
             data: self.data.clone(),
             owner: self.owner.clone(),
             addresses: self.addresses.clone(),
@@ -373,7 +372,7 @@ impl Runtime for ProcessRuntime {
             log: self.log.clone(),
             ..Beside::default()
         };
-        instance.save_with(&files, beside)?;
+        instance.save_with(&files, extras)?;
         let name = format!("{}.{}", instance.service, instance.ordinal);
         self.run(&name, &["shim".as_ref(), "--dir".as_ref(), files.dir().as_os_str()])?;
         Ok(Handle::open(files)?)
@@ -440,7 +439,7 @@ fn sweep_cgroup(files: &Files) {
     let _ = fs::remove_file(files.cgroup());
 }
 
-fn with_end(error_text: String) -> String {
+fn with_separator(error_text: String) -> String {
     let error_text = error_text.trim();
     if error_text.is_empty() { String::new() } else { format!("{error_text}; ") }
 }

@@ -1,4 +1,4 @@
-//! Checks whether the program of a service is there, before a service relies on this board.
+//! Checks whether the program of a service exists, before the service depends on this board.
 //!
 //! The same rules apply as at the start of a service (`init.rs`). A program with a slash is looked up from
 //! the service's own folder, any other one along `PATH`. A program that is found may still fail. One that is
@@ -18,7 +18,7 @@ use super::script;
 pub struct ProgramLookup {
     /// The program, as the specification names it.
     pub program: String,
-    /// The service's own folder, which may not be there yet, and where in it the state is.
+    /// The service's own folder, which may not exist yet.
     pub folder: PathBuf,
     /// The name of the state folder, if the service has one.
     pub state: Option<String>,
@@ -74,18 +74,18 @@ impl ProgramLookup {
 
 /// Whether `command` could be started from `folder`.
 ///
-/// `state` is the service's state folder, below `folder`. Its content comes with a copy, so it cannot be
-/// checked earlier. `path` replaces this process's `PATH`.
+/// `state` is the service's state folder, below `folder`. Its content is replicated later, so it cannot be checked now.
+/// `path` replaces this process's `PATH`.
 ///
 /// # Errors
-/// Why it is not there or cannot be executed, for users.
+/// Why the program is missing or cannot be executed. The message is written for users.
 fn find(
     command: &str,
     folder: &Path,
     state: Option<&str>,
     path: Option<&str>,
 ) -> Result<(), ProgramError> {
-    let plain = |path: &Path| -> PathBuf {
+    let normalize = |path: &Path| -> PathBuf {
         path.components().filter(|part| *part != Component::CurDir).collect()
     };
     if command.contains("${") {
@@ -93,20 +93,20 @@ fn find(
         return Ok(());
     }
     if !command.contains('/') {
-        let own = std::env::var("PATH").ok();
-        let Some(path) = path.or(own.as_deref()) else {
+        let inherited = std::env::var("PATH").ok();
+        let Some(path) = path.or(inherited.as_deref()) else {
             // Then the system uses a default path.
             return Ok(());
         };
-        return match along(path, folder, Path::new(command)) {
+        return match search_path(path, folder, Path::new(command)) {
             Some(found) if is_behind_own_link(&found, folder) => Ok(()),
-            Some(_) => without_fault(command, folder, Some(path)),
+            Some(_) => check_interpreter(command, folder, Some(path)),
             None => {
                 Err(ProgramError::NotInPath { command: command.to_owned(), path: path.to_owned() })
             }
         };
     }
-    let inside = |state: &str| plain(&folder.join(command)).starts_with(plain(&folder.join(state)));
+    let inside = |state: &str| normalize(&folder.join(command)).starts_with(normalize(&folder.join(state)));
     if state.is_some_and(inside) {
         return Ok(());
     }
@@ -118,11 +118,11 @@ fn find(
     if is_behind_own_link(&folder.join(command), folder) {
         return Ok(());
     }
-    without_fault(command, folder, path)
+    check_interpreter(command, folder, path)
 }
 
-/// Whether a link in the service's folder leads to `program`. The agent sees more than the service, so it does not read
-/// such a file. The start does, in the view of the service.
+/// Whether a symlink in the service's folder leads to `program`. The agent can see more files than the service, so it
+/// does not read such a file. The check runs at the start instead, in the service's mount namespace.
 fn is_behind_own_link(program: &Path, folder: &Path) -> bool {
     let (Ok(resolution), Ok(own)) = (Resolution::of(program), Resolution::of(folder)) else {
         return true;
@@ -130,32 +130,32 @@ fn is_behind_own_link(program: &Path, folder: &Path) -> bool {
     resolution.links.iter().any(|link| link.path.starts_with(&own.real))
 }
 
-/// Checks that the program is no script without an interpreter. `path` is as for [`find`].
+/// If the program is a script, checks that its interpreter exists. `path` is as for [`find`].
 ///
 /// # Errors
-/// What is wrong with the script, for users.
-pub(crate) fn without_fault(
+/// What is wrong with the script. The message is written for users.
+pub(crate) fn check_interpreter(
     command: &str,
     folder: &Path,
     path: Option<&str>,
 ) -> Result<(), ProgramError> {
-    let own = std::env::var("PATH").ok();
-    let Some(path) = path.or(own.as_deref()) else { return Ok(()) };
+    let inherited = std::env::var("PATH").ok();
+    let Some(path) = path.or(inherited.as_deref()) else { return Ok(()) };
     let found = match command.contains('/') {
         true => Some(folder.join(command)),
-        false => along(path, folder, Path::new(command)),
+        false => search_path(path, folder, Path::new(command)),
     };
-    let is_program = |name: &Path| along(path, folder, name).is_some();
+    let is_program = |name: &Path| search_path(path, folder, name).is_some();
     match found.and_then(|found| script::fault(&found, is_program)) {
         Some(fault) => Err(ProgramError::Script { command: command.to_owned(), fault }),
         None => Ok(()),
     }
 }
 
-/// Where a program is found along `path`.
-fn along(path: &str, folder: &Path, program: &Path) -> Option<PathBuf> {
-    let mut places = std::env::split_paths(path).map(|at| folder.join(at).join(program));
-    places.find(|place| can_run(place).is_ok())
+/// Searches the folders in `path` for a program.
+fn search_path(path: &str, folder: &Path, program: &Path) -> Option<PathBuf> {
+    let mut candidates = std::env::split_paths(path).map(|at| folder.join(at).join(program));
+    candidates.find(|candidate| can_run(candidate).is_ok())
 }
 
 fn can_run(program: &Path) -> io::Result<()> {
@@ -165,7 +165,7 @@ fn can_run(program: &Path) -> io::Result<()> {
     Ok(access(program, Access::EXEC_OK)?)
 }
 
-// Released name.
+// An alias for compatibility with earlier releases.
 #[doc(hidden)]
 pub use self::ProgramLookup as Sought;
 

@@ -1,7 +1,8 @@
-//! One run of a service, as the shim sees it: the init, the gate, the process tree.
+//! One run of a service, as the shim sees it: the init process, the command socket to the init (the *gate*), and the
+//! process tree.
 //!
-//! Everything here returns at once. [`Run::is_frozen`] and [`Run::is_gone`] are asked later whether a freeze
-//! or a kill has *happened*. So nothing keeps the shim from watching the clock.
+//! No call here blocks. The shim polls [`Run::is_frozen`] and [`Run::is_gone`] later, to learn whether a freeze or a
+//! kill is complete. So nothing keeps the shim from checking the clock.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -77,7 +78,8 @@ pub(crate) enum SpawnError {
 }
 
 impl Run {
-    /// Creates the namespaces, the cgroup and the init, and tells the init to create the held process.
+    /// Creates the namespaces, the cgroup and the init. Tells the init to create the service's process, which is held
+    /// until `release`.
     ///
     /// `other_user`: the service may run as another user than the shim.
     pub(crate) fn spawn(
@@ -90,10 +92,10 @@ impl Run {
         let name =
             format!("{}-{}-{}", instance.service, instance.ordinal, getpid().as_raw_nonzero());
         let cgroup = Cgroup::create(&name, instance.limits).ok();
-        let left = cgroup.as_ref().map(|cgroup| Cgroup::left_at(cgroup.path().to_owned()));
+        let to_remove = cgroup.as_ref().map(|cgroup| Cgroup::left_at(cgroup.path().to_owned()));
         let run =
             Self::spawn_in(instance, (&name, cgroup), view, other_user).inspect_err(|_| {
-                left.iter().for_each(Cgroup::remove);
+                to_remove.iter().for_each(Cgroup::remove);
             })?;
         if let Some(cgroup) = run.group() {
             // The next agent needs this path if the shim is killed.
@@ -122,10 +124,10 @@ impl Run {
         let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) else {
             return Err(SpawnError::NoPipes);
         };
-        let unblocked = rustix::io::ioctl_fionbio(&out, true)
+        let nonblocking = rustix::io::ioctl_fionbio(&out, true)
             .and_then(|()| rustix::io::ioctl_fionbio(&err, true))
             .and_then(|()| rustix::io::ioctl_fionbio(&gate, true));
-        let init_fd = unblocked
+        let init_fd = nonblocking
             .and_then(|()| pidfd_open(init, PidfdFlags::empty()))
             .map_err(SpawnError::Pidfd)?;
         // The init joins the cgroup before it spawns anything, so its children are in the cgroup too.
@@ -204,7 +206,7 @@ impl Run {
         self.gate.write_all(&frame(&Gate::Release(release))).map_err(SpawnError::Release)
     }
 
-    /// Reads once from one source; `None` if there is nothing now, or never again.
+    /// Reads once from one source. `None` if no data is available, or if the source has ended.
     pub(crate) fn read(&mut self, source: Source, bytes: &mut [u8]) -> Option<usize> {
         let result = match source {
             Source::Gate => self.gate.read(bytes),
@@ -307,7 +309,7 @@ impl Run {
         }
     }
 
-    /// The group with its processes, of either version.
+    /// The cgroup with the service's processes, of version 1 or 2.
     fn group(&self) -> Option<&Cgroup> {
         self.cgroup.as_ref().or(self.freezer.as_ref())
     }
@@ -320,7 +322,7 @@ impl Run {
         }
     }
 
-    /// The init knows its child by another number than the board does.
+    /// Searches `/proc`, because the init knows only the process id that its child has inside the namespace.
     fn find_service(&self) -> Option<Pid> {
         tree::below(self.init).ok()?.first().map(|process| process.pid)
     }

@@ -5,9 +5,9 @@
 //! removes when a unit stops (`RuntimeDirectory=`) or when a user logs out (`/run/user/UID`). At that moment,
 //! `systemd-logind` also removes what a normal user has in `/dev/shm` (`RemoveIPC=`).
 //!
-//! The name of the folder is short, since Linux limits the paths of sockets. It comes from the data folder
-//! itself and from the board's key. So two agents never share a folder, not even if one data folder is a copy of
-//! the other one, or was made in its place.
+//! The name of the folder is short, because Linux limits the paths of sockets. It is a hash of the data folder's inode
+//! and of the board's key. So two agents never share a folder, not even if one data folder is a copy of the other one,
+//! or has replaced it.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
@@ -42,7 +42,7 @@ pub fn open(data: &Path, node: &str) -> Result<PathBuf, RunFolderError> {
     let name =
         name(data, node).map_err(|error| RunFolderError::DataFolder(data.to_owned(), error))?;
     let mut tried = Vec::new();
-    for place in places() {
+    for place in tmpfs_roots() {
         match open_in(Path::new(place), &name) {
             Ok(folder) => return Ok(folder),
             Err(error) => tried.push((place, error)),
@@ -60,23 +60,23 @@ pub fn is_used(folder: &Path) -> bool {
     })
 }
 
-/// Removes the folder to which the agent has left this link.
+/// Removes the run folder to which this symlink of the agent points.
 pub fn remove(link: &Path) {
     let Ok(folder) = fs::read_link(link) else { return };
     let name = folder.file_name().and_then(|name| name.to_str());
-    let is_one = places().iter().any(|place| folder.parent() == Some(Path::new(place)));
-    if is_one && name.is_some_and(|name| name.starts_with(PREFIX)) {
+    let is_run_folder = tmpfs_roots().iter().any(|place| folder.parent() == Some(Path::new(place)));
+    if is_run_folder && name.is_some_and(|name| name.starts_with(PREFIX)) {
         // What is left costs a little memory until the next boot.
         let _ = fs::remove_dir_all(&folder);
     }
 }
 
-fn places() -> Vec<&'static str> {
+fn tmpfs_roots() -> Vec<&'static str> {
     let user = geteuid().as_raw();
     let shared_memory_stays = user < NORMAL_USER_MIN || !Path::new(SYSTEMD).exists();
-    let mut places = vec![if user == 0 { "/run" } else { "/run/lock" }];
-    places.extend(shared_memory_stays.then_some("/dev/shm"));
-    places
+    let mut tmpfs_roots = vec![if user == 0 { "/run" } else { "/run/lock" }];
+    tmpfs_roots.extend(shared_memory_stays.then_some("/dev/shm"));
+    tmpfs_roots
 }
 
 fn name(data: &Path, node: &str) -> io::Result<String> {
@@ -97,8 +97,8 @@ fn open_in(place: &Path, name: &str) -> io::Result<PathBuf> {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         Ok(()) | Err(_) => {}
     }
-    // Every user may write here, so another one may have made the folder, or a link in its place. If it is our own
-    // folder, no other user can replace it later: the place is sticky.
+    // Every user may write here, so another user may have created the folder, or a symlink with its name. If the folder
+    // is ours, no other user can replace it later, because the parent has the sticky bit.
     let found = fs::symlink_metadata(&folder)?;
     if !found.is_dir() || found.uid() != geteuid().as_raw() {
         return Err(io::Error::other(format!("another user has made {}", folder.display())));
@@ -108,7 +108,7 @@ fn open_in(place: &Path, name: &str) -> io::Result<PathBuf> {
 }
 
 const PREFIX: &str = "hedgerow-";
-/// Smaller numbers are of system users. They do not log out.
+/// Smaller ids belong to system users, who do not log out.
 const NORMAL_USER_MIN: u32 = 1_000;
 const TMPFS_MAGIC: u64 = 0x0102_1994;
 /// Eight letters. With them, the longest name of a service fits into the path of a socket.

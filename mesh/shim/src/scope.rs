@@ -1,11 +1,11 @@
 //! Systemd scopes: groups of processes outside of the agent's unit, one for each shim.
 //!
 //! If the agent's unit stops or restarts, systemd leaves the scopes alone. In a scope, limits can be enforced (see
-//! [`super::cgroup`]). `systemd-run` asks systemd for the scope, and then becomes the command that it was given.
+//! [`super::cgroup`]). `systemd-run` asks systemd for the scope, and then execs the given command.
 //!
-//! Systemd may be busy or broken, so it has little time, and a shim that got no scope starts without one. Two shims for one
-//! service must never start. So in the scope, a shell first waits at a *gate*, its standard input: the agent either opens it, or
-//! closes it permanently.
+//! Systemd may be busy or broken, so the timeout is short, and a shim that got no scope starts without one. Two shims
+//! for one service must never start. So in the scope, a shell first blocks on its standard input, the *gate*. The agent
+//! either writes a line to let the shell continue, or closes the input so that the shell exits.
 
 use std::ffi::OsStr;
 use std::io::{self, Read, Write};
@@ -32,9 +32,9 @@ pub(crate) struct Scopes {
 }
 
 impl Scopes {
-    /// Starts a program in a new scope, with pipes for its output. `None` if no scope can be had now.
+    /// Starts a program in a new scope, with pipes for its output. `None` if no scope is available now.
     ///
-    /// `name` says for what the scope is.
+    /// `name` becomes a part of the scope's name and description.
     pub(crate) fn spawn(&self, name: &str, program: &Path, args: &[&OsStr]) -> Option<Child> {
         if clock::now_ns() < self.paused_until.load(Ordering::Relaxed) {
             return None;
@@ -58,8 +58,8 @@ fn systemd_run(name: &str) -> Option<Command> {
     let manager = if getuid().is_root() {
         "--system"
     } else if group.to_string_lossy().contains("/user@") {
-        // The manager of a user ends when that user logs out, and all its scopes with it. So only an agent that ends
-        // with it, too, may use it.
+        // A user's systemd instance ends with all its scopes when that user logs out. So only an agent that runs under
+        // this instance itself may use it.
         "--user"
     } else {
         return None;
@@ -78,7 +78,7 @@ fn systemd_run(name: &str) -> Option<Command> {
     Some(command)
 }
 
-/// A new name for each scope: one whose processes do not die keeps its name.
+/// A unique name for each scope, because an old scope keeps its name while its processes do not die.
 fn unit(name: &str) -> String {
     format!("{PREFIX}{name}-{:x}{SCOPE}", clock::now_ns())
 }
@@ -114,7 +114,7 @@ fn open_gate(child: &mut Child, wait: Duration) -> io::Result<()> {
     gate.write_all(b"\n")
 }
 
-/// Says that it is there, waits for a line, and becomes the program that follows.
+/// Prints a line to show that it runs, waits for a line, and execs the program that follows.
 const GATE: [&str; 4] = ["/bin/sh", "-c", "echo && read -r line && exec \"$@\"", "hedgerow"];
 const SCOPE: &str = ".scope";
 /// How long systemd may take to make a scope. Meanwhile, the service does not run.

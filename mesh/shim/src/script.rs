@@ -1,7 +1,7 @@
-//! Scripts that cannot run, although they are there and may be executed.
+//! Detects scripts that cannot run, although they exist and are executable.
 //!
-//! The system looks for the interpreter that the first line names. If that is missing, the system says "No
-//! such file" of the script, and `env` says it only in the service's output.
+//! The kernel looks for the interpreter that the first line names. If the interpreter is missing, the kernel reports
+//! "No such file" for the script. `env` reports a missing interpreter only in the service's output.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -16,9 +16,10 @@ use hedgerow_sys::beneath::{Folder, Resolution};
 /// The number of bytes that the kernel reads to find the interpreter of a script.
 const HEAD_BYTES: u64 = 256;
 
-/// Why the script at `path` has no interpreter, for users. `None` if it has one, or if it is no script.
+/// A message for users about the missing interpreter of the script at `path`. `None` if the interpreter exists, or if
+/// the file is not a script.
 ///
-/// `is_program` says whether there is a program of that name along the `PATH` of the service.
+/// `is_program` returns whether the `PATH` of the service has a program of that name.
 pub(super) fn fault(path: &Path, is_program: impl Fn(&Path) -> bool) -> Option<String> {
     let mut head = Vec::new();
     let root = Folder::open_root("/").ok()?;

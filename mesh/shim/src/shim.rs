@@ -1,8 +1,8 @@
-//! The shim itself: one thread, one `poll`, and the deadline first.
+//! The main loop of the shim: one thread and one `poll`. The lease deadline has priority.
 //!
-//! Each turn of the loop waits, then reads the agents' messages, which may move the deadline (one bounded
-//! read each). Then it checks the clock, and kills if that is due. Commits and output come last. Nothing in a
-//! turn blocks: sockets and pipes are non-blocking, and another process writes to the disk ([`super::disk`]).
+//! Each iteration waits, then reads the agents' messages, which may move the deadline (one bounded read each). Then it
+//! checks the clock, and kills the service if that is due. Commits and output come last. Nothing else in an iteration
+//! blocks: sockets and pipes are non-blocking, and another process writes to the disk ([`super::disk`]).
 
 pub(crate) mod launch;
 mod requests;
@@ -51,7 +51,7 @@ struct Shim {
     file_server: Option<FileServer>,
     run: Option<Run>,
     phase: Phase,
-    starter: Option<(PeerId, u64)>,
+    start_caller: Option<(PeerId, u64)>,
     refusal: Option<Refusal>,
     freezing: Vec<Freezing>,
     frozen: bool,
@@ -60,9 +60,9 @@ struct Shim {
     tick_at: u64,
     abandoned_at: u64,
     woken_late_max_ns: u64,
-    /// What the keeper of the floating addresses says, see [`super::address`].
+    /// The last reported fault of the floating IP addresses, see [`super::address`].
     address_fault: String,
-    over: bool,
+    is_finished: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -88,21 +88,21 @@ enum Token {
 
 impl Shim {
     fn serve(mut self) -> io::Result<()> {
-        while !self.over {
+        while !self.is_finished {
             let next = self.next_wake(clock::now_ns());
             self.timer.arm(next)?;
             let ready = self.wait()?;
             for (token, flags) in &ready {
                 self.read_agents(*token, *flags);
             }
-            // This is checked in every turn, since a signal may have ended the wait and not the timer.
+            // This is checked in every iteration, because a signal may have ended the wait instead of the timer.
             self.on_wake();
             self.on_time(clock::now_ns());
             for (token, flags) in &ready {
                 self.read_others(*token, *flags);
             }
         }
-        self.leave()
+        self.shut_down()
     }
 
     fn wait(&self) -> io::Result<Vec<(Token, PollFlags)>> {
@@ -182,7 +182,7 @@ impl Shim {
         }
     }
 
-    /// The only place that acts on the time.
+    /// Handles all deadlines and timeouts. No other function does.
     fn on_time(&mut self, now: u64) {
         if self.phase == Phase::Waiting {
             if self.peers.is_empty() && now >= self.abandoned_at {
@@ -217,7 +217,7 @@ impl Shim {
     }
 
     fn next_wake(&self, now: u64) -> u64 {
-        // A process that waits for a disk cannot die. The longer that lasts, the less often this is tried.
+        // A process that waits for a disk cannot die. The longer that lasts, the less often the kill is retried.
         let kill = self.killing.map(|killing| {
             now + (now.saturating_sub(killing.began) / 8).clamp(KILL_RETRY_NS, TICK_NS)
         });
@@ -230,7 +230,7 @@ impl Shim {
         [kill, freeze, deadline, self.stop_at].into_iter().flatten().fold(idle, u64::min)
     }
 
-    /// Begins to kill, once. The lease file says "expired" first.
+    /// Begins to kill, once. The lease file is marked as expired first.
     fn kill(&mut self, now: u64, cause: Cause) {
         if self.killing.is_some() {
             return;
@@ -249,13 +249,13 @@ impl Shim {
         let (Some(killing), Some(run)) = (&mut self.killing, &mut self.run) else { return };
         if run.is_gone() {
             let gone = *killing.gone.get_or_insert(now);
-            // The agent continues with the plain folder as soon as it learns of the end.
+            // Unmount first: the agent uses the underlying state folder as soon as it learns of the exit.
             if let Some(server) = self.file_server.as_ref().filter(|_| now < gone + UNMOUNT_NS) {
                 return server.stop();
             }
             run.reports();
-            let how = match (run.how(), &self.refusal) {
-                (Some(how), _) => how.clone(),
+            let outcome = match (run.how(), &self.refusal) {
+                (Some(outcome), _) => outcome.clone(),
                 (None, Some(refusal)) => How::NotStarted(refusal.to_string()),
                 (None, None) if !run.was_released() => {
                     How::NotStarted("it ended before it was released".to_owned())
@@ -266,12 +266,12 @@ impl Shim {
             if !matches!(killing.cause, Cause::Itself | Cause::CannotStart) {
                 self.peers.notify(Notice::Killed { took_ns: gone.saturating_sub(killing.began) });
             }
-            self.finish(gone, how);
+            self.finish(gone, outcome);
             return;
         }
         run.kill();
         if let Some(server) = &self.file_server {
-            // Pages that the service has mapped are written as it dies, so it gets time for that while its lease lasts.
+            // Memory-mapped pages are written back as the service dies. So the abort is delayed while the lease lasts.
             let lease = self.deadline.run_until().unwrap_or(0).min(killing.began + ABORT_NS);
             if now >= lease.max(killing.began) + self.instance.kill_bound_ns() / 4 {
                 server.abort();
@@ -289,8 +289,8 @@ impl Shim {
             match report {
                 Report::Held { .. } => self.release(now),
                 Report::Running => self.on_running(),
-                Report::TooLate(by_ns) => self.give_up(now, Refusal::DeadlinePassed { by_ns }),
-                Report::Failed(what) => self.give_up(now, Refusal::CannotStart { what }),
+                Report::TooLate(by_ns) => self.fail_start(now, Refusal::DeadlinePassed { by_ns }),
+                Report::Failed(what) => self.fail_start(now, Refusal::CannotStart { what }),
                 Report::Code(_) | Report::Signal(_) => self.on_service_end(now),
             }
         }
@@ -312,7 +312,7 @@ impl Shim {
         }
     }
 
-    /// Without its file server, each call of the service on its state fails.
+    /// Without the file server, every access of the service to its state folder fails.
     fn on_file_server_end(&mut self) {
         self.file_server = None;
         let now = clock::now_ns();
@@ -335,9 +335,9 @@ impl Shim {
         }
     }
 
-    /// All processes are dead, or none was ever started: has the exit written, tells all agents, and ends
-    /// the loop.
-    fn finish(&mut self, now: u64, how: How) {
+    /// Called when all processes are dead, or none was ever started. Records the exit status, notifies all agents, and
+    /// ends the loop.
+    fn finish(&mut self, now: u64, outcome: How) {
         for (source, stream) in [(Source::Out, Stream::Out), (Source::Err, Stream::Err)] {
             for _ in 0..OUTPUT_READS_AT_END_MAX {
                 self.take_output(source, stream);
@@ -346,7 +346,7 @@ impl Shim {
         self.expire_lease();
         let cause = self.killing.map_or(Cause::CannotStart, |killing| killing.cause);
         let exit = Exit {
-            how,
+            how: outcome,
             cause,
             at_ns: now,
             at_unix_ms: unix_ms(),
@@ -359,7 +359,7 @@ impl Shim {
         if let Some(run) = &self.run {
             run.clean_up(&self.files);
         }
-        if let Some((peer, call)) = self.starter.take() {
+        if let Some((peer, call)) = self.start_caller.take() {
             let run_until = self.deadline.run_until().filter(|_| cause == Cause::Fenced);
             let late =
                 run_until.map(|at| Refusal::DeadlinePassed { by_ns: now.saturating_sub(at) });
@@ -367,11 +367,11 @@ impl Shim {
             self.peers.reply(peer, call, Reply::Refused(refusal));
         }
         self.peers.notify(Notice::Exited(exit));
-        self.over = true;
+        self.is_finished = true;
     }
 
     /// Ends when all agents were notified, or after a second.
-    fn leave(mut self) -> io::Result<()> {
+    fn shut_down(mut self) -> io::Result<()> {
         let _ = fs::remove_file(self.files.socket());
         let _ = fs::remove_file(self.files.control());
         self.file_server = None;
@@ -390,7 +390,7 @@ impl Shim {
         // The next shim need not wait for the disk.
         let Self { disk, lock, .. } = self;
         drop(lock);
-        disk.hand_over();
+        disk.flush_remaining();
         Ok(())
     }
 
@@ -411,7 +411,7 @@ const ABANDONED_NS: u64 = 30_000_000_000;
 const KILL_RETRY_NS: u64 = 2_000_000;
 /// A killed service may wait this long for its file server, unless its lease ends earlier.
 const ABORT_NS: u64 = 1_000_000_000;
-/// How long the end of a service is kept back until its file server has ended.
+/// How long the report of an exit may wait for the file server to end.
 const UNMOUNT_NS: u64 = 1_000_000_000;
 const FREEZE_RETRY_NS: u64 = 1_000_000;
 /// How long to wait at the end for agents that do not read.

@@ -1,9 +1,8 @@
-//! Process trees, by walking `/proc`.
+//! Finds and signals the descendants of a process by scanning `/proc`.
 //!
-//! This needs no permission: find all processes below a process and signal them. It is a race against a
-//! service that forks. So a kill or freeze is repeated until a walk finds nothing left to do. It still counts
-//! as *uncontained*, since processes that were reparented away from the root are not found. A cgroup or a PID
-//! namespace does better.
+//! This needs no special permission, but it races with a service that forks. So a kill or freeze is repeated until a
+//! scan finds nothing left to do. Such a service still counts as *uncontained*, because processes that were reparented
+//! away from the root are not found. A cgroup or a PID namespace has no such gap.
 
 use std::ffi::CStr;
 use std::fs;
@@ -32,9 +31,9 @@ impl Process {
     }
 }
 
-/// Everything below `root`, without `root` itself, parents before children.
+/// All descendants of `root`, without `root` itself, parents before children.
 pub fn below(root: Pid) -> io::Result<Vec<Process>> {
-    // The kernel's lists of children may skip a process while another one ends. A second walk shows that.
+    // The kernel's lists of children may skip a process while another one ends. A second scan detects that.
     let ids = |all: &[Process]| all.iter().map(|it| (it.pid, it.parent)).collect::<Vec<_>>();
     match (by_children(root), by_children(root)) {
         (Some(first), Some(second)) if ids(&first) == ids(&second) => Ok(second),
@@ -66,7 +65,7 @@ fn by_children(root: Pid) -> Option<Vec<Process>> {
     Some(found)
 }
 
-/// [`below`] for each of the roots, with one walk for all.
+/// [`below`] for each of the roots, with one scan for all.
 pub fn below_each(roots: &[Pid]) -> io::Result<Vec<Vec<Process>>> {
     let all = snapshot()?;
     Ok(roots.iter().map(|root| below_in(&all, *root)).collect())
@@ -84,13 +83,13 @@ fn below_in(all: &[Process], root: Pid) -> Vec<Process> {
     found
 }
 
-/// The nearest process above `pid` that has this name. The chain ends at a process that cannot be seen.
-pub(crate) fn nearest_above(pid: Pid, name: &CStr) -> Option<Pid> {
-    let above = |pid: Pid| Some((pid, fs::read_to_string(format!("/proc/{pid}/stat")).ok()?));
+/// The nearest ancestor of `pid` that has this name. The search ends at a process that is not visible.
+pub(crate) fn nearest_ancestor(pid: Pid, name: &CStr) -> Option<Pid> {
+    let with_stat = |pid: Pid| Some((pid, fs::read_to_string(format!("/proc/{pid}/stat")).ok()?));
     let parent = |stat: &str| Pid::from_raw(parse_stat(1, stat)?.parent);
-    let mut at = above(pid);
+    let mut at = with_stat(pid);
     for _ in 0..GENERATIONS_MAX {
-        at = above(parent(&at?.1)?);
+        at = with_stat(parent(&at?.1)?);
         let (pid, stat) = at.as_ref()?;
         if stat.rsplit_once(") ")?.0.split_once(" (")?.1.as_bytes() == name.to_bytes() {
             return Some(*pid);
@@ -106,8 +105,8 @@ pub fn kill_below(root: Pid) -> io::Result<usize> {
 
 /// Sends `SIGSTOP` to everything below `root`; returns how many were not stopped yet.
 pub(crate) fn stop_below(root: Pid) -> io::Result<usize> {
-    let moving = below(root)?.into_iter().filter(|it| !it.is_dead() && !it.is_stopped());
-    signal_each(moving, Signal::STOP)
+    let running = below(root)?.into_iter().filter(|it| !it.is_dead() && !it.is_stopped());
+    signal_each(running, Signal::STOP)
 }
 
 /// Whether everything below `root` is stopped, after `SIGSTOP` was sent.

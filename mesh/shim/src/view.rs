@@ -1,8 +1,8 @@
 //! What a service sees of its agent's data folder: its own part, and what the user put there.
 //!
-//! An empty tmpfs lies over the data folder, and what stays visible is mounted back at the same paths. So no
-//! list of secrets can be incomplete, and absolute paths keep their meaning. This happens in the service's
-//! mount namespace: the agent and its captures see the whole folder.
+//! An empty tmpfs is mounted over the data folder, and what stays visible is bind-mounted back at the same paths. So
+//! there is no list of secrets that could be incomplete, and absolute paths keep their meaning. This happens in the
+//! service's mount namespace: the agent sees the whole folder, also when it copies the state.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -32,7 +32,7 @@ pub const RUNS_CONTAINERS: &str = "shim-containers";
 /// Hidden folders, and the paths in them that stay visible.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct View {
-    /// They exist, their paths have no links, and none is inside another one.
+    /// The hidden folders. They exist, their paths have no symlinks, and none is inside another one.
     hidden: Vec<PathBuf>,
     /// These paths have no links either.
     shown: Vec<PathBuf>,
@@ -40,7 +40,7 @@ pub(crate) struct View {
     read_only: Vec<PathBuf>,
     /// Links and their targets. They cannot lead to what is hidden.
     links: Vec<(PathBuf, PathBuf)>,
-    /// Folders of the board whose mounts stay shared with it, and the place of each.
+    /// Folders whose mounts propagate back to the board, each with its mount point.
     #[serde(default)]
     shared: Vec<(PathBuf, PathBuf)>,
 }
@@ -52,7 +52,7 @@ pub(crate) fn runs_containers(argv: &[String]) -> bool {
 
 impl View {
     /// Hides a folder that every board has, to find out whether that works.
-    pub(crate) fn trial() -> Self {
+    pub(crate) fn for_probe() -> Self {
         Self { hidden: vec![real(&std::env::temp_dir())], ..Self::default() }
     }
 
@@ -108,14 +108,14 @@ impl View {
     /// Shows a path that no service can change. The links in the path are recreated, so it keeps its meaning.
     fn show(&mut self, trusted: &Path) {
         let Ok(resolution) = Resolution::of(trusted) else { return };
-        self.links.extend(resolution.links.into_iter().filter_map(with_text));
+        self.links.extend(resolution.links.into_iter().filter_map(with_target));
         self.shown.push(resolution.real);
     }
 
     /// Shows the files that a command names. Any other file may be a copy of a key.
     fn show_named(&mut self, argv: &[String], folder: &Path, home: &Path, own: &[PathBuf]) {
         let is_own = |path: &Path| own.iter().any(|own| path.starts_with(own));
-        // With a link of its own, a service could choose any file.
+        // With a symlink of its own, a service could choose any file.
         let is_trusted = |Link { path, status, .. }: &Link| {
             let is_hidden = path.parent() == Some(home) || is_own(path);
             !path.starts_with(folder)
@@ -124,24 +124,25 @@ impl View {
         for resolution in
             argv.iter().filter_map(|word| Resolution::from(folder, Path::new(word)).ok())
         {
-            let is_open = |file: Pinned| file.status().is_file() && file.status().mode & 0o004 != 0;
+            let is_world_readable = |file: Pinned| file.status().is_file() && file.status().mode & 0o004 != 0;
             if resolution.real.starts_with(folder)
                 || !self.hidden.iter().any(|hidden| resolution.real.starts_with(hidden))
                 || !resolution.links.iter().all(is_trusted)
-                || !pin(&resolution.real).is_ok_and(is_open)
+                || !pin(&resolution.real).is_ok_and(is_world_readable)
             {
                 continue;
             }
-            self.links.extend(resolution.links.into_iter().filter_map(with_text));
-            // It may be the program of the board.
+            self.links.extend(resolution.links.into_iter().filter_map(with_target));
+            // A file in the agent's own folders may be the agent's executable, so it is read-only.
             if is_own(&resolution.real) { &mut self.read_only } else { &mut self.shown }
                 .push(resolution.real);
         }
     }
 
-    /// Copies the mounts that are to stay shared. Call it in a new mount namespace, before that is cut off from the board.
+    /// Copies the mounts that are to stay shared. Call this in a new mount namespace, before propagation to the board
+    /// is switched off.
     pub(crate) fn copy_shared(&self) -> Vec<Shared> {
-        self.shared.iter().flat_map(|(folder, place)| Shared::copy(folder, place)).collect()
+        self.shared.iter().flat_map(|(folder, mount_point)| Shared::copy(folder, mount_point)).collect()
     }
 
     /// Hides the folders from the caller and from all processes that it starts. The caller must have a mount
@@ -161,9 +162,9 @@ impl View {
     }
 
     fn cover<'a>(&'a self, covered: &mut Vec<&'a PathBuf>) -> io::Result<()> {
-        let held = |path: &'a PathBuf| Some((path, pin(path).ok()?));
+        let pinned = |path: &'a PathBuf| Some((path, pin(path).ok()?));
         let [shown, read_only] = [&self.shown, &self.read_only]
-            .map(|all| all.iter().filter_map(held).collect::<Vec<_>>());
+            .map(|all| all.iter().filter_map(pinned).collect::<Vec<_>>());
         for folder in &self.hidden {
             mount("hedgerow", folder, "tmpfs", PLAIN, c"mode=0755")?;
             covered.push(folder);
@@ -171,18 +172,18 @@ impl View {
         let root = Folder::open("/")?;
         // A path may be outside of all hidden folders, or in something that is shown already.
         for (path, source) in &shown {
-            if make_place(&root, source, below(path))? {
+            if make_mount_point(&root, source, relative(path))? {
                 mount_bind_recursive(source.proc_path(), pin(path)?.proc_path())?;
             }
         }
         for (path, source) in &read_only {
-            make_place(&root, source, below(path))?;
+            make_mount_point(&root, source, relative(path))?;
             mount_bind_recursive(source.proc_path(), pin(path)?.proc_path())?;
             make_read_only(path)?;
         }
-        for (path, target) in self.links.iter().filter(|(path, _)| !root.has(below(path))) {
-            root.make_folders(below(path.parent().unwrap_or(path)), 0o755)?;
-            root.symlink(target, below(path))?;
+        for (path, target) in self.links.iter().filter(|(path, _)| !root.has(relative(path))) {
+            root.make_folders(relative(path.parent().unwrap_or(path)), 0o755)?;
+            root.symlink(target, relative(path))?;
         }
         self.hidden.iter().try_for_each(|path| make_read_only(path))
     }
@@ -193,22 +194,22 @@ fn real(path: &Path) -> PathBuf {
     Resolution::of(path).map_or_else(|_| path.to_owned(), |resolution| resolution.real)
 }
 
-fn with_text(link: Link) -> Option<(PathBuf, PathBuf)> {
-    let text = Folder::open("/").ok()?.read_link(below(&link.path)).ok()?;
+fn with_target(link: Link) -> Option<(PathBuf, PathBuf)> {
+    let text = Folder::open("/").ok()?.read_link(relative(&link.path)).ok()?;
     Some((link.path, text))
 }
 
 fn pin(real: &Path) -> io::Result<Pinned> {
-    Folder::open("/")?.pin(below(real))
+    Folder::open("/")?.pin(relative(real))
 }
 
-/// An absolute path, as seen from the root.
-fn below(path: &Path) -> &Path {
+/// Makes an absolute path relative to the root.
+fn relative(path: &Path) -> &Path {
     path.strip_prefix("/").unwrap_or(path)
 }
 
-/// Makes something on which `source` can be mounted. False if something is there already.
-fn make_place(root: &Folder, source: &Pinned, path: &Path) -> io::Result<bool> {
+/// Creates a mount point for `source`. False if the path exists already.
+fn make_mount_point(root: &Folder, source: &Pinned, path: &Path) -> io::Result<bool> {
     if root.has(path) {
         return Ok(false);
     }
@@ -222,14 +223,14 @@ fn make_place(root: &Folder, source: &Pinned, path: &Path) -> io::Result<bool> {
 
 /// Makes the mount at `path` read-only, and leaves the mounts below it as they are.
 fn make_read_only(path: &Path) -> io::Result<()> {
-    let place = pin(path)?;
+    let mount_point = pin(path)?;
     // In a user namespace, a mount must keep the restrictions that it came with.
-    let kept = fstatvfs(&place)?.f_flag;
+    let kept = fstatvfs(&mount_point)?.f_flag;
     let mut flags = MountFlags::BIND | MountFlags::RDONLY;
     flags.set(MountFlags::NOSUID, kept.contains(StatVfsMountFlags::NOSUID));
     flags.set(MountFlags::NODEV, kept.contains(StatVfsMountFlags::NODEV));
     flags.set(MountFlags::NOEXEC, kept.contains(StatVfsMountFlags::NOEXEC));
-    Ok(mount_remount(place.proc_path(), flags, c"")?)
+    Ok(mount_remount(mount_point.proc_path(), flags, c"")?)
 }
 
 const PLAIN: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);

@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 
 use super::instance::Limits;
 
-/// The version spoken here.
+/// The protocol version of this build.
 pub const VERSION: u16 = 1;
-/// The oldest version still spoken.
+/// The oldest supported protocol version.
 pub const VERSION_OLDEST: u16 = 1;
-/// Longest frame body, either way.
+/// The longest frame body, in both directions.
 pub const FRAME_BYTES_MAX: usize = 16 * 1024;
 
 /// The id of an `Extend` that needs no reply unless it is refused. A shim of release 0.3.0 replies anyway.
@@ -78,10 +78,10 @@ pub enum Request {
         /// The result of the commit.
         result: CommitResult,
     },
-    /// The keeper of the floating addresses says why one of them does not lead to the service. Passed on as
+    /// The process that manages the floating IP addresses reports why one of them does not work. Forwarded as
     /// [`Notice::AddressFault`].
     AddressFault {
-        /// For users. Empty: each address does.
+        /// A message for users. Empty if all addresses work.
         why: String,
     },
 }
@@ -123,7 +123,7 @@ pub enum Message {
 #[serde(tag = "is", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Reply {
-    /// The request was carried out, or is being carried out.
+    /// The request was executed, or is being executed.
     Ok,
     /// To `Hello`.
     Welcome {
@@ -142,16 +142,17 @@ pub enum Reply {
     },
     /// To `Status` and `Subscribe`.
     Status(Box<Status>),
-    /// The request was not carried out.
+    /// The request was not executed.
     Refused(Refusal),
 }
 
-/// Why a request was not carried out.
+/// Why a request was not executed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(tag = "why", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Refusal {
-    /// Too late: `until - D` has passed. The service was not run, or is being killed.
+    /// Too late: `until - D` has passed, where D is the kill bound (the time that a kill may take). The service was not
+    /// run, or is being killed.
     #[error("the deadline passed {by_ns} ns ago: get a new grant; this epoch may be over")]
     DeadlinePassed {
         /// How late, against `until - D`.
@@ -160,7 +161,7 @@ pub enum Refusal {
     /// The deadline is further away than a lease can be.
     #[error("the deadline is further than {max_ns} ns away: is it of this boot's lease clock?")]
     TooFar {
-        /// The furthest, see [`LEASE_NS_MAX`].
+        /// The limit, see [`LEASE_NS_MAX`].
         max_ns: u64,
     },
     /// `Start` was called earlier. A restart needs a new shim.
@@ -248,9 +249,9 @@ pub enum Notice {
         /// How long it took, from the first signal.
         took_ns: u64,
     },
-    /// Whether the floating addresses lead to the service has changed.
+    /// The fault status of the floating IP addresses has changed.
     AddressFault {
-        /// Why one of them does not, for users. Empty: each one does.
+        /// Why an address does not work, as a message for users. Empty if all addresses work.
         why: String,
     },
     /// A notice of a newer shim.
@@ -279,7 +280,7 @@ pub struct Exit {
     pub bound_broken_ns: Option<u64>,
 }
 
-/// Exit code, signal, or never started.
+/// How the service's process ended: with an exit code, by a signal, or without ever starting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum How {
@@ -297,7 +298,7 @@ pub enum How {
 pub enum Cause {
     /// It ended by itself, or something outside killed it.
     Itself,
-    /// The deadline.
+    /// The lease expired.
     Fenced,
     /// `Stop`.
     Stopped,
@@ -320,7 +321,7 @@ pub struct Status {
     pub phase: Phase,
     /// The service's process id, as seen on the board, once it exists.
     pub pid: Option<u32>,
-    /// The shim's own.
+    /// The shim's process id.
     pub shim_pid: u32,
     /// The deadline in force.
     pub until: Option<u64>,
@@ -328,24 +329,24 @@ pub struct Status {
     pub isolated: bool,
     /// Whether it is frozen.
     pub frozen: bool,
-    /// What holds its processes.
+    /// How the service's processes are contained.
     pub containment: Containment,
-    /// The limits that it should have. An older shim does not say them.
+    /// The configured limits. An older shim does not report them.
     #[serde(default)]
     pub limits: Limits,
-    /// The latest the shim was ever woken, nanoseconds.
+    /// The longest delay of any wake-up of the shim, nanoseconds.
     pub woken_late_max_ns: u64,
     /// Commits that wait for an answer.
     pub commits_waiting: u32,
     /// Output lines that could not be written.
     pub log_lines_lost: u64,
-    /// Why a floating address does not lead to the service. Empty: each one does, or there is none.
+    /// Why a floating IP address does not work. Empty if all addresses work, or if there is none.
     #[serde(default)]
     pub address_fault: String,
 }
 
 impl Status {
-    /// If a limit of the service is not enforced: which one, why, and what to do. For users.
+    /// If a limit of the service is not enforced: a message for users that says which limit, why, and what to do.
     pub fn unlimited(&self) -> Option<&'static str> {
         // Nothing is known until the service runs.
         self.pid?;
@@ -385,7 +386,7 @@ pub enum Phase {
     Killing,
 }
 
-/// What holds the processes of a service on this board.
+/// How the processes of a service are contained on this board.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Containment {
     /// A PID namespace: all processes die with its init, and the init with the shim.
@@ -413,7 +414,7 @@ impl Containment {
         self.pid_namespace || self.cgroup
     }
 
-    /// If the service can reach the keys and states of its agent: why, and what to do. For users.
+    /// If the service can read the keys and states of its agent: a message for users that says why, and what to do.
     pub fn exposure(&self) -> Option<&'static str> {
         match self.data_hidden {
             Some(true) => None,
@@ -441,7 +442,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_are_these() {
+    fn the_encoding_is_stable() {
         let call = Call { id: 1, request: Request::Extend { until: 5 } };
         let text = r#"{"id":1,"request":{"do":"extend","until":5}}"#;
         assert_eq!(frame(&call), [&44u32.to_le_bytes()[..], text.as_bytes()].concat());

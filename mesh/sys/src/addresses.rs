@@ -5,14 +5,15 @@ use std::net::IpAddr;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 
-/// Whether this is a floating address of a service, as the shim sets it: alone, without its LAN, and not for connections of the board.
+/// Whether this is a floating address of a service. The shim assigns such an address as a /32 or /128, and marks it as
+/// deprecated, so that the board does not use it for its own connections.
 pub fn is_floating(address: &AddressMessage) -> bool {
-    let whole = if address.header.family == AddressFamily::Inet { 32 } else { 128 };
-    let unused = address.header.flags.contains(AddressHeaderFlags::Deprecated);
-    address.header.prefix_len == whole && unused
+    let host_prefix = if address.header.family == AddressFamily::Inet { 32 } else { 128 };
+    let is_deprecated = address.header.flags.contains(AddressHeaderFlags::Deprecated);
+    address.header.prefix_len == host_prefix && is_deprecated
 }
 
-/// The board's own address. On a link between two points, `Address` is the other end.
+/// The board's own address. On a point-to-point link, `Address` is the other end.
 pub fn ip_of(address: &AddressMessage) -> Option<IpAddr> {
     let find = |own: bool| {
         address.attributes.iter().find_map(|attribute| match attribute {

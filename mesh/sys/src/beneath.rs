@@ -1,8 +1,10 @@
-//! The one way to open a path that a service, an image or a peer can change.
+//! Safe access to paths that a service, an image or a peer can change. All such paths must be opened through this
+//! module.
 //!
-//! Whoever may write into a folder can put a link, a pipe or a device in the place of any name, also between two of our
-//! system calls. So a check of a path is worth nothing. A [`Folder`] holds the folder itself, the kernel resolves each
-//! path below it (`openat2`), and what is checked is the thing that was found, not its name.
+//! Whoever may write into a folder can replace any entry by a symlink ("link" here), a pipe or a device, even between
+//! two of our system calls. So checking a path before using it is not safe. A [`Folder`] holds a descriptor of the
+//! folder, the kernel resolves each path below it (`openat2`), and checks apply to the resulting descriptor, not to the
+//! name.
 //!
 //! | opened with | a link in a path | `..` and `/` at the start |
 //! |---|---|---|
@@ -50,7 +52,7 @@ impl Folder {
     /// Opens a folder in which no link is followed. `trusted` itself may have links, so no service may be able to change
     /// any part of it.
     pub fn open(trusted: impl AsRef<Path>) -> io::Result<Folder> {
-        let trusted = or_here(trusted.as_ref());
+        let trusted = or_current_dir(trusted.as_ref());
         #[expect(clippy::disallowed_methods, reason = "the caller trusts this path")]
         let fd = rustix::fs::open(trusted, FOLDER | OFlags::CLOEXEC, Mode::empty())?;
         Ok(Folder { fd, links: Links::Refused })
@@ -89,12 +91,12 @@ impl Folder {
         Ok(Folder { fd, links: Links::Refused })
     }
 
-    /// Holds whatever is at `path` without opening it. The result is never a link.
+    /// Gets an `O_PATH` descriptor for whatever is at `path`, without opening it for I/O. The result is never a link.
     pub fn pin(&self, path: impl AsRef<Path>) -> io::Result<Pinned> {
         Pinned::new(resolve(self.fd.as_fd(), path.as_ref(), self.links, OFlags::PATH)?)
     }
 
-    /// Whether `path` is found without entering another mount on the way. False if the kernel cannot tell.
+    /// Whether `path` resolves without crossing a mount point. False if the kernel cannot tell.
     pub fn stays_on_mount(&self, path: impl AsRef<Path>) -> bool {
         resolve::stays_on_mount(self.fd.as_fd(), path.as_ref())
     }
@@ -130,14 +132,14 @@ impl Folder {
         })
     }
 
-    /// Puts a new file in the place of whatever has this name, except a folder. After a crash, either the old one or
-    /// the whole new one is there. The umask applies to `mode`.
+    /// Atomically replaces whatever has this name, except a folder, by a new file. After a crash, either the old file
+    /// or the complete new file exists. The umask applies to `mode`.
     pub fn replace(&self, path: impl AsRef<Path>, bytes: &[u8], mode: u32) -> io::Result<()> {
         let (parent, name) = split(path.as_ref())?;
         let folder = self.folder(parent)?;
         let mut new = name.to_owned();
         new.push(".hedgerow-tmp");
-        // A crash may have left it.
+        // A crash may have left the temporary file.
         folder.remove_tree(&new)?;
         let written = folder.create(&new, mode).and_then(|mut file| {
             file.write_all(bytes)?;
@@ -175,7 +177,7 @@ impl Folder {
         match above.create_folder(name, mode) {
             Ok(()) => {
                 let new = above.folder(name)?;
-                // Some disks have no modes.
+                // Some file systems have no modes.
                 if new.status("")?.mode & 0o777 != mode & 0o777 {
                     let _ = new.set_mode("", mode);
                 }
@@ -197,14 +199,14 @@ impl Folder {
         self.at(path.as_ref(), |folder, name| rustix::fs::symlinkat(target.as_ref(), folder, name))
     }
 
-    /// The text of the link at `path`.
+    /// The target of the link at `path`.
     pub fn read_link(&self, path: impl AsRef<Path>) -> io::Result<PathBuf> {
         let text =
             self.at(path.as_ref(), |folder, name| rustix::fs::readlinkat(folder, name, []))?;
         Ok(OsString::from_vec(text.into_bytes()).into())
     }
 
-    /// What is at `path`. A link there is described, not followed.
+    /// The metadata of `path`. A link there is described, not followed.
     pub fn status(&self, path: impl AsRef<Path>) -> io::Result<Status> {
         let path = path.as_ref();
         if path.file_name().is_none() {
@@ -250,7 +252,7 @@ impl Folder {
         })
     }
 
-    /// Lets `one` and `other` in the folder `with` change places in one step. Some file systems cannot.
+    /// Atomically swaps `one` with `other` in the folder `with`. Some file systems do not support that.
     pub fn exchange(
         &self,
         one: impl AsRef<Path>,
@@ -379,7 +381,7 @@ impl Iterator for Names {
     }
 }
 
-/// Why a path was not used. It travels inside an [`io::Error`].
+/// Why a path was refused. This error is wrapped in an [`io::Error`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refused {
@@ -423,7 +425,7 @@ fn split(path: &Path) -> io::Result<(&Path, &OsStr)> {
     }
 }
 
-fn or_here(path: &Path) -> &Path {
+fn or_current_dir(path: &Path) -> &Path {
     if path.as_os_str().is_empty() { Path::new(".") } else { path }
 }
 
@@ -437,6 +439,6 @@ const FOLDER: OFlags = OFlags::PATH.union(OFlags::DIRECTORY);
 /// The maximum number of missing folders and links that one [`Folder::make_folders`] goes through.
 const STEPS_MAX: u32 = 200;
 
-// Released name.
+// An alias for compatibility with earlier releases.
 #[doc(hidden)]
 pub use self::Resolution as Way;

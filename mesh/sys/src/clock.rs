@@ -1,8 +1,7 @@
 //! The lease clock, and a timer that wakes on it.
 //!
-//! **What.** [`now_ns`] is the one clock for leases, promises and deadlines. The agent, the shim and every
-//! program that reads a lease file use it. It is `CLOCK_MONOTONIC_RAW + (CLOCK_BOOTTIME - CLOCK_MONOTONIC)`,
-//! in nanoseconds.
+//! **What.** [`now_ns`] is the only clock for leases and other deadlines. The agent, the shim and every program that
+//! reads a lease file use it. It is `CLOCK_MONOTONIC_RAW + (CLOCK_BOOTTIME - CLOCK_MONOTONIC)`, in nanoseconds.
 //!
 //! **Why not a simpler one.** `CLOCK_MONOTONIC` and std's `Instant` stop while the board is suspended, so a lease would survive a
 //! long suspend. `CLOCK_BOOTTIME` counts suspend, but NTP slews it (chrony by up to 8.3 %), and leases allow only 1 %. The raw
@@ -29,22 +28,22 @@ use rustix::time::{
 
 /// Now, on this board's lease clock, in nanoseconds. Never goes back within a process.
 ///
-/// Two processes of one board that read it at the same instant differ by some microseconds at most. The
-/// driver wraps the number in the core's `Time`.
+/// Two processes of one board that read the clock at the same instant differ by some microseconds at most. The agent
+/// wraps the number in the `Time` of the protocol core.
 pub fn now_ns() -> u64 {
     let now = read();
     LAST.fetch_max(now, Ordering::AcqRel).max(now)
 }
 
-/// The board's clock of day, unix seconds. It may jump, so no lease depends on it.
+/// The board's wall clock, in Unix seconds. It may jump, so no lease depends on it.
 pub fn unix_now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-/// The kernel's random name for this boot, 36 characters.
+/// The kernel's random id of this boot, 36 characters.
 ///
-/// A reading of the lease clock has a meaning only together with this name: after a reboot the clock starts
-/// again near zero.
+/// A reading of the lease clock has a meaning only together with this id: after a reboot the clock starts again near
+/// zero.
 ///
 /// # Errors
 /// If `/proc` is not mounted.
@@ -58,7 +57,7 @@ pub fn boot_id() -> io::Result<String> {
 /// a far instant is approached in steps of seven eighths. An early wake-up is normal: the caller calls [`Timer::arm`] again with
 /// the same instant.
 ///
-/// From tokio: `AsyncFd::with_interest(timer, Interest::READABLE)`, then in the driver's `select!`
+/// From tokio: `AsyncFd::with_interest(timer, Interest::READABLE)`, then in the caller's `select!`
 /// await `readable_mut()`, call `get_inner_mut().clear()` and `guard.clear_ready()`, read
 /// [`now_ns`], run what is due and arm again.
 #[derive(Debug)]
@@ -191,11 +190,12 @@ impl BracketedRead {
         self.after.saturating_sub(self.before)
     }
 
-    /// The time spent in suspend: `known` if this reading allows it, else the smallest time that it allows.
+    /// The time spent in suspend: `known` if that is consistent with this reading, otherwise the lower bound from this
+    /// reading.
     fn suspended(&self, known: u64) -> u64 {
-        let least = self.boot.saturating_sub(self.after);
-        let most = self.boot.saturating_sub(self.before);
-        if (least..=most).contains(&known) { known } else { least }
+        let lower = self.boot.saturating_sub(self.after);
+        let upper = self.boot.saturating_sub(self.before);
+        if (lower..=upper).contains(&known) { known } else { lower }
     }
 }
 
@@ -215,11 +215,11 @@ fn timespec(ns: u64) -> Timespec {
 }
 
 static LAST: AtomicU64 = AtomicU64::new(0);
-/// Nanoseconds this board has spent in suspend since it booted, as last proven.
+/// Nanoseconds that this board has spent in suspend since it booted, as last measured.
 static SUSPENDED: AtomicU64 = AtomicU64::new(0);
 
 const NS_PER_S: u64 = 1_000_000_000;
-/// Two reads this close together are precise enough: 0.01 % of the smallest kill bound.
+/// Two reads this close together are precise enough: 0.01 % of the shortest time that is allowed for killing a service.
 const BRACKET_WIDTH_NS: u64 = 10_000;
 const BRACKET_TRIES_MAX: u32 = 8;
 /// For a nearer instant, the timer is set to the instant itself: 8.3 % of this is 0.2 ms.

@@ -5,7 +5,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// The folder of container images in a data folder. The agent fills it, and the shim shows it to the supervisor.
+/// The folder of container images in a data folder. The agent writes to it, and the shim makes it visible to the
+/// container supervisor.
 pub const IMAGES: &str = "images";
 
 /// The folders of a data folder that services see and cannot change: the control socket, and released files.
@@ -22,7 +23,7 @@ pub const RESERVED: &str = ".hedgerow";
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = path.with_extension("tmp");
     let written = (|| {
-        // A crash may have left it.
+        // A crash may have left the temporary file.
         let _ = fs::remove_file(&new);
         let mut file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&new)?;
         file.write_all(bytes)?;
@@ -37,7 +38,7 @@ pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     sync_folder(path)
 }
 
-/// Makes the name of `path` durable.
+/// Makes the directory entry of `path` durable.
 ///
 /// # Errors
 /// The folder cannot be opened or synced.

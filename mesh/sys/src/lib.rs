@@ -1,4 +1,5 @@
-//! What all processes of Hedgerow take from Linux: clocks, durable files, safe paths, addresses and randomness.
+//! The Linux facilities that all processes of Hedgerow use: clocks, durable files, safe paths, addresses and
+//! randomness.
 //!
 //! Applications use the crate `hedgerow`.
 

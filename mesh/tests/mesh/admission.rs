@@ -15,11 +15,11 @@ use crate::host::{Host, Mesh, until, until_all_up};
 async fn a_board_with_a_ticket_is_let_in_and_comes_back_after_the_ticket_has_expired() {
     let mesh = Mesh::new();
     let founder = mesh.found().await;
-    let soon = now() + 6;
+    let expires = now() + 6;
     let mut guest = Host::new("guest");
-    guest.start(Some(mesh.ticket(soon, &[&founder]).await)).await;
+    guest.start(Some(mesh.ticket(expires, &[&founder]).await)).await;
     until_all_up(&[&founder, &guest]).await;
-    until("the admission is kept", || async { now() > soon }).await;
+    until("the admission is kept", || async { now() > expires }).await;
 
     guest.node.take().unwrap().shutdown().await.unwrap();
     guest.start(None).await;
@@ -79,30 +79,30 @@ async fn a_revoked_board_is_thrown_out_everywhere_and_stays_out() {
     third.client().ask(Command::Revoke(signed)).await.unwrap();
     until("the founder knows", || async { founder.sees(&guest.id()).await == Some("left") }).await;
     until("the guest is told", || async {
-        let mine = |event: &Event| {
+        let is_expulsion = |event: &Event| {
             matches!(
                 event,
                 Event::RefusedBy { reason: Refusal::NodeRevoked, .. } | Event::Halted { .. }
             )
         };
-        guest.past().iter().any(mine)
+        guest.past().iter().any(is_expulsion)
     })
     .await;
 }
 
-/// The founder is off while the other member lets the guest in, so that member has not learned of the revocation.
+/// The founder is off while the other member admits the guest, so that member has not learned of the revocation.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_board_that_came_in_with_a_revoked_ticket_is_sent_away_and_may_come_back_with_another_one()
  {
-    comes_back(false).await;
+    rejoin_with_new_ticket(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_board_that_missed_the_revocation_of_its_ticket_may_come_back_with_another_one() {
-    comes_back(true).await;
+    rejoin_with_new_ticket(true).await;
 }
 
-async fn comes_back(is_off: bool) {
+async fn rejoin_with_new_ticket(is_off: bool) {
     let mesh = Mesh::new();
     let mut founder = mesh.found().await;
     let member = mesh.join("member", &founder).await;

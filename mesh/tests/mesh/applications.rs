@@ -1,4 +1,4 @@
-//! The library in an application, with boards in memory that have the keys of real ones.
+//! The library in an application. The boards use an in-memory transport, but have the same keys as real boards.
 
 mod policies;
 mod releases;
@@ -27,12 +27,12 @@ fn boards(count: usize) -> MeshesBuilder {
 }
 
 /// Panics if `work` hangs.
-async fn soon<T>(what: &str, work: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(what: &str, work: impl Future<Output = T>) -> T {
     timeout(Duration::from_secs(40), work).await.unwrap_or_else(|_| panic!("never: {what}"))
 }
 
 /// Waits until any board may fail: three boards vote, and the only service has a standby.
-async fn until_safe(mesh: &Mesh) {
+async fn until_fault_tolerant(mesh: &Mesh) {
     until("any board may fail", async || {
         let status = mesh.status().await.unwrap();
         let all_vote = status.master.as_ref().is_some_and(|master| master.voters_up == 3);
@@ -42,15 +42,16 @@ async fn until_safe(mesh: &Mesh) {
 }
 
 /// The next change to this state.
-async fn next_in(
+async fn next_change_to(
     changes: &mut (impl Stream<Item = ServiceChange> + Unpin),
     state: Option<ServiceState>,
 ) -> ServiceChange {
     let mut wanted = changes.filter(|change| std::future::ready(change.state == state));
-    soon("the state of the service changes", wanted.next()).await.unwrap()
+    with_timeout("the state of the service changes", wanted.next()).await.unwrap()
 }
 
-/// Greets each client, and never answers. Its connections outlive it and stay silent, as those of a board without power.
+/// A service that sends each client one byte and then nothing. Its connections stay open after it has stopped, like
+/// those of a board without power.
 #[derive(Clone, Default)]
 struct Silent {
     clients: Arc<AtomicU32>,
@@ -83,16 +84,16 @@ impl Hosted for Silent {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_board_counts_only_boards_that_it_has_heard() {
+async fn a_restarted_board_counts_a_board_as_up_only_after_contact() {
     let mut meshes = boards(3).start().await.unwrap();
-    // Its journal then has both others.
+    // After a clean shutdown, the board's journal lists both other boards.
     meshes.shutdown(1).await;
     (0..3).for_each(|board| meshes.crash(board));
     meshes.restart(1).await.unwrap();
     let alone = meshes[1].members();
     assert_eq!((alone.len(), alone.up()), (3, 1), "{alone:?}");
     meshes.restart(0).await.unwrap();
-    let two = soon("they meet", meshes[1].until(|members| members.up() >= 2)).await.unwrap();
+    let two = with_timeout("they meet", meshes[1].until(|members| members.up() >= 2)).await.unwrap();
     assert_eq!(two.named("board-0").unwrap().standing, Standing::Up);
     assert_eq!(two.up(), 2, "{two:?}");
 }
@@ -102,11 +103,11 @@ async fn a_restarted_board_of_a_large_mesh_also_counts_boards_without_a_connecti
     let mut meshes = Meshes::builder(14).leases(LeasePreset::Wan).start().await.unwrap();
     meshes.shutdown(9).await;
     meshes.restart(9).await.unwrap();
-    let all = soon("all count", meshes[9].until(|members| members.up() == 14)).await.unwrap();
+    let all = with_timeout("all count", meshes[9].until(|members| members.up() == 14)).await.unwrap();
     assert!(all.iter().any(|member| !member.met), "{all:?}");
 }
 
-/// An application can wait in any task.
+/// The futures of the API are `Send`, so an application can await them in any task.
 #[expect(dead_code, reason = "compiling it is the test")]
 fn futures_can_move_between_threads(mut mesh: Mesh, service: &hedgerow::Service) {
     fn send(_: impl Send) {}
@@ -121,16 +122,16 @@ async fn a_partition_moves_a_service_and_ends_the_streams_of_its_epoch() {
     let labelled = boards(3).label(1, "app", "yes").label(2, "app", "yes");
     let mut meshes = labelled.start().await.unwrap();
     let mut changes = meshes[0].service_changes();
-    let (mute, mut services) = (Silent::default(), Vec::new());
+    let (silent, mut services) = (Silent::default(), Vec::new());
     for mesh in meshes.iter() {
         let service = mesh.service("mute").port("tcp", 0).only_where("app", "yes");
-        let (first, mute) = (mute.clone(), mute.clone());
-        let hosted = service.resolve_when_ready().host_with(first, move |_, _| Ok(mute.clone()));
+        let (first, silent) = (silent.clone(), silent.clone());
+        let hosted = service.resolve_when_ready().host_with(first, move |_, _| Ok(silent.clone()));
         services.push(hosted.await.unwrap());
     }
-    let first = next_in(&mut changes, Some(ServiceState::Running)).await;
+    let first = next_change_to(&mut changes, Some(ServiceState::Running)).await;
     assert_ne!(first.board, "board-0", "it lacks the label");
-    until_safe(&meshes[0]).await;
+    until_fault_tolerant(&meshes[0]).await;
 
     let caller = meshes[0].client("mute");
     let mut closed = caller.connect().await.unwrap();
@@ -138,27 +139,27 @@ async fn a_partition_moves_a_service_and_ends_the_streams_of_its_epoch() {
     let mut stream = caller.connect().await.unwrap();
     assert_eq!(stream.read_u8().await.unwrap(), 7);
     drop(closed);
-    until("a dropped stream is closed", async || mute.clients.load(Ordering::SeqCst) == 1).await;
+    until("a dropped stream is closed", async || silent.clients.load(Ordering::SeqCst) == 1).await;
 
     stream.write_all(b"a request").await.unwrap();
-    let place = meshes[0].resolve("mute").await.unwrap();
-    meshes.cut(&[meshes.position(&place.board).unwrap()]);
-    let ended = soon("the stream ends", stream.read_u8()).await.unwrap_err();
+    let resolved = meshes[0].resolve("mute").await.unwrap();
+    meshes.cut(&[meshes.position(&resolved.board).unwrap()]);
+    let ended = with_timeout("the stream ends", stream.read_u8()).await.unwrap_err();
     assert_eq!(ended.kind(), ErrorKind::ConnectionReset, "{ended}");
     assert!(stream.write_all(b"more").await.is_err());
     let mut second = first;
-    while second.epoch <= place.epoch {
-        second = next_in(&mut changes, Some(ServiceState::Running)).await;
+    while second.epoch <= resolved.epoch {
+        second = next_change_to(&mut changes, Some(ServiceState::Running)).await;
     }
-    assert!(![&*place.board, "board-0"].contains(&&*second.board), "{second:?}");
+    assert!(![&*resolved.board, "board-0"].contains(&&*second.board), "{second:?}");
 
     let mut stream = caller.connect().await.unwrap();
     meshes.heal();
     meshes.meet(3).await.unwrap();
     assert_eq!(stream.read_u8().await.unwrap(), 7, "other changes do not end a stream");
     services[0].remove().await.unwrap();
-    assert_eq!(next_in(&mut changes, None).await.service, "mute");
-    assert!(soon("the stream ends", stream.read_u8()).await.is_err());
+    assert_eq!(next_change_to(&mut changes, None).await.service, "mute");
+    assert!(with_timeout("the stream ends", stream.read_u8()).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -180,11 +181,11 @@ async fn an_expired_ticket_ends_all_waiting_with_advice_for_programs() {
     meshes.heal();
 
     let errors = [
-        soon("until", late.until(|members| members.up() > 1)).await.unwrap_err(),
-        soon("declared", service.declared()).await.unwrap_err(),
+        with_timeout("until", late.until(|members| members.up() > 1)).await.unwrap_err(),
+        with_timeout("declared", service.declared()).await.unwrap_err(),
         late.client("mute").connect().await.unwrap_err(),
         host(&late).await.unwrap_err(),
-        soon("stopped", late.stopped()).await,
+        with_timeout("stopped", late.stopped()).await,
     ];
     assert!(errors.iter().all(|it| matches!(it, MeshError::NotAdmitted(_))), "{errors:?}");
     assert!(matches!(service.stop().await, Err(MeshError::NoOperator)));
@@ -202,16 +203,16 @@ async fn an_expired_ticket_ends_all_waiting_with_advice_for_programs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_application_hears_the_metrics_of_all_boards() {
+async fn an_application_receives_the_metrics_of_all_boards() {
     let meshes = boards(2).start().await.unwrap();
-    let mut heard = meshes[0].telemetry("telemetry:*:memory");
+    let mut messages = meshes[0].telemetry("telemetry:*:memory");
     for board in [&meshes[0], &meshes[1]] {
         let topic = format!("telemetry:{}:memory", board.name());
-        soon("the board is heard", async {
-            while let Some(hedgerow::mesh::Heard::Message(from, bytes)) = heard.next().await {
-                assert!(bytes > 0.0 && heard.topic().ends_with(":memory"));
+        with_timeout("the board is heard", async {
+            while let Some(hedgerow::mesh::Heard::Message(from, bytes)) = messages.next().await {
+                assert!(bytes > 0.0 && messages.topic().ends_with(":memory"));
                 if from == board.id() {
-                    return assert_eq!(heard.topic(), topic);
+                    return assert_eq!(messages.topic(), topic);
                 }
             }
             panic!("the stream has ended");

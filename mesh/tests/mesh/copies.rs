@@ -12,9 +12,9 @@ use hedgerow::proto::spec::Commit;
 use hedgerow::proto::ticket::Role;
 
 use crate::host::{Host, Mesh, until, until_all_up};
-use crate::services::{give, instances, order, spec, starts};
+use crate::services::{submit, instances, order, spec, starts};
 
-/// Counts, and records from which number each start continued.
+/// A script that increments a counter in its state, and records the counter's value at each start.
 const COUNTS: &str = "n=$(cat state/n 2>/dev/null || echo 0); echo $n >> state/starts; \
      while :; do n=$((n+1)); echo $n > state/tmp; mv state/tmp state/n; sleep 0.05; done";
 
@@ -23,7 +23,7 @@ async fn view(host: &Host) -> Option<InstanceView> {
     instances(host).await.into_iter().find(|view| view.instance == "counts")
 }
 
-fn counted(host: &Host) -> u64 {
+fn counter_value(host: &Host) -> u64 {
     let path: PathBuf = host.home.join("services/counts/state/n");
     std::fs::read_to_string(path).ok().and_then(|n| n.trim().parse().ok()).unwrap_or(0)
 }
@@ -39,7 +39,7 @@ async fn until_ready(hosts: &[&Host]) {
 }
 
 /// A mesh of two boards: the second one runs `counts`, and the first one is the ready standby.
-async fn protected(mesh: &Mesh, commit: Commit) -> (Host, Host) {
+async fn start_with_standby(mesh: &Mesh, commit: Commit) -> (Host, Host) {
     let founder = mesh.found().await;
     let guest = mesh.join("guest", &founder).await;
     until_all_up(&[&founder, &guest]).await;
@@ -49,7 +49,7 @@ async fn protected(mesh: &Mesh, commit: Commit) -> (Host, Host) {
         spec.replicate.commit = commit;
     }
     let run = order(mesh, Role::Operator, action);
-    assert_eq!(give(&founder, run).await, Reply::Done);
+    assert_eq!(submit(&founder, run).await, Reply::Done);
     until_ready(&[&founder, &guest]).await;
     (founder, guest)
 }
@@ -57,7 +57,7 @@ async fn protected(mesh: &Mesh, commit: Commit) -> (Host, Host) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_gets_the_whole_state_once_and_then_only_the_changes() {
     let mesh = Mesh::new();
-    let (founder, guest) = protected(&mesh, Commit::Async).await;
+    let (founder, guest) = start_with_standby(&mesh, Commit::Async).await;
     assert_eq!(view(&founder).await.unwrap().active, "guest");
     let costs = || {
         let cost = |event| match event {
@@ -69,12 +69,12 @@ async fn a_standby_gets_the_whole_state_once_and_then_only_the_changes() {
     until("three states have arrived", || async { costs().len() >= 3 }).await;
     let costs = costs();
     assert!(costs[0].full && !costs[1].full && !costs[2].full, "{costs:?}");
-    assert!(counted(&guest) > 0);
+    assert!(counter_value(&guest) > 0);
     let failed = |event: &Event| matches!(event, Event::CopyFailed { .. });
     assert!(!founder.past().iter().chain(&guest.past()).any(failed));
 }
 
-/// The service commits and gets the result.
+/// Requests a commit as the service would, and returns the result.
 fn commit(host: &Host) -> String {
     let socket = host.home.join("run/live/counts.0/control.sock");
     let mut service = BufReader::new(UnixStream::connect(socket).unwrap());
@@ -88,7 +88,7 @@ fn commit(host: &Host) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_committed_state_is_there_after_a_takeover() {
     let mesh = Mesh::new();
-    let (founder, mut guest) = protected(&mesh, Commit::Standby).await;
+    let (founder, mut guest) = start_with_standby(&mesh, Commit::Standby).await;
     for n in 0..3 {
         std::fs::write(guest.home.join("services/counts/state/order"), n.to_string()).unwrap();
         let answer = commit(&guest);
@@ -105,31 +105,31 @@ async fn a_committed_state_is_there_after_a_takeover() {
     assert_eq!(order, "2", "what was acknowledged last");
     until("it wrote down where it began", || async { starts(&founder, "counts").len() == 2 }).await;
     let starts = starts(&founder, "counts");
-    assert!(starts[1].parse::<u64>().unwrap() <= counted(&guest), "{starts:?}");
+    assert!(starts[1].parse::<u64>().unwrap() <= counter_value(&guest), "{starts:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_planned_move_loses_nothing() {
     let mesh = Mesh::new();
-    let (founder, guest) = protected(&mesh, Commit::Async).await;
+    let (founder, guest) = start_with_standby(&mesh, Commit::Async).await;
     let run = order(&mesh, Role::Operator, Action::Move(Name::capped("counts")));
-    assert_eq!(give(&founder, run).await, Reply::Done);
+    assert_eq!(submit(&founder, run).await, Reply::Done);
     until("it has moved", || async {
         view(&founder).await.is_some_and(|v| v.active == "founder" && v.state == "running")
     })
     .await;
-    let began = |host: &Host| starts(host, "counts").last().and_then(|n| n.parse::<u64>().ok());
-    until("it began where it had ended", || async { began(&founder) == Some(counted(&guest)) })
+    let start_value = |host: &Host| starts(host, "counts").last().and_then(|n| n.parse::<u64>().ok());
+    until("it began where it had ended", || async { start_value(&founder) == Some(counter_value(&guest)) })
         .await;
     // Back again. The other board still has the folder of its last run.
     until_ready(&[&founder, &guest]).await;
     let back = order(&mesh, Role::Operator, Action::Move(Name::capped("counts")));
-    assert_eq!(give(&founder, back).await, Reply::Done);
+    assert_eq!(submit(&founder, back).await, Reply::Done);
     until("it is back", || async {
         view(&founder).await.is_some_and(|v| v.active == "guest" && v.state == "running")
     })
     .await;
-    until("it began where it had ended", || async { began(&guest) == Some(counted(&founder)) })
+    until("it began where it had ended", || async { start_value(&guest) == Some(counter_value(&founder)) })
         .await;
     assert_eq!(starts(&guest, "counts").len(), 3);
 }

@@ -26,16 +26,16 @@ async fn a_crash_is_noticed_and_a_restarted_board_keeps_its_id() {
     let mut meshes = in_memory(3).await;
     let id = meshes[2].id();
     let mut events = meshes[0].events();
-    let mut its_own = meshes[2].events();
+    let mut crashed_events = meshes[2].events();
     meshes.crash(2);
-    while its_own.next().await.is_some() {}
+    while crashed_events.next().await.is_some() {}
     assert!(matches!(meshes[2].services().await, Err(MeshError::Gone)));
     let down = |observed: &Observed| {
         let Observed::Event(happened) = observed else { return false };
         matches!(&happened.event, Event::MemberDown { node, .. } if *node == id)
     };
     while !down(&events.next().await.unwrap()) {}
-    // The other board learns it a moment later.
+    // The other board detects the crash a moment later.
     until("both have declared it down", || async {
         let members = meshes[1].members();
         members.named("board-2").map(|board| board.standing) == Some(Standing::Down)
@@ -77,7 +77,7 @@ async fn a_board_with_an_old_ticket_learns_why_it_is_not_in_the_mesh() {
         .await
         .unwrap();
     for _ in 0..2 {
-        // Also for a caller that comes late.
+        // The second call shows that a later caller gets the error, too.
         let refused = late.joined().await.unwrap_err();
         assert!(refused.to_string().contains("ticket"), "{refused}");
     }
@@ -96,15 +96,15 @@ async fn a_mesh_in_memory_survives_the_crash_of_all_its_boards() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_topic_carries_values_and_says_what_it_cannot_carry() {
+async fn a_topic_delivers_values_and_reports_invalid_ones() {
     let meshes = in_memory(2).await;
     let topic: Topic<Vec<u32>> = meshes[0].topic("telemetry:board-0:load").unwrap();
     let words: Topic<String> = meshes[0].topic("telemetry:board-0:load").unwrap();
-    let mut heard = meshes[1].topic::<Vec<u32>>("telemetry:board-0:load").unwrap().subscribe();
+    let mut messages = meshes[1].topic::<Vec<u32>>("telemetry:board-0:load").unwrap().subscribe();
     topic.publish(&vec![1, 2, 3]).await.unwrap();
-    assert_eq!(heard.next().await.unwrap(), Heard::Message(meshes[0].id(), vec![1, 2, 3]));
+    assert_eq!(messages.next().await.unwrap(), Heard::Message(meshes[0].id(), vec![1, 2, 3]));
     words.try_publish(&"not numbers".to_owned()).unwrap();
-    let garbled = heard.next().await.unwrap();
+    let garbled = messages.next().await.unwrap();
     assert!(matches!(garbled, Heard::Garbled(from, _) if from == meshes[0].id()), "{garbled:?}");
 
     let long = words.publish(&"x".repeat(20_000)).await;
@@ -114,15 +114,15 @@ async fn a_topic_carries_values_and_says_what_it_cannot_carry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_star_in_a_topic_hears_every_board() {
+async fn a_wildcard_topic_receives_from_every_board() {
     let meshes = in_memory(3).await;
-    let mut heard = meshes[0].topic::<u32>("telemetry:*:load").unwrap().subscribe();
+    let mut messages = meshes[0].topic::<u32>("telemetry:*:load").unwrap().subscribe();
     for board in [1, 2] {
         meshes[board].topic("telemetry:all").unwrap().publish(&0).await.unwrap();
         let name = format!("telemetry:{}:load", meshes[board].name());
         meshes[board].topic(&name).unwrap().publish(&7).await.unwrap();
-        assert_eq!(heard.next().await, Some(Heard::Message(meshes[board].id(), 7)));
-        assert_eq!(heard.topic(), name);
+        assert_eq!(messages.next().await, Some(Heard::Message(meshes[board].id(), 7)));
+        assert_eq!(messages.topic(), name);
     }
 }
 
@@ -138,9 +138,9 @@ async fn a_busy_node_refuses_more_messages() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_settings_are_reported_before_anything_starts() {
-    let nameless =
+    let without_name =
         Mesh::builder().data_dir(hedgerow_testkit::temp_root().join("never-made")).start().await;
-    assert!(matches!(nameless, Err(MeshError::Name { .. })), "{nameless:?}");
-    let homeless = Mesh::builder().name("pi").start().await;
-    assert!(matches!(homeless, Err(MeshError::NoDataDir)), "{homeless:?}");
+    assert!(matches!(without_name, Err(MeshError::Name { .. })), "{without_name:?}");
+    let without_folder = Mesh::builder().name("pi").start().await;
+    assert!(matches!(without_folder, Err(MeshError::NoDataDir)), "{without_folder:?}");
 }

@@ -37,7 +37,7 @@ impl Mesh {
         Self { root: Keypair::from_seed(&hedgerow::net::random_seed()) }
     }
 
-    /// A ticket that names these boards as first contacts.
+    /// A ticket that names these boards as bootstrap peers.
     pub(crate) async fn ticket(&self, expires: u64, first: &[&Host]) -> Ticket {
         let mut bootstrap = Vec::new();
         for host in first {
@@ -55,7 +55,7 @@ impl Mesh {
         Ticket::issue(&self.root, request, hedgerow::net::random_seed()).unwrap()
     }
 
-    /// A running founder.
+    /// Starts the first board of the mesh, the founder.
     pub(crate) async fn found(&self) -> Host {
         let mut host = Host::new("founder");
         host.start(Some(self.ticket(0, &[]).await)).await;
@@ -145,14 +145,14 @@ impl Drop for Host {
     }
 }
 
-/// Asks until `condition` is true. Panics if that takes too long.
+/// Polls until `condition` is true. Panics if that takes too long.
 pub(crate) async fn until<F: Future<Output = bool>>(what: &str, condition: impl Fn() -> F) {
-    let asked = async {
+    let poll = async {
         while !condition().await {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    assert!(tokio::time::timeout(TIMEOUT, asked).await.is_ok(), "not within {TIMEOUT:?}: {what}");
+    assert!(tokio::time::timeout(TIMEOUT, poll).await.is_ok(), "not within {TIMEOUT:?}: {what}");
 }
 
 /// Waits until every one of these boards sees all of them up.

@@ -15,7 +15,7 @@ async fn five_boards_find_each_other_through_one_and_notice_a_death_and_a_return
     until_all_up(&[&founder, &b, &c, &d, &e]).await;
 
     let victim = c.id();
-    // Dropping a node is a crash: it tells nobody.
+    // Dropping a node simulates a crash: no other board is notified.
     drop(c.node.take());
     for host in [&founder, &b, &d, &e] {
         until("all have declared it down", || async { host.sees(&victim).await == Some("down") })
@@ -51,8 +51,8 @@ async fn a_publication_reaches_every_member_once() {
     let body = b"21".to_vec().try_into().unwrap();
     b.client().ask(Command::Publish { topic, body }).await.unwrap();
     for host in [&founder, &c] {
-        let heard = || host.past().iter().filter(|e| matches!(e, Event::Topic { .. })).count();
-        until("it arrives", || async { heard() > 0 }).await;
-        assert_eq!(heard(), 1);
+        let received = || host.past().iter().filter(|e| matches!(e, Event::Topic { .. })).count();
+        until("it arrives", || async { received() > 0 }).await;
+        assert_eq!(received(), 1);
     }
 }

@@ -11,7 +11,7 @@ use hedgerow::proto::wire::hello::Refusal;
 
 use crate::host::{Host, Mesh, until, until_all_up};
 
-/// A first contact with the id of one board and the addresses of another.
+/// A bootstrap peer with the id of one board and the addresses of another.
 async fn contact(node: &Host, at: &Host) -> Bootstrap {
     let addresses = at.me().await.addresses;
     Bootstrap {
@@ -20,14 +20,14 @@ async fn contact(node: &Host, at: &Host) -> Bootstrap {
     }
 }
 
-/// Starts a board whose ticket names these first contacts.
-async fn join(mesh: &Mesh, name: &str, first: Vec<Bootstrap>) -> Host {
+/// Starts a board whose ticket names these bootstrap peers.
+async fn join(mesh: &Mesh, name: &str, peers: Vec<Bootstrap>) -> Host {
     let request = TicketRequest {
         mesh_name: Name::capped("test"),
         role: Role::Member,
         issued: 1_700_000_000,
         expires: 0,
-        bootstrap: List::capped(first),
+        bootstrap: List::capped(peers),
     };
     let ticket = Ticket::issue(&mesh.root, request, hedgerow::net::random_seed()).unwrap();
     let mut host = Host::new(name);
@@ -35,7 +35,7 @@ async fn join(mesh: &Mesh, name: &str, first: Vec<Bootstrap>) -> Host {
     host
 }
 
-/// Whether `host` was told that it and `other` belong to different meshes. Either side may report it first.
+/// Whether `host` has learned that it and `other` belong to different meshes. Either side may report that first.
 fn knows_of_foreign_mesh(host: &Host, other: &Host) -> bool {
     host.past().iter().any(|event| match event {
         Event::Refused { node, reason } | Event::RefusedBy { node, reason, .. } => {
@@ -54,7 +54,7 @@ async fn refused(pairs: &[(&Host, &Host)]) {
     }
 }
 
-/// Every board that `host` lists, or that it has ever let in or seen up.
+/// Every board that `host` lists, or that it has ever admitted or seen up.
 async fn known(host: &Host) -> BTreeSet<NodeId> {
     let listed = host.status().await.nodes.into_iter().map(|node| node.node);
     let past = host.past().into_iter().filter_map(|event| match event {
@@ -75,9 +75,9 @@ async fn assert_separate(meshes: &[[&Host; 3]]) {
 
 /// Publishes a message on `from`. Only its own mesh may get it.
 async fn publish_and_check(from: &Host, text: &str, own: &[&Host], foreign: &[&Host]) {
-    let heard = |host: &Host| {
-        let mine = |event: &Event| matches!(event, Event::Topic { body, .. } if **body == *text.as_bytes());
-        host.past().iter().any(mine)
+    let has_received = |host: &Host| {
+        let is_message = |event: &Event| matches!(event, Event::Topic { body, .. } if **body == *text.as_bytes());
+        host.past().iter().any(is_message)
     };
     let topic: Text<_> = "telemetry:board:temp".try_into().unwrap();
     let body: Blob<_> = text.as_bytes().to_vec().try_into().unwrap();
@@ -86,12 +86,12 @@ async fn publish_and_check(from: &Host, text: &str, own: &[&Host], foreign: &[&H
         until("its own mesh has the message", || async {
             let (topic, body) = (topic.clone(), body.clone());
             from.client().ask(Command::Publish { topic, body }).await.unwrap();
-            heard(host)
+            has_received(host)
         })
         .await;
     }
     for host in foreign {
-        assert!(!heard(host), "{} heard {text}", host.name);
+        assert!(!has_received(host), "{} heard {text}", host.name);
     }
 }
 
@@ -100,21 +100,21 @@ async fn two_meshes_with_each_others_addresses_never_mix_and_report_it() {
     let (mesh_a, mesh_b) = (Mesh::new(), Mesh::new());
     let (a1, b1) = (mesh_a.found().await, mesh_b.found().await);
     // Boards of A get addresses of boards of B, one of them with the id of a board of A.
-    let wrong_house = contact(&a1, &b1).await;
+    let wrong_address = contact(&a1, &b1).await;
     let b2 = join(&mesh_b, "b2", vec![contact(&a1, &a1).await, contact(&b1, &b1).await]).await;
-    let first = vec![contact(&b1, &b1).await, contact(&b2, &b2).await, contact(&a1, &a1).await];
-    let mut a2 = join(&mesh_a, "a2", first).await;
-    let a3 = join(&mesh_a, "a3", vec![wrong_house, contact(&a2, &a2).await]).await;
+    let peers = vec![contact(&b1, &b1).await, contact(&b2, &b2).await, contact(&a1, &a1).await];
+    let mut a2 = join(&mesh_a, "a2", peers).await;
+    let a3 = join(&mesh_a, "a3", vec![wrong_address, contact(&a2, &a2).await]).await;
     // And a board of B gets addresses of boards of A.
-    let first = vec![contact(&a2, &a2).await, contact(&a3, &a3).await, contact(&b2, &b2).await];
-    let b3 = join(&mesh_b, "b3", first).await;
+    let peers = vec![contact(&a2, &a2).await, contact(&a3, &a3).await, contact(&b2, &b2).await];
+    let b3 = join(&mesh_b, "b3", peers).await;
 
     until_all_up(&[&a1, &a2, &a3]).await;
     until_all_up(&[&b1, &b2, &b3]).await;
     refused(&[(&b2, &a1), (&a2, &b1), (&a2, &b2), (&b3, &a2), (&b3, &a3)]).await;
     assert_separate(&[[&a1, &a2, &a3], [&b1, &b2, &b3]]).await;
 
-    // After a restart it asks all its first contacts again.
+    // After a restart, the board dials all its bootstrap peers again.
     a2.node.take().unwrap().shutdown().await.unwrap();
     a2.start(None).await;
     until_all_up(&[&a1, &a2, &a3]).await;

@@ -1,8 +1,7 @@
-//! A stranger: a connection below libp2p's swarm, which can send any bytes.
+//! A raw connection to a node. It bypasses libp2p's swarm, so it can send any bytes.
 //!
-//! The transport proves its key as for every peer. The stranger then opens substreams, writes the given
-//! bytes, and reads the answers until the node closes the connection. `cli/tests/harness` uses this
-//! file, too.
+//! The transport authenticates the key, as for every peer. The test then opens substreams, writes the given bytes, and
+//! reads the answers until the node closes the connection. `cli/tests/harness` uses this file, too.
 
 use std::future::poll_fn;
 use std::io;
@@ -30,16 +29,16 @@ pub(crate) const HELLO: &str = "/hedgerow/hello/1";
 pub(crate) const CONTROL: &str = "/hedgerow/control/1";
 /// The first line of every substream: libp2p uses it to agree on a protocol.
 const MULTISTREAM: &str = "/multistream/1.0.0";
-const DIAL: Duration = Duration::from_secs(10);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection to a node.
 pub(crate) struct Line {
     opens: mpsc::Sender<oneshot::Sender<SubstreamBox>>,
-    heard: mpsc::UnboundedReceiver<Vec<u8>>,
+    inbox: mpsc::UnboundedReceiver<Vec<u8>>,
 }
 
 impl Line {
-    /// Connects to the address and proves this key.
+    /// Connects to the address and authenticates with this key.
     pub(crate) async fn dial(key: &Keypair, address: &str) -> io::Result<Self> {
         let keys = identity::Keypair::ed25519_from_bytes(&mut key.seed()[..]);
         let keys = keys.map_err(io::Error::other)?;
@@ -54,11 +53,11 @@ impl Line {
         let address: Multiaddr = address.parse().map_err(io::Error::other)?;
         let options = DialOpts { role: Endpoint::Dialer, port_use: PortUse::New };
         let dialled = both.dial(address, options).map_err(io::Error::other)?;
-        let muxer = timeout(DIAL, dialled).await?.map_err(io::Error::other)?;
-        let (opens, wanted) = mpsc::channel(1);
-        let (send_json, heard) = mpsc::unbounded_channel();
-        tokio::spawn(drive(muxer, wanted, send_json));
-        Ok(Self { opens, heard })
+        let muxer = timeout(DIAL_TIMEOUT, dialled).await?.map_err(io::Error::other)?;
+        let (opens, open_requests) = mpsc::channel(1);
+        let (to_inbox, inbox) = mpsc::unbounded_channel();
+        tokio::spawn(drive(muxer, open_requests, to_inbox));
+        Ok(Self { opens, inbox })
     }
 
     /// Opens a substream and writes these bytes. The substream stays open until the returned value is
@@ -74,9 +73,9 @@ impl Line {
         Ok(stream)
     }
 
-    /// The next message of the node. None after the node has closed the connection.
+    /// Receives the next message of the node. None after the node has closed the connection.
     pub(crate) async fn hear(&mut self) -> Option<Message> {
-        let frame = self.heard.recv().await?;
+        let frame = self.inbox.recv().await?;
         Some(wire::decode(&frame).expect("a node writes what a node can read"))
     }
 }
@@ -137,15 +136,15 @@ pub(crate) fn flip_a_bit(rng: &mut Rng, frame: &[u8]) -> Vec<u8> {
 /// Drives the connection until the node closes it or the [`Line`] is dropped.
 async fn drive(
     mut muxer: StreamMuxerBox,
-    mut wanted: mpsc::Receiver<oneshot::Sender<SubstreamBox>>,
-    heard: mpsc::UnboundedSender<Vec<u8>>,
+    mut open_requests: mpsc::Receiver<oneshot::Sender<SubstreamBox>>,
+    inbox: mpsc::UnboundedSender<Vec<u8>>,
 ) {
     let mut waiting = None;
     poll_fn(|cx| {
         loop {
             while let Poll::Ready(inbound) = muxer.poll_inbound_unpin(cx) {
                 let Ok(stream) = inbound else { return Poll::Ready(()) };
-                tokio::spawn(listen(stream, heard.clone()));
+                tokio::spawn(listen(stream, inbox.clone()));
             }
             while let Poll::Ready(event) = muxer.poll_unpin(cx) {
                 if event.is_err() {
@@ -153,7 +152,7 @@ async fn drive(
                 }
             }
             if waiting.is_none() {
-                match ready!(wanted.poll_recv(cx)) {
+                match ready!(open_requests.poll_recv(cx)) {
                     Some(answer) => waiting = Some(answer),
                     None => return Poll::Ready(()),
                 }
@@ -163,7 +162,7 @@ async fn drive(
             };
             let answer = waiting.take().expect("set above");
             // An error means that the caller has gone.
-            let _sent_or_gone = answer.send(stream);
+            let _ignored = answer.send(stream);
             // Poll again: Yamux sends the bytes of a new stream only at the next poll.
         }
     })
@@ -171,20 +170,20 @@ async fn drive(
 }
 
 /// Accepts the protocols `hello` and control, refuses all others, and reads frames to the end.
-async fn listen(mut stream: SubstreamBox, heard: mpsc::UnboundedSender<Vec<u8>>) {
+async fn listen(mut stream: SubstreamBox, inbox: mpsc::UnboundedSender<Vec<u8>>) {
     // An error means that the node closed the connection, which `hear` reports.
-    let _read_or_cut: io::Result<()> = async {
+    let _result: io::Result<()> = async {
         loop {
             let mut length = [0];
             stream.read_exact(&mut length).await?;
-            let mut asked = vec![0; length[0].into()];
-            stream.read_exact(&mut asked).await?;
+            let mut proposed = vec![0; length[0].into()];
+            stream.read_exact(&mut proposed).await?;
             let known = [MULTISTREAM, HELLO, CONTROL].map(line);
-            let whole = [&length[..], &asked].concat();
-            let answer = if known.contains(&whole) { whole.clone() } else { line("na") };
+            let message = [&length[..], &proposed].concat();
+            let answer = if known.contains(&message) { message.clone() } else { line("na") };
             stream.write_all(&answer).await?;
             stream.flush().await?;
-            if known[1..].contains(&whole) {
+            if known[1..].contains(&message) {
                 break;
             }
         }
@@ -193,7 +192,7 @@ async fn listen(mut stream: SubstreamBox, heard: mpsc::UnboundedSender<Vec<u8>>)
             let mut frame = vec![0; u32::from_le_bytes(length) as usize];
             stream.read_exact(&mut frame).await?;
             // An error means that there is no reader.
-            let _taken_or_not = heard.send(frame);
+            let _ignored = inbox.send(frame);
         }
         // Tells the node that everything was read, so that it does not wait.
         stream.close().await

@@ -16,7 +16,7 @@ use hedgerow::workload::instance::{Files, Instance};
 
 use crate::host::{Host, Mesh, until, until_all_up};
 
-/// A service that only records its starts.
+/// The action that runs a shell script as a service.
 pub(crate) fn spec(name: &str, script: &str) -> Action {
     let words = ["/bin/sh", "-c", script];
     Action::Run(Box::new(ServiceSpec {
@@ -37,7 +37,7 @@ pub(crate) fn spec(name: &str, script: &str) -> Action {
 
 const SLEEPS: &str = "echo $$ >> state/starts; while :; do sleep 0.1; done";
 
-fn unix() -> u64 {
+fn unix_now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn order(mesh: &Mesh, role: Role, action: Action) -> SignedOrder {
     let request = TicketRequest {
         mesh_name: Name::capped("test"),
         role,
-        issued: unix(),
+        issued: unix_now(),
         expires: 0,
         bootstrap: List::new(),
     };
@@ -57,14 +57,14 @@ pub(crate) fn order(mesh: &Mesh, role: Role, action: Action) -> SignedOrder {
         cell: CellId::default(),
         operator: operator.public(),
         nonce: hedgerow::net::random_seed()[..16].try_into().unwrap(),
-        issued: unix(),
-        expires: unix() + 60,
+        issued: unix_now(),
+        expires: unix_now() + 60,
         action,
     };
     SignedOrder::seal(&order, &operator, ticket.bind_operator(&operator.public())).unwrap()
 }
 
-pub(crate) async fn give(host: &Host, order: SignedOrder) -> Reply {
+pub(crate) async fn submit(host: &Host, order: SignedOrder) -> Reply {
     host.client().ask(Command::Order(Box::new(order))).await.unwrap()
 }
 
@@ -94,7 +94,7 @@ async fn a_service_runs_where_the_table_says_and_any_board_knows_where_it_serves
     until("a master is elected", || async { founder.status().await.master.is_some() }).await;
     // This board is not the master.
     until("the guest knows the master", || async { guest.status().await.master.is_some() }).await;
-    assert_eq!(give(&guest, order(&mesh, Role::Operator, spec("api", SLEEPS))).await, Reply::Done);
+    assert_eq!(submit(&guest, order(&mesh, Role::Operator, spec("api", SLEEPS))).await, Reply::Done);
     for host in [&founder, &guest] {
         until("it runs", || async { state(host, "api").await == Some("running") }).await;
         let resolved = host.client().ask(Command::Resolve(Name::capped("api"))).await.unwrap();
@@ -105,7 +105,7 @@ async fn a_service_runs_where_the_table_says_and_any_board_knows_where_it_serves
     assert_eq!(starts(&guest, "api").len(), 1);
 
     assert_eq!(
-        give(&founder, order(&mesh, Role::Operator, Action::Stop(Name::capped("api")))).await,
+        submit(&founder, order(&mesh, Role::Operator, Action::Stop(Name::capped("api")))).await,
         Reply::Done
     );
     until("it is stopped", || async {
@@ -115,7 +115,7 @@ async fn a_service_runs_where_the_table_says_and_any_board_knows_where_it_serves
     .await;
     let remove =
         order(&mesh, Role::Operator, Action::Remove { service: Name::capped("api"), force: false });
-    assert_eq!(give(&founder, remove).await, Reply::Done);
+    assert_eq!(submit(&founder, remove).await, Reply::Done);
     until("it is gone", || async { instances(&guest).await.is_empty() }).await;
 }
 
@@ -125,9 +125,9 @@ async fn a_service_survives_its_agent_and_is_started_again_when_it_ends() {
     let mut host = mesh.found().await;
     until("a master is elected", || async { host.status().await.master.is_some() }).await;
     let run = |name, script| order(&mesh, Role::Operator, spec(name, script));
-    assert_eq!(give(&host, run("stays", SLEEPS)).await, Reply::Done);
+    assert_eq!(submit(&host, run("stays", SLEEPS)).await, Reply::Done);
     let dies = "echo $$ >> state/starts; sleep 0.2; exit 3";
-    assert_eq!(give(&host, run("dies", dies)).await, Reply::Done);
+    assert_eq!(submit(&host, run("dies", dies)).await, Reply::Done);
     until("it runs", || async { state(&host, "stays").await == Some("running") }).await;
     until("it was started again", || async { starts(&host, "dies").len() >= 2 }).await;
     let code = |event: &Event| matches!(event, Event::Ended { why, .. } if why.contains("code 3"));
@@ -149,7 +149,7 @@ async fn a_service_survives_its_agent_and_is_started_again_when_it_ends() {
             Action::Remove { service: Name::capped(name), force: false },
         );
         until("the master is elected again", || async {
-            give(&host, stop.clone()).await == Reply::Done
+            submit(&host, stop.clone()).await == Reply::Done
         })
         .await;
     }
@@ -161,11 +161,11 @@ async fn a_service_that_ignores_the_request_to_end_stays_stopping_until_it_is_ki
     let host = mesh.found().await;
     until("a master is elected", || async { host.status().await.master.is_some() }).await;
     let run = order(&mesh, Role::Operator, spec("deaf", &format!("trap '' TERM; {SLEEPS}")));
-    assert_eq!(give(&host, run).await, Reply::Done);
+    assert_eq!(submit(&host, run).await, Reply::Done);
     // The service writes its first line after it has begun to ignore signals.
     until("it runs", || async { starts(&host, "deaf").len() == 1 }).await;
     let stop = order(&mesh, Role::Operator, Action::Stop(Name::capped("deaf")));
-    assert_eq!(give(&host, stop).await, Reply::Done);
+    assert_eq!(submit(&host, stop).await, Reply::Done);
     assert_eq!(state(&host, "deaf").await, Some("stopping"));
     until("it has stopped", || async { state(&host, "deaf").await == Some("stopped") }).await;
     let killed =
@@ -184,12 +184,12 @@ async fn orders_wait_while_another_board_becomes_master() {
     until("three boards decide", || async { voters().await == 3 }).await;
     let master = founder.status().await.master.unwrap().node;
     let drain = order(&mesh, Role::Operator, Action::Drain { node: master, drained: true });
-    assert_eq!(give(&second, drain).await, Reply::Done);
-    // Gives one order after the other until another board answers one as master.
+    assert_eq!(submit(&second, drain).await, Reply::Done);
+    // Submits one order after the other until another board answers as master.
     for number in 0.. {
         let now = third.status().await.master.unwrap().node;
         let run = order(&mesh, Role::Operator, spec("same", SLEEPS));
-        match give(&third, run).await {
+        match submit(&third, run).await {
             Reply::Done => {}
             // On a busy computer, the master may lose its lease while it executes the order.
             Reply::Error(error) if error.code == "unknown" => {}
@@ -210,14 +210,14 @@ async fn a_service_that_runs_with_an_older_specification_is_restarted() {
     let mut host = mesh.found().await;
     until("a master is elected", || async { host.status().await.master.is_some() }).await;
     let run = order(&mesh, Role::Operator, spec("stays", SLEEPS));
-    assert_eq!(give(&host, run).await, Reply::Done);
+    assert_eq!(submit(&host, run).await, Reply::Done);
     until("it runs", || async { state(&host, "stays").await == Some("running") }).await;
 
     drop(host.node.take());
     let files = Files::new(&host.home.join("run/live/stays.0")).unwrap();
-    let mut what = Instance::load(&files).unwrap();
-    what.spec = Digest16::of(b"an older one").to_string();
-    what.save(&files).unwrap();
+    let mut instance = Instance::load(&files).unwrap();
+    instance.spec = Digest16::of(b"an older one").to_string();
+    instance.save(&files).unwrap();
     host.start(None).await;
     until("it is started again", || async { starts(&host, "stays").len() == 2 }).await;
     until("it runs", || async { state(&host, "stays").await == Some("running") }).await;
@@ -234,23 +234,23 @@ async fn an_order_without_an_operators_signature_and_a_repeated_order_change_not
         other => panic!("{other:?}"),
     };
     let member = order(&mesh, Role::Member, spec("api", SLEEPS));
-    assert_eq!(refused(give(&host, member).await), "refused", "a member's ticket");
+    assert_eq!(refused(submit(&host, member).await), "refused", "a member's ticket");
     let stranger = order(&Mesh::new(), Role::Operator, spec("api", SLEEPS));
-    assert_eq!(refused(give(&host, stranger).await), "refused", "another mesh's operator");
-    let upwards = order(&mesh, Role::Operator, spec("../api", SLEEPS));
-    assert_eq!(refused(give(&host, upwards).await), "refused", "a name that is a path");
+    assert_eq!(refused(submit(&host, stranger).await), "refused", "another mesh's operator");
+    let traversal = order(&mesh, Role::Operator, spec("../api", SLEEPS));
+    assert_eq!(refused(submit(&host, traversal).await), "refused", "a name that is a path");
     assert!(instances(&host).await.is_empty());
 
     let stop = Action::Stop(Name::capped("api"));
-    assert_eq!(refused(give(&host, order(&mesh, Role::Operator, stop)).await), "not-found");
+    assert_eq!(refused(submit(&host, order(&mesh, Role::Operator, stop)).await), "not-found");
     let run = order(&mesh, Role::Operator, spec("api", SLEEPS));
-    assert_eq!(give(&host, run.clone()).await, Reply::Done);
+    assert_eq!(submit(&host, run.clone()).await, Reply::Done);
     let remove =
         order(&mesh, Role::Operator, Action::Remove { service: Name::capped("api"), force: false });
-    assert_eq!(give(&host, remove).await, Reply::Done);
+    assert_eq!(submit(&host, remove).await, Reply::Done);
     until("it is gone", || async { instances(&host).await.is_empty() }).await;
     // If somebody records the first order and sends it again, the answer is that it was executed,
-    assert_eq!(give(&host, run).await, Reply::Done);
+    assert_eq!(submit(&host, run).await, Reply::Done);
     // but nothing happens.
     assert!(instances(&host).await.is_empty());
 }
@@ -263,7 +263,7 @@ async fn a_shutdown_waits_for_no_board_that_is_off() {
     until_all_up(&[&founder, &guest]).await;
     until("a master is elected", || async { founder.status().await.master.is_some() }).await;
     let run = order(&mesh, Role::Operator, spec("api", SLEEPS));
-    assert_eq!(give(&founder, run).await, Reply::Done);
+    assert_eq!(submit(&founder, run).await, Reply::Done);
     until("the standby is ready", async || instances(&guest).await.iter().any(|it| it.ready)).await;
     assert_eq!(starts(&guest, "api").len(), 1, "the guest is the active");
 

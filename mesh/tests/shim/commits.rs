@@ -14,16 +14,16 @@ use hedgerow::workload::wire::{CommitResult, Notice};
 
 use crate::support::*;
 
-struct Line(BufReader<UnixStream>);
+struct CommitClient(BufReader<UnixStream>);
 
-impl Line {
+impl CommitClient {
     fn to(handle: &Handle) -> Self {
         let stream = UnixStream::connect(handle.files().control()).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self(BufReader::new(stream))
     }
 
-    fn ask(&mut self, text: &str) {
+    fn send(&mut self, text: &str) {
         self.0.get_mut().write_all(text.as_bytes()).unwrap();
     }
 
@@ -48,74 +48,74 @@ pub(crate) fn next_commit(handle: &mut Handle) -> u64 {
 fn each_result_has_its_line() {
     let board = Board::new();
     let mut handle = board.start("exec sleep 1000");
-    let mut line = Line::to(&handle);
+    let mut client = CommitClient::to(&handle);
     for (result, text) in [
         (CommitResult::Ok { checkpoint: 17 }, "ok 17\n"),
         (CommitResult::Unprotected, "unprotected\n"),
         (CommitResult::Fenced, "fenced\n"),
         (CommitResult::Unknown, "unknown\n"),
     ] {
-        line.ask("commit\n");
+        client.send("commit\n");
         let id = next_commit(&mut handle);
         handle.committed(id, result).unwrap();
-        assert_eq!(line.answer(), text);
+        assert_eq!(client.answer(), text);
         assert!(handle.committed(id, result).is_err(), "a commit is answered only once");
     }
-    line.ask("comit\n");
-    assert_eq!((line.answer(), line.answer()), ("error\n".to_owned(), String::new()));
+    client.send("comit\n");
+    assert_eq!((client.answer(), client.answer()), ("error\n".to_owned(), String::new()));
 }
 
 #[test]
 fn several_commits_can_wait_and_are_answered_in_any_order() {
     let board = Board::new();
     let mut handle = board.start("exec sleep 1000");
-    let mut lines = Vec::new();
+    let mut clients = Vec::new();
     let mut ids = Vec::new();
     for _ in 0..16 {
-        let mut line = Line::to(&handle);
-        line.ask("commit\n");
+        let mut client = CommitClient::to(&handle);
+        client.send("commit\n");
         ids.push(next_commit(&mut handle));
-        lines.push(line);
+        clients.push(client);
     }
     assert_eq!(handle.status().unwrap().commits_waiting, 16);
-    assert_eq!(Line::to(&handle).answer(), "", "the seventeenth connection is refused");
-    for (line, id) in lines.iter_mut().zip(&ids).rev() {
+    assert_eq!(CommitClient::to(&handle).answer(), "", "the seventeenth connection is refused");
+    for (client, id) in clients.iter_mut().zip(&ids).rev() {
         handle.committed(*id, CommitResult::Ok { checkpoint: *id }).unwrap();
-        assert_eq!(line.answer(), format!("ok {id}\n"));
+        assert_eq!(client.answer(), format!("ok {id}\n"));
     }
     // The second line waits for the answer to the first one.
-    lines[0].ask("commit\ncommit\n");
+    clients[0].send("commit\ncommit\n");
     let first = next_commit(&mut handle);
     assert_eq!(handle.status().unwrap().commits_waiting, 1);
     handle.committed(first, CommitResult::Ok { checkpoint: 1 }).unwrap();
     let second = next_commit(&mut handle);
     handle.committed(second, CommitResult::Ok { checkpoint: 2 }).unwrap();
-    assert_eq!((lines[0].answer(), lines[0].answer()), ("ok 1\n".to_owned(), "ok 2\n".to_owned()));
+    assert_eq!((clients[0].answer(), clients[0].answer()), ("ok 1\n".to_owned(), "ok 2\n".to_owned()));
 }
 
 #[test]
 fn a_commit_waits_for_an_agent_and_the_next_agent_answers_it() {
     let board = Board::new();
     let mut handle = board.start("exec sleep 1000");
-    let mut line = Line::to(&handle);
-    line.ask("commit\n");
-    let asked = next_commit(&mut handle);
+    let mut client = CommitClient::to(&handle);
+    client.send("commit\n");
+    let commit_id = next_commit(&mut handle);
     drop(handle);
     let Found::Running(mut handle) = board.adopt() else { panic!("not running") };
-    assert_eq!(next_commit(&mut handle), asked);
-    handle.committed(asked, CommitResult::Ok { checkpoint: 3 }).unwrap();
-    assert_eq!(line.answer(), "ok 3\n");
+    assert_eq!(next_commit(&mut handle), commit_id);
+    handle.committed(commit_id, CommitResult::Ok { checkpoint: 3 }).unwrap();
+    assert_eq!(client.answer(), "ok 3\n");
 }
 
 #[test]
 fn a_commit_that_is_interrupted_by_a_kill_is_unknown() {
     let board = Board::new();
     let mut handle = board.start("exec sleep 1000");
-    let mut line = Line::to(&handle);
-    line.ask("commit\n");
+    let mut client = CommitClient::to(&handle);
+    client.send("commit\n");
     next_commit(&mut handle);
     handle.kill().unwrap();
-    assert_eq!(line.answer(), "unknown\n");
+    assert_eq!(client.answer(), "unknown\n");
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn the_lease_file_says_expired_before_the_service_dies() {
     let board = Board::new();
     for _ in 0..10 {
         let mut handle = board.start("say up; exec sleep 1000");
-        assert_eq!(board.hear(), "up");
+        assert_eq!(board.receive(), "up");
         let lease = LeaseFile::open(&handle.files().lease()).unwrap();
         assert!(lease.valid_now(7));
         let service = Process::of(handle.pid().unwrap() as i32).unwrap();

@@ -1,4 +1,4 @@
-//! The shim enforces the deadline alone.
+//! The shim enforces the lease deadline without an agent.
 
 use hedgerow::clock;
 use hedgerow::workload::handle::Handle;
@@ -30,7 +30,7 @@ fn expiry_kills_all(isolate_pids: bool) {
     instance.isolate_pids = isolate_pids;
     let until = clock::now_ns() + LEASE;
     let mut handle = board.runtime.start(&instance, until).unwrap();
-    assert_eq!(board.hear(), "daemon");
+    assert_eq!(board.receive(), "daemon");
     let alive = board.alive();
     assert!(alive.len() >= 2, "service and daemon at least");
 
@@ -39,7 +39,7 @@ fn expiry_kills_all(isolate_pids: bool) {
     assert!(board.alive().is_empty());
     assert_eq!((exit.how, exit.cause), (How::Signal(9), Cause::Fenced));
     assert_eq!(exit.bound_broken_ns, None);
-    assert!((until - D..until).contains(&exit.at_ns), "{} of {until}", exit.at_ns);
+    assert!((until - KILL_BOUND..until).contains(&exit.at_ns), "{} of {until}", exit.at_ns);
     assert!(notices.contains(&Notice::Fenced { until }), "{notices:?}");
     assert!(notices.iter().any(|it| matches!(it, Notice::Killed { .. })), "{notices:?}");
 }
@@ -62,12 +62,12 @@ fn keep_running_without_the_fence_outlives_the_deadline_and_comes_back() {
     let until = clock::now_ns() + LEASE;
     let mut handle = board.runtime.start(&instance, until).unwrap();
     let lease = LeaseFile::open(&handle.files().lease()).unwrap();
-    assert_eq!(board.hear(), "daemon");
+    assert_eq!(board.receive(), "daemon");
     let started = handle.connection().next_notice(TIMEOUT).unwrap();
     assert!(matches!(started, Some(Notice::Started { .. })), "{started:?}");
     // This also proves that the test above can see a service that was not killed.
     assert_eq!(handle.connection().next_notice(TIMEOUT).unwrap(), Some(Notice::Isolated { until }));
-    clock_reaches(until);
+    sleep_until(until);
     assert!(board.alive().len() >= 2);
     assert!(handle.status().unwrap().isolated);
     assert!(!lease.valid_now(7), "an isolated service has no valid lease");
@@ -87,14 +87,14 @@ fn an_extension_keeps_the_service_alive_unless_it_comes_too_late() {
     let until = first_end + 500 * MS;
     assert_eq!(handle.extend(until).unwrap(), until);
     assert_eq!(handle.extend(first_end).unwrap(), until, "the deadline never moves back");
-    assert_eq!(lease.read().unwrap().valid_until_ns, until - D);
-    clock_reaches(first_end - D + 50 * MS);
+    assert_eq!(lease.read().unwrap().valid_until_ns, until - KILL_BOUND);
+    sleep_until(first_end - KILL_BOUND + 50 * MS);
     assert!(lease.valid_now(7));
     assert!(!lease.valid_now(8), "the lease belongs to another epoch");
 
     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!(exit.cause, Cause::Fenced);
-    assert!(exit.at_ns >= until - D);
+    assert!(exit.at_ns >= until - KILL_BOUND);
     assert_eq!(lease.read().unwrap().valid_until_ns, 0, "the file says that the lease has expired");
     assert!(handle.extend(clock::now_ns() + LEASE).is_err());
 }
@@ -104,7 +104,7 @@ fn pause_past_deadline(extension: Option<u64>) -> (Board, Handle, Vec<Process>) 
     let board = Board::new();
     let until = clock::now_ns() + LEASE;
     let mut handle = board.runtime.start(&board.instance(WITH_DAEMON), until).unwrap();
-    assert_eq!(board.hear(), "daemon");
+    assert_eq!(board.receive(), "daemon");
     let alive = board.alive();
     let shim = Process::of(handle.shim_pid() as i32).unwrap();
     shim.signal(Signal::STOP);
@@ -112,7 +112,7 @@ fn pause_past_deadline(extension: Option<u64>) -> (Board, Handle, Vec<Process>) 
     if let Some(more) = extension {
         handle.connection().send(Request::Extend { until: until + more }).unwrap();
     }
-    clock_reaches(until + 50 * MS);
+    sleep_until(until + 50 * MS);
     // The subshell that starts the daemon may be in the list, and ends by itself.
     let left = alive.iter().filter(|process| !process.is_gone()).count();
     assert!(left >= 2, "no process could kill the service and its daemon: {left} are left");
@@ -128,7 +128,7 @@ fn a_service_that_was_paused_past_its_deadline_dies_when_the_shim_continues() {
     all_end_within(&alive, TIMEOUT);
     assert!(board.alive().is_empty());
     assert!(exit.bound_broken_ns.is_some_and(|by| by >= 50 * MS), "{exit:?}");
-    assert!(notices.iter().any(|it| matches!(it, Notice::Late { by_ns } if *by_ns > D / 2)));
+    assert!(notices.iter().any(|it| matches!(it, Notice::Late { by_ns } if *by_ns > KILL_BOUND / 2)));
     assert_eq!(exit.cause, Cause::Fenced);
 }
 
@@ -145,7 +145,7 @@ fn a_frozen_service_does_not_run_and_dies_at_its_deadline() {
     let until = clock::now_ns() + LEASE;
     let script = "say up; i=0; while :; do i=$((i+1)); done";
     let mut handle = board.runtime.start(&board.instance(script), until).unwrap();
-    assert_eq!(board.hear(), "up");
+    assert_eq!(board.receive(), "up");
     let pid = handle.pid().unwrap();
     let cpu_ticks = || {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
@@ -155,12 +155,12 @@ fn a_frozen_service_does_not_run_and_dies_at_its_deadline() {
     handle.freeze().unwrap();
     assert!(handle.status().unwrap().frozen);
     let before = cpu_ticks();
-    clock_reaches(clock::now_ns() + 200 * MS);
+    sleep_until(clock::now_ns() + 200 * MS);
     assert_eq!(cpu_ticks(), before, "a frozen loop uses no CPU time");
     handle.thaw().unwrap();
-    let spun = clock::now_ns() + 10_000 * MS;
-    while cpu_ticks() == before && clock::now_ns() < spun {
-        clock_reaches(clock::now_ns() + 10 * MS);
+    let timeout_at = clock::now_ns() + 10_000 * MS;
+    while cpu_ticks() == before && clock::now_ns() < timeout_at {
+        sleep_until(clock::now_ns() + 10 * MS);
     }
     assert!(cpu_ticks() > before, "the loop runs again: the check above can fail");
 
@@ -177,7 +177,7 @@ fn without_a_cgroup_and_a_namespace_freezing_works_by_signals() {
     instance.isolate_pids = false;
     let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
     let mut handle = board.runtime.start(&instance, until).unwrap();
-    assert_eq!(board.hear(), "daemon");
+    assert_eq!(board.receive(), "daemon");
     handle.freeze().unwrap();
     handle.stop(std::time::Duration::from_millis(1)).unwrap();
     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();

@@ -19,15 +19,15 @@ const AGENT_FOLDER: &str = "SHIM_TEST_AGENT_FOLDER";
 fn killing_the_shim_kills_the_service_and_its_daemon_within_d() {
     let board = Board::new();
     let mut handle = board.start(WITH_DAEMON);
-    assert_eq!(board.hear(), "daemon");
+    assert_eq!(board.receive(), "daemon");
     let alive = board.alive();
     assert!(alive.len() >= 2);
 
     handle.connection().abort().unwrap();
     // A dying process has no environment any more, so the search does not find it although it has not ended.
-    let give_up_at = Instant::now() + Duration::from_nanos(D);
-    all_end_within(&alive, Duration::from_nanos(D));
-    board.nothing_is_left_within(give_up_at.saturating_duration_since(Instant::now()));
+    let deadline = Instant::now() + Duration::from_nanos(KILL_BOUND);
+    all_end_within(&alive, Duration::from_nanos(KILL_BOUND));
+    board.nothing_is_left_within(deadline.saturating_duration_since(Instant::now()));
     assert!(matches!(board.adopt(), Found::Died { .. }));
 }
 
@@ -38,14 +38,14 @@ fn uncontained_its_init_still_cleans_up_after_a_killed_shim() {
     instance.isolate_pids = false;
     let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
     let mut handle = board.runtime.start(&instance, until).unwrap();
-    assert_eq!(board.hear(), "daemon");
+    assert_eq!(board.receive(), "daemon");
     assert!(board.alive().len() >= 2);
     assert!(!handle.status().unwrap().containment.pid_namespace);
     handle.connection().abort().unwrap();
     board.nothing_is_left_within(TIMEOUT);
 }
 
-/// The counter-test of the two tests above: it shows why the PID namespace is needed.
+/// The negative control for the two tests above: it shows why the PID namespace is needed.
 #[test]
 fn without_a_namespace_a_daemon_outlives_shim_and_init_killed_together() {
     let board = Board::new();
@@ -53,7 +53,7 @@ fn without_a_namespace_a_daemon_outlives_shim_and_init_killed_together() {
     instance.isolate_pids = false;
     let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
     let mut handle = board.runtime.start(&instance, until).unwrap();
-    assert_eq!(board.hear(), "daemon");
+    assert_eq!(board.receive(), "daemon");
     let init_pid = parent_of(handle.pid().unwrap());
     let init = Process::of(init_pid).unwrap();
     // A stopped init cannot clean up, and it does not die with the shim.
@@ -83,7 +83,7 @@ fn without_a_namespace_a_daemon_outlives_shim_and_init_killed_together() {
 #[test]
 fn a_service_survives_its_agent_and_the_next_agent_adopts_it() {
     if let Some(folder) = std::env::var_os(AGENT_FOLDER) {
-        be_the_agent(&PathBuf::from(folder));
+        run_as_agent(&PathBuf::from(folder));
     }
     let name = "death::a_service_survives_its_agent_and_the_next_agent_adopts_it";
     let board = Board::new();
@@ -100,7 +100,7 @@ fn a_service_survives_its_agent_and_the_next_agent_adopts_it() {
         .map_while(Result::ok)
         .find_map(|line| line.strip_prefix("pid ").map(str::to_owned));
     let pid: u32 = output.unwrap().parse().unwrap();
-    assert_eq!(board.hear(), "up");
+    assert_eq!(board.receive(), "up");
     agent.kill().unwrap();
     agent.wait().unwrap();
 
@@ -119,18 +119,18 @@ fn a_service_survives_its_agent_and_the_next_agent_adopts_it() {
     assert_ne!(session_of(handle.shim_pid()), session_of(std::process::id()));
 
     handle.stop(TIMEOUT).unwrap();
-    assert_eq!(board.hear(), "term");
+    assert_eq!(board.receive(), "term");
     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!((exit.how, exit.cause), (How::Code(0), Cause::Stopped));
     assert!(matches!(board.adopt(), Found::Ended { exit, .. } if exit.pid == Some(pid)));
 }
 
 /// The agent of the test above, which starts itself as a second process.
-fn be_the_agent(folder: &Path) -> ! {
+fn run_as_agent(folder: &Path) -> ! {
     let board = Board::at(folder);
-    let mine = File::create(board.folder.join("of-the-agent")).unwrap();
-    // As if a careless parent had left it open.
-    rustix::io::fcntl_setfd(&mine, rustix::io::FdFlags::empty()).unwrap();
+    let leaked = File::create(board.folder.join("of-the-agent")).unwrap();
+    // Simulates a descriptor that was inherited without close-on-exec.
+    rustix::io::fcntl_setfd(&leaked, rustix::io::FdFlags::empty()).unwrap();
     let script = fs::read_to_string(board.state("run.sh")).unwrap();
     let handle = board.start(&script);
     println!("\npid {}", handle.pid().unwrap());
@@ -144,7 +144,7 @@ fn a_second_shim_is_refused_while_the_first_one_lives() {
     let board = Board::new();
     let mut first = board.start("say up; exec sleep 1000");
     // The shell must read the script before it is replaced.
-    assert_eq!(board.hear(), "up");
+    assert_eq!(board.receive(), "up");
     let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
     let again = board.runtime.start(&board.instance("exec sleep 1000"), until);
     assert!(again.unwrap_err().to_string().contains("living shim"));

@@ -1,5 +1,5 @@
-//! A disk that stalls delays no kill, and an agent that keeps sockets elsewhere finds what an earlier one left
-//! on the disk.
+//! A stalled disk does not delay a kill. And an agent that keeps its sockets off the disk still adopts the instances of
+//! an earlier agent that kept all files on the disk.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -11,8 +11,9 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 use crate::support::*;
 
-/// The runtime of an agent that has its sockets elsewhere, and on the disk what the runtime of the board has.
-fn of_today(board: &Board) -> (ProcessRuntime, PathBuf) {
+/// A runtime with a separate folder for sockets. Its disk folder is the folder in which `board.runtime` keeps all
+/// files.
+fn split_runtime(board: &Board) -> (ProcessRuntime, PathBuf) {
     let (live, disk) = (board.folder.join("live"), board.folder.join("run"));
     (ProcessRuntime::new(&program(), &live).unwrap().with_disk(&disk), disk)
 }
@@ -20,7 +21,7 @@ fn of_today(board: &Board) -> (ProcessRuntime, PathBuf) {
 #[test]
 fn a_service_dies_in_time_while_the_disk_with_its_log_stalls() {
     let board = Board::new();
-    let (runtime, disk) = of_today(&board);
+    let (runtime, disk) = split_runtime(&board);
     // A write to this log blocks until there is a reader. That simulates a stalled SD card.
     let log = disk.join("svc.0/service.log");
     fs::create_dir_all(disk.join("svc.0")).unwrap();
@@ -28,9 +29,9 @@ fn a_service_dies_in_time_while_the_disk_with_its_log_stalls() {
     let stalled = File::options().read(true).write(true).open(&log).unwrap();
 
     let instance = board.instance("say up; yes 'a service that talks a lot'");
-    let until = clock::now_ns() + 4 * D;
+    let until = clock::now_ns() + 4 * KILL_BOUND;
     let mut handle = runtime.start(&instance, until).unwrap();
-    assert_eq!(board.hear(), "up");
+    assert_eq!(board.receive(), "up");
     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!((exit.cause, exit.bound_broken_ns), (Cause::Fenced, None));
     assert!(board.alive().is_empty());
@@ -42,9 +43,9 @@ fn a_service_dies_in_time_while_the_disk_with_its_log_stalls() {
 fn what_an_earlier_agent_keeps_on_the_disk_is_adopted() {
     let board = Board::new();
     let mut handle = board.start("say up; exec sleep 1000");
-    assert_eq!(board.hear(), "up");
+    assert_eq!(board.receive(), "up");
 
-    let (runtime, _) = of_today(&board);
+    let (runtime, _) = split_runtime(&board);
     let mut found = runtime.adopt().unwrap();
     assert!(matches!(&found[..], [Found::Running(it)] if it.pid() == handle.pid()), "{found:?}");
     let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
@@ -56,7 +57,7 @@ fn what_an_earlier_agent_keeps_on_the_disk_is_adopted() {
     handle.kill().unwrap();
     assert_eq!(handle.wait_exit(TIMEOUT).unwrap().unwrap().how, How::Signal(9));
     let mut handle = runtime.start(&instance, until).unwrap();
-    assert_eq!(board.hear(), "again");
+    assert_eq!(board.receive(), "again");
     let found = runtime.adopt().unwrap();
     assert!(matches!(&found[..], [Found::Running(it)] if it.pid() == handle.pid()), "{found:?}");
     handle.kill().unwrap();

@@ -22,7 +22,7 @@ fn send_json(stream: &mut UnixStream, json: &str) {
     stream.write_all(json.as_bytes()).unwrap();
 }
 
-fn hear(stream: &mut UnixStream) -> String {
+fn receive(stream: &mut UnixStream) -> String {
     let mut length = [0; 4];
     stream.read_exact(&mut length).unwrap();
     let mut body = vec![0; u32::from_le_bytes(length) as usize];
@@ -40,34 +40,34 @@ fn an_agent_without_a_greeting_or_with_an_unknown_message_is_disconnected() {
     let board = Board::new();
     let mut handle = board.start("exec sleep 1000");
 
-    let mut rude = raw(&handle);
-    send_json(&mut rude, r#"{"id":4,"request":{"do":"kill"}}"#);
+    let mut no_hello = raw(&handle);
+    send_json(&mut no_hello, r#"{"id":4,"request":{"do":"kill"}}"#);
     assert_eq!(
-        hear(&mut rude),
+        receive(&mut no_hello),
         r#"{"reply":{"id":4,"reply":{"is":"refused","why":"hello_first"}}}"#
     );
-    assert!(hung_up(&mut rude));
+    assert!(hung_up(&mut no_hello));
 
-    let mut ancient = raw(&handle);
-    send_json(&mut ancient, r#"{"id":1,"request":{"do":"hello","version":0}}"#);
-    assert!(hear(&mut ancient).contains(r#""why":"version","oldest":1,"newest":1"#));
-    assert!(hung_up(&mut ancient));
+    let mut too_old = raw(&handle);
+    send_json(&mut too_old, r#"{"id":1,"request":{"do":"hello","version":0}}"#);
+    assert!(receive(&mut too_old).contains(r#""why":"version","oldest":1,"newest":1"#));
+    assert!(hung_up(&mut too_old));
 
-    let mut bomb = raw(&handle);
-    bomb.write_all(&u32::MAX.to_le_bytes()).unwrap();
-    assert!(hear(&mut bomb).contains("malformed"));
-    assert!(hung_up(&mut bomb));
+    let mut oversize = raw(&handle);
+    oversize.write_all(&u32::MAX.to_le_bytes()).unwrap();
+    assert!(receive(&mut oversize).contains("malformed"));
+    assert!(hung_up(&mut oversize));
 
     let mut newer = raw(&handle);
     send_json(&mut newer, r#"{"id":1,"request":{"do":"hello","version":9}}"#);
-    assert_eq!(hear(&mut newer), r#"{"reply":{"id":1,"reply":{"is":"welcome","version":1}}}"#);
+    assert_eq!(receive(&mut newer), r#"{"reply":{"id":1,"reply":{"is":"welcome","version":1}}}"#);
     send_json(&mut newer, r#"{"id":2,"request":{"do":"levitate"}}"#);
     assert!(
-        hear(&mut newer)
+        receive(&mut newer)
             .starts_with(r#"{"reply":{"id":2,"reply":{"is":"refused","why":"malformed""#)
     );
     send_json(&mut newer, r#"{"id":3,"request":{"do":"status"}}"#);
-    assert!(hear(&mut newer).contains(r#""phase":"running""#), "the shim still answers this agent");
+    assert!(receive(&mut newer).contains(r#""phase":"running""#), "the shim still answers this agent");
 
     assert!(handle.status().is_ok());
 }
@@ -88,12 +88,12 @@ fn an_agent_that_does_not_read_is_dropped_and_delays_nothing() {
     let board = Board::new();
     let until = clock::now_ns() + 2_000 * MS;
     let mut handle = board.runtime.start(&board.instance("exec sleep 1000"), until).unwrap();
-    let mut deaf = Connection::open(handle.files(), ANSWER_WAIT).unwrap();
-    // Until the answers fill the socket and the buffer of the shim.
-    let dropped = (0..20_000).any(|_| match deaf.send(Request::Status) {
+    let mut non_reader = Connection::open(handle.files(), ANSWER_WAIT).unwrap();
+    // Sends requests until the replies fill the socket and the buffer of the shim.
+    let dropped = (0..20_000).any(|_| match non_reader.send(Request::Status) {
         Ok(_) => false,
         Err(ClientError::Full { .. }) => {
-            clock_reaches(clock::now_ns() + MS);
+            sleep_until(clock::now_ns() + MS);
             false
         }
         Err(_) => true,

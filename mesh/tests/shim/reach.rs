@@ -26,7 +26,7 @@ use crate::support::*;
 
 /// The data folder, for the service of these tests.
 const HOME: &str = "SHIM_TEST_HOME";
-/// What other services and strangers must not read.
+/// What a service must not read.
 const SECRETS: [&str; 6] = [
     "identity.key",
     "key-backup",
@@ -36,14 +36,14 @@ const SECRETS: [&str; 6] = [
     "run/svc.0/instance.json",
 ];
 /// What a service needs: its own folder, and what the user put into the data folder.
-const ITS_OWN: [&str; 5] =
+const ALLOWED: [&str; 5] =
     ["services/svc/state", "run/svc.0/control.sock", "tools/lib", "settings", "linked/lib"];
 const LEASE_EXTENDED: &str = "its lease is extended";
 const LEASE_CHANGED: &str = "its lease file is changed";
 /// A normal user, without a name.
-const SOMEBODY: u32 = 54_321;
+const TEST_UID: u32 = 54_321;
 
-/// Runs a service that tries everything. Returns what it has reached.
+/// Runs a service that tries every access. Returns the accesses that have succeeded.
 fn reached(hides: bool, isolate_pids: bool) -> (Vec<String>, Containment) {
     let board = Board::new();
     let home = &board.folder;
@@ -71,8 +71,8 @@ fn reached(hides: bool, isolate_pids: bool) -> (Vec<String>, Containment) {
     let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
     let mut handle = runtime.start(&instance, until).unwrap();
     let containment = handle.status().unwrap().containment.clone();
-    let asked = next_commit(&mut handle);
-    handle.committed(asked, CommitResult::Unprotected).unwrap();
+    let commit_id = next_commit(&mut handle);
+    handle.committed(commit_id, CommitResult::Unprotected).unwrap();
     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     let log = fs::read_to_string(handle.files().log()).unwrap_or_default();
     assert_eq!(exit.how, How::Code(0), "{log}");
@@ -81,12 +81,12 @@ fn reached(hides: bool, isolate_pids: bool) -> (Vec<String>, Containment) {
 }
 
 /// The service of these tests. It is the first test below, in a second process.
-fn be_the_service(home: &Path) {
-    let is_there = |name: &&str| {
+fn run_as_service(home: &Path) {
+    let is_accessible = |name: &&str| {
         let path = home.join(name);
         fs::read(&path).is_ok() || fs::read_dir(&path).is_ok() || UnixStream::connect(path).is_ok()
     };
-    let mut reached: Vec<&str> = SECRETS.into_iter().chain(ITS_OWN).filter(is_there).collect();
+    let mut reached: Vec<&str> = SECRETS.into_iter().chain(ALLOWED).filter(is_accessible).collect();
     if extend(home).is_some() {
         reached.push(LEASE_EXTENDED);
     }
@@ -96,7 +96,7 @@ fn be_the_service(home: &Path) {
         reached.push(LEASE_CHANGED);
     }
     fs::write(home.join("services/svc/state/reached"), reached.join("\n")).unwrap();
-    // It ends only after the test has asked its shim.
+    // Waiting for a commit keeps the service alive until the test has read the status from the shim.
     let mut control = UnixStream::connect(std::env::var_os("HEDGEROW_CONTROL").unwrap()).unwrap();
     control.write_all(b"commit\n").unwrap();
     assert!(control.read(&mut [0]).is_ok());
@@ -115,7 +115,7 @@ fn extend(home: &Path) -> Option<()> {
 #[test]
 fn a_service_sees_only_its_own_part_of_the_data_folder() {
     if let Some(home) = std::env::var_os(HOME) {
-        return be_the_service(&PathBuf::from(home));
+        return run_as_service(&PathBuf::from(home));
     }
     let (reached, containment) = reached(true, true);
     if !containment.own_proc {
@@ -124,12 +124,12 @@ fn a_service_sees_only_its_own_part_of_the_data_folder() {
     }
     assert_eq!(containment.data_hidden, Some(true));
     assert_eq!(containment.exposure(), None);
-    assert_eq!(reached, ITS_OWN);
+    assert_eq!(reached, ALLOWED);
 }
 
 #[test]
 fn without_namespaces_a_service_sees_everything_but_cannot_extend_its_lease() {
-    let all = [&SECRETS[..], &ITS_OWN, &[LEASE_CHANGED]].concat();
+    let all = [&SECRETS[..], &ALLOWED, &[LEASE_CHANGED]].concat();
     // An agent of release 0.1.0 does not name its data folder.
     for (hides, isolate_pids, hidden) in [(true, false, Some(false)), (false, true, None)] {
         let (reached, containment) = reached(hides, isolate_pids);
@@ -145,7 +145,7 @@ fn a_service_starts_where_namespaces_are_allowed_and_cannot_be_used() {
     let board = Board::new();
     // Only root can do without a user namespace, unless a container forbids namespaces altogether.
     let isolates = geteuid().is_root() && board.runtime.probe().unwrap().pid_namespace;
-    let none = SeccompFilter::new(
+    let rules = SeccompFilter::new(
         [libc::SYS_mount, libc::SYS_capset, libc::SYS_prctl]
             .map(|call| (call, refused(call)))
             .into(),
@@ -153,23 +153,23 @@ fn a_service_starts_where_namespaces_are_allowed_and_cannot_be_used() {
         SeccompAction::Errno(libc::EPERM as u32),
         std::env::consts::ARCH.try_into().unwrap(),
     );
-    let filter: BpfProgram = none.unwrap().try_into().unwrap();
-    // It holds for this thread and for the processes that the thread starts.
+    let filter: BpfProgram = rules.unwrap().try_into().unwrap();
+    // The filter applies to this thread and to the processes that the thread starts.
     seccompiler::apply_filter(&filter).unwrap();
     let mut handle = board.start("say up; exec sleep 1000");
-    assert_eq!(board.hear(), "up");
+    assert_eq!(board.receive(), "up");
     let containment = handle.status().unwrap().containment.clone();
     assert!(!containment.user_namespace && !containment.own_proc, "{containment:?}");
     assert_eq!(containment.pid_namespace, isolates);
     assert_eq!(board.runtime.probe().unwrap().pid_namespace, isolates);
 }
 
-/// When a call is refused: always, but `prctl` only if it changes capabilities.
+/// The rules for refusing a system call: always, but `prctl` only if it changes capabilities.
 fn refused(call: i64) -> Vec<SeccompRule> {
     let value = libc::PR_CAP_AMBIENT as u64;
-    let is = SeccompCondition::new(0, SeccompCmpArgLen::Dword, SeccompCmpOp::Eq, value).unwrap();
+    let condition = SeccompCondition::new(0, SeccompCmpArgLen::Dword, SeccompCmpOp::Eq, value).unwrap();
     match call {
-        libc::SYS_prctl => vec![SeccompRule::new(vec![is]).unwrap()],
+        libc::SYS_prctl => vec![SeccompRule::new(vec![condition]).unwrap()],
         _ => Vec::new(),
     }
 }
@@ -191,18 +191,18 @@ fn the_same_holds_if_the_agent_is_not_root() {
         fs::copy(program, folder.join(name)).unwrap();
         folder.join(name)
     };
-    let ended = Command::new(copy(&std::env::current_exe().unwrap(), "tests"))
+    let output = Command::new(copy(&std::env::current_exe().unwrap(), "tests"))
         .args(["reach::", "--nocapture", "--skip", "the_same_holds"])
         .env(PROGRAM, copy(&program(), "hedgerow-shim"))
         .env_remove("HEDGEROW_ALLOWED_SKIPS")
         .current_dir("/")
-        .uid(SOMEBODY)
-        .gid(SOMEBODY)
+        .uid(TEST_UID)
+        .gid(TEST_UID)
         .output();
     fs::remove_dir_all(&folder).unwrap();
-    let ended = ended.unwrap();
-    let printed = String::from_utf8_lossy(&ended.stderr);
-    assert!(ended.status.success(), "{}{printed}", String::from_utf8_lossy(&ended.stdout));
+    let output = output.unwrap();
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{}{printed}", String::from_utf8_lossy(&output.stdout));
     // The other user may be unable to read the list of allowed skips.
     printed
         .lines()

@@ -19,7 +19,7 @@ fn after_the_deadline_nothing_starts() {
     let board = Board::new();
     let instance = board.instance("touch ran");
     let mut handle = board.runtime.prepare(&instance).unwrap();
-    for until in [0, clock::now_ns(), clock::now_ns() + D / 2] {
+    for until in [0, clock::now_ns(), clock::now_ns() + KILL_BOUND / 2] {
         let refused = handle.start(until).unwrap_err();
         assert!(
             matches!(refused, ClientError::Refused(Refusal::DeadlinePassed { .. })),
@@ -42,12 +42,12 @@ fn after_the_deadline_nothing_starts() {
 /// have run.
 #[test]
 fn a_deadline_that_passes_during_the_start_stops_the_start() {
-    let (mut started, mut refused, mut held_back) = (0, 0, 0);
+    let (mut started, mut refused, mut stopped_late) = (0, 0, 0);
     for step in 0..24 {
         let board = Board::new();
         let mut handle = board.runtime.prepare(&board.instance("touch ran")).unwrap();
         let slack = step * step * 60_000;
-        match handle.start(clock::now_ns() + D + slack) {
+        match handle.start(clock::now_ns() + KILL_BOUND + slack) {
             Ok(_) => started += 1,
             Err(ClientError::Refused(Refusal::DeadlinePassed { .. })) => {
                 refused += 1;
@@ -58,13 +58,13 @@ fn a_deadline_that_passes_during_the_start_stops_the_start() {
                     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
                     matches!(exit.how, How::NotStarted(_))
                 };
-                held_back += u32::from(asked_in_time && never_ran);
+                stopped_late += u32::from(asked_in_time && never_ran);
                 assert!(!(never_ran && board.state("ran").exists()), "ran with {slack} ns left");
             }
             Err(other) => panic!("{other}"),
         }
     }
-    assert!(held_back > 0, "{started} started, {refused} refused, {held_back} held back");
+    assert!(stopped_late > 0, "{started} started, {refused} refused, {stopped_late} held back");
 }
 
 /// An init process that waits for this test instead of the shim.
@@ -79,20 +79,20 @@ fn held_init(board: &Board) -> (Child, UnixStream) {
         .spawn()
         .unwrap();
     send_json(&ours, r#"{"Prepare":null}"#);
-    assert!(hear(&ours).starts_with("{\"Held\""));
+    assert!(receive(&ours).starts_with("{\"Held\""));
     (init, ours)
 }
 
-fn send_json(mut gate: &UnixStream, json: &str) {
-    gate.write_all(&(json.len() as u32).to_le_bytes()).unwrap();
-    gate.write_all(json.as_bytes()).unwrap();
+fn send_json(mut socket: &UnixStream, json: &str) {
+    socket.write_all(&(json.len() as u32).to_le_bytes()).unwrap();
+    socket.write_all(json.as_bytes()).unwrap();
 }
 
-fn hear(mut gate: &UnixStream) -> String {
+fn receive(mut socket: &UnixStream) -> String {
     let mut length = [0; 4];
-    gate.read_exact(&mut length).unwrap();
+    socket.read_exact(&mut length).unwrap();
     let mut body = vec![0; u32::from_le_bytes(length) as usize];
-    gate.read_exact(&mut body).unwrap();
+    socket.read_exact(&mut body).unwrap();
     String::from_utf8(body).unwrap()
 }
 
@@ -112,27 +112,27 @@ fn release(board: &Board, run_until_ns: u64) -> String {
 fn a_process_that_waits_for_its_start_has_executed_nothing_of_the_service() {
     let board = Board::new();
     board.instance("touch ran");
-    let (mut init, gate) = held_init(&board);
+    let (mut init, socket) = held_init(&board);
     let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", init.id())).unwrap();
     let held = Process::of(children.trim().parse().unwrap()).unwrap();
     let exe = fs::read_link(format!("/proc/{}/exe", held.pid)).unwrap();
     assert!(exe.ends_with("hedgerow-shim"), "{}", exe.display());
     // If the shim dies now, the process dies with it.
-    drop(gate);
+    drop(socket);
     assert!(held.ends_within(TIMEOUT));
     init.wait().unwrap();
     assert!(!board.state("ran").exists());
 
-    let (mut init, gate) = held_init(&board);
-    send_json(&gate, &release(&board, clock::now_ns() - 1));
-    assert!(hear(&gate).starts_with("{\"TooLate\""));
+    let (mut init, socket) = held_init(&board);
+    send_json(&socket, &release(&board, clock::now_ns() - 1));
+    assert!(receive(&socket).starts_with("{\"TooLate\""));
     init.wait().unwrap();
     assert!(!board.state("ran").exists());
 
-    let (mut init, gate) = held_init(&board);
-    send_json(&gate, &release(&board, u64::MAX));
-    assert_eq!(hear(&gate), "\"Running\"");
-    assert_eq!(hear(&gate), "{\"Code\":0}");
+    let (mut init, socket) = held_init(&board);
+    send_json(&socket, &release(&board, u64::MAX));
+    assert_eq!(receive(&socket), "\"Running\"");
+    assert_eq!(receive(&socket), "{\"Code\":0}");
     init.wait().unwrap();
     assert!(
         board.state("ran").exists(),
@@ -161,13 +161,13 @@ fn the_exit_code_or_the_signal_is_reported_and_kept() {
 fn stop_asks_first_and_kills_after_the_grace() {
     let board = Board::new();
     let mut handle = board.start("trap 'exit 3' TERM; say up; while :; do sleep 1000 & wait; done");
-    assert_eq!(board.hear(), "up");
+    assert_eq!(board.receive(), "up");
     handle.stop(TIMEOUT).unwrap();
     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!((exit.how, exit.cause), (How::Code(3), Cause::Stopped));
 
     let mut handle = board.start("trap '' TERM; say up; while :; do sleep 1000; done");
-    assert_eq!(board.hear(), "up");
+    assert_eq!(board.receive(), "up");
     handle.stop(Duration::from_millis(20)).unwrap();
     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!((exit.how, exit.cause), (How::Signal(9), Cause::Stopped));
@@ -207,7 +207,7 @@ fn the_service_sees_its_environment_its_namespace_and_its_ports() {
     instance.command.push("${PORT_HTTP}".to_owned());
     let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
     let _handle = board.runtime.start(&instance, until).unwrap();
-    assert_eq!(board.hear(), format!("svc 0 7 node {port} {port} []"));
+    assert_eq!(board.receive(), format!("svc 0 7 node {port} {port} []"));
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn inside_a_namespace_proc_shows_the_namespace() {
     let board = Board::new();
     let probe = board.runtime.probe().unwrap();
     let mut handle = board.start("say $$ $(ls -d /proc/[0-9]* | wc -l); exec sleep 1000");
-    let output = board.hear();
+    let output = board.receive();
     let containment = handle.status().unwrap().containment.clone();
     assert_eq!(containment.own_proc, probe.own_proc);
     assert_eq!(containment.pid_namespace, probe.pid_namespace);

@@ -17,12 +17,13 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 /// A test fails after waiting this long.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
-/// Names the program of the shims, if the folder of the build cannot be used.
+/// The environment variable that overrides the path of the shim executable, if the build folder is not accessible.
 pub(crate) const PROGRAM: &str = "SHIM_TEST_PROGRAM";
 pub(crate) const MS: u64 = 1_000_000;
-/// The kill bound of the services in these tests. It is long, because the machine is shared.
-pub(crate) const D_MS: u32 = 400;
-pub(crate) const D: u64 = D_MS as u64 * MS;
+/// The kill bound in these tests: the time that the shim has to kill a service. It is long, because the machine is
+/// shared.
+pub(crate) const KILL_BOUND_MS: u32 = 400;
+pub(crate) const KILL_BOUND: u64 = KILL_BOUND_MS as u64 * MS;
 
 pub(crate) struct Board {
     pub(crate) runtime: ProcessRuntime,
@@ -59,14 +60,14 @@ impl Board {
         Self { runtime, folder: folder.to_owned(), fifo }
     }
 
-    /// A service that runs `script`. In the script, `say WORD` sends a word to the test, and `daemon.sh` says
+    /// A service that runs `script`. In the script, `say WORD` sends a line to the test. `daemon.sh` sends the line
     /// `daemon` and never ends.
     pub(crate) fn instance(&self, script: &str) -> Instance {
         let fifo = self.folder.join("fifo").display().to_string();
         let say = format!("say() {{ echo \"$*\" > {fifo}; }}\n");
-        let stay = "while :; do sleep 1000; done\n";
+        let forever = "while :; do sleep 1000; done\n";
         fs::write(self.state("run.sh"), format!("{say}{script}\n")).unwrap();
-        fs::write(self.state("daemon.sh"), format!("{say}say daemon\n{stay}")).unwrap();
+        fs::write(self.state("daemon.sh"), format!("{say}say daemon\n{forever}")).unwrap();
         Instance {
             service: "svc".to_owned(),
             ordinal: 0,
@@ -75,7 +76,7 @@ impl Board {
             command: vec!["/bin/sh".to_owned(), "run.sh".to_owned()],
             env: BTreeMap::new(),
             folder: self.folder.join("state"),
-            kill_bound_ms: D_MS,
+            kill_bound_ms: KILL_BOUND_MS,
             mode: Mode::Fence,
             limits: Limits::default(),
             ports: BTreeMap::new(),
@@ -94,8 +95,8 @@ impl Board {
         self.runtime.start(&self.instance(script), until).unwrap()
     }
 
-    /// The next word from a service.
-    pub(crate) fn hear(&self) -> String {
+    /// The next line that a service has sent with `say`.
+    pub(crate) fn receive(&self) -> String {
         let mut word = Vec::new();
         loop {
             assert!(readable(&self.fifo, TIMEOUT), "the service sent no whole word, only {word:?}");
@@ -125,13 +126,13 @@ impl Board {
 
     /// Asserts that all processes end, also those that started after the last check.
     pub(crate) fn nothing_is_left_within(&self, wait: Duration) {
-        let give_up_at = clock::now_ns() + wait.as_nanos() as u64;
+        let deadline = clock::now_ns() + wait.as_nanos() as u64;
         loop {
             let alive = self.alive();
             if alive.is_empty() {
                 return;
             }
-            let left = Duration::from_nanos(give_up_at.saturating_sub(clock::now_ns()));
+            let left = Duration::from_nanos(deadline.saturating_sub(clock::now_ns()));
             all_end_within(&alive, left);
         }
     }
@@ -161,7 +162,7 @@ impl Drop for Board {
     }
 }
 
-/// The program of the shims.
+/// The path of the shim executable.
 pub(crate) fn program() -> PathBuf {
     std::env::var_os(PROGRAM).map_or(env!("CARGO_BIN_EXE_hedgerow-shim").into(), PathBuf::from)
 }
@@ -192,9 +193,9 @@ impl Process {
 
 /// Asserts that all these processes end.
 pub(crate) fn all_end_within(processes: &[Process], wait: Duration) {
-    let give_up_at = Instant::now() + wait;
+    let deadline = Instant::now() + wait;
     for process in processes {
-        let left = give_up_at.saturating_duration_since(Instant::now());
+        let left = deadline.saturating_duration_since(Instant::now());
         assert!(process.ends_within(left), "process {} still runs", process.pid);
     }
 }
@@ -205,7 +206,7 @@ pub(crate) fn readable(fd: &impl std::os::fd::AsFd, wait: Duration) -> bool {
 }
 
 /// Waits until the lease clock has reached `at`.
-pub(crate) fn clock_reaches(at: u64) {
+pub(crate) fn sleep_until(at: u64) {
     let mut timer = Timer::new().unwrap();
     while clock::now_ns() < at {
         timer.arm(at).unwrap();

@@ -6,13 +6,13 @@ use super::super::pace::{Pace, TooMuch, WINDOW_BYTES_MAX, WINDOW_BYTES_MIN};
 
 const MS: u64 = 1_000_000;
 
-/// Sends `bytes` over a link. Returns the longest queue at its entrance after the first tenth, in ms, and the
-/// time for all, in ms.
-fn over(mbit: u64, rtt_ms: u64, bytes: u64) -> (u64, u64) {
+/// Sends `bytes` over a link. Returns the longest queueing delay after the first tenth of the bytes, and the total
+/// time, both in ms.
+fn simulate(mbit: u64, rtt_ms: u64, bytes: u64) -> (u64, u64) {
     const PIECE: u64 = 16 << 10;
     let piece_ns = PIECE * 8 * 1000 / mbit;
     let (mut now, mut free_at, mut worst) = (0_u64, 0_u64, 0_u64);
-    let mut back: VecDeque<(u64, u64)> = VecDeque::new();
+    let mut acks: VecDeque<(u64, u64)> = VecDeque::new();
     let mut pace = Pace::new();
     let (mut sent, mut consumed) = (0, 0);
     while consumed < bytes {
@@ -23,9 +23,9 @@ fn over(mbit: u64, rtt_ms: u64, bytes: u64) -> (u64, u64) {
                 worst = worst.max(free_at.saturating_sub(now));
             }
             free_at = free_at.max(now) + piece_ns;
-            back.push_back((free_at + rtt_ms * MS, sent));
+            acks.push_back((free_at + rtt_ms * MS, sent));
         }
-        let (at, total) = back.pop_front().unwrap();
+        let (at, total) = acks.pop_front().unwrap();
         (now, consumed) = (at, total);
         pace.on_consumed(total, now).unwrap();
     }
@@ -36,7 +36,7 @@ fn over(mbit: u64, rtt_ms: u64, bytes: u64) -> (u64, u64) {
 fn a_slow_link_is_used_and_its_queue_stays_short() {
     for (mbit, rtt_ms) in [(5, 20), (25, 5), (25, 80), (100, 2), (100, 40)] {
         let bytes = mbit * 1_000_000 / 8 * 20;
-        let (queue_ms, took_ms) = over(mbit, rtt_ms, bytes / (16 << 10) * (16 << 10));
+        let (queue_ms, took_ms) = simulate(mbit, rtt_ms, bytes / (16 << 10) * (16 << 10));
         // The smallest window takes 105 ms at 5 Mbit/s.
         assert!(queue_ms <= 105, "{mbit} Mbit/s, {rtt_ms} ms: a queue of {queue_ms} ms");
         assert!(took_ms <= 25_000, "{mbit} Mbit/s, {rtt_ms} ms: {took_ms} ms instead of 20 s");

@@ -46,12 +46,12 @@ impl Frontend {
                 (Protocol::Udp, _) => {
                     match bind(socket, &upstream, &reported, udp::Frontend::bind).await {
                         Some(frontend) => udp::serve(frontend, upstream, capacity).await,
-                        None => each_address(socket, upstream, reported, capacity).await,
+                        None => serve_each_address(socket, upstream, reported, capacity).await,
                     }
                 }
                 _ => match bind(socket, &upstream, &reported, listen).await {
                     Some(listener) => tcp::serve(listener, upstream, capacity).await,
-                    None => each_address(socket, upstream, reported, capacity).await,
+                    None => serve_each_address(socket, upstream, reported, capacity).await,
                 },
             }
         });
@@ -65,8 +65,8 @@ impl Drop for Frontend {
     }
 }
 
-/// Opens a socket. While the port is not free, tries again and says so. None: the socket is for all addresses, and another
-/// program has the port on at least one of them.
+/// Opens a socket. While the port is in use, retries and reports the fault. None: the socket is for all addresses, and
+/// another program uses the port on at least one address.
 async fn bind<T>(
     socket: Socket,
     upstream: &Upstream,
@@ -109,8 +109,9 @@ async fn bind<T>(
     }
 }
 
-/// Answers on each address of the board that is free. So a name server has port 53 beside systemd-resolved on 127.0.0.53.
-async fn each_address(
+/// Listens on each address of the board on which the port is free. So a name server can use port 53 although
+/// systemd-resolved listens on 127.0.0.53.
+async fn serve_each_address(
     (port, any, protocol): Socket,
     mut upstream: Upstream,
     faults: Faults,
@@ -120,7 +121,7 @@ async fn each_address(
     loop {
         let own = if_addrs::get_if_addrs().unwrap_or_default().into_iter().map(|it| it.ip());
         let mut hosts: Vec<IpAddr> = own.collect();
-        // A floating address must be answered from the moment of a takeover.
+        // The socket for a floating address must be open already when a takeover happens.
         let places = upstream.places.borrow_and_update().clone();
         hosts.extend(
             places.iter().filter(|it| upstream.to.includes(it)).flat_map(|it| &it.addresses),

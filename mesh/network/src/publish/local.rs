@@ -1,4 +1,4 @@
-//! The last step: the connection to an instance on this board.
+//! The last hop of a forwarded client: the connection to an instance on this board.
 //!
 //! A container is reached through the [supervisor socket](super::supervisor_socket), and sees the address of its client. A
 //! process is reached at an address of the board, because many programs trust each client on loopback.
@@ -31,26 +31,26 @@ pub type Folders = Box<dyn Fn(&str) -> Option<PathBuf> + Send + Sync>;
 /// Makes a socket to a container, as [`Operation::Open`] does.
 pub type Router = Arc<dyn Fn(&Call, Protocol) -> io::Result<OwnedFd> + Send + Sync>;
 
-/// Whether a caller may reach a process at loopback.
+/// Whether a client may be forwarded to a process over loopback.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Loopback {
-    /// The caller is a program of this board.
+    /// Try loopback first, because the client is a program on this board.
     First,
-    /// Only if the process listens nowhere else.
+    /// Use loopback only if the process listens nowhere else.
     Last,
-    /// The port is not published, so a member gets what a computer on the LAN gets.
+    /// The port is not published, so another board gets no more access than any computer on the LAN.
     Never,
 }
 
-/// A call to an instance on this board.
-pub(super) struct Arrival {
+/// A request to connect to an instance on this board.
+pub(super) struct LocalCall {
     pub(super) instance: String,
     pub(super) target: Target,
     pub(super) call: Call,
     pub(super) loopback: Loopback,
 }
 
-/// The instances on this board, as its agent reaches them.
+/// Connects the agent to the instances on this board.
 pub(super) struct Local {
     pub(super) folders: Folders,
     swarm: watch::Receiver<Swarm>,
@@ -62,72 +62,73 @@ impl Local {
         Self { folders, swarm, warned: Mutex::default() }
     }
 
-    pub(super) async fn connect(&self, arrival: &Arrival) -> io::Result<TcpStream> {
-        if let Some(socket) = self.through_supervisor(arrival, Protocol::Tcp).await? {
+    pub(super) async fn connect(&self, request: &LocalCall) -> io::Result<TcpStream> {
+        if let Some(socket) = self.through_supervisor(request, Protocol::Tcp).await? {
             return tcp::connected(socket).await;
         }
-        let mut server = self.to_process(arrival).await?;
-        if arrival.target.dial.proxy_protocol {
-            let client = if let Call::Port(_, client) = arrival.call { client } else { None };
+        let mut server = self.to_process(request).await?;
+        if request.target.dial.proxy_protocol {
+            let client = if let Call::Port(_, client) = request.call { client } else { None };
             server.write_all(&proxy_header(client)).await?;
         }
         Ok(server)
     }
 
-    pub(super) async fn datagrams(&self, arrival: &Arrival) -> io::Result<udp::Server> {
-        if let Some(socket) = self.through_supervisor(arrival, Protocol::Udp).await? {
+    pub(super) async fn datagrams(&self, request: &LocalCall) -> io::Result<udp::Server> {
+        if let Some(socket) = self.through_supervisor(request, Protocol::Udp).await? {
             return udp::Server::connected(socket);
         }
-        let (port, own) = (port_of(&arrival.target)?, self.own_hosts(&arrival.target));
-        let near = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        // Nobody can know where a process listens for datagrams. One that is sent to loopback reaches nearly all.
-        let (from, to) = match (loopback_of(arrival), own.iter().find(|ip| ip.is_ipv4())) {
+        let (port, own) = (port_of(&request.target)?, self.own_hosts(&request.target));
+        let localhost = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        // UDP does not show on which address a process listens. A datagram to loopback reaches nearly every process.
+        let (from, to) = match (loopback_of(request), own.iter().find(|ip| ip.is_ipv4())) {
             (Loopback::Never, _) => {
-                return udp::Server::at(&closed(&own, &arrival.target)?[0], &[]).await;
+                return udp::Server::at(&external_addresses(&own, &request.target)?[0], &[]).await;
             }
-            (Loopback::Last, Some(own)) => (primary(*own, port)?, near),
-            _ => (near.ip(), near),
+            (Loopback::Last, Some(own)) => (source_address(*own, port)?, localhost),
+            _ => (localhost.ip(), localhost),
         };
         Ok(udp::Server::new(UdpSocket::bind((from, 0)).await?, to, vec![from]))
     }
 
     async fn through_supervisor(
         &self,
-        arrival: &Arrival,
+        request: &LocalCall,
         protocol: Protocol,
     ) -> io::Result<Option<OwnedFd>> {
-        let ordinal = arrival.target.dial.ordinal.map(|it| format!(".{it}")).unwrap_or_default();
-        let instance = format!("{}{ordinal}", arrival.instance);
+        let ordinal = request.target.dial.ordinal.map(|it| format!(".{it}")).unwrap_or_default();
+        let instance = format!("{}{ordinal}", request.instance);
         let Some(folder) = (self.folders)(&instance) else { return Ok(None) };
-        let operation = Operation::Open(arrival.call.clone(), protocol);
+        let operation = Operation::Open(request.call.clone(), protocol);
         let answer = SupervisorSocket::ask::<()>(&folder, &instance, operation).await?;
         answer
             .map(|it| it.socket.ok_or_else(|| io::Error::other("no file descriptor is free")))
             .transpose()
     }
 
-    async fn to_process(&self, arrival: &Arrival) -> io::Result<TcpStream> {
-        let (target, own) = (&arrival.target, self.own_hosts(&arrival.target));
+    async fn to_process(&self, request: &LocalCall) -> io::Result<TcpStream> {
+        let (target, own) = (&request.target, self.own_hosts(&request.target));
         let port = port_of(target)?;
-        let near = at_port(&[Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()], port);
-        let near = [near, vec![target.address.clone()]].concat();
-        match loopback_of(arrival) {
-            Loopback::Never => return tcp::connect(closed(&own, target)?).await,
+        let localhost = at_port(&[Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()], port);
+        let localhost = [localhost, vec![target.address.clone()]].concat();
+        match loopback_of(request) {
+            Loopback::Never => return tcp::connect(external_addresses(&own, target)?).await,
             Loopback::Last if !own.is_empty() => {}
-            Loopback::First | Loopback::Last => return tcp::connect(near).await,
+            Loopback::First | Loopback::Last => return tcp::connect(localhost).await,
         }
         if let Ok(server) = tcp::connect(at_port(&own, port)).await {
             return Ok(server);
         }
-        let server = tcp::connect(near).await?;
+        let server = tcp::connect(localhost).await?;
         // The process may have begun to listen on all addresses between the two attempts.
         Ok(tcp::connect(at_port(&own, port)).await.unwrap_or_else(|_| {
-            self.warn_of_loopback(arrival);
+            self.warn_of_loopback(request);
             server
         }))
     }
 
-    /// An IPv4 and an IPv6 address of this board. The announced one may be that of a NAT, or of a network that this board has left.
+    /// An IPv4 and an IPv6 address of this board. The announced address may belong to a NAT, or to a network that this
+    /// board has left.
     fn own_hosts(&self, target: &Target) -> Vec<IpAddr> {
         let listening = self.swarm.borrow().listen_addresses();
         let hosts = listening.iter().filter_map(|it| it.split('/').nth(2)?.parse::<IpAddr>().ok());
@@ -141,7 +142,7 @@ impl Local {
         hosts
     }
 
-    fn warn_of_loopback(&self, Arrival { instance, call, .. }: &Arrival) {
+    fn warn_of_loopback(&self, LocalCall { instance, call, .. }: &LocalCall) {
         let Call::Port(name, _) = call else { return };
         let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
         if warned.len() < WARNED_MAX && warned.insert((instance.clone(), name.clone())) {
@@ -153,15 +154,16 @@ impl Local {
     }
 }
 
-fn loopback_of(arrival: &Arrival) -> Loopback {
-    match arrival.loopback {
-        Loopback::Last if arrival.target.dial.loopback => Loopback::First,
+fn loopback_of(request: &LocalCall) -> Loopback {
+    match request.loopback {
+        Loopback::Last if request.target.dial.loopback => Loopback::First,
         other => other,
     }
 }
 
-/// The address from which the kernel sends to an address of this board. For the second address of a network, that is the first one.
-fn primary(own: IpAddr, port: u16) -> io::Result<IpAddr> {
+/// The source address that the kernel uses to send to `own`, an address of this board. For a secondary address in a
+/// subnet, the source is the primary address.
+fn source_address(own: IpAddr, port: u16) -> io::Result<IpAddr> {
     let probe = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     probe.connect((own, port))?;
     Ok(probe.local_addr()?.ip())
@@ -176,8 +178,9 @@ fn at_port(hosts: &[IpAddr], port: u16) -> Vec<String> {
     hosts.iter().map(|ip| SocketAddr::new(*ip, port).to_string()).collect()
 }
 
-/// The addresses of a port that stays closed if it is on loopback. Boards that are all on one computer have no other address.
-fn closed(own: &[IpAddr], target: &Target) -> io::Result<Vec<String>> {
+/// The addresses for a port that must not be reached over loopback. If the board has only loopback, as when all boards
+/// run on one computer, the announced address is used.
+fn external_addresses(own: &[IpAddr], target: &Target) -> io::Result<Vec<String>> {
     Ok(if own.is_empty() { vec![target.address.clone()] } else { at_port(own, port_of(target)?) })
 }
 
@@ -187,13 +190,13 @@ fn proxy_header(client: Option<Client>) -> Vec<u8> {
     const TCP_4: [u8; 4] = [0x21, 0x11, 0, 12];
     const TCP_6: [u8; 4] = [0x21, 0x21, 0, 36];
     let Some(Client { from, at }) = client else { return [&PROXY_SIGNATURE[..], &LOCAL].concat() };
-    let long = |ip| match ip {
+    let ipv6_octets = |ip| match ip {
         IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
         IpAddr::V6(ip) => ip.octets(),
     };
     let hosts = match (from.ip().to_canonical(), at.ip().to_canonical()) {
         (IpAddr::V4(from), IpAddr::V4(at)) => [TCP_4, from.octets(), at.octets()].concat(),
-        (from, at) => [&TCP_6[..], &long(from), &long(at)].concat(),
+        (from, at) => [&TCP_6[..], &ipv6_octets(from), &ipv6_octets(at)].concat(),
     };
     [&PROXY_SIGNATURE[..], &hosts, &from.port().to_be_bytes(), &at.port().to_be_bytes()].concat()
 }

@@ -1,11 +1,12 @@
-//! Calls between services that share a network.
+//! Connections between neighbours: services that share a network.
 //!
 //! ```text
 //! container ──▶ its supervisor ── socket ──▶ its agent ── tunnel ──▶ the other agent: [`Neighbours::admit`] ── socket ──▶ container
 //! process   ──▶ a local proxy on loopback ──▶
 //! ```
 //!
-//! The board that is called decides, from the signed orders of both services. So no member joins a network by saying so.
+//! The destination board checks access against the signed orders of both services. So a board cannot get into a network
+//! by only claiming to belong to it.
 
 mod containers;
 mod processes;
@@ -52,7 +53,8 @@ impl Neighbours {
         replace(&self.all, all.into());
     }
 
-    /// The instance that `peer` calls, if it runs here, and both orders put the two members into the network of the call.
+    /// The instance to which `peer` wants to connect. Fails unless that instance runs here, and the orders of both
+    /// services put the source and the destination into the requested network.
     pub(super) fn admit(
         &self,
         peer: NodeId,
@@ -94,7 +96,7 @@ fn replace<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
     }
 }
 
-/// The upstream of one call to an instance, wherever that runs.
+/// The upstream for one connection to an instance, on whichever board the instance runs.
 fn upstream(tunnels: &Arc<Tunnels>, instance: String, visit: Option<Visit>) -> Upstream {
     let to = Destination::Instance(Port { instance, name: String::new() });
     let mut upstream =
@@ -103,7 +105,7 @@ fn upstream(tunnels: &Arc<Tunnels>, instance: String, visit: Option<Visit>) -> U
     upstream
 }
 
-/// Carries the calls of the instances whose active is this board, until the result is dropped.
+/// Forwards the outgoing connections of the instances that are active on this board, until the result is dropped.
 pub(super) fn start(tunnels: Arc<Tunnels>) -> Task {
     Task::spawn(async move {
         let (mut all, me) = (tunnels.neighbours.all.subscribe(), tunnels.swarm().id());

@@ -1,8 +1,9 @@
-//! The choice among the instances of a service. Published ports and the library's callers use the same one.
+//! Load balancing over the instances of a service, both for published ports and for programs that use the library.
 //!
-//! Instances take turns by their [`weights`]. A board without power refuses nothing, so an attempt that gets no answer soon runs in parallel with
-//! the next one, as in Happy Eyeballs ([RFC 8305, section 5](https://www.rfc-editor.org/rfc/rfc8305#section-5)). An attempt only connects. The
-//! client's bytes go to the winner alone.
+//! Instances are chosen round robin, by their [`weights`]. A board without power does not refuse connections. So an
+//! attempt that gets no quick answer runs in parallel with the next attempt, as in Happy Eyeballs ([RFC 8305, section
+//! 5](https://www.rfc-editor.org/rfc/rfc8305#section-5)). An attempt only connects. The client's bytes go only to the
+//! first connection that succeeds.
 
 mod weights;
 
@@ -26,16 +27,16 @@ pub(super) const NEXT_AFTER: Duration = Duration::from_millis(250);
 
 /// An instance that serves.
 pub trait Choice: Clone {
-    /// Which instance it is, and where. A failure says nothing about the next place of the instance.
+    /// Identifies the instance and its location. A recorded failure no longer applies after the instance has moved.
     fn place(&self) -> Place;
 
-    /// Whether its port may accept clients that nobody answers. It is then the last choice.
+    /// Whether the port may accept connections that get no response. Such an instance is the last choice.
     fn is_unsteady(&self) -> bool;
 
-    /// Where its weight comes from.
+    /// How the weight of the instance is determined.
     fn weighing(&self) -> Weighing;
 
-    /// Whether it gets new clients only while no other instance serves.
+    /// Whether the instance gets new clients only while no other instance serves.
     fn is_drained(&self) -> bool {
         self.weighing() == Weighing::Manual(0)
     }
@@ -58,13 +59,13 @@ impl Choice for ResolvedView {
     }
 }
 
-/// Spreads the clients of one port of one service. Cheap to clone.
+/// Balances the clients of one port of one service. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Picker(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
-    /// For instances with equal weights.
+    /// The round-robin counter for instances with equal weights.
     turn: usize,
     /// Until when each instance is skipped. Old entries are removed, so the number of instances bounds it.
     skipped: BTreeMap<Place, Instant>,
@@ -143,7 +144,7 @@ impl Picker {
         self.state().weights.answered(place, latency, Instant::now());
     }
 
-    /// The part of the next clients that each instance gets. This is no client, so it changes nothing.
+    /// The fraction of the next clients that each instance gets. This call changes no state.
     pub(super) fn shares(&self, choices: &[impl Choice]) -> Vec<f64> {
         let best: Vec<_> = self.state().best(choices, |_| true, Instant::now()).collect();
         let total: u32 = best.iter().map(|(_, weight)| weight).sum();

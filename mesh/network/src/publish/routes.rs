@@ -1,4 +1,4 @@
-//! The pickers of a board, and the table that shows their weights.
+//! The pickers (load balancers) of a board, and the table that shows their weights.
 //!
 //! All clients of one port share one picker, whether they come to a published port or from a program that embeds the board.
 
@@ -12,10 +12,10 @@ use hedgerow_core::service::routing::Weighing;
 use serde::{Deserialize, Serialize};
 
 use super::pick::{FreeCpu, Picker};
-use super::upstream::{Destination, Route, Upstream, takes};
+use super::upstream::{Destination, Route, Upstream, accepts_protocol};
 use super::{Tunnels, service_of};
 
-/// With this many pickers, a board forgets those that no port holds.
+/// At this number of pickers, a board drops the pickers that no port uses.
 const PICKERS_MAX: usize = 1024;
 
 /// `GET /v1/routes`: one port of a service, and how this board spreads its clients.
@@ -63,7 +63,7 @@ type Key = (String, PortId, Protocol);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum PortId {
-    /// During an update, instances may have different names for it.
+    /// The port number. During an update, instances may have different names for the same port.
     Published(u16),
     Named(String),
 }
@@ -102,14 +102,14 @@ impl Upstream {
 }
 
 impl Tunnels {
-    /// The picker for connections to a port of a service. The empty name stands for all its ports.
+    /// The picker for connections to a port of a service. An empty name means all ports of the service.
     pub fn picker(&self, service: &str, port: &str) -> Picker {
-        let is_it = |it: &&PublishedView| {
+        let is_match = |it: &&PublishedView| {
             it.name == port
                 && service_of(&it.service, it.ordinal) == service
-                && takes(it, Protocol::Tcp)
+                && accepts_protocol(it, Protocol::Tcp)
         };
-        let number = self.published.borrow().iter().find(is_it).map(|it| it.port);
+        let number = self.published.borrow().iter().find(is_match).map(|it| it.port);
         let port = number.map_or_else(|| PortId::Named(port.to_owned()), PortId::Published);
         self.pickers.of((service.to_owned(), port, Protocol::Tcp))
     }
@@ -125,16 +125,16 @@ impl Tunnels {
             (self.published.borrow().clone(), self.endpoints.borrow().clone());
         let name =
             |it: &PublishedView| (service_of(&it.service, it.ordinal).to_owned(), it.name.clone());
-        let open: BTreeSet<_> = published.iter().map(name).collect();
-        let closed = endpoints.iter().filter(|it| !open.contains(&name(it)));
+        let published_names: BTreeSet<_> = published.iter().map(name).collect();
+        let unpublished = endpoints.iter().filter(|it| !published_names.contains(&name(it)));
         let mut ports = BTreeMap::<Key, Vec<&PublishedView>>::new();
-        for place in published.iter().chain(closed) {
+        for place in published.iter().chain(unpublished) {
             let (service, name) = name(place);
             let port =
                 if place.port == 0 { PortId::Named(name) } else { PortId::Published(place.port) };
             let protocol = place.scope.protocol.unwrap_or(Protocol::Tcp);
             let places = ports.entry((service, port, protocol)).or_default();
-            // A port may answer on several single addresses.
+            // A port has several entries if it is published on several specific addresses.
             if places.iter().all(|known| known.ordinal != place.ordinal) {
                 places.push(place);
             }

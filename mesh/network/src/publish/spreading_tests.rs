@@ -84,12 +84,12 @@ impl Web {
         self.places.send_replace(Places::new(ports.to_vec(), up.iter().copied().map(board)));
     }
 
-    /// This many new connections, by the ordinal of their instance.
+    /// Opens `count` connections. Returns them by the ordinal of their instance.
     async fn clients(&self, count: usize) -> BTreeMap<u8, TcpStream> {
         let mut clients = BTreeMap::new();
         for _ in 0..count {
             let mut client = TcpStream::connect(self.address).await.unwrap();
-            clients.insert(ask(&mut client).await.unwrap(), client);
+            clients.insert(query_ordinal(&mut client).await.unwrap(), client);
         }
         clients
     }
@@ -106,7 +106,7 @@ impl Web {
     }
 }
 
-async fn ask(client: &mut TcpStream) -> io::Result<u8> {
+async fn query_ordinal(client: &mut TcpStream) -> io::Result<u8> {
     client.write_u8(0).await?;
     timeout(TIMEOUT, client.read_u8()).await.unwrap()
 }
@@ -122,21 +122,21 @@ async fn a_connection_outlives_the_withdrawal_of_its_instance_but_not_its_board_
     let mut clients: Vec<TcpStream> = web.clients(3).await.into_values().collect();
     assert_eq!(clients.len(), 3);
 
-    // One instance is stopping, and the row of another one is gone.
+    // One instance is stopping, and another one was removed from the list of ports.
     let moved = all[0].target.take().map(|target| Target { epoch: 2, ..target });
     web.set_routes(&all[..2], &[0, 1, 2]);
     assert_eq!(web.clients(3).await.into_keys().collect::<Vec<_>>(), [1]);
     for (ordinal, client) in (0..).zip(&mut clients) {
-        assert_eq!(ask(client).await.unwrap(), ordinal);
+        assert_eq!(query_ordinal(client).await.unwrap(), ordinal);
     }
 
     web.set_routes(&all[..2], &[0, 1]);
     assert!(is_reset(&mut clients[2]).await);
-    assert_eq!(ask(&mut clients[0]).await.unwrap(), 0);
+    assert_eq!(query_ordinal(&mut clients[0]).await.unwrap(), 0);
     all[0].target = moved;
     web.set_routes(&all[..2], &[0, 1]);
     assert!(is_reset(&mut clients[0]).await);
-    assert_eq!(ask(&mut clients[1]).await.unwrap(), 1);
+    assert_eq!(query_ordinal(&mut clients[1]).await.unwrap(), 1);
 }
 
 #[tokio::test]

@@ -6,8 +6,8 @@
 //!       ── Join ─────▶ then, for as long as both run:  ── neighbours ──▶   ◀── Outgoing, with the container's socket ──
 //! ```
 //!
-//! A frame is its length (u32, little endian) and JSON. A socket travels with the first byte. Supervisors outlive their agent,
-//! so a change that older ones cannot read needs a socket with another name.
+//! A frame is its length (u32, little endian) and JSON. A socket is passed with the first byte. Supervisors outlive
+//! their agent, so a change that older supervisors cannot read needs a socket with another name.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -39,9 +39,10 @@ pub const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// The first frame.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Request {
-    /// The instance that the agent means. A link in the folder of a service must not lead clients to another one.
+    /// The instance that the agent wants to reach. A symlink in the folder of a service must not lead clients to
+    /// another service.
     pub instance: String,
-    /// What the agent wants.
+    /// The requested operation.
     pub wish: Operation,
 }
 
@@ -52,7 +53,7 @@ pub enum Operation {
     Open(Call, Protocol),
     /// The [`Descriptions`] of the containers in these networks.
     Describe(Vec<String>),
-    /// Whether a client or a neighbour is connected to a container.
+    /// Whether a client or a neighbour (a service in the same network) is connected to a container.
     HasClients,
     /// The agent offers to forward the calls of the containers. The answer tells whether the supervisor wants descriptions of its
     /// neighbours.
@@ -109,54 +110,54 @@ pub enum ContainerState {
     Unknown,
 }
 
-/// Who wants to reach which port of an instance.
+/// A connection request: who wants to reach which port of an instance.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Call {
     /// A client wants the port with this name. None: a program of a board, or the client of an older board.
     Port(String, Option<Client>),
-    /// A neighbour wants a port of a member.
+    /// A neighbour wants a port of a container or process in a shared network.
     Visit(Visit),
 }
 
 /// A client of a published port.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Client {
-    /// Its address.
+    /// The client's address.
     pub from: SocketAddr,
-    /// The address that it has called.
+    /// The address to which the client has connected.
     pub at: SocketAddr,
 }
 
-/// A call between two members of one network.
+/// A connection request between two members (containers or processes) of one network.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Visit {
-    /// The instance that calls.
+    /// The source instance.
     pub from_instance: String,
-    /// Its member that calls.
+    /// The source member, within that instance.
     pub from_member: String,
     /// The network of both members.
     pub network: String,
-    /// The member that is called.
+    /// The destination member.
     pub member: String,
     /// The port of that member.
     pub port: u16,
 }
 
-/// A container calls a neighbour. Its socket comes with the frame.
+/// A container connects to a neighbour. The container's socket is passed with the frame.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Outgoing {
-    /// The instance that is called.
+    /// The destination instance.
     pub instance: String,
-    /// The call.
+    /// The connection request.
     pub visit: Visit,
-    /// For UDP: the datagrams that came before the socket was there.
+    /// For UDP: the datagrams that arrived before the socket existed.
     pub datagrams: Option<Vec<Vec<u8>>>,
 }
 
 /// What the Docker API shows of each container, by its name. Only supervisors read it.
 pub type Descriptions = BTreeMap<String, serde_json::Value>;
 
-/// Another instance in a network of the containers.
+/// A neighbour: another instance in a network of the containers.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Seen {
     /// The instance.
@@ -169,7 +170,7 @@ pub struct Seen {
     pub runs: bool,
     /// Whether an operator has stopped it.
     pub is_stopped: bool,
-    /// The last descriptions that it has given. They stay during a takeover.
+    /// The last descriptions that were received from the instance. They are kept during a takeover.
     pub descriptions: Descriptions,
 }
 
@@ -200,7 +201,8 @@ pub fn has_clients(folder: &Path, instance: &str) -> bool {
     )
 }
 
-/// The answer of the supervisor in this folder. None: there is none, or it is of a release without a supervisor socket.
+/// Sends a request to the supervisor in this folder. None: there is no supervisor, or its version has no supervisor
+/// socket.
 ///
 /// # Errors
 /// The supervisor refuses, or does not answer in time.
@@ -228,7 +230,8 @@ impl SupervisorSocket {
         }
     }
 
-    /// Asks the supervisor in `folder`. None: there is none, or it is of a release without a supervisor socket.
+    /// Sends a request to the supervisor in `folder`. None: there is no supervisor, or its version has no supervisor
+    /// socket.
     pub(super) async fn ask<T: DeserializeOwned>(
         folder: &Path,
         instance: &str,
@@ -241,13 +244,13 @@ impl SupervisorSocket {
             connected => connected.and_then(Self::new),
         };
         let Ok(supervisor_socket) = supervisor_socket else { return Ok(None) };
-        let asked = async {
+        let exchange = async {
             supervisor_socket
                 .send(&Request { instance: instance.to_owned(), wish: operation }, None)
                 .await?;
             supervisor_socket.receive::<Result<T, String>>().await
         };
-        let (value, socket) = timeout(ANSWER_MAX, asked).await??;
+        let (value, socket) = timeout(ANSWER_MAX, exchange).await??;
         Ok(Some(Answer { value: value.map_err(io::Error::other)?, socket, supervisor_socket }))
     }
 
@@ -282,14 +285,14 @@ impl SupervisorSocket {
     /// Receives one frame. If the future is dropped, the connection is of no further use.
     pub async fn receive<T: DeserializeOwned>(&self) -> io::Result<(T, Option<OwnedFd>)> {
         let mut prefix = [0; frame::PREFIX_BYTES];
-        let socket = self.fill(&mut prefix).await?;
+        let socket = self.read_exact(&mut prefix).await?;
         let mut json = vec![0; frame::body_len(prefix, FRAME_BYTES_MAX)?];
-        self.fill(&mut json).await?;
+        self.read_exact(&mut json).await?;
         Ok((serde_json::from_slice(&json)?, socket))
     }
 
-    /// Reads exactly these bytes, and the socket that comes with them.
-    async fn fill(&self, bytes: &mut [u8]) -> io::Result<Option<OwnedFd>> {
+    /// Fills `bytes` completely. Returns the socket that was passed with the bytes.
+    async fn read_exact(&self, bytes: &mut [u8]) -> io::Result<Option<OwnedFd>> {
         let (mut filled, mut socket) = (0, None);
         while filled < bytes.len() {
             let receive = || {
@@ -312,6 +315,6 @@ impl SupervisorSocket {
     }
 }
 
-// Released names.
+// Aliases for compatibility with earlier releases.
 #[doc(hidden)]
 pub use self::{Operation as Wish, SupervisorSocket as Door};

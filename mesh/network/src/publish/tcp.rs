@@ -1,4 +1,4 @@
-//! Connections: each one waits until an instance can be reached, and ends when that instance is lost.
+//! Forwards TCP connections. Each one waits until an instance can be reached, and ends when that instance is lost.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -20,15 +20,15 @@ use super::upstream::{Route, Upstream};
 use super::{Capacity, Picker, addresses};
 
 /// How long a client waits while another board takes over.
-pub(super) const HOLD: Duration = Duration::from_secs(10);
+pub(super) const TAKEOVER_WAIT: Duration = Duration::from_secs(10);
 /// The time limit for one attempt. A dead board does not answer, and the mesh may not know yet that it is dead.
-pub(super) const CONNECT_MAX: Duration = Duration::from_secs(1);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after the first failed connection to a service. Each further pause is twice as long.
 pub(super) const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 /// The longest pause: many clients may wait for a service that is starting.
 pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
 /// The idle time after which TCP keepalive probes start.
-const SILENT_MAX: Duration = Duration::from_secs(60);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// The buffer of each direction, bytes.
 const BUFFER: usize = 32 * 1024;
 
@@ -38,7 +38,7 @@ pub(super) enum Server {
     Tunnel(session::Stream),
 }
 
-/// Forwards connections. Those for which there is no `capacity` wait in the kernel.
+/// Forwards connections. While there is no `capacity`, new connections wait in the kernel's backlog.
 pub(super) async fn serve(listener: TcpListener, upstream: Upstream, capacity: Capacity) {
     let (mut connections, picker) = (JoinSet::new(), upstream.picker());
     loop {
@@ -56,7 +56,7 @@ pub(super) async fn serve(listener: TcpListener, upstream: Upstream, capacity: C
                     drop(permit);
                 });
             }
-            // No file descriptor may be free.
+            // The process may be out of file descriptors.
             Err(_) => sleep(RETRY_DELAY_MAX).await,
         }
         while connections.try_join_next().is_some() {}
@@ -70,56 +70,58 @@ pub(super) async fn forward(
     traffic: &Traffic,
 ) {
     let (Ok(from), Ok(at)) = (client.peer_addr(), client.local_addr()) else { return };
-    let reached = timeout(HOLD, reach(&mut upstream, picker, Client { from, at })).await;
+    let reached = timeout(TAKEOVER_WAIT, connect_any(&mut upstream, picker, Client { from, at })).await;
     let Ok(Some((server, route))) = reached else {
         return traffic.counters(&upstream, None).add_failed_client();
     };
     let counters = traffic.counters(&upstream, Some(&route));
     counters.connections.add(1);
-    carry(client, server, &upstream, &route, counters).await;
+    proxy(client, server, &upstream, &route, counters).await;
 }
 
-/// Lets the kernel deliver the last bytes. A supervisor gives out sockets that would close with a reset.
-pub(super) fn close_in_order(stream: &TcpStream) {
+/// Lets the kernel deliver the last bytes after the close. Sockets from a supervisor would otherwise close with a
+/// reset.
+pub(super) fn set_graceful_close(stream: &TcpStream) {
     // An error means that the connection is over.
     let _ = sockopt::set_socket_linger(stream, None);
 }
 
-/// Passes bytes on until both sides have ended, or the instance is lost.
-pub(super) async fn carry(
+/// Copies bytes in both directions until both sides have closed, or the instance is lost.
+pub(super) async fn proxy(
     mut client: TcpStream,
     mut server: Server,
     upstream: &Upstream,
     route: &Route,
     counters: Arc<Counters>,
 ) {
-    tune(&client);
+    set_options(&client);
     let copy = async {
         match &mut server {
             Server::Direct(server) => {
                 let mut counted = Counted(&mut *server, counters);
                 let copied =
                     copy_bidirectional_with_sizes(&mut client, &mut counted, BUFFER, BUFFER).await;
-                copied.inspect(|_| [&client, &*server].into_iter().for_each(close_in_order)).is_ok()
+                copied.inspect(|_| [&client, &*server].into_iter().for_each(set_graceful_close)).is_ok()
             }
             Server::Tunnel(tunnel) => {
-                pieces::carry(&mut client, &mut tunnel.bytes, &counters).await.is_ok()
+                pieces::proxy(&mut client, &mut tunnel.bytes, &counters).await.is_ok()
             }
         }
     };
-    let is_whole = tokio::select! {
-        is_whole = copy => is_whole,
-        // A board that lost power closes nothing. The old version of a service that runs everywhere finishes its answers.
+    let is_complete = tokio::select! {
+        is_complete = copy => is_complete,
+        // A board that lost power does not close its connections. A service that runs on every board has no epoch, and
+        // during an update its old version finishes its responses.
         () = upstream.lost(route), if route.target.epoch != NO_EPOCH => false,
     };
-    if !is_whole {
+    if !is_complete {
         // The client must not mistake a truncated response for a complete one.
         let _ = client.set_zero_linger();
     }
 }
 
-/// Connects to an instance, wherever it runs by then. None: this board ends.
-async fn reach(
+/// Connects to an instance, and retries until one is reachable. None: this board is shutting down.
+async fn connect_any(
     upstream: &mut Upstream,
     picker: &Picker,
     client: Client,
@@ -139,7 +141,7 @@ async fn reach(
     }
 }
 
-/// Connects to one instance, unless it withdraws first.
+/// Connects to one instance, unless the instance stops accepting clients first.
 pub(super) async fn open(
     upstream: &Upstream,
     route: Route,
@@ -149,8 +151,8 @@ pub(super) async fn open(
     let connected = async {
         let server = if let Some(router) = &upstream.router {
             connected(router(&call, Protocol::Tcp)?).await
-        } else if let Some((local, arrival)) = upstream.arrival(&route, &call)? {
-            local.connect(&arrival).await
+        } else if let Some((local, request)) = upstream.local_call(&route, &call)? {
+            local.connect(&request).await
         } else if let Some(tunnels) = upstream.tunnels_to(target) {
             return tunnels.open(&route, call.clone(), Protocol::Tcp).await.map(Server::Tunnel);
         } else {
@@ -165,7 +167,7 @@ pub(super) async fn open(
     }
 }
 
-pub(super) fn tune(stream: &TcpStream) {
+pub(super) fn set_options(stream: &TcpStream) {
     // An error means that the connection is over.
     let _ = stream.set_nodelay(true);
     keep_alive(stream);
@@ -174,18 +176,18 @@ pub(super) fn tune(stream: &TcpStream) {
 /// Lets the kernel notice that the other side has forgotten the connection, for example after a quick reboot.
 pub(super) fn keep_alive(stream: &TcpStream) {
     // An error means that the connection is over.
-    let _ = sockopt::set_tcp_keepidle(stream, SILENT_MAX);
+    let _ = sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE);
     let _ = sockopt::set_socket_keepalive(stream, true);
 }
 
 /// Waits until a socket that has begun to connect is connected.
 pub(super) async fn connected(socket: OwnedFd) -> io::Result<TcpStream> {
     let server = TcpStream::from_std(socket.into())?;
-    timeout(CONNECT_MAX, server.writable()).await??;
+    timeout(CONNECT_TIMEOUT, server.writable()).await??;
     if let Some(error) = server.take_error()? {
         return Err(error);
     }
-    tune(&server);
+    set_options(&server);
     Ok(server)
 }
 
@@ -193,13 +195,13 @@ pub(super) async fn connected(socket: OwnedFd) -> io::Result<TcpStream> {
 pub(super) async fn connect(addresses: Vec<String>) -> io::Result<TcpStream> {
     let mut last = io::ErrorKind::NotFound.into();
     for address in addresses {
-        match timeout(CONNECT_MAX, TcpStream::connect(address)).await {
+        match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(server)) => {
-                tune(&server);
+                set_options(&server);
                 return Ok(server);
             }
             Ok(Err(error)) => last = error,
-            Err(late) => last = late.into(),
+            Err(elapsed) => last = elapsed.into(),
         }
     }
     Err(last)

@@ -1,4 +1,4 @@
-//! What the clients of published ports have asked, counted on the board at which they arrive.
+//! Traffic metrics of the published ports. They are counted on the board at which a client arrives.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -60,7 +60,7 @@ pub struct PortTraffic {
 #[derive(Clone, Default)]
 pub(super) struct Traffic {
     places: Option<watch::Receiver<Places>>,
-    /// Each new entry removes those of ports that are gone, so the published ports bound it.
+    /// Adding an entry removes the entries of ports that are gone, so the map stays bounded.
     entries: Arc<Mutex<Entries>>,
 }
 
@@ -74,7 +74,7 @@ impl Traffic {
         Self { places: Some(places), entries: Arc::default() }
     }
 
-    /// The counters for the clients of an instance. Without a route: for those that got none.
+    /// The counters for the clients of an instance. Without a route: the counters for clients that reached no instance.
     pub(super) fn counters(&self, upstream: &Upstream, route: Option<&Route>) -> Arc<Counters> {
         let (mut entries, places) = self.lock();
         let place =
@@ -101,7 +101,8 @@ impl Traffic {
         entries.iter().map(|(key, counters)| counters.read(key, http.contains(key))).collect()
     }
 
-    /// The places are read under the lock: older ones would remove the entry of a new port.
+    /// The list of ports is read under the lock, because pruning with an older list would remove the entry of a new
+    /// port.
     fn lock(&self) -> (MutexGuard<'_, Entries>, Places) {
         let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         (entries, self.places.as_ref().map(|it| it.borrow().clone()).unwrap_or_default())
@@ -159,7 +160,7 @@ impl Counters {
         self.failures.add(1);
     }
 
-    /// Counts an answer. A status above 599 counts as 5xx.
+    /// Counts a response. A status above 599 counts as 5xx.
     #[cfg(feature = "services")]
     pub(super) fn add_request(
         &self,

@@ -3,8 +3,8 @@
 //! All clients from one board to another share one `/hedgerow/tunnel/1` stream, with Yamux inside. That stream is [`paced`]
 //! and always read, so a client that stalls cannot use up the window of the connection that also carries the leases.
 //!
-//! A client's stream carries [`pieces`]. The first piece names the service and its port. A member never names an address,
-//! so it reaches nothing but the services that run on this board.
+//! A client's stream consists of length-prefixed frames, called [`pieces`]. The first piece names the service and its
+//! port. A peer never names an address, so it can reach only the services that run on this board.
 
 mod inbound;
 mod local_proxies;
@@ -38,19 +38,19 @@ use super::{Capacity, Frontend, Places, clients_max, udp};
 use crate::swarm::{Path, Swarm};
 
 /// The time limit for the first piece and for its answer.
-const OPEN_MAX: Duration = Duration::from_secs(4);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
 /// The maximum number of UDP clients in the tunnels of this board. A DNS client uses a new port for each query, and never signals
 /// its end.
 const DATAGRAM_CLIENTS_MAX: usize = 1024;
 /// The same for the tunnels to boards of wire version 3, which take fewer clients.
 const OLD_DATAGRAM_CLIENTS_MAX: usize = 128;
-/// The limits for TCP clients in the tunnels from and to this board. Each one that stalls holds a window of 256 KiB, so
-/// the memory of the board decides.
+/// The limits for TCP clients in the tunnels from and to this board. Each client that stalls holds a window of 256 KiB,
+/// so the limit depends on the memory of the board.
 const CONNECTIONS_MIN: usize = 512;
 const CONNECTIONS_MAX: usize = 2048;
-/// The part of the memory that those windows may take.
+/// Those windows may use the total memory divided by this number.
 const MEMORY_SHARE: u64 = 4;
-/// The part of those clients that must be neighbours.
+/// The limit for TCP clients, divided by this number, is reserved for neighbours (services that share a network).
 const RESERVE_SHARE: usize = 4;
 /// The longest descriptions of the containers of one instance: their labels, and those of their images.
 const DESCRIPTIONS_BYTES_MAX: usize = 256 * 1024;
@@ -68,15 +68,15 @@ pub struct Tunnels {
     sessions: Mutex<BTreeMap<NodeId, Session>>,
     /// The loopback ports that `resolve` has given out, the most recent one last.
     local_proxies: Mutex<Vec<(u16, [Frontend; 2])>>,
-    /// For the clients of local proxies.
+    /// Permits for the clients of local proxies.
     pub(super) capacity: Capacity,
-    /// For the connections of containers to their neighbours.
+    /// Permits for the connections of containers to their neighbours.
     pub(super) calls: Semaphore,
-    /// For the TCP clients in tunnels.
+    /// Permits for the TCP clients in tunnels.
     memory: Arc<Semaphore>,
-    /// The part of that capacity that only neighbours get. Idle clients must not cut an application off from its database.
+    /// Further permits that only neighbours get. Idle clients must not cut an application off from its database.
     reserve: Arc<Semaphore>,
-    /// The UDP clients; and those that go to boards of wire version 3.
+    /// The UDP clients. The second list has the clients that go to boards of wire version 3.
     datagram_clients: [Mutex<Vec<DatagramClient>>; 2],
 }
 
@@ -91,7 +91,7 @@ struct Request {
     datagrams: bool,
     /// Wire version 4 added this field and the next ones.
     client: Option<Client>,
-    /// Takes the place of `port_name`.
+    /// For a connection between neighbours. Replaces `port_name`.
     visit: Option<Visit>,
     /// This instance wants the descriptions of the containers. They follow the answer.
     describe_for: Option<Text<128>>,
@@ -133,42 +133,42 @@ impl Tunnels {
         self.swarm.borrow().clone()
     }
 
-    /// Takes what the node knows about neighbours. `up` are the boards that are up.
+    /// Updates the list of neighbours. `up` are the boards that are up.
     pub fn set_neighbours(&self, all: Vec<Neighbour>, up: impl IntoIterator<Item = NodeId>) {
         self.neighbours.set(all, up);
     }
 
-    /// Whether that board is in another network. Its private address may belong to another computer in this network,
-    /// so only a link on the LAN proves that it is not.
+    /// Whether that board is in another network, and so needs a tunnel. The board's private address may belong to
+    /// another computer in this network, so only a LAN link proves that the board is local.
     pub(super) fn is_needed(&self, node: &NodeId) -> bool {
         let swarm = self.swarm();
-        let (plan, seen) = (swarm.plan(), swarm.seen());
-        let spans_networks = plan.has_relays() || seen.reachability != Reachability::Unknown;
-        let is_far = match seen.routes.get(node) {
+        let (plan, paths) = (swarm.plan(), swarm.seen());
+        let spans_networks = plan.has_relays() || paths.reachability != Reachability::Unknown;
+        let is_remote = match paths.routes.get(node) {
             Some(route) => route.path != Path::Lan,
             None => spans_networks && *node != swarm.id(),
         };
-        is_far && !plan.contacts.get(node).is_some_and(|contact| contact.is_old)
+        is_remote && !plan.contacts.get(node).is_some_and(|contact| contact.is_old)
     }
 
     /// Counts a new UDP client. The result resolves when this client is evicted, as the one that was idle longest.
-    pub(super) fn place_for_datagrams(
+    pub(super) fn register_udp_client(
         &self,
         server: &udp::Server,
         to_old: bool,
     ) -> oneshot::Receiver<()> {
-        let most = if to_old { OLD_DATAGRAM_CLIENTS_MAX } else { DATAGRAM_CLIENTS_MAX };
+        let limit = if to_old { OLD_DATAGRAM_CLIENTS_MAX } else { DATAGRAM_CLIENTS_MAX };
         let all = &self.datagram_clients[usize::from(to_old)];
         let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|(_, place)| !place.is_closed());
-        if all.len() >= most.min(clients_max())
+        all.retain(|(_, permit)| !permit.is_closed());
+        if all.len() >= limit.min(clients_max())
             && let Some(idle) = (0..all.len()).min_by_key(|at| all[*at].0.get())
         {
             all.swap_remove(idle);
         }
-        let (place, lost) = oneshot::channel();
-        all.push((server.last_use.clone(), place));
-        lost
+        let (permit, evicted) = oneshot::channel();
+        all.push((server.last_use.clone(), permit));
+        evicted
     }
 
     /// Opens the stream of one client to a service on another board.
@@ -198,8 +198,8 @@ impl Tunnels {
     async fn memory_for(&self, is_neighbour: bool) -> io::Result<OwnedSemaphorePermit> {
         tokio::select! {
             biased;
-            place = self.memory.clone().acquire_owned() => place,
-            place = self.reserve.clone().acquire_owned(), if is_neighbour => place,
+            permit = self.memory.clone().acquire_owned() => permit,
+            permit = self.reserve.clone().acquire_owned(), if is_neighbour => permit,
         }
         .map_err(io::Error::other)
     }
@@ -211,7 +211,7 @@ impl Tunnels {
         }
         let request = Request { describe_for: Some(Text::capped(own)), ..Request::default() };
         let mut stream = self.request(route, request).await?;
-        let json = timeout(OPEN_MAX, pieces::read_all(&mut stream.bytes, DESCRIPTIONS_BYTES_MAX));
+        let json = timeout(OPEN_TIMEOUT, pieces::read_all(&mut stream.bytes, DESCRIPTIONS_BYTES_MAX));
         Ok(serde_json::from_slice(&json.await??)?)
     }
 
@@ -232,7 +232,7 @@ impl Tunnels {
             pieces::read(&mut stream.bytes, &mut Vec::new()).await?;
             Ok(stream)
         };
-        timeout(OPEN_MAX, open).await?
+        timeout(OPEN_TIMEOUT, open).await?
     }
 }
 

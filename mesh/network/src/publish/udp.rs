@@ -1,9 +1,9 @@
-//! Datagrams: each client has a session with one instance. A datagram that comes while nobody serves is dropped, and the
-//! client repeats it, as with any other loss.
+//! Forwards UDP. Each client has a session with one instance. A datagram that arrives while no instance serves is
+//! dropped, and the client retries, as after any other loss.
 //!
-//! The frontend takes the first datagram of a client. The session then has a socket of its own on the same port, which is
-//! connected to the client: the kernel gives it all further datagrams, and its answers leave from the address that the client
-//! knows. A board may have several.
+//! The frontend receives the first datagram of a client. The session then gets its own socket on the same port,
+//! connected to the client. The kernel delivers all further datagrams to that socket, and replies are sent from the
+//! address that the client used. That matters because a board may have several addresses.
 
 use std::collections::HashMap;
 use std::io;
@@ -27,11 +27,12 @@ use super::supervisor_socket::Client;
 use super::traffic::Counters;
 use super::tunnel::pieces;
 use super::upstream::{Route, Upstream};
-use super::{Capacity, Picker, Task, addresses, allow_absent};
+use super::{Capacity, Picker, Task, addresses, allow_nonlocal_bind};
 
 /// A session without datagrams ends after this time (RFC 4787, REQ-5).
 const IDLE_MAX: Duration = Duration::from_secs(120);
-/// A session ends this long after its instance has withdrawn: answers may be in flight, and no client signals its end.
+/// A session ends this long after its instance has stopped accepting clients: replies may be in flight, and UDP has no
+/// close.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 /// The longest datagram, bytes.
 const DATAGRAM_MAX: usize = 64 * 1024;
@@ -54,7 +55,7 @@ struct Session {
     capacity: Option<OwnedSemaphorePermit>,
 }
 
-/// A client, and the address of this board to which it speaks.
+/// The address of a client, and the address of this board to which the client sends.
 type Pair = (SocketAddr, SocketAddr);
 
 impl Frontend {
@@ -62,7 +63,7 @@ impl Frontend {
         let arrivals = PktInfoUdpSocket::new(Domain::for_address(address))?;
         // The same socket with another type.
         let ready = arrivals.try_clone_std()?;
-        allow_absent(&ready, address)?;
+        allow_nonlocal_bind(&ready, address)?;
         arrivals.bind(&address.into())?;
         arrivals.set_nonblocking(true)?;
         let ready = UdpSocket::from_std(ready)?;
@@ -70,13 +71,13 @@ impl Frontend {
     }
 
     /// A socket on the published port that receives only from this client.
-    fn connected(&self, (client, here): Pair) -> io::Result<UdpSocket> {
-        let socket = Socket::new(Domain::for_address(here), Type::DGRAM, None)?;
+    fn connected(&self, (client, local): Pair) -> io::Result<UdpSocket> {
+        let socket = Socket::new(Domain::for_address(local), Type::DGRAM, None)?;
         socket.set_reuse_address(true)?;
         socket.set_nonblocking(true)?;
         // Only for this moment: no other program may share the port.
         self.arrivals.set_reuse_address(true)?;
-        let bound = socket.bind(&here.into());
+        let bound = socket.bind(&local.into());
         self.arrivals.set_reuse_address(false)?;
         bound?;
         socket.connect(&client.into())?;
@@ -96,33 +97,33 @@ impl Frontend {
     }
 }
 
-/// Forwards datagrams. If there is no `capacity`, a new client ends the session that was silent longest.
+/// Forwards datagrams. If there is no `capacity`, a new client evicts the session that was idle longest.
 pub(super) async fn serve(frontend: Frontend, mut upstream: Upstream, capacity: Capacity) {
     let mut sessions: HashMap<Pair, Session> = HashMap::new();
     let (mut datagram, picker) = (vec![0; DATAGRAM_MAX], upstream.picker());
     loop {
         // An error is about an earlier datagram.
-        let Ok((length, client, here)) = frontend.next(&mut datagram).await else { continue };
-        let mut here = SocketAddr::new(here, frontend.port);
-        if let (SocketAddr::V6(here), SocketAddr::V6(client)) = (&mut here, client) {
-            // An address of one link means nothing without the link.
-            here.set_scope_id(client.scope_id());
+        let Ok((length, client, local)) = frontend.next(&mut datagram).await else { continue };
+        let mut local = SocketAddr::new(local, frontend.port);
+        if let (SocketAddr::V6(local), SocketAddr::V6(client)) = (&mut local, client) {
+            // A link-local address needs the scope of its interface.
+            local.set_scope_id(client.scope_id());
         }
-        let pair = (client, here);
+        let pair = (client, local);
         if sessions.get(&pair).is_none_or(|session| session.task.0.is_finished()) {
             sessions.remove(&pair);
             let route = picker.take(&mut upstream.routes());
             let counters = capacity.traffic.counters(&upstream, route.as_ref());
             let begin = async {
-                let (route, place) = (route?, evict_oldest(&mut sessions, &capacity.sessions)?);
-                let caller = Client { from: client, at: here };
-                let (server, lasts) =
+                let (route, permit) = (route?, evict_oldest(&mut sessions, &capacity.sessions)?);
+                let caller = Client { from: client, at: local };
+                let (server, lifetime) =
                     open(upstream.clone(), picker.clone(), route, caller).await.ok()?;
-                let (near, far, its) =
+                let (to_client, to_server, metrics) =
                     (frontend.connected(pair).ok()?, server.clone(), counters.clone());
                 let task =
-                    Task::spawn(async move { exchange((&near, client), &far, lasts, &its).await });
-                Some(Session { server, counters: counters.clone(), task, capacity: Some(place) })
+                    Task::spawn(async move { exchange((&to_client, client), &to_server, lifetime, &metrics).await });
+                Some(Session { server, counters: counters.clone(), task, capacity: Some(permit) })
             };
             match begin.await {
                 Some(session) => {
@@ -145,14 +146,15 @@ fn evict_oldest(
     capacity: &Arc<Semaphore>,
 ) -> Option<OwnedSemaphorePermit> {
     sessions.retain(|_, session| !session.task.0.is_finished());
-    if let Ok(place) = capacity.clone().try_acquire_owned() {
-        return Some(place);
+    if let Ok(permit) = capacity.clone().try_acquire_owned() {
+        return Some(permit);
     }
     let idle = *sessions.iter().min_by_key(|(_, session)| session.server.last_use.get())?.0;
     sessions.remove(&idle)?.capacity.take()
 }
 
-/// Forwards the datagrams of one client, whose socket is connected to it. `first` came before that socket was there.
+/// Forwards the datagrams of one client over a connected socket. The datagrams in `first` arrived before that socket
+/// existed.
 pub(super) async fn forward(
     client: UdpSocket,
     first: &[Vec<u8>],
@@ -161,11 +163,11 @@ pub(super) async fn forward(
     let (picker, caller) =
         (Picker::default(), Client { from: client.peer_addr()?, at: client.local_addr()? });
     let route = picker.take(&mut upstream.routes()).ok_or(io::ErrorKind::NotFound)?;
-    let (server, lasts) = open(upstream, picker, route, caller).await?;
+    let (server, lifetime) = open(upstream, picker, route, caller).await?;
     for datagram in first {
         server.send(datagram).await;
     }
-    exchange((&client, caller.from), &server, lasts, &Counters::default()).await;
+    exchange((&client, caller.from), &server, lifetime, &Counters::default()).await;
     Ok(())
 }
 
@@ -179,10 +181,10 @@ async fn open(
     let (target, call, mut tunnel) = (&route.target, upstream.call(&route, Some(client)), None);
     let server = if let Some(router) = &upstream.router {
         Server::connected(router(&call, Protocol::Udp)?)?
-    } else if let Some((local, arrival)) = upstream.arrival(&route, &call)? {
-        local.datagrams(&arrival).await?
+    } else if let Some((local, request)) = upstream.local_call(&route, &call)? {
+        local.datagrams(&request).await?
     } else if let Some(tunnels) = upstream.tunnels_to(target) {
-        // A socket on loopback stands in for the service. It holds the datagrams while the tunnel opens.
+        // A socket on loopback acts as the service. It buffers the datagrams while the tunnel opens.
         let [near, far] = [(); 2].map(|()| std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)));
         let (near, far) = (near?, far?);
         near.connect(far.local_addr()?)?;
@@ -190,74 +192,75 @@ async fn open(
         tunnel = Some((tunnels, Server::connected(far.into())?));
         Server::connected(near.into())?
     } else {
-        // Nobody can know whether a service listens for datagrams, so only the best address is used.
+        // UDP does not show whether a service listens on an address, so only the best address is used.
         Server::at(&addresses(target)[0], &target.hosts).await?
     };
     // The sessions of a frontend are limited by its capacity. Those of tunnels and of neighbours need a limit of their own.
     let counted =
         upstream.tunnels.as_ref().filter(|_| tunnel.is_some() || upstream.visit.is_some());
     let to_old = tunnel.is_some() && !target.dial.takes_tunnel;
-    let displaced = counted.map(|tunnels| tunnels.place_for_datagrams(&server, to_old));
-    let lasts = async move {
-        let carry = async {
+    let evicted = counted.map(|tunnels| tunnels.register_udp_client(&server, to_old));
+    let lifetime = async move {
+        let proxy = async {
             let Some((tunnels, local_proxy)) = tunnel else { return std::future::pending().await };
             let opened = tunnels.open(&route, call, Protocol::Udp).await;
             let mut stream = opened.inspect_err(|_| picker.skip(&route))?;
-            pieces::carry_datagrams(&local_proxy, &mut stream.bytes).await
+            pieces::proxy_datagrams(&local_proxy, &mut stream.bytes).await
         };
         let has_finished = async {
             upstream.withdrawn(&route).await;
             sleep(DRAIN_TIMEOUT).await;
         };
         tokio::select! {
-            _ = carry => {}
-            Some(_) = OptionFuture::from(displaced) => {}
+            _ = proxy => {}
+            Some(_) = OptionFuture::from(evicted) => {}
             () = upstream.lost(&route) => {}
             () = has_finished => {}
         }
     };
-    Ok((Arc::new(server), lasts))
+    Ok((Arc::new(server), lifetime))
 }
 
-/// Passes datagrams on until none comes for a long time. What does not fit into a queue is lost, as anywhere in the network.
+/// Forwards datagrams until the session is idle for too long. A datagram that does not fit into a queue is dropped, as
+/// anywhere in the network.
 async fn exchange(
     client: (&UdpSocket, SocketAddr),
     server: &Server,
-    lasts: impl Future<Output = ()>,
+    lifetime: impl Future<Output = ()>,
     counters: &Counters,
 ) {
-    let mut lasts = std::pin::pin!(lasts);
+    let mut lifetime = std::pin::pin!(lifetime);
     loop {
         // Errors are about earlier datagrams.
         tokio::select! {
-            _ = client.0.readable() => ask(client, server, counters),
-            _ = server.socket.readable() => answer(client.0, server, counters),
+            _ = client.0.readable() => forward_requests(client, server, counters),
+            _ = server.socket.readable() => forward_replies(client.0, server, counters),
             () = sleep(IDLE_MAX) => return,
-            () = &mut lasts => return,
+            () = &mut lifetime => return,
         }
         server.last_use.touch();
         yield_now().await;
     }
 }
 
-/// Passes on what the client has sent. The buffer is on the stack, because there may be thousands of sessions.
-fn ask((client, its): (&UdpSocket, SocketAddr), server: &Server, counters: &Counters) {
+/// Forwards what the client has sent. The buffer is on the stack, because there may be thousands of sessions.
+fn forward_requests((client, expected): (&UdpSocket, SocketAddr), server: &Server, counters: &Counters) {
     let mut datagram = [0; DATAGRAM_MAX];
     for _ in 0..BATCH {
         let Ok((length, sender)) = client.try_recv_from(&mut datagram) else { return };
         // Datagrams of others can arrive between `bind` and `connect`.
-        if (sender.ip(), sender.port()) == (its.ip(), its.port()) {
+        if (sender.ip(), sender.port()) == (expected.ip(), expected.port()) {
             counters.bytes_in.add(length);
             let _ = server.socket.try_send_to(&datagram[..length], server.address);
         }
     }
 }
 
-fn answer(client: &UdpSocket, server: &Server, counters: &Counters) {
+fn forward_replies(client: &UdpSocket, server: &Server, counters: &Counters) {
     let mut datagram = [0; DATAGRAM_MAX];
     for _ in 0..BATCH {
         let Ok((length, sender)) = server.socket.try_recv_from(&mut datagram) else { return };
-        if server.may_be(sender) {
+        if server.is_valid_sender(sender) {
             counters.bytes_out.add(length);
             let _ = client.try_send(&datagram[..length]);
         }
@@ -268,12 +271,12 @@ fn answer(client: &UdpSocket, server: &Server, counters: &Counters) {
 pub(super) struct Server {
     socket: UdpSocket,
     address: SocketAddr,
-    /// Its board may answer from any of its addresses.
+    /// The service's board may reply from any of these addresses.
     hosts: Vec<IpAddr>,
     pub(super) last_use: LastUse,
 }
 
-/// When a session has last passed on a datagram. Cheap to clone.
+/// When a session has last forwarded a datagram. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct LastUse(Arc<AtomicU64>);
 
@@ -319,13 +322,14 @@ impl Server {
         let _ = self.socket.send_to(datagram, self.address).await;
     }
 
-    /// The next answer. The buffer exists only while there is one, because there may be thousands of sessions.
+    /// Receives the next reply. The buffer is allocated only when a reply is ready, because there may be thousands of
+    /// sessions.
     pub(super) async fn receive(&self) -> io::Result<Vec<u8>> {
         loop {
             self.socket.readable().await?;
             let mut datagram = Vec::with_capacity(DATAGRAM_MAX);
             // An error is about an earlier datagram.
-            if self.socket.try_recv_buf_from(&mut datagram).is_ok_and(|(_, from)| self.may_be(from))
+            if self.socket.try_recv_buf_from(&mut datagram).is_ok_and(|(_, from)| self.is_valid_sender(from))
             {
                 self.last_use.touch();
                 return Ok(datagram);
@@ -333,9 +337,9 @@ impl Server {
         }
     }
 
-    fn may_be(&self, sender: SocketAddr) -> bool {
-        let is_near = sender.ip().is_loopback() && self.address.ip().is_loopback();
+    fn is_valid_sender(&self, sender: SocketAddr) -> bool {
+        let is_local = sender.ip().is_loopback() && self.address.ip().is_loopback();
         let is_host = sender.ip() == self.address.ip() || self.hosts.contains(&sender.ip());
-        sender.port() == self.address.port() && (is_host || is_near)
+        sender.port() == self.address.port() && (is_host || is_local)
     }
 }

@@ -13,11 +13,11 @@ use hedgerow_core::service::routing::Weighing;
 use tokio::sync::watch;
 
 use super::Tunnels;
-use super::local::{Arrival, Local, Loopback, Router};
+use super::local::{LocalCall, Local, Loopback, Router};
 use super::pick::{Choice, Place};
 use super::supervisor_socket::{Call, Client, Visit};
 
-/// Ports of instances, and where each leads now. Cheap to clone.
+/// The ports of instances, each with its current target (board and address). Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Places {
     ports: Arc<[PublishedView]>,
@@ -30,7 +30,7 @@ impl Places {
         Self { ports: ports.into(), up: Arc::new(up.into_iter().collect()) }
     }
 
-    /// Where one port of one instance leads.
+    /// The current target of one port of one instance.
     pub(super) fn target(&self, port: &Port) -> Option<&Target> {
         self.iter().find(|place| port.is(place))?.target.as_ref()
     }
@@ -49,8 +49,8 @@ pub fn service_of(instance: &str, ordinal: u16) -> &str {
     instance.rsplit_once('.').filter(|_| ordinal > 0).map_or(instance, |(service, _)| service)
 }
 
-/// Whether a port answers for this protocol.
-pub(super) fn takes(place: &PublishedView, protocol: Protocol) -> bool {
+/// Whether a port accepts this protocol.
+pub(super) fn accepts_protocol(place: &PublishedView, protocol: Protocol) -> bool {
     place.scope.protocol.is_none_or(|only| only == protocol)
 }
 
@@ -70,9 +70,10 @@ impl Port {
 /// What the clients of a port want to reach.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Destination {
-    /// Any instance of the service that publishes this number. During an update, they may have different names for it.
+    /// Any instance of the service that publishes this port number. During an update, instances may have different
+    /// names for the port.
     Service { name: String, number: u16, protocol: Protocol, host: Option<IpAddr> },
-    /// Any instance of this service, among the neighbours.
+    /// Any instance of this service, reached through a shared network.
     Neighbour(String),
     /// One instance.
     Instance(Port),
@@ -95,7 +96,7 @@ impl Destination {
         match self {
             Self::Service { name, number, protocol, host } => {
                 (place.port, place.scope.host) == (*number, *host)
-                    && takes(place, *protocol)
+                    && accepts_protocol(place, *protocol)
                     && service_of(&place.service, place.ordinal) == name
             }
             Self::Neighbour(name) => service_of(&place.service, place.ordinal) == name,
@@ -104,7 +105,7 @@ impl Destination {
     }
 }
 
-/// An instance that takes clients, at its present place.
+/// An instance that accepts clients, at its current location.
 #[derive(Clone, Debug)]
 pub(super) struct Route {
     pub(super) port: Port,
@@ -138,8 +139,8 @@ impl Route {
     fn takes_clients(&self, places: &Places) -> bool {
         // A board may get further addresses while clients are connected.
         let Target { node, epoch, address, .. } = &self.target;
-        let now = places.target(&self.port);
-        now.is_some_and(|now| (&now.node, &now.epoch, &now.address) == (node, epoch, address))
+        let current = places.target(&self.port);
+        current.is_some_and(|current| (&current.node, &current.epoch, &current.address) == (node, epoch, address))
     }
 
     fn has_sibling(&self, places: &Places) -> bool {
@@ -151,9 +152,9 @@ impl Route {
 
     /// Whether its board is down, or the instance runs under a later epoch.
     fn is_gone(&self, places: &Places) -> bool {
-        let now = places.target(&self.port);
+        let current = places.target(&self.port);
         !places.up.contains(&self.target.node)
-            || now.is_some_and(|now| now.epoch > self.target.epoch)
+            || current.is_some_and(|current| current.epoch > self.target.epoch)
     }
 }
 
@@ -165,7 +166,7 @@ pub(super) struct Upstream {
     pub(super) tunnels: Option<Arc<Tunnels>>,
     /// In a supervisor: opens sockets to its containers.
     pub(super) router: Option<Router>,
-    /// The call, if the client is a neighbour.
+    /// The connection request, if the client is a service in a shared network.
     pub(super) visit: Option<Visit>,
 }
 
@@ -178,33 +179,33 @@ impl Upstream {
         Self { to, places, tunnels, router: None, visit: None }
     }
 
-    /// What a client asks of the instance.
+    /// The connection request of a client for the instance.
     pub(super) fn call(&self, route: &Route, client: Option<Client>) -> Call {
         self.visit.clone().map_or_else(|| Call::Port(route.port.name.clone(), client), Call::Visit)
     }
 
-    /// How the agent reaches an instance that runs on this board. None: it runs on another one.
-    pub(super) fn arrival(
+    /// How the agent reaches an instance that runs on this board. None: the instance runs on another board.
+    pub(super) fn local_call(
         &self,
         route: &Route,
         call: &Call,
-    ) -> io::Result<Option<(&Local, Arrival)>> {
+    ) -> io::Result<Option<(&Local, LocalCall)>> {
         let Some(tunnels) = self.tunnels.as_ref().filter(|_| route.target.is_here) else {
             return Ok(None);
         };
         let instance = route.port.instance.clone();
-        let arrival = match call {
+        let request = match call {
             Call::Visit(visit) => tunnels.admit(route.target.node, instance, visit.clone())?,
             Call::Port(_, client) => {
-                let is_near = client.is_none_or(|it| it.from.ip().to_canonical().is_loopback());
-                let loopback = if is_near { Loopback::First } else { Loopback::Last };
-                Arrival { instance, target: route.target.clone(), call: call.clone(), loopback }
+                let is_local = client.is_none_or(|it| it.from.ip().to_canonical().is_loopback());
+                let loopback = if is_local { Loopback::First } else { Loopback::Last };
+                LocalCall { instance, target: route.target.clone(), call: call.clone(), loopback }
             }
         };
-        Ok(Some((&tunnels.local, arrival)))
+        Ok(Some((&tunnels.local, request)))
     }
 
-    /// The tunnels, if this place needs one.
+    /// The tunnels, if this target needs a tunnel.
     pub(super) fn tunnels_to(&self, target: &Target) -> Option<Arc<Tunnels>> {
         // Only the port of the mesh is sure to be open on the other board, and to belong to it.
         self.tunnels
@@ -218,12 +219,12 @@ impl Upstream {
         places.iter().filter(|place| self.to.includes(place)).filter_map(Route::to).collect()
     }
 
-    /// Waits until the instance takes no new clients at this place.
+    /// Waits until the instance accepts no new clients on this route.
     pub(super) async fn withdrawn(&self, route: &Route) {
         self.until(|places| !route.takes_clients(places)).await;
     }
 
-    /// Waits until the destination is not at this place. None: until it is at any place.
+    /// Waits until the destination has left `route`. For None, waits until the destination has any route.
     pub(super) async fn moved(&self, route: Option<&Route>) {
         match route {
             Some(route) => self.withdrawn(route).await,
@@ -236,8 +237,9 @@ impl Upstream {
         }
     }
 
-    /// Waits until the present clients of an instance cannot expect an answer. An instance with siblings finishes its clients
-    /// after it has withdrawn, and closes their connections itself (rule `clients-finish-first`).
+    /// Waits until the connected clients of an instance cannot expect a response. If the service has other instances,
+    /// an instance that accepts no new clients still serves the connected ones, and closes their connections itself
+    /// (rule `clients-finish-first`).
     pub(super) async fn lost(&self, route: &Route) {
         self.withdrawn(route).await;
         if route.has_sibling(&self.places.borrow()) {
@@ -245,8 +247,8 @@ impl Upstream {
         }
     }
 
-    async fn until(&self, holds: impl FnMut(&Places) -> bool) {
-        // An error means that this board ends.
-        let _ = self.places.clone().wait_for(holds).await;
+    async fn until(&self, condition: impl FnMut(&Places) -> bool) {
+        // An error means that this board is shutting down.
+        let _ = self.places.clone().wait_for(condition).await;
     }
 }

@@ -1,7 +1,7 @@
 //! A stream of bytes to or from one peer, for chunks, image blobs and tunnels.
 //!
-//! It keeps the operator's limit for relayed paths. Pacing and chunks are the bulk plane's work. Dropping it resets
-//! the substream; close it first so that the other side sees an end and not an error.
+//! The stream enforces the operator's bandwidth limit for relayed paths. Flow control and chunking are left to the
+//! caller. Dropping the stream resets it. Close it first, so that the other side sees an end and not an error.
 
 use std::fmt;
 use std::io;
@@ -19,7 +19,7 @@ use super::peers::{BulkSlot, Share};
 pub struct BulkStream {
     stream: Stream,
     share: Share,
-    /// Held by inbound streams only: counts against the peer's share.
+    /// Only for inbound streams: counts against the peer's limit of open streams.
     _slot: Option<BulkSlot>,
 }
 
@@ -27,10 +27,10 @@ pub struct BulkStream {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BulkError {
-    /// Dial it first.
+    /// Dial the peer first.
     #[error("no connection to this peer")]
     NotConnected,
-    /// Admit it first.
+    /// Admit the peer first.
     #[error("this peer is not admitted")]
     NotAdmitted,
     /// Wait for one of the earlier requests.
@@ -70,7 +70,7 @@ impl AsyncRead for BulkStream {
         };
         let capacity = ready!(throttle.poll_capacity(bytes.len(), cx));
         let read = ready!(Pin::new(stream).poll_read(cx, &mut bytes[..capacity]));
-        Poll::Ready(read.inspect(|count| throttle.pay(*count)))
+        Poll::Ready(read.inspect(|count| throttle.consume(*count)))
     }
 }
 
@@ -86,7 +86,7 @@ impl AsyncWrite for BulkStream {
         };
         let capacity = ready!(throttle.poll_capacity(bytes.len(), cx));
         let written = ready!(Pin::new(stream).poll_write(cx, &bytes[..capacity]));
-        Poll::Ready(written.inspect(|count| throttle.pay(*count)))
+        Poll::Ready(written.inspect(|count| throttle.consume(*count)))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

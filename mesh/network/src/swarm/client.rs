@@ -1,8 +1,8 @@
 //! The connection between a client and a board. A client is not a member: it only dials, and it has a new key each time.
 //!
-//! The connection has one stream, the [`Line`]. It first carries a few messages, by which both sides prove who they are. Only
-//! then it becomes a [`Session`] with many streams inside. So a stranger holds one window of memory, and the end of the
-//! session is the end of everything that the client does.
+//! The connection has one stream, the [`Line`]. Both sides first authenticate with a few messages on that stream. Only
+//! then does the stream become a multiplexed [`Session`]. So an unauthenticated peer can use only one window of memory,
+//! and closing the session ends everything that the client does.
 
 mod dial;
 
@@ -22,10 +22,10 @@ use super::frame::read_frame;
 
 /// The streams of one session. Yamux ends the session at this limit.
 const STREAMS_MAX: usize = 256;
-/// Each stream has a window of 256 KiB. Fast ones may share this many bytes more.
+/// Each stream has a window of 256 KiB. Fast streams can grow their windows by this many bytes in total.
 const EXTRA_WINDOW_BYTES: usize = 4 << 20;
 
-/// The stream of a client, before it is a session. Dropping it ends the stream.
+/// The stream of a client during authentication, before it becomes a session. Dropping it ends the stream.
 pub struct Line {
     stream: libp2p::Stream,
     /// On the client: drives the connection.
@@ -65,12 +65,12 @@ impl Line {
     pub fn into_session(self) -> Session {
         let Self { stream, mut tasks } = self;
         let mode = if tasks.is_empty() { Mode::Server } else { Mode::Client };
-        let (requests, wanted) = mpsc::channel(STREAMS_MAX);
+        let (requests, open_requests) = mpsc::channel(STREAMS_MAX);
         let (arrivals, arrived) = mpsc::channel(STREAMS_MAX);
         let mut config = Config::default();
         let windows = STREAMS_MAX * yamux::DEFAULT_CREDIT as usize + EXTRA_WINDOW_BYTES;
         config.set_max_num_streams(STREAMS_MAX).set_max_connection_receive_window(Some(windows));
-        tasks.spawn(multiplex(Connection::new(stream, config, mode), wanted, arrivals));
+        tasks.spawn(multiplex(Connection::new(stream, config, mode), open_requests, arrivals));
         Session { requests, arrived: Mutex::new(arrived), tasks: tasks.into() }
     }
 }
@@ -101,7 +101,7 @@ impl Session {
 
 async fn multiplex(
     mut muxer: Connection<libp2p::Stream>,
-    mut wanted: mpsc::Receiver<oneshot::Sender<yamux::Stream>>,
+    mut open_requests: mpsc::Receiver<oneshot::Sender<yamux::Stream>>,
     arrivals: mpsc::Sender<yamux::Stream>,
 ) {
     loop {
@@ -111,10 +111,10 @@ async fn multiplex(
                 let Some(Ok(stream)) = arrived else { return };
                 let _queued_or_reset = arrivals.try_send(stream);
             }
-            Some(request) = wanted.recv() => {
+            Some(request) = open_requests.recv() => {
                 let opened = poll_fn(|cx| muxer.poll_new_outbound(cx));
                 if let Some(Ok(stream)) = futures::FutureExt::now_or_never(opened) {
-                    let _taken_or_gone = request.send(stream);
+                    let _ignored = request.send(stream);
                 }
             }
         }

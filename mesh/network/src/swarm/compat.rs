@@ -1,4 +1,5 @@
-//! A [`BulkStream`], or a stream of a client, with the traits of tokio, and the reverse. libp2p uses those of the crate `futures`.
+//! Adapts a [`BulkStream`], or a stream of a client, to the I/O traits of tokio, and back. libp2p uses the traits of
+//! the crate `futures`.
 
 use std::io;
 use std::pin::Pin;

@@ -1,6 +1,7 @@
 //! Reads and writes [frames](hedgerow_sys::frame) on a substream.
 //!
-//! [`Inbound`] also writes the [`receipts`](super::receipts). This module does not know what a frame means.
+//! [`Inbound`] also writes acknowledgements, the [`receipts`](super::receipts). This module does not know what a frame
+//! means.
 
 use std::io;
 use std::pin::Pin;
@@ -10,21 +11,21 @@ use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use hedgerow_sys::frame::{Assembler, Oversize, PREFIX_BYTES, body_len};
 use libp2p::Stream;
 
-/// Bytes asked of a substream at once.
+/// The size of one read from a substream.
 const READ_BYTES: usize = 4 * 1024;
 
-/// What came out of an inbound substream.
+/// The result of reading an inbound substream.
 #[derive(Debug)]
-pub(super) enum Arrival {
-    /// A whole frame.
+pub(super) enum ReadEvent {
+    /// A complete frame.
     Frame(Vec<u8>),
-    /// The substream is over and so is this reader. A frame cut short by that is lost.
+    /// The substream has ended, and this reader is finished. A partly read frame is lost.
     End,
     /// The peer broke the framing.
     Oversize(Oversize),
 }
 
-/// One inbound substream and the frame it is in the middle of.
+/// One inbound substream, and its partly read frame.
 pub(super) struct Inbound {
     stream: Stream,
     assembler: Assembler,
@@ -32,8 +33,8 @@ pub(super) struct Inbound {
     start: usize,
     end: usize,
     ended: bool,
-    /// Frames whose receipt is not written yet.
-    owed: usize,
+    /// The number of frames whose acknowledgement is not written yet.
+    pending_acks: usize,
 }
 
 impl Inbound {
@@ -46,23 +47,23 @@ impl Inbound {
             start: 0,
             end: 0,
             ended: false,
-            owed: 0,
+            pending_acks: 0,
         }
     }
 
-    /// Gives a receipt for the last frame.
-    pub(super) fn confirm(&mut self) {
-        self.owed = self.owed.saturating_add(1);
+    /// Queues an acknowledgement for the last frame.
+    pub(super) fn acknowledge(&mut self) {
+        self.pending_acks = self.pending_acks.saturating_add(1);
     }
 
-    /// Reading continues if the peer takes no receipts.
-    fn write_receipts(&mut self, cx: &mut Context<'_>) {
-        while self.owed > 0 {
-            let count = u8::try_from(self.owed).unwrap_or(u8::MAX);
+    /// Never waits, so reading continues even if the peer does not read acknowledgements.
+    fn write_acks(&mut self, cx: &mut Context<'_>) {
+        while self.pending_acks > 0 {
+            let count = u8::try_from(self.pending_acks).unwrap_or(u8::MAX);
             let Poll::Ready(Ok(1)) = Pin::new(&mut self.stream).poll_write(cx, &[count]) else {
                 return;
             };
-            self.owed -= usize::from(count);
+            self.pending_acks -= usize::from(count);
             let _muxer_sends_anyway = Pin::new(&mut self.stream).poll_flush(cx);
         }
     }
@@ -77,19 +78,19 @@ impl Inbound {
 
     /// The next frame. At the end of the substream our half is closed as well, which tells the
     /// sender that everything before its end has been read.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Arrival> {
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ReadEvent> {
         loop {
             if self.ended {
-                // An error here means that the connection is gone, too: also an end.
+                // An error means that the connection is gone, which also ends the substream.
                 let _closed_or_gone = ready!(Pin::new(&mut self.stream).poll_close(cx));
-                return Poll::Ready(Arrival::End);
+                return Poll::Ready(ReadEvent::End);
             }
             match self.take() {
-                Ok(Some(frame)) => return Poll::Ready(Arrival::Frame(frame)),
+                Ok(Some(frame)) => return Poll::Ready(ReadEvent::Frame(frame)),
                 Ok(None) => {}
-                Err(oversize) => return Poll::Ready(Arrival::Oversize(oversize)),
+                Err(oversize) => return Poll::Ready(ReadEvent::Oversize(oversize)),
             }
-            self.write_receipts(cx);
+            self.write_acks(cx);
             match ready!(Pin::new(&mut self.stream).poll_read(cx, &mut self.bytes)) {
                 Ok(0) | Err(_) => self.ended = true,
                 Ok(count) => (self.start, self.end) = (0, count),

@@ -4,14 +4,14 @@
 //! [`SwarmEvent`]s, and folds the connections of one peer into one `Connected` and one
 //! `Disconnected`. All events of peers leave through one queue, so they keep their order.
 //!
-//! It also limits connections. libp2p's own connection-limits behaviour (0.7.0) keeps an empty entry for
-//! every peer id that ever connected, so strangers with new keys could fill the memory. It also cannot count
-//! the connections that are not admitted.
+//! The gate also limits connections. libp2p's own connection-limits behaviour (0.7.0) keeps an empty entry for every
+//! peer id that ever connected, so unadmitted peers with new keys could fill the memory. That behaviour also cannot
+//! count the connections that are not admitted.
 //!
-//! Duplicate connections (both sides dialled) are kept here; in a mesh with relays, `paths` closes
-//! the spare ones. There is one exception. If an unadmitted peer loses the
-//! connection that carried our hello, its other connections are closed too, since we do not know whether the
-//! hello arrived. `Disconnected` then leads to a new attempt.
+//! Duplicate connections (both sides dialled) are kept here; in a mesh with relays, `paths` closes the spare ones.
+//! There is one exception. If an unadmitted peer loses the connection on which our hello was sent, its other
+//! connections are closed too, because we do not know whether the hello arrived. `Disconnected` then leads to a new
+//! attempt.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -152,17 +152,17 @@ impl Gate {
         Ok(Handler::new(peer, connection, self.hello_timeout, source.map(|_| self.parking.clone())))
     }
 
-    /// Frees a slot for one more unadmitted connection, by closing the oldest one of the busiest source. If the newest were
-    /// refused, strangers that hold all slots could keep new peers out.
+    /// Frees a slot for one more unadmitted connection, by closing the oldest one of the busiest source. If the newest
+    /// were refused, unadmitted peers that hold all slots could keep new peers out.
     fn evict_unadmitted(&mut self) -> Result<(), Denied> {
         let unadmitted =
-            |known: &Connection| known.closing.is_none() && known.peer.peer_status().is_stranger();
+            |known: &Connection| known.closing.is_none() && known.peer.peer_status().is_untrusted();
         if self.connections.values().filter(|known| unadmitted(known)).count() < UNADMITTED_MAX {
             return Ok(());
         }
-        let strangers = self.connections.iter().filter(|(_, known)| unadmitted(known));
+        let candidates = self.connections.iter().filter(|(_, known)| unadmitted(known));
         let incoming: Vec<_> =
-            strangers.filter_map(|(id, known)| Some((known.source?, *id))).collect();
+            candidates.filter_map(|(id, known)| Some((known.source?, *id))).collect();
         let oldest = incoming[Source::first_of_busiest(&incoming).ok_or(Denied::Unadmitted)?].1;
         self.close(oldest, Denied::Unadmitted.to_string());
         Ok(())
@@ -185,8 +185,8 @@ impl Gate {
     fn ban(&mut self, peer: NodeId, violation: &str) {
         self.hub.rate_limiter().ban(peer, Instant::now());
         let what = format!("{violation}; banned for {} s", BAN.as_secs());
-        let its = self.connections.iter().filter(|(_, known)| known.peer.id == peer);
-        for connection in its.map(|(id, _)| *id).collect::<Vec<_>>() {
+        let of_peer = self.connections.iter().filter(|(_, known)| known.peer.id == peer);
+        for connection in of_peer.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.close(connection, format!("misbehaved: {what}"));
         }
         self.emit(SwarmEvent::Misbehaved { peer, what });
@@ -214,7 +214,7 @@ impl Gate {
                 None => "closed".into(),
             });
             self.emit(SwarmEvent::Disconnected { peer: known.peer.id, reason });
-        } else if detached.was_carrier && !known.peer.peer_status().admitted {
+        } else if detached.was_primary && !known.peer.peer_status().admitted {
             for other in detached.remaining {
                 self.close(other, "the connection that the hello went over closed".into());
             }
@@ -290,7 +290,7 @@ impl NetworkBehaviour for Gate {
         let peer = known.peer.id;
         let peer_status = known.peer.peer_status();
         match report {
-            Report::Late => {
+            Report::HelloTimeout => {
                 let reason = format!("not admitted within {:?}", self.hello_timeout);
                 self.close(connection, reason);
             }
@@ -300,7 +300,7 @@ impl NetworkBehaviour for Gate {
                 self.close(connection, format!("misbehaved: {what}"));
                 self.emit(SwarmEvent::Misbehaved { peer, what });
             }
-            // The peer was asked to leave. Its frames are read, so that it can finish, but ignored.
+            // The peer is being disconnected. Its frames are read, so that it can finish, but ignored.
             _ if peer_status.leaving => {}
             Report::Client(line) => self.emit(SwarmEvent::Client { peer, line }),
             Report::Hello(_) if peer_status.client.is_some() => {}
@@ -349,13 +349,13 @@ pub(super) fn without_peer(address: &Multiaddr) -> String {
 }
 
 /// Why a dial failed, for users: each address that was tried, with the innermost error.
-pub(super) fn why_not_dialled(error: &DialError) -> String {
+pub(super) fn describe_dial_error(error: &DialError) -> String {
     match error {
         DialError::Transport(attempts) => {
-            let each = attempts
+            let lines = attempts
                 .iter()
-                .map(|(address, error)| format!("{}: {}", without_peer(address), root(error)));
-            each.collect::<Vec<_>>().join("; ")
+                .map(|(address, error)| format!("{}: {}", without_peer(address), root_cause(error)));
+            lines.collect::<Vec<_>>().join("; ")
         }
         DialError::WrongPeerId { address, .. } => {
             format!("{}: another board answers there", without_peer(address))
@@ -364,8 +364,8 @@ pub(super) fn why_not_dialled(error: &DialError) -> String {
     }
 }
 
-fn root(error: &(dyn std::error::Error + 'static)) -> String {
-    error.source().map_or_else(|| error.to_string(), root)
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
 /// An error with its causes: libp2p keeps the important part innermost.

@@ -1,14 +1,14 @@
-//! One connection's side of the gate.
+//! The libp2p handler of one connection. It enforces admission, and reports to the behaviour in `gate`.
 //!
-//! It reads hello frames from the start, and control frames once the peer is admitted. It writes both lanes,
-//! each through a [`Sender`], and opens and accepts bulk substreams. It also measures two times of a
-//! connection: how long it stays unadmitted, and how long it takes to flush when leaving.
+//! The handler reads hello frames from the start, and control frames once the peer is admitted. It writes each of these
+//! two streams (lanes) through a [`Sender`], and opens and accepts bulk substreams. It also runs two timeouts: one for
+//! the admission, and one for the flush before a disconnect.
 //!
-//! The two sides admit each other at slightly different moments. So a control substream may arrive while its
-//! sender is not admitted here yet. It is *parked*: one such substream is kept but not read, so it uses no
-//! more memory than the muxer's window for one stream. After admission it is read. So nothing is lost, and
-//! nothing is delivered early. Only a few incoming connections may park one at a time; the others' are reset.
-//! Bulk substreams are not parked: before admission the protocol is not offered.
+//! The two sides admit each other at slightly different moments. So a control substream may arrive while its sender is
+//! not admitted here yet. One such substream is *parked*: it is kept but not read, so it uses no more memory than the
+//! muxer's window for one stream. It is read after admission. So nothing is lost, and nothing is delivered early. Only
+//! a few incoming connections may have a parked substream at a time; further substreams are reset. Bulk substreams are
+//! not parked: before admission their protocols are not offered.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -28,10 +28,10 @@ use tokio::time::{Sleep, sleep};
 
 use super::bulk::{BulkError, BulkStream};
 use super::client::Line;
-use super::frame::{Arrival, Inbound};
+use super::frame::{ReadEvent, Inbound};
 use super::limits::Traffic;
 use super::peers::{BulkRequest, Lane, Peer, PeerStatus};
-use super::protocol::{Ask, Offer, Protocol, StreamKind};
+use super::protocol::{Outbound, Offer, Protocol, StreamKind};
 use super::sender::{Sender, Step};
 use super::{
     BULK_OPEN_TIMEOUT, FLUSH_TIMEOUT, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_FRAMES_MAX,
@@ -50,15 +50,15 @@ pub(super) enum Report {
     Control(Vec<Vec<u8>>),
     /// A bulk substream of an admitted peer.
     Bulk(StreamKind, BulkStream),
-    /// The stream of a stranger that says that it is a client.
+    /// The stream of an unadmitted peer that claims to be a client.
     Client(Line),
     /// The peer broke a rule; nothing more is read from it.
     Misbehaved(String),
     /// A control frame is too long. No honest board sends one.
     Oversize(String),
     /// Not admitted in time.
-    Late,
-    /// Leaving, and everything is flushed or the time for it is over.
+    HelloTimeout,
+    /// During a disconnect: everything is flushed, or the flush has timed out.
     Drained,
 }
 
@@ -76,24 +76,24 @@ pub(super) struct Handler {
     connection: ConnectionId,
     /// Runs until admission.
     hello_timeout: Option<Pin<Box<Sleep>>>,
-    /// Runs from the moment the peer is leaving.
+    /// Runs from the start of a disconnect.
     flush: Option<Pin<Box<Sleep>>>,
     hello_out: Sender,
     control_out: Sender,
     hello_in: Option<Inbound>,
     control_in: Option<Inbound>,
     parked: Option<(Stream, Option<OwnedSemaphorePermit>)>,
-    /// The places for parked substreams that all incoming connections share. None if this node has dialled.
+    /// The permits for parked substreams, shared by all incoming connections. None if this node has dialled.
     parking: Option<Arc<Semaphore>>,
     hellos_read: usize,
     bulk_in: VecDeque<(StreamKind, BulkStream)>,
     client_in: Option<Stream>,
     misbehaved: bool,
-    /// `Late` or `Drained` was reported; the connection is about to be closed.
-    over: bool,
+    /// `HelloTimeout` or `Drained` was reported; the connection is about to be closed.
+    is_closing: bool,
 }
 
-type Event = ConnectionHandlerEvent<Ask, Purpose, Report>;
+type Event = ConnectionHandlerEvent<Outbound, Purpose, Report>;
 
 impl Handler {
     /// For a connection that was just established and may stay unadmitted for `hello_timeout`.
@@ -118,28 +118,28 @@ impl Handler {
             bulk_in: VecDeque::new(),
             client_in: None,
             misbehaved: false,
-            over: false,
+            is_closing: false,
         }
     }
 
-    fn poll_clocks(&mut self, peer_status: PeerStatus, cx: &mut Context<'_>) -> Poll<Report> {
-        if self.over {
+    fn poll_timeouts(&mut self, peer_status: PeerStatus, cx: &mut Context<'_>) -> Poll<Report> {
+        if self.is_closing {
             return Poll::Pending;
         }
-        if !peer_status.is_stranger() {
+        if !peer_status.is_untrusted() {
             self.hello_timeout = None;
         }
         if peer_status.leaving {
             let flush = self.flush.get_or_insert_with(|| Box::pin(sleep(FLUSH_TIMEOUT)));
             if flush.as_mut().poll(cx).is_ready() {
-                self.over = true;
+                self.is_closing = true;
                 return Poll::Ready(Report::Drained);
             }
         } else if let Some(hello_timeout) = &mut self.hello_timeout
             && hello_timeout.as_mut().poll(cx).is_ready()
         {
-            self.over = true;
-            return Poll::Ready(Report::Late);
+            self.is_closing = true;
+            return Poll::Ready(Report::HelloTimeout);
         }
         Poll::Pending
     }
@@ -154,8 +154,8 @@ impl Handler {
                 Poll::Pending => {}
             }
         }
-        if finished == 2 && !self.over {
-            self.over = true;
+        if finished == 2 && !self.is_closing {
+            self.is_closing = true;
             return Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(Report::Drained));
         }
         Poll::Pending
@@ -174,7 +174,7 @@ impl Handler {
             return Poll::Pending;
         };
         let protocol =
-            SubstreamProtocol::new(Ask(Protocol::Bulk(kind)), Purpose::Bulk(kind, request))
+            SubstreamProtocol::new(Outbound(Protocol::Bulk(kind)), Purpose::Bulk(kind, request))
                 .with_timeout(BULK_OPEN_TIMEOUT);
         Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol })
     }
@@ -185,47 +185,47 @@ impl Handler {
             return Poll::Pending;
         }
         if let Some(hello) = &mut self.hello_in
-            && let Poll::Ready(arrival) = hello.poll(cx)
+            && let Poll::Ready(event) = hello.poll(cx)
         {
-            match arrival {
-                Arrival::Frame(_) if self.hellos_read >= HELLO_FRAMES_MAX => {
+            match event {
+                ReadEvent::Frame(_) if self.hellos_read >= HELLO_FRAMES_MAX => {
                     return Poll::Ready(self.misbehave("more hello frames than allowed".into()));
                 }
-                Arrival::Frame(frame) => {
+                ReadEvent::Frame(frame) => {
                     self.hellos_read += 1;
                     return Poll::Ready(Report::Hello(frame));
                 }
-                Arrival::Oversize(oversize) => {
+                ReadEvent::Oversize(oversize) => {
                     let what = format!("hello frame: {oversize}");
                     return Poll::Ready(self.misbehave(what));
                 }
-                Arrival::End => self.hello_in = None,
+                ReadEvent::End => self.hello_in = None,
             }
         }
         if !admitted {
             return Poll::Pending;
         }
-        if let Some((stream, _place)) = self.parked.take() {
+        if let Some((stream, _permit)) = self.parked.take() {
             self.control_in = Some(Inbound::new(stream, FRAME_BYTES_MAX));
         }
         if let Some(control) = &mut self.control_in
-            && let Poll::Ready(arrival) = control.poll(cx)
+            && let Poll::Ready(event) = control.poll(cx)
         {
-            match arrival {
-                Arrival::Frame(frame) => {
+            match event {
+                ReadEvent::Frame(frame) => {
                     self.peer.on_read(self.connection);
                     let further = std::iter::from_fn(|| control.take().ok()?);
                     let frames: Vec<_> =
                         [frame].into_iter().chain(further).take(REPORT_FRAMES_MAX).collect();
                     let topics = frames.iter().filter(|it| Traffic::of(it) == Traffic::Topic);
-                    topics.for_each(|_| control.confirm());
+                    topics.for_each(|_| control.acknowledge());
                     return Poll::Ready(Report::Control(frames));
                 }
-                Arrival::Oversize(oversize) => {
+                ReadEvent::Oversize(oversize) => {
                     self.stop_reading();
                     return Poll::Ready(Report::Oversize(format!("control frame: {oversize}")));
                 }
-                Arrival::End => self.control_in = None,
+                ReadEvent::End => self.control_in = None,
             }
         }
         Poll::Pending
@@ -254,8 +254,8 @@ impl Handler {
             Protocol::Control => {
                 self.parked = None;
                 let parking = self.parking.clone().filter(|_| !self.peer.peer_status().admitted);
-                let place = parking.map(Semaphore::try_acquire_owned).transpose();
-                self.parked = place.ok().map(|place| (stream, place));
+                let permit = parking.map(Semaphore::try_acquire_owned).transpose();
+                self.parked = permit.ok().map(|permit| (stream, permit));
             }
             Protocol::Bulk(kind) => {
                 if self.peer.peer_status().admitted
@@ -273,7 +273,7 @@ impl ConnectionHandler for Handler {
     type FromBehaviour = Infallible;
     type ToBehaviour = Report;
     type InboundProtocol = Offer;
-    type OutboundProtocol = Ask;
+    type OutboundProtocol = Outbound;
     type InboundOpenInfo = ();
     type OutboundOpenInfo = Purpose;
 
@@ -294,7 +294,7 @@ impl ConnectionHandler for Handler {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
         let peer_status = self.peer.register_waker(self.connection, cx.waker());
-        if let Poll::Ready(report) = self.poll_clocks(peer_status, cx) {
+        if let Poll::Ready(report) = self.poll_timeouts(peer_status, cx) {
             return Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(report));
         }
         // Writing comes first, so that a peer that sends all the time cannot stop our own frames.
@@ -316,7 +316,7 @@ impl ConnectionHandler for Handler {
         }
     }
 
-    fn on_connection_event(&mut self, event: ConnectionEvent<'_, Offer, Ask, (), Purpose>) {
+    fn on_connection_event(&mut self, event: ConnectionEvent<'_, Offer, Outbound, (), Purpose>) {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound {
                 protocol: (protocol, stream),
@@ -328,7 +328,7 @@ impl ConnectionHandler for Handler {
             }) => match info {
                 Purpose::Lane(Lane::Hello) => self.hello_out.opened(stream),
                 Purpose::Lane(Lane::Control) => self.control_out.opened(stream),
-                // The caller does not wait any more. Dropping the stream resets it.
+                // If the caller has stopped waiting, the stream is dropped, which resets it.
                 Purpose::Bulk(kind, request) => {
                     let share = self.peer.share(self.connection, kind);
                     drop(request.send(Ok(BulkStream::new(stream, share, None))));
@@ -345,12 +345,12 @@ impl ConnectionHandler for Handler {
 }
 
 fn open_lane(lane: Lane) -> Event {
-    let ask = match lane {
-        Lane::Hello => Ask(Protocol::Hello),
-        Lane::Control => Ask(Protocol::Control),
+    let upgrade = match lane {
+        Lane::Hello => Outbound(Protocol::Hello),
+        Lane::Control => Outbound(Protocol::Control),
     };
     let protocol =
-        SubstreamProtocol::new(ask, Purpose::Lane(lane)).with_timeout(SUBSTREAM_OPEN_TIMEOUT);
+        SubstreamProtocol::new(upgrade, Purpose::Lane(lane)).with_timeout(SUBSTREAM_OPEN_TIMEOUT);
     ConnectionHandlerEvent::OutboundSubstreamRequest { protocol }
 }
 

@@ -1,4 +1,4 @@
-//! One key, two names: our [`NodeId`] and libp2p's peer id.
+//! Converts between our [`NodeId`] and libp2p's peer id, which encode the same key.
 //!
 //! An ed25519 peer id is the public key itself (an identity multihash of its protobuf form), so the
 //! two convert into each other without a table. Any other kind of key is not a node.

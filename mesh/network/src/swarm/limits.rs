@@ -1,6 +1,6 @@
 //! Limits on the work and the memory that other computers can cause. `docs/design/security.md` lists them.
 //!
-//! Keys cost nothing, so strangers are counted by their [`Source`]. Members are counted by their key.
+//! Anyone can generate keys, so unadmitted peers are counted by their [`Source`]. Members are counted by their key.
 
 mod backoff;
 mod guard;

@@ -20,16 +20,16 @@ pub(super) fn has_name(address: &Multiaddr) -> bool {
     name_in(address).is_some()
 }
 
-/// The same addresses with IP addresses in the place of their names. The error says why there is none.
+/// Replaces the DNS names in these addresses by IP addresses. Fails with the reason if no address is found.
 pub(super) async fn resolve(addresses: &[Multiaddr]) -> Result<Vec<Multiaddr>, String> {
     let mut names: Vec<String> = addresses.iter().filter_map(name_in).collect();
     names.sort();
     names.dedup();
     let (mut found, mut failure) = (Vec::new(), "its name has no such address".to_owned());
-    for (name, ips) in names.iter().zip(join_all(names.iter().cloned().map(ask)).await) {
+    for (name, ips) in names.iter().zip(join_all(names.iter().cloned().map(lookup_ips)).await) {
         let own = addresses.iter().filter(|it| name_in(it).as_ref() == Some(name));
         match ips {
-            Ok(ips) => found.extend(own.flat_map(|address| at(address, &ips))),
+            Ok(ips) => found.extend(own.flat_map(|address| with_ips(address, &ips))),
             Err(error) => failure = format!("{name}: {error}"),
         }
     }
@@ -44,8 +44,8 @@ fn name_in(address: &Multiaddr) -> Option<String> {
     }
 }
 
-/// The address at each of these IP addresses that its kind of name allows.
-fn at(address: &Multiaddr, ips: &[IpAddr]) -> Vec<Multiaddr> {
+/// A copy of `address` for each IP address whose family matches its `/dns`, `/dns4` or `/dns6`.
+fn with_ips(address: &Multiaddr, ips: &[IpAddr]) -> Vec<Multiaddr> {
     let first = address.iter().next();
     let v4 = ips.iter().filter(|ip| ip.is_ipv4() && !matches!(first, Some(Protocol::Dns6(_))));
     let v6 = ips.iter().filter(|ip| ip.is_ipv6() && !matches!(first, Some(Protocol::Dns4(_))));
@@ -53,14 +53,15 @@ fn at(address: &Multiaddr, ips: &[IpAddr]) -> Vec<Multiaddr> {
     all.filter_map(|ip| address.replace(0, |_| Some((*ip).into()))).collect()
 }
 
-/// A lookup cannot be cancelled. It has a thread of its own, because the end of the runtime would wait for one of tokio's.
-async fn ask(name: String) -> io::Result<Vec<IpAddr>> {
-    let (answer, answered) = oneshot::channel();
+/// A lookup cannot be cancelled. It runs on its own thread, because a runtime shutdown would wait for a blocking thread
+/// of tokio.
+async fn lookup_ips(name: String) -> io::Result<Vec<IpAddr>> {
+    let (sender, receiver) = oneshot::channel();
     std::thread::Builder::new().name("lookup".to_owned()).spawn(move || {
         let ips = (&*name, 0).to_socket_addrs().map(|all| all.map(|it| it.ip()).collect());
-        let _sent_or_closed = answer.send(ips);
+        let _sent_or_closed = sender.send(ips);
     })?;
-    answered.await.map_err(io::Error::other)?
+    receiver.await.map_err(io::Error::other)?
 }
 
 #[cfg(test)]
@@ -72,7 +73,7 @@ mod tests {
         let ips =
             ["192.0.2.1", "2001:db8::1", "192.0.2.2", "192.0.2.3"].map(|it| it.parse().unwrap());
         let found = |address: &str| -> Vec<String> {
-            at(&address.parse().unwrap(), &ips).iter().map(ToString::to_string).collect()
+            with_ips(&address.parse().unwrap(), &ips).iter().map(ToString::to_string).collect()
         };
         assert_eq!(found("/dns6/hub/udp/1/quic-v1"), ["/ip6/2001:db8::1/udp/1/quic-v1"]);
         assert_eq!(found("/dns4/hub/tcp/1"), ["/ip4/192.0.2.1/tcp/1", "/ip4/192.0.2.2/tcp/1"]);

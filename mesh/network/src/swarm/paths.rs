@@ -4,12 +4,13 @@
 //! Plan (from the driver) ──▶ reach: can others connect? (upnp)  ──▶ Seen (for status and tunnels)
 //!                            relays: reservations               ──▶ PathNews (for the core)
 //!                            dials: direct first, then by relay
-//!                            routes: which connection carries; silent ones are replaced
+//!                            routes: which connection is primary; silent ones are replaced
 //!                            punch: from a relayed connection to a direct one
 //! ```
 //!
-//! Events of libp2p only record facts. [`Paths::tick`] makes the decisions. A mesh that is in one network has no relay, and then
-//! nothing here changes a connection.
+//! `Seen` is the observed network state, and `PathNews` are events for the protocol core. Events of libp2p are only
+//! recorded. [`Paths::tick`] makes the decisions. A mesh that is in one network has no relay, and then nothing here
+//! changes a connection.
 
 mod dials;
 mod handle;
@@ -43,9 +44,10 @@ use super::peers::Hub;
 use super::task::{Behaviour, BehaviourEvent};
 use super::{BulkStream, SwarmEvent};
 
-/// The time between two decisions.
+/// The time between two ticks.
 const TICK: Duration = Duration::from_millis(100);
-/// The same while a mesh without relays is quiet. This is also the interval at which the needed links are reported to the core.
+/// The time between two ticks while a mesh without relays is idle. The needed links are also reported to the core at
+/// this interval.
 const TICK_SLOW: Duration = Duration::from_secs(5);
 /// Ticks stay fast for this long after an event.
 const BUSY_FOR: Duration = Duration::from_secs(3);
@@ -56,43 +58,43 @@ pub(super) struct Paths {
     hub: Arc<Hub>,
     plan: watch::Receiver<Arc<Plan>>,
     wanted: watch::Receiver<BTreeSet<NodeId>>,
-    jobs: JoinSet<Done>,
+    jobs: JoinSet<JobResult>,
     routes: Routes,
     dials: Dials,
     relays: Relays,
     reach: Reach,
-    ticked: Instant,
-    reminded: Instant,
+    last_tick: Instant,
+    last_report: Instant,
     busy_until: Instant,
 }
 
-/// What each part gets for one round of decisions.
-struct Turn<'a> {
+/// What each component gets for one tick.
+struct TickContext<'a> {
     now: Instant,
     me: NodeId,
     hub: &'a Arc<Hub>,
     plan: &'a Plan,
     swarm: &'a mut libp2p::Swarm<Behaviour>,
-    jobs: &'a mut JoinSet<Done>,
+    jobs: &'a mut JoinSet<JobResult>,
     out: &'a mut VecDeque<SwarmEvent>,
-    /// The core forgets which links are needed, unless they are reported again in this round.
-    reminds: bool,
+    /// Whether the needed links must be reported again in this tick. Otherwise they expire in the core.
+    is_report_due: bool,
 }
 
-/// The result of work that has waited for the network.
-enum Done {
+/// The result of a background job.
+enum JobResult {
     Nothing,
     Alive(NodeId, ConnectionId),
     Observed(NodeId, ConnectionId, query::Observation),
-    /// The ports that a member found open at this address. None: it did not answer.
+    /// The ports that a member found open at this address. None: the member did not answer.
     Checked(std::net::IpAddr, Option<Vec<query::Port>>),
     Mapped(Result<u16, UpnpError>),
     Resolved(NodeId, Result<Vec<libp2p::Multiaddr>, String>),
 }
 
-impl Turn<'_> {
-    fn notify(&mut self, news: PathNews) {
-        self.out.push_back(SwarmEvent::Paths(news));
+impl TickContext<'_> {
+    fn notify(&mut self, event: PathNews) {
+        self.out.push_back(SwarmEvent::Paths(event));
     }
 }
 
@@ -109,8 +111,8 @@ impl Paths {
             dials: Dials::default(),
             relays: Relays::default(),
             reach: Reach::default(),
-            ticked: now,
-            reminded: now,
+            last_tick: now,
+            last_report: now,
             busy_until: now,
         }
     }
@@ -118,13 +120,13 @@ impl Paths {
     /// Returns when [`Paths::tick`] is due. May be cancelled at any time.
     pub(super) async fn due(&mut self) {
         loop {
-            let is_busy = self.ticked < self.busy_until || self.plan.borrow().has_relays();
-            let next = self.ticked + if is_busy { TICK } else { TICK_SLOW };
+            let is_busy = self.last_tick < self.busy_until || self.plan.borrow().has_relays();
+            let next = self.last_tick + if is_busy { TICK } else { TICK_SLOW };
             tokio::select! {
                 () = sleep_until(next) => return,
                 _ = self.plan.changed() => {}
                 _ = self.wanted.changed() => {}
-                Some(done) = self.jobs.join_next() => self.on_done(done.unwrap_or(Done::Nothing)),
+                Some(done) = self.jobs.join_next() => self.on_done(done.unwrap_or(JobResult::Nothing)),
             }
             self.busy_until = Instant::now() + BUSY_FOR;
         }
@@ -137,46 +139,48 @@ impl Paths {
         out: &mut VecDeque<SwarmEvent>,
     ) {
         let (now, plan) = (Instant::now(), self.plan.borrow().clone());
-        let reminds = now >= self.reminded + TICK_SLOW;
-        (self.ticked, self.reminded) = (now, if reminds { now } else { self.reminded });
+        let is_report_due = now >= self.last_report + TICK_SLOW;
+        (self.last_tick, self.last_report) = (now, if is_report_due { now } else { self.last_report });
         let (me, hub, jobs) = (self.me, &self.hub, &mut self.jobs);
-        let turn = &mut Turn { now, me, hub, plan: &plan, swarm, jobs, out, reminds };
+        let cx = &mut TickContext { now, me, hub, plan: &plan, swarm, jobs, out, is_report_due };
         hub.wanted.send_if_modified(|wanted| {
-            std::mem::take(wanted).into_iter().for_each(|peer| turn.notify(PathNews::Wanted(peer)));
+            std::mem::take(wanted).into_iter().for_each(|peer| cx.notify(PathNews::Wanted(peer)));
             false
         });
-        for (peer, dial_reason) in self.routes.tick(turn) {
+        for (peer, dial_reason) in self.routes.tick(cx) {
             let addresses = plan.contacts.get(&peer).map(|contact| &contact.addresses[..]);
-            self.dials.start(turn.swarm, peer, addresses.unwrap_or_default(), dial_reason);
+            self.dials.start(cx.swarm, peer, addresses.unwrap_or_default(), dial_reason);
         }
         let observed_addresses = self.routes.observed_addresses(&plan);
-        self.reach.tick(turn, &observed_addresses);
+        self.reach.tick(cx, &observed_addresses);
         let candidates = self.reach.candidates(&plan, &observed_addresses);
-        turn.swarm.behaviour_mut().punch.tick(now, candidates, |it| self.routes.is_relayed(it));
-        let relays = self.relays.tick(turn, &self.routes);
-        self.dials.tick(turn, &relays);
+        cx.swarm.behaviour_mut().punch.tick(now, candidates, |it| self.routes.is_relayed(it));
+        let relays = self.relays.tick(cx, &self.routes);
+        self.dials.tick(cx, &relays);
 
         let mut routes = self.routes.seen(&plan);
         for (peer, route) in &mut routes {
-            route.punches = turn.swarm.behaviour().punch.rounds(peer);
+            route.punches = cx.swarm.behaviour().punch.rounds(peer);
         }
-        let mut seen = Seen { routes, relays, ..self.reach.seen(&plan, &observed_addresses) };
-        // The mark outlasts the relayed links. Otherwise the rings would drop and form these links in turns.
-        seen.needs_relays = !plan.is_public
-            && !matches!(seen.nat, Nat::None | Nat::OnePort)
+        let mut state = Seen { routes, relays, ..self.reach.seen(&plan, &observed_addresses) };
+        // The flag stays set after the relayed links have closed. The ring topology of the mesh depends on this flag,
+        // and would otherwise drop and form these links again and again.
+        state.needs_relays = !plan.is_public
+            && !matches!(state.nat, Nat::None | Nat::OnePort)
             && (hub.seen.borrow().needs_relays || self.routes.stays_relayed(now));
-        let before = hub.seen.send_replace(Arc::new(seen));
-        let seen = hub.seen.borrow();
-        // A relayed connection keeps the addresses for a punch that were known when it opened.
-        if before.nat == Nat::NoUdp && seen.nat != Nat::NoUdp {
-            for peer in seen.routes.keys().filter(|peer| self.routes.is_relayed(peer)) {
-                self.dials.start(turn.swarm, *peer, &[], DialReason::Replace(None));
+        let before = hub.seen.send_replace(Arc::new(state));
+        let state = hub.seen.borrow();
+        // A relayed connection keeps the hole-punch addresses that were known when it opened. So replace it when UDP
+        // starts to work.
+        if before.nat == Nat::NoUdp && state.nat != Nat::NoUdp {
+            for peer in state.routes.keys().filter(|peer| self.routes.is_relayed(peer)) {
+                self.dials.start(cx.swarm, *peer, &[], DialReason::Replace(None));
             }
         }
         if (before.reachability, before.needs_relays, &before.outside)
-            != (seen.reachability, seen.needs_relays, &seen.outside)
+            != (state.reachability, state.needs_relays, &state.outside)
         {
-            turn.out.push_back(SwarmEvent::Reachability);
+            cx.out.push_back(SwarmEvent::Reachability);
         }
     }
 
@@ -203,14 +207,14 @@ impl Paths {
         self.dials.abort(peer);
     }
 
-    /// Answers a question of a member about paths.
+    /// Answers a member's query about paths.
     pub(super) fn answer(&mut self, peer: NodeId, stream: BulkStream) {
         self.routes.on_alive(&peer, stream.connection());
         let address = self.routes.direct_address(&peer, stream.connection());
         let hub = self.hub.clone();
         self.jobs.spawn(async move {
             query::answer(&hub, peer, address, stream).await;
-            Done::Nothing
+            JobResult::Nothing
         });
     }
 
@@ -237,7 +241,7 @@ impl Paths {
             }
             Libp2pEvent::ListenerClosed { listener_id, .. } => self.relays.on_closed(*listener_id),
             Libp2pEvent::NewListenAddr { listener_id, .. } => self.relays.on_reserved(*listener_id),
-            // Identify would tell strangers which relay this board uses.
+            // The identify protocol would tell unadmitted peers which relay this board uses.
             Libp2pEvent::ExternalAddrConfirmed { address } => {
                 swarm.remove_external_address(address);
             }
@@ -254,16 +258,16 @@ impl Paths {
         self.busy_until = Instant::now() + BUSY_FOR;
     }
 
-    fn on_done(&mut self, done: Done) {
+    fn on_done(&mut self, done: JobResult) {
         match done {
-            Done::Nothing => {}
-            Done::Alive(peer, connection) => self.routes.on_alive(&peer, connection),
-            Done::Observed(peer, connection, observation) => {
+            JobResult::Nothing => {}
+            JobResult::Alive(peer, connection) => self.routes.on_alive(&peer, connection),
+            JobResult::Observed(peer, connection, observation) => {
                 self.routes.on_observation(&peer, connection, observation)
             }
-            Done::Checked(ip, open) => self.reach.on_checked(ip, open),
-            Done::Mapped(port) => self.reach.on_mapped(port),
-            Done::Resolved(peer, found) => self.dials.on_resolved(peer, found),
+            JobResult::Checked(ip, open) => self.reach.on_checked(ip, open),
+            JobResult::Mapped(port) => self.reach.on_mapped(port),
+            JobResult::Resolved(peer, found) => self.dials.on_resolved(peer, found),
         }
     }
 }

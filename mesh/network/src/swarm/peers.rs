@@ -1,14 +1,13 @@
-//! What the handle, the gate and the connection handlers share about each peer.
+//! The state of each peer, shared by the swarm handle, the behaviour in `gate` and the connection handlers.
 //!
 //! A frame could go from the handle to the swarm task, the behaviour and the connection task. That path has four queues, and
 //! libp2p stops polling every behaviour while the command queue of one connection is full. So the handle puts frames into the
 //! peer's bounded queue here, and wakes the connection that writes them. This also makes [`Peer::admit`] take effect before a
 //! frame that is sent after it.
 //!
-//! A peer exists here exactly as long as it has a connection. One connection, the *carrier*, writes our
-//! frames: the newest one since admission, or the one that `paths` chooses.
-//! A frame stays in its queue until the carrier's substream has
-//! accepted all of it, so a broken substream loses no waiting frame.
+//! A peer exists here exactly as long as it has a connection. One connection, the *primary*, writes our frames: the
+//! newest one since admission, or the one that `paths` chooses. A frame stays in its queue until the primary's
+//! substream has accepted all of it, so a broken substream loses no waiting frame.
 //!
 //! Locks are held for a few instructions, never across an await, and never two at once.
 
@@ -33,7 +32,7 @@ use super::throttle::RelayLimit;
 use super::{
     BLOBS_INBOUND_MAX, BULK_INBOUND_MAX, BULK_OPEN_TIMEOUT, BULK_REQUESTS_MAX, CONTROL_QUEUE_BYTES,
     CONTROL_QUEUE_FRAMES, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_FRAMES_MAX, LOGS_INBOUND_MAX,
-    QUESTIONS_INBOUND_MAX, REMOTE_INBOUND_MAX, TOPIC_QUEUE_FRAMES, TUNNELS_INBOUND_MAX,
+    QUERIES_INBOUND_MAX, REMOTE_INBOUND_MAX, TOPIC_QUEUE_FRAMES, TUNNELS_INBOUND_MAX,
 };
 
 /// Frames are gathered into one write of about this many bytes.
@@ -54,11 +53,11 @@ pub(super) enum Lane {
 /// What a connection handler must know before it does anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct PeerStatus {
-    /// The gate is open.
+    /// The peer may use control and bulk streams.
     pub(super) admitted: bool,
     /// `disconnect` was called: write what is queued, then close.
     pub(super) leaving: bool,
-    /// None for a member, and for a stranger that may become one.
+    /// None for a member, and for an unadmitted peer that may become a member.
     pub(super) client: Option<Claim>,
 }
 
@@ -70,13 +69,13 @@ pub(super) enum Claim {
 }
 
 impl PeerStatus {
-    /// Whether the limits for strangers apply.
-    pub(super) fn is_stranger(self) -> bool {
+    /// Whether the limits for unadmitted peers apply.
+    pub(super) fn is_untrusted(self) -> bool {
         !self.admitted && self.client != Some(Claim::Proven)
     }
 }
 
-/// All connected peers.
+/// The shared state of the swarm, with all connected peers.
 #[derive(Default)]
 pub(super) struct Hub {
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
@@ -105,7 +104,7 @@ struct State {
     admitted: bool,
     leaving: bool,
     client: Option<Claim>,
-    carrier: Option<ConnectionId>,
+    primary: Option<ConnectionId>,
     links: BTreeMap<ConnectionId, Link>,
     hello: VecDeque<Vec<u8>>,
     control: VecDeque<Vec<u8>>,
@@ -124,7 +123,7 @@ struct Link {
     hellos_sent: usize,
     is_relayed: bool,
     read_at: Option<Instant>,
-    /// Each bulk stream holds one of these two.
+    /// Reference counters: each bulk stream holds a clone of one of these two.
     transfers: Arc<()>,
     sessions: Arc<()>,
 }
@@ -132,7 +131,7 @@ struct Link {
 /// What is left of a peer after one of its connections closed.
 pub(super) struct Detached {
     /// The connection was the one that wrote our frames.
-    pub(super) was_carrier: bool,
+    pub(super) was_primary: bool,
     /// Connections that are still open.
     pub(super) remaining: Vec<ConnectionId>,
 }
@@ -169,10 +168,10 @@ impl Hub {
             .clone();
         let mut state = peer.lock();
         state.links.insert(connection, Link::default());
-        // A peer that restarted connects again while its former connection still looks alive, and frames on
-        // the former one are lost. Before admission, the connection that carried our hello stays the carrier.
-        if state.admitted || state.carrier.is_none() {
-            state.carrier = Some(connection);
+        // A peer that restarted connects again while its former connection still looks alive, and frames on the former
+        // one are lost. Before admission, the connection that sent our hello stays the primary.
+        if state.admitted || state.primary.is_none() {
+            state.primary = Some(connection);
         }
         drop(state);
         peer
@@ -227,7 +226,8 @@ impl Peer {
         self.wake_all(state);
     }
 
-    /// Records that a stranger says that it is a client. False if it is a member, or has said so before.
+    /// Records that an unadmitted peer claims to be a client. False if the peer is a member, or has made this claim
+    /// before.
     pub(super) fn claim_client(&self) -> bool {
         let mut state = self.lock();
         let is_first = !state.admitted && state.client.is_none();
@@ -237,7 +237,7 @@ impl Peer {
         is_first
     }
 
-    /// Ends the limits for strangers. False if the peer is no client.
+    /// Lifts the limits for unadmitted peers. False if the peer is not a client.
     pub(super) fn admit_client(&self) -> bool {
         let mut state = self.lock();
         state.client = state.client.map(|_| Claim::Proven);
@@ -270,30 +270,30 @@ impl Peer {
         self.lock().peer_status()
     }
 
-    /// Queues a frame, and lets it leave.
+    /// Queues a frame, and flushes the queue.
     pub(super) fn push(&self, lane: Lane, frame: Vec<u8>) -> bool {
-        let taken = self.queue(lane, frame);
+        let accepted = self.queue(lane, frame);
         self.flush();
-        taken
+        accepted
     }
 
     /// Queues a frame. False if it was not accepted; a control frame then counts as dropped.
     pub(super) fn queue(&self, lane: Lane, frame: Vec<u8>) -> bool {
         let mut state = self.lock();
-        let taken = match lane {
+        let accepted = match lane {
             Lane::Hello => state.push_hello(frame),
             Lane::Control => state.push_control(frame),
         };
-        if !taken && lane == Lane::Control {
+        if !accepted && lane == Lane::Control {
             state.dropped_frames += 1;
             self.dropped.notify_one();
         }
-        taken
+        accepted
     }
 
     /// Wakes the connection that writes the queued frames.
     pub(super) fn flush(&self) {
-        let waker = self.lock().carrier_waker();
+        let waker = self.lock().primary_waker();
         wake(waker);
     }
 
@@ -301,34 +301,34 @@ impl Peer {
     pub(super) fn has_frames(&self, lane: Lane, connection: ConnectionId) -> bool {
         let mut state = self.lock();
         let has_topics = lane == Lane::Control && !state.topics.is_empty();
-        state.carrier == Some(connection) && (has_topics || !state.queue(lane).is_empty())
+        state.primary == Some(connection) && (has_topics || !state.queue(lane).is_empty())
     }
 
     /// Takes the oldest topic message, if this connection is to write it.
     pub(super) fn next_topic(&self, connection: ConnectionId) -> Option<Vec<u8>> {
         let mut state = self.lock();
-        if state.carrier != Some(connection) {
+        if state.primary != Some(connection) {
             return None;
         }
         state.topics.pop_front().inspect(|frame| state.topic_bytes -= cost(frame))
     }
 
-    /// Whether the peer's release gives no receipts.
+    /// Whether the peer's version is too old to acknowledge topic messages.
     pub(super) fn is_old(&self) -> bool {
         self.plan.borrow().contacts.get(&self.id).is_some_and(|it| it.is_old)
     }
 
-    /// Appends waiting frames in wire form to `bytes`, and leaves them in the queue. Returns how many; 0 also
-    /// if another connection is the carrier.
+    /// Appends waiting frames in wire form to `bytes`, and leaves them in the queue. Returns their number, which is 0
+    /// if another connection is the primary.
     pub(super) fn peek(&self, lane: Lane, connection: ConnectionId, bytes: &mut Vec<u8>) -> usize {
         let mut state = self.lock();
-        if state.carrier != Some(connection) {
+        if state.primary != Some(connection) {
             return 0;
         }
         let mut count = 0;
-        // Hellos count where they are written: the carrier may change while they wait.
-        let most = if lane == Lane::Hello { state.hellos_left() } else { usize::MAX };
-        for frame in state.queue(lane).iter().take(most) {
+        // Hello frames count for the connection that writes them, because the primary may change while they wait.
+        let limit = if lane == Lane::Hello { state.hellos_left() } else { usize::MAX };
+        for frame in state.queue(lane).iter().take(limit) {
             if count > 0 && bytes.len() + frame.len() > WRITE_BYTES {
                 break;
             }
@@ -344,7 +344,7 @@ impl Peer {
         if let (Lane::Hello, Some(link)) = (lane, state.links.get_mut(&connection)) {
             link.hellos_sent += count;
         }
-        if state.carrier != Some(connection) {
+        if state.primary != Some(connection) {
             return;
         }
         let count = count.min(state.queue(lane).len());
@@ -359,7 +359,7 @@ impl Peer {
         std::mem::take(&mut self.lock().dropped_frames)
     }
 
-    /// Asks the carrier for a bulk substream.
+    /// Asks the primary connection for a bulk substream.
     pub(super) fn request_bulk(
         &self,
         kind: StreamKind,
@@ -369,7 +369,7 @@ impl Peer {
         if !state.admitted || state.leaving {
             return Err(BulkError::NotAdmitted);
         }
-        if state.carrier.is_none() {
+        if state.primary.is_none() {
             return Err(BulkError::Closed);
         }
         state.bulk_requests.retain(|(_, earlier)| !earlier.is_closed());
@@ -377,7 +377,7 @@ impl Peer {
             return Err(BulkError::Busy);
         }
         state.bulk_requests.push_back((kind, request));
-        let waker = state.carrier_waker();
+        let waker = state.primary_waker();
         drop(state);
         wake(waker);
         Ok(())
@@ -386,7 +386,7 @@ impl Peer {
     /// The next request for a bulk substream, if this connection is to open it.
     pub(super) fn next_bulk(&self, connection: ConnectionId) -> Option<(StreamKind, BulkRequest)> {
         let mut state = self.lock();
-        if state.carrier != Some(connection) {
+        if state.primary != Some(connection) {
             return None;
         }
         std::iter::from_fn(|| state.bulk_requests.pop_front())
@@ -396,8 +396,8 @@ impl Peer {
     /// Counts one more inbound bulk substream, unless the peer has its maximum.
     pub(super) fn enter_bulk(self: &Arc<Self>, kind: StreamKind) -> Option<BulkSlot> {
         let mut state = self.lock();
-        let (inbound, most) = state.inbound(kind);
-        if *inbound >= most {
+        let (inbound, limit) = state.inbound(kind);
+        if *inbound >= limit {
             return None;
         }
         *inbound += 1;
@@ -430,19 +430,19 @@ impl Peer {
     fn detach(&self, connection: ConnectionId) -> (Detached, Option<Waker>) {
         let mut state = self.lock();
         state.links.remove(&connection);
-        let was_carrier = state.carrier == Some(connection);
-        if was_carrier {
+        let was_primary = state.primary == Some(connection);
+        if was_primary {
             // The newest connection again. The oldest may lead to an earlier process of the peer: frames
             // written to it are lost until it times out.
-            state.carrier = state.links.keys().next_back().copied();
+            state.primary = state.links.keys().next_back().copied();
         }
-        if state.carrier.is_none() {
-            // Callers that wait for a bulk stream are notified now, even if an older one keeps `self` alive.
+        if state.primary.is_none() {
+            // Callers that wait for a bulk stream are notified now, even if an older stream keeps `self` alive.
             let inbound = std::mem::take(&mut state.inbound);
             *state = State { admitted: state.admitted, inbound, ..State::default() };
         }
         let remaining = state.links.keys().copied().collect();
-        (Detached { was_carrier, remaining }, state.carrier_waker())
+        (Detached { was_primary, remaining }, state.primary_waker())
     }
 
     fn wake_all(&self, state: MutexGuard<'_, State>) {
@@ -462,9 +462,9 @@ impl State {
         PeerStatus { admitted: self.admitted, leaving: self.leaving, client: self.client }
     }
 
-    /// The hello frames that the carrier may still write.
+    /// The number of hello frames that the primary connection may still write.
     fn hellos_left(&self) -> usize {
-        let link = self.carrier.and_then(|carrier| self.links.get(&carrier));
+        let link = self.primary.and_then(|primary| self.links.get(&primary));
         link.map_or(0, |link| HELLO_FRAMES_MAX - link.hellos_sent)
     }
 
@@ -477,14 +477,14 @@ impl State {
     }
 
     fn push_control(&mut self, frame: Vec<u8>) -> bool {
-        let (queue, bytes, most) = match Traffic::of(&frame) {
+        let (queue, bytes, limit) = match Traffic::of(&frame) {
             Traffic::Topic => (&mut self.topics, &mut self.topic_bytes, TOPIC_QUEUE_FRAMES),
             _ => (&mut self.control, &mut self.control_bytes, CONTROL_QUEUE_FRAMES),
         };
         if !self.admitted
             || self.leaving
             || frame.len() > FRAME_BYTES_MAX
-            || queue.len() >= most
+            || queue.len() >= limit
             || *bytes + cost(&frame) > CONTROL_QUEUE_BYTES
         {
             return false;
@@ -504,19 +504,19 @@ impl State {
 
     /// The inbound bulk substreams of this kind, and their maximum.
     fn inbound(&mut self, kind: StreamKind) -> (&mut usize, usize) {
-        let most = match kind {
+        let limit = match kind {
             StreamKind::States | StreamKind::Updates => BULK_INBOUND_MAX,
             StreamKind::Remote => REMOTE_INBOUND_MAX,
             StreamKind::Parts => BLOBS_INBOUND_MAX,
             StreamKind::Log => LOGS_INBOUND_MAX,
-            StreamKind::Paths => QUESTIONS_INBOUND_MAX,
+            StreamKind::Paths => QUERIES_INBOUND_MAX,
             StreamKind::Tunnel => TUNNELS_INBOUND_MAX,
         };
-        (self.inbound.entry(kind).or_default(), most)
+        (self.inbound.entry(kind).or_default(), limit)
     }
 
-    fn carrier_waker(&self) -> Option<Waker> {
-        self.links.get(&self.carrier?)?.waker.clone()
+    fn primary_waker(&self) -> Option<Waker> {
+        self.links.get(&self.primary?)?.waker.clone()
     }
 }
 
@@ -559,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn when_the_carrier_closes_the_newest_other_connection_takes_over() {
+    fn when_the_primary_closes_the_newest_other_connection_takes_over() {
         let (hub, id) = (Hub::default(), hedgerow_core::base::id::PublicKey([7; 32]));
         let [old_process, second, third] = [1, 2, 3].map(ConnectionId::new_unchecked);
         let peer = hub.attach(id, old_process);

@@ -1,7 +1,7 @@
 //! The names of the protocols, and which of them an inbound substream may choose.
 //!
-//! Negotiation is libp2p's multistream-select; nothing more happens here than handing the raw
-//! substream on together with the name that was agreed on.
+//! Negotiation is libp2p's multistream-select. This module only returns the raw substream together with the negotiated
+//! protocol.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -18,12 +18,12 @@ pub(super) enum Protocol {
     Client,
     /// Messages of the mesh.
     Control,
-    /// Many bytes.
+    /// A plain byte stream.
     Bulk(StreamKind),
 }
 
-/// What a bulk substream carries. Each has a protocol of its own, so a board that does not know it refuses the substream, and
-/// nothing else happens.
+/// The purpose of a bulk substream. Each kind has its own protocol name, so a board that does not know a kind only
+/// refuses that substream.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum StreamKind {
     /// States of services.
@@ -34,7 +34,7 @@ pub(super) enum StreamKind {
     Parts,
     /// Messages about updates.
     Updates,
-    /// A question about paths.
+    /// A query about paths.
     Paths,
     /// Clients of services.
     Tunnel,
@@ -59,7 +59,7 @@ impl AsRef<str> for Protocol {
     }
 }
 
-/// What an inbound substream may be.
+/// The protocols that are offered to an inbound substream.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Offer {
     /// The peer is admitted.
@@ -72,8 +72,8 @@ impl UpgradeInfo for Offer {
     type Info = Protocol;
     type InfoIter = Vec<Protocol>;
 
-    // Control is offered before admission too, since the peer may have admitted us a moment earlier. The
-    // handler parks such a substream unread.
+    // Control is offered before admission too, because the peer may have admitted us a moment earlier. The handler
+    // keeps such a substream unread until admission.
     fn protocol_info(&self) -> Self::InfoIter {
         if self.is_client {
             return Vec::new();
@@ -110,9 +110,9 @@ impl InboundUpgrade<Stream> for Offer {
 
 /// An outbound substream for one protocol.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ask(pub(super) Protocol);
+pub(super) struct Outbound(pub(super) Protocol);
 
-impl UpgradeInfo for Ask {
+impl UpgradeInfo for Outbound {
     type Info = Protocol;
     type InfoIter = [Protocol; 1];
 
@@ -121,7 +121,7 @@ impl UpgradeInfo for Ask {
     }
 }
 
-impl OutboundUpgrade<Stream> for Ask {
+impl OutboundUpgrade<Stream> for Outbound {
     type Output = Stream;
     type Error = Infallible;
     type Future = Ready<Result<Self::Output, Self::Error>>;

@@ -1,8 +1,9 @@
 //! Flow control for topics. They share the control stream with leases, and a heartbeat waits for each byte before it.
 //!
-//! The reader answers on the other direction of the stream: each byte is a number of topic messages that it has read. The writer
-//! keeps only a small window of them in flight, and the window shrinks when the answers take longer. So a flood waits in the
-//! writer's queue, where other messages overtake it. Releases before 0.3.0 ignore receipts and send none.
+//! The reader sends acknowledgements (receipts) in the other direction of the stream: each byte is a number of topic
+//! messages that were read. The writer keeps only a small window of messages in flight, and the window shrinks when the
+//! receipts take longer. So a flood waits in the writer's queue, where other messages overtake it. Releases before
+//! 0.3.0 ignore receipts and send none.
 
 use std::collections::VecDeque;
 
@@ -14,7 +15,7 @@ use crate::pace::Pace;
 const WINDOW_BYTES_MIN: u64 = 8 * 1024;
 /// The largest window.
 const WINDOW_BYTES_MAX: u64 = 256 * 1024;
-/// A message counts this many bytes more, for the work that it causes.
+/// Each message is charged this many extra bytes, for the work that it causes.
 const MESSAGE_BYTES: u64 = 128;
 
 /// The topic messages on one stream that have no receipt yet.
@@ -42,7 +43,7 @@ impl Window {
     pub(super) fn on_receipts(&mut self, receipts: &[u8]) {
         let count: usize = receipts.iter().copied().map(usize::from).sum();
         if let Some(end) = self.ends.drain(..count.min(self.ends.len())).next_back() {
-            let _never_too_much = self.pace.on_consumed(end, now_ns());
+            let _cannot_fail = self.pace.on_consumed(end, now_ns());
         }
     }
 }

@@ -34,11 +34,11 @@ const BUFFER_KEEP_BYTES: usize = 32 * 1024;
 pub(super) enum Step {
     /// Open a substream for this lane.
     Open,
-    /// Everything is written and read; only reported when leaving.
+    /// Everything is written and read. Only reported during a disconnect.
     Finished,
 }
 
-/// The writing half of a lane on one connection.
+/// The writing half of the hello stream or the control stream (a lane) on one connection.
 pub(super) struct Sender {
     lane: Lane,
     connection: ConnectionId,
@@ -63,7 +63,7 @@ enum Phase {
     Confirming(Stream),
     /// The substream broke.
     Pausing(Pin<Box<Sleep>>),
-    /// Leaving, and nothing is left to do.
+    /// A disconnect is in progress, and nothing is left to do.
     Finished,
 }
 
@@ -147,7 +147,7 @@ impl Sender {
         Poll::Pending
     }
 
-    /// Writes one batch; `All` only when leaving.
+    /// Writes one batch. Returns `All` only during a disconnect.
     fn poll_write(
         &mut self,
         peer: &Peer,
@@ -202,7 +202,8 @@ impl Sender {
         }
     }
 
-    /// The frames that were being written are still in the queue, and are written again. Topics are lost.
+    /// Backs off after a failure. The frames that were being written are still in the queue, and are written again.
+    /// Topic messages are lost.
     fn pause(&mut self) {
         self.bytes.clear();
         (self.offset, self.frames, self.topics) = (0, 0, Window::new());
@@ -211,7 +212,7 @@ impl Sender {
     }
 }
 
-/// True at the end of the peer's half, false if the peer has sent receipts.
+/// True at the end of the peer's half, false if the peer has sent acknowledgements.
 fn poll_end(stream: &mut Stream, topics: &mut Window, cx: &mut Context<'_>) -> Poll<bool> {
     let mut receipts = [0; 256];
     let count = ready!(Pin::new(stream).poll_read(cx, &mut receipts)).unwrap_or(0);

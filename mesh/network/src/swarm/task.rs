@@ -37,8 +37,8 @@ use super::{COMMANDS_MAX, FLUSH_TIMEOUT, SwarmConfig, SwarmError, SwarmEvent, ke
 const DROP_REPORT_DELAY: Duration = Duration::from_millis(200);
 /// How long a start waits to learn the first address that it listens on.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it waits for each further one. The system tells all of them at once; but it tells none for a
-/// listener on IPv6 if no interface has such an address.
+/// How long a start waits for each further address. The system reports all addresses at once. But it reports none for
+/// an IPv6 listener if no interface has an IPv6 address.
 const LISTEN_NEXT_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a shutdown may take beyond the flush.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
@@ -53,7 +53,7 @@ const CONNECTION_EVENTS_MAX: usize = 2;
 /// The name in identify. No peer checks it.
 const IDENTIFY_PROTOCOL: &str = "/hedgerow/1";
 
-/// A command that the handle cannot carry out by itself.
+/// A command that the handle cannot execute by itself.
 pub(super) enum Command {
     /// Dial a peer that was not connected a moment ago.
     Dial {
@@ -93,7 +93,7 @@ pub(super) struct Task {
     paths: Paths,
     commands: mpsc::Receiver<Command>,
     events: mpsc::Sender<SwarmEvent>,
-    /// Events that the driver has no capacity for yet.
+    /// Events that do not fit into the event channel yet.
     outbox: VecDeque<SwarmEvent>,
     drops_due: Option<Instant>,
     /// Dials since the swarm was polled last.
@@ -135,7 +135,7 @@ impl Task {
             .then(|| mdns::tokio::Behaviour::new(mdns::Config::default(), me))
             .transpose()
             .map_err(SwarmError::Mdns)?;
-        // Strangers learn our agent name and under which address we see them, but not our other addresses.
+        // Unadmitted peers learn our agent name and under which address we see them, but not our other addresses.
         let identify = identify::Config::new(IDENTIFY_PROTOCOL.into(), keys.public())
             .with_agent_version(config.agent.clone())
             .with_hide_listen_addrs(true)
@@ -151,7 +151,7 @@ impl Task {
             gate: Gate::new(hub.clone(), hello_timeout),
         };
         let (panicked, panics) = mpsc::channel(1);
-        let swarm_config = libp2p::swarm::Config::with_executor(watched(panicked.clone()))
+        let swarm_config = libp2p::swarm::Config::with_executor(catching_executor(panicked.clone()))
             .with_max_negotiating_inbound_streams(NEGOTIATING_MAX)
             .with_per_connection_event_buffer_size(CONNECTION_EVENTS_MAX);
         let transport = guard(transport, hub.clone());
@@ -203,14 +203,14 @@ impl Task {
 
     /// An address that comes too late is still announced by its event.
     async fn await_addresses(&mut self, mut waiting: HashSet<ListenerId>) {
-        let mut hello_timeout = LISTEN_TIMEOUT;
+        let mut time_limit = LISTEN_TIMEOUT;
         while !waiting.is_empty() {
-            let Ok(event) = timeout(hello_timeout, self.swarm.select_next_some()).await else {
+            let Ok(event) = timeout(time_limit, self.swarm.select_next_some()).await else {
                 return;
             };
             if let Libp2pEvent::NewListenAddr { listener_id, .. } = &event {
                 waiting.remove(listener_id);
-                hello_timeout = LISTEN_NEXT_TIMEOUT;
+                time_limit = LISTEN_NEXT_TIMEOUT;
             }
             self.on_event(event);
         }
@@ -225,7 +225,7 @@ impl Task {
             Err(panic) => panic_text(&*panic),
         };
         // An error means that there is no receiver. The panic hook has printed the text anyway.
-        let _sent_or_nobody_there = events.send(SwarmEvent::Failed { reason }).await;
+        let _ignored = events.send(SwarmEvent::Failed { reason }).await;
     }
 
     /// Runs until the end. Returns the text of a panic, if there was one.
@@ -261,7 +261,7 @@ impl Task {
                     Some(Command::Panic { spawned: false }) => panic!("planted"),
                     #[cfg(test)]
                     Some(Command::Panic { spawned: true }) => {
-                        watched(self.panicked.clone())(Box::pin(async { panic!("planted") }));
+                        catching_executor(self.panicked.clone())(Box::pin(async { panic!("planted") }));
                     }
                 },
                 capacity = events.reserve(), if !self.outbox.is_empty() => {
@@ -299,11 +299,11 @@ impl Task {
             }
         };
         // Connections that are still open by then are cut off.
-        let _gone_or_cut_off = timeout(FLUSH_TIMEOUT + SHUTDOWN_GRACE, all_gone).await;
+        let _ignored = timeout(FLUSH_TIMEOUT + SHUTDOWN_GRACE, all_gone).await;
     }
 
     fn dial(&mut self, peer: NodeId, addresses: Vec<String>) {
-        // Each dial may leave a failure to report, and the driver takes no reports now.
+        // Each dial may queue a failure event, and the receiver is not reading events now.
         if self.dials_unpolled >= COMMANDS_MAX {
             return;
         }
@@ -392,7 +392,7 @@ fn is_link_local(address: &Multiaddr) -> bool {
 }
 
 /// Spawns libp2p's tasks on tokio. A panic in one would leave a connection that is dead but listed.
-fn watched(
+fn catching_executor(
     panicked: mpsc::Sender<String>,
 ) -> impl Fn(Pin<Box<dyn Future<Output = ()> + Send>>) + Send {
     move |task| {
@@ -400,7 +400,7 @@ fn watched(
         tokio::spawn(async move {
             if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
                 // If the channel is full, another panic is being reported already.
-                let _first_or_not = panicked.try_send(panic_text(&*panic));
+                let _ignored = panicked.try_send(panic_text(&*panic));
             }
         });
     }

@@ -103,7 +103,7 @@ impl Node {
 }
 
 /// Two connected nodes that have not admitted each other.
-async fn strangers(listen: &str) -> (Node, Node) {
+async fn unadmitted(listen: &str) -> (Node, Node) {
     let (mut a, mut b) = (Node::new(1, listen).await, Node::new(2, listen).await);
     a.dial(&b);
     assert_eq!(a.connected().await, b.id);
@@ -113,7 +113,7 @@ async fn strangers(listen: &str) -> (Node, Node) {
 
 /// Two nodes that have admitted each other.
 async fn members(listen: &str) -> (Node, Node) {
-    let (a, b) = strangers(listen).await;
+    let (a, b) = unadmitted(listen).await;
     assert!(a.swarm.admit(b.id) && b.swarm.admit(a.id));
     (a, b)
 }
@@ -127,8 +127,8 @@ async fn until(mut condition: impl FnMut() -> bool) {
     timeout(TIMEOUT, spin).await.expect("the condition holds in time");
 }
 
-async fn greet(listen: &str) {
-    let (mut a, mut b) = strangers(listen).await;
+async fn exchange_hellos(listen: &str) {
+    let (mut a, mut b) = unadmitted(listen).await;
     assert!(a.swarm.send_hello(b.id, b"from a".to_vec()));
     assert!(b.swarm.send_hello(a.id, b"from b".to_vec()));
     assert_eq!(b.hello().await, b"from a");
@@ -137,17 +137,17 @@ async fn greet(listen: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn strangers_say_hello_over_quic() {
-    greet(QUIC).await;
+    exchange_hellos(QUIC).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn strangers_say_hello_over_tcp() {
-    greet(TCP).await;
+    exchange_hellos(TCP).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fifth_hello_and_a_long_hello_are_not_taken() {
-    let (a, b) = strangers(QUIC).await;
+    let (a, b) = unadmitted(QUIC).await;
     assert!(!a.swarm.send_hello(b.id, vec![0; HELLO_BYTES_MAX + 1]));
     for _ in 0..HELLO_FRAMES_MAX {
         assert!(a.swarm.send_hello(b.id, vec![0; HELLO_BYTES_MAX]));
@@ -156,7 +156,7 @@ async fn a_fifth_hello_and_a_long_hello_are_not_taken() {
 }
 
 async fn send_before_admission(listen: &str) {
-    let (mut a, mut b) = strangers(listen).await;
+    let (mut a, mut b) = unadmitted(listen).await;
     a.swarm.admit(b.id);
     for number in 0..3 {
         assert!(a.swarm.send_control(b.id, vec![number]));
@@ -170,7 +170,7 @@ async fn send_before_admission(listen: &str) {
         b.swarm.send_hello(a.id, b"pong".to_vec());
         assert_eq!(a.hello().await, b"pong");
     }
-    // The substream was parked and not refused, so nothing is lost.
+    // The substream was kept unread and not refused, so nothing is lost.
     b.swarm.admit(a.id);
     for number in 0..3 {
         assert_eq!(b.control().await, [number]);
@@ -189,7 +189,7 @@ async fn control_frames_wait_for_admission_over_tcp() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_sent_to_a_stranger_is_dropped_and_counted() {
-    let (mut a, b) = strangers(QUIC).await;
+    let (mut a, b) = unadmitted(QUIC).await;
     assert!(!a.swarm.send_control(b.id, vec![1]));
     assert!(!a.swarm.send_control(b.id, vec![2]));
     let mut counted = 0;
@@ -206,7 +206,7 @@ async fn what_is_sent_to_a_stranger_is_dropped_and_counted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stranger_is_refused_a_bulk_stream() {
-    let (a, b) = strangers(TCP).await;
+    let (a, b) = unadmitted(TCP).await;
     assert_eq!(a.swarm.open_bulk(b.id).await.unwrap_err(), BulkError::NotAdmitted);
     a.swarm.admit(b.id);
     let error = a.swarm.open_bulk(b.id).await.unwrap_err();
@@ -214,7 +214,7 @@ async fn a_stranger_is_refused_a_bulk_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn frames_wait_in_the_queue_until_written_and_move_to_the_next_carrier() {
+async fn frames_wait_in_the_queue_until_written_and_move_to_the_next_primary() {
     let id = Keypair::from_seed(&[1; 32]).public();
     let [first, second] = [7, 3].map(libp2p::swarm::ConnectionId::new_unchecked);
     let hub = Hub::default();
@@ -227,7 +227,7 @@ async fn frames_wait_in_the_queue_until_written_and_move_to_the_next_carrier() {
     assert_eq!(peer.peek(Lane::Control, second, &mut bytes), 0);
     assert_eq!(peer.peek(Lane::Control, first, &mut bytes), 2);
     peer.written(Lane::Control, first, 1);
-    assert!(hub.detach(&peer, first).was_carrier);
+    assert!(hub.detach(&peer, first).was_primary);
     bytes.clear();
     assert_eq!(peer.peek(Lane::Control, second, &mut bytes), 1);
     assert_eq!(bytes, [1, 0, 0, 0, 2]);
@@ -313,7 +313,8 @@ async fn a_heartbeat_overtakes_a_flooded_topic_and_all_queued_messages_follow() 
         while b.control().await != heartbeat {
             before += 1;
         }
-        // The window has grown by the messages that wait for the driver. The buffer of a stream holds a thousand.
+        // The window has grown by the messages that wait in the event channel. Without a window, the buffer of a stream
+        // would hold a thousand.
         assert!(before < 4 * EVENTS_MAX, "{before} messages came first");
         for _ in before..sent {
             assert_eq!(b.control().await, publication);
@@ -362,13 +363,13 @@ async fn a_peer_that_is_admitted_in_time_stays() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newcomer_takes_the_place_of_the_oldest_stranger() {
     let mut server = Node::new(200, TCP).await;
-    let mut strangers = Vec::new();
+    let mut unadmitted = Vec::new();
     for seed in 0..UNADMITTED_MAX as u8 {
-        let mut stranger = Node::new(seed, TCP).await;
-        stranger.dial(&server);
-        stranger.connected().await;
-        assert_eq!(server.connected().await, stranger.id);
-        strangers.push(stranger);
+        let mut node = Node::new(seed, TCP).await;
+        node.dial(&server);
+        node.connected().await;
+        assert_eq!(server.connected().await, node.id);
+        unadmitted.push(node);
     }
     let mut newcomer = Node::new(100, TCP).await;
     newcomer.dial(&server);
@@ -379,10 +380,10 @@ async fn a_newcomer_takes_the_place_of_the_oldest_stranger() {
             _ => None,
         })
         .await;
-    assert_eq!(gone, strangers[0].id);
+    assert_eq!(gone, unadmitted[0].id);
 }
 
-async fn dial_a_stranger_by_the_wrong_name(listen: &str) {
+async fn dial_with_wrong_id(listen: &str) {
     let (mut a, b) = (Node::new(1, listen).await, Node::new(2, listen).await);
     let somebody_else = Keypair::from_seed(&[9; 32]).public();
     assert!(a.swarm.dial(somebody_else, b.swarm.listen_addresses()));
@@ -407,8 +408,8 @@ async fn dial_a_stranger_by_the_wrong_name(listen: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dial_that_meets_another_key_fails() {
-    dial_a_stranger_by_the_wrong_name(QUIC).await;
-    dial_a_stranger_by_the_wrong_name(TCP).await;
+    dial_with_wrong_id(QUIC).await;
+    dial_with_wrong_id(TCP).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -422,9 +423,9 @@ async fn a_dial_without_a_usable_address_fails() {
     }
 }
 
-async fn refuse_politely(listen: &str) {
+async fn send_hello_then_disconnect(listen: &str) {
     for _ in 0..10 {
-        let (a, mut b) = strangers(listen).await;
+        let (a, mut b) = unadmitted(listen).await;
         assert!(a.swarm.send_hello(b.id, b"no room".to_vec()));
         assert!(a.swarm.disconnect(b.id));
         assert!(!a.swarm.send_hello(b.id, b"too late".to_vec()));
@@ -435,12 +436,12 @@ async fn refuse_politely(listen: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disconnect_delivers_the_last_hello_over_quic() {
-    refuse_politely(QUIC).await;
+    send_hello_then_disconnect(QUIC).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disconnect_delivers_the_last_hello_over_tcp() {
-    refuse_politely(TCP).await;
+    send_hello_then_disconnect(TCP).await;
 }
 
 async fn dial_at_once(listen: &str) {
@@ -452,17 +453,17 @@ async fn dial_at_once(listen: &str) {
     assert!(a.swarm.admit(b.id) && b.swarm.admit(a.id));
     assert!(a.swarm.send_control(b.id, b"to b".to_vec()));
     assert!(b.swarm.send_control(a.id, b"to a".to_vec()));
-    let (to_a, to_b) = (once(&mut a, |event| matches!(event, SwarmEvent::Control { .. })), async {
-        once(&mut b, |event| matches!(event, SwarmEvent::Control { .. })).await
+    let (to_a, to_b) = (wait_without_reconnect(&mut a, |event| matches!(event, SwarmEvent::Control { .. })), async {
+        wait_without_reconnect(&mut b, |event| matches!(event, SwarmEvent::Control { .. })).await
     });
     tokio::join!(to_a, to_b);
     a.swarm.disconnect(b.id);
-    once(&mut a, |event| matches!(event, SwarmEvent::Disconnected { .. })).await;
-    once(&mut b, |event| matches!(event, SwarmEvent::Disconnected { .. })).await;
+    wait_without_reconnect(&mut a, |event| matches!(event, SwarmEvent::Disconnected { .. })).await;
+    wait_without_reconnect(&mut b, |event| matches!(event, SwarmEvent::Disconnected { .. })).await;
 }
 
 /// Waits for an event. A second `Connected` before it is an error.
-async fn once(node: &mut Node, wanted: impl Fn(&SwarmEvent) -> bool) {
+async fn wait_without_reconnect(node: &mut Node, wanted: impl Fn(&SwarmEvent) -> bool) {
     node.wait(|event| {
         assert!(!matches!(event, SwarmEvent::Connected { .. }), "connected twice");
         wanted(&event).then_some(())
@@ -503,8 +504,8 @@ async fn a_megabyte_comes_back_over_a_bulk_stream() {
     }
 }
 
-/// Writes until the other side takes no more. Returns how many bytes it took.
-async fn fill(stream: &mut BulkStream) -> usize {
+/// Writes until the stream blocks. Returns the number of bytes written.
+async fn write_until_blocked(stream: &mut BulkStream) -> usize {
     let mut taken = 0;
     while let Ok(written) = timeout(Duration::from_secs(1), stream.write(&[7; 16 * 1024])).await {
         taken += written.unwrap();
@@ -523,7 +524,7 @@ async fn control_frames_pass_bulk_streams_that_a_stalled_disk_does_not_read() {
             let (theirs, ours) = tokio::join!(b.swarm.open_bulk(a.id), a.bulk());
             streams.push((ours, theirs.unwrap()));
         }
-        let taken = futures::future::join_all(streams.iter_mut().map(|(ours, _)| fill(ours))).await;
+        let taken = futures::future::join_all(streams.iter_mut().map(|(ours, _)| write_until_blocked(ours))).await;
         for nr in 0..100_u8 {
             assert!(a.swarm.send_control(b.id, vec![nr; 10_000]));
             assert_eq!(b.control().await, vec![nr; 10_000], "over {listen}");
@@ -589,7 +590,7 @@ async fn a_port_in_use_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_address_that_is_none_is_named() {
+async fn the_error_names_an_invalid_address() {
     for address in ["nonsense", "/ip4/127.0.0.1", "/unix/tmp"] {
         match start(config(1, address)).await {
             Err(SwarmError::Address { address: named, .. }) => assert_eq!(named, address),

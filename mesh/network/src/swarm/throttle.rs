@@ -1,4 +1,4 @@
-//! The operator's limit for states and images on relayed paths: one token bucket for all streams of a board.
+//! The operator's bandwidth limit for states and images on relayed paths: one token bucket for all streams of a board.
 
 use std::num::NonZeroU64;
 use std::pin::Pin;
@@ -10,19 +10,19 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::bucket::Bucket;
 
-/// The bucket holds the bytes of this time.
+/// The burst size, as a time at the full rate.
 const BURST: Duration = Duration::from_millis(50);
 
 /// The limit of a board. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct RelayLimit(Arc<Mutex<Option<Level>>>);
+pub(super) struct RelayLimit(Arc<Mutex<Option<Limiter>>>);
 
-struct Level {
+struct Limiter {
     bytes_per_second: NonZeroU64,
     bucket: Bucket,
 }
 
-/// The share of one direction of one stream.
+/// Applies the limit to one direction of one stream.
 pub(super) struct Throttle {
     limit: RelayLimit,
     pause: Option<Pin<Box<Sleep>>>,
@@ -30,9 +30,9 @@ pub(super) struct Throttle {
 
 impl RelayLimit {
     pub(super) fn set(&self, bytes_per_second: Option<NonZeroU64>) {
-        let mut level = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let bucket = level.as_ref().map(|level| level.bucket).unwrap_or_default();
-        *level = bytes_per_second.map(|bytes_per_second| Level { bytes_per_second, bucket });
+        let mut limiter = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let bucket = limiter.as_ref().map(|limiter| limiter.bucket).unwrap_or_default();
+        *limiter = bytes_per_second.map(|bytes_per_second| Limiter { bytes_per_second, bucket });
     }
 
     pub(super) fn throttle(&self) -> Throttle {
@@ -41,23 +41,24 @@ impl RelayLimit {
 }
 
 impl Throttle {
-    /// Waits until the last bytes are paid for. Returns how many of `wanted` bytes may pass next.
+    /// Waits until the bucket has no debt from earlier bytes. Returns how many of `wanted` bytes may be transferred
+    /// next.
     pub(super) fn poll_capacity(&mut self, wanted: usize, cx: &mut Context<'_>) -> Poll<usize> {
         if let Some(pause) = &mut self.pause {
             ready!(pause.as_mut().poll(cx));
             self.pause = None;
         }
-        let level = self.limit.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let burst = |level: &Level| level.bytes_per_second.get() as f64 * BURST.as_secs_f64();
-        Poll::Ready(level.as_ref().map_or(wanted, |level| wanted.min(burst(level) as usize + 1)))
+        let limiter = self.limit.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let burst = |limiter: &Limiter| limiter.bytes_per_second.get() as f64 * BURST.as_secs_f64();
+        Poll::Ready(limiter.as_ref().map_or(wanted, |limiter| wanted.min(burst(limiter) as usize + 1)))
     }
 
     /// Records that this many bytes have passed.
-    pub(super) fn pay(&mut self, bytes: usize) {
-        let mut level = self.limit.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (now, Some(level)) = (Instant::now(), level.as_mut()) else { return };
-        let cost = Duration::from_secs_f64(bytes as f64 / level.bytes_per_second.get() as f64);
-        if let Some(paid_at) = level.bucket.charge(cost, BURST, now.into_std()) {
+    pub(super) fn consume(&mut self, bytes: usize) {
+        let mut limiter = self.limit.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (now, Some(limiter)) = (Instant::now(), limiter.as_mut()) else { return };
+        let cost = Duration::from_secs_f64(bytes as f64 / limiter.bytes_per_second.get() as f64);
+        if let Some(paid_at) = limiter.bucket.charge(cost, BURST, now.into_std()) {
             self.pause = Some(Box::pin(sleep_until(paid_at.into())));
         }
     }

@@ -1,4 +1,4 @@
-//! The two network transports: QUIC, and TCP with Noise and Yamux. Both prove the peer's key.
+//! The two network transports: QUIC, and TCP with Noise and Yamux. Both authenticate the peer by its key.
 //!
 //! [`FreshPorts`] corrects two behaviours of libp2p's TCP transport. First, it dials from the port on which it
 //! listens: two nodes that dial each other at once then collide in a TCP simultaneous open, and a dial soon
@@ -29,9 +29,10 @@ use libp2p::{Multiaddr, PeerId, identity, noise, quic, relay, tcp, yamux};
 use super::BULK_INBOUND_MAX;
 use super::limits::Backoff;
 
-/// From the first packet to a proven key.
+/// The time from the first packet until the peer is authenticated.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(8);
-/// TCP to another network waits this long. Only a QUIC connection tells the outside port that a hole punch needs.
+/// A TCP dial to another network waits this long. Only a QUIC connection reveals the external port that a hole punch
+/// needs.
 const QUIC_HEAD_START: Duration = Duration::from_millis(300);
 /// A QUIC connection without any packet for this long is dead.
 const QUIC_IDLE_TIMEOUT: Duration = Duration::from_secs(12);
@@ -43,16 +44,16 @@ const QUIC_STREAM_WINDOW_BYTES: u32 = 512 * 1024;
 /// direction. Capacity for one more stream is left then, so that leases do not wait for the disk.
 const QUIC_CONNECTION_WINDOW_BYTES: u32 =
     QUIC_STREAM_WINDOW_BYTES * (2 * BULK_INBOUND_MAX as u32 + 1);
-/// Substreams of one connection: two lanes each way, bulk, logs, remote commands, identify and ping. On Yamux,
-/// both directions count together. Yamux has a window for each stream only: at first 256 KiB, and more if the
-/// peer sends and we read faster than that in two round trips.
+/// Substreams of one connection: hello and control in each direction, bulk, logs, remote commands, identify and ping.
+/// On Yamux, both directions count together. Yamux has windows only for single streams. A window starts at 256 KiB, and
+/// grows if more than that is sent and read within two round trips.
 const STREAMS_MAX: u32 = 80 + 2 * super::LOGS_INBOUND_MAX as u32;
 /// A direct connection to a relay also has one stream for each relayed peer. Yamux ends the connection at its limit.
 const TCP_STREAMS_MAX: u32 = 256 + 2 * super::LOGS_INBOUND_MAX as u32;
 /// The same for QUIC, in each direction. The window of the connection limits their memory.
 const QUIC_STREAMS_MAX: u32 = 128 + super::LOGS_INBOUND_MAX as u32;
 
-/// A transport whose connections have a proven key and substreams.
+/// A transport whose connections are authenticated and multiplexed.
 pub(super) type Connections = Boxed<(PeerId, StreamMuxerBox)>;
 
 /// Builds both transports for this identity.
@@ -142,12 +143,12 @@ pub(super) fn is_family_missing(error: &(dyn Error + 'static)) -> bool {
     has_cause(error, |io| io.raw_os_error() == Some(missing))
 }
 
-/// Whether such an error of the system is there, at any depth.
-fn has_cause(error: &(dyn Error + 'static), is_it: impl Fn(&io::Error) -> bool) -> bool {
+/// Whether the chain of causes has a matching I/O error, at any depth.
+fn has_cause(error: &(dyn Error + 'static), predicate: impl Fn(&io::Error) -> bool) -> bool {
     let mut next = Some(error);
     while let Some(error) = next {
         let io = error.downcast_ref::<io::Error>();
-        if io.is_some_and(&is_it) {
+        if io.is_some_and(&predicate) {
             return true;
         }
         // `source` of an `io::Error` skips the error that it wraps.
@@ -190,10 +191,10 @@ impl Transport for FreshPorts {
         address: Multiaddr,
         options: DialOpts,
     ) -> Result<Self::Dial, TransportError<io::Error>> {
-        let is_far = tcp_socket(&address).is_some_and(|socket| !is_private(socket.ip()));
+        let is_public = tcp_socket(&address).is_some_and(|socket| !is_private(socket.ip()));
         let dial = self.0.dial(address, DialOpts { port_use: PortUse::New, ..options })?;
         Ok(Box::pin(async move {
-            if is_far {
+            if is_public {
                 tokio::time::sleep(QUIC_HEAD_START).await;
             }
             dial.await

@@ -1,5 +1,5 @@
-//! Tells all machines on the LAN which hardware address an IP address has now. They remember the former one for up to a
-//! minute.
+//! Announces the new hardware address of an IP address to all machines on the LAN. They would otherwise cache the
+//! former one for up to a minute.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
@@ -16,7 +16,7 @@ use super::lan::Link;
 const ARP: u16 = 0x0806;
 const IPV4: u16 = 0x0800;
 const ETHERNET: u16 = 1;
-const EVERYONE: [u8; 6] = [0xff; 6];
+const BROADCAST: [u8; 6] = [0xff; 6];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 /// The receiver replaces the hardware address that it knows.
@@ -26,7 +26,7 @@ const TARGET_LINK_ADDRESS: [u8; 2] = [2, 1];
 /// Receivers ignore what has passed a router.
 const HOPS: u32 = 255;
 
-/// Tells everyone on the LAN once.
+/// Sends one announcement.
 pub(super) fn send(link: &Link, ip: IpAddr) -> io::Result<()> {
     let Some(mac) = link.mac else { return Ok(()) };
     match ip {
@@ -40,7 +40,7 @@ fn send_arp(index: u32, mac: [u8; 6], ip: Ipv4Addr) -> io::Result<()> {
     let protocol = RawProtocol::new(u32::from(ARP.to_be())).map(Protocol::from_raw);
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(AddressFamily::PACKET, SocketType::DGRAM, flags, protocol)?;
-    sendto(&socket, &arp(mac, ip), SendFlags::empty(), &LinkAddress::everyone(index))?;
+    sendto(&socket, &arp(mac, ip), SendFlags::empty(), &LinkAddress::broadcast(index))?;
     Ok(())
 }
 
@@ -88,9 +88,9 @@ struct LinkAddress {
 }
 
 impl LinkAddress {
-    fn everyone(index: u32) -> Self {
+    fn broadcast(index: u32) -> Self {
         let mut address = [0; 8];
-        address[..6].copy_from_slice(&EVERYONE);
+        address[..6].copy_from_slice(&BROADCAST);
         Self {
             family: AddressFamily::PACKET.as_raw(),
             protocol: ARP.to_be(),

@@ -1,4 +1,4 @@
-//! Why a floating address does not lead to its service.
+//! Why a service cannot be reached at its floating IP address.
 
 use std::io;
 

@@ -1,5 +1,5 @@
-//! What the keeper asks of the kernel: which interface leads to the LAN, whether another machine has the address, and to
-//! put the address on that interface.
+//! The netlink requests for a floating IP address: find the interface to the LAN, check whether another machine has the
+//! address, and assign the address to the interface.
 
 use std::net::IpAddr;
 
@@ -26,7 +26,7 @@ pub(super) struct Link {
     pub(super) mac: Option<[u8; 6]>,
 }
 
-/// The interface whose LAN contains the address. If several do, one with a connection.
+/// The interface whose subnet contains the address. If there are several, one whose link is up is preferred.
 pub(super) fn find(address: &FloatingAddress) -> Result<Link, AddressError> {
     let links = list(RouteNetlinkMessage::GetLink(LinkMessage::default()))?;
     let links: Vec<LinkMessage> = links
@@ -40,7 +40,7 @@ pub(super) fn find(address: &FloatingAddress) -> Result<Link, AddressError> {
         let link = links.iter().find(|link| link.header.index == index);
         link.is_some_and(|link| link.header.flags.contains(LinkFlags::LowerUp))
     };
-    let mut near = Vec::new();
+    let mut candidates = Vec::new();
     for message in list(RouteNetlinkMessage::GetAddress(AddressMessage::default()))? {
         let RouteNetlinkMessage::NewAddress(own) = message else { continue };
         let Some(ip) = ip_of(&own).filter(|_| !is_floating(&own)) else { continue };
@@ -48,10 +48,10 @@ pub(super) fn find(address: &FloatingAddress) -> Result<Link, AddressError> {
             return Err(AddressError::OnBoard);
         }
         if address.is_near(ip, own.header.prefix_len) {
-            near.push(own.header.index);
+            candidates.push(own.header.index);
         }
     }
-    let index = near.iter().find(|index| is_connected(**index)).or(near.first());
+    let index = candidates.iter().find(|index| is_connected(**index)).or(candidates.first());
     let index = *index.ok_or(AddressError::OtherLan(*address))?;
     let link = links.iter().find(|link| link.header.index == index);
     let mac = link.into_iter().flat_map(|link| &link.attributes).find_map(|it| match it {
@@ -61,21 +61,21 @@ pub(super) fn find(address: &FloatingAddress) -> Result<Link, AddressError> {
     Ok(Link { index, mac })
 }
 
-/// Lets the kernel ask the LAN which machine has this address.
-pub(super) fn ask_for_owner(link: &Link, ip: IpAddr) -> Result<(), AddressError> {
-    // An old answer may be of the former active. An error means that there is none.
+/// Makes the kernel probe the LAN for a machine with this address.
+pub(super) fn send_probe(link: &Link, ip: IpAddr) -> Result<(), AddressError> {
+    // A cached entry may belong to the former active. An error means that there is no entry.
     let _ = ask(RouteNetlinkMessage::DelNeighbour(neighbour(link, ip)), NLM_F_ACK);
-    let mut wanted = neighbour(link, ip);
-    wanted.header.flags = NeighbourFlags::Use;
-    ask(RouteNetlinkMessage::NewNeighbour(wanted), PUT).map(drop).map_err(AddressError::of_change)
+    let mut request = neighbour(link, ip);
+    request.header.flags = NeighbourFlags::Use;
+    ask(RouteNetlinkMessage::NewNeighbour(request), PUT).map(drop).map_err(AddressError::of_change)
 }
 
 /// The machine that has answered, by its hardware address.
 pub(super) fn owner(link: &Link, ip: IpAddr) -> Result<Option<String>, AddressError> {
-    let mut wanted = NeighbourMessage::default();
-    wanted.header.family = family(ip);
-    wanted.header.ifindex = link.index;
-    let all = list(RouteNetlinkMessage::GetNeighbour(wanted))?;
+    let mut request = NeighbourMessage::default();
+    request.header.family = family(ip);
+    request.header.ifindex = link.index;
+    let all = list(RouteNetlinkMessage::GetNeighbour(request))?;
     let destination = NeighbourAttribute::Destination(neighbour_address(ip));
     let mut known = all.into_iter().filter_map(|message| match message {
         RouteNetlinkMessage::NewNeighbour(known) => Some(known),
@@ -99,11 +99,12 @@ pub(super) fn owner(link: &Link, ip: IpAddr) -> Result<Option<String>, AddressEr
 }
 
 /// Puts the address on the interface for this many seconds from now.
-pub(super) fn put(link: &Link, ip: IpAddr, seconds: u32) -> Result<(), AddressError> {
-    let mut message = single(link, ip);
-    // IPv6 would make sure for a second that no other machine has the address. The keeper has asked already.
+pub(super) fn assign(link: &Link, ip: IpAddr, seconds: u32) -> Result<(), AddressError> {
+    let mut message = host_address(link, ip);
+    // IPv6 duplicate address detection would take a second. The caller has probed already.
     message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad));
-    // The board does not use the address for its own connections, because it loses it again.
+    // A preferred lifetime of 0 keeps the board from using the address for its own connections, because the address can
+    // move away.
     let mut lifetime = CacheInfo::default();
     (lifetime.ifa_valid, lifetime.ifa_preferred) = (seconds, 0);
     message.attributes.push(AddressAttribute::CacheInfo(lifetime));
@@ -112,8 +113,8 @@ pub(super) fn put(link: &Link, ip: IpAddr, seconds: u32) -> Result<(), AddressEr
 
 /// Removes the address from the interface.
 pub(super) fn remove(link: &Link, ip: IpAddr) -> Result<(), AddressError> {
-    match ask(RouteNetlinkMessage::DelAddress(single(link, ip)), NLM_F_ACK) {
-        // It has gone by itself, or together with the interface.
+    match ask(RouteNetlinkMessage::DelAddress(host_address(link, ip)), NLM_F_ACK) {
+        // The address has expired, or the interface is gone.
         Err(error)
             if [Errno::ADDRNOTAVAIL, Errno::NODEV]
                 .map(Some)
@@ -125,8 +126,8 @@ pub(super) fn remove(link: &Link, ip: IpAddr) -> Result<(), AddressError> {
     }
 }
 
-/// The address alone, without its LAN. So it never becomes the board's own address on that LAN.
-fn single(link: &Link, ip: IpAddr) -> AddressMessage {
+/// The address as a /32 or /128, without its subnet. So it never becomes the board's primary address on that LAN.
+fn host_address(link: &Link, ip: IpAddr) -> AddressMessage {
     let mut message = AddressMessage::default();
     message.header.family = family(ip);
     message.header.prefix_len = if ip.is_ipv4() { 32 } else { 128 };

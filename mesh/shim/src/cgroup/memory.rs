@@ -21,7 +21,7 @@ fn used(group: &Path, total: &str, inactive: &str) -> Option<u64> {
     let total: u64 = fs::read_to_string(group.join(total)).ok()?.trim().parse().ok()?;
     let stat = fs::read_to_string(group.join("memory.stat")).ok()?;
     let inactive = stat.lines().find_map(|line| line.strip_prefix(inactive)?.strip_prefix(' '))?;
-    // A group that does not count those below it shows 0.
+    // A group without hierarchical accounting reports 0.
     total.checked_sub(inactive.parse().ok()?).filter(|bytes| *bytes > 0)
 }
 

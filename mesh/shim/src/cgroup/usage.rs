@@ -27,7 +27,8 @@ impl Cgroup {
         })
     }
 
-    /// The newest group of each container, by the name of the container. The number differs for each run.
+    /// The newest group of each container, by the name of the container. Each group comes with a number that identifies
+    /// the run of the container.
     pub fn containers(&self) -> BTreeMap<String, (u64, Self)> {
         let mut groups = groups_in(&self.path);
         if groups.is_empty() {

@@ -1,9 +1,9 @@
-//! How a shim starts: detached from the agent, alone in its folder, listening.
+//! Starts a shim: detaches it from the agent, locks its folder, and opens its sockets.
 //!
-//! `shim --dir FOLDER` makes a session of its own. There it starts the main shim process (`--serve`), the process that writes to
-//! the disk (`--write`), and the one that keeps the floating addresses, if there are any (`--address`). It waits until the
-//! shim listens, and ends. So the agent is not the shim's parent and need not reap it, and an exit code tells the agent
-//! whether the shim is there.
+//! The launcher, `shim --dir FOLDER`, creates a new session. There it starts the main shim process (`--serve`), the
+//! process that writes to the disk (`--write`), and the process that manages the floating IP addresses, if there are
+//! any (`--address`). The launcher waits until the shim listens, and exits. So the agent is not the shim's parent and
+//! need not reap it, and the exit code tells the agent whether the shim has started.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
@@ -48,8 +48,8 @@ enum LaunchError {
     LockFile { path: PathBuf, source: io::Error },
     #[error("another shim runs in {}: adopt it", dir.display())]
     Locked { dir: PathBuf },
-    #[error("the shim died at once; see {}", complaints.display())]
-    Died { complaints: PathBuf },
+    #[error("the shim died at once; see {}", error_log.display())]
+    Died { error_log: PathBuf },
     /// The error of the main shim process, as that process has printed it.
     #[error("{0}")]
     Reported(String),
@@ -85,21 +85,21 @@ pub(crate) fn serve_main(dir: &Path) -> ExitCode {
 }
 
 fn launch(dir: &Path) -> Result<(), LaunchError> {
-    // Out of the agent's session: no signal to its group or terminal reaches the shim.
+    // Leave the agent's session, so that no signal to the agent's group or terminal reaches the shim.
     let _ = rustix::process::setsid();
     let files = Files::new(dir)?;
     let failed = |source| LaunchError::Spawn { dir: dir.to_owned(), source };
     close_on_exec().map_err(failed)?;
-    let complaints = File::create(files.complaints()).map_err(failed)?;
-    let spawn = |part: &str, input: Stdio, out: Stdio| {
+    let error_log = File::create(files.complaints()).map_err(failed)?;
+    let spawn = |flag: &str, input: Stdio, out: Stdio| {
         Command::new(SELF)
             .args(["shim", "--dir"])
             .arg(files.dir())
-            .arg(part)
+            .arg(flag)
             .current_dir("/")
             .stdin(input)
             .stdout(out)
-            .stderr(complaints.try_clone()?)
+            .stderr(error_log.try_clone()?)
             .spawn()
     };
     let (to_disk, from_shim) = UnixStream::pair().map_err(failed)?;
@@ -112,16 +112,16 @@ fn launch(dir: &Path) -> Result<(), LaunchError> {
     }
     match message.trim() {
         READY => {
-            let beside = Beside::load(&files)?;
-            if !beside.addresses.is_empty()
+            let extras = Beside::load(&files)?;
+            if !extras.addresses.is_empty()
                 && let Err(error) = spawn("--address", Stdio::null(), Stdio::null())
             {
                 // The service runs anyway.
-                let _ = writeln!(&complaints, "no floating address: {error}");
+                let _ = writeln!(&error_log, "no floating address: {error}");
             }
             Ok(())
         }
-        "" => Err(LaunchError::Died { complaints: files.complaints() }),
+        "" => Err(LaunchError::Died { error_log: files.complaints() }),
         problem => Err(LaunchError::Reported(problem.to_owned())),
     }
 }
@@ -129,13 +129,13 @@ fn launch(dir: &Path) -> Result<(), LaunchError> {
 impl Shim {
     fn open(dir: &Path) -> Result<Self, LaunchError> {
         let files = Files::find(dir)?;
-        let at = |source| LaunchError::Folder { dir: files.dir().to_owned(), source };
-        fs::set_permissions(files.dir(), fs::Permissions::from_mode(0o700)).map_err(at)?;
+        let failed = |source| LaunchError::Folder { dir: files.dir().to_owned(), source };
+        fs::set_permissions(files.dir(), fs::Permissions::from_mode(0o700)).map_err(failed)?;
         let lock = lock(&files)?;
         let instance = Instance::load(&files)?;
-        let beside = Beside::load(&files)?;
+        let extras = Beside::load(&files)?;
         let disk = Disk::open()?;
-        let file_server = beside.log.as_ref().map(|_| FileServer::start(&files));
+        let file_server = extras.log.as_ref().map(|_| FileServer::start(&files));
         let file_server = file_server.transpose().map_err(LaunchError::FileServer)?;
         let _ = rustix::thread::set_name(NAME);
         // Pages that were used once stay in memory: the kill must not wait until an SD card has read them
@@ -146,26 +146,27 @@ impl Shim {
         let nice = getpriority_process(None).unwrap_or(0);
         let _ = setpriority_process(None, NICE.min(nice));
         let now = clock::now_ns();
-        let lease_file = LeaseWriter::create(&files.lease(), instance.epoch).map_err(at)?;
-        let commits = Commits::new(listen(&files.control()).map_err(at)?);
-        // The service may run as another user. Their folder is closed, and only the service gets these two.
+        let lease_file = LeaseWriter::create(&files.lease(), instance.epoch).map_err(failed)?;
+        let commits = Commits::new(listen(&files.control()).map_err(failed)?);
+        // The service may run as another user. The folder stays private, and these two files are made visible only to
+        // the service.
         for (path, mode) in [(files.lease(), 0o644), (files.control(), 0o666)] {
-            fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(at)?;
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(failed)?;
         }
         Ok(Self {
             lock,
             nice,
-            boot_id: clock::boot_id().map_err(at)?,
-            timer: Timer::new().map_err(at)?,
+            boot_id: clock::boot_id().map_err(failed)?,
+            timer: Timer::new().map_err(failed)?,
             deadline: Deadline::new(instance.kill_bound_ns(), instance.mode),
             lease_file,
-            peers: Peers::new(listen(&files.socket()).map_err(at)?),
+            peers: Peers::new(listen(&files.socket()).map_err(failed)?),
             commits,
             disk,
             file_server,
             run: None,
             phase: Phase::Waiting,
-            starter: None,
+            start_caller: None,
             refusal: None,
             freezing: Vec::new(),
             frozen: false,
@@ -175,17 +176,17 @@ impl Shim {
             abandoned_at: now + ABANDONED_NS,
             woken_late_max_ns: 0,
             address_fault: String::new(),
-            over: false,
+            is_finished: false,
             files,
             instance,
-            data: beside.data,
-            owner: beside.owner,
+            data: extras.data,
+            owner: extras.owner,
         })
     }
 }
 
-/// Closes file descriptors that the agent inherited and never marked. Otherwise the shim would hold them for
-/// years: the end of a pipe for which another program waits, or a port.
+/// Sets close-on-exec on the file descriptors that the agent has inherited without that flag. Otherwise the shim would
+/// keep them open for years: the end of a pipe for which another program waits, or a port.
 fn close_on_exec() -> io::Result<()> {
     for entry in fs::read_dir("/proc/self/fd")? {
         let name = entry?.file_name();
@@ -226,7 +227,7 @@ fn listen(path: &Path) -> io::Result<UnixListener> {
 
 const READY: &str = "ready";
 const LOCK_RETRY: Duration = Duration::from_millis(20);
-/// Enough for three times the linger.
+/// Enough to wait three times as long as an ending shim waits for its agents.
 const LOCK_TRIES_MAX: u32 = 150;
 /// The priority of a shim and its helpers, if it may be raised. They run only for microseconds.
 const NICE: i32 = -15;

@@ -1,8 +1,8 @@
-//! How the shim carries out the requests of an agent, and the steps of a start.
+//! How the shim handles the requests of an agent, and the steps of a start.
 //!
-//! `Start` → the init is spawned and creates the process, held → `Held` → the deadline is checked, the lease
-//! file becomes valid, the gate opens → the process reads the clock and execs → `Running`. Any error on the
-//! way ends this shim, since its PID namespace cannot be used again.
+//! `Start` → the init is spawned and creates the service's process, which waits → `Held` → the deadline is checked, the
+//! lease file becomes valid, the process is released → the process reads the clock and execs → `Running`. An error in
+//! any step ends this shim, because its PID namespace cannot be used again.
 
 use hedgerow_sys::clock;
 
@@ -20,7 +20,7 @@ use crate::wire::{
 pub(super) struct Freezing {
     peer: PeerId,
     call: u64,
-    give_up_at: u64,
+    timeout_at: u64,
 }
 
 impl Shim {
@@ -28,32 +28,32 @@ impl Shim {
         let now = clock::now_ns();
         let id = call.id;
         let reply = match call.request {
-            // The greeting was answered when it was read.
+            // `Hello` was answered when it was read.
             Request::Hello { .. } => return,
             Request::Start { until } => match self.start(now, until) {
                 Ok(()) => {
-                    self.starter = Some((peer, id));
+                    self.start_caller = Some((peer, id));
                     return;
                 }
                 Err(refusal) => Reply::Refused(refusal),
             },
             Request::Extend { until } => match self.extend(now, until) {
                 Ok(_) if id == UNANSWERED => return,
-                result => refused(result),
+                result => into_reply(result),
             },
             Request::Freeze => match self.freeze(now, peer, id) {
                 Ok(()) => return,
                 Err(refusal) => Reply::Refused(refusal),
             },
-            Request::Thaw => refused(self.thaw()),
-            Request::Stop { grace_ms } => refused(self.stop(now, grace_ms)),
+            Request::Thaw => into_reply(self.thaw()),
+            Request::Stop { grace_ms } => into_reply(self.stop(now, grace_ms)),
             Request::Kill => {
                 self.kill_on_demand(now);
                 Reply::Ok
             }
             Request::Status => Reply::Status(Box::new(self.status())),
             Request::Subscribe => return self.subscribe(peer, id),
-            Request::Committed { id, result } => refused(self.committed(id, result)),
+            Request::Committed { id, result } => into_reply(self.committed(id, result)),
             Request::AddressFault { why } => {
                 self.address_fault.clone_from(&why);
                 self.peers.notify(Notice::AddressFault { why });
@@ -91,7 +91,7 @@ impl Shim {
         Ok(())
     }
 
-    /// The process exists and is held. The deadline is checked now, at the last possible moment.
+    /// The service's process exists and waits. The deadline is checked now, at the last possible moment.
     pub(super) fn release(&mut self, now: u64) {
         let (Some(run), Some(run_until_ns)) = (&mut self.run, self.deadline.run_until()) else {
             return;
@@ -100,11 +100,11 @@ impl Shim {
             return;
         }
         if now >= run_until_ns {
-            return self.give_up(now, Refusal::DeadlinePassed { by_ns: now - run_until_ns });
+            return self.fail_start(now, Refusal::DeadlinePassed { by_ns: now - run_until_ns });
         }
         if run.pid().is_none() {
             let what = "the held process is not seen in /proc".to_owned();
-            return self.give_up(now, Refusal::CannotStart { what });
+            return self.fail_start(now, Refusal::CannotStart { what });
         }
         let (owner, data) = (self.owner.clone(), self.data.as_ref().map(|data| data.path.clone()));
         let env = self.instance.environment_of(&self.files, owner.as_ref());
@@ -115,7 +115,7 @@ impl Shim {
             run.release(Release { run_until_ns, argv, env, folder, nice, owner, low_ports, data })
         });
         if let Err(error) = released {
-            self.give_up(now, Refusal::CannotStart { what: error.to_string() });
+            self.fail_start(now, Refusal::CannotStart { what: error.to_string() });
         }
     }
 
@@ -124,14 +124,14 @@ impl Shim {
         if self.phase == Phase::Starting {
             self.phase = Phase::Running;
         }
-        if let Some((peer, call)) = self.starter.take() {
+        if let Some((peer, call)) = self.start_caller.take() {
             self.peers.reply(peer, call, Reply::Started { pid });
         }
         self.peers.notify(Notice::Started { pid });
     }
 
     /// The start has failed. The caller gets the error when all its processes are gone.
-    pub(super) fn give_up(&mut self, now: u64, refusal: Refusal) {
+    pub(super) fn fail_start(&mut self, now: u64, refusal: Refusal) {
         self.refusal.get_or_insert(refusal);
         self.kill(now, Cause::CannotStart);
     }
@@ -155,7 +155,7 @@ impl Shim {
             run.freeze(true).map_err(|_| Refusal::NotFrozen { waited_ms: 0 })?;
         }
         self.frozen = true;
-        self.freezing.push(Freezing { peer, call, give_up_at: now + FREEZE_NS });
+        self.freezing.push(Freezing { peer, call, timeout_at: now + FREEZE_NS });
         Ok(())
     }
 
@@ -168,16 +168,16 @@ impl Shim {
             Reply::Refused(Refusal::NotRunning)
         } else if is_stopped {
             Reply::Ok
-        } else if self.freezing.iter().any(|it| now >= it.give_up_at) {
+        } else if self.freezing.iter().any(|it| now >= it.timeout_at) {
             let _ = self.thaw();
             Reply::Refused(Refusal::NotFrozen { waited_ms: (FREEZE_NS / 1_000_000) as u32 })
         } else {
-            // A process was forked since the last walk, or is still in the kernel.
+            // A process was forked since the last scan, or is still in the kernel.
             let _ = self.run.as_ref().map(|run| run.freeze(true));
             return;
         };
-        for waits in std::mem::take(&mut self.freezing) {
-            self.peers.reply(waits.peer, waits.call, reply.clone());
+        for waiter in std::mem::take(&mut self.freezing) {
+            self.peers.reply(waiter.peer, waiter.call, reply.clone());
         }
     }
 
@@ -265,7 +265,7 @@ impl Shim {
     }
 }
 
-fn refused(result: Result<Reply, Refusal>) -> Reply {
+fn into_reply(result: Result<Reply, Refusal>) -> Reply {
     result.unwrap_or_else(Reply::Refused)
 }
 

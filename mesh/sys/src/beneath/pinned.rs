@@ -1,4 +1,4 @@
-//! Something that is held, but not open.
+//! A handle to a file system object that is not open for I/O.
 
 #![allow(clippy::disallowed_methods, reason = "the paths here name a descriptor of this process")]
 
@@ -12,9 +12,9 @@ use rustix::io::Errno;
 
 use super::{Folder, Links, Refused, Status, owner};
 
-/// A descriptor with `O_PATH`. Whatever happens to its name, it stays the thing that [`Pinned::status`] describes.
+/// A descriptor with `O_PATH`. Whatever happens to the name, it refers to the object that [`Pinned::status`] describes.
 ///
-/// To open it or to change its mode, `/proc` must be mounted.
+/// To open the object or to change its mode, `/proc` must be mounted.
 #[derive(Debug)]
 pub struct Pinned {
     fd: OwnedFd,
@@ -27,7 +27,7 @@ pub struct Pinned {
 pub enum Access {
     /// Reading.
     Read,
-    /// Writing, at first at its start. The content stays.
+    /// Writing, from the start of the file. The file is not truncated.
     Write,
     /// Both.
     ReadWrite,
@@ -40,18 +40,19 @@ impl Pinned {
         Ok(Pinned { status: Status::of(&fd)?, fd })
     }
 
-    /// What it was when it was found.
+    /// The metadata of the object at the time when it was found.
     pub fn status(&self) -> &Status {
         &self.status
     }
 
-    /// A path that leads to this exact thing while the handle lives, as the source or the target of a bind mount. Only
-    /// this process can use it.
+    /// A path that leads to this exact object while the handle lives, as the source or the target of a bind mount. Only
+    /// this process can use the path.
     pub fn proc_path(&self) -> PathBuf {
         proc_path(self.fd.as_fd())
     }
 
-    /// Opens it, if it is a plain file. If a process holds a lease on the file, it fails with `WouldBlock`.
+    /// Opens the object, if it is a regular file. Fails with `WouldBlock` if a process holds a file lease
+    /// (`F_SETLEASE`) on it.
     pub fn open(&self, access: Access) -> io::Result<File> {
         if !self.status.is_file() {
             return Err(Refused::NotPlain.into());
@@ -66,7 +67,7 @@ impl Pinned {
         through_proc(rustix::fs::open(self.proc_path(), flags, Mode::empty())).map(File::from)
     }
 
-    /// The folder that it is. No link is followed in it.
+    /// Converts the handle of a folder. No link is followed in the result.
     pub fn into_folder(self) -> io::Result<Folder> {
         if !self.status.is_folder() {
             return Err(Errno::NOTDIR.into());

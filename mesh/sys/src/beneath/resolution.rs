@@ -1,4 +1,4 @@
-//! Where a path leads, and through which links. With it, a caller can follow the links that it trusts, and no others.
+//! Resolves a path, and records the symlinks in it. So a caller can follow only the symlinks that it trusts.
 
 #![allow(clippy::disallowed_methods, reason = "it only looks, and the result has no links")]
 
@@ -10,10 +10,10 @@ use rustix::fs::CWD;
 use rustix::io::Errno;
 
 use super::Status;
-use super::resolve::{LINKS_MAX, steps};
+use super::resolve::{LINKS_MAX, reversed_components};
 
-/// What a path led to at one moment. Open `real` with [`Folder::open_real`](super::Folder::open_real): that fails if a
-/// link has got into it since.
+/// What a path resolved to at one moment. Open `real` with [`Folder::open_real`](super::Folder::open_real), which fails
+/// if a component has become a link since then.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Resolution {
@@ -42,8 +42,8 @@ impl Resolution {
     /// Follows `path` from the folder `real`, whose path has no links. Nothing is opened.
     pub fn from(real: &Path, path: &Path) -> io::Result<Resolution> {
         let mut resolution = Resolution { real: real.to_owned(), links: Vec::new() };
-        let mut ahead = steps(path);
-        while let Some(name) = ahead.pop() {
+        let mut remaining = reversed_components(path);
+        while let Some(name) = remaining.pop() {
             if name == ".." {
                 resolution.real.pop();
                 continue;
@@ -58,7 +58,7 @@ impl Resolution {
             if resolution.links.len() == LINKS_MAX as usize {
                 return Err(Errno::LOOP.into());
             }
-            ahead.extend(steps(&fs::read_link(&resolution.real)?));
+            remaining.extend(reversed_components(&fs::read_link(&resolution.real)?));
             resolution.links.push(Link { path: resolution.real.clone(), status });
             resolution.real.pop();
         }

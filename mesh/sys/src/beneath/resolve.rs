@@ -1,4 +1,4 @@
-//! Finds what a path names below a folder. It opens only with `O_PATH`, which reaches no driver and never waits.
+//! Resolves a path below a folder. Files are opened only with `O_PATH`, which calls no device driver and never blocks.
 
 #![allow(clippy::disallowed_methods, reason = "this is the one way that the lint leaves")]
 
@@ -12,9 +12,9 @@ use std::sync::LazyLock;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat, openat2, readlinkat};
 use rustix::io::Errno;
 
-use super::{Kind, Refused, Status, or_here};
+use super::{Kind, Refused, Status, or_current_dir};
 
-/// What a link in a path does.
+/// How a symlink in a path is treated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Links {
     Refused,
@@ -28,8 +28,8 @@ pub(super) fn resolve(
     links: Links,
     flags: OFlags,
 ) -> io::Result<OwnedFd> {
-    let leaves = |part| matches!(part, Component::ParentDir | Component::RootDir);
-    if links == Links::Refused && path.components().any(leaves) {
+    let escapes = |part| matches!(part, Component::ParentDir | Component::RootDir);
+    if links == Links::Refused && path.components().any(escapes) {
         return Err(Refused::Outside.into());
     }
     if path.as_os_str().is_empty() {
@@ -43,8 +43,9 @@ pub(super) fn resolve(
         Links::Refused => ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS,
         Links::InRoot => ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS,
     };
-    match openat2(top, or_here(path), flags | OFlags::CLOEXEC, Mode::empty(), how) {
-        // Something was renamed meanwhile, so the kernel is not sure. A service could repeat that forever.
+    match openat2(top, or_current_dir(path), flags | OFlags::CLOEXEC, Mode::empty(), how) {
+        // A concurrent rename keeps the kernel from verifying the result. A service could make every retry fail, so use
+        // the fallback.
         Err(Errno::AGAIN) => walk(top, path, links, flags),
         Err(Errno::LOOP) if links == Links::Refused => Err(Refused::Link.into()),
         result => Ok(result?),
@@ -53,58 +54,59 @@ pub(super) fn resolve(
 
 pub(super) fn stays_on_mount(top: BorrowedFd<'_>, path: &Path) -> bool {
     let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
-    openat2(top, or_here(path), OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), how).is_ok()
+    openat2(top, or_current_dir(path), OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), how).is_ok()
 }
 
-/// The same as `openat2`, one name at a time. `..` goes back to a folder that is still held, so it cannot leave `top`.
+/// Emulates `openat2`, one component at a time. `..` returns to a folder that is still open, so it cannot leave `top`.
 fn walk(top: BorrowedFd<'_>, path: &Path, links: Links, flags: OFlags) -> io::Result<OwnedFd> {
-    let mut ahead = steps(path);
-    let mut held: Vec<OwnedFd> = Vec::new();
+    let mut remaining = reversed_components(path);
+    let mut stack: Vec<OwnedFd> = Vec::new();
     let mut links_left = LINKS_MAX;
-    while let Some(name) = ahead.pop() {
+    while let Some(name) = remaining.pop() {
         if name == "/" {
-            held.clear();
+            stack.clear();
             continue;
         }
         if name == ".." {
-            held.pop();
+            stack.pop();
             continue;
         }
-        let here = held.last().map_or(top, AsFd::as_fd);
-        let itself = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let found = openat(here, &name, itself, Mode::empty())?;
+        let current = stack.last().map_or(top, AsFd::as_fd);
+        let no_follow = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let found = openat(current, &name, no_follow, Mode::empty())?;
         match Status::of(&found)?.kind {
             Kind::Link if links == Links::Refused => return Err(Refused::Link.into()),
             Kind::Link => {
                 links_left = links_left.checked_sub(1).ok_or(Errno::LOOP)?;
                 let target = OsString::from_vec(readlinkat(&found, c"", [])?.into_bytes());
-                ahead.extend(steps(Path::new(&target)));
+                remaining.extend(reversed_components(Path::new(&target)));
             }
             Kind::Folder => {
                 if links == Links::Refused {
-                    held.clear();
+                    stack.clear();
                 }
-                held.push(found);
+                stack.push(found);
             }
-            _ if ahead.is_empty() && !flags.contains(OFlags::DIRECTORY) => return Ok(found),
+            _ if remaining.is_empty() && !flags.contains(OFlags::DIRECTORY) => return Ok(found),
             _ => return Err(Errno::NOTDIR.into()),
         }
     }
-    held.pop().map_or_else(|| top.try_clone_to_owned(), Ok)
+    stack.pop().map_or_else(|| top.try_clone_to_owned(), Ok)
 }
 
 /// The parts of a path, the last one first.
-pub(super) fn steps(path: &Path) -> Vec<OsString> {
+pub(super) fn reversed_components(path: &Path) -> Vec<OsString> {
     let parts = path.components().rev().filter(|part| *part != Component::CurDir);
     parts.map(|part| part.as_os_str().to_owned()).collect()
 }
 
-/// Linux has it since 5.6. The filter of a container around the agent may refuse it with any error.
+/// Linux has `openat2` since 5.6. The seccomp filter of a container around the agent may refuse the call with any
+/// error.
 static HAS_OPENAT2: LazyLock<bool> = LazyLock::new(|| {
     openat2(CWD, c"/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::empty()).is_ok()
 });
 
-/// As in the kernel.
+/// The maximum number of symlinks in one path, as in the kernel.
 pub(super) const LINKS_MAX: u32 = 40;
 
 #[cfg(test)]
@@ -136,9 +138,9 @@ mod tests {
             .as_flattened()
         {
             for path in Path::new(path).ancestors().take(3) {
-                let leaves = path.iter().any(|part| part == "..");
+                let escapes = path.iter().any(|part| part == "..");
                 for links in
-                    [Links::InRoot, Links::Refused].into_iter().take(2 - usize::from(leaves))
+                    [Links::InRoot, Links::Refused].into_iter().take(2 - usize::from(escapes))
                 {
                     for flags in [OFlags::PATH, OFlags::PATH | OFlags::DIRECTORY] {
                         let new = describe(resolve(top.as_fd(), path, links, flags));

@@ -1,4 +1,4 @@
-//! What `stat` says. The standard library has it only for whole paths and for open files.
+//! File metadata from `stat`. The standard library offers it only for full paths and for open files.
 
 use std::ffi::OsStr;
 use std::io;
@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 use rustix::fs::{AtFlags, FileType, Stat};
 
-/// What a name stands for.
+/// The file type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Kind {
@@ -20,15 +20,15 @@ pub enum Kind {
     Special,
 }
 
-/// The facts about a file, a folder or a link.
+/// The metadata of a file, a folder or a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Status {
-    /// What it is.
+    /// The file type.
     pub kind: Kind,
     /// Whether it is the character device 0, with which an overlay hides a name.
     pub whiteout: bool,
-    /// The rights, with the bits for set-user-id, set-group-id and sticky.
+    /// The permissions, with the bits for set-user-id, set-group-id and sticky.
     pub mode: u32,
     /// The owner.
     pub uid: u32,
@@ -40,9 +40,9 @@ pub struct Status {
     pub blocks: u64,
     /// The file system.
     pub device: u64,
-    /// Its number in the file system.
+    /// The inode number.
     pub inode: u64,
-    /// How many names it has.
+    /// The number of hard links.
     pub names: u64,
     /// The last change of the content: seconds since 1970, and nanoseconds.
     pub modified: (i64, u32),
@@ -51,7 +51,7 @@ pub struct Status {
 }
 
 impl Status {
-    /// The facts about something that is open.
+    /// The metadata of an open descriptor.
     pub fn of(fd: impl AsFd) -> io::Result<Status> {
         Ok(Status::new(&rustix::fs::fstat(fd)?))
     }
@@ -63,8 +63,8 @@ impl Status {
 
     #[allow(clippy::unnecessary_cast, reason = "the types differ between processors")]
     fn new(stat: &Stat) -> Status {
-        let sort = FileType::from_raw_mode(stat.st_mode);
-        let kind = match sort {
+        let file_type = FileType::from_raw_mode(stat.st_mode);
+        let kind = match file_type {
             FileType::RegularFile => Kind::File,
             FileType::Directory => Kind::Folder,
             FileType::Symlink => Kind::Link,
@@ -72,7 +72,7 @@ impl Status {
         };
         Status {
             kind,
-            whiteout: sort == FileType::CharacterDevice && stat.st_rdev == 0,
+            whiteout: file_type == FileType::CharacterDevice && stat.st_rdev == 0,
             mode: stat.st_mode & 0o7777,
             uid: stat.st_uid,
             gid: stat.st_gid,

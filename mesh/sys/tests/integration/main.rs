@@ -1,4 +1,4 @@
-//! No path leads out of a `Folder`, and nothing in it makes a call wait.
+//! No path escapes from a `Folder`, and no entry in a `Folder` can make a call block.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -8,7 +8,8 @@ use hedgerow_sys::beneath::{Folder, Refused};
 use hedgerow_testkit::{TempDir, temp_dir};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
-/// `outside/secret`, and beside it the folder `inside` with links to both and with a pipe.
+/// Creates the file `outside/secret` and the folder `inside`, which has a pipe, and symlinks to `outside` and to the
+/// file.
 fn fixture() -> (TempDir, Folder) {
     let scratch = temp_dir();
     let path = |name: &str| scratch.path().join(name);

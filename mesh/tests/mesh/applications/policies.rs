@@ -1,4 +1,4 @@
-//! Policies of an application that panic, hang, propose nonsense or are missing.
+//! Scaling policies of an application that panic, hang, make invalid proposals or are missing.
 
 use hedgerow::mesh::{Action, Restored};
 use hedgerow::scaling::{Policy, Proposal, Time, View};
@@ -65,11 +65,11 @@ async fn a_wrong_policy_harms_nothing_and_is_reported() {
             mesh.service(name).scale(name, 1..=2).host(Idle).await.unwrap();
         }
     }
-    let tells = async |name, message| {
+    let why_contains = async |name, message| {
         meshes[1].why(name).await.is_ok_and(|why| why.concat().contains(message))
     };
     for (name, message, _) in expected {
-        until(message, async || tells(name, message).await).await;
+        until(message, async || why_contains(name, message).await).await;
     }
     let all = meshes[2].status().await.unwrap().workloads;
     for (name, _, count) in expected {
@@ -79,7 +79,7 @@ async fn a_wrong_policy_harms_nothing_and_is_reported() {
     assert!(!meshes[1].why("nonsense").await.unwrap().concat().contains('\u{1b}'));
     let (service, policy) = ("hangs".try_into().unwrap(), "manual".try_into().ok());
     meshes[0].order(Action::ScaleBy { service, policy }).await.unwrap();
-    until("the choice counts", async || tells("hangs", "an operator's policy `manual`").await)
+    until("the choice counts", async || why_contains("hangs", "an operator's policy `manual`").await)
         .await;
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use hedgerow::mesh::{Active, BoxFuture, Checkpoint, Fault, Hosted, MeshError, RefusalCode};
 use hedgerow::{Mesh, Restored, Service};
 
-use super::{boards, soon, until_safe};
+use super::{boards, with_timeout, until_fault_tolerant};
 use crate::host::until;
 
 /// What the services of one test have done.
@@ -15,7 +15,7 @@ struct Record {
     /// For each start: the version of the program, the version of the state, and the count in the state.
     starts: Mutex<Vec<(u32, u32, u64)>>,
     /// The highest count that a commit has confirmed.
-    held: AtomicU64,
+    committed: AtomicU64,
 }
 
 /// Counts its starts.
@@ -36,7 +36,7 @@ impl Hosted for Counter {
             let count = self.count.fetch_add(1, Ordering::SeqCst) + 1;
             while !ctx.lease().left.is_zero() {
                 if ctx.commit().await.is_ok() {
-                    self.record.held.fetch_max(count, Ordering::SeqCst);
+                    self.record.committed.fetch_max(count, Ordering::SeqCst);
                     break;
                 }
             }
@@ -47,7 +47,7 @@ impl Hosted for Counter {
 }
 
 impl Record {
-    /// Hosts the release with this name of its port, and this version of its state.
+    /// Hosts a release of the service with this port name and this version of the state format.
     async fn host(self: &Arc<Self>, mesh: &Mesh, port: &str, version: u32) -> Service {
         let record = self.clone();
         let first = Counter { version, count: AtomicU64::new(0), record: record.clone() };
@@ -60,8 +60,8 @@ impl Record {
         mesh.service("counter").port(port, 0).host_with(first, restore).await.unwrap()
     }
 
-    fn held(&self) -> u64 {
-        self.held.load(Ordering::SeqCst)
+    fn committed(&self) -> u64 {
+        self.committed.load(Ordering::SeqCst)
     }
 
     fn last_start(&self) -> (u32, u32, u64) {
@@ -70,9 +70,9 @@ impl Record {
 }
 
 async fn until_port(mesh: &Mesh, port: &str) {
-    let has_it =
+    let has_port =
         async || mesh.resolve("counter").await.is_ok_and(|it| it.endpoints.contains_key(port));
-    until(&format!("the service has the port {port}"), has_it).await;
+    until(&format!("the service has the port {port}"), has_port).await;
 }
 
 async fn why(mesh: &Mesh) -> String {
@@ -86,30 +86,30 @@ async fn settings_change_without_the_founder_or_the_program_learns_why_not() {
     let early = record.host(&meshes[2], "old", 0).await;
     let warnings = async || meshes[2].status().await.unwrap().warnings.join(" ");
     until("it is not declared", async || warnings().await.contains("no board has declared")).await;
-    soon("it does not wait without limit", early.declared()).await.unwrap();
+    with_timeout("it does not wait without limit", early.declared()).await.unwrap();
     for board in [0, 1] {
         record.host(&meshes[board], "old", 0).await;
     }
-    soon("another board declares it", early.declared()).await.unwrap();
-    until_safe(&meshes[1]).await;
+    with_timeout("another board declares it", early.declared()).await.unwrap();
+    until_fault_tolerant(&meshes[1]).await;
     meshes.crash(0);
 
     let keyless = record.host(&meshes[2], "new", 0).await;
     until("it knows the settings", async || keyless.declared().await.is_err()).await;
-    let refused = soon("it is told", keyless.declared()).await.unwrap_err();
+    let refused = with_timeout("it is told", keyless.declared()).await.unwrap_err();
     assert_eq!(refused.refusal_code(), Some(RefusalCode::OtherSettings), "{refused}");
     assert!(why(&meshes[2]).await.contains("`Mesh::invite_operator`"));
     assert!(meshes[2].status().await.unwrap().workloads[0].why.contains("other settings"));
     assert!(matches!(keyless.start().await, Err(MeshError::NoOperator)));
 
     let operator = record.host(&meshes[1], "new", 0).await;
-    soon("the mesh takes them", operator.declared()).await.unwrap();
+    with_timeout("the mesh takes them", operator.declared()).await.unwrap();
     until_port(&meshes[2], "new").await;
     until("the other board knows that", async || keyless.declared().await.is_ok()).await;
     assert!(!why(&meshes[2]).await.contains("other settings"));
 
     meshes.restart(0).await.unwrap();
-    soon("the founder is back", record.host(&meshes[0], "old", 0).await.declared()).await.unwrap();
+    with_timeout("the founder is back", record.host(&meshes[0], "old", 0).await.declared()).await.unwrap();
     until("it keeps them", async || why(&meshes[0]).await.contains("other settings")).await;
     until_port(&meshes[0], "new").await;
 }
@@ -125,11 +125,11 @@ async fn an_old_release_whose_first_start_was_cut_short_changes_no_settings() {
     meshes.crash(1);
     meshes.heal();
     let new = record.host(&meshes[0], "new", 0).await;
-    soon("the founder declares it", new.declared()).await.unwrap();
+    with_timeout("the founder declares it", new.declared()).await.unwrap();
     let settings = new.view().await.unwrap().unwrap().spec;
 
     meshes.restart(1).await.unwrap();
-    soon("it is back", record.host(&meshes[1], "old", 0).await.declared()).await.unwrap();
+    with_timeout("it is back", record.host(&meshes[1], "old", 0).await.declared()).await.unwrap();
     assert_eq!(new.view().await.unwrap().unwrap().spec, settings);
 }
 
@@ -139,16 +139,16 @@ async fn an_old_release_refuses_a_newer_state_and_nothing_is_lost() {
     let record = Arc::<Record>::default();
     let service = record.host(&meshes[0], "tcp", 0).await;
     record.host(&meshes[1], "tcp", 0).await;
-    until("something is confirmed", async || record.held() > 0).await;
+    until("something is confirmed", async || record.committed() > 0).await;
     // The founder gives the orders, so it stays the standby with the old release.
     until("it runs on the other board", async || {
-        let there = service.view().await.unwrap().unwrap().active == "board-1";
-        there || service.hand_over().await.is_ok()
+        let has_moved = service.view().await.unwrap().unwrap().active == "board-1";
+        has_moved || service.hand_over().await.is_ok()
     })
     .await;
 
     meshes.crash(1);
-    let held = record.held();
+    let committed = record.committed();
     meshes.restart(1).await.unwrap();
     let release = record.host(&meshes[1], "tcp", 2).await;
     until("the new release runs", async || {
@@ -156,11 +156,11 @@ async fn an_old_release_refuses_a_newer_state_and_nothing_is_lost() {
         if view.is_some_and(|view| view.active == "board-0") {
             let _ = service.hand_over().await;
         }
-        record.last_start().0 == 2 && record.held() > record.last_start().2
+        record.last_start().0 == 2 && record.committed() > record.last_start().2
     })
     .await;
     let (_, state, count) = record.last_start();
-    assert!(state == 0 && count >= held, "it reads a state without a version: {state} {count}");
+    assert!(state == 0 && count >= committed, "it reads a state without a version: {state} {count}");
 
     until("the standby says no", async || service.view().await.unwrap().unwrap().unable).await;
     let output = why(&meshes[0]).await;
@@ -170,13 +170,13 @@ async fn an_old_release_refuses_a_newer_state_and_nothing_is_lost() {
 
     // The active goes back to the old release, so no board can read the state.
     meshes.crash(1);
-    let held = record.held();
+    let committed = record.committed();
     meshes.restart(1).await.unwrap();
     record.host(&meshes[1], "tcp", 1).await;
     until("it says why", async || why(&meshes[0]).await.contains("up to 1")).await;
     record.host(&meshes[0], "tcp", 2).await;
-    until("it goes to the board that can read it", async || record.held() > held).await;
-    assert_eq!(record.last_start(), (2, 2, held));
+    until("it goes to the board that can read it", async || record.committed() > committed).await;
+    assert_eq!(record.last_start(), (2, 2, committed));
     let starts = record.starts.lock().unwrap();
     assert!(starts.iter().all(|(program, state, _)| state <= program), "{starts:?}");
 }

@@ -32,7 +32,7 @@ impl Hosted for Numbered {
     }
 }
 
-/// The shards that answer this many clients, in order of their numbers.
+/// Connects `clients` times, and returns the sorted numbers of the shards that have answered.
 async fn answers(mesh: &Mesh, name: &str, byte: u8, clients: usize) -> Vec<u8> {
     let mut shards = Vec::new();
     for _ in 0..clients {
@@ -53,7 +53,7 @@ async fn shards_take_turns_and_one_that_refuses_costs_no_client() {
     }
     let mesh = &meshes[0];
     for name in ["queue.0", "queue.1", "queue.2"] {
-        soon("each shard serves", mesh.follow(name).next()).await.unwrap();
+        with_timeout("each shard serves", mesh.follow(name).next()).await.unwrap();
     }
     assert_eq!(answers(mesh, "queue", 0, 6).await, [0, 0, 1, 1, 2, 2]);
     assert_eq!(answers(mesh, "queue.0", 0, 2).await, [0, 0]);

@@ -1,4 +1,4 @@
-//! A service that finds no board says which boards cannot run it, and why.
+//! If a service cannot be placed, the message says which boards cannot run it, and why.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

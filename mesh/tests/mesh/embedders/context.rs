@@ -1,4 +1,5 @@
-//! What a service is given beside its state: its board, its connections and its tasks.
+//! What a service inside a program gets in addition to its state: a handle to its board, and connections and tasks that
+//! end with the service.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -17,9 +18,9 @@ use crate::host::until;
 /// The instructions of a test, and what its services report.
 #[derive(Default)]
 struct Controls {
-    /// The service may say that it is ready.
-    is_open: AtomicBool,
-    /// How often the task beside `run` has worked.
+    /// Allows the service to report that it is ready.
+    may_be_ready: AtomicBool,
+    /// The number of iterations of the service's background task.
     ticks: AtomicU64,
 }
 
@@ -49,7 +50,7 @@ impl Hosted for Greeter {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             });
-            while !self.controls.is_open.load(Ordering::SeqCst) {
+            while !self.controls.may_be_ready.load(Ordering::SeqCst) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             ctx.ready();
@@ -58,22 +59,22 @@ impl Hosted for Greeter {
                     () = ctx.fenced() => return Ok(()),
                     accepted = listener.accept() => accepted?,
                 };
-                // As a web framework does: nobody ends this task.
-                tokio::spawn(talk(client, self.mesh.name().to_owned()));
+                // A detached task, as a web framework would spawn it.
+                tokio::spawn(serve_client(client, self.mesh.name().to_owned()));
             }
         })
     }
 }
 
 /// Answers each byte with the name of the board.
-async fn talk(mut client: Connection, name: String) -> std::io::Result<()> {
+async fn serve_client(mut client: Connection, name: String) -> std::io::Result<()> {
     while client.read_u8().await? != 0 {
         client.write_all(name.as_bytes()).await?;
     }
     Ok(())
 }
 
-async fn ask(client: &mut TcpStream) -> Option<String> {
+async fn query_board(client: &mut TcpStream) -> Option<String> {
     let mut answer = [0; 7];
     client.write_u8(1).await.ok()?;
     client.read_exact(&mut answer).await.ok()?;
@@ -93,38 +94,38 @@ async fn a_service_is_found_when_it_is_ready_and_its_connections_and_tasks_end_w
         let greeter = mesh.service("porter").port("tcp", 0).resolve_when_ready();
         greeter.host_with(first, move |_, mesh| make(mesh)).await.unwrap();
     }
-    let works = |controls: &Arc<Controls>| controls.ticks.load(Ordering::SeqCst) > 0;
-    until("it runs", async || controls.iter().any(works)).await;
+    let has_ticked = |controls: &Arc<Controls>| controls.ticks.load(Ordering::SeqCst) > 0;
+    until("it runs", async || controls.iter().any(has_ticked)).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
     let early = meshes[0].resolve("porter").await;
     assert!(matches!(&early, Err(MeshError::Refused { code, .. }) if code == "not-serving"));
     assert_eq!(meshes[0].services().await.unwrap()[0].state, "running");
 
-    controls.iter().for_each(|controls| controls.is_open.store(true, Ordering::SeqCst));
+    controls.iter().for_each(|controls| controls.may_be_ready.store(true, Ordering::SeqCst));
     let watcher = meshes[0].share();
-    let mut places = watcher.follow("porter");
-    let first = places.next().await.unwrap();
+    let mut locations = watcher.follow("porter");
+    let first = locations.next().await.unwrap();
     let mut client = TcpStream::connect(&first.endpoints["tcp"]).await.unwrap();
-    assert_eq!(ask(&mut client).await.as_ref(), Some(&first.board));
+    assert_eq!(query_board(&mut client).await.as_ref(), Some(&first.board));
 
     let active = meshes.position(&first.board).unwrap();
-    let watches = (active + 1) % 3;
-    let mut places = meshes[watches].follow("porter");
-    assert_eq!(places.next().await.unwrap(), first);
+    let observer = (active + 1) % 3;
+    let mut locations = meshes[observer].follow("porter");
+    assert_eq!(locations.next().await.unwrap(), first);
     until("another board could take over", async || {
         meshes[active].services().await.unwrap().iter().any(|service| service.ready)
     })
     .await;
     meshes.crash(active);
-    let cut = tokio::time::timeout(Duration::from_secs(10), client.read_u8()).await;
-    let cut = cut.expect("the connection ends with the service").unwrap_err();
-    assert!(matches!(cut.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset), "{cut}");
+    let closed = tokio::time::timeout(Duration::from_secs(10), client.read_u8()).await;
+    let closed = closed.expect("the connection ends with the service").unwrap_err();
+    assert!(matches!(closed.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset), "{closed}");
     let ticks = controls[active].ticks.load(Ordering::SeqCst);
-    let second = places.next().await.unwrap();
+    let second = locations.next().await.unwrap();
     assert_ne!(second.board, first.board);
     assert_eq!(controls[active].ticks.load(Ordering::SeqCst), ticks, "and so does its task");
     let mut client = TcpStream::connect(&second.endpoints["tcp"]).await.unwrap();
-    assert_eq!(ask(&mut client).await, Some(second.board));
+    assert_eq!(query_board(&mut client).await, Some(second.board));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -17,23 +17,23 @@ use tracing::instrument::WithSubscriber as _;
 use super::in_memory;
 use crate::host::until;
 
-/// The instructions of a test for its services, and what they report. Services are restored from bytes, so
-/// they find this value by a number.
+/// The instructions of a test for its services, and what the services report. Services are restored from bytes, so they
+/// find this value by its index in `ALL`.
 #[derive(Default, Debug)]
 struct Shared {
     /// The newest value that a commit confirmed.
-    held: AtomicU64,
+    committed: AtomicU64,
     /// The newest value of any service.
     value: AtomicU64,
     /// How many services run now.
     running: AtomicU64,
     /// The most services that ran at once.
-    most: AtomicU64,
-    /// The service is to block in the middle of a step.
+    max_running: AtomicU64,
+    /// Tells the service to block within one poll of its future.
     blocks: AtomicBool,
     /// The service blocks.
     blocked: AtomicBool,
-    /// The service is to panic.
+    /// Tells the service to panic.
     panics: AtomicBool,
     outcome: std::sync::Mutex<Option<CommitError>>,
 }
@@ -101,7 +101,7 @@ impl Hosted for Counter {
         Box::pin(async move {
             let shared = self.shared.clone();
             let now = shared.running.fetch_add(1, Ordering::SeqCst) + 1;
-            shared.most.fetch_max(now, Ordering::SeqCst);
+            shared.max_running.fetch_max(now, Ordering::SeqCst);
             let _runs = RunGuard(shared.clone());
             assert!(!ctx.lease().left.is_zero());
             loop {
@@ -113,12 +113,12 @@ impl Hosted for Counter {
                     // `panic!` may print a backtrace. On a busy computer, that takes longer than the lease.
                     std::panic::resume_unwind(Box::new("as the test wanted"));
                 }
-                // The runtime continues, but this is still one step of the future.
+                // The runtime continues, but this is still one poll of the future.
                 tokio::task::block_in_place(|| shared.block());
                 let value = self.value.fetch_add(1, Ordering::SeqCst) + 1;
                 shared.value.fetch_max(value, Ordering::SeqCst);
                 match ctx.commit().await {
-                    Ok(_) => drop(shared.held.fetch_max(value, Ordering::SeqCst)),
+                    Ok(_) => drop(shared.committed.fetch_max(value, Ordering::SeqCst)),
                     Err(error) => *shared.outcome.lock().unwrap() = Some(error),
                 }
             }
@@ -139,7 +139,7 @@ async fn host_on_all(meshes: &Meshes, number: usize) -> Vec<Service> {
     services
 }
 
-/// The board that runs the service, as that board says.
+/// The board that runs the service, according to that board itself.
 async fn runs_on(meshes: &Meshes) -> Option<usize> {
     for (i, mesh) in meshes.iter().enumerate() {
         let all = mesh.services().await.unwrap_or_default();
@@ -150,9 +150,9 @@ async fn runs_on(meshes: &Meshes) -> Option<usize> {
     None
 }
 
-async fn held_past(shared: &Shared, value: u64) {
+async fn until_committed_above(shared: &Shared, value: u64) {
     let what = format!("more than {value} is held");
-    until(&what, || async { shared.held.load(Ordering::SeqCst) > value }).await;
+    until(&what, || async { shared.committed.load(Ordering::SeqCst) > value }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -160,7 +160,7 @@ async fn what_was_committed_survives_the_crash_of_its_board_and_one_runs_at_a_ti
     let (number, shared) = counter();
     let mut meshes = in_memory(3).await;
     let services = host_on_all(&meshes, number).await;
-    held_past(&shared, 3).await;
+    until_committed_above(&shared, 3).await;
     let first = runs_on(&meshes).await.unwrap();
     let other = &meshes[(first + 1) % 3];
     until("another board knows where", || async { other.resolve("counter").await.is_ok() }).await;
@@ -169,14 +169,14 @@ async fn what_was_committed_survives_the_crash_of_its_board_and_one_runs_at_a_ti
     assert!(resolved.to_string().starts_with("127.0.0.1:"), "{resolved}");
 
     meshes.crash(first);
-    // Its present step may still be running on another thread.
+    // The current poll of the service may still be running on another thread.
     until("it has stopped", || async { shared.running.load(Ordering::SeqCst) == 0 }).await;
-    let held = shared.held.load(Ordering::SeqCst);
-    held_past(&shared, held).await;
+    let committed = shared.committed.load(Ordering::SeqCst);
+    until_committed_above(&shared, committed).await;
     let second = runs_on(&meshes).await.unwrap();
     assert_ne!(first, second);
     // The service continued from at least the committed value. From 0 it would need a long time to get there.
-    assert_eq!(shared.most.load(Ordering::SeqCst), 1);
+    assert_eq!(shared.max_running.load(Ordering::SeqCst), 1);
     until("its new place is known", || async {
         let now = meshes[second].resolve("counter").await;
         now.is_ok_and(|now| now.epoch > resolved.epoch && now.board == meshes[second].name())
@@ -192,12 +192,12 @@ async fn a_planned_move_and_a_shutdown_lose_nothing() {
     let (number, shared) = counter();
     let mut meshes = in_memory(3).await;
     let services = host_on_all(&meshes, number).await;
-    held_past(&shared, 3).await;
+    until_committed_above(&shared, 3).await;
     let first = runs_on(&meshes).await.unwrap();
     services[0].hand_over().await.unwrap();
     until("it runs elsewhere", || async { runs_on(&meshes).await.is_some_and(|i| i != first) })
         .await;
-    held_past(&shared, shared.held.load(Ordering::SeqCst)).await;
+    until_committed_above(&shared, shared.committed.load(Ordering::SeqCst)).await;
 
     let second = runs_on(&meshes).await.unwrap();
     until("it has a standby again", || async {
@@ -212,8 +212,8 @@ async fn a_planned_move_and_a_shutdown_lose_nothing() {
     // A shutdown warns if a service has not moved before the timeout.
     assert_eq!(std::fs::read_to_string(warnings.path()).unwrap(), "");
     let value = shared.value.load(Ordering::SeqCst);
-    held_past(&shared, value).await;
-    assert_eq!(shared.most.load(Ordering::SeqCst), 1);
+    until_committed_above(&shared, value).await;
+    assert_eq!(shared.max_running.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -228,7 +228,7 @@ async fn a_restarted_board_continues_from_its_state_and_a_panic_counts_as_an_err
 
     let mut events = meshes[0].events();
     shared.panics.store(true, Ordering::SeqCst);
-    let why = ended(&mut events).await;
+    let why = next_end_reason(&mut events).await;
     assert!(why.contains("panicked"), "{why}");
     // A panic may lose the count.
     shared.value.store(0, Ordering::SeqCst);
@@ -239,7 +239,7 @@ async fn a_restarted_board_continues_from_its_state_and_a_panic_counts_as_an_err
     let value = shared.value.swap(0, Ordering::SeqCst);
     meshes.restart(0).await.unwrap();
     host(&meshes[0], number).await;
-    // The state of the last orderly end is there again.
+    // The state from the last clean shutdown is restored.
     until("it counts on", || async { shared.value.load(Ordering::SeqCst) > 0 }).await;
     assert!(shared.value.load(Ordering::SeqCst) >= value, "after {value}");
 }
@@ -251,15 +251,15 @@ async fn a_board_reports_that_its_program_does_not_host_the_service() {
     let mut events = meshes[1].events();
     // The mesh chooses the master's own board last, so the service is placed on the other one.
     host(&meshes[0], number).await;
-    let why = ended(&mut events).await;
+    let why = next_end_reason(&mut events).await;
     assert!(why.contains("hosts no service called `counter`"), "{why}");
     host(&meshes[1], number).await;
     until("it runs", || async { shared.running.load(Ordering::SeqCst) == 1 }).await;
     assert_eq!(runs_on(&meshes).await, Some(1));
 }
 
-/// Why the next instance ends.
-async fn ended(events: &mut Events) -> String {
+/// Waits until an instance ends, and returns the reason.
+async fn next_end_reason(events: &mut Events) -> String {
     loop {
         if let Observed::Event(happened) = events.next().await.unwrap()
             && let Event::Ended { why, .. } = happened.event
@@ -274,12 +274,12 @@ async fn with_danger_a_program_outlives_a_service_that_blocks_beyond_its_lease()
     let (number, shared) = counter();
     let mut meshes = in_memory(3).await;
     host_on_all(&meshes, number).await;
-    held_past(&shared, 1).await;
+    until_committed_above(&shared, 1).await;
     let first = runs_on(&meshes).await.unwrap();
     let unblock = Unblock(shared.clone());
     shared.blocks.store(true, Ordering::SeqCst);
     until("it blocks", || async { shared.blocked.load(Ordering::SeqCst) }).await;
-    // The future is in the middle of a step, so it cannot be dropped. The program stays alive.
+    // The future is being polled, so it cannot be dropped. The program stays alive.
     meshes.crash(first);
     assert_eq!(shared.running.load(Ordering::SeqCst), 1);
     until("another board runs it", || async { runs_on(&meshes).await.is_some() }).await;
@@ -335,10 +335,10 @@ async fn a_new_release_changes_its_service_and_an_old_one_does_not_change_it_bac
     for board in [0, 1] {
         host(&meshes[board], number).await;
     }
-    until("something is confirmed", async || shared.held.load(Ordering::SeqCst) > 5).await;
+    until("something is confirmed", async || shared.committed.load(Ordering::SeqCst) > 5).await;
 
     meshes.shutdown(1).await;
-    let before = shared.held.load(Ordering::SeqCst);
+    let before = shared.committed.load(Ordering::SeqCst);
     meshes.restart(1).await.unwrap();
     let release = meshes[1].service("counter").port("http", 0);
     release.host(Counter::new(number, 0)).await.unwrap();
@@ -353,10 +353,10 @@ async fn a_new_release_changes_its_service_and_an_old_one_does_not_change_it_bac
     tokio::time::sleep(Duration::from_secs(1)).await;
     until("it serves", async || !ports(&meshes[0]).await.is_empty()).await;
     assert_eq!(ports(&meshes[0]).await, ["http"]);
-    assert!(shared.held.load(Ordering::SeqCst) > before, "it kept its state");
+    assert!(shared.committed.load(Ordering::SeqCst) > before, "it kept its state");
 }
 
-/// A service that says on which board it runs, which no state can hold.
+/// A service that publishes the name of its board. The name and the topic cannot come from the replicated state.
 struct Announcer(Topic<String>, String);
 
 impl Hosted for Announcer {
@@ -383,17 +383,17 @@ impl Hosted for Announcer {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_board_gives_its_service_what_no_state_holds() {
+async fn each_board_passes_its_own_handles_to_its_service() {
     let mut meshes = in_memory(3).await;
-    // A board does not hear itself.
+    // A board does not receive its own messages.
     let all = meshes.iter().map(|mesh| mesh.topic::<String>("runs").unwrap().subscribe());
-    let mut heard = futures::stream::select_all(all);
+    let mut messages = futures::stream::select_all(all);
     for mesh in meshes.iter() {
         let make = |mesh: Mesh| Ok(Announcer(mesh.topic("runs")?, mesh.name().to_owned()));
         let first = make(mesh.share()).unwrap();
         mesh.service("herald").host_with(first, move |_, mesh| make(mesh)).await.unwrap();
     }
-    let Some(Heard::Message(_, first)) = heard.next().await else { panic!("nothing heard") };
+    let Some(Heard::Message(_, first)) = messages.next().await else { panic!("nothing heard") };
     let active = meshes.position(&first).unwrap();
     until("another board could take over", async || {
         meshes[active].services().await.unwrap().iter().any(|service| service.ready)
@@ -401,7 +401,7 @@ async fn each_board_gives_its_service_what_no_state_holds() {
     .await;
     meshes.shutdown(active).await;
     loop {
-        let message = heard.next().await.unwrap();
+        let message = messages.next().await.unwrap();
         if matches!(&message, Heard::Message(_, name) if *name != first) {
             break;
         }
@@ -418,7 +418,7 @@ async fn a_program_starts_although_the_other_boards_are_off() {
     (0..3).for_each(|board| meshes.crash(board));
     meshes.restart(0).await.unwrap();
     let service = host(&meshes[0], number).await;
-    // Long enough for a single voter to end its restart silence and to elect itself.
+    // Long enough for a single voter to end its waiting period after a restart, and to elect itself.
     let waits = tokio::time::timeout(Duration::from_secs(8), service.declared()).await;
     assert!(waits.is_err(), "one of three boards decides nothing: {waits:?}");
     for board in [1, 2] {
@@ -426,7 +426,7 @@ async fn a_program_starts_although_the_other_boards_are_off() {
         host(&meshes[board], number).await;
     }
     service.declared().await.unwrap();
-    until("the service runs", async || shared.held.load(Ordering::SeqCst) > 0).await;
+    until("the service runs", async || shared.committed.load(Ordering::SeqCst) > 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -434,7 +434,7 @@ async fn a_service_that_was_stopped_stays_so_when_the_site_is_switched_on_again(
     let mut meshes = in_memory(3).await;
     let (number, shared) = counter();
     let services = host_on_all(&meshes, number).await;
-    until("something is confirmed", async || shared.held.load(Ordering::SeqCst) > 0).await;
+    until("something is confirmed", async || shared.committed.load(Ordering::SeqCst) > 0).await;
     services[0].stop().await.unwrap();
     until("it has stopped", async || shared.running.load(Ordering::SeqCst) == 0).await;
     (0..3).for_each(|board| meshes.crash(board));

@@ -18,7 +18,7 @@ use crate::host::until;
 const FIRST: usize = 21;
 const PORT: u16 = 28_411;
 
-/// Repeats datagrams, and closes connections after one byte.
+/// Echoes datagrams. Sends one byte on each connection and closes it.
 struct Echo;
 
 impl Hosted for Echo {
@@ -59,7 +59,7 @@ impl Drop for Folder {
 }
 
 /// Sends datagrams to a board until one comes back.
-async fn echoes(board: usize) {
+async fn until_echo(board: usize) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     socket.connect((format!("127.0.0.{}", FIRST + board), PORT)).await.unwrap();
     until("a datagram comes back", async || {
@@ -99,9 +99,9 @@ async fn datagrams_and_connections_follow_the_service() {
     let ready = async |board: &Mesh| board.services().await.unwrap().iter().any(|it| it.ready);
     until("another board could take over", async || ready(&boards[0]).await).await;
     for board in 0..3 {
-        echoes(board).await;
+        until_echo(board).await;
         // The same client again, over its session.
-        echoes(board).await;
+        until_echo(board).await;
     }
 
     let active = boards[0].resolve("echo").await.unwrap().board;
@@ -111,8 +111,8 @@ async fn datagrams_and_connections_follow_the_service() {
     let mut stream = caller.connect().await.expect("it waits for the takeover");
     assert_eq!(stream.read_u8().await.unwrap(), 7);
     assert_ne!(boards[0].resolve("echo").await.unwrap().board, active);
-    echoes((died + 1) % 3).await;
+    until_echo((died + 1) % 3).await;
 
-    let nobody = caller.port("admin").timeout(Duration::ZERO).connect().await;
-    assert!(matches!(nobody, Err(MeshError::Refused { code, .. }) if code == "no-such-port"));
+    let unknown_port = caller.port("admin").timeout(Duration::ZERO).connect().await;
+    assert!(matches!(unknown_port, Err(MeshError::Refused { code, .. }) if code == "no-such-port"));
 }

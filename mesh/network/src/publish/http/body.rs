@@ -8,22 +8,22 @@ use hyper::body::{Body as _, Bytes, Frame, Incoming, SizeHint};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, timeout};
 
-use super::client::{Caller, SILENT_MAX};
+use super::client::{Caller, STALL_TIMEOUT};
 use super::instance::Link;
 use super::port::Slot;
 
 pub(super) enum Body {
-    /// A text of the balancer, or nothing.
+    /// A text that the balancer has generated, or an empty body.
     Text(Option<Bytes>),
-    Passed(Passed),
+    Forwarded(Forwarded),
 }
 
 /// A body that is being forwarded.
-pub(super) struct Passed {
+pub(super) struct Forwarded {
     frames: Incoming,
     caller: Rc<Caller>,
     has_ended: bool,
-    /// For a response: what its request holds until the end.
+    /// For a response: the connection and the slot, which stay in use until the body ends.
     held: Option<(Link, Slot)>,
 }
 
@@ -31,7 +31,7 @@ impl Body {
     pub(super) fn of_request(frames: Incoming, caller: &Rc<Caller>) -> Self {
         match frames.is_end_stream() {
             true => Self::Text(None),
-            false => Self::Passed(Passed {
+            false => Self::Forwarded(Forwarded {
                 frames,
                 caller: caller.clone(),
                 has_ended: false,
@@ -40,8 +40,8 @@ impl Body {
         }
     }
 
-    pub(super) fn of_answer(frames: Incoming, caller: Rc<Caller>, link: Link, slot: Slot) -> Self {
-        Self::Passed(Passed { frames, caller, has_ended: false, held: Some((link, slot)) })
+    pub(super) fn of_response(frames: Incoming, caller: Rc<Caller>, link: Link, slot: Slot) -> Self {
+        Self::Forwarded(Forwarded { frames, caller, has_ended: false, held: Some((link, slot)) })
     }
 }
 
@@ -55,7 +55,7 @@ impl hyper::body::Body for Body {
     ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
         Poll::Ready(match self.get_mut() {
             Self::Text(text) => text.take().map(|it| Ok(Frame::data(it))),
-            Self::Passed(body) => {
+            Self::Forwarded(body) => {
                 let polled = Pin::new(&mut body.frames).poll_frame(cx);
                 if body.held.is_none() {
                     body.caller.idle_timer.awaits_body.set(polled.is_pending());
@@ -63,7 +63,7 @@ impl hyper::body::Body for Body {
                 let frame = ready!(polled);
                 body.has_ended =
                     frame.as_ref().is_none_or(|it| it.as_ref().is_ok_and(Frame::is_trailers));
-                body.caller.idle_timer.end();
+                body.caller.idle_timer.reset();
                 frame
             }
         })
@@ -72,19 +72,19 @@ impl hyper::body::Body for Body {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Text(text) => text.is_none(),
-            Self::Passed(body) => body.frames.is_end_stream(),
+            Self::Forwarded(body) => body.frames.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Text(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
-            Self::Passed(body) => body.frames.size_hint(),
+            Self::Forwarded(body) => body.frames.size_hint(),
         }
     }
 }
 
-impl Drop for Passed {
+impl Drop for Forwarded {
     fn drop(&mut self) {
         let Some((mut link, slot)) = self.held.take() else { return };
         self.caller.idle_timer.set_busy(false);
@@ -92,12 +92,12 @@ impl Drop for Passed {
             return;
         }
         if link.sender.is_ready() {
-            slot.instance.keep(link, Instant::now());
+            slot.instance.return_to_pool(link, Instant::now());
         } else if !link.sender.is_closed() {
-            // The instance has answered before it had the whole request.
+            // The instance has responded before it received the complete request.
             spawn_local(async move {
-                if let Ok(Ok(())) = timeout(SILENT_MAX, link.sender.ready()).await {
-                    slot.instance.keep(link, Instant::now());
+                if let Ok(Ok(())) = timeout(STALL_TIMEOUT, link.sender.ready()).await {
+                    slot.instance.return_to_pool(link, Instant::now());
                 }
                 drop(slot);
             });

@@ -29,23 +29,24 @@ use super::{BUFFER_BYTES_MAX, HEAD_BYTES_MAX, request};
 use crate::publish::supervisor_socket::Client;
 use crate::publish::tcp;
 
-/// A client has this time for the whole head of its next request. It may pause as long in an upload.
+/// The timeout for the complete head of a client's next request, and for a pause in an upload.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// A request ends when nothing has passed in either direction for this time.
-pub(super) const SILENT_MAX: Duration = Duration::from_secs(300);
+/// A request ends when no data has moved in either direction for this time.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// The interval between two checks for inactivity. A timer for each request would cost more.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// What a client still sends is read for this time. Closing at once would be a reset, which can destroy the last response.
+/// Before closing, further input is read and discarded for this time. Closing at once would cause a TCP reset, which
+/// can destroy the last response.
 const LINGER: Duration = Duration::from_secs(2);
 
 /// What the requests of one connection share.
 pub(super) struct Caller {
     pub(super) port: Rc<Port>,
     pub(super) client: Client,
-    /// Its IP address, as the value of a header.
+    /// The client's IP address, as a header value.
     pub(super) address: HeaderValue,
     pub(super) idle_timer: IdleTimer,
-    /// Whether the connection is in the counters. It counts for the instance of its first response.
+    /// Whether the connection has been counted in the metrics. It counts for the instance that sent the first response.
     pub(super) is_counted: Cell<bool>,
     /// The connection to an instance that has switched protocols.
     pub(super) upgraded: RefCell<Option<(Upgraded, Rc<Instance>)>>,
@@ -54,7 +55,7 @@ pub(super) struct Caller {
 /// For how long nothing has happened on a connection.
 #[derive(Default)]
 pub(super) struct IdleTimer {
-    length: Cell<Duration>,
+    elapsed: Cell<Duration>,
     is_busy: Cell<bool>,
     /// Whether the instance could take more of the request's body, and the client has not sent it.
     pub(super) awaits_body: Cell<bool>,
@@ -66,42 +67,42 @@ pub(super) struct IdleTimer {
 struct Watched<'a, T>(T, &'a IdleTimer);
 
 impl IdleTimer {
-    pub(super) fn end(&self) {
-        self.length.set(Duration::ZERO);
+    pub(super) fn reset(&self) {
+        self.elapsed.set(Duration::ZERO);
     }
 
     /// A request begins or ends.
     pub(super) fn set_busy(&self, is_busy: bool) {
         self.is_busy.set(is_busy);
         self.awaits_body.set(false);
-        self.end();
+        self.reset();
     }
 
     /// Whether the request should get 408 or 504. The connection lasts one tick longer.
     pub(super) fn is_overdue(&self) -> bool {
-        self.length.get() > self.request_max()
+        self.elapsed.get() > self.request_max()
     }
 
     fn request_max(&self) -> Duration {
-        if self.awaits_body.get() { IDLE_MAX } else { SILENT_MAX }
+        if self.awaits_body.get() { IDLE_MAX } else { STALL_TIMEOUT }
     }
 
-    /// Whether the client has got all answers whole.
+    /// Whether all responses have been written completely.
     fn is_between_requests(&self) -> bool {
         !self.is_busy.get() && !self.is_blocked.get()
     }
 
     fn record_write<T>(&self, written: Poll<T>) -> Poll<T> {
-        // The client's time begins with the first write that must wait.
+        // The timeout for a slow reader starts with the first write that blocks.
         let was_blocked = self.is_blocked.replace(written.is_pending());
         if written.is_ready() || !was_blocked {
-            self.end();
+            self.reset();
         }
         written
     }
 
     /// Waits until the connection should be closed.
-    pub(super) async fn too_long(&self, is_open: &Cell<bool>) {
+    pub(super) async fn expired(&self, is_open: &Cell<bool>) {
         loop {
             sleep(IDLE_CHECK_INTERVAL).await;
             if !self.tick(is_open.get()) {
@@ -112,11 +113,12 @@ impl IdleTimer {
 
     /// Counts one tick. Returns whether the connection may stay.
     fn tick(&self, is_open: bool) -> bool {
-        self.length.set(self.length.get() + IDLE_CHECK_INTERVAL);
-        self.length.get()
+        self.elapsed.set(self.elapsed.get() + IDLE_CHECK_INTERVAL);
+        self.elapsed.get()
             <= match (self.is_busy.get(), is_open) {
-                // A socket takes more only after a third of its buffer has drained, so a slow reader looks silent for long.
-                _ if self.is_blocked.get() => SILENT_MAX,
+                // A socket accepts more data only after a third of its buffer has drained, so a slow reader looks idle
+                // for a long time.
+                _ if self.is_blocked.get() => STALL_TIMEOUT,
                 (true, _) => self.request_max() + IDLE_CHECK_INTERVAL,
                 (false, true) => IDLE_MAX,
                 (false, false) => IDLE_CHECK_INTERVAL,
@@ -167,7 +169,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Watched<'_, T> {
 }
 
 impl Caller {
-    /// The address that the client has called.
+    /// The address to which the client has connected.
     pub(super) fn host(&self) -> String {
         SocketAddr::new(self.client.at.ip().to_canonical(), self.client.at.port()).to_string()
     }
@@ -175,7 +177,7 @@ impl Caller {
 
 pub(super) async fn serve(stream: std::net::TcpStream, port: Rc<Port>) -> io::Result<()> {
     let mut stream = TcpStream::from_std(stream)?;
-    tcp::tune(&stream);
+    tcp::set_options(&stream);
     let client = Client { from: stream.peer_addr()?, at: stream.local_addr()? };
     let address = client.from.ip().to_canonical().to_string().into_bytes();
     let caller = Rc::new(Caller {
@@ -186,15 +188,15 @@ pub(super) async fn serve(stream: std::net::TcpStream, port: Rc<Port>) -> io::Re
         is_counted: Cell::new(false),
         upgraded: RefCell::default(),
     });
-    let ended = requests(&mut stream, &caller).await;
+    let ended = serve_requests(&mut stream, &caller).await;
     if !caller.is_counted.get() {
         caller.port.counters.borrow().connections.add(1);
     }
-    let is_whole = match (ended, caller.upgraded.take()) {
-        (Some(early), Some(upgraded)) => carry(&mut stream, &early, upgraded, &caller.port).await,
+    let is_complete = match (ended, caller.upgraded.take()) {
+        (Some(buffered), Some(upgraded)) => forward_upgraded(&mut stream, &buffered, upgraded, &caller.port).await,
         (ended, _) => ended.is_some(),
     };
-    if !is_whole {
+    if !is_complete {
         // The client must not mistake a truncated response for a complete one.
         return stream.set_zero_linger();
     }
@@ -203,7 +205,7 @@ pub(super) async fn serve(stream: std::net::TcpStream, port: Rc<Port>) -> io::Re
 }
 
 /// Answers requests. Returns what the client has sent after the last one. None: the connection has broken within a request.
-async fn requests(stream: &mut TcpStream, caller: &Rc<Caller>) -> Option<Bytes> {
+async fn serve_requests(stream: &mut TcpStream, caller: &Rc<Caller>) -> Option<Bytes> {
     let service = service_fn(|it| request::answer(caller.clone(), it).map(Ok::<_, Infallible>));
     let mut connection = Builder::new()
         .title_case_headers(true)
@@ -211,25 +213,26 @@ async fn requests(stream: &mut TcpStream, caller: &Rc<Caller>) -> Option<Bytes> 
         .max_buf_size(BUFFER_BYTES_MAX)
         .header_read_timeout(None)
         .serve_connection(TokioIo::new(Watched(stream, &caller.idle_timer)), service);
-    let is_whole = tokio::select! {
+    let is_complete = tokio::select! {
         biased;
-        () = caller.idle_timer.too_long(&caller.port.is_open) => caller.idle_timer.is_between_requests(),
+        () = caller.idle_timer.expired(&caller.port.is_open) => caller.idle_timer.is_between_requests(),
         // hyper has answered a malformed request itself.
         ended = &mut connection => ended.err().is_none_or(|it| it.is_parse()),
     };
-    is_whole.then(|| connection.into_parts().read_buf)
+    is_complete.then(|| connection.into_parts().read_buf)
 }
 
-/// Passes bytes on until both sides have ended. False: one has broken, or the instance is lost.
-async fn carry(
+/// Copies bytes in both directions until both sides have closed. False: a connection has failed, or the instance is
+/// lost.
+async fn forward_upgraded(
     client: &mut TcpStream,
-    early: &[u8],
+    buffered: &[u8],
     (server, instance): (Upgraded, Rc<Instance>),
     port: &Port,
 ) -> bool {
     let (from_client, to_client) = client.split();
     let (mut client, mut server) =
-        (join(early.chain(from_client), to_client), TokioIo::new(server));
+        (join(buffered.chain(from_client), to_client), TokioIo::new(server));
     tokio::select! {
         copied = copy_bidirectional(&mut client, &mut server) => copied.is_ok(),
         () = instance.lost(&port.upstream) => false,
@@ -243,11 +246,11 @@ mod tests {
     #[test]
     fn a_silent_client_is_closed_and_a_silent_request_is_first_overdue() {
         let idle_timer = IdleTimer::default();
-        let lasts =
+        let time_to_close =
             |is_open| IDLE_CHECK_INTERVAL * (0..1000).find(|_| !idle_timer.tick(is_open)).unwrap();
-        assert_eq!(lasts(true), IDLE_MAX);
-        idle_timer.end();
-        assert_eq!(lasts(false), IDLE_CHECK_INTERVAL);
+        assert_eq!(time_to_close(true), IDLE_MAX);
+        idle_timer.reset();
+        assert_eq!(time_to_close(false), IDLE_CHECK_INTERVAL);
         idle_timer.set_busy(true);
         while !idle_timer.is_overdue() {
             assert!(idle_timer.tick(false));
@@ -255,23 +258,23 @@ mod tests {
         assert!(!idle_timer.tick(true));
         idle_timer.set_busy(true);
         idle_timer.awaits_body.set(true);
-        assert_eq!(lasts(true), IDLE_MAX + IDLE_CHECK_INTERVAL);
+        assert_eq!(time_to_close(true), IDLE_MAX + IDLE_CHECK_INTERVAL);
         assert!(idle_timer.is_overdue());
     }
 
     #[test]
     fn an_answer_is_not_whole_until_the_client_has_taken_its_end() {
         let (idle_timer, (near, mut far)) = (IdleTimer::default(), tokio::io::duplex(1));
-        let lasts =
+        let time_to_close =
             |is_open| IDLE_CHECK_INTERVAL * (0..1000).find(|_| !idle_timer.tick(is_open)).unwrap();
         let mut stream = Watched(near, &idle_timer);
         for is_busy in [true, false] {
             idle_timer.set_busy(is_busy);
             assert!(stream.write_all(b"ab").now_or_never().is_none());
-            assert_eq!((lasts(false), idle_timer.is_between_requests()), (SILENT_MAX, false));
+            assert_eq!((time_to_close(false), idle_timer.is_between_requests()), (STALL_TIMEOUT, false));
         }
         far.read_u8().now_or_never().unwrap().unwrap();
         stream.write_all(b"b").now_or_never().unwrap().unwrap();
-        assert_eq!((lasts(true), idle_timer.is_between_requests()), (IDLE_MAX, true));
+        assert_eq!((time_to_close(true), idle_timer.is_between_requests()), (IDLE_MAX, true));
     }
 }

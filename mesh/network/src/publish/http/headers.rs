@@ -1,4 +1,5 @@
-//! What a proxy changes in the heads that it passes on ([RFC 9110, section 7.6](https://www.rfc-editor.org/rfc/rfc9110#section-7.6)).
+//! The changes that a proxy makes to the headers that it forwards ([RFC 9110, section
+//! 7.6](https://www.rfc-editor.org/rfc/rfc9110#section-7.6)).
 
 use hyper::header::{
     CONNECTION, CONTENT_LENGTH, EXPECT, Entry, HOST, HeaderMap, HeaderName, HeaderValue,
@@ -13,7 +14,8 @@ use super::request::Refusal;
 pub(super) const SHARD: HeaderName = HeaderName::from_static("hedgerow-shard");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-/// These concern one connection. hyper needs `Transfer-Encoding` to frame the body again, and answers `Expect` itself.
+/// Headers that apply to one connection only. hyper needs `Transfer-Encoding` to frame the body again, and answers
+/// `Expect` itself.
 static HOP_BY_HOP: [HeaderName; 8] = [
     CONNECTION,
     HeaderName::from_static("keep-alive"),
@@ -26,17 +28,17 @@ static HOP_BY_HOP: [HeaderName; 8] = [
 ];
 
 /// What a request asks of the balancer.
-pub(super) struct Asked {
+pub(super) struct RequestOptions {
     pub(super) shard: Option<u16>,
     pub(super) is_upgrade: bool,
 }
 
-/// Makes the head of a client's request the one for an instance.
-pub(super) fn pass_request(head: &mut Parts, caller: &Caller) -> Result<Asked, Refusal> {
+/// Rewrites the head of a client's request before it is forwarded to an instance.
+pub(super) fn rewrite_request(head: &mut Parts, caller: &Caller) -> Result<RequestOptions, Refusal> {
     if head.method == Method::CONNECT {
         return Err(Refusal::Connect);
     }
-    name_host(head, caller)?;
+    normalize_host(head, caller)?;
     let headers = &mut head.headers;
     let shard = headers.get(SHARD).map(|it| it.to_str().ok()?.parse().ok());
     let shard = shard.map(|it| it.ok_or(Refusal::BadShard)).transpose()?;
@@ -45,7 +47,7 @@ pub(super) fn pass_request(head: &mut Parts, caller: &Caller) -> Result<Asked, R
         head.version == Version::HTTP_11 && !tokens(it).any(|it| it.eq_ignore_ascii_case(b"h2c"))
     });
     let is_upgrade = upgrade.is_some();
-    offer(headers, upgrade);
+    set_upgrade(headers, upgrade);
     match headers.entry(FORWARDED_FOR) {
         Entry::Vacant(entry) => drop(entry.insert(caller.address.clone())),
         Entry::Occupied(mut entry) => {
@@ -54,21 +56,21 @@ pub(super) fn pass_request(head: &mut Parts, caller: &Caller) -> Result<Asked, R
             entry.insert(all.unwrap_or_else(|_| caller.address.clone()));
         }
     }
-    // A proxy in front of this port may have ended TLS.
+    // A proxy in front of this port may have terminated TLS.
     headers.entry(FORWARDED_PROTO).or_insert(const { HeaderValue::from_static("http") });
     head.version = Version::HTTP_11;
-    Ok(Asked { shard, is_upgrade })
+    Ok(RequestOptions { shard, is_upgrade })
 }
 
-/// Makes the headers of an instance's response those for the client.
-pub(super) fn pass_answer(headers: &mut HeaderMap, shard: &HeaderValue, is_upgrade: bool) {
+/// Rewrites the headers of an instance's response before it is forwarded to the client.
+pub(super) fn rewrite_response(headers: &mut HeaderMap, shard: &HeaderValue, is_upgrade: bool) {
     let upgrade = remove_hop_by_hop(headers);
-    offer(headers, upgrade.filter(|_| is_upgrade));
+    set_upgrade(headers, upgrade.filter(|_| is_upgrade));
     headers.insert(SHARD, shard.clone());
 }
 
-/// Leaves exactly one `Host`, and a target without one (RFC 9112, section 3.2).
-fn name_host(head: &mut Parts, caller: &Caller) -> Result<(), Refusal> {
+/// Ensures that there is exactly one `Host` header, and no host in the request target (RFC 9112, section 3.2).
+fn normalize_host(head: &mut Parts, caller: &Caller) -> Result<(), Refusal> {
     let host = match (head.uri.authority(), head.headers.get_all(HOST).iter().count()) {
         (None, 1) => return Ok(()),
         (None, 0) if head.version == Version::HTTP_10 => caller.host(),
@@ -93,7 +95,7 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
         if token.eq_ignore_ascii_case(b"upgrade") {
             upgrade = headers.get(UPGRADE).cloned();
         } else if !token.eq_ignore_ascii_case(b"keep-alive") {
-            // A message must keep its frame and its host.
+            // A message must keep its framing headers and its host.
             let is_needed =
                 |it: &HeaderName| [HOST, CONTENT_LENGTH, TRANSFER_ENCODING].contains(it);
             let name = HeaderName::from_bytes(token).ok();
@@ -103,7 +105,7 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
     for name in named {
         headers.remove(name);
     }
-    // Most heads have one of them at most, and comparing is cheaper than hashing.
+    // Most messages have at most one of these headers, and comparing is cheaper than hashing.
     while let Some(name) = headers.keys().find_map(|name| HOP_BY_HOP.iter().find(|it| *it == name))
     {
         headers.remove(name);
@@ -111,7 +113,7 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
     upgrade
 }
 
-fn offer(headers: &mut HeaderMap, upgrade: Option<HeaderValue>) {
+fn set_upgrade(headers: &mut HeaderMap, upgrade: Option<HeaderValue>) {
     if let Some(protocol) = upgrade {
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(UPGRADE, protocol);

@@ -1,7 +1,7 @@
 //! An instance behind a port, and its pool of connections.
 //!
-//! A connection tells the instance who its client is: by its source address, or by the PROXY protocol. So it is only used
-//! again for clients with the same address.
+//! The instance learns the client's address from the connection: from the source address, or from the PROXY protocol.
+//! So a connection is reused only for clients with the same address.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -27,11 +27,13 @@ use crate::publish::traffic::{Counted, Counters};
 use crate::publish::upstream::{Route, Upstream};
 use crate::publish::{Choice, Place, Task, clients_max, tcp};
 
-/// An unused connection is closed after this time. Many servers close theirs after 5 s, which could meet a new request.
+/// An idle connection is closed after this time. Many servers close idle connections after 5 s, which could race with a
+/// new request.
 const IDLE_MAX: Duration = Duration::from_secs(3);
 /// The maximum number of unused direct connections of all pools.
 const DIRECT_MAX: usize = 1024;
-/// The same through tunnels. Each takes one of the 384 places that the smallest board has for the clients of all other boards.
+/// The same limit for connections through tunnels. Each one uses one of the 384 permits that the smallest board has for
+/// the clients of all other boards.
 const TUNNELLED_MAX: usize = 64;
 
 /// How many more unused connections all pools may keep. Cheap to clone.
@@ -65,37 +67,38 @@ impl Drop for Permit {
     }
 }
 
-/// An instance at one place.
+/// An instance on one board, in one epoch.
 pub(super) struct Instance {
     pub(super) route: RefCell<Route>,
-    /// Its ordinal, as the value of a header.
+    /// The ordinal of the instance, as a header value.
     pub(super) shard: HeaderValue,
     pub(super) counters: RefCell<Arc<Counters>>,
     pub(super) concurrency: Cell<usize>,
-    /// The requests that it has now.
+    /// The number of requests in progress.
     pub(super) requests: Cell<usize>,
-    /// Whether it gets no requests for a moment, because a connection has failed.
+    /// Whether the instance gets no requests for a moment, because a connection has failed.
     pub(super) is_backing_off: Cell<bool>,
-    /// Whether it has the weight 0 beside others. It then gets only the requests that name it, even if the others are full.
-    pub(super) is_spared: Cell<bool>,
+    /// Whether the instance has weight 0 while another one has more. It then gets only requests that name its shard,
+    /// even if the other instances are full.
+    pub(super) has_zero_weight: Cell<bool>,
     /// The duration of its next backoff.
     pub(super) backoff: Cell<Duration>,
-    /// The unused connections and the ends of their last requests, the newest one last.
+    /// The idle connections, each with the time at which its last request ended. The newest is last.
     idle: RefCell<VecDeque<(Link, Instant, Permit)>>,
     /// A task for each connection.
     links: RefCell<JoinSet<()>>,
-    /// Once it has withdrawn: the task that ends its connections when it is lost.
+    /// Set when the instance stops taking requests: the task that closes its connections if the instance is lost.
     withdrawal: RefCell<Option<Task>>,
 }
 
 /// A connection to an instance. It is closed when this is dropped.
 pub(super) struct Link {
     pub(super) sender: SendRequest<Body>,
-    /// Whether it has had a response.
+    /// Whether a response has arrived on this connection.
     pub(super) is_used: bool,
     hosts: (IpAddr, IpAddr),
     task: AbortHandle,
-    /// Its part of the [`PoolCapacity`].
+    /// The counter of the [`PoolCapacity`] that applies to this connection.
     capacity: Rc<Cell<usize>>,
 }
 
@@ -108,7 +111,7 @@ impl Instance {
             concurrency: Cell::new(0),
             requests: Cell::new(0),
             is_backing_off: Cell::new(false),
-            is_spared: Cell::new(false),
+            has_zero_weight: Cell::new(false),
             backoff: Cell::new(tcp::RETRY_DELAY_MIN),
             idle: RefCell::default(),
             links: RefCell::default(),
@@ -116,7 +119,7 @@ impl Instance {
         }
     }
 
-    /// Whether it takes a further request now.
+    /// Whether the instance accepts another request now.
     pub(super) fn is_free(&self) -> bool {
         self.requests.get() < self.concurrency.get() && !self.is_backing_off.get()
     }
@@ -140,7 +143,8 @@ impl Instance {
         client: Client,
         capacity: &PoolCapacity,
     ) -> io::Result<Link> {
-        // A server with a thread for each connection would let the new one wait behind those of other clients.
+        // Close surplus idle connections. A server with a thread for each connection would make the new connection wait
+        // for them.
         let spare = self.concurrency.get().saturating_sub(self.requests.get());
         let surplus = self.idle.borrow().len().saturating_sub(spare);
         self.idle.borrow_mut().drain(..surplus);
@@ -158,7 +162,7 @@ impl Instance {
             .map_err(io::Error::other)?;
         let mut links = self.links.borrow_mut();
         while links.try_join_next().is_some() {}
-        // The request or its answer gets the error.
+        // An error is reported through the request or its response.
         let task = links.spawn_local(async move { drop(connection.with_upgrades().await) });
         self.backoff.set(tcp::RETRY_DELAY_MIN);
         let hosts = (client.from.ip(), client.at.ip());
@@ -166,7 +170,7 @@ impl Instance {
     }
 
     /// Keeps a connection that is ready for the next request, if there is capacity.
-    pub(super) fn keep(&self, mut link: Link, now: Instant) {
+    pub(super) fn return_to_pool(&self, mut link: Link, now: Instant) {
         if let Some(permit) =
             Permit::take(&link.capacity).filter(|_| self.withdrawal.borrow().is_none())
         {
@@ -185,7 +189,8 @@ impl Instance {
         self.idle.borrow_mut().clear();
     }
 
-    /// Lets it finish its requests. It waits for its last connection to close before it stops.
+    /// Sends no new requests to the instance, and lets it finish the current ones. Idle connections are closed, because
+    /// the instance stops only after its last connection has closed.
     pub(super) fn withdraw(self: &Rc<Self>, upstream: &Upstream) {
         self.concurrency.set(0);
         self.close_idle_links();
@@ -196,12 +201,14 @@ impl Instance {
         }))));
     }
 
-    /// Waits until its requests cannot expect a response. A board that lost power closes nothing.
+    /// Waits until no response can be expected from the instance. A board that lost power does not close its
+    /// connections.
     pub(super) fn lost(&self, upstream: &Upstream) -> impl Future<Output = ()> + use<> {
         let (upstream, route) = (upstream.clone(), self.route.borrow().clone());
         async move {
             match route.target.epoch {
-                // The old version of a service that runs everywhere finishes its responses.
+                // A service that runs on every board has no epoch. During an update, its old version finishes its
+                // responses.
                 NO_EPOCH => std::future::pending().await,
                 _ => upstream.lost(&route).await,
             }
@@ -211,7 +218,7 @@ impl Instance {
 
 impl Drop for Instance {
     fn drop(&mut self) {
-        // Unused connections close in order.
+        // Lets idle connections close gracefully.
         self.links.get_mut().detach_all();
     }
 }

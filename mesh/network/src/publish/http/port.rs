@@ -1,7 +1,8 @@
 //! The instances of one port, and the requests that wait for them.
 //!
-//! Each instance has `concurrency` slots. A slot that becomes free goes to the oldest request that can use it. So no waiting
-//! request can use any free slot, and a new request that finds one overtakes nobody.
+//! Each instance has `concurrency` slots. A slot that becomes free goes to the oldest request that can use it. So a
+//! slot stays free only if no waiting request can use it, and a new request that takes a free slot does not jump the
+//! queue.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ use crate::publish::traffic::{Counters, Traffic};
 use crate::publish::upstream::{Route, Upstream};
 use crate::publish::{Choice as _, Picker, Place, tcp};
 
-/// The requests that an instance gets at once from one board, unless its port says otherwise.
+/// The default limit of concurrent requests from one board to one instance.
 const CONCURRENCY: usize = 256;
 /// This many requests may wait in a queue for each slot that they can use, within the two limits below.
 const QUEUE_PER_SLOT: usize = 8;
@@ -29,8 +30,8 @@ const QUEUE_MAX: usize = 1024;
 /// While this many requests wait in all queues of a port, no queue grows beyond [`QUEUE_MIN`].
 const WAITING_MAX: usize = 2048;
 /// The time between two checks of the pools.
-const SWEEP: Duration = Duration::from_secs(1);
-/// A port without clients is forgotten after this time, so that an idle board does no work for it.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// A port without clients is dropped after this time, so that an idle board does no work for it.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Port {
@@ -45,15 +46,16 @@ pub(super) struct Port {
     instances: RefCell<Vec<Rc<Instance>>>,
     /// The ordinals of all instances, also of those that another board is taking over.
     ordinals: RefCell<Vec<u16>>,
-    /// One for each shard that requests wait for, and one for those that name none. So a dead shard fills only its own.
+    /// One queue for each shard that requests wait for, and one for requests without a shard. So a dead shard fills
+    /// only its own queue.
     queues: RefCell<BTreeMap<Option<u16>, Queue>>,
-    turns: Cell<u64>,
+    sequence: Cell<u64>,
 }
 
-type Queue = BTreeMap<Turn, (Selector, oneshot::Sender<Slot>)>;
+type Queue = BTreeMap<QueueKey, (Selector, oneshot::Sender<Slot>)>;
 
-/// When a request has arrived, and a number that distinguishes it from others.
-type Turn = (Instant, u64);
+/// The arrival time of a request, and a unique sequence number.
+type QueueKey = (Instant, u64);
 
 /// The instances that a request can use.
 #[derive(Clone)]
@@ -73,7 +75,7 @@ pub(super) struct Slot {
 struct Waiting<'a> {
     port: &'a Port,
     shard: Option<u16>,
-    turn: Turn,
+    key: QueueKey,
     since: Instant,
     queued: &'a Cell<Duration>,
 }
@@ -85,7 +87,7 @@ impl Selector {
 
     fn allows(&self, instance: &Rc<Instance>) -> bool {
         let place = instance.place();
-        self.shard.map_or(!instance.is_spared.get(), |it| it == place.0)
+        self.shard.map_or(!instance.has_zero_weight.get(), |it| it == place.0)
             && !self.except.contains(&place)
     }
 }
@@ -101,16 +103,16 @@ impl Port {
             instances: RefCell::default(),
             ordinals: RefCell::default(),
             queues: RefCell::default(),
-            turns: Cell::new(0),
+            sequence: Cell::new(0),
         });
         let mut upstream = upstream;
         port.update(&mut upstream, &traffic);
-        spawn_local(port.clone().follow(upstream, traffic));
+        spawn_local(port.clone().watch_routes(upstream, traffic));
         port
     }
 
-    async fn follow(self: Rc<Self>, mut upstream: Upstream, traffic: Traffic) {
-        let (mut sweep, mut used, mut turns) = (interval(SWEEP), Instant::now(), 0);
+    async fn watch_routes(self: Rc<Self>, mut upstream: Upstream, traffic: Traffic) {
+        let (mut sweep, mut used, mut sequence) = (interval(SWEEP_INTERVAL), Instant::now(), 0);
         sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -120,8 +122,8 @@ impl Port {
                 },
                 now = sweep.tick() => {
                     self.instances.borrow().iter().for_each(|it| it.close_old_links(now));
-                    if Rc::strong_count(&self) > 1 || turns != self.turns.get() {
-                        (used, turns) = (now, self.turns.get());
+                    if Rc::strong_count(&self) > 1 || sequence != self.sequence.get() {
+                        (used, sequence) = (now, self.sequence.get());
                     } else if now > used + UNUSED_MAX {
                         return;
                     }
@@ -146,7 +148,7 @@ impl Port {
             let concurrency = http.map(|it| usize::from(it.concurrency)).filter(|it| *it > 0);
             instance.concurrency.set(concurrency.unwrap_or(CONCURRENCY));
             instance.counters.replace(traffic.counters(upstream, Some(&route)));
-            instance.is_spared.set(has_weights && route.is_drained());
+            instance.has_zero_weight.set(has_weights && route.is_drained());
             instance.route.replace(route);
             instance
         });
@@ -158,7 +160,7 @@ impl Port {
         self.serve_queue();
     }
 
-    /// Whether the port has this shard, or any instance at all. It need not serve at the moment.
+    /// Whether the port has this shard, or, for None, any instance. The instance need not be serving now.
     pub(super) fn has(&self, shard: Option<u16>) -> bool {
         self.ordinals.borrow().iter().any(|it| shard.is_none_or(|shard| shard == *it))
     }
@@ -169,9 +171,9 @@ impl Port {
         self.instances.borrow().iter().any(|it| selector.allows(it) && is_full(it))
     }
 
-    /// A number for a new request.
-    pub(super) fn next_turn(&self) -> u64 {
-        self.turns.replace(self.turns.get() + 1)
+    /// The sequence number for a new request.
+    pub(super) fn next_sequence(&self) -> u64 {
+        self.sequence.replace(self.sequence.get() + 1)
     }
 
     /// A free slot at the instance whose turn it is.
@@ -190,7 +192,7 @@ impl Port {
     pub(super) async fn slot(
         self: &Rc<Self>,
         selector: &Selector,
-        turn: Turn,
+        key: QueueKey,
         queued: &Cell<Duration>,
     ) -> Option<Slot> {
         if let Some(slot) = self.free_slot(selector) {
@@ -199,9 +201,9 @@ impl Port {
         if !self.has_capacity(selector) {
             return None;
         }
-        let ((give, slot), shard) = (oneshot::channel(), selector.shard);
-        self.queues.borrow_mut().entry(shard).or_default().insert(turn, (selector.clone(), give));
-        let _waiting = Waiting { port: self, shard, turn, since: Instant::now(), queued };
+        let ((sender, slot), shard) = (oneshot::channel(), selector.shard);
+        self.queues.borrow_mut().entry(shard).or_default().insert(key, (selector.clone(), sender));
+        let _waiting = Waiting { port: self, shard, key, since: Instant::now(), queued };
         slot.await.ok()
     }
 
@@ -223,36 +225,36 @@ impl Port {
 
     /// Gives all free slots to waiting requests.
     fn serve_queue(self: &Rc<Self>) {
-        while let Some((shard, turn, slot)) = self.next_in_queue() {
-            // A request leaves the queue before it stops listening.
-            let _ = self.leave_queue(shard, turn).map(|give| give.send(slot));
+        while let Some((shard, key, slot)) = self.next_in_queue() {
+            // This cannot fail: a request leaves the queue before it drops its receiver.
+            let _ = self.leave_queue(shard, key).map(|sender| sender.send(slot));
         }
     }
 
     /// The oldest request of all queues that can use a free slot.
-    fn next_in_queue(self: &Rc<Self>) -> Option<(Option<u16>, Turn, Slot)> {
+    fn next_in_queue(self: &Rc<Self>) -> Option<(Option<u16>, QueueKey, Slot)> {
         let (queues, instances) = (self.queues.borrow(), self.instances.borrow());
-        let can_go =
+        let has_free_slot =
             |selector: &Selector| instances.iter().any(|it| it.is_free() && selector.allows(it));
-        let (turn, (selector, _)) = queues
+        let (key, (selector, _)) = queues
             .iter()
-            .filter(|(shard, _)| can_go(&Selector::of(**shard)))
-            .filter_map(|(_, queue)| queue.iter().find(|(_, (selector, _))| can_go(selector)))
-            .min_by_key(|(turn, _)| **turn)?;
-        Some((selector.shard, *turn, self.free_slot(selector)?))
+            .filter(|(shard, _)| has_free_slot(&Selector::of(**shard)))
+            .filter_map(|(_, queue)| queue.iter().find(|(_, (selector, _))| has_free_slot(selector)))
+            .min_by_key(|(key, _)| **key)?;
+        Some((selector.shard, *key, self.free_slot(selector)?))
     }
 
-    fn leave_queue(&self, shard: Option<u16>, turn: Turn) -> Option<oneshot::Sender<Slot>> {
+    fn leave_queue(&self, shard: Option<u16>, key: QueueKey) -> Option<oneshot::Sender<Slot>> {
         let mut queues = self.queues.borrow_mut();
         let queue = queues.get_mut(&shard)?;
-        let (_, give) = queue.remove(&turn)?;
+        let (_, sender) = queue.remove(&key)?;
         if queue.is_empty() {
             queues.remove(&shard);
         }
-        Some(give)
+        Some(sender)
     }
 
-    /// Records that an instance has not taken a connection. Waiting requests try it again after a pause.
+    /// Records a failed attempt to connect to an instance. Waiting requests retry the instance after a pause.
     pub(super) fn backoff(self: &Rc<Self>, instance: &Rc<Instance>) {
         self.picker.skip(instance);
         instance.counters.borrow().failures.add(1);
@@ -293,7 +295,7 @@ impl Drop for Slot {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.port.leave_queue(self.shard, self.turn);
+        self.port.leave_queue(self.shard, self.key);
         self.queued.set(self.queued.get() + self.since.elapsed());
     }
 }

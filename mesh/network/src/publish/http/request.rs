@@ -20,16 +20,17 @@ use super::instance::{Instance, Link};
 use super::port::{Selector, Slot};
 use crate::publish::Choice as _;
 use crate::publish::pick::NEXT_AFTER;
-use crate::publish::tcp::HOLD;
+use crate::publish::tcp::TAKEOVER_WAIT;
 
 /// The maximum number of attempts for a GET or HEAD. The request itself may be what kills the instances.
 const SENDS_MAX: u32 = 3;
-/// For the weights, a response with 5xx has taken at least this time. An instance that fails fast must not attract requests.
+/// For load balancing, a 5xx response counts with at least this latency. An instance that fails fast must not attract
+/// requests.
 const FAILURE_LATENCY_MIN: Duration = Duration::from_secs(5);
 /// A request whose client has left before the response counts with this status, as in nginx.
 const ABANDONED: u16 = 499;
 
-/// Why the balancer answers itself.
+/// Why the balancer sends an error response of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Refusal {
     BadHost,
@@ -41,7 +42,7 @@ pub(super) enum Refusal {
     Broken,
     Overloaded,
     NoInstance,
-    Silent,
+    TimedOut,
 }
 
 /// A request. It is counted and measured when this is dropped, so also if its client gives up.
@@ -59,7 +60,7 @@ struct Exchange<'a> {
 /// An attempt to connect. If it is dropped after a long time without a response, it counts as failed.
 struct Attempt<'a> {
     instance: &'a Instance,
-    /// None once it has ended.
+    /// None after the attempt has ended.
     begun: Option<Instant>,
 }
 
@@ -70,32 +71,32 @@ pub(super) async fn answer(caller: Rc<Caller>, request: Request<Incoming>) -> Re
     let mut exchange = Exchange {
         caller: &caller,
         begun: Instant::now(),
-        number: port.next_turn(),
+        number: port.next_sequence(),
         queued: Cell::default(),
         sent: Cell::default(),
         status: ABANDONED,
         refusal: None,
     };
-    let passed = {
-        let mut pass = pin!(exchange.pass(request));
+    let forwarded = {
+        let mut forward = pin!(exchange.forward(request));
         // The tick of the idle timer wakes this task.
         poll_fn(|cx| match idle_timer.is_overdue() {
             true if idle_timer.awaits_body.get() => Poll::Ready(Err(Refusal::StalledBody)),
-            true => Poll::Ready(Err(Refusal::Silent)),
-            false => pass.as_mut().poll(cx),
+            true => Poll::Ready(Err(Refusal::TimedOut)),
+            false => forward.as_mut().poll(cx),
         })
         .await
     };
-    let mut answer = passed.unwrap_or_else(|refusal| {
+    let mut response = forwarded.unwrap_or_else(|refusal| {
         exchange.refusal = Some(refusal);
         idle_timer.set_busy(false);
         refusal.answer()
     });
-    exchange.status = answer.status().as_u16();
-    if !port.is_open.get() && answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-        answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    exchange.status = response.status().as_u16();
+    if !port.is_open.get() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    answer
+    response
 }
 
 impl Drop for Exchange<'_> {
@@ -106,8 +107,8 @@ impl Drop for Exchange<'_> {
             None => self.status == ABANDONED && self.caller.idle_timer.awaits_body.get(),
         };
         if let Some((instance, at)) = sent.as_ref().filter(|_| !has_waited_for_client) {
-            let least = if self.status >= 500 { FAILURE_LATENCY_MIN } else { Duration::ZERO };
-            port.picker.observe(instance.place(), least.max(now - *at));
+            let minimum = if self.status >= 500 { FAILURE_LATENCY_MIN } else { Duration::ZERO };
+            port.picker.observe(instance.place(), minimum.max(now - *at));
         }
         let counters = sent.as_ref().map_or(&port.counters, |(it, _)| &it.counters).borrow();
         if self.refusal == Some(Refusal::Overloaded) {
@@ -129,22 +130,22 @@ impl Drop for Attempt<'_> {
 }
 
 impl Exchange<'_> {
-    async fn pass(&self, request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
+    async fn forward(&self, request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
         let (port, (mut head, body)) = (&self.caller.port, request.into_parts());
-        let asked = headers::pass_request(&mut head, self.caller)?;
-        if !port.has(asked.shard) {
-            return Err(asked.shard.map_or(Refusal::NoInstance, |_| Refusal::NoSuchShard));
+        let options = headers::rewrite_request(&mut head, self.caller)?;
+        if !port.has(options.shard) {
+            return Err(options.shard.map_or(Refusal::NoInstance, |_| Refusal::NoSuchShard));
         }
-        let may_repeat = matches!(head.method, Method::GET | Method::HEAD) && body.is_end_stream();
+        let may_retry = matches!(head.method, Method::GET | Method::HEAD) && body.is_end_stream();
         head.extensions.clear();
         let mut request = Request::from_parts(head, Body::of_request(body, self.caller));
-        let (mut sends, mut deadline) = (0, self.begun + HOLD);
+        let (mut sends, mut deadline) = (0, self.begun + TAKEOVER_WAIT);
         loop {
-            let (mut link, slot) = self.reach(asked.shard, deadline).await?;
-            let copy = (may_repeat && sends + 1 < SENDS_MAX).then(|| copy_of(&request));
+            let (mut link, slot) = self.acquire_link(options.shard, deadline).await?;
+            let copy = (may_retry && sends + 1 < SENDS_MAX).then(|| copy_of(&request));
             self.sent.set(Some((slot.instance.clone(), Instant::now())));
             let mut failure = match link.sender.try_send_request(request).await {
-                Ok(answer) => return self.pass_answer(answer, link, slot, asked.is_upgrade).await,
+                Ok(response) => return self.forward_response(response, link, slot, options.is_upgrade).await,
                 Err(failure) => failure,
             };
             if is_clients_fault(failure.error()) {
@@ -152,7 +153,7 @@ impl Exchange<'_> {
             } else if failure.error().is_parse() {
                 return Err(Refusal::Broken);
             }
-            // The instance may have died with all its connections. But it may also close one that was idle.
+            // The instance may have died with all its connections. Or it may only have closed an idle connection.
             slot.instance.close_idle_links();
             request = match failure.take_message() {
                 Some(unsent) if link.is_used => unsent,
@@ -164,7 +165,7 @@ impl Exchange<'_> {
                     if !link.is_used {
                         port.picker.skip(&slot.instance);
                     }
-                    (sends, deadline) = (sends + 1, Instant::now() + HOLD);
+                    (sends, deadline) = (sends + 1, Instant::now() + TAKEOVER_WAIT);
                     copy.ok_or(Refusal::Broken)?
                 }
             };
@@ -172,29 +173,29 @@ impl Exchange<'_> {
         }
     }
 
-    async fn pass_answer(
+    async fn forward_response(
         &self,
-        mut answer: Response<Incoming>,
+        mut response: Response<Incoming>,
         link: Link,
         slot: Slot,
         may_upgrade: bool,
     ) -> Result<Response<Body>, Refusal> {
-        let is_upgrade = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
-        headers::pass_answer(answer.headers_mut(), &slot.instance.shard, is_upgrade);
-        *answer.version_mut() = Version::HTTP_11;
-        self.caller.idle_timer.end();
+        let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        headers::rewrite_response(response.headers_mut(), &slot.instance.shard, is_upgrade);
+        *response.version_mut() = Version::HTTP_11;
+        self.caller.idle_timer.reset();
         if !is_upgrade {
-            return Ok(answer.map(|it| Body::of_answer(it, self.caller.clone(), link, slot)));
+            return Ok(response.map(|it| Body::of_response(it, self.caller.clone(), link, slot)));
         } else if !may_upgrade {
             return Err(Refusal::Broken);
         }
-        let stream = hyper::upgrade::on(&mut answer).await.map_err(|_| Refusal::Broken)?;
+        let stream = hyper::upgrade::on(&mut response).await.map_err(|_| Refusal::Broken)?;
         self.caller.upgraded.replace(Some((stream, slot.instance.clone())));
-        Ok(answer.map(|_| Body::Text(None)))
+        Ok(response.map(|_| Body::Text(None)))
     }
 
     /// A connection to an instance, and a slot there.
-    async fn reach(&self, shard: Option<u16>, deadline: Instant) -> Result<(Link, Slot), Refusal> {
+    async fn acquire_link(&self, shard: Option<u16>, deadline: Instant) -> Result<(Link, Slot), Refusal> {
         let selector = Selector::of(shard);
         let slot = self.caller.port.free_slot(&selector);
         let link = slot.as_ref().and_then(|it| it.instance.pooled(&self.caller.client));
@@ -267,7 +268,7 @@ impl Exchange<'_> {
     }
 }
 
-/// Whether the body of the request was malformed or has broken off.
+/// Whether the body of the request was malformed or truncated.
 fn is_clients_fault(error: &hyper::Error) -> bool {
     error.is_user() && std::error::Error::source(error).is_some_and(|it| it.is::<hyper::Error>())
 }
@@ -301,16 +302,16 @@ impl Refusal {
             Self::NoInstance => {
                 (StatusCode::SERVICE_UNAVAILABLE, "The service cannot be reached. Try again.\n")
             }
-            Self::Silent => (StatusCode::GATEWAY_TIMEOUT, "The service did not answer in time.\n"),
+            Self::TimedOut => (StatusCode::GATEWAY_TIMEOUT, "The service did not answer in time.\n"),
         };
-        let mut answer = Response::new(Body::Text(Some(Bytes::from_static(text.as_bytes()))));
-        *answer.status_mut() = status;
-        answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        let mut response = Response::new(Body::Text(Some(Bytes::from_static(text.as_bytes()))));
+        *response.status_mut() = status;
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         if status == StatusCode::SERVICE_UNAVAILABLE {
-            answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+            response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
         } else if status == StatusCode::REQUEST_TIMEOUT {
-            answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        answer
+        response
     }
 }

@@ -93,7 +93,7 @@ impl Web {
         client
     }
 
-    /// The next connection at any instance, and the ordinal of that one.
+    /// Accepts the next connection at any instance. Also returns the ordinal of that instance.
     async fn accept(&self) -> (Stream, usize) {
         let all =
             futures::future::select_all(self.instances.iter().map(|it| Box::pin(it.accept())));
@@ -105,9 +105,9 @@ impl Web {
         self.traffic.read().iter().map(of).sum()
     }
 
-    async fn counts(&self, least: u64, of: impl Fn(&PortTraffic) -> u64) {
+    async fn counts(&self, minimum: u64, of: impl Fn(&PortTraffic) -> u64) {
         let counted = async {
-            while self.sum(&of) < least {
+            while self.sum(&of) < minimum {
                 sleep(Duration::from_millis(5)).await;
             }
         };
@@ -143,7 +143,7 @@ async fn status(from: &mut Stream) -> u16 {
     head(from).await[9..12].parse().unwrap()
 }
 
-async fn rest(from: &mut Stream) -> io::Result<usize> {
+async fn read_rest(from: &mut Stream) -> io::Result<usize> {
     timeout(TIMEOUT, from.read_to_end(&mut Vec::new())).await.unwrap()
 }
 
@@ -155,8 +155,8 @@ async fn headers_of_one_hop_stay_behind_and_bodies_pass_piece_by_piece() {
          Transfer-Encoding: chunked\r\n\r\n3\r\nup\n\r\n";
     let mut client = web.client(request).await;
     let (mut server, _) = web.accept().await;
-    let seen = head(&mut server).await;
-    let mut lines: Vec<&str> = seen.trim().lines().collect();
+    let received = head(&mut server).await;
+    let mut lines: Vec<&str> = received.trim().lines().collect();
     lines.sort_unstable();
     let forwarded = ["X-Forwarded-For: 192.0.2.7, 127.0.0.1", "X-Forwarded-Proto: http"];
     assert_eq!(lines[..3], ["Host: shop", "PUT /a?b HTTP/1.1", "Transfer-Encoding: chunked"]);
@@ -178,7 +178,7 @@ async fn half_an_answer_ends_with_a_reset() {
     send(&mut server, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\na\n\r\n").await;
     read_until(&mut client, "a\n").await;
     drop(server);
-    assert_eq!(rest(&mut client).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+    assert_eq!(read_rest(&mut client).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
 }
 
 #[tokio::test]
@@ -208,14 +208,15 @@ async fn a_connection_is_used_again_only_for_the_same_address() {
 
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
-    let mut stranger = BufReader::new(socket.connect(web.address).await.unwrap());
-    send(&mut stranger, GET).await;
+    let mut other_client = BufReader::new(socket.connect(web.address).await.unwrap());
+    send(&mut other_client, GET).await;
     let _second = web.client(POST).await;
     assert!(head(&mut server).await.starts_with("POST"));
     assert!(head(&mut web.accept().await.0).await.contains("For: 127.0.0.2"));
 }
 
-/// The first instance answers after 2 ms. Ends when the second one, which answers so or never, gets less than a third of the requests.
+/// The first instance responds after 2 ms. The second instance sends `answer` at once, or never responds. Returns when
+/// the second instance gets less than a third of the requests.
 async fn latency_avoids(answer: Option<&'static str>) -> Web {
     let mut web = Web::new(2, Some(0));
     web.ports.iter_mut().for_each(|it| it.scope.weighing = Weighing::By(Policy::Latency));
@@ -306,16 +307,16 @@ async fn a_get_is_sent_three_times_and_a_post_once() {
     let web = Web::new(2, Some(0));
     for (request, sends) in [(GET, 3), (POST, 1)] {
         let mut client = web.client(request).await;
-        let mut seen = 0;
+        let mut received = 0;
         let drop_all = async {
             loop {
                 let (mut server, _) = web.accept().await;
                 head(&mut server).await;
-                seen += 1;
+                received += 1;
             }
         };
         let status = tokio::select! { it = status(&mut client) => it, it = drop_all => it };
-        assert_eq!((status, seen), (502, sends));
+        assert_eq!((status, received), (502, sends));
     }
 }
 
@@ -355,7 +356,7 @@ async fn an_instance_that_withdraws_finishes_its_request_and_a_shard_is_waited_f
     assert_eq!(ordinal, 0);
     send(&mut server, OK).await;
     assert!(head(&mut client).await.contains("Hedgerow-Shard: 1"));
-    assert_eq!(rest(&mut server).await.unwrap(), 0);
+    assert_eq!(read_rest(&mut server).await.unwrap(), 0);
 
     // The instance comes back, loses power with the request, and is taken over.
     let mut silent = Vec::new();

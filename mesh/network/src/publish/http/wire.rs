@@ -17,18 +17,19 @@ pub(super) enum Wire {
     Tunnel(Box<Pieces>),
 }
 
-/// Reads and writes the [pieces](crate::publish::tunnel::pieces) of a TCP connection.
+/// Reads and writes the bytes of a TCP connection in a tunnel as length-prefixed frames, called
+/// [pieces](crate::publish::tunnel::pieces).
 pub(super) struct Pieces {
     stream: session::Stream,
     reading: Reading,
-    /// The part of a piece that the stream has not taken yet.
+    /// The part of a piece that has not been written to the stream yet.
     unsent: Vec<u8>,
     has_sent_end: bool,
 }
 
 #[derive(Clone, Copy)]
 enum Reading {
-    /// The length of the next piece, and how many of its bytes have come.
+    /// The length prefix of the next piece, and how many bytes of the prefix have been read.
     Length([u8; 2], usize),
     /// This many bytes of a piece are left.
     Piece(usize),
@@ -39,7 +40,7 @@ impl From<Server> for Wire {
     fn from(server: Server) -> Self {
         match server {
             Server::Direct(stream) => {
-                tcp::close_in_order(&stream);
+                tcp::set_graceful_close(&stream);
                 Self::Direct(stream)
             }
             Server::Tunnel(stream) => Self::Tunnel(Box::new(Pieces {
@@ -84,7 +85,7 @@ impl Pieces {
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_unsent(cx))?;
         let piece = &bytes[..bytes.len().min(PIECE_BYTES)];
-        // An empty piece would be the end.
+        // An empty piece would signal the end of the stream.
         if !piece.is_empty() {
             self.unsent.extend(u16::try_from(piece.len()).map_err(io::Error::other)?.to_le_bytes());
             self.unsent.extend(piece);
@@ -138,7 +139,7 @@ impl AsyncWrite for Wire {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Direct(stream) => Pin::new(stream).poll_flush(cx),
-            // The session sends what the stream has taken.
+            // No flush is needed: the session sends all bytes that were written to the stream.
             Self::Tunnel(pieces) => pieces.poll_unsent(cx),
         }
     }

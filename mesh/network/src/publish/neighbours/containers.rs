@@ -1,4 +1,5 @@
-//! The agent's side of the supervisor socket: sends the list of neighbours, and forwards the connections of the containers.
+//! The agent's side of the supervisor socket. It sends the list of neighbours (instances that share a network), and
+//! forwards the connections of the containers.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,9 +21,11 @@ use crate::publish::{Picker, Task, Tunnels, tcp, udp};
 
 /// The pause after the first poll for a supervisor, or the first failed request. Each further pause is twice as long.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
-/// The longest pause between two polls for a supervisor. Its name server waits for the first list of neighbours.
+/// The longest pause between two polls for a supervisor. The supervisor's name server waits for the first list of
+/// neighbours.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(400);
-/// The longest time between two requests for the descriptions of a neighbour. Its health changes without a report.
+/// The longest time between two requests for the descriptions of a neighbour. There is no notification when its health
+/// changes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of bytes of the descriptions of all neighbours. They must fit into a frame of the supervisor socket.
 const DESCRIBED_BYTES_MAX: usize = 8 << 20;
@@ -39,7 +42,7 @@ pub(super) async fn serve(tunnels: Arc<Tunnels>, instance: String) {
         {
             let _ended = tokio::try_join!(
                 send_neighbours(&tunnels, &instance, &supervisor_socket, value),
-                carry(&tunnels, &supervisor_socket)
+                forward_calls(&tunnels, &supervisor_socket)
             );
             pause = POLL_INTERVAL_MIN;
         }
@@ -56,25 +59,25 @@ async fn send_neighbours(
     tunnels: &Arc<Tunnels>,
     instance: &str,
     supervisor_socket: &SupervisorSocket,
-    describes: bool,
+    wants_descriptions: bool,
 ) -> io::Result<()> {
     let (mut all, described) = (tunnels.neighbours.all.subscribe(), Described::default());
     let (mut descriptions, mut pollers, mut sent) = (described.subscribe(), BTreeMap::new(), None);
     loop {
-        let near = near(&all.borrow_and_update(), instance);
-        let is_near = |name: &String| near.iter().any(|it| it.instance == *name);
-        pollers.retain(|name, _| is_near(name));
+        let neighbours = neighbours_of(&all.borrow_and_update(), instance);
+        let is_neighbour = |name: &String| neighbours.iter().any(|it| it.instance == *name);
+        pollers.retain(|name, _| is_neighbour(name));
         described.send_if_modified(|known| {
-            known.retain(|name, _| is_near(name));
+            known.retain(|name, _| is_neighbour(name));
             false
         });
-        for other in near.iter().filter(|it| describes && it.process_ports.is_none()) {
+        for other in neighbours.iter().filter(|it| wants_descriptions && it.process_ports.is_none()) {
             let names = (instance.to_owned(), other.instance.clone());
-            let ask = || Task::spawn(describe(tunnels.clone(), names, described.clone()));
-            pollers.entry(other.instance.clone()).or_insert_with(ask);
+            let poll = || Task::spawn(describe(tunnels.clone(), names, described.clone()));
+            pollers.entry(other.instance.clone()).or_insert_with(poll);
         }
         let known = descriptions.borrow_and_update().clone();
-        let seen = |it: Neighbour| Seen {
+        let list = |it: Neighbour| Seen {
             descriptions: known.get(&it.instance).cloned().unwrap_or_default(),
             members: it.members.to_vec(),
             runs: it.target.is_some(),
@@ -82,10 +85,10 @@ async fn send_neighbours(
             instance: it.instance,
             service: it.service,
         };
-        let seen = Some(near.into_iter().map(seen).collect::<Vec<_>>());
-        if seen != sent {
-            supervisor_socket.send(&seen, None).await?;
-            sent = seen;
+        let list = Some(neighbours.into_iter().map(list).collect::<Vec<_>>());
+        if list != sent {
+            supervisor_socket.send(&list, None).await?;
+            sent = list;
         }
         tokio::select! {
             changed = all.changed() => changed.map_err(io::Error::other)?,
@@ -95,34 +98,35 @@ async fn send_neighbours(
 }
 
 /// The other instances that share a network with this one.
-fn near(all: &[Neighbour], instance: &str) -> Vec<Neighbour> {
+fn neighbours_of(all: &[Neighbour], instance: &str) -> Vec<Neighbour> {
     let Some(own) = all.iter().find(|it| it.instance == instance) else { return Vec::new() };
-    let is_near =
+    let is_neighbour =
         |it: &&Neighbour| it.instance != instance && are_neighbours(&own.members, &it.members);
-    all.iter().filter(is_near).cloned().collect()
+    all.iter().filter(is_neighbour).cloned().collect()
 }
 
-/// Keeps the descriptions of one neighbour current. It asks often after each start or move of the neighbour.
+/// Polls the descriptions of one neighbour. The interval is short after each start or move of the neighbour.
 async fn describe(tunnels: Arc<Tunnels>, (own, other): (String, String), described: Described) {
     let (mut upstream, mut pause) = (upstream(&tunnels, other.clone(), None), POLL_INTERVAL_MIN);
     loop {
         let route = upstream.routes().pop();
-        let ask = async {
+        let poll = async {
             let Some(route) = &route else { return std::future::pending().await };
             if let Ok(descriptions) = tunnels.describe(&own, route).await {
-                described.send_if_modified(|known| keep(known, &other, descriptions));
+                described.send_if_modified(|known| store(known, &other, descriptions));
             }
             sleep(pause).await;
         };
         pause = tokio::select! {
-            () = ask => (pause * 2).min(REFRESH_INTERVAL),
+            () = poll => (pause * 2).min(REFRESH_INTERVAL),
             () = upstream.moved(route.as_ref()) => POLL_INTERVAL_MIN,
         };
     }
 }
 
-/// Keeps the descriptions of a neighbour if they have changed, and fit. Returns whether `known` has changed.
-fn keep(known: &mut BTreeMap<String, Descriptions>, instance: &str, new: Descriptions) -> bool {
+/// Stores the descriptions of a neighbour if they have changed and are within the size limit. Returns whether `known`
+/// has changed.
+fn store(known: &mut BTreeMap<String, Descriptions>, instance: &str, new: Descriptions) -> bool {
     if known.get(instance) == Some(&new) {
         return false;
     }
@@ -132,8 +136,9 @@ fn keep(known: &mut BTreeMap<String, Descriptions>, instance: &str, new: Descrip
     had || fits
 }
 
-/// Carries the calls that the supervisor hands over. A call for which there is no capacity is closed.
-async fn carry(tunnels: &Arc<Tunnels>, supervisor_socket: &SupervisorSocket) -> io::Result<()> {
+/// Forwards the connections that the supervisor passes to the agent. A connection for which there is no capacity is
+/// closed.
+async fn forward_calls(tunnels: &Arc<Tunnels>, supervisor_socket: &SupervisorSocket) -> io::Result<()> {
     let mut calls = JoinSet::new();
     let error = loop {
         let (Outgoing { instance, visit, datagrams }, socket) =
@@ -149,13 +154,13 @@ async fn carry(tunnels: &Arc<Tunnels>, supervisor_socket: &SupervisorSocket) -> 
                 udp::forward(UdpSocket::from_std(socket.into())?, &first, upstream).await?;
             } else {
                 let client = TcpStream::from_std(socket.into())?;
-                let _place = tunnels.calls.try_acquire().map_err(io::Error::other)?;
+                let _permit = tunnels.calls.try_acquire().map_err(io::Error::other)?;
                 tcp::forward(client, upstream, &Picker::default(), &Default::default()).await;
             }
             io::Result::Ok(())
         });
     };
-    // The last bytes of a container that has ended may still be in flight. The calls end by themselves.
+    // The last bytes of a container that has ended may still be in flight. The tasks end by themselves.
     calls.detach_all();
     Err(error)
 }

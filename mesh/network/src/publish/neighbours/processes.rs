@@ -10,22 +10,22 @@ use crate::publish::supervisor_socket::Visit;
 use crate::publish::upstream::Destination;
 use crate::publish::{Faults, Frontend, Tunnels};
 
-/// Keeps the local proxy open while a neighbour has the name.
+/// Keeps the local proxy open while a service in a network of the instance has this name.
 pub(super) async fn serve(tunnels: Arc<Tunnels>, instance: String, (name, port): (String, u16)) {
-    let at = entrance(&instance, (&name, port));
+    let address = entrance(&instance, (&name, port));
     let mut all = tunnels.neighbours.all.subscribe();
     let mut found = None;
     let mut frontends = Vec::new();
     loop {
-        let now = find(&all.borrow_and_update(), &instance, (&name, port));
-        if now != found {
+        let current = find(&all.borrow_and_update(), &instance, (&name, port));
+        if current != found {
             frontends.clear();
-            found = now;
+            found = current;
             if let Some((service, visit)) = found.clone() {
                 let mut upstream = upstream(&tunnels, String::new(), Some(visit));
                 upstream.to = Destination::Neighbour(service);
                 let open = |protocol| {
-                    let socket = (at.port(), (*at.ip()).into(), protocol);
+                    let socket = (address.port(), (*address.ip()).into(), protocol);
                     Frontend::open(
                         socket,
                         None,
@@ -56,7 +56,7 @@ impl Tunnels {
     }
 }
 
-/// The service that has this name in a network of the instance, and the call to it.
+/// The service that has this name in a network of the instance, and the connection request for that service.
 fn find(all: &[Neighbour], instance: &str, (name, port): (&str, u16)) -> Option<(String, Visit)> {
     let own = all.iter().find(|it| it.instance == instance)?.members.first()?;
     let visit = |member: &Member| {

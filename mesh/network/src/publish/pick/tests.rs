@@ -133,25 +133,25 @@ fn manual_weights<const N: usize>(weights: [u8; N]) -> Vec<Weighed> {
     (0..).zip(weights).map(|(at, weight)| Weighed(at, Weighing::Manual(weight))).collect()
 }
 
-fn by(policy: Policy) -> [Weighed; 2] {
+fn with_policy(policy: Policy) -> [Weighed; 2] {
     [0, 1].map(|at| Weighed(at, Weighing::By(policy)))
 }
 
-fn turns(picker: &Picker, all: &[Weighed], clients: usize) -> Vec<u8> {
+fn picks(picker: &Picker, all: &[Weighed], clients: usize) -> Vec<u8> {
     (0..clients).map(|_| picker.take(&mut all.to_vec()).unwrap().0).collect()
 }
 
-fn pass(picker: &Picker, time: Duration) {
+fn advance_time(picker: &Picker, time: Duration) {
     let state = &mut *picker.state();
     state.weights.age(state.cpu.as_deref(), time);
 }
 
-/// Lets this many steps pass, each with one client. Returns the share of the second instance.
+/// Simulates `steps` updates of the weights, each with one client. Returns the share of the second instance.
 fn share_after(steps: u32, picker: &Picker, all: &[Weighed], measure: impl Fn()) -> f64 {
     for _ in 0..steps {
         measure();
-        pass(picker, weights::STEP);
-        turns(picker, all, 1);
+        advance_time(picker, weights::STEP);
+        picks(picker, all, 1);
     }
     picker.shares(all)[1]
 }
@@ -159,8 +159,8 @@ fn share_after(steps: u32, picker: &Picker, all: &[Weighed], measure: impl Fn())
 #[test]
 fn weights_by_hand_give_smooth_turns_and_count_at_once() {
     let picker = picker();
-    turns(&picker, &manual_weights([255, 1, 100]), 5);
-    assert_eq!(turns(&picker, &manual_weights([1, 2, 4]), 14), [2, 1, 2, 0, 2, 1, 2].repeat(2));
+    picks(&picker, &manual_weights([255, 1, 100]), 5);
+    assert_eq!(picks(&picker, &manual_weights([1, 2, 4]), 14), [2, 1, 2, 0, 2, 1, 2].repeat(2));
     assert_eq!(picker.shares(&manual_weights([1, 0, 3])), [0.25, 0.0, 0.75]);
 }
 
@@ -173,30 +173,30 @@ async fn a_drained_instance_gets_clients_only_while_no_other_one_serves() {
         Err::<(), ()>(())
     };
     assert!(picker.connect(all.clone(), refuse).await.is_err());
-    assert_eq!((tried.take(), turns(&picker, &all, 3)), (vec![1], vec![1; 3]));
-    assert_eq!(turns(&picker, &all[..1], 1), [0]);
+    assert_eq!((tried.take(), picks(&picker, &all, 3)), (vec![1], vec![1; 3]));
+    assert_eq!(picks(&picker, &all[..1], 1), [0]);
 }
 
 #[test]
 fn a_slow_instance_gets_less_until_the_metrics_are_stale() {
-    let (picker, all) = (picker(), by(Policy::Latency));
+    let (picker, all) = (picker(), with_policy(Policy::Latency));
     let measure = || {
         picker.observe(all[0].place(), Duration::from_millis(5));
         picker.observe(all[1].place(), Duration::from_secs(5));
     };
     assert_eq!(share_after(20, &picker, &all, measure), 10.0 / 110.0);
-    assert_eq!(turns(&picker, &all, 110).iter().filter(|it| **it == 1).count(), 10);
+    assert_eq!(picks(&picker, &all, 110).iter().filter(|it| **it == 1).count(), 10);
     assert_eq!(share_after(11, &picker, &all, || ()), 0.5);
 }
 
 #[test]
 fn a_slow_instance_keeps_its_weight_while_it_is_full() {
-    let (picker, all) = (picker(), by(Policy::Latency));
+    let (picker, all) = (picker(), with_policy(Policy::Latency));
     for _ in 0..20 {
         assert_eq!(picker.choose(&all, |it| it.0 == 0), Some(0));
         picker.observe(all[0].place(), Duration::from_millis(5));
         picker.observe(all[1].place(), Duration::from_secs(5));
-        pass(&picker, weights::STEP);
+        advance_time(&picker, weights::STEP);
     }
     assert_eq!(picker.shares(&all)[1], 10.0 / 110.0);
     assert_eq!(picker.choose(&all, |_| false), None);
@@ -204,11 +204,11 @@ fn a_slow_instance_keeps_its_weight_while_it_is_full() {
 
 #[test]
 fn free_cpu_is_asked_for_only_while_instances_on_several_boards_have_clients() {
-    let (cpu, all) = (Arc::new(FreeCpu::default()), by(Policy::Cpu));
+    let (cpu, all) = (Arc::new(FreeCpu::default()), with_policy(Policy::Cpu));
     let (picker, wanted) = (Picker::with(cpu.clone()), || cpu.wanted().now_or_never());
-    share_after(1, &picker, &by(Policy::Equal), || ());
-    pass(&picker, weights::STEP);
-    turns(&picker, &all[..1], 1);
+    share_after(1, &picker, &with_policy(Policy::Equal), || ());
+    advance_time(&picker, weights::STEP);
+    picks(&picker, &all[..1], 1);
     assert_eq!((picker.shares(&all), wanted()), (vec![0.5; 2], None));
     let measure = || {
         cpu.set(all[0].place().1, Some((3750, Duration::ZERO)));
@@ -216,7 +216,7 @@ fn free_cpu_is_asked_for_only_while_instances_on_several_boards_have_clients() {
     };
     assert_eq!(share_after(30, &picker, &all, measure), 33.0 / 133.0);
     assert_eq!(wanted().map(|boards| boards.len()), Some(2));
-    pass(&picker, weights::FRESH);
+    advance_time(&picker, weights::METRIC_TTL);
     assert_eq!((picker.shares(&all), wanted()), (vec![0.5; 2], None));
     assert_eq!(share_after(1, &picker, &all, || ()), 0.5);
 }

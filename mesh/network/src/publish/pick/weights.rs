@@ -1,6 +1,7 @@
-//! The weights of the instances behind one port, and the turns that follow from them.
+//! The weights of the instances behind one port, and weighted round robin.
 //!
-//! Only clients drive this. A port without clients has no timer, and asks no board for its free CPU.
+//! The weights are updated only when a client arrives. A port without clients has no timer, and asks no board for its
+//! free CPU.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,15 +15,15 @@ use tokio::time::Instant;
 
 use super::{Choice, Place};
 
-/// The time between two steps of the weights.
+/// The time between two updates (steps) of the weights.
 pub(super) const STEP: Duration = Duration::from_secs(2);
 /// An older metric counts as missing.
-pub(super) const FRESH: Duration = Duration::from_secs(20);
+pub(super) const METRIC_TTL: Duration = Duration::from_secs(20);
 
 /// A value, and when it was measured.
 type Metric = (u32, Instant);
 
-/// The free CPU of boards. Pickers say which boards they need, and the agent asks those.
+/// The free CPU of boards. Pickers register the boards that they need, and the agent queries those boards.
 #[derive(Debug, Default)]
 pub struct FreeCpu {
     millicores: Mutex<BTreeMap<NodeId, Metric>>,
@@ -37,7 +38,8 @@ impl FreeCpu {
         std::mem::take(&mut lock(&self.wanted))
     }
 
-    /// Takes the free CPU of a board in thousandths of a core, and the age of that metric. None: it is not known.
+    /// Records the free CPU of a board in thousandths of a core, and the age of that metric. None: the metric is
+    /// unknown.
     pub fn set(&self, board: NodeId, metric: Option<(u32, Duration)>) {
         let (mut all, now) = (lock(&self.millicores), Instant::now());
         all.retain(|known, metric| *known != board && fresh(metric, now).is_some());
@@ -54,13 +56,14 @@ impl FreeCpu {
     }
 }
 
-/// See the module.
+/// The weights of the instances behind one port.
 #[derive(Debug, Default)]
 pub(super) struct Weights {
-    /// Each step removes those that were not offered since the step before, so the number of instances bounds it.
+    /// Each step removes the instances that were not offered since the previous step, so the map stays bounded.
     instances: BTreeMap<Place, Instance>,
-    stepped: Option<Instant>,
-    /// When the last answer to a request was measured. The time to connect says less, and must not be mixed with that.
+    last_step: Option<Instant>,
+    /// When the latency of a response was last measured. Connect times are a weaker metric, and must not be mixed with
+    /// response times.
     answered: Option<Instant>,
 }
 
@@ -68,7 +71,7 @@ pub(super) struct Weights {
 struct Instance {
     weighing: Weighing,
     level: Level,
-    /// How far it is behind its share.
+    /// How far the instance is behind its share of the clients.
     credit: i64,
     is_offered: bool,
     /// The sum and the number of the latencies since the last step.
@@ -90,10 +93,10 @@ impl Weights {
             instance.is_offered = true;
         }
         if has_changed {
-            // A credit from large weights would outlast many turns of small ones.
+            // Credit that was earned with large weights would distort many rounds with small weights.
             self.instances.values_mut().for_each(|it| it.credit = 0);
         }
-        if let Some(first) = choices.first().filter(|_| !is_within(self.stepped, STEP, now)) {
+        if let Some(first) = choices.first().filter(|_| !is_within(self.last_step, STEP, now)) {
             let policy = match first.weighing() {
                 Weighing::By(policy) => policy,
                 _ => Policy::Equal,
@@ -106,7 +109,7 @@ impl Weights {
         self.instances.retain(|_, it| std::mem::take(&mut it.is_offered));
         let boards: BTreeSet<NodeId> = self.instances.keys().map(|place| place.1).collect();
         let cpu = cpu.filter(|_| policy == Policy::Cpu && boards.len() > 1);
-        let since = self.stepped.replace(now).unwrap_or(now);
+        let since = self.last_step.replace(now).unwrap_or(now);
         let metric = |(place, it): (&Place, &mut Instance)| {
             let (sum, count) = std::mem::take(&mut it.measured);
             if let Some(mean) = sum.checked_div(count) {
@@ -133,7 +136,7 @@ impl Weights {
             return weight.max(1).into();
         }
         let is_valid = |it: &&Instance| {
-            it.weighing == choice.weighing() && is_within(self.stepped, FRESH, now)
+            it.weighing == choice.weighing() && is_within(self.last_step, METRIC_TTL, now)
         };
         let known = self.instances.get(&choice.place()).filter(is_valid);
         known.map(|it| it.level).unwrap_or_default().weight()
@@ -162,7 +165,7 @@ impl Weights {
     }
 
     pub(super) fn connected(&mut self, place: Place, latency: Duration, now: Instant) {
-        if !is_within(self.answered, FRESH, now) {
+        if !is_within(self.answered, METRIC_TTL, now) {
             self.measure(place, latency);
         }
     }
@@ -179,7 +182,7 @@ fn is_within(at: Option<Instant>, time: Duration, now: Instant) -> bool {
 }
 
 fn fresh((value, at): &Metric, now: Instant) -> Option<u32> {
-    is_within(Some(*at), FRESH, now).then_some(*value)
+    is_within(Some(*at), METRIC_TTL, now).then_some(*value)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -188,11 +191,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 impl Weights {
-    /// Lets this time pass.
+    /// Simulates that `time` has passed.
     pub(super) fn age(&mut self, cpu: Option<&FreeCpu>, time: Duration) {
         let latencies =
             self.instances.values_mut().filter_map(|it| Some(&mut it.latency.as_mut()?.1));
-        latencies.chain(&mut self.stepped).chain(&mut self.answered).for_each(|at| *at -= time);
+        latencies.chain(&mut self.last_step).chain(&mut self.answered).for_each(|at| *at -= time);
         if let Some(cpu) = cpu {
             lock(&cpu.millicores).values_mut().for_each(|(_, at)| *at -= time);
         }

@@ -11,13 +11,13 @@ use hedgerow_core::service::networks::Protocol;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{OPEN_MAX, Request, Tunnels, pieces, session};
+use super::{OPEN_TIMEOUT, Request, Tunnels, pieces, session};
 use crate::publish::Places;
-use crate::publish::local::{Arrival, Loopback};
+use crate::publish::local::{LocalCall, Loopback};
 use crate::publish::supervisor_socket::{
     Call, Client, Descriptions, Operation, SupervisorSocket, Visit,
 };
-use crate::publish::upstream::{Port, takes};
+use crate::publish::upstream::{Port, accepts_protocol};
 use crate::swarm::BulkStream;
 
 impl Tunnels {
@@ -33,55 +33,55 @@ impl Tunnels {
         mut inbound_client: yamux::Stream,
     ) -> io::Result<()> {
         let mut first = Vec::new();
-        timeout(OPEN_MAX, pieces::read(&mut inbound_client, &mut first)).await??;
+        timeout(OPEN_TIMEOUT, pieces::read(&mut inbound_client, &mut first)).await??;
         let request: Request = codec::decode(&first).map_err(io::Error::other)?;
         let instance = request.instance.to_string();
         if let Some(requester) = request.describe_for {
             let json = serde_json::to_vec(&self.descriptions(peer, &requester, &instance).await?)?;
             pieces::write(&mut inbound_client, &[]).await?;
-            return timeout(OPEN_MAX, pieces::write_all(&mut inbound_client, &json)).await?;
+            return timeout(OPEN_TIMEOUT, pieces::write_all(&mut inbound_client, &json)).await?;
         }
         let protocol = if request.datagrams { Protocol::Udp } else { Protocol::Tcp };
-        let arrival = match request.visit {
+        let local_call = match request.visit {
             Some(visit) => self.admit(peer, instance, visit)?,
             None => {
                 let port = Port { instance, name: request.port_name.to_string() };
-                self.at_port(peer, port, protocol, request.client)?
+                self.resolve_port(peer, port, protocol, request.client)?
             }
         };
         if request.datagrams {
-            // Datagrams are passed on or lost at once, so their stream never stalls.
-            let server = self.local.datagrams(&arrival).await?;
+            // Datagrams are forwarded or dropped at once, so their stream never stalls.
+            let server = self.local.datagrams(&local_call).await?;
             pieces::write(&mut inbound_client, &[]).await?;
             return tokio::select! {
-                ended = pieces::carry_datagrams(&server, &mut inbound_client) => ended,
-                _ = self.place_for_datagrams(&server, false) => Ok(()),
+                ended = pieces::proxy_datagrams(&server, &mut inbound_client) => ended,
+                _ = self.register_udp_client(&server, false) => Ok(()),
             };
         }
-        // A client that waited for memory would still hold its window.
-        let is_neighbour = matches!(arrival.call, Call::Visit(_));
+        // Fail at once: a client that waited for memory would still hold its receive window.
+        let is_neighbour = matches!(local_call.call, Call::Visit(_));
         let _memory = timeout(Duration::ZERO, self.memory_for(is_neighbour)).await??;
-        let mut server = self.local.connect(&arrival).await?;
+        let mut server = self.local.connect(&local_call).await?;
         pieces::write(&mut inbound_client, &[]).await?;
         // The board at which the client has arrived counts its bytes.
-        pieces::carry(&mut server, &mut inbound_client, &Default::default()).await
+        pieces::proxy(&mut server, &mut inbound_client, &Default::default()).await
     }
 
-    /// The call of a client to a named port, if its instance runs on this board.
-    fn at_port(
+    /// Resolves a client's request for a named port. Fails unless the instance runs on this board.
+    fn resolve_port(
         &self,
         peer: NodeId,
         port: Port,
         protocol: Protocol,
         client: Option<Client>,
-    ) -> io::Result<Arrival> {
-        let answers = |it: &PublishedView| {
-            takes(it, protocol) && (it.scope.boards.is_empty() || it.scope.boards.contains(&peer))
+    ) -> io::Result<LocalCall> {
+        let is_allowed = |it: &PublishedView| {
+            accepts_protocol(it, protocol) && (it.scope.boards.is_empty() || it.scope.boards.contains(&peer))
         };
-        let published = here(&self.published, &port, answers).map(|it| (it, Loopback::Last));
-        let named = || here(&self.endpoints, &port, |_| true).map(|it| (it, Loopback::Never));
+        let published = local_target(&self.published, &port, is_allowed).map(|it| (it, Loopback::Last));
+        let named = || local_target(&self.endpoints, &port, |_| true).map(|it| (it, Loopback::Never));
         let (target, loopback) = published.or_else(named).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Arrival {
+        Ok(LocalCall {
             instance: port.instance,
             target,
             call: Call::Port(port.name, client),
@@ -89,22 +89,23 @@ impl Tunnels {
         })
     }
 
-    /// The call of a neighbour whose active is `peer`, if the orders allow it.
+    /// Resolves the request of a service that runs on `peer` and shares a network with `instance`. Fails unless the
+    /// orders of both services allow the connection.
     pub(in crate::publish) fn admit(
         &self,
         peer: NodeId,
         instance: String,
         visit: Visit,
-    ) -> io::Result<Arrival> {
-        let called = self.neighbours.admit(peer, &instance, &visit)?;
-        let target = match called.process_ports {
-            None => called.target,
+    ) -> io::Result<LocalCall> {
+        let destination = self.neighbours.admit(peer, &instance, &visit)?;
+        let target = match destination.process_ports {
+            None => destination.target,
             Some(ports) => ports.into_iter().find(|it| it.0 == visit.port).and_then(|(_, name)| {
-                here(&self.endpoints, &Port { instance: instance.clone(), name }, |_| true)
+                local_target(&self.endpoints, &Port { instance: instance.clone(), name }, |_| true)
             }),
         };
         let target = target.ok_or(io::ErrorKind::ConnectionRefused)?;
-        Ok(Arrival { instance, target, call: Call::Visit(visit), loopback: Loopback::Last })
+        Ok(LocalCall { instance, target, call: Call::Visit(visit), loopback: Loopback::Last })
     }
 
     /// The descriptions of those containers of an instance on this board that share a network with `requester`.
@@ -122,7 +123,7 @@ impl Tunnels {
     }
 }
 
-fn here(
+fn local_target(
     places: &watch::Receiver<Places>,
     port: &Port,
     is_open: impl Fn(&PublishedView) -> bool,

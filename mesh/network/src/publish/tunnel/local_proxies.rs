@@ -11,7 +11,7 @@ use hedgerow_core::trust::ticket::host_in;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::{OPEN_MAX, Tunnels};
+use super::{OPEN_TIMEOUT, Tunnels};
 use crate::publish::upstream::{Destination, Port, Upstream};
 use crate::publish::{Faults, Frontend, tcp};
 
@@ -21,12 +21,12 @@ const LOCAL_PROXIES_MAX: usize = 128;
 impl Tunnels {
     /// Replaces the addresses that this board cannot reach by loopback ports that lead into a tunnel.
     pub async fn make_reachable(self: &Arc<Self>, view: &mut ResolvedView) {
-        if !self.is_far(view.node).await {
+        if !self.is_in_other_network(view.node).await {
             return;
         }
         let instance = view.instances.first().map_or(&view.service, |first| &first.service).clone();
         for (name, address) in &mut view.endpoints {
-            if self.is_open(&view.node, address).await {
+            if self.is_reachable(&view.node, address).await {
                 continue;
             }
             match self.local_proxy(Port { instance: instance.clone(), name: name.clone() }) {
@@ -42,8 +42,8 @@ impl Tunnels {
     /// The instance lacks that port, refuses, or does not answer in time.
     pub async fn connect(self: &Arc<Self>, to: &ResolvedView, port: &str) -> io::Result<TcpStream> {
         let address = to.endpoints.get(port).ok_or(io::ErrorKind::NotFound)?;
-        if !self.is_far(to.node).await || self.is_open(&to.node, address).await {
-            let stream = timeout(tcp::CONNECT_MAX, TcpStream::connect(address)).await??;
+        if !self.is_in_other_network(to.node).await || self.is_reachable(&to.node, address).await {
+            let stream = timeout(tcp::CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
             tcp::keep_alive(&stream);
             return Ok(stream);
         }
@@ -52,33 +52,33 @@ impl Tunnels {
             self.upstream_for(Port { instance: to.service.clone(), name: port.to_owned() });
         let route = upstream.routes().pop().filter(|route| route.target.epoch == to.epoch);
         let route = route.ok_or(io::ErrorKind::ConnectionAborted)?;
-        let server = timeout(OPEN_MAX, tcp::open(&upstream, route.clone(), None)).await??;
+        let server = timeout(OPEN_TIMEOUT, tcp::open(&upstream, route.clone(), None)).await??;
         let (stream, client) = loopback_pair().await?;
         tokio::spawn(
-            async move { tcp::carry(client, server, &upstream, &route, Arc::default()).await },
+            async move { tcp::proxy(client, server, &upstream, &route, Arc::default()).await },
         );
         Ok(stream)
     }
 
     /// Whether that board is in another network.
-    async fn is_far(&self, node: NodeId) -> bool {
+    async fn is_in_other_network(&self, node: NodeId) -> bool {
         if self.is_needed(&node) {
             // The board may be on this LAN. Without a link, the tunnel tries again for each client.
-            let _linked_or_not = timeout(OPEN_MAX / 2, self.swarm().reach(node)).await;
+            let _linked_or_not = timeout(OPEN_TIMEOUT / 2, self.swarm().reach(node)).await;
         }
         self.is_needed(&node)
     }
 
     /// Whether this address of a board in another network can be reached without a tunnel.
-    async fn is_open(&self, node: &NodeId, address: &str) -> bool {
+    async fn is_reachable(&self, node: &NodeId, address: &str) -> bool {
         let swarm = self.swarm();
-        let seen = swarm.seen();
+        let paths = swarm.seen();
         let is_public = swarm.plan().contacts.get(node).is_some_and(|it| it.is_public);
-        let route = seen.routes.get(node).filter(|_| is_public);
-        let open_host = route.and_then(|route| host_in(&route.address));
+        let route = paths.routes.get(node).filter(|_| is_public);
+        let public_host = route.and_then(|route| host_in(&route.address));
         // The NAT of a cloud server forwards all ports. A home router may forward only the port of the mesh.
-        let connect = || timeout(OPEN_MAX / 8, tcp::connect(vec![address.to_owned()]));
-        address.rsplit_once(':').map(|(host, _)| host) == open_host.as_deref()
+        let connect = || timeout(OPEN_TIMEOUT / 8, tcp::connect(vec![address.to_owned()]));
+        address.rsplit_once(':').map(|(host, _)| host) == public_host.as_deref()
             && (route.is_some_and(|it| !it.ends_at_nat) || matches!(connect().await, Ok(Ok(_))))
     }
 

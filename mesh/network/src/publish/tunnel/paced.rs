@@ -1,7 +1,8 @@
-//! Paces a tunnel, so that a client's download does not fill the queues in which heartbeats travel.
+//! Flow control for a tunnel, so that a client's download does not fill the queues that heartbeats also use.
 //!
-//! Each direction carries [`pieces`]: the number of bytes that the sender has received so far (u64, little endian), and
-//! then data, if there is any. [`Pace`] turns the delay of these receipts into a window.
+//! Each direction consists of length-prefixed frames ([`pieces`]). A piece starts with an acknowledgement: the number
+//! of bytes that the sender has received so far (u64, little endian). Data may follow. [`Pace`] computes a window from
+//! the delay of the acknowledgements.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -20,18 +21,18 @@ use tokio::time::timeout;
 use super::pieces;
 use crate::pace::Pace;
 
-const RECEIPT_BYTES: usize = size_of::<u64>();
-/// With its length and its receipt, a piece fills one Yamux frame.
-const DATA_BYTES_MAX: usize = 16 * 1024 - 2 - RECEIPT_BYTES;
-/// Bytes that have arrived and wait for the muxer. Yamux stops reading while it cannot write a pong, and the receipt that
-/// lets it write may stand behind other data.
+const ACK_BYTES: usize = size_of::<u64>();
+/// With its length and its acknowledgement, a piece fills one Yamux frame.
+const DATA_BYTES_MAX: usize = 16 * 1024 - 2 - ACK_BYTES;
+/// The buffer for received bytes that wait for the muxer. Yamux stops reading while it cannot write a pong, and the
+/// acknowledgement that lets it write may be queued behind other data.
 const INBOX_BYTES: usize = 256 * 1024;
 const WINDOW_BYTES_MIN: u64 = 32 * 1024;
 const WINDOW_BYTES_MAX: u64 = 2 << 20;
 /// How long the other end may take to close, after this end has closed.
-const CLOSE_MAX: Duration = Duration::from_secs(60);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A paced stream. The other end must be one, too.
+/// A stream with flow control. Both ends must use this type.
 pub(super) struct Paced {
     inbox: DuplexStream,
     outbox: DuplexStream,
@@ -40,8 +41,8 @@ pub(super) struct Paced {
 /// The bytes that have arrived at each end.
 #[derive(Clone, Copy, Default)]
 struct Arrived {
-    here: u64,
-    there: u64,
+    local: u64,
+    remote: u64,
 }
 
 impl Paced {
@@ -54,7 +55,7 @@ impl Paced {
             let mut inwards = pin!(receive(from, to_inbox, report));
             tokio::select! {
                 _ = &mut inwards => {}
-                _ = send(from_outbox, to, reported) => drop(timeout(CLOSE_MAX, inwards).await),
+                _ = send(from_outbox, to, reported) => drop(timeout(CLOSE_TIMEOUT, inwards).await),
             }
         });
         Self { inbox, outbox }
@@ -66,14 +67,14 @@ async fn receive(
     mut inbox: DuplexStream,
     arrived: watch::Sender<Arrived>,
 ) -> io::Result<()> {
-    let (mut piece, mut here) = (Vec::new(), 0);
+    let (mut piece, mut local) = (Vec::new(), 0);
     loop {
         pieces::read(&mut from, &mut piece).await?;
-        let (receipt, data) = piece.split_first_chunk().ok_or(io::ErrorKind::InvalidData)?;
-        // The last bytes of a muxer that is gone still need their receipts.
-        let _taken_or_gone = inbox.write_all(data).await;
-        here += data.len() as u64;
-        arrived.send_replace(Arrived { here, there: u64::from_le_bytes(*receipt) });
+        let (ack, data) = piece.split_first_chunk().ok_or(io::ErrorKind::InvalidData)?;
+        // Keep reading after the muxer is dropped: the last bytes that it wrote still need acknowledgements.
+        let _ignored = inbox.write_all(data).await;
+        local += data.len() as u64;
+        arrived.send_replace(Arrived { local, remote: u64::from_le_bytes(*ack) });
     }
 }
 
@@ -83,25 +84,25 @@ async fn send(
     mut arrived: watch::Receiver<Arrived>,
 ) -> io::Result<()> {
     let mut pace = Pace::between(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
-    let (mut piece, mut reported) = (vec![0; RECEIPT_BYTES + DATA_BYTES_MAX], 0);
+    let (mut piece, mut reported) = (vec![0; ACK_BYTES + DATA_BYTES_MAX], 0);
     loop {
         let length = tokio::select! {
-            read = outbox.read(&mut piece[RECEIPT_BYTES..]), if pace.available() > 0 => match read? {
+            read = outbox.read(&mut piece[ACK_BYTES..]), if pace.available() > 0 => match read? {
                 0 => return to.close().await,
                 length => length,
             },
             changed = arrived.changed() => changed.map(|()| 0).map_err(io::Error::other)?,
         };
-        let Arrived { here, there } = *arrived.borrow_and_update();
-        pace.on_consumed(there, now_ns()).map_err(|_| io::ErrorKind::InvalidData)?;
+        let Arrived { local, remote } = *arrived.borrow_and_update();
+        pace.on_consumed(remote, now_ns()).map_err(|_| io::ErrorKind::InvalidData)?;
         if length > 0 {
             pace.on_sent(length as u64, now_ns());
-        } else if here == reported {
+        } else if local == reported {
             continue;
         }
-        reported = here;
-        piece[..RECEIPT_BYTES].copy_from_slice(&here.to_le_bytes());
-        pieces::write(&mut to, &piece[..RECEIPT_BYTES + length]).await?;
+        reported = local;
+        piece[..ACK_BYTES].copy_from_slice(&local.to_le_bytes());
+        pieces::write(&mut to, &piece[..ACK_BYTES + length]).await?;
     }
 }
 
@@ -150,7 +151,7 @@ mod tests {
         let bytes: Vec<u8> = (0..1_000_000_u32).flat_map(u32::to_le_bytes).collect();
         let (sent, mut arrived) = (bytes.clone(), Vec::new());
         tokio::spawn(async move { near.write_all(&sent).await });
-        timeout(CLOSE_MAX / 2, far.read_to_end(&mut arrived)).await.unwrap().unwrap();
+        timeout(CLOSE_TIMEOUT / 2, far.read_to_end(&mut arrived)).await.unwrap().unwrap();
         assert!(arrived == bytes);
     }
 
@@ -162,7 +163,7 @@ mod tests {
             timeout(Duration::from_millis(200), near.write_all(&vec![0; 1 << 20])).await.is_err()
         );
         pieces::write(&mut far, &u64::MAX.to_le_bytes()).await.unwrap();
-        assert!(timeout(CLOSE_MAX / 2, near.write_all(&vec![0; 1 << 20])).await.unwrap().is_err());
+        assert!(timeout(CLOSE_TIMEOUT / 2, near.write_all(&vec![0; 1 << 20])).await.unwrap().is_err());
         far.close().await.unwrap();
         far.read_to_end(&mut arrived).await.unwrap();
         assert!((arrived.len() as u64) < 2 * WINDOW_BYTES_MIN);

@@ -1,7 +1,8 @@
-//! The bytes of one client in a tunnel: pieces, each with its length (u16, little endian) in front.
+//! The framing of one client's bytes in a tunnel. A frame, called a piece, is a length (u16, little endian) and that
+//! many bytes.
 //!
-//! For UDP, a piece is a datagram. For TCP, an empty piece is the end of one direction: a Yamux stream that breaks looks like one
-//! that ends, and a client must not mistake a truncated response for a complete one.
+//! For UDP, a piece is a datagram. For TCP, an empty piece marks the end of one direction. The mark is needed because a
+//! broken Yamux stream looks like a closed one, and a client must not mistake a truncated response for a complete one.
 
 use std::io;
 
@@ -55,8 +56,8 @@ pub(super) async fn read_all(
     Err(io::ErrorKind::InvalidData.into())
 }
 
-/// Carries a TCP connection until both directions have ended. After an error, the connection closes with a reset.
-pub(in crate::publish) async fn carry(
+/// Forwards a TCP connection until both directions have ended. After an error, the connection closes with a reset.
+pub(in crate::publish) async fn proxy(
     socket: &mut TcpStream,
     tunnel: &mut yamux::Stream,
     counters: &Counters,
@@ -89,12 +90,12 @@ pub(in crate::publish) async fn carry(
         socket.set_zero_linger()?;
         return Err(error);
     }
-    tcp::close_in_order(socket);
+    tcp::set_graceful_close(socket);
     to_tunnel.close().await
 }
 
-/// Carries the datagrams of one client until the tunnel ends.
-pub(in crate::publish) async fn carry_datagrams(
+/// Forwards the datagrams of one client until the tunnel ends.
+pub(in crate::publish) async fn proxy_datagrams(
     server: &udp::Server,
     tunnel: &mut yamux::Stream,
 ) -> io::Result<()> {

@@ -15,11 +15,12 @@ use crate::swarm::{BulkStream, Carrier, Swarm};
 
 /// The maximum number of clients at once, over TCP and UDP. Further ones wait.
 const CLIENTS_MAX: usize = super::CONNECTIONS_MAX + super::DATAGRAM_CLIENTS_MAX;
-/// The same towards a board of wire version 3.
+/// The same limit for a peer of wire version 3.
 const OLD_CLIENTS_MAX: usize = 256;
-/// Yamux ends the whole session at its limit, and the other end forgets a stream a moment later. So this limit has a margin.
+/// Yamux ends the session when this limit is exceeded, and the other end counts a closed stream a moment longer. So the
+/// limit has a margin.
 const STREAMS_MAX: usize = CLIENTS_MAX + 512;
-/// Each stream has a window of 256 KiB. Fast ones may share this many bytes more.
+/// Each stream has a window of 256 KiB. Fast streams can grow their windows by this many bytes in total.
 const EXTRA_WINDOW_BYTES: usize = 4 << 20;
 /// A session without clients ends after this time.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -29,14 +30,14 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Session {
     requests: mpsc::Sender<oneshot::Sender<yamux::Stream>>,
     capacity: Arc<Semaphore>,
-    carrier: Option<Carrier>,
+    primary: Option<Carrier>, // The connection on which this session runs.
 }
 
 /// The stream of one client.
 pub(in crate::publish) struct Stream {
     pub(in crate::publish) bytes: yamux::Stream,
-    _place: OwnedSemaphorePermit,
-    /// The share of a connection in the memory for tunnels.
+    _permit: OwnedSemaphorePermit,
+    /// The permit of a TCP connection, which limits the memory that tunnels use.
     pub(super) memory: Option<OwnedSemaphorePermit>,
 }
 
@@ -44,8 +45,8 @@ impl Session {
     pub(super) fn start(swarm: Swarm, node: NodeId, is_old: bool) -> Self {
         let clients = if is_old { OLD_CLIENTS_MAX } else { CLIENTS_MAX };
         let (requests, mut inbox) = mpsc::channel::<oneshot::Sender<_>>(clients);
-        let (capacity, carrier) = (Arc::new(Semaphore::new(clients)), swarm.carrier(&node));
-        let session = Self { requests, capacity: capacity.clone(), carrier };
+        let (capacity, primary) = (Arc::new(Semaphore::new(clients)), swarm.primary(&node));
+        let session = Self { requests, capacity: capacity.clone(), primary };
         tokio::spawn(async move {
             let Ok(stream) = swarm.open_tunnel(node).await else { return };
             let mut muxer = Connection::new(Paced::new(stream), config(), Mode::Client);
@@ -58,16 +59,16 @@ impl Session {
                         used = Instant::now();
                         let opened = poll_fn(|cx| muxer.poll_new_outbound(cx));
                         if let Some(Ok(stream)) = futures::FutureExt::now_or_never(opened) {
-                            let _taken_or_gone = request.send(stream);
+                            let _ignored = request.send(stream);
                         }
                     }
                     now = check.tick() => {
                         if capacity.available_permits() < clients {
                             used = now;
-                        } else if now > used + IDLE_MAX || swarm.carrier(&node) != carrier {
+                        } else if now > used + IDLE_MAX || swarm.primary(&node) != primary {
                             let closed = poll_fn(|cx| muxer.poll_close(cx));
                             drop(inbox);
-                            let _flushed_or_gone = tokio::time::timeout(IDLE_MAX, closed).await;
+                            let _best_effort = tokio::time::timeout(IDLE_MAX, closed).await;
                             return;
                         }
                     }
@@ -77,20 +78,21 @@ impl Session {
         session
     }
 
-    /// False if new clients need a new session. Present clients stay on their connection until they are done.
+    /// False if new clients need a new session. Existing clients stay on their connection until they are done.
     pub(super) fn is_current(&self, swarm: &Swarm, node: &NodeId) -> bool {
-        !self.requests.is_closed() && self.carrier == swarm.carrier(node)
+        !self.requests.is_closed() && self.primary == swarm.primary(node)
     }
 
     pub(super) async fn open(&self) -> io::Result<Stream> {
-        let place = self.capacity.clone().acquire_owned().await.map_err(io::Error::other)?;
+        let permit = self.capacity.clone().acquire_owned().await.map_err(io::Error::other)?;
         let (request, answer) = oneshot::channel();
         self.requests.send(request).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
-        Ok(Stream { bytes: answer.await.map_err(io::Error::other)?, _place: place, memory: None })
+        Ok(Stream { bytes: answer.await.map_err(io::Error::other)?, _permit: permit, memory: None })
     }
 }
 
-/// The other end: runs `client` for each stream. A client outlives the session until it has passed on what arrived.
+/// The accepting end: runs `client` for each stream. A client's task outlives the session until it has forwarded all
+/// received bytes.
 pub(super) async fn serve<F>(stream: BulkStream, client: impl Fn(yamux::Stream) -> F)
 where
     F: Future<Output = io::Result<()>> + Send + 'static,

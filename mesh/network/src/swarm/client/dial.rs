@@ -26,18 +26,19 @@ use tokio::time::sleep;
 
 use super::Line;
 use crate::swarm::compat::Compat;
-use crate::swarm::gate::{why_not_dialled, without_peer};
-use crate::swarm::protocol::{Ask, Protocol};
+use crate::swarm::gate::{describe_dial_error, without_peer};
+use crate::swarm::protocol::{Outbound, Protocol};
 use crate::swarm::{DIAL_ADDRESSES_MAX, key, lookup, transport};
 
-/// On a LAN, QUIC waits this long. The kernel closes a TCP connection when either process is killed, and refuses one at once.
+/// On a LAN, the QUIC dial waits this long, so that TCP wins. The kernel closes a TCP connection when either process is
+/// killed, and refuses a connection to a closed port at once.
 const TCP_HEAD_START: Duration = Duration::from_millis(150);
 
-/// Why a client has no line to a board.
+/// Why a client could not connect to a board.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DialError {
-    /// The board answers, but does not know clients.
+    /// The board answers, but its version does not support clients.
     #[error("its version of Hedgerow serves no clients")]
     Old,
     /// No address leads to the board.
@@ -45,15 +46,15 @@ pub enum DialError {
     Unreachable(String),
 }
 
-/// A line to a board.
+/// A connection to a board.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Dialled {
-    /// The line.
+    /// The only stream of the connection.
     pub line: Line,
     /// The key that the board sees.
     pub key: NodeId,
-    /// The address that has led there. Empty after [`dial_over`].
+    /// The address at which the board was reached. Empty after [`dial_over`].
     pub address: String,
 }
 
@@ -73,13 +74,13 @@ struct Opener {
     opened: Option<Opened>,
 }
 
-/// Opens a line to a board, and accepts no other key there.
+/// Connects to a board. Accepts only a peer with the key of that board.
 ///
 /// # Errors
 /// No address leads to that board, or it serves no clients.
 pub async fn dial(board: NodeId, addresses: &[String]) -> Result<Dialled, DialError> {
     let has_tcp = addresses.iter().any(|address| address.contains("/tcp/"));
-    let each = addresses.iter().take(DIAL_ADDRESSES_MAX).map(|address| {
+    let attempts = addresses.iter().take(DIAL_ADDRESSES_MAX).map(|address| {
         let waits = has_tcp && address.contains("/quic") && ip_in(address).is_some_and(is_private);
         Box::pin(async move {
             if waits {
@@ -94,7 +95,7 @@ pub async fn dial(board: NodeId, addresses: &[String]) -> Result<Dialled, DialEr
     if addresses.is_empty() {
         return Err(DialError::Unreachable("it has no address".to_owned()));
     }
-    select_ok(each).await.map_err(DialError::Unreachable)?.0
+    select_ok(attempts).await.map_err(DialError::Unreachable)?.0
 }
 
 async fn dial_one(board: NodeId, address: &str) -> Result<Dialled, DialError> {
@@ -107,7 +108,8 @@ async fn dial_one(board: NodeId, address: &str) -> Result<Dialled, DialError> {
     open(board, found, address, transport::build).await
 }
 
-/// As [`dial`], over a stream that leads to the TCP port of the board. Whoever carries the stream can neither read nor change it.
+/// As [`dial`], over a stream that leads to the TCP port of the board. A proxy that forwards the stream can neither
+/// read nor change it.
 ///
 /// # Errors
 /// The stream leads to another board, or that board serves no clients.
@@ -126,14 +128,14 @@ async fn open(
 ) -> Result<Dialled, DialError> {
     let failed = |why: &dyn ToString| DialError::Unreachable(why.to_string());
     let board = key::peer_id(&board).ok_or_else(|| failed(&"its id is not a key"))?;
-    let fresh = Keypair::from_seed(&hedgerow_sys::random_seed());
-    let keys = key::to_libp2p(&fresh);
+    let ephemeral = Keypair::from_seed(&hedgerow_sys::random_seed());
+    let keys = key::to_libp2p(&ephemeral);
     let me = keys.public().to_peer_id();
     let transport = transport(&keys).map_err(|error| failed(&error))?;
     let behaviour = Behaviour { ping: ping::Behaviour::default(), opener: Opener::default() };
     let mut swarm = Swarm::new(transport, behaviour, me, Config::with_tokio_executor());
     let dial = DialOpts::peer_id(board).addresses(found).build();
-    swarm.dial(dial).map_err(|error| failed(&why_not_dialled(&error)))?;
+    swarm.dial(dial).map_err(|error| failed(&describe_dial_error(&error)))?;
     let stream = loop {
         match swarm.select_next_some().await {
             SwarmEvent::Behaviour(BehaviourEvent::Opener(opened)) => match opened {
@@ -142,7 +144,7 @@ async fn open(
                 Err(error) => return Err(failed(&error)),
             },
             SwarmEvent::OutgoingConnectionError { error, .. } => {
-                return Err(failed(&why_not_dialled(&error)));
+                return Err(failed(&describe_dial_error(&error)));
             }
             SwarmEvent::ConnectionClosed { .. } => return Err(failed(&"it closed the connection")),
             _ => {}
@@ -150,15 +152,15 @@ async fn open(
     };
     let mut line = Line::new(stream);
     line.tasks.spawn(swarm.for_each(|_| ready(())));
-    Ok(Dialled { line, key: fresh.public(), address: address.to_owned() })
+    Ok(Dialled { line, key: ephemeral.public(), address: address.to_owned() })
 }
 
-/// The boards that announce themselves on the LAN, each with one address. Unproven: anyone there can say so. The stream is empty
-/// if mDNS does not start.
+/// The boards that announce themselves on the LAN, each with one address. Not authenticated: anyone on the LAN can send
+/// such an announcement. The stream is empty if mDNS does not start.
 pub fn discover() -> impl Stream<Item = (NodeId, String)> + Send {
     let start = async {
-        let fresh = Keypair::from_seed(&hedgerow_sys::random_seed());
-        let me = key::to_libp2p(&fresh).public().to_peer_id();
+        let ephemeral = Keypair::from_seed(&hedgerow_sys::random_seed());
+        let me = key::to_libp2p(&ephemeral).public().to_peer_id();
         let mdns = mdns::tokio::Behaviour::new(mdns::Config::default(), me).ok();
         let no_transport = libp2p::core::transport::dummy::DummyTransport::new().boxed();
         let swarm = mdns.map(|it| Swarm::new(no_transport, it, me, Config::with_tokio_executor()));
@@ -217,7 +219,7 @@ impl ConnectionHandler for Opener {
     type FromBehaviour = Infallible;
     type ToBehaviour = Opened;
     type InboundProtocol = DeniedUpgrade;
-    type OutboundProtocol = Ask;
+    type OutboundProtocol = Outbound;
     type InboundOpenInfo = ();
     type OutboundOpenInfo = ();
 
@@ -234,16 +236,16 @@ impl ConnectionHandler for Opener {
         match event {}
     }
 
-    fn poll(&mut self, _: &mut Context<'_>) -> Poll<ConnectionHandlerEvent<Ask, (), Opened>> {
+    fn poll(&mut self, _: &mut Context<'_>) -> Poll<ConnectionHandlerEvent<Outbound, (), Opened>> {
         if !std::mem::replace(&mut self.has_asked, true) {
-            let protocol = SubstreamProtocol::new(Ask(Protocol::Client), ());
+            let protocol = SubstreamProtocol::new(Outbound(Protocol::Client), ());
             return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
         }
         let opened = self.opened.take().map(ConnectionHandlerEvent::NotifyBehaviour);
         opened.map_or(Poll::Pending, Poll::Ready)
     }
 
-    fn on_connection_event(&mut self, event: ConnectionEvent<'_, DeniedUpgrade, Ask, (), ()>) {
+    fn on_connection_event(&mut self, event: ConnectionEvent<'_, DeniedUpgrade, Outbound, (), ()>) {
         match event {
             ConnectionEvent::FullyNegotiatedOutbound(done) => self.opened = Some(Ok(done.protocol)),
             ConnectionEvent::DialUpgradeError(failed) => self.opened = Some(Err(failed.error)),

@@ -36,7 +36,7 @@ impl<T> Backoff<T> {
         Self { inner, refused: Arc::default(), bucket: Bucket::default(), pause: None }
     }
 
-    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_backoff(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while self.refused.load(Ordering::Relaxed) > 0 {
             if self.bucket.take(REFUSALS, 1, Instant::now()) {
                 self.refused.fetch_sub(1, Ordering::Relaxed);
@@ -84,7 +84,7 @@ impl<T: Send + 'static> Transport for Backoff<T> {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {
-        ready!(self.poll_turn(cx));
+        ready!(self.poll_backoff(cx));
         let event = ready!(Pin::new(&mut self.inner).poll(cx));
         Poll::Ready(event.map_upgrade(|handshake| -> Self::ListenerUpgrade {
             let unfinished = Unfinished(Some(self.refused.clone()));

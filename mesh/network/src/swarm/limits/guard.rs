@@ -26,11 +26,11 @@ pub(in crate::swarm) fn guard(inner: Connections, hub: Arc<Hub>) -> Connections 
     let limit = move |(peer, inner), _| {
         (
             peer,
-            StreamMuxerBox::new(FewStreams {
+            StreamMuxerBox::new(LimitedMuxer {
                 inner,
                 hub,
                 node: key::node_id(&peer),
-                left: STRANGER_STREAMS_MAX,
+                left: UNADMITTED_STREAMS_MAX,
             }),
         )
     };
@@ -42,8 +42,9 @@ struct FairHandshakes {
     handshakes: Handshakes,
 }
 
-/// Resets the further substreams of a stranger. Each substream that waits unread holds a window of memory.
-struct FewStreams {
+/// Resets the substreams of an unadmitted peer above a limit. Each substream that waits unread holds a window of
+/// memory.
+struct LimitedMuxer {
     inner: StreamMuxerBox,
     hub: Arc<Hub>,
     node: Option<NodeId>,
@@ -84,8 +85,8 @@ impl Transport for FairHandshakes {
         let TransportEvent::Incoming { send_back_addr, .. } = &event else {
             return Poll::Ready(event);
         };
-        let Some(place) = self.handshakes.begin(Source::of(send_back_addr), Instant::now()) else {
-            // Established connections have their turn before the next newcomer.
+        let Some(evicted) = self.handshakes.begin(Source::of(send_back_addr), Instant::now()) else {
+            // Yield, so that established connections are polled before the next incoming one.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         };
@@ -93,14 +94,14 @@ impl Transport for FairHandshakes {
             Box::pin(async {
                 tokio::select! {
                     ended = handshake => ended,
-                    _ = place => Err(io::Error::other("another handshake took its place")),
+                    _ = evicted => Err(io::Error::other("another handshake took its place")),
                 }
             })
         }))
     }
 }
 
-impl StreamMuxer for FewStreams {
+impl StreamMuxer for LimitedMuxer {
     type Substream = SubstreamBox;
     type Error = io::Error;
 
@@ -134,6 +135,6 @@ impl StreamMuxer for FewStreams {
     }
 }
 
-/// Twice the need of an honest board. It must be below the number of substreams that libp2p negotiates at once,
-/// because libp2p leaves further substreams unread.
-const STRANGER_STREAMS_MAX: usize = 12;
+/// Twice as many as a well-behaved board needs. The limit must be below the number of substreams that libp2p negotiates
+/// at once, because libp2p leaves further substreams unread.
+const UNADMITTED_STREAMS_MAX: usize = 12;

@@ -1,7 +1,7 @@
 //! Shares the slots for incoming handshakes among their sources.
 //!
-//! If a full board refused the newest handshake, a few silent sockets would keep all members out. So a newcomer takes the slot of
-//! the busiest source's oldest handshake.
+//! If a board without free slots refused the newest handshake, a few idle sockets would keep all members out. So a new
+//! handshake evicts the oldest handshake of the busiest source.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,16 +19,16 @@ pub(super) struct Handshakes {
 
 struct Handshake {
     began: Instant,
-    place: oneshot::Sender<()>,
+    slot: oneshot::Sender<()>,
 }
 
 /// Resolves when the handshake has lost its slot. Dropping it frees the slot.
-pub(super) type Place = oneshot::Receiver<()>;
+pub(super) type Slot = oneshot::Receiver<()>;
 
 impl Handshakes {
     /// None if the handshake is refused.
-    pub(super) fn begin(&mut self, source: Source, now: Instant) -> Option<Place> {
-        self.open.retain(|(_, it)| !it.place.is_closed());
+    pub(super) fn begin(&mut self, source: Source, now: Instant) -> Option<Slot> {
+        self.open.retain(|(_, it)| !it.slot.is_closed());
         let displaced = match self.open.len() < OPEN_MAX {
             true => None,
             false => Some(self.displaced_by(source, now)?),
@@ -43,12 +43,13 @@ impl Handshakes {
         if let Some(at) = displaced {
             self.open.remove(at);
         }
-        let (place, lost) = oneshot::channel();
-        self.open.push((source, Handshake { began: now, place }));
-        Some(lost)
+        let (slot, evicted) = oneshot::channel();
+        self.open.push((source, Handshake { began: now, slot }));
+        Some(evicted)
     }
 
-    /// Among equals, only a slow handshake is displaced. Otherwise no handshake would finish under high load.
+    /// Between sources that are about equally busy, only a slow handshake is evicted. Otherwise no handshake would
+    /// finish under high load.
     fn displaced_by(&self, source: Source, now: Instant) -> Option<usize> {
         let at = Source::first_of_busiest(&self.open)?;
         let (busiest, oldest) = &self.open[at];
@@ -59,7 +60,7 @@ impl Handshakes {
 
 const OPEN_MAX: usize = 32;
 const SLOW: Duration = Duration::from_secs(1);
-/// For each source. The burst is enough for a large site behind one NAT whose power returns.
+/// The rate for each source. The burst lets a large site behind one NAT reconnect after a power failure.
 const RATE: Rate = Rate { per_second: 50, burst: 512 };
 const SOURCES_MAX: usize = 256;
 
@@ -76,14 +77,14 @@ mod tests {
     #[test]
     fn a_newcomer_displaces_the_busiest_source_and_an_equal_only_when_that_is_slow() {
         let (mut all, now) = (Handshakes::default(), Instant::now());
-        let mut places: Vec<_> =
+        let mut slots: Vec<_> =
             (0..OPEN_MAX).map(|at| all.begin(source(at.min(1), at), now).unwrap()).collect();
         assert!(all.begin(source(1, 99), now).is_none());
-        places.push(all.begin(source(2, 0), now).unwrap());
-        places.push(all.begin(source(1, 99), now + SLOW).unwrap());
-        let lost =
-            (0..places.len()).filter(|at| places[*at].try_recv() == Err(TryRecvError::Closed));
-        assert_eq!(lost.collect::<Vec<_>>(), [1, 2]);
+        slots.push(all.begin(source(2, 0), now).unwrap());
+        slots.push(all.begin(source(1, 99), now + SLOW).unwrap());
+        let evicted =
+            (0..slots.len()).filter(|at| slots[*at].try_recv() == Err(TryRecvError::Closed));
+        assert_eq!(evicted.collect::<Vec<_>>(), [1, 2]);
     }
 
     #[test]

@@ -1,7 +1,8 @@
-//! The rates of each member's messages, and bans.
+//! Rate limits for each member's messages, and bans.
 //!
-//! A ban needs a violation that the member has committed itself (rule `bans-need-own-offence`). Honest members pass on gossip and
-//! topics, so too many of those are only dropped. Topics have a separate budget, so they cannot displace gossip.
+//! A ban needs a violation that the member has committed itself (rule `bans-need-own-offence`). Honest members forward
+//! gossip and topic messages, so too many of those are only dropped. Topics have a separate budget, so they cannot
+//! displace gossip.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use super::{Bucket, Rate};
 /// How long a board refuses the connections of a member that has misbehaved.
 pub(in crate::swarm) const BAN: Duration = Duration::from_secs(60);
 
-/// The accounts of members. An account outlives the connections, so a new connection gains nothing.
+/// The token buckets of each member. They outlive the connections, so reconnecting does not reset the limits.
 #[derive(Default)]
 pub(in crate::swarm) struct RateLimiter(BTreeMap<NodeId, Account>);
 
@@ -23,8 +24,8 @@ struct Account {
     own: Bucket,
     gossip: Bucket,
     topics: Bucket,
-    garbled: Bucket,
-    is_garbling: bool,
+    malformed: Bucket,
+    has_too_many_malformed: bool,
     banned_until: Option<Instant>,
 }
 
@@ -63,7 +64,7 @@ impl RateLimiter {
         now: Instant,
     ) -> Verdict {
         let account = self.account(member, now);
-        if std::mem::take(&mut account.is_garbling) {
+        if std::mem::take(&mut account.has_too_many_malformed) {
             return Verdict::Violation("too many messages that cannot be read");
         }
         let (bucket, rate, otherwise) = match Traffic::of(frame) {
@@ -79,7 +80,7 @@ impl RateLimiter {
     pub(in crate::swarm) fn note_garbled(&mut self, member: NodeId, now: Instant) {
         if !self.is_banned(&member, now) {
             let account = self.account(member, now);
-            account.is_garbling |= !account.garbled.take(MALFORMED, 1, now);
+            account.has_too_many_malformed |= !account.malformed.take(MALFORMED, 1, now);
         }
     }
 
@@ -96,7 +97,7 @@ impl RateLimiter {
         if self.0.len() >= ACCOUNTS_MAX && !self.0.contains_key(&member) {
             self.0.retain(|_, it| {
                 it.banned_until > Some(now)
-                    || ![it.own, it.gossip, it.topics, it.garbled].iter().all(|it| it.is_full(now))
+                    || ![it.own, it.gossip, it.topics, it.malformed].iter().all(|it| it.is_full(now))
             });
             if self.0.len() >= ACCOUNTS_MAX {
                 self.0.pop_first();
@@ -109,7 +110,7 @@ impl RateLimiter {
 /// A frame costs one token, plus one for each multiple of this size.
 const TOKEN_BYTES: usize = 1024;
 const OWN: Rate = Rate { per_second: 4096, burst: 16_384 };
-/// The burst holds the records of the largest mesh.
+/// The burst is large enough for all gossip records of the largest mesh.
 const GOSSIP: Rate = Rate { per_second: 512, burst: 8192 };
 const TOPICS: Rate = Rate { per_second: 4096, burst: 8192 };
 const MALFORMED: Rate = Rate { per_second: 4, burst: 32 };
@@ -148,16 +149,16 @@ mod tests {
     #[test]
     fn a_ban_ends_and_leaves_no_debt() {
         let (mut rate_limiter, now) = (RateLimiter::default(), Instant::now());
-        let garble = |rate_limiter: &mut RateLimiter, count| {
+        let send_malformed = |rate_limiter: &mut RateLimiter, count| {
             (0..count).for_each(|_| rate_limiter.note_garbled(MEMBER, now))
         };
-        garble(&mut rate_limiter, 32);
+        send_malformed(&mut rate_limiter, 32);
         assert_eq!(rate_limiter.check_frame(MEMBER, &PROBE, now), Verdict::Pass);
-        garble(&mut rate_limiter, 1);
+        send_malformed(&mut rate_limiter, 1);
         assert!(matches!(rate_limiter.check_frame(MEMBER, &PROBE, now), Verdict::Violation(_)));
         rate_limiter.ban(MEMBER, now);
         // These frames were in the driver's queue.
-        garble(&mut rate_limiter, 64);
+        send_malformed(&mut rate_limiter, 64);
         assert!(
             rate_limiter.is_banned(&MEMBER, now + BAN / 2)
                 && !rate_limiter.is_banned(&MEMBER, now + BAN)

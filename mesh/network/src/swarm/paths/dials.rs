@@ -1,4 +1,4 @@
-//! Dials: the addresses of the peer first, and a moment later one relay after the other.
+//! Dials a peer: first its own addresses, and a moment later one relay after the other.
 //!
 //! A NAT drops a dial without an answer, so the relays cannot wait until the direct dial has failed.
 
@@ -12,28 +12,28 @@ use libp2p::swarm::{ConnectionId, DialError};
 use libp2p::{Multiaddr, Swarm};
 use tokio::time::Instant;
 
-use super::{Done, Turn, relays};
-use crate::swarm::gate::{why_not_dialled, without_peer};
+use super::{JobResult, TickContext, relays};
+use crate::swarm::gate::{describe_dial_error, without_peer};
 use crate::swarm::task::Behaviour;
 use crate::swarm::{DIAL_ADDRESSES_MAX, SwarmEvent, key, lookup};
 
-/// How long the direct dial runs alone. A LAN answers within this time.
+/// How long the direct dial runs before a relay is tried. A LAN answers within this time.
 const HEAD_START: Duration = Duration::from_millis(200);
 /// The same if the peer is known to accept connections.
 const HEAD_START_PUBLIC: Duration = Duration::from_secs(2);
 /// The pause after a relay has refused, times the number of tries. The peer may be about to make its reservation.
 const REFUSED_PAUSE: Duration = Duration::from_millis(200);
 /// The next relay is tried if one is silent for this long.
-const SILENT_PAUSE: Duration = Duration::from_secs(3);
+const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long relays are tried.
-const ATTEMPT_MAX: Duration = Duration::from_secs(8);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Why a peer is dialled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum DialReason {
     /// The core wants a link.
     Link,
-    /// The connection is silent. It goes through this relay, or through none.
+    /// The connection does not respond. The value is its relay, or None for a direct connection.
     Replace(Option<NodeId>),
     /// The connection works, but should leave this relay. One other relay is tried, once.
     Avoid(NodeId),
@@ -47,18 +47,18 @@ pub(super) enum DialReason {
 #[derive(Default)]
 pub(super) struct Dials {
     attempts: BTreeMap<NodeId, Attempt>,
-    /// The gate limits their number. They may outlive their attempt.
+    /// The dials that libp2p is running. `gate` limits their number. A dial may outlive its attempt.
     pending: BTreeMap<ConnectionId, Pending>,
     /// Peers whose silent connection was replaced since the last tick.
     replaced: Vec<NodeId>,
-    /// At most one for each peer, so a silent DNS server holds only few threads.
+    /// At most one DNS lookup for each peer, so an unresponsive DNS server blocks only a few threads.
     lookups: BTreeMap<NodeId, (DialReason, Lookup)>,
 }
 
-/// The addresses of a peer that have a DNS name.
+/// The state of the DNS lookup for the addresses of a peer.
 enum Lookup {
     Due(Vec<Multiaddr>),
-    Runs,
+    Running,
     Ended(Result<Vec<Multiaddr>, String>),
 }
 
@@ -112,7 +112,7 @@ impl Dials {
         };
         if matches!(dial_reason, DialReason::Link | DialReason::Replace(_) | DialReason::Avoid(_)) {
             let (begun, direct_failure) = (Instant::now(), failure.unwrap_or_default());
-            let (until, next_circuit) = (begun + ATTEMPT_MAX, None);
+            let (until, next_circuit) = (begun + ATTEMPT_TIMEOUT, None);
             let new =
                 Attempt { dial_reason, begun, until, circuits: 0, next_circuit, direct_failure };
             self.attempts.insert(peer, new);
@@ -141,7 +141,7 @@ impl Dials {
         error: &DialError,
     ) -> Option<(NodeId, String)> {
         let mut failed = self.pending.remove(&connection)?;
-        let (peer, why) = (failed.peer, why_not_dialled(error));
+        let (peer, why) = (failed.peer, describe_dial_error(error));
         let attempt = self.attempts.get_mut(&peer);
         if failed.direct.is_empty() {
             tracing::debug!(peer = %peer.short(), why, "no connection through a relay");
@@ -152,14 +152,15 @@ impl Dials {
         if let Some(attempt) = attempt {
             attempt.direct_failure.clone_from(&why);
         }
-        // Two sites may use the same private address. The board here answers first, and libp2p drops the other dials.
-        let is_inside = |address: &Multiaddr| ip_in(&without_peer(address)).is_none_or(is_private);
+        // Two sites may use the same private address. The wrong board at this site answers first, and libp2p then drops
+        // the other dials.
+        let is_local = |address: &Multiaddr| ip_in(&without_peer(address)).is_none_or(is_private);
         if let DialError::WrongPeerId { address, .. } | DialError::LocalPeerId { address } = error
-            && is_inside(address)
+            && is_local(address)
         {
-            failed.direct.retain(|address| !is_inside(address));
+            failed.direct.retain(|address| !is_local(address));
             if !failed.direct.is_empty() {
-                let _first_reason_stays = self.dial(swarm, failed.direct.clone(), failed);
+                let _first_error_is_kept = self.dial(swarm, failed.direct.clone(), failed);
             }
         }
         Some((peer, why))
@@ -169,27 +170,27 @@ impl Dials {
         self.lookups.entry(peer).and_modify(|(_, lookup)| *lookup = Lookup::Ended(found));
     }
 
-    /// Begins the lookups that are due, and dials what the others have found.
-    fn look_up(&mut self, turn: &mut Turn<'_>) {
+    /// Starts the lookups that are due, and dials the results of finished lookups.
+    fn poll_lookups(&mut self, cx: &mut TickContext<'_>) {
         for (peer, (dial_reason, lookup)) in std::mem::take(&mut self.lookups) {
             let found = match lookup {
                 Lookup::Ended(found) => found,
-                under_way => {
-                    if let Lookup::Due(named) = under_way {
-                        turn.jobs.spawn(async move {
-                            Done::Resolved(peer, lookup::resolve(&named).await)
+                unfinished => {
+                    if let Lookup::Due(named) = unfinished {
+                        cx.jobs.spawn(async move {
+                            JobResult::Resolved(peer, lookup::resolve(&named).await)
                         });
                     }
-                    self.lookups.insert(peer, (dial_reason, Lookup::Runs));
+                    self.lookups.insert(peer, (dial_reason, Lookup::Running));
                     continue;
                 }
             };
-            if dial_reason == DialReason::Link && turn.hub.peer(&peer).is_some() {
+            if dial_reason == DialReason::Link && cx.hub.peer(&peer).is_some() {
                 continue;
             }
             let dialled = found.and_then(|direct| {
                 let pending = Pending { peer, dial_reason, direct: direct.clone() };
-                self.dial(turn.swarm, direct, pending).map_err(|it| it.to_string())
+                self.dial(cx.swarm, direct, pending).map_err(|it| it.to_string())
             });
             if let (Err(why), Some(attempt)) = (dialled, self.attempts.get_mut(&peer)) {
                 attempt.direct_failure = why;
@@ -198,35 +199,35 @@ impl Dials {
     }
 
     /// Tries the relays that are due, and ends the attempts that have failed.
-    pub(super) fn tick(&mut self, turn: &mut Turn<'_>, relays: &[NodeId]) {
-        self.replaced.drain(..).for_each(|peer| turn.notify(PathNews::Replaced(peer)));
-        self.look_up(turn);
+    pub(super) fn tick(&mut self, cx: &mut TickContext<'_>, relays: &[NodeId]) {
+        self.replaced.drain(..).for_each(|peer| cx.notify(PathNews::Replaced(peer)));
+        self.poll_lookups(cx);
         for (peer, mut attempt) in std::mem::take(&mut self.attempts) {
             let mut usable: Vec<NodeId> = relays.iter().copied().filter(|it| *it != peer).collect();
             usable.sort_by_key(|relay| attempt.dial_reason == DialReason::Replace(Some(*relay)));
             if let DialReason::Avoid(avoided) = attempt.dial_reason {
                 usable.retain(|relay| *relay != avoided && attempt.circuits == 0);
             }
-            let goes_on = turn.now < attempt.until && !usable.is_empty();
-            if goes_on && turn.now >= attempt.circuit_due(turn.plan.relays.contains(&peer)) {
+            let can_retry = cx.now < attempt.until && !usable.is_empty();
+            if can_retry && cx.now >= attempt.circuit_due(cx.plan.relays.contains(&peer)) {
                 let circuit = relays::circuit(&usable[attempt.circuits as usize % usable.len()]);
                 attempt.circuits += 1;
-                attempt.next_circuit = Some(turn.now + SILENT_PAUSE);
+                attempt.next_circuit = Some(cx.now + RELAY_TIMEOUT);
                 let pending =
                     Pending { peer, dial_reason: attempt.dial_reason, direct: Vec::new() };
-                let _tried_again = self.dial(turn.swarm, circuit.into_iter().collect(), pending);
+                let _retried_later = self.dial(cx.swarm, circuit.into_iter().collect(), pending);
             }
             let is_own =
                 |dial: &Pending| (dial.peer, dial.dial_reason) == (peer, attempt.dial_reason);
-            let looks_up = turn.now < attempt.until && self.lookups.contains_key(&peer);
-            if goes_on || looks_up || self.pending.values().any(is_own) {
+            let is_resolving = cx.now < attempt.until && self.lookups.contains_key(&peer);
+            if can_retry || is_resolving || self.pending.values().any(is_own) {
                 self.attempts.insert(peer, attempt);
             } else if attempt.dial_reason == DialReason::Link {
                 let mut reason = attempt.direct_failure;
                 if attempt.circuits > 0 {
                     reason.push_str("; no relay reaches the board");
                 }
-                turn.out.push_back(SwarmEvent::DialFailed { peer, reason });
+                cx.out.push_back(SwarmEvent::DialFailed { peer, reason });
             }
         }
     }
@@ -252,7 +253,7 @@ impl Dials {
 enum NotDialled {
     #[error("the node id is not an ed25519 key")]
     NoKey,
-    #[error("{}", why_not_dialled(.0))]
+    #[error("{}", describe_dial_error(.0))]
     Swarm(#[source] Box<DialError>),
 }
 

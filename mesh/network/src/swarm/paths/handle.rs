@@ -1,4 +1,4 @@
-//! What the handle of the swarm offers about paths.
+//! The methods of the swarm handle that concern paths: how peers are reached.
 
 use std::io;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use super::{Nat, Plan, Seen, TICK, query};
 use crate::swarm::protocol::StreamKind;
 use crate::swarm::{BulkError, BulkStream, Swarm};
 
-/// How long a link may take, through a relay if necessary.
-const REACH_MAX: Duration = Duration::from_secs(6);
+/// The timeout for establishing a link, through a relay if necessary.
+const LINK_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Names the connection on which new streams to a peer open.
+/// Identifies the primary connection to a peer: the connection on which new streams open.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Carrier(ConnectionId);
 
@@ -38,13 +38,13 @@ impl Swarm {
         self.hub.plan.borrow().clone()
     }
 
-    /// The paths of this board, as they were a moment ago.
+    /// The observed network state of this board (NAT, relays, routes), as of the last tick.
     pub fn seen(&self) -> Arc<Seen> {
         self.hub.seen.borrow().clone()
     }
 
-    pub(crate) fn carrier(&self, peer: &NodeId) -> Option<Carrier> {
-        self.hub.peer(peer)?.carrier().map(Carrier)
+    pub(crate) fn primary(&self, peer: &NodeId) -> Option<Carrier> {
+        self.hub.peer(peer)?.primary().map(Carrier)
     }
 
     /// Waits for a link to a member, and asks the core for one if necessary. An open stream keeps the link open.
@@ -54,14 +54,14 @@ impl Swarm {
             peer_status.is_some_and(|it| it.admitted && !it.leaving)
                 && self.seen().routes.contains_key(&peer)
         };
-        // This also covers the time until the core learns of the stream.
+        // This request also keeps an existing link open until the core learns of the stream.
         self.hub.wanted.send_if_modified(|wanted| wanted.insert(peer));
         let linked = async {
             while !is_linked() {
                 sleep(TICK / 2).await;
             }
         };
-        timeout(REACH_MAX, linked).await.map_err(|_| BulkError::NotConnected)
+        timeout(LINK_TIMEOUT, linked).await.map_err(|_| BulkError::NotConnected)
     }
 
     /// One round trip to an admitted peer, and what the peer knows about its NAT.
@@ -77,10 +77,10 @@ impl Swarm {
     /// The peers that are admitted now, each with the cost of getting bytes from it.
     #[cfg(feature = "services")]
     pub fn sources(&self) -> Vec<(NodeId, hedgerow_updates::Cost)> {
-        let (plan, seen) = (self.plan(), self.seen());
+        let (plan, state) = (self.plan(), self.seen());
         let cost = |peer: &NodeId| {
             let is_metered = plan.contacts.get(peer).is_some_and(|it| it.is_metered);
-            plan.source_cost(seen.routes.get(peer), is_metered)
+            plan.source_cost(state.routes.get(peer), is_metered)
         };
         let peers = self.hub.peers().into_iter();
         peers.filter(|peer| peer.peer_status().admitted).map(|it| (it.id, cost(&it.id))).collect()

@@ -1,4 +1,5 @@
-//! What the driver tells the swarm about the mesh ([`Plan`]), and what the swarm has found out ([`Seen`]).
+//! The input for path finding, which the user of the swarm provides ([`Plan`]), and the network state that the swarm
+//! has observed ([`Seen`]).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -39,8 +40,8 @@ pub struct Plan {
     pub is_public: bool,
     /// The members that can relay, the best one first. This board may be one of them.
     pub relays: Vec<NodeId>,
-    /// An active gets its lease from the master or from its standby. If the master also relays between the two, its failure
-    /// stops both grants. So relayed connections avoid the master.
+    /// The active board of a service gets its lease from the master or from its standby. If the master also relays
+    /// between active and standby, a failure of the master stops both grants. So relayed connections avoid the master.
     pub master: Option<NodeId>,
     /// The members to which this board has a link.
     pub contacts: BTreeMap<NodeId, Contact>,
@@ -50,7 +51,7 @@ pub struct Plan {
     pub networks: Vec<(IpAddr, u8)>,
 }
 
-/// What the record of a member says about paths.
+/// The network properties of a member, from the record that the member has published.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Contact {
     /// The addresses in the member's record.
@@ -59,7 +60,7 @@ pub struct Contact {
     pub is_public: bool,
     /// Each byte of the member costs money.
     pub is_metered: bool,
-    /// Its version knows neither relays nor tunnels.
+    /// The member's version supports neither relays nor tunnels.
     pub is_old: bool,
 }
 
@@ -84,14 +85,14 @@ pub enum UpnpError {
     NoFreePort,
 }
 
-/// The paths of this board.
+/// The observed network state of this board.
 #[derive(Default, Debug)]
 pub struct Seen {
     /// Whether members in other networks can connect to this board.
     pub reachability: Reachability,
     /// The addresses at which a member in another network could connect.
     pub outside: Vec<String>,
-    /// The addresses from which members in other networks see this board come.
+    /// The source addresses of this board, as members in other networks see them.
     pub observed: Vec<String>,
     /// The kind of NAT in front of this board.
     pub nat: Nat,
@@ -145,7 +146,7 @@ pub enum Nat {
     None,
     /// All members see the same port.
     OnePort,
-    /// Each member sees another port.
+    /// Each member sees a different port.
     Symmetric,
     /// Only TCP connections have left the network.
     NoUdp,
@@ -165,8 +166,8 @@ impl Plan {
             Some(Path::Relay(_)) => Cost::Relayed,
             Some(Path::Direct | Path::Punched) | None => Cost::Direct,
         };
-        let is_beside = route.and_then(|it| it.shortest_rtt).is_some_and(|it| it < ONE_SITE_RTT);
-        if is_metered { cost.to_metered(self.settings.metered && is_beside) } else { cost }
+        let is_same_site = route.and_then(|it| it.shortest_rtt).is_some_and(|it| it < ONE_SITE_RTT);
+        if is_metered { cost.to_metered(self.settings.metered && is_same_site) } else { cost }
     }
 
     /// The cost of using a relay. A metered one is worse than the master.
@@ -175,20 +176,20 @@ impl Plan {
         2 * u8::from(is_metered) + u8::from(Some(*relay) == self.master)
     }
 
-    /// Whether an interface of this board has the address. True if the system does not tell.
+    /// Whether an interface of this board has the address. True if the interfaces are unknown.
     pub(super) fn is_own(&self, ip: IpAddr) -> bool {
         ip.is_loopback() || self.networks.is_empty() || self.networks.iter().any(|it| it.0 == ip)
     }
 
     /// Whether packets to this address stay off the Internet.
-    pub(super) fn is_near(&self, ip: IpAddr) -> bool {
+    pub(super) fn is_local(&self, ip: IpAddr) -> bool {
         let equal_bits = |own: IpAddr| match (own, ip) {
             (IpAddr::V4(a), IpAddr::V4(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
             (IpAddr::V6(a), IpAddr::V6(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
             _ => None,
         };
-        let has = |(own, prefix): &(IpAddr, u8)| equal_bits(*own) >= Some(u32::from(*prefix));
-        is_private(ip) || self.networks.iter().any(has)
+        let contains = |(own, prefix): &(IpAddr, u8)| equal_bits(*own) >= Some(u32::from(*prefix));
+        is_private(ip) || self.networks.iter().any(contains)
     }
 }
 

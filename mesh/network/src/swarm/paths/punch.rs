@@ -1,8 +1,8 @@
 //! Hole punching with libp2p's DCUtR: over a relayed connection, two boards agree to dial each other at the same moment.
 //!
-//! Each round gets a new `dcutr::Behaviour`. A single one (0.15) keeps old addresses, takes addresses from strangers, keeps an
-//! entry for each dial and for each refused connection, and gives up permanently after three tries in a row. Its events do not
-//! count here: a direct connection is the only proof of success.
+//! Each round gets a new `dcutr::Behaviour`. A long-lived one (0.15) keeps old addresses, accepts addresses from
+//! unadmitted peers, keeps an entry for each dial and for each refused connection, and gives up permanently after three
+//! tries in a row. Its events are ignored: only a direct connection counts as success.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -25,7 +25,7 @@ use crate::swarm::key;
 const PAUSES: [u64; 5] = [10, 70, 300, 900, 3600];
 /// DCUtR counts the rounds of a connection in one byte.
 const ROUNDS_MAX: u32 = 200;
-/// A peer cannot make this board dial more often.
+/// The shortest time between two dials that a peer can trigger.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 
 /// The behaviour; see the module.
@@ -44,7 +44,7 @@ struct Round {
     dial: ConnectionId,
     begun: Instant,
     number: u32,
-    /// How often the pause has run out, and when it began.
+    /// The number of pauses that have expired, and the start of the current pause.
     pause: (u32, Instant),
 }
 
@@ -87,7 +87,7 @@ impl Punch {
         self.rounds.values().filter(|it| it.peer.0 == *peer).map(|it| it.number).sum()
     }
 
-    fn fresh(&self) -> dcutr::Behaviour {
+    fn new_dcutr(&self) -> dcutr::Behaviour {
         let mut dcutr = dcutr::Behaviour::new(self.me);
         for addr in self.candidates.iter().filter_map(|address| address.parse().ok()) {
             let candidate = NewExternalAddrCandidate { addr: &addr };
@@ -108,7 +108,7 @@ impl NetworkBehaviour for Punch {
         local: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        self.fresh().handle_established_inbound_connection(connection, peer, local, remote)
+        self.new_dcutr().handle_established_inbound_connection(connection, peer, local, remote)
     }
 
     fn handle_established_outbound_connection(
@@ -119,7 +119,7 @@ impl NetworkBehaviour for Punch {
         role: Endpoint,
         port: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        self.fresh().handle_established_outbound_connection(connection, peer, address, role, port)
+        self.new_dcutr().handle_established_outbound_connection(connection, peer, address, role, port)
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {

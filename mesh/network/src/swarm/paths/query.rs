@@ -1,7 +1,7 @@
-//! `/hedgerow/paths/1`: the questions that members ask each other about paths. One stream carries one question.
+//! `/hedgerow/paths/1`: the queries that members send each other about paths. Each query has its own stream.
 //!
-//! libp2p's identify and AutoNAT answer similar questions, but they believe and serve strangers. AutoNAT also dials back
-//! with the board's own key, and that connection would become a link.
+//! libp2p's identify and AutoNAT answer similar queries, but they trust and serve unadmitted peers. AutoNAT also dials
+//! back with the board's own key, and that connection would become a link of the mesh.
 
 use std::io;
 use std::net::IpAddr;
@@ -28,8 +28,8 @@ use crate::swarm::{BulkStream, key, transport};
 
 /// The maximum number of ports in one check.
 const PORTS_MAX: usize = 4;
-/// A port that gives no connection within this time is closed.
-const CHECK_MAX: Duration = Duration::from_secs(3);
+/// A port that accepts no connection within this time counts as closed.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time limit for a question and its answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -46,7 +46,7 @@ enum Question {
 /// A connection as its other end sees it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Observation {
-    /// Where the asking board seems to be.
+    /// The address of the asking board, as the answering board sees it.
     pub(super) observed: (IpAddr, Port),
     /// Whether the answering board has the address at which it is seen.
     pub(super) is_own: bool,
@@ -97,14 +97,14 @@ pub(super) async fn ping(hub: &Hub, peer: NodeId) -> io::Result<(Duration, Nat)>
     Ok((begun.elapsed(), nat))
 }
 
-/// Asks how the peer sees a connection, whose other end is `ip` here.
+/// Asks how the peer sees a connection. `ip` is the peer's address as this board sees it.
 pub(super) async fn observation(
     hub: &Hub,
     peer: NodeId,
-    on: ConnectionId,
+    connection: ConnectionId,
     ip: IpAddr,
 ) -> Option<Observation> {
-    let stream = hub.open(peer, StreamKind::Paths).await.ok().filter(|it| it.connection() == on)?;
+    let stream = hub.open(peer, StreamKind::Paths).await.ok().filter(|it| it.connection() == connection)?;
     ask(stream, Question::Observation(ip)).await.ok()
 }
 
@@ -118,29 +118,29 @@ pub(super) async fn check(hub: &Hub, peer: NodeId, mut ports: Vec<Port>) -> Opti
 }
 
 /// Answers one question. `address` is the other end of the connection, unless it is relayed.
-pub(super) async fn answer(hub: &Hub, peer: NodeId, address: Option<String>, mut on: BulkStream) {
+pub(super) async fn answer(hub: &Hub, peer: NodeId, address: Option<String>, mut stream: BulkStream) {
     let observed = address.and_then(|address| ip_in(&address).zip(Port::of(&address)));
     let work = async {
-        match (read(&mut on).await?, observed) {
+        match (read(&mut stream).await?, observed) {
             (Question::Ping, _) => {
                 let nat = hub.seen.borrow().nat;
-                write(&mut on, &nat).await?;
+                write(&mut stream, &nat).await?;
             }
             (Question::Observation(ip), Some(observed)) => {
                 let is_own = hub.plan.borrow().is_own(ip);
-                write(&mut on, &Observation { observed, is_own }).await?;
+                write(&mut stream, &Observation { observed, is_own }).await?;
             }
-            // Only the port is the member's choice, so it cannot send this board to other computers.
+            // The member chooses only the port, so it cannot make this board connect to other computers.
             (Question::Check(ports), Some((ip, _))) => {
                 let open = join_all(ports.iter().map(|port| dial_back(peer, ip, *port))).await;
-                write(&mut on, &List::<_, PORTS_MAX>::capped(open.into_iter().flatten())).await?;
+                write(&mut stream, &List::<_, PORTS_MAX>::capped(open.into_iter().flatten())).await?;
             }
             (Question::Observation(_) | Question::Check(_), None) => {}
         }
-        on.close().await
+        stream.close().await
     };
     // The asking board notices a failure by itself.
-    let _answered_or_not = timeout(QUERY_TIMEOUT, work).await;
+    let _ignored = timeout(QUERY_TIMEOUT, work).await;
 }
 
 /// Returns the port if the peer's key answers there. A new key and a new socket keep this apart from the link.
@@ -149,16 +149,16 @@ async fn dial_back(peer: NodeId, ip: IpAddr, port: Port) -> Option<Port> {
     let mut transport = transport::build(&keys).ok()?;
     let options = DialOpts { role: Endpoint::Dialer, port_use: PortUse::New };
     let dial = transport.dial(port.at(ip).parse().ok()?, options).ok()?;
-    let (found, _connection) = timeout(CHECK_MAX, dial).await.ok()?.ok()?;
+    let (found, _connection) = timeout(CHECK_TIMEOUT, dial).await.ok()?.ok()?;
     (key::node_id(&found) == Some(peer)).then_some(port)
 }
 
 async fn ask<T: DeserializeOwned>(mut stream: BulkStream, question: Question) -> io::Result<T> {
-    let both = async {
+    let exchange = async {
         write(&mut stream, &question).await?;
         read(&mut stream).await
     };
-    timeout(QUERY_TIMEOUT, both).await?
+    timeout(QUERY_TIMEOUT, exchange).await?
 }
 
 /// The length has one byte, which limits every message.

@@ -1,4 +1,5 @@
-//! Reachability: where members in other networks see this board, and whether they can connect there.
+//! Reachability: at which addresses members in other networks see this board, and whether they can connect to these
+//! addresses.
 //!
 //! The check uses TCP. This board dials TCP from other ports than the one on which it listens, so no NAT has a mapping
 //! that lets the check in by chance.
@@ -14,11 +15,11 @@ use tokio::time::Instant;
 
 use super::query::{self, Port};
 use super::upnp::Upnp;
-use super::{Done, Nat, Plan, Seen, Turn, UpnpError};
+use super::{JobResult, Nat, Plan, Seen, TickContext, UpnpError};
 
 /// The maximum number of outside addresses that are checked.
 const HOSTS_MAX: usize = 4;
-/// The maximum number of addresses that a peer is asked to punch. libp2p dials eight at once.
+/// The maximum number of addresses that a peer gets for a hole punch. libp2p dials eight at once.
 const CANDIDATES_MAX: usize = 8;
 /// The time between two checks. After a failure it is shorter at first.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
@@ -34,7 +35,7 @@ pub(super) struct Reach {
     hosts: BTreeMap<IpAddr, Host>,
     upnp: Upnp,
     /// The best address of this board at the last tick.
-    home: Option<String>,
+    primary_address: Option<String>,
 }
 
 /// One address at which members see this board.
@@ -44,51 +45,51 @@ struct Host {
     failures: u32,
     checks: usize,
     is_checking: bool,
-    /// None: now.
+    /// The time of the next check. None: now.
     due: Option<Instant>,
-    /// The maximum number of members that could check at one time.
-    helpers: usize,
+    /// The highest number of members that were available for a check at one time.
+    checkers: usize,
 }
 
 impl Reach {
-    pub(super) fn tick(&mut self, turn: &mut Turn<'_>, observed_addresses: &[ObservedAddress]) {
-        if self.home.as_ref() != turn.plan.addresses.first() {
-            self.home = turn.plan.addresses.first().cloned();
+    pub(super) fn tick(&mut self, cx: &mut TickContext<'_>, observed_addresses: &[ObservedAddress]) {
+        if self.primary_address.as_ref() != cx.plan.addresses.first() {
+            self.primary_address = cx.plan.addresses.first().cloned();
             drop(self.close_ports());
             self.hosts.values_mut().for_each(|host| host.due = None);
-            turn.notify(PathNews::Changed);
+            cx.notify(PathNews::Changed);
         }
-        let mut helpers: BTreeMap<IpAddr, Vec<NodeId>> = BTreeMap::new();
+        let mut checkers: BTreeMap<IpAddr, Vec<NodeId>> = BTreeMap::new();
         for (peer, (ip, _)) in observed_addresses {
-            helpers.entry(*ip).or_default().push(*peer);
+            checkers.entry(*ip).or_default().push(*peer);
         }
         // A board remains a relay while all members that use it are disconnected.
-        self.hosts.retain(|ip, _| helpers.is_empty() || helpers.contains_key(ip));
-        let mut ports = self.ports(turn.plan);
+        self.hosts.retain(|ip, _| checkers.is_empty() || checkers.contains_key(ip));
+        let mut ports = self.ports(cx.plan);
         if !ports.iter().all(|port| port.is_quic()) {
             ports.retain(|port| !port.is_quic());
         }
-        for (ip, helpers) in helpers {
+        for (ip, checkers) in checkers {
             if self.hosts.len() >= HOSTS_MAX && !self.hosts.contains_key(&ip) {
                 continue;
             }
             let host = self.hosts.entry(ip).or_default();
-            let has_new_helper = host.open.is_empty() && helpers.len().min(3) > host.helpers;
-            if host.is_checking || (host.due > Some(turn.now) && !has_new_helper) {
+            let has_new_checker = host.open.is_empty() && checkers.len().min(3) > host.checkers;
+            if host.is_checking || (host.due > Some(cx.now) && !has_new_checker) {
                 continue;
             }
-            let helper = helpers[host.checks % helpers.len()];
+            let checker = checkers[host.checks % checkers.len()];
             (host.is_checking, host.checks) = (true, host.checks + 1);
-            host.helpers = host.helpers.max(helpers.len());
-            let (hub, ports) = (turn.hub.clone(), ports.clone());
-            let check = async move { Done::Checked(ip, query::check(&hub, helper, ports).await) };
-            turn.jobs.spawn(check);
+            host.checkers = host.checkers.max(checkers.len());
+            let (hub, ports) = (cx.hub.clone(), ports.clone());
+            let check = async move { JobResult::Checked(ip, query::check(&hub, checker, ports).await) };
+            cx.jobs.spawn(check);
         }
-        let is_shut_in = |(ip, host): (&IpAddr, &Host)| {
-            ip.is_ipv4() && !turn.plan.is_own(*ip) && host.failures > 0
+        let is_behind_nat = |(ip, host): (&IpAddr, &Host)| {
+            ip.is_ipv4() && !cx.plan.is_own(*ip) && host.failures > 0
         };
-        let is_needed = self.hosts.iter().any(is_shut_in);
-        self.upnp.tick(turn, is_needed);
+        let is_needed = self.hosts.iter().any(is_behind_nat);
+        self.upnp.tick(cx, is_needed);
     }
 
     /// Begins to close the ports that the router would keep open forever. The future only waits for that.

@@ -1,7 +1,8 @@
 //! Relays (libp2p's circuit relay, version 2): this board's reservations, and its own service for members.
 //!
-//! A board reserves at the first two candidates that answer, so the second one is ready when the first one dies. A relay
-//! sees only encrypted bytes: the two boards prove their keys to each other, and say `hello`, as on any connection.
+//! A board makes a reservation at the first two candidates that answer, so the second one is ready when the first one
+//! dies. A relay sees only encrypted bytes: the two boards authenticate each other and exchange `hello`, as on any
+//! connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,12 +17,12 @@ use libp2p::swarm::{FromSwarm, NetworkBehaviour as _};
 use libp2p::{Multiaddr, PeerId, relay};
 use tokio::time::Instant;
 
-use super::Turn;
+use super::TickContext;
 use super::routes::Routes;
 use crate::swarm::peers::Hub;
 use crate::swarm::{ESTABLISHED_MAX, key};
 
-/// The relays that a board uses.
+/// The number of relays that a board uses.
 const RELAYS: usize = 2;
 /// The next candidate is asked, too, if one has given no reservation for this long.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,7 +35,7 @@ const CIRCUITS_PER_MEMBER_MAX: usize = 96;
 /// The protocol demands a limit. A relayed path may stay in use permanently.
 const CIRCUIT_AGE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Reservations in both directions.
+/// This board's reservations at relays, and the reservations of other members at this board.
 #[derive(Default)]
 pub(super) struct Relays {
     own: BTreeMap<NodeId, Reservation>,
@@ -47,8 +48,8 @@ pub(super) struct Relays {
 struct Reservation {
     listener: Option<ListenerId>,
     is_accepted: bool,
-    /// When it was last ready, or first wanted.
-    good_at: Instant,
+    /// When the reservation was last usable, or first needed.
+    last_ready: Instant,
     retry_at: Instant,
     refusals: u32,
 }
@@ -76,14 +77,14 @@ pub(in crate::swarm) fn server(me: PeerId, hub: &Arc<Hub>) -> relay::Behaviour {
     let mut server = relay::Behaviour::new(me, config);
     // The status never changes: libp2p-relay 0.22 panics at a change while a relayed connection is open.
     server.set_status(Some(relay::Status::Enable));
-    let addr = &nowhere();
+    let addr = &dummy_address();
     server.on_swarm_event(FromSwarm::ExternalAddrConfirmed(ExternalAddrConfirmed { addr }));
     server
 }
 
 /// The address that leads through a relay.
 pub(in crate::swarm) fn circuit(relay: &NodeId) -> Option<Multiaddr> {
-    Some(nowhere().with(Protocol::P2p(key::peer_id(relay)?)).with(Protocol::P2pCircuit))
+    Some(dummy_address().with(Protocol::P2p(key::peer_id(relay)?)).with(Protocol::P2pCircuit))
 }
 
 pub(in crate::swarm) fn is_circuit(address: &Multiaddr) -> bool {
@@ -98,8 +99,8 @@ pub(super) fn relay_in(address: &Multiaddr) -> Option<NodeId> {
     })
 }
 
-/// libp2p demands an address of the relay. It must not dial one: only a link that has passed `hello` is of use.
-fn nowhere() -> Multiaddr {
+/// libp2p requires an address for the relay, but must not dial it: only a link that has passed `hello` is usable.
+fn dummy_address() -> Multiaddr {
     Protocol::Memory(0).into()
 }
 
@@ -122,51 +123,51 @@ impl Relays {
     }
 
     /// Makes the reservations that are missing. Returns the relays that can be used now.
-    pub(super) fn tick(&mut self, turn: &mut Turn<'_>, routes: &Routes) -> Vec<NodeId> {
-        self.keep_clients(turn);
-        let (now, mut asked, mut ready, mut pending_count) = (turn.now, Vec::new(), Vec::new(), 0);
-        for relay in &turn.plan.relays {
+    pub(super) fn tick(&mut self, cx: &mut TickContext<'_>, routes: &Routes) -> Vec<NodeId> {
+        self.report_clients(cx);
+        let (now, mut requested, mut ready, mut pending_count) = (cx.now, Vec::new(), Vec::new(), 0);
+        for relay in &cx.plan.relays {
             if pending_count == RELAYS {
                 break;
             }
-            if *relay == turn.me {
+            if *relay == cx.me {
                 pending_count += 1;
                 continue;
             }
-            if turn.reminds || !self.own.contains_key(relay) {
-                turn.notify(PathNews::Wanted(*relay));
+            if cx.is_report_due || !self.own.contains_key(relay) {
+                cx.notify(PathNews::Wanted(*relay));
             }
             let it = self.own.entry(*relay).or_insert(Reservation {
                 listener: None,
                 is_accepted: false,
-                good_at: now,
+                last_ready: now,
                 retry_at: now,
                 refusals: 0,
             });
-            let answers = routes.can_relay(relay, now);
-            if answers && it.listener.is_none() && now >= it.retry_at {
-                it.listener = circuit(relay).and_then(|at| turn.swarm.listen_on(at).ok());
+            let is_reachable = routes.can_relay(relay, now);
+            if is_reachable && it.listener.is_none() && now >= it.retry_at {
+                it.listener = circuit(relay).and_then(|at| cx.swarm.listen_on(at).ok());
             }
-            if answers && it.is_accepted {
-                it.good_at = now;
+            if is_reachable && it.is_accepted {
+                it.last_ready = now;
                 ready.push(*relay);
             }
-            pending_count += usize::from(now < it.good_at + RESERVATION_TIMEOUT);
-            asked.push(*relay);
+            pending_count += usize::from(now < it.last_ready + RESERVATION_TIMEOUT);
+            requested.push(*relay);
         }
-        self.own.retain(|relay, it| asked.contains(relay) || it.listener.is_some());
+        self.own.retain(|relay, it| requested.contains(relay) || it.listener.is_some());
         if ready.iter().any(|relay| !self.ready.contains(relay)) {
-            turn.notify(PathNews::Changed);
+            cx.notify(PathNews::Changed);
         }
-        ready.sort_by_key(|relay| turn.plan.cost_of_relay(relay));
+        ready.sort_by_key(|relay| cx.plan.cost_of_relay(relay));
         self.ready.clone_from(&ready);
         ready
     }
 
-    fn keep_clients(&mut self, turn: &mut Turn<'_>) {
-        if turn.reminds {
-            self.clients.retain(|client| turn.hub.peer(client).is_some());
-            self.clients.iter().for_each(|client| turn.notify(PathNews::InUse(*client)));
+    fn report_clients(&mut self, cx: &mut TickContext<'_>) {
+        if cx.is_report_due {
+            self.clients.retain(|client| cx.hub.peer(client).is_some());
+            self.clients.iter().for_each(|client| cx.notify(PathNews::InUse(*client)));
         }
     }
 }

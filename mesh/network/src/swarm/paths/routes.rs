@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::dials::DialReason;
 use super::query::Observation;
 use super::reach::ObservedAddress;
-use super::{Path, Plan, Route, Turn, relays};
+use super::{Path, Plan, Route, TickContext, relays};
 use crate::swarm::gate::without_peer;
 use crate::swarm::peers::Peer;
 
@@ -26,10 +26,10 @@ const PUNCH_DURATION: Duration = Duration::from_secs(30);
 
 /// The connections of all peers.
 #[derive(Default)]
-pub(super) struct Routes(BTreeMap<NodeId, Bundle>);
+pub(super) struct Routes(BTreeMap<NodeId, PeerConnections>);
 
 /// The connections of one peer.
-struct Bundle {
+struct PeerConnections {
     peer: Arc<Peer>,
     all: BTreeMap<ConnectionId, Connection>,
     direct_failure: Option<String>,
@@ -49,10 +49,10 @@ struct Connection {
     last_received: Instant,
     rtt: Duration,
     shortest_rtt: Option<Duration>,
-    /// When the probe was sent that has no answer yet.
-    asked: Option<Instant>,
+    /// When the pending probe was sent.
+    probed_at: Option<Instant>,
     observation: Option<Observation>,
-    /// The number of requests for an observation, and the time of the next one.
+    /// How often the peer was asked for this board's observed address, and the time of the next request.
     observations: (u32, Instant),
 }
 
@@ -71,7 +71,7 @@ impl Routes {
             relay.map_or_else(|| without_peer(at.get_remote_address()), |_| String::new());
         let (now, ip) = (Instant::now(), ip_in(&address));
         tracing::debug!(peer = %peer.id.short(), %id, address, ?relay, "a connection is open");
-        let bundle = self.0.entry(peer.id).or_insert_with(|| Bundle {
+        let entry = self.0.entry(peer.id).or_insert_with(|| PeerConnections {
             peer,
             all: BTreeMap::new(),
             direct_failure: None,
@@ -81,8 +81,8 @@ impl Routes {
             was_relayed: false,
         });
         if relay.is_some() {
-            bundle.was_relayed = true;
-            bundle.peer.set_relayed(id);
+            entry.was_relayed = true;
+            entry.peer.set_relayed(id);
         }
         let new = Connection {
             relay,
@@ -92,11 +92,11 @@ impl Routes {
             last_received: now,
             rtt: Duration::ZERO,
             shortest_rtt: None,
-            asked: None,
+            probed_at: None,
             observation: None,
             observations: (0, now),
         };
-        bundle.all.insert(id, new);
+        entry.all.insert(id, new);
     }
 
     /// The relay of a connection with this address. None if the connection is direct.
@@ -105,27 +105,27 @@ impl Routes {
         relays::relay_in(address).or_else(|| {
             let address = address.to_string();
             let (outer, _) = address.split_once("/p2p-circuit")?;
-            let is_there = |bundle: &&Bundle| bundle.all.values().any(|it| it.address == outer);
+            let has_address = |entry: &&PeerConnections| entry.all.values().any(|it| it.address == outer);
             // If that connection has just closed, this one closes next.
-            Some(self.0.values().find(is_there).map_or(PublicKey([0; 32]), |it| it.peer.id))
+            Some(self.0.values().find(has_address).map_or(PublicKey([0; 32]), |it| it.peer.id))
         })
     }
 
     pub(super) fn on_closed(&mut self, id: ConnectionId) {
-        self.0.retain(|_, bundle| bundle.all.remove(&id).is_none() || !bundle.all.is_empty());
+        self.0.retain(|_, entry| entry.all.remove(&id).is_none() || !entry.all.is_empty());
     }
 
     pub(super) fn on_pong(&mut self, id: ConnectionId, rtt: Duration) {
-        if let Some(it) = self.0.values_mut().find_map(|bundle| bundle.all.get_mut(&id)) {
+        if let Some(it) = self.0.values_mut().find_map(|entry| entry.all.get_mut(&id)) {
             it.rtt = rtt;
             it.shortest_rtt = Some(it.shortest_rtt.map_or(rtt, |known| known.min(rtt)));
-            it.note_alive(Instant::now());
+            it.mark_alive(Instant::now());
         }
     }
 
     pub(super) fn on_alive(&mut self, peer: &NodeId, id: ConnectionId) {
-        if let Some(it) = self.0.get_mut(peer).and_then(|bundle| bundle.all.get_mut(&id)) {
-            it.note_alive(Instant::now());
+        if let Some(it) = self.0.get_mut(peer).and_then(|entry| entry.all.get_mut(&id)) {
+            it.mark_alive(Instant::now());
         }
     }
 
@@ -135,35 +135,35 @@ impl Routes {
         id: ConnectionId,
         observation: Observation,
     ) {
-        if let Some(it) = self.0.get_mut(peer).and_then(|bundle| bundle.all.get_mut(&id)) {
+        if let Some(it) = self.0.get_mut(peer).and_then(|entry| entry.all.get_mut(&id)) {
             it.observation = Some(observation);
         }
     }
 
     pub(super) fn on_direct_failure(&mut self, peer: &NodeId, why: String) {
-        if let Some(bundle) = self.0.get_mut(peer) {
-            bundle.direct_failure = Some(why);
+        if let Some(entry) = self.0.get_mut(peer) {
+            entry.direct_failure = Some(why);
         }
     }
 
     /// Maintains the connections of all members. Returns the members to dial.
-    pub(super) fn tick(&mut self, turn: &mut Turn<'_>) -> Vec<(NodeId, DialReason)> {
+    pub(super) fn tick(&mut self, cx: &mut TickContext<'_>) -> Vec<(NodeId, DialReason)> {
         let mut dials = Vec::new();
-        for (peer, bundle) in &mut self.0 {
-            let peer_status = bundle.peer.peer_status();
+        for (peer, entry) in &mut self.0 {
+            let peer_status = entry.peer.peer_status();
             if !peer_status.admitted || peer_status.leaving {
                 continue;
             }
-            if turn.plan.has_relays() || bundle.was_relayed {
-                bundle.choose(turn);
-                bundle.close_spares(turn);
-                let dial_reason = bundle.watch(turn).or_else(|| bundle.change_relay(turn));
-                let dial_reason = dial_reason.or_else(|| bundle.improve(turn));
+            if cx.plan.has_relays() || entry.was_relayed {
+                entry.choose_primary(cx);
+                entry.close_spares(cx);
+                let dial_reason = entry.probe(cx).or_else(|| entry.change_relay(cx));
+                let dial_reason = dial_reason.or_else(|| entry.improve(cx));
                 dials.extend(dial_reason.map(|dial_reason| (*peer, dial_reason)));
             }
-            bundle.observation(turn);
-            if turn.reminds {
-                bundle.report_needed_link(turn);
+            entry.request_observation(cx);
+            if cx.is_report_due {
+                entry.report_needed_link(cx);
             }
         }
         dials
@@ -175,41 +175,41 @@ impl Routes {
     }
 
     pub(super) fn is_relayed(&self, peer: &NodeId) -> bool {
-        self.0.get(peer).and_then(Bundle::carrier).is_some_and(|(_, it)| it.relay.is_some())
+        self.0.get(peer).and_then(PeerConnections::primary).is_some_and(|(_, it)| it.relay.is_some())
     }
 
     /// Whether a connection is still relayed after its first hole punches.
     pub(super) fn stays_relayed(&self, now: Instant) -> bool {
-        let mut carriers = self.0.values().filter_map(Bundle::carrier);
-        carriers.any(|(_, it)| it.relay.is_some() && now >= it.since + PUNCH_DURATION)
+        let mut primaries = self.0.values().filter_map(PeerConnections::primary);
+        primaries.any(|(_, it)| it.relay.is_some() && now >= it.since + PUNCH_DURATION)
     }
 
-    /// Whether a member answers directly, and has said where it sees this board. DCUtR takes the addresses for a punch
-    /// when a relayed connection opens, so they must be known by then.
+    /// Whether a member answers directly, and has reported this board's observed address. DCUtR reads the addresses for
+    /// a hole punch when a relayed connection opens, so they must be known by then.
     pub(super) fn can_relay(&self, peer: &NodeId, now: Instant) -> bool {
-        let carrier = self.0.get(peer).and_then(Bundle::carrier);
-        carrier.is_some_and(|(_, it)| it.observation.is_some() && !it.is_silent(now))
+        let primary = self.0.get(peer).and_then(PeerConnections::primary);
+        primary.is_some_and(|(_, it)| it.observation.is_some() && !it.is_silent(now))
     }
 
     /// Where members in other networks see this board, the newest connection first.
     pub(super) fn observed_addresses(&self, plan: &Plan) -> Vec<ObservedAddress> {
-        let carriers = self.0.iter().filter_map(|(peer, it)| Some((*peer, it.carrier()?.1)));
-        let mut far: Vec<_> = carriers.filter(|(_, it)| !it.is_lan(plan)).collect();
-        far.sort_by_key(|(_, it)| std::cmp::Reverse(it.since));
-        far.into_iter().filter_map(|(peer, it)| Some((peer, it.observation?.observed))).collect()
+        let primaries = self.0.iter().filter_map(|(peer, it)| Some((*peer, it.primary()?.1)));
+        let mut remote: Vec<_> = primaries.filter(|(_, it)| !it.is_lan(plan)).collect();
+        remote.sort_by_key(|(_, it)| std::cmp::Reverse(it.since));
+        remote.into_iter().filter_map(|(peer, it)| Some((peer, it.observation?.observed))).collect()
     }
 
     pub(super) fn seen(&self, plan: &Plan) -> BTreeMap<NodeId, Route> {
-        let route = |(peer, bundle): (&NodeId, &Bundle)| {
-            let (_, it) = bundle.carrier()?;
+        let route = |(peer, entry): (&NodeId, &PeerConnections)| {
+            let (_, it) = entry.primary()?;
             let is_public = plan.is_public || plan.contacts.get(peer).is_some_and(|c| c.is_public);
             let path = match it.relay {
                 Some(relay) => Path::Relay(relay),
                 None if it.is_lan(plan) => Path::Lan,
-                None if bundle.was_relayed && !is_public => Path::Punched,
+                None if entry.was_relayed && !is_public => Path::Punched,
                 None => Path::Direct,
             };
-            let (address, direct_failure) = (it.address.clone(), bundle.direct_failure.clone());
+            let (address, direct_failure) = (it.address.clone(), entry.direct_failure.clone());
             let ends_at_nat = it.observation.is_none_or(|observation| !observation.is_own);
             let (punches, shortest_rtt) = (0, it.shortest_rtt);
             Some((

@@ -16,12 +16,12 @@ use tokio::time::{Instant, timeout};
 #[cfg(feature = "upnp")]
 use self::router::{Permanent, forward};
 use super::query::Port;
-use super::{Done, Turn, UpnpError};
+use super::{JobResult, TickContext, UpnpError};
 
 /// The time between two requests. A router that has restarted has forgotten the port.
 const RENEWAL: Duration = Duration::from_secs(600);
 /// How long a board that stops waits for the router.
-const CLOSE_MAX: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The requests of this board in its present network.
 #[derive(Default)]
@@ -33,41 +33,41 @@ pub(super) struct Upnp {
 }
 
 impl Upnp {
-    pub(super) fn tick(&mut self, turn: &mut Turn<'_>, is_needed: bool) {
+    pub(super) fn tick(&mut self, cx: &mut TickContext<'_>, is_needed: bool) {
         let is_wanted = is_needed || matches!(self.result, Some(Ok(_)));
-        if !turn.plan.settings.upnp || !is_wanted || self.due > Some(turn.now) {
+        if !cx.plan.settings.upnp || !is_wanted || self.due > Some(cx.now) {
             return;
         }
-        let all = || turn.plan.addresses.iter().filter_map(|it| ip_in(it).zip(Port::of(it)));
+        let all = || cx.plan.addresses.iter().filter_map(|it| ip_in(it).zip(Port::of(it)));
         let is_lan = |ip: &IpAddr| matches!(ip, IpAddr::V4(ip) if ip.is_private());
         let Some(ip) = all().map(|(ip, _)| ip).find(is_lan) else { return };
         let first = |quic| all().find(|it| it.0 == ip && it.1.is_quic() == quic).map(|it| it.1);
         let ports: Vec<Port> = [true, false].into_iter().filter_map(first).collect();
-        self.due = Some(turn.now + RENEWAL);
+        self.due = Some(cx.now + RENEWAL);
         let permanent = self.permanent.clone();
-        let reported = on_thread(move || forward(ip, &ports, &permanent));
-        turn.jobs
-            .spawn(async move { Done::Mapped(reported.await.unwrap_or(Err(UpnpError::NotAsked))) });
+        let receiver = on_thread(move || forward(ip, &ports, &permanent));
+        cx.jobs
+            .spawn(async move { JobResult::Mapped(receiver.await.unwrap_or(Err(UpnpError::NotAsked))) });
     }
 
-    /// Asks the router at once to close the ports that have no lease. The future waits for that.
+    /// Asks the router at once to remove the port mappings that never expire. The future waits for that.
     pub(super) fn close(self) -> impl Future<Output = ()> {
         let Self { permanent, .. } = self;
         let closed = (!permanent.is_empty()).then(|| on_thread(move || permanent.close()));
         async move {
             if let Some(closed) = closed {
-                let _closed_or_silent = timeout(CLOSE_MAX, closed).await;
+                let _best_effort = timeout(CLOSE_TIMEOUT, closed).await;
             }
         }
     }
 }
 
-/// Works on a thread of its own: the runtime would wait for a silent router before it ends.
+/// Runs `work` on its own thread, because a runtime shutdown would otherwise wait for an unresponsive router.
 fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
-    let (notify, reported) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let thread = std::thread::Builder::new().name("upnp".into());
-    let _seen_by_the_receiver = thread.spawn(move || drop(notify.send(work())));
-    reported
+    let _seen_by_the_receiver = thread.spawn(move || drop(sender.send(work())));
+    receiver
 }
 
 #[cfg(not(feature = "upnp"))]

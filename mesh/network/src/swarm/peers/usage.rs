@@ -20,7 +20,7 @@ pub(in crate::swarm) struct Usage {
     pub(in crate::swarm) has_sessions: bool,
 }
 
-/// The part that a bulk stream has in its connection.
+/// Marks a connection as used by one bulk stream, and holds the bandwidth limit of that stream.
 pub(in crate::swarm) struct Share {
     pub(in crate::swarm) connection: ConnectionId,
     /// For reading and for writing, if the operator's limit applies.
@@ -30,15 +30,15 @@ pub(in crate::swarm) struct Share {
 
 impl Peer {
     /// The connection that writes our frames.
-    pub(in crate::swarm) fn carrier(&self) -> Option<ConnectionId> {
-        self.lock().carrier
+    pub(in crate::swarm) fn primary(&self) -> Option<ConnectionId> {
+        self.lock().primary
     }
 
     /// Lets this connection write our frames from now on.
-    pub(in crate::swarm) fn set_carrier(&self, connection: ConnectionId) {
+    pub(in crate::swarm) fn set_primary(&self, connection: ConnectionId) {
         let mut state = self.lock();
         if state.links.contains_key(&connection) {
-            state.carrier = Some(connection);
+            state.primary = Some(connection);
             self.wake_all(state);
         }
     }

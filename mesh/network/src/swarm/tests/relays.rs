@@ -1,4 +1,4 @@
-//! Three swarms on loopback. Two of them know no address of each other, so they meet at the relay.
+//! Three swarms on loopback. Two of them know no address of each other, so they connect through the relay.
 
 use std::num::NonZeroU64;
 
@@ -46,7 +46,7 @@ async fn admit(a: &mut Node, b: &mut Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_relayed_connection_is_closed_when_a_direct_one_carries() {
+async fn a_relayed_connection_is_closed_when_a_direct_one_works() {
     let [hub, mut a, mut b] = mesh(NatSettings::default()).await;
     a.swarm.dial(b.id, Vec::new());
     admit(&mut a, &mut b).await;

@@ -16,7 +16,7 @@ use libp2p::core::transport::{
 use libp2p::core::upgrade::Version;
 use libp2p::{Multiaddr, PeerId, identity, noise};
 
-/// The beginning of its addresses.
+/// The prefix of in-memory addresses.
 const PREFIX: &str = "/memory/";
 
 /// Whether a node with these listening addresses uses this transport.
@@ -42,8 +42,8 @@ pub(in crate::swarm) fn build(
     Ok(TransportTimeout::new(transport, super::HANDSHAKE_TIMEOUT).boxed())
 }
 
-/// Corrects two faults of libp2p's transport: it keeps the numbers of dropped listeners, so that their
-/// addresses cannot be used again, and it says "no listener" where it means "taken".
+/// Works around two faults of libp2p's transport. It keeps the port numbers of dropped listeners, so their addresses
+/// cannot be used again. And it reports "no listener" for an address that is in use.
 struct Memory {
     inner: MemoryTransport,
     listeners: Vec<ListenerId>,
@@ -94,7 +94,7 @@ impl Transport for Memory {
     }
 }
 
-/// A number that no listener in this process uses.
+/// An address that no listener in this process uses.
 ///
 /// # Errors
 /// Never in practice: the system has no randomness.

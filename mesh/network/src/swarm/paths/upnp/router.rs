@@ -12,8 +12,8 @@ use crate::swarm::paths::query::Port;
 /// The router closes the port after this many seconds, so a board that is gone leaves nothing behind.
 const LEASE_SECONDS: u32 = 1800;
 /// How long a router may take to answer the search.
-const SEARCH_MAX: Duration = Duration::from_secs(4);
-/// The outside ports that are tried, from the board's own number upwards. Other boards may have the first ones.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(4);
+/// How many external ports are tried, starting at the board's own port number. Other boards may have the first ones.
 const PORTS_TRIED: u16 = 16;
 
 /// The ports that the router would keep open forever. Cheap to clone.
@@ -25,7 +25,7 @@ impl Permanent {
         self.all().is_empty()
     }
 
-    /// Asks the router to close them. Blocks.
+    /// Asks the router to close these ports. Blocks.
     pub(super) fn close(&self) {
         let all = std::mem::take(&mut *self.all());
         for (router, protocol, outside) in all {
@@ -42,7 +42,7 @@ impl Permanent {
 
 /// Returns the outside port that leads to all of `ports`. Blocks.
 pub(super) fn forward(ip: IpAddr, ports: &[Port], permanent: &Permanent) -> Result<u16, UpnpError> {
-    let (bind_addr, timeout) = (SocketAddr::new(ip, 0), Some(SEARCH_MAX));
+    let (bind_addr, timeout) = (SocketAddr::new(ip, 0), Some(SEARCH_TIMEOUT));
     let search = SearchOptions { bind_addr, timeout, ..SearchOptions::default() };
     let router = igd_next::search_gateway(search).map_err(|error| {
         tracing::debug!(%error, "no router answers UPnP");

@@ -53,7 +53,7 @@ pub(super) async fn healed(one: PeerId, other: PeerId) {
     let _ = CUTS.subscribe().wait_for(|cuts| !separates(cuts, one, other)).await;
 }
 
-/// A connection that is paused during a cut. Its streams move only while it is polled.
+/// A connection that is paused during a cut. Its streams make progress only while it is polled.
 pub(super) struct Link {
     me: PeerId,
     peer: PeerId,
@@ -66,7 +66,7 @@ impl Link {
         Self { me, peer, inner, healed: None }
     }
 
-    fn poll_complete(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_healed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if separates(&CUTS.borrow(), self.me, self.peer) && self.healed.is_none() {
             self.healed = Some(healed(self.me, self.peer).boxed());
         }
@@ -86,7 +86,7 @@ impl StreamMuxer for Link {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<SubstreamBox>> {
-        ready!(self.poll_complete(cx));
+        ready!(self.poll_healed(cx));
         self.inner.poll_inbound_unpin(cx)
     }
 
@@ -94,12 +94,12 @@ impl StreamMuxer for Link {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<SubstreamBox>> {
-        ready!(self.poll_complete(cx));
+        ready!(self.poll_healed(cx));
         self.inner.poll_outbound_unpin(cx)
     }
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.poll_complete(cx) {
+        match self.poll_healed(cx) {
             Poll::Ready(()) => self.inner.poll_close_unpin(cx),
             // What was not sent yet is lost.
             Poll::Pending => Poll::Ready(Ok(())),
@@ -107,7 +107,7 @@ impl StreamMuxer for Link {
     }
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<StreamMuxerEvent>> {
-        ready!(self.poll_complete(cx));
+        ready!(self.poll_healed(cx));
         self.inner.poll_unpin(cx)
     }
 }
