@@ -1,7 +1,7 @@
 //! `cargo run -p hedgerow-fuzz --example seeds`
 //!
-//! Writes the seeds under `fuzz/corpus/` again, after a change of the wire format. Other files stay, because
-//! they once found a mistake.
+//! Regenerates the seeds under `fuzz/corpus/`, after a change of the wire format. Other files stay, because they are
+//! regression inputs.
 
 use std::path::Path;
 
@@ -10,12 +10,12 @@ fn main() -> std::io::Result<()> {
     for target in hedgerow_fuzz::TARGETS {
         let folder = corpus.join(target.name);
         std::fs::create_dir_all(&folder)?;
-        let mut sum = 0;
+        let mut total_bytes = 0;
         for (name, bytes) in (target.seeds)() {
-            sum += bytes.len();
+            total_bytes += bytes.len();
             std::fs::write(folder.join(format!("seed-{name}")), bytes)?;
         }
-        println!("{}: {sum} bytes", folder.display());
+        println!("{}: {total_bytes} bytes", folder.display());
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Reads arbitrary bytes as numbers and pieces. After their end everything is zero or empty, so every input
-//! has a meaning.
+//! Reads arbitrary bytes as numbers and byte strings. Reads past the end return zero or an empty string, so every input
+//! is valid.
 
 /// The unread rest of an input.
 pub(crate) struct Bytes<'a>(pub(crate) &'a [u8]);
@@ -21,7 +21,7 @@ impl<'a> Bytes<'a> {
         u64::from_le_bytes(self.array())
     }
 
-    /// One of `count`, which must not be 0.
+    /// A number below `count`, which must not be 0.
     pub(crate) fn below(&mut self, count: usize) -> usize {
         usize::from(self.byte()) % count
     }
@@ -33,7 +33,7 @@ impl<'a> Bytes<'a> {
         head
     }
 
-    /// A piece that begins with its own length.
+    /// A length-prefixed byte string.
     pub(crate) fn piece(&mut self) -> &'a [u8] {
         let len = self.short();
         self.take(len.into())

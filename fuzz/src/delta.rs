@@ -16,14 +16,14 @@ use crate::state::{INSTANCE, QUOTA_BYTES, assert_intact};
 
 const SUM_BYTES: usize = 8;
 
-/// A delta from a board that may lie. The store gets the state that the head names, or stays as it is.
+/// Receives a delta from an untrusted board. The store gets the state that the delta's head names, or stays unchanged.
 pub fn delta(data: &[u8]) {
     let mut input = Bytes(data);
     let fix_checksums = input.byte() & 1 != 0;
     let mut next = |before: &[u8]| {
         let mut bytes = input.piece().to_vec();
-        if fix_checksums && let Some((body, sum)) = bytes.split_last_chunk_mut::<SUM_BYTES>() {
-            sum.copy_from_slice(&blake3::hash(&[before, body].concat()).as_bytes()[..SUM_BYTES]);
+        if fix_checksums && let Some((body, checksum)) = bytes.split_last_chunk_mut::<SUM_BYTES>() {
+            checksum.copy_from_slice(&blake3::hash(&[before, body].concat()).as_bytes()[..SUM_BYTES]);
         }
         bytes
     };
@@ -39,11 +39,11 @@ pub fn delta(data: &[u8]) {
     assert_intact(&store, &disk);
 }
 
-/// Any bytes as a pack. The store opens, and after a scrub it lists only states that it can read.
+/// Uses the bytes as a pack file. The store must open, and after a scrub must list only readable states.
 pub fn pack(data: &[u8]) {
-    let Some((how, pack)) = data.split_first() else { return };
+    let Some((flags, pack)) = data.split_first() else { return };
     let mut pack = pack.to_vec();
-    if how & 1 != 0 {
+    if flags & 1 != 0 {
         fix_footer(&mut pack);
     }
     let disk = MemVfs::new(1);
@@ -59,9 +59,9 @@ pub fn pack(data: &[u8]) {
 
 fn fix_footer(pack: &mut [u8]) -> Option<()> {
     let (body, _magic) = pack.split_last_chunk_mut::<8>()?;
-    let (body, sum) = body.split_last_chunk_mut::<32>()?;
+    let (body, checksum) = body.split_last_chunk_mut::<32>()?;
     let footer_at = usize::try_from(u64::from_le_bytes(*body.last_chunk()?)).ok()?;
-    *sum = *blake3::hash(body.get(footer_at..)?).as_bytes();
+    *checksum = *blake3::hash(body.get(footer_at..)?).as_bytes();
     Some(())
 }
 
@@ -92,7 +92,7 @@ struct Sample {
     deltas: [(&'static str, Delta); 2],
 }
 
-/// The new state has a kept chunk, moved bytes, counters and new text.
+/// The new state has an unchanged chunk, moved bytes, incremented counters and new text.
 static SAMPLE: LazyLock<Sample> = LazyLock::new(|| {
     let (mut chunks, mut db) = (MemChunks::default(), vec![0; 600]);
     blake3::Hasher::new().finalize_xof().fill(&mut db);

@@ -1,4 +1,4 @@
-//! Fuzzing: feeds Hedgerow with bytes that a peer, a disk or a person may bring.
+//! Fuzz targets for the input that Hedgerow gets from peers, disks and users.
 //!
 //! Each target is a plain function of bytes. It panics when something is wrong: when the tested code panics,
 //! or when one of its guarantees does not hold (a decoded message encodes again, a state is complete or
@@ -10,8 +10,7 @@
 //! | one file, for instance what a fuzzer found | `cargo run -p hedgerow-fuzz -- TARGET FILE…` |
 //! | libFuzzer, coverage-guided, for as long as you like | see `src/main.rs` |
 //!
-//! Each input that once found a mistake stays as a file in `corpus/TARGET/`, so the tests run it again for
-//! ever.
+//! Each input that has found a bug stays as a file in `corpus/TARGET/`, and runs as a regression test.
 //!
 //! Checksums, hashes and signatures refuse almost every changed input at once. So targets behind such a check
 //! also try the input with a corrected checksum. A hostile peer can correct checksums and hashes, and a
@@ -37,19 +36,19 @@ pub use state::{manifest, transfer};
 pub use updates::updates;
 pub use wire::{frame, journal, ticket};
 
-/// An input to start with, and its name.
+/// A named initial input.
 pub type Seed = (String, Vec<u8>);
 
 /// A target for fuzzing.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// Its name, which is also the name of its folder under `corpus/`.
+    /// The name of the target, and of its folder under `corpus/`.
     pub name: &'static str,
     /// Takes any bytes, and panics if something is wrong.
     pub run: fn(&[u8]),
-    /// Makes inputs to start with from real messages.
+    /// Builds the initial inputs from real messages.
     pub seeds: fn() -> Vec<Seed>,
-    /// Number of changed inputs that the tests try, about ten seconds in a debug build.
+    /// Number of mutated inputs that the tests try, about ten seconds in a debug build.
     pub mutations: u32,
 }
 

@@ -14,7 +14,7 @@ use crate::bytes::{Bytes, put_piece};
 use crate::restore::Sandbox;
 
 const STATE: CkptId = CkptId { epoch: 1, seq: 1 };
-/// Paths, and texts of links. Those that climb out stay in the scratch folder.
+/// Paths and symlink targets. Even the paths with `..` stay in the scratch folder.
 const PATHS: [&[u8]; 10] =
     [b"a", b"b", b"a/b", b"a/canary", b"b/a", b"", b"..", b"../canary", b"a/../b", b"\xff"];
 const XATTRS: [&[u8]; 3] = [b"user.a", b"user.hedgerow", b"system.posix_acl_access"];
@@ -23,15 +23,15 @@ const RECORDS_MAX: usize = 64;
 /// Takes the bytes as a segment, as the bodies of records, or as changes to replay.
 pub fn log(data: &[u8]) {
     let mut input = Bytes(data);
-    let (how, disk) = (input.below(3), MemVfs::new(0));
-    if how == 0 {
+    let (mode, disk) = (input.below(3), MemVfs::new(0));
+    if mode == 0 {
         let mut file = disk.create(&STATE.to_string()).expect("memory");
         file.write_at(0, input.0).and_then(|()| disk.sync_folder("")).expect("memory");
     }
     let Ok(mut inbox) = Inbox::open_on(Arc::new(disk.clone()), STATE) else { return };
     for _ in 0..RECORDS_MAX {
         let at = inbox.end();
-        let bytes = match how {
+        let bytes = match mode {
             _ if input.is_empty() => break,
             0 => input.take(usize::MAX).to_vec(),
             1 => framed(at, input.piece()),
@@ -46,9 +46,9 @@ pub fn log(data: &[u8]) {
     }
     let receipt = inbox.sync().expect("memory");
     disk.crash(Loss::Whole);
-    let again = Inbox::open_on(Arc::new(disk.clone()), STATE).expect("it was verified");
-    assert_eq!((again.end(), again.dropped_bytes()), (receipt, 0));
-    if how == 2 {
+    let reopened = Inbox::open_on(Arc::new(disk.clone()), STATE).expect("it was verified");
+    assert_eq!((reopened.end(), reopened.dropped_bytes()), (receipt, 0));
+    if mode == 2 {
         replay(&disk, receipt);
     }
 }
@@ -67,9 +67,9 @@ fn replay(disk: &MemVfs, receipt: Position) {
 /// A record with a correct checksum.
 fn framed(at: Position, body: &[u8]) -> Vec<u8> {
     let record = [&(body.len() as u32).to_le_bytes(), body].concat();
-    let place = [at.state.epoch, at.state.seq, at.offset].map(u64::to_le_bytes).concat();
-    let sum = blake3::hash(&[record.as_slice(), &place].concat());
-    [&record, &sum.as_bytes()[..8]].concat()
+    let position = [at.state.epoch, at.state.seq, at.offset].map(u64::to_le_bytes).concat();
+    let checksum = blake3::hash(&[record.as_slice(), &position].concat());
+    [&record, &checksum.as_bytes()[..8]].concat()
 }
 
 /// The body of a change. Files stay small.
@@ -102,7 +102,7 @@ fn change(input: &mut Bytes<'_>) -> Vec<u8> {
 }
 
 pub(crate) fn seeds() -> Vec<Seed> {
-    // Each is the tag less 3, a place in `PATHS`, and the fields that `change` reads.
+    // Each entry has the tag minus 3, an index into `PATHS`, and the fields that `change` reads.
     let plain: [&[u8]; 10] = [
         &[3, 0, 1, 0xed, 3, 1],
         &[3, 2, 0, 0xa4, 3, 1],
@@ -115,7 +115,7 @@ pub(crate) fn seeds() -> Vec<Seed> {
         &[7, 5, 0xc0, 3, 5],
         &[6, 0],
     ];
-    let climbing: [&[u8]; 2] = [&[3, 0, 2, 6, 0xff, 3, 1], &[0, 3, 0, 0, 2]];
+    let escaping: [&[u8]; 2] = [&[3, 0, 2, 6, 0xff, 3, 1], &[0, 3, 0, 0, 2]];
     let mut bodies = vec![vec![1, 1]];
     bodies.extend(plain.map(|input| change(&mut Bytes(input))));
     bodies.extend([vec![12, 7], vec![2, 1, 2], vec![1, 1]]);
@@ -128,6 +128,6 @@ pub(crate) fn seeds() -> Vec<Seed> {
         ("segment".to_owned(), [vec![0], segment].concat()),
         ("bodies".to_owned(), pieces),
         ("plain".to_owned(), [vec![2], plain.concat()].concat()),
-        ("through-a-link".to_owned(), [vec![2], climbing.concat()].concat()),
+        ("through-a-link".to_owned(), [vec![2], escaping.concat()].concat()),
     ]
 }

@@ -1,11 +1,10 @@
-//! Fuzzes a running node among three members and a stranger, with any behaviour of theirs, of its disk and of
-//! its operator.
+//! Fuzzes a running node that has four peers: three members and one non-member. The peers, the disk and the operator
+//! may behave in any way.
 //!
-//! The input is a list of steps. The frames of members may contain any bytes. Some steps are what a correct
-//! environment would do (a disk that answers, peers that acknowledge), because much of the node runs only
-//! then. After every call these rules must hold: the number of effects is limited, the receiver can read
-//! everything that is sent, strangers get nothing but greetings and refusals, timers move on, and only the
-//! operator or the disk can make the node halt.
+//! The input is a list of steps. The frames of members may contain any bytes. Some steps simulate a correct environment
+//! (a disk that completes writes, peers that acknowledge), because much of the node's code runs only then. After every
+//! call these rules must hold: the number of effects is limited, every sent message can be decoded, non-members get
+//! only handshake messages, no timer stays due, and only the operator or the disk can make the node halt.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -37,13 +36,13 @@ use crate::bytes::{Bytes, put_piece};
 use crate::scene::{PEERS, SCENE, UNIX, address, service};
 use crate::wire::messages;
 
-/// The most effects of one call: a full message of facts causes some for each fact.
+/// Maximum number of effects of one call. A full gossip message causes several effects for each entry.
 const EFFECTS_MAX: usize = 512;
-/// The most steps of one input.
+/// Maximum number of steps of one input.
 const STEPS_MAX: usize = 256;
-/// The most sent messages that are remembered for an answer.
+/// Maximum number of sent messages that are kept to be answered.
 const SENT_MAX: usize = 256;
-/// The most calls that may follow from one step.
+/// Maximum number of calls that follow from one step.
 const FOLLOW_UPS_MAX: usize = 64;
 
 /// Kinds of steps; the first byte of a step chooses one.
@@ -56,7 +55,7 @@ const ORDER: u8 = 7;
 const WORKLOAD: u8 = 8;
 const COPY: u8 = 9;
 
-/// A list of steps for a node.
+/// Runs the input as a list of steps on a node.
 pub fn node(data: &[u8]) {
     let mut steps = Bytes(data);
     let mut driver = Driver::new();
@@ -76,7 +75,7 @@ struct Driver {
     now: Time,
     out: Effects,
     ops: u64,
-    writing: VecDeque<OpId>,
+    pending_writes: VecDeque<OpId>,
     sent: VecDeque<(NodeId, Message)>,
     admitted: BTreeSet<NodeId>,
     connected: BTreeSet<NodeId>,
@@ -85,7 +84,7 @@ struct Driver {
 }
 
 impl Driver {
-    /// A founder that has let the three peers in.
+    /// A node that has founded a mesh and admitted the three members.
     fn new() -> Self {
         let now = Time(1_000_000_000);
         let node =
@@ -96,7 +95,7 @@ impl Driver {
             now,
             out: Effects::default(),
             ops: 0,
-            writing: VecDeque::new(),
+            pending_writes: VecDeque::new(),
             sent: VecDeque::new(),
             admitted: BTreeSet::new(),
             connected: BTreeSet::new(),
@@ -104,12 +103,12 @@ impl Driver {
             may_halt: false,
         };
         driver.input(Input::WallClock(UNIX));
-        driver.pass(Duration::ZERO);
-        driver.persisted();
+        driver.advance(Duration::ZERO);
+        driver.complete_writes();
         driver.input(Input::Addresses(List::capped([address()])));
         (0..PEERS).for_each(|peer| driver.connect(peer));
         assert_eq!(driver.admitted.len(), PEERS);
-        driver.persisted();
+        driver.complete_writes();
         driver
     }
 
@@ -119,9 +118,9 @@ impl Driver {
                 let from = SCENE.peer(steps.below(PEERS + 1));
                 self.frame(from, steps.piece());
             }
-            TIME => self.pass(Duration::from_millis(u64::from(steps.short()) / 4)),
-            PERSISTED => self.persisted(),
-            ANSWERED => self.answered(),
+            TIME => self.advance(Duration::from_millis(u64::from(steps.short()) / 4)),
+            PERSISTED => self.complete_writes(),
+            ANSWERED => self.answer_requests(),
             ORDER => self.order(steps),
             WORKLOAD => {
                 let instance = instance(steps.below(3));
@@ -157,26 +156,26 @@ impl Driver {
                     _ => Command::Why(Text::capped(&SCENE.peer(0).to_string())),
                 });
             }
-            // A claim, or a message about a state, that fits the present table.
+            // A claim, or a message about a state, that matches the current table.
             14 => self.claim(steps),
             _ => match steps.below(16) {
                 0 => {
                     self.may_halt = true;
                     let result = Err("the disk is gone".to_owned());
-                    let op = self.writing.pop_front().unwrap_or_default();
+                    let op = self.pending_writes.pop_front().unwrap_or_default();
                     self.input(Input::Persisted { op, result });
                 }
                 1 => self.command(Command::Leave { force: false }),
                 2 => self.command(Command::Revoke(crate::records::revocation())),
                 _ => {
-                    let op = self.writing.pop_front().unwrap_or_default();
+                    let op = self.pending_writes.pop_front().unwrap_or_default();
                     self.input(Input::Persisted { op, result: Ok(()) });
                 }
             },
         }
     }
 
-    /// Passes a frame of a peer on, as the driver does.
+    /// Delivers a peer's frame to the node, as the real driver does.
     fn frame(&mut self, from: NodeId, frame: &[u8]) {
         match wire::decode(frame) {
             Ok(message) => self.receive(from, message),
@@ -186,7 +185,7 @@ impl Driver {
     }
 
     fn receive(&mut self, from: NodeId, message: Message) {
-        // The driver opens no other protocol before a peer is let in, but the node must not rely on that.
+        // The real driver opens no other protocol before a peer is admitted, but the node must not rely on that.
         if self.connected.contains(&from) {
             self.input(Input::Received { from, message });
         }
@@ -205,16 +204,16 @@ impl Driver {
         self.receive(id, SCENE.hellos[peer].clone().into());
     }
 
-    /// The disk has written everything.
-    fn persisted(&mut self) {
+    /// Completes the pending disk writes.
+    fn complete_writes(&mut self) {
         for _ in 0..FOLLOW_UPS_MAX {
-            let Some(op) = self.writing.pop_front() else { break };
+            let Some(op) = self.pending_writes.pop_front() else { break };
             self.input(Input::Persisted { op, result: Ok(()) });
         }
     }
 
     fn order(&mut self, steps: &mut Bytes<'_>) {
-        let how = steps.below(4);
+        let route = steps.below(4);
         let genuine = steps.below(SCENE.orders.len() + 4);
         let order = match SCENE.orders.get(genuine) {
             Some(order) => order.clone(),
@@ -223,7 +222,7 @@ impl Driver {
                 Err(_) => return,
             },
         };
-        match how {
+        match route {
             0 => self.receive(SCENE.peer(0), Submit { seq: 7, order }.into()),
             1 => {
                 let instance = instance(steps.below(3));
@@ -280,8 +279,8 @@ impl Driver {
             14 => Claimed::Begins(id),
             15 => Claimed::NeedAnother,
             10 => {
-                let word = Unstorable { instance, id, why: Text::capped("the disk is full") };
-                return self.receive(SCENE.peer(from), word.into());
+                let message = Unstorable { instance, id, why: Text::capped("the disk is full") };
+                return self.receive(SCENE.peer(from), message.into());
             }
             _ => return self.receive(SCENE.peer(from), Stored { instance, id }.into()),
         };
@@ -290,7 +289,7 @@ impl Driver {
     }
 
     /// Every peer answers its requests, as a correct member does.
-    fn answered(&mut self) {
+    fn answer_requests(&mut self) {
         for _ in 0..FOLLOW_UPS_MAX {
             let Some((from, message)) = self.sent.pop_front() else { break };
             let answer = match message {
@@ -327,19 +326,19 @@ impl Driver {
         }
     }
 
-    /// Lets time pass, and fires the timers that are due.
-    fn pass(&mut self, duration: Duration) {
+    /// Advances the clock, and fires the timers that are due.
+    fn advance(&mut self, duration: Duration) {
         self.now = self.now + duration;
         self.node.handle_timeout(self.now, &mut self.out);
         let due = self.node.poll_timeout().filter(|timeout| timeout.at <= self.now);
         assert_eq!(due, None, "a timer is still due after `handle_timeout`");
-        self.carry_out();
+        self.apply_effects();
     }
 
     fn input(&mut self, input: Input) {
         // The timers that are due fire first, as in the driver.
         if self.node.poll_timeout().is_some_and(|timeout| timeout.at <= self.now) {
-            self.pass(Duration::ZERO);
+            self.advance(Duration::ZERO);
         }
         self.follow_ups.push_back(input);
         for _ in 0..FOLLOW_UPS_MAX {
@@ -352,11 +351,11 @@ impl Driver {
                 continue;
             }
             self.node.handle_input(self.now, input, &mut self.out);
-            self.carry_out();
+            self.apply_effects();
         }
     }
 
-    fn carry_out(&mut self) {
+    fn apply_effects(&mut self) {
         let mut out = std::mem::take(&mut self.out);
         let count = out.as_slice().len();
         assert!(count <= EFFECTS_MAX, "one call returned {count} effects");
@@ -387,7 +386,7 @@ impl Driver {
                 let frame = journal::frame(&record, 0).expect("what is kept fits a frame");
                 let file = [&journal::MAGIC[..], &frame].concat();
                 journal::scan(&file).expect("what is written can be read");
-                self.writing.push_back(op);
+                self.pending_writes.push_back(op);
             }
             Effect::Admit { peer } => {
                 assert_ne!(peer, SCENE.peer(PEERS), "the stranger was let in");
@@ -404,8 +403,8 @@ impl Driver {
     }
 }
 
-fn instance(which: usize) -> Instance {
-    Instance { service: service(which), ordinal: (which / 2) as u16 }
+fn instance(index: usize) -> Instance {
+    Instance { service: service(index), ordinal: (index / 2) as u16 }
 }
 
 fn checkpoint(steps: &mut Bytes<'_>) -> CheckpointId {
@@ -432,7 +431,7 @@ fn report(steps: &mut Bytes<'_>) -> Report {
     }
 }
 
-/// A fact with a genuine signature. Its content may be false.
+/// A gossip entry with a valid signature. The content may be false.
 fn fact(from: usize, steps: &mut Bytes<'_>) -> Fact {
     let about = steps.below(PEERS + 1);
     let subject = if about == PEERS { SCENE.me.public() } else { SCENE.peer(about) };
@@ -484,21 +483,21 @@ pub(crate) fn seeds() -> Vec<Seed> {
             steps.extend_from_slice(&[TIME, 0, 4, PERSISTED, ANSWERED, PERSISTED]);
         }
     };
-    let mut life = Vec::new();
-    settle(&mut life, 12);
+    let mut lifecycle = Vec::new();
+    settle(&mut lifecycle, 12);
     for order in [0, 1] {
-        life.extend_from_slice(&[ORDER, 2, order]);
-        settle(&mut life, 4);
-        life.extend_from_slice(&[WORKLOAD, order, 1]);
-        settle(&mut life, 4);
+        lifecycle.extend_from_slice(&[ORDER, 2, order]);
+        settle(&mut lifecycle, 4);
+        lifecycle.extend_from_slice(&[WORKLOAD, order, 1]);
+        settle(&mut lifecycle, 4);
     }
     for seq in [1, 2] {
-        life.extend_from_slice(&[COPY, 0, 1, seq, 0]);
-        settle(&mut life, 2);
+        lifecycle.extend_from_slice(&[COPY, 0, 1, seq, 0]);
+        settle(&mut lifecycle, 2);
     }
-    life.extend_from_slice(&[WORKLOAD, 0, 7, 1]);
-    settle(&mut life, 2);
-    let base = life.clone();
+    lifecycle.extend_from_slice(&[WORKLOAD, 0, 7, 1]);
+    settle(&mut lifecycle, 2);
+    let base = lifecycle.clone();
     for (name, order) in
         [("stop", 2), ("remove", 3), ("move", 4), ("checkpoint", 5), ("restore", 6), ("drain", 9)]
     {
@@ -515,12 +514,12 @@ pub(crate) fn seeds() -> Vec<Seed> {
         settle(&mut claims, 1);
     }
     seeds.push(("claims".to_owned(), claims));
-    let mut news = Vec::new();
+    let mut gossip = Vec::new();
     for kind in 0..6 {
-        news.extend_from_slice(&[10, kind % 3, 1, 3, 0, 0, 0, 0, 0, 0, 0, kind, TIME, 0, 9]);
-        news.extend_from_slice(&[12, kind % 4, kind % 4, 11, kind % 4, 13, 0, kind % 4]);
+        gossip.extend_from_slice(&[10, kind % 3, 1, 3, 0, 0, 0, 0, 0, 0, 0, kind, TIME, 0, 9]);
+        gossip.extend_from_slice(&[12, kind % 4, kind % 4, 11, kind % 4, 13, 0, kind % 4]);
     }
-    seeds.push(("news".to_owned(), news));
+    seeds.push(("news".to_owned(), gossip));
     seeds
 }
 
@@ -534,11 +533,11 @@ mod tests {
     #[test]
     fn an_order_that_no_row_names_is_not_kept() {
         let mut driver = Driver::new();
-        assert!(driver.writing.is_empty());
+        assert!(driver.pending_writes.is_empty());
         let order = SCENE.orders[0].clone();
         driver.receive(SCENE.peer(0), Spec { order }.into());
         assert!(
-            driver.writing.is_empty(),
+            driver.pending_writes.is_empty(),
             "the node writes an order only because a member sent it"
         );
     }

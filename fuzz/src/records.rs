@@ -20,7 +20,7 @@ use crate::scene::{PEERS, SCENE, UNIX, service};
 /// Number of kinds of signed values. The first byte of an input chooses one.
 const KINDS: u8 = 9;
 
-/// A signed value of a peer or an operator.
+/// Decodes and verifies a signed value of a peer or an operator.
 pub fn records(data: &[u8]) {
     let Some((kind, data)) = data.split_first() else { return };
     let (root, cell) = (SCENE.root.public(), CellId::default());
@@ -34,10 +34,10 @@ pub fn records(data: &[u8]) {
                 assert_eq!(order.credential, SCENE.credential);
             }
         }
-        1 => opens(data, &SCENE.record(0, 1), peer),
-        2 => opens(data, &leave(), peer),
-        3 => opens(data, &admission(), peer),
-        4 => opens(data, &serving(), peer),
+        1 => assert_not_forged(data, &SCENE.record(0, 1), peer),
+        2 => assert_not_forged(data, &leave(), peer),
+        3 => assert_not_forged(data, &admission(), peer),
+        4 => assert_not_forged(data, &serving(), peer),
         5 => {
             if let Some(revocation) = read::<Signed<Revocation>>(data)
                 && revocation.by_root(&root).is_some()
@@ -57,7 +57,7 @@ pub fn records(data: &[u8]) {
         }
         7 => hello(data),
         _ => {
-            // The content of an order is judged without a panic, whatever the operator has signed.
+            // Validating an order must not panic, whatever the operator has signed.
             let Some(order) = read::<Order>(data) else { return };
             let key = &SCENE.operator;
             let Ok(signed) = SignedOrder::seal(&order, key, SCENE.credential.clone()) else {
@@ -79,17 +79,17 @@ fn read<T: DeserializeOwned>(data: &[u8]) -> Option<T> {
     codec::decode(data).ok()
 }
 
-/// If bytes open with the signer's key, the signer has signed exactly these bytes.
-fn opens<T: Signable>(data: &[u8], genuine: &Signed<T>, signer: &Keypair) {
+/// Asserts that only the bytes of `genuine` verify with the signer's key.
+fn assert_not_forged<T: Signable>(data: &[u8], genuine: &Signed<T>, signer: &Keypair) {
     let Some(signed) = read::<Signed<T>>(data) else { return };
-    let _before_it_is_judged = signed.peek();
+    let _unverified = signed.peek();
     if signed.open(&signer.public()).is_ok() {
         assert_eq!(signed.digest(), genuine.digest(), "forged");
     }
     assert!(signed.open(&SCENE.me.public()).is_err(), "it opens with another key");
 }
 
-/// A `Hello` that lets a board in must be that board's own, with a credential from the root key.
+/// An accepted `Hello` must be the sender's own, with a credential from the root key.
 fn hello(data: &[u8]) {
     let Some(hello) = read::<Hello>(data) else { return };
     let id = SCENE.me.public();
@@ -101,9 +101,9 @@ fn hello(data: &[u8]) {
         assert_eq!(accepted.joined.record, SCENE.hellos[0].record, "a forged record");
         assert_eq!(accepted.joined.credential, SCENE.hellos[0].credential, "a forged credential");
     }
-    let stranger: PublicKey = SCENE.peer(PEERS);
+    let non_member: PublicKey = SCENE.peer(PEERS);
     let Some(hello) = read::<Hello>(data) else { return };
-    assert!(admission::judge(hello, &stranger, &me, &Members::default(), UNIX).is_err());
+    assert!(admission::judge(hello, &non_member, &me, &Members::default(), UNIX).is_err());
 }
 
 fn sealed<T: Signable>(value: &T, key: &Keypair) -> Signed<T> {
@@ -116,12 +116,12 @@ fn leave() -> Signed<Leave> {
 
 fn admission() -> Signed<Admission> {
     let ticket = SCENE.member.id();
-    let word = Admission { node: SCENE.peer(1), ticket, by: SCENE.peer(0), at: UNIX };
-    sealed(&word, &SCENE.peers[0])
+    let value = Admission { node: SCENE.peer(1), ticket, by: SCENE.peer(0), at: UNIX };
+    sealed(&value, &SCENE.peers[0])
 }
 
 fn serving() -> Signed<Serving> {
-    let word = Serving {
+    let value = Serving {
         instance: Instance { service: service(0), ordinal: 0 },
         epoch: Default::default(),
         life: Incarnation(1),
@@ -133,7 +133,7 @@ fn serving() -> Signed<Serving> {
         endpoints: Default::default(),
         later: Default::default(),
     };
-    sealed(&word, &SCENE.peers[0])
+    sealed(&value, &SCENE.peers[0])
 }
 
 /// The root key's revocation of the second peer.

@@ -1,5 +1,5 @@
-//! Fuzzes the restoring of a state that another board described: everything lands inside the folder, or
-//! nothing is written.
+//! Fuzzes the restore of a manifest from another board. All files are written inside the target folder, or nothing is
+//! written.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
@@ -16,7 +16,7 @@ use hedgerow_replication::{CkptId, Layer, SealedManifest};
 use crate::Seed;
 use crate::bytes::{Bytes, put_piece};
 
-/// Parts of paths and links.
+/// Components of paths and symlink targets.
 const NAMES: [&[u8]; 14] = [
     b"a",
     b"b",
@@ -38,16 +38,16 @@ const ENTRIES_MAX: usize = 64;
 /// Builds a manifest and restores it.
 pub fn restore(data: &[u8]) {
     let mut input = Bytes(data);
-    let how = input.byte();
+    let flags = input.byte();
     let mut chunks = MemChunks::default();
-    let sealed = match how & 1 {
+    let sealed = match flags & 1 {
         0 => SealedManifest::open(input.0).ok(),
-        _ => built(&mut input, &mut chunks),
+        _ => build_manifest(&mut input, &mut chunks),
     };
     let Some(state) = sealed else { return };
     let sandbox = Sandbox::new();
     let target = sandbox.0.join("in/state");
-    for _ in 0..=how >> 1 & 1 {
+    for _ in 0..=flags >> 1 & 1 {
         let before = target.exists();
         let options = RestoreOptions { ignore_owners: true };
         match put_back(&state, &chunks, &target, options) {
@@ -63,7 +63,7 @@ pub fn restore(data: &[u8]) {
     }
 }
 
-fn built(input: &mut Bytes<'_>, chunks: &mut MemChunks) -> Option<SealedManifest> {
+fn build_manifest(input: &mut Bytes<'_>, chunks: &mut MemChunks) -> Option<SealedManifest> {
     let mut builder = ManifestBuilder::new(CkptId::default(), Layer::Instance, 4096);
     for _ in 0..ENTRIES_MAX {
         if input.is_empty() {
@@ -110,7 +110,7 @@ fn all_below(folder: &Path) -> BTreeSet<PathBuf> {
     all
 }
 
-/// A folder with a file that must not change. It is in memory if the system has such a place.
+/// A scratch folder with canary files that must not change. The folder is in `/dev/shm` if that exists.
 pub(crate) struct Sandbox(pub(crate) PathBuf);
 
 impl Sandbox {
@@ -154,9 +154,9 @@ pub(crate) fn seeds() -> Vec<Seed> {
         .map(|(name, manifest)| (format!("raw-{name}"), [vec![0], manifest].concat()))
         .collect();
     let entry = |kind: u8, names: &[&str]| {
-        let place = |name: &&str| NAMES.iter().position(|known| *known == name.as_bytes());
+        let index_of = |name: &&str| NAMES.iter().position(|known| *known == name.as_bytes());
         let mut bytes = vec![kind, names.len() as u8 - 1];
-        bytes.extend(names.iter().map(|name| place(name).expect("one of the names") as u8));
+        bytes.extend(names.iter().map(|name| index_of(name).expect("one of the names") as u8));
         bytes
     };
     let meta = [0xed, 0x01, 0, 0, 0, 0, 0, 0, 0, 0];
@@ -166,17 +166,17 @@ pub(crate) fn seeds() -> Vec<Seed> {
     put_piece(&mut plain, b"content");
     plain.extend([entry(4, &["c"]), meta.to_vec(), link(&["a", "b"])].concat());
     plain.extend([entry(5, &["b"]), meta.to_vec()].concat());
-    let mut climbing = vec![1];
-    climbing.extend([entry(3, &["a"]), meta.to_vec(), link(&["..", ".."])].concat());
-    climbing.extend([entry(2, &["a", "canary"]), meta.to_vec()].concat());
-    put_piece(&mut climbing, b"cuckoo");
-    let mut straight = vec![1];
-    straight.extend([entry(2, &["..", "canary"]), meta.to_vec()].concat());
-    put_piece(&mut straight, b"cuckoo");
-    straight.extend([entry(2, &["a"]), meta.to_vec()].concat());
-    put_piece(&mut straight, b"content");
+    let mut through_link = vec![1];
+    through_link.extend([entry(3, &["a"]), meta.to_vec(), link(&["..", ".."])].concat());
+    through_link.extend([entry(2, &["a", "canary"]), meta.to_vec()].concat());
+    put_piece(&mut through_link, b"cuckoo");
+    let mut direct = vec![1];
+    direct.extend([entry(2, &["..", "canary"]), meta.to_vec()].concat());
+    put_piece(&mut direct, b"cuckoo");
+    direct.extend([entry(2, &["a"]), meta.to_vec()].concat());
+    put_piece(&mut direct, b"content");
     seeds.push(("plain".to_owned(), plain));
-    seeds.push(("through-a-link".to_owned(), climbing));
-    seeds.push(("straight-up".to_owned(), straight));
+    seeds.push(("through-a-link".to_owned(), through_link));
+    seeds.push(("straight-up".to_owned(), direct));
     seeds
 }

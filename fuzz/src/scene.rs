@@ -1,4 +1,4 @@
-//! A mesh whose secrets are all known: the boards, tickets and signed values for the targets.
+//! A test mesh with known keys: the boards, tickets and signed values for the fuzz targets.
 
 use std::sync::LazyLock;
 
@@ -18,12 +18,12 @@ use hedgerow_core::wire::hello::Hello;
 use hedgerow_core::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 use zeroize::Zeroizing;
 
-/// The time of day, unix seconds.
+/// The wall clock time, unix seconds.
 pub(crate) const UNIX: u64 = 2_000_000_000;
 /// Number of boards with a ticket, in addition to the tested board.
 pub(crate) const PEERS: usize = 3;
 
-/// Everything that needs signatures. It is made once.
+/// The test fixture: all values that need signatures.
 pub(crate) struct Scene {
     pub(crate) root: Keypair,
     pub(crate) me: Keypair,
@@ -32,7 +32,7 @@ pub(crate) struct Scene {
     pub(crate) peers: Vec<Keypair>,
     /// The ticket that founds the mesh.
     pub(crate) founding: Ticket,
-    /// A ticket that lets a board in.
+    /// A ticket with which a board joins.
     pub(crate) member: Ticket,
     /// The credential of the operator.
     pub(crate) credential: Credential,
@@ -42,7 +42,7 @@ pub(crate) struct Scene {
     pub(crate) orders: Vec<SignedOrder>,
 }
 
-/// The one scene.
+/// The shared fixture, which is built once.
 pub(crate) static SCENE: LazyLock<Scene> = LazyLock::new(Scene::new);
 
 impl Scene {
@@ -105,9 +105,9 @@ impl Scene {
         Signed::seal(&record, &self.peers[peer]).expect("a small record")
     }
 
-    /// The stranger is the last peer. It has signed its ticket itself.
+    /// The last peer is not a member: its ticket is self-signed.
     fn hello(&self, peer: usize) -> Hello {
-        let stranger = || {
+        let self_signed = || {
             let request = TicketRequest {
                 mesh_name: Name::capped("fuzz"),
                 role: Role::Member,
@@ -118,7 +118,7 @@ impl Scene {
             let seed = Zeroizing::new([103; 32]);
             Ticket::issue(&self.peers[PEERS], request, seed).expect("a small ticket")
         };
-        let ticket = if peer < PEERS { self.member.clone() } else { stranger() };
+        let ticket = if peer < PEERS { self.member.clone() } else { self_signed() };
         Hello {
             wire: (WIRE_VERSION_MIN, WIRE_VERSION),
             mesh: self.mesh(),
@@ -130,7 +130,7 @@ impl Scene {
         }
     }
 
-    /// The record of a peer as other members pass it on.
+    /// The record of a peer as other members forward it.
     pub(crate) fn joined(&self, peer: usize) -> Joined {
         let Hello { record, credential, admission, .. } = self.hellos[peer].clone();
         Joined { record, credential, admission }
@@ -174,14 +174,14 @@ pub(crate) fn address() -> Address {
 }
 
 /// The names of the services in this mesh.
-pub(crate) fn service(which: usize) -> Name {
-    Text::capped(["shop", "till"][which % 2])
+pub(crate) fn service(index: usize) -> Name {
+    Text::capped(["shop", "till"][index % 2])
 }
 
 /// A service with a state and a port.
-pub(crate) fn spec(which: usize) -> ServiceSpec {
+pub(crate) fn spec(index: usize) -> ServiceSpec {
     ServiceSpec {
-        name: service(which),
+        name: service(index),
         command: List::capped([Text::capped("./serve"), Text::capped("${PORT_HTTP}")]),
         state: Some(Text::capped("state")),
         on_isolation: OnIsolation::Fence,

@@ -21,7 +21,7 @@ pub(crate) const INSTANCE: &str = "shop";
 /// The quota of the store. A header that announces more is refused before anything is written.
 pub(crate) const QUOTA_BYTES: u64 = 4 << 20;
 
-/// A manifest that opens names only paths inside the folder, each below a folder that came before.
+/// An accepted manifest must have only paths inside the state folder, each listed after its parent folder.
 pub fn manifest(data: &[u8]) {
     open(data);
     open(&[MANIFEST_MAGIC, data.get(4..).unwrap_or_default()].concat());
@@ -30,8 +30,8 @@ pub fn manifest(data: &[u8]) {
 fn open(bytes: &[u8]) {
     let Ok(sealed) = SealedManifest::open(bytes) else { return };
     assert_eq!(sealed.bytes(), bytes);
-    let again = Manifest::clone(&sealed).seal().expect("what opens can be sealed");
-    assert_eq!(*again, *sealed);
+    let resealed = Manifest::clone(&sealed).seal().expect("what opens can be sealed");
+    assert_eq!(*resealed, *sealed);
     let mut last: Option<&RelPath> = None;
     for entry in &sealed.entries {
         assert!(last.is_none_or(|last| *last < entry.path), "not in order");
@@ -45,20 +45,20 @@ fn open(bytes: &[u8]) {
             assert_eq!(kind, Some(&Kind::Folder), "{}", entry.path);
         }
     }
-    let mut named = 0;
+    let mut chunk_count = 0;
     for (_, len) in sealed.chunks() {
         assert!((1..=sealed.chunk_bytes).contains(&len));
-        named += 1;
+        chunk_count += 1;
     }
-    assert!(named * 32 <= bytes.len(), "more chunks than were named");
+    assert!(chunk_count * 32 <= bytes.len(), "more chunks than were named");
 }
 
-/// A transfer from a board that may lie. Whatever arrives, the store stays valid and within its quota, and
-/// lists a state only when it is complete.
+/// Receives a transfer from an untrusted board. For any input, the store stays valid and within its quota, and lists
+/// only complete states.
 pub fn transfer(data: &[u8]) {
     let mut input = Bytes(data);
-    let how = input.byte();
-    let (fix_checksums, has_ancestor, crash) = (how & 1 != 0, how & 2 != 0, how & 4 != 0);
+    let flags = input.byte();
+    let (fix_checksums, has_ancestor, crash) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
     let mut header = input.piece().to_vec();
     let mut segments = Vec::new();
     while !input.is_empty() {
@@ -82,7 +82,7 @@ pub fn transfer(data: &[u8]) {
     receive(&mut store, &header, &segments);
     assert_intact(&store, &vfs);
     if crash {
-        vfs.crash(Loss::ALL[usize::from(how >> 3) % Loss::ALL.len()]);
+        vfs.crash(Loss::ALL[usize::from(flags >> 3) % Loss::ALL.len()]);
         let mut store = Store::open(Arc::new(vfs.clone()), config).expect("the disk works");
         assert!(store.report().damaged.is_empty(), "{:?}", store.report());
         assert_intact(&store, &vfs);
@@ -124,7 +124,7 @@ pub(crate) fn assert_intact(store: &Store, vfs: &MemVfs) {
     }
 }
 
-/// A header that matches the changed segments, so that the lie is at least consistent.
+/// A header whose hashes and sizes match the mutated segments, so that the input passes these checks.
 fn repaired(header: &[u8], segments: &[&[u8]]) -> Option<Vec<u8>> {
     let mut header: Header = codec::decode(header.get(4..)?).ok()?;
     for (declared, segment) in header.segments.iter_mut().zip(segments) {
@@ -190,8 +190,8 @@ pub(crate) fn manifest_seeds() -> Vec<Seed> {
 }
 
 pub(crate) fn transfer_seeds() -> Vec<Seed> {
-    let seed = |how: u8, transfer: &Transfer| {
-        let mut bytes = vec![how];
+    let seed = |flags: u8, transfer: &Transfer| {
+        let mut bytes = vec![flags];
         put_piece(&mut bytes, transfer.header.bytes());
         for segment in &transfer.segments {
             put_piece(&mut bytes, segment);

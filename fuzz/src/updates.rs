@@ -1,4 +1,4 @@
-//! Messages about updates, from a member to a board that trusts a repository.
+//! Fuzzes the update messages that a member sends to a board that trusts a repository.
 
 use std::sync::{Arc, LazyLock};
 
@@ -16,7 +16,7 @@ const ME: Id = Id([1; 32]);
 const PEER: Id = Id([2; 32]);
 const CONTENT: &[u8] = b"the signed bytes";
 const MESSAGES_MAX: usize = 64;
-/// Stands between two messages. A length would make most changes destroy all later messages.
+/// Separates two messages. With length prefixes, most mutations would corrupt all later messages.
 const SEPARATOR: u8 = 0xfe;
 
 static SIGNED: LazyLock<(Files, Release)> = LazyLock::new(|| {
@@ -25,7 +25,7 @@ static SIGNED: LazyLock<(Files, Release)> = LazyLock::new(|| {
     (publisher.sign(START_UNIX), publisher.releases[&1].0.clone())
 });
 
-/// Gives a board some messages. The board may install only the signed release, and must start again afterwards.
+/// Sends messages to a board. The board may install only the signed release, and must be able to restart afterwards.
 pub fn updates(input: &[u8]) {
     installs(input);
 }
@@ -45,7 +45,7 @@ fn installs(input: &[u8]) -> bool {
     updater.order(&Seal::order(anchor)).expect("the operator signed it");
     for bytes in input.split(|byte| *byte == SEPARATOR).take(MESSAGES_MAX) {
         now.ms += 700;
-        for bytes in completed(bytes).as_deref().into_iter().chain([bytes]) {
+        for bytes in with_valid_body(bytes).as_deref().into_iter().chain([bytes]) {
             updater.receive(now, PEER, bytes);
         }
         updater.tick(now);
@@ -62,8 +62,9 @@ fn installs(input: &[u8]) -> bool {
     installs
 }
 
-/// The bodies that no fuzzer guesses: the member signs its own note, and an empty body stands for the honest one.
-fn completed(bytes: &[u8]) -> Option<Vec<u8>> {
+/// Supplies the bodies that a fuzzer cannot guess: signs the member's note, and replaces an empty body with the valid
+/// one.
+fn with_valid_body(bytes: &[u8]) -> Option<Vec<u8>> {
     let length = |bytes: &[u8]| (bytes.len() as u32).to_le_bytes().to_vec();
     let (head, body) = message::decode(bytes)?;
     let body = match (head, body) {
@@ -81,7 +82,7 @@ fn completed(bytes: &[u8]) -> Option<Vec<u8>> {
 pub(crate) fn seeds() -> Vec<Seed> {
     let (content, versions) = (SIGNED.1.content, Versions { root: 2, ..Versions::default() });
     let note = br#"{"number":1,"says":{"results":{"app":{"version":1,"phase":"waiting"}}}}"#;
-    let talk = |metadata: &[u8]| {
+    let session = |metadata: &[u8]| {
         let messages: [(_, &[u8]); 11] = [
             (Head::Summary { versions, notes: 1, asks: true }, b""),
             (Head::Metadata, metadata),
@@ -97,6 +98,6 @@ pub(crate) fn seeds() -> Vec<Seed> {
         ];
         messages.map(|(head, body)| message::encode(head, body)).join(&SEPARATOR)
     };
-    assert!(installs(&talk(b"")), "the seed must reach an installation");
-    vec![("install".into(), talk(b"")), ("documents".into(), talk(&encode_files(&SIGNED.0)))]
+    assert!(installs(&session(b"")), "the seed must reach an installation");
+    vec![("install".into(), session(b"")), ("documents".into(), session(&encode_files(&SIGNED.0)))]
 }

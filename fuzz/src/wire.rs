@@ -30,11 +30,11 @@ use crate::Seed;
 use crate::bytes::Bytes;
 use crate::scene::{SCENE, service};
 
-/// A frame of a peer. A decoded message must encode again to the same meaning.
+/// Decodes a peer's frame. A decoded message must survive a round trip through the encoder.
 pub fn frame(data: &[u8]) {
     let Ok(message) = wire::decode(data) else { return };
-    // Numbers in a longer form than necessary are accepted, so the bytes may differ and become fewer. They
-    // become more only if fields of a later version were not given: these are written as zeros.
+    // The decoder accepts numbers in a longer form than necessary, so the encoded frame may differ and be shorter. The
+    // frame grows only if the input lacks fields of a later version, which are written as zeros.
     let again = wire::encode(&message).expect("what was received can be sent");
     assert!(again.len() <= (data.len() + GROWTH_BYTES_MAX).min(FRAME_BYTES_MAX));
     assert_eq!(wire::decode(&again).as_ref(), Ok(&message));
@@ -47,7 +47,7 @@ pub fn journal(data: &[u8]) {
     let mut rest = Bytes(data);
     rest.take(MAGIC.len());
     while !rest.is_empty() {
-        // This is the layout of `frame`, with the length that remains.
+        // The layout of `journal::frame`. The length field is set to the real length of the body.
         let len = u32::from_le_bytes(rest.long().to_le_bytes()[..4].try_into().expect("4 of 8"));
         rest.take(4);
         let body = rest.take(len as usize % 4096);
@@ -56,19 +56,19 @@ pub fn journal(data: &[u8]) {
         file.extend_from_slice(&(body.len() as u32).to_le_bytes());
         file.extend_from_slice(&0u64.to_le_bytes());
         file.extend_from_slice(body);
-        let sum = blake3::hash(&file[begin..]);
-        file.extend_from_slice(&sum.as_bytes()[..8]);
+        let checksum = blake3::hash(&file[begin..]);
+        file.extend_from_slice(&checksum.as_bytes()[..8]);
     }
     if let Some(durable) = scan(&file) {
-        live(durable);
+        start_node(durable);
     }
 }
 
 fn scan(file: &[u8]) -> Option<Durable> {
     let scan = journal::scan(file).ok()?;
     assert_eq!(scan.len + scan.torn, file.len() as u64, "every byte is readable or torn");
-    let whole = &file[..usize::try_from(scan.len).expect("of a slice")];
-    let again = journal::scan(whole).expect("what was readable stays readable");
+    let valid_part = &file[..usize::try_from(scan.len).expect("of a slice")];
+    let again = journal::scan(valid_part).expect("what was readable stays readable");
     assert_eq!((again.torn, &again.durable), (0, &scan.durable));
     let snapshot = journal::snapshot(&scan.durable).expect("what was read can be written");
     let compacted = journal::scan(&snapshot).expect("a snapshot is readable").durable;
@@ -77,8 +77,8 @@ fn scan(file: &[u8]) -> Option<Durable> {
     Some(scan.durable)
 }
 
-/// A node with this durable data starts, or returns an error.
-fn live(durable: Durable) {
+/// A node with this durable data must start or return an error.
+fn start_node(durable: Durable) {
     let config = SCENE.config();
     let Ok(mut node) = Node::recover(config, [7; 32], durable, Default::default(), Time(1)) else {
         return;
@@ -97,9 +97,9 @@ pub fn ticket(data: &[u8]) {
     if let Some(coded) = text.trim().to_ascii_uppercase().strip_prefix("HEDGE1")
         && let Ok(bytes) = data_encoding::BASE32_NOPAD.decode(coded.as_bytes())
     {
-        parse(&sealed(&bytes[..bytes.len().saturating_sub(4)]));
+        parse(&ticket_text(&bytes[..bytes.len().saturating_sub(4)]));
     }
-    parse(&sealed(data));
+    parse(&ticket_text(data));
 }
 
 fn parse(text: &str) {
@@ -116,9 +116,9 @@ fn parse(text: &str) {
     assert!(credential.verify_node(&ticket.root, &SCENE.peer(1)).is_err());
 }
 
-fn sealed(content: &[u8]) -> String {
-    let sum = blake3::hash(content);
-    let bytes = [content, &sum.as_bytes()[..4]].concat();
+fn ticket_text(content: &[u8]) -> String {
+    let checksum = blake3::hash(content);
+    let bytes = [content, &checksum.as_bytes()[..4]].concat();
     format!("hedge1{}", data_encoding::BASE32_NOPAD.encode(&bytes).to_ascii_lowercase())
 }
 
@@ -145,7 +145,7 @@ pub(crate) fn row() -> Row {
     }
 }
 
-/// A table with that row.
+/// A table with the row of `shop`.
 pub(crate) fn table() -> Table {
     Table {
         version: Version { generation: Generation(0), term: Term(9), number: 12 },
@@ -158,7 +158,7 @@ pub(crate) fn table() -> Table {
     }
 }
 
-/// That table, as a master announces it.
+/// The sample table, as a master announces it.
 fn signed_table() -> SignedTable {
     let announcement = Announcement { master: SCENE.me.public(), table: table() };
     let mut signed_table = SignedTable { open: false, ..announcement.into() };
@@ -182,7 +182,7 @@ fn known_voters() -> KnownVoters {
 }
 
 /// The messages with signatures of tables, and those of a voter that stops.
-fn about_voters() -> [Message; 5] {
+fn voter_messages() -> [Message; 5] {
     let signed_table = signed_table();
     let (version, signature) = (signed_table.announcement.table.version, signed_table.by[0].1);
     let change = VoterChange { what: signed_table.what(), by: signed_table.by.clone() };
@@ -201,7 +201,7 @@ fn about_voters() -> [Message; 5] {
 }
 
 /// The messages about secrets, drills, trials, jobs and power.
-fn about_services() -> [Message; 5] {
+fn service_messages() -> [Message; 5] {
     let (instance, node) = (|| Instance { service: service(0), ordinal: 0 }, SCENE.peer(0));
     let drill = Drill { node, at: 1, took_ms: 300, fault: Text::capped("it has ended") };
     let claim = Claimed::Revert(SCENE.orders[0].hash());
@@ -294,8 +294,8 @@ pub(crate) fn frame_seeds() -> Vec<Seed> {
     };
     messages()
         .into_iter()
-        .chain(about_voters())
-        .chain(about_services())
+        .chain(voter_messages())
+        .chain(service_messages())
         .enumerate()
         .map(seed)
         .collect()

@@ -69,7 +69,7 @@ async fn serve(mut client: TcpStream) -> std::io::Result<()> {
     Ok(())
 }
 
-/// A program that ends with this value.
+/// A child process that is killed on drop.
 struct Program(Child);
 
 impl Drop for Program {
@@ -87,7 +87,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     mesh.service("source").port("raw", 0).publish("raw", PUBLISHED).host(Source).await?;
     let address = loop {
         match mesh.resolve("source").await {
-            Ok(place) => break place.to_string(),
+            Ok(endpoint) => break endpoint.to_string(),
             Err(_) => sleep(Duration::from_millis(20)).await,
         }
     };
@@ -123,7 +123,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     println!("{:<16}{:>10}{:>16}{:>16}", "way", "GB/s", "round trip, µs", "p99, µs");
     for ((method, _), (speeds, medians, slowest)) in methods.iter().zip(samples) {
-        let (speed, median, p99) = (middle(speeds), middle(medians), middle(slowest));
+        let (speed, median, p99) = (median_of(speeds), median_of(medians), median_of(slowest));
         println!("{method:<16}{speed:>10.2}{median:>16.0}{p99:>16.0}");
     }
     mesh.shutdown().await;
@@ -149,14 +149,14 @@ async fn connect(address: SocketAddr) -> std::io::Result<TcpStream> {
 async fn download(address: SocketAddr) -> std::io::Result<f64> {
     let mut stream = connect(address).await?;
     stream.write_u8(b'd').await?;
-    let (mut buffer, mut got, begun) = (vec![0; 1 << 18], 0, Instant::now());
-    while got < DOWNLOAD {
+    let (mut buffer, mut received, begun) = (vec![0; 1 << 18], 0, Instant::now());
+    while received < DOWNLOAD {
         match stream.read(&mut buffer).await? {
             0 => return Err(std::io::ErrorKind::UnexpectedEof.into()),
-            length => got += length,
+            length => received += length,
         }
     }
-    Ok(got as f64 / 1e9 / begun.elapsed().as_secs_f64())
+    Ok(received as f64 / 1e9 / begun.elapsed().as_secs_f64())
 }
 
 /// The median and the 99th percentile of the round trips, microseconds.
@@ -174,7 +174,7 @@ async fn pings(address: SocketAddr) -> std::io::Result<(f64, f64)> {
     Ok((times[PINGS / 2], times[PINGS * 99 / 100]))
 }
 
-fn middle(mut values: Vec<f64>) -> f64 {
+fn median_of(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]
 }

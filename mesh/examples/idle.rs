@@ -11,8 +11,8 @@
 //! | option | meaning |
 //! |---|---|
 //! | `--preset wan` | the preset of all boards; `lan` without it |
-//! | `--services 12` | so many idle processes. Each has a state of ten files, and holds one of them open |
-//! | `--containers 12` | so many such containers. Needs root, runc, nft, umoci and busybox |
+//! | `--services 12` | the number of idle processes. Each has a state of ten files, and holds one of them open |
+//! | `--containers 12` | the number of such containers. Needs root, runc, nft, umoci and busybox |
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -44,7 +44,7 @@ struct Options {
     window: Duration,
 }
 
-/// What a board holds at one moment, and what it has used until then.
+/// A board's current memory use, and its total CPU time and traffic.
 #[derive(Default)]
 struct Usage {
     rss_kib: f64,
@@ -85,7 +85,7 @@ fn main() -> Result<()> {
 }
 
 fn measure(folder: &Path, boards: &[Board], options: &Options, counts_bytes: bool) -> Result<()> {
-    let further = run_services(folder, boards, options)?;
+    let per_service = run_services(folder, boards, options)?;
     sleep(SETTLE);
     eprintln!("measuring");
     let (began, before) = (Instant::now(), read_usage(boards));
@@ -107,13 +107,14 @@ fn measure(folder: &Path, boards: &[Board], options: &Options, counts_bytes: boo
             "board-{number} {rss:>8} {pss:>8} {processes:>10} {cpu:>9.2} {sent:>9} {received:>13}"
         );
     }
-    if let Some(kib) = further {
+    if let Some(kib) = per_service {
         println!("each further process service, with its standby: PSS {kib:.0} KiB");
     }
     Ok(())
 }
 
-/// Returns the memory of the whole mesh for each process after the first one of each board, in KiB.
+/// Starts the services. Returns the mesh's memory per additional process service, in KiB. The first service of each
+/// board is not counted.
 fn run_services(at: &Path, boards: &[Board], options: &Options) -> Result<Option<f64>> {
     let run_all = |numbers: std::ops::Range<usize>, keys: &str, folder: &str| {
         for number in numbers.clone() {
@@ -160,16 +161,16 @@ fn read_usage(boards: &[Board]) -> Vec<Usage> {
         ids.map(|id| (id, number(&read(id, "stat"), ") ", 1) as u32)).collect();
     let one = |Board { home, daemon, .. }: &Board| {
         let agent = daemon.as_ref().expect("each board runs");
-        // Shims and their writers are no children of the agent. They name its folder of sockets.
+        // Shims and their writers are not children of the agent. Their command lines contain the agent's socket folder.
         let sockets = home.join("run/live").canonicalize().unwrap_or_else(|_| home.clone());
-        let names_it = |id: &u32| {
+        let is_shim = |id: &u32| {
             read(*id, "cmdline").split('\0').any(|it| Path::new(it).starts_with(&sockets))
         };
-        let tops: Vec<u32> = parents.keys().copied().filter(names_it).chain([agent.id()]).collect();
+        let roots: Vec<u32> = parents.keys().copied().filter(is_shim).chain([agent.id()]).collect();
         let mut usage = Usage::default();
         for &id in parents.keys() {
-            let mut above = std::iter::successors(Some(id), |id| parents.get(id).copied());
-            if above.any(|id| tops.contains(&id)) && read(id, "comm").trim() != PROGRAM {
+            let mut ancestors = std::iter::successors(Some(id), |id| parents.get(id).copied());
+            if ancestors.any(|id| roots.contains(&id)) && read(id, "comm").trim() != PROGRAM {
                 usage.add(id);
             }
         }
@@ -209,7 +210,7 @@ fn read(process: u32, file: &str) -> String {
     fs::read_to_string(format!("/proc/{process}/{file}")).unwrap_or_default()
 }
 
-/// The number that is this many words behind `key`; 0 if there is none.
+/// The number in word `at` after `key`; 0 if there is none.
 fn number(text: &str, key: &str, at: usize) -> f64 {
     let word = text.split_once(key).and_then(|(_, rest)| rest.split_whitespace().nth(at));
     word.and_then(|word| word.parse().ok()).unwrap_or(0.0)

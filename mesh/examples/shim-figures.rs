@@ -2,9 +2,9 @@
 //!
 //! `cargo run --release -p hedgerow --no-default-features --features workloads --example shim-figures [RUNS]`
 //!
-//! Prints one line per value: how long start, kill, kill by the shim's death, fence after a pause and freeze take (p50,
-//! p99, worst of RUNS, 50 by default), and the memory of shim and init. "Late" is what came after the deadline itself.
-//! Exits with 1 if a pause was not fixed in 50 ms.
+//! Prints one line for each value: the time for a start, a kill, a kill by the shim's death, a kill at lease expiry
+//! (fence), also after a pause, and a freeze (p50, p99, worst of RUNS, 50 by default), and the memory of shim and init.
+//! "Late" is the delay after the deadline. Exits with 1 if the fence after a pause takes more than 50 ms.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -21,7 +21,7 @@ use hedgerow::workload::process::{ProcessRuntime, Runtime};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-const D_MS: u32 = 200;
+const KILL_BOUND_MS: u32 = 200;
 const WAIT: Duration = Duration::from_secs(20);
 const PAUSE_BOUND_MS: f64 = 50.0;
 
@@ -84,7 +84,7 @@ fn measure(runs: usize) -> Result<f64> {
     }
     for (name, samples) in &mut samples {
         samples.sort_by(f64::total_cmp);
-        let at = |part: usize| samples[(samples.len() * part).div_ceil(100).max(1) - 1];
+        let at = |percent: usize| samples[(samples.len() * percent).div_ceil(100).max(1) - 1];
         println!("{name}: p50 {:.2} p99 {:.2} worst {:.2} ms", at(50), at(99), at(100));
     }
     memory(&mut runtime.start(&instance(), clock::now_ns() + 20_000_000_000)?)?;
@@ -93,18 +93,19 @@ fn measure(runs: usize) -> Result<f64> {
     Ok(pauses[(pauses.len() * 99).div_ceil(100).max(1) - 1])
 }
 
-/// How long after the deadline (or after the end of the pause that spanned it) all is confirmed dead.
+/// The time from the deadline until all processes are confirmed dead, milliseconds. If a pause spans the deadline, the
+/// time counts from the end of the pause.
 fn fence(runtime: &ProcessRuntime, pause: Option<Duration>) -> Result<f64> {
     let mut handle = runtime.prepare(&instance())?;
-    // Far enough for a start on a busy board.
-    let until = clock::now_ns() + 5 * u64::from(D_MS) * 1_000_000;
+    // The lease is long enough for a start on a busy board.
+    let until = clock::now_ns() + 5 * u64::from(KILL_BOUND_MS) * 1_000_000;
     handle.start(until)?;
-    let mut due = until - u64::from(D_MS) * 1_000_000;
+    let mut due = until - u64::from(KILL_BOUND_MS) * 1_000_000;
     if let Some(pause) = pause {
-        // The service continues first: the worse order.
+        // The service resumes before the shim, which is the worst case.
         let paused = [process(handle.pid())?, process(Some(handle.shim_pid()))?];
         paused.iter().try_for_each(|it| pidfd_send_signal(it, Signal::STOP))?;
-        reach(until + u64::try_from(pause.as_nanos())?)?;
+        sleep_until(until + u64::try_from(pause.as_nanos())?)?;
         due = clock::now_ns();
         paused.iter().try_for_each(|it| pidfd_send_signal(it, Signal::CONT))?;
     }
@@ -143,7 +144,7 @@ fn instance() -> Instance {
             .to_vec(),
         env: BTreeMap::new(),
         folder: PathBuf::from("/"),
-        kill_bound_ms: D_MS,
+        kill_bound_ms: KILL_BOUND_MS,
         mode: Mode::Fence,
         limits: Limits::default(),
         ports: BTreeMap::new(),
@@ -162,7 +163,7 @@ fn wait(process: &OwnedFd) -> Result<()> {
     Ok(())
 }
 
-fn reach(at: u64) -> Result<()> {
+fn sleep_until(at: u64) -> Result<()> {
     let mut timer = Timer::new()?;
     while clock::now_ns() < at {
         timer.arm(at)?;

@@ -1,4 +1,4 @@
-//! The limit of what a compose file can grow to. A few lines of aliases, variables or `extends` can stand for gigabytes.
+//! Limits the expanded size of a compose file. A few lines of aliases, variables or `extends` can expand to gigabytes.
 
 use std::cell::{Cell, RefCell};
 
@@ -7,9 +7,9 @@ use crate::error::{ComposeError, Place};
 use crate::file::Source;
 
 /// The maximum number of bytes that are read or copied for one compose file, with the files that it names.
-const GROWN_BYTES_MAX: usize = 16 << 20;
+const EXPANDED_BYTES_MAX: usize = 16 << 20;
 
-/// What was read or copied so far.
+/// The bytes and files that were read or copied so far.
 #[derive(Default)]
 pub(crate) struct Budget {
     bytes: Cell<usize>,
@@ -21,7 +21,7 @@ pub(crate) struct Budget {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "with its aliases, variables and `extends`, the file grows to more than {} MiB: look for a value that repeats itself",
-    GROWN_BYTES_MAX >> 20
+    EXPANDED_BYTES_MAX >> 20
 )]
 pub(crate) struct TooLarge;
 
@@ -32,10 +32,10 @@ impl Budget {
 
     pub(crate) fn spend(&self, bytes: usize) -> Result<(), TooLarge> {
         self.bytes.set(self.bytes.get().saturating_add(bytes));
-        if self.bytes.get() <= GROWN_BYTES_MAX { Ok(()) } else { Err(TooLarge) }
+        if self.bytes.get() <= EXPANDED_BYTES_MAX { Ok(()) } else { Err(TooLarge) }
     }
 
-    /// The same, with an error about this place.
+    /// Like `spend`, but the error has the file position `at`.
     pub(crate) fn spend_at(&self, bytes: usize, at: &Place) -> Result<(), ComposeError> {
         self.spend(bytes).map_err(|error| at.error(error.to_string()))
     }

@@ -34,52 +34,52 @@ const BUILD: Keys = Keys {
         "target",
     ],
     no_effect: &[
-        ("entitlements", BY_HAND),
+        ("entitlements", BUILD_FIRST),
         ("isolation", "it is for Windows"),
-        ("privileged", BY_HAND),
+        ("privileged", BUILD_FIRST),
         ("provenance", "boards do not read it"),
         ("sbom", "boards do not read it"),
-        ("ulimits", BY_HAND),
+        ("ulimits", BUILD_FIRST),
     ],
 };
-const BY_HAND: &str = "if the build needs it, run `docker compose build` first";
+const BUILD_FIRST: &str = "if the build needs it, run `docker compose build` first";
 
 /// An image that docker or podman can build.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Build {
-    /// The place of `build`.
+    /// The file position of the `build` key.
     pub at: Place,
     /// The name that the image gets.
     pub image: String,
-    /// When it is built.
+    /// When the image is built.
     pub when: BuildWhen,
-    /// What follows `docker build`. Its paths are absolute.
+    /// The arguments of `docker build`. All paths are absolute.
     pub arguments: Vec<String>,
     /// The variables in which the arguments expect secrets.
     pub environment: BTreeMap<String, String>,
-    /// The Dockerfile, if the arguments want it on standard input.
+    /// The Dockerfile, if the build reads it from standard input.
     pub input: Option<String>,
 }
 
-/// When an image is built without being asked for: `pull_policy`.
+/// When an image is built automatically, according to `pull_policy`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum BuildWhen {
     /// Each time.
     Always,
-    /// If docker or podman does not have it. No registry is asked.
+    /// If docker or podman does not have the image. No registry is asked.
     NotLocal,
-    /// If docker or podman does not have it, and no registry gives it.
+    /// If neither docker or podman nor a registry has the image.
     Nowhere,
-    /// If no registry gives it.
+    /// If no registry has the image.
     NotInRegistry,
 }
 
 /// The name of the image of a service.
 pub(crate) fn image(name: &Key, service: &Node, paths: &Paths<'_>) -> Result<String, ComposeError> {
-    let given = service.get("image").map(Node::text).transpose()?.map(str::trim);
-    match (given, service.get("build")) {
+    let explicit = service.get("image").map(Node::text).transpose()?.map(str::trim);
+    match (explicit, service.get("build")) {
         (None | Some(""), Some(_)) => {
             let project = paths.variables.get(PROJECT_NAME).filter(|it| !it.is_empty());
             let project = project.as_deref().unwrap_or("compose");
@@ -113,7 +113,7 @@ pub(crate) fn read(
             continue;
         }
         BUILD.check(&node, warnings)?;
-        // Anybody could publish an image under a generated name.
+        // A generated name is never pulled, because anybody could publish an image under that name.
         let is_named = service.get("image").is_some_and(|it| it.text().map(str::trim) != Ok(""));
         let when = match service.get("pull_policy").map_or(Ok(""), Node::text)? {
             "build" => BuildWhen::Always,
@@ -128,7 +128,7 @@ pub(crate) fn read(
         let input = node.get("dockerfile_inline").map(Node::text).transpose()?.map(str::to_owned);
         let context = node.get("context");
         let at = context.map_or(&node.at, |it| &it.at);
-        let context = located(at, context.map_or(Ok("."), Node::text)?, paths)?;
+        let context = resolve_context(at, context.map_or(Ok("."), Node::text)?, paths)?;
         match (node.get("dockerfile"), &input) {
             (Some(both), Some(_)) => {
                 return Err(both.error("there is `dockerfile_inline`, too: remove one of them"));
@@ -154,9 +154,9 @@ fn plain_options(
     warnings: &mut Warnings,
 ) -> Result<Vec<String>, ComposeError> {
     let mut all = Vec::new();
-    let pairs = |key, signs| build.get(key).map_or(Ok(Vec::new()), |it| it.pairs(signs));
+    let pairs = |key, separators| build.get(key).map_or(Ok(Vec::new()), |it| it.pairs(separators));
     for (at, name, value) in pairs("args", &['='][..])? {
-        // A name alone inherits the variable of the caller, if there is one.
+        // A name without a value inherits the caller's variable, if that is set.
         if let Some(value) = value.or_else(|| paths.variables.get(&name)) {
             paths.variables.budget.spend_at(value.len(), &at)?;
             all.push(format!("--build-arg={name}={value}"));
@@ -181,8 +181,8 @@ fn plain_options(
     for (key, option) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
         all.extend(build.get(key).map_or(Ok(false), Node::flag)?.then(|| option.to_owned()));
     }
-    let shared = build.get("shm_size").map(size_of).transpose()?;
-    all.extend(shared.map(|bytes| format!("--shm-size={bytes}")));
+    let shm_size = build.get("shm_size").map(size_of).transpose()?;
+    all.extend(shm_size.map(|bytes| format!("--shm-size={bytes}")));
     match build.get("platforms").map_or(&[][..], Node::items) {
         [] => {}
         [one] => all.push(format!("--platform={}", one.text()?)),
@@ -194,7 +194,7 @@ fn plain_options(
     Ok(all)
 }
 
-/// The options that give further files to the build.
+/// The options for additional build contexts and SSH keys.
 fn sources(
     build: &Node,
     containers: &Containers,
@@ -209,7 +209,7 @@ fn sources(
                 Some(other) => format!("docker-image://{}", other.image.name),
                 None => return Err(at.error(format!("`{other}` does not run in this file"))),
             },
-            None => located(&at, &source, paths)?,
+            None => resolve_context(&at, &source, paths)?,
         };
         all.push(format!("--build-context={name}={source}"));
     }
@@ -252,8 +252,8 @@ fn secrets(
     Ok(environment)
 }
 
-/// An address stays as it is, and a path becomes absolute.
-fn located(at: &Place, text: &str, paths: &Paths<'_>) -> Result<String, ComposeError> {
+/// Makes a path absolute. A URL stays unchanged.
+fn resolve_context(at: &Place, text: &str, paths: &Paths<'_>) -> Result<String, ComposeError> {
     match is_remote(text) {
         true => Ok(text.to_owned()),
         false => Ok(paths.absolute(at, text)?.display().to_string()),

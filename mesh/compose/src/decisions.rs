@@ -1,6 +1,6 @@
-//! Decides for each mounted path whether its content is state, or belongs to each board.
+//! Decides for each mounted path whether its content is replicated state, or local to each board.
 //!
-//! The order needs no field for a decision: a path of the board is in it as it is, and a volume is named after its path.
+//! The order needs no field for a decision: the order has a local path unchanged, and a volume is named after its path.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,13 +17,13 @@ use crate::survey::{self, Disks};
 use crate::volumes::name_of;
 use crate::warnings::Warnings;
 
-/// What the mesh has before a file is run.
+/// What is known about the mesh before a compose file is run.
 #[derive(Clone, Default, Debug)]
 #[non_exhaustive]
 pub struct Known {
-    /// The present containers of the service.
+    /// The current containers of the service.
     pub before: Containers,
-    /// Whether the service exists, but no board reports its present containers.
+    /// Whether the service exists, but its current containers are unknown because no board reports them.
     pub is_untold: bool,
     /// The paths that were state at the last run. The order cannot distinguish `/media` from `./media`: both are the volume `media`.
     pub state: Vec<PathBuf>,
@@ -31,11 +31,11 @@ pub struct Known {
     pub others: BTreeMap<String, Containers>,
     /// The data folder of this board.
     pub data_folder: Option<PathBuf>,
-    /// Whether this computer is a client. Its disks then say nothing about the disks of the boards.
+    /// Whether this computer is a client and not a board. The disks of the boards may then differ from the local disks.
     pub is_client: bool,
 }
 
-/// What happens to a mounted path. It prints as a sentence.
+/// Whether a mounted path is replicated, and why. `Display` prints a sentence.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Decision {
@@ -43,9 +43,9 @@ pub struct Decision {
     pub path: PathBuf,
     /// Whether a container can write there.
     pub is_writable: bool,
-    /// Where its content is.
+    /// Where the content is stored.
     pub kept: Kept,
-    /// Why.
+    /// The reason for the decision.
     pub reason: Reason,
     /// Whether a board creates a folder if this local path is missing.
     pub is_made: bool,
@@ -53,15 +53,15 @@ pub struct Decision {
     pub exists: bool,
 }
 
-/// Where the content of a path is.
+/// Where the content of a path is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Kept {
     /// In a volume, which is copied to the standby.
     State,
-    /// On each board for itself.
+    /// On each board separately.
     Local,
-    /// The user must decide. Until then the path counts as local, and the containers must not be ordered.
+    /// The user must decide. Until then the path counts as local, and no order for the containers may be sent.
     Undecided,
 }
 
@@ -69,31 +69,31 @@ pub enum Kept {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Reason {
-    /// One of the [`Options`] names it.
+    /// One of the [`Options`] names the path.
     Given,
-    /// The present order has this decision.
+    /// The current order has this decision.
     Earlier,
-    /// It is in the folder of the compose file.
+    /// The path is in the folder of the compose file.
     Beside,
-    /// It is in this mounted folder.
+    /// The path is in this mounted folder.
     Inside(PathBuf),
-    /// It is a part of the operating system, a socket or a device.
+    /// The path is a part of the operating system, a socket or a device.
     System,
-    /// It is only read, and has files that the board renews, such as logs.
+    /// The path is mounted read-only, and has files that the board updates, such as logs.
     Renewed,
-    /// This other service has it, too.
+    /// This other service mounts the path, too.
     Shared(String),
-    /// It overlaps the data folder of this board.
+    /// The path overlaps the data folder of this board.
     DataFolder,
-    /// It is on a file system of this type, which other computers may use.
+    /// The path is on a file system of this type, which other computers may use.
     Remote(String),
-    /// It is on a disk that is not mounted at this point.
+    /// The path is on a disk that is missing at this mount point.
     NotMounted(PathBuf),
-    /// Its name stands for a collection, such as `movies`.
+    /// The name of the path suggests a collection, such as `movies`.
     Collection,
-    /// It is large.
+    /// The content is large.
     Large,
-    /// It is a usual place of keys and passwords, or a whole home folder.
+    /// The path is a usual location of keys and passwords, or an entire home folder.
     Secret,
     /// The service runs on every board, so it has no state.
     Everywhere,
@@ -101,9 +101,9 @@ pub enum Reason {
     Untold,
     /// One of the [`Options`] names this path, which covers no mount. It may be a typo.
     Stray(PathBuf),
-    /// It may mean a path of this client, or one of the boards.
+    /// The user may mean a path on this client, or a path on the boards.
     Client,
-    /// The file is pasted, so nothing is known about the path.
+    /// The compose file was sent as text through the API, so nothing is known about the path.
     Pasted,
     /// The default: no rule prevents a copy.
     Default,
@@ -115,12 +115,12 @@ impl Decision {
         self.reason == Reason::Default
     }
 
-    /// Whether the user must decide. The answer also counts for all paths in this one.
+    /// Whether the user must decide. The answer also applies to all paths below this path.
     pub fn is_question(&self) -> bool {
         self.kept == Kept::Undecided && !matches!(self.reason, Reason::Inside(_))
     }
 
-    /// The text of an error that names the options for all these questions.
+    /// An error message that lists the options with which the user can decide about these paths.
     pub fn unanswered(questions: &[Self]) -> String {
         let is_pasted = questions.iter().any(|it| it.reason == Reason::Pasted);
         let line = |it: &Self| {
@@ -191,11 +191,11 @@ impl fmt::Display for Reason {
     }
 }
 
-/// All that decides about the paths of one file.
-pub(crate) struct Rule<'a> {
+/// The inputs for the decisions about the paths of one compose file.
+pub(crate) struct Decider<'a> {
     /// The folder of the compose file.
     pub(crate) folder: &'a Path,
-    /// The place of warnings about the whole file.
+    /// The file position for warnings about the entire file.
     pub(crate) at: &'a Place,
     /// The home folder of the caller.
     pub(crate) home: Option<PathBuf>,
@@ -203,15 +203,15 @@ pub(crate) struct Rule<'a> {
     pub(crate) options: &'a Options,
     pub(crate) known: &'a Known,
     pub(crate) disk: &'a Disk,
-    /// The names of volumes that belong to no path outside of the folder.
+    /// The volume names that are in use, other than for paths outside of `folder`.
     pub(crate) taken: BTreeSet<String>,
 }
 
-/// The mounts of each path. A folder comes before all that is in it.
+/// The mounts of each path. A folder sorts before the paths below it.
 type Uses<'a> = BTreeMap<&'a Path, Vec<&'a Bind>>;
 pub(crate) type Decisions = BTreeMap<PathBuf, Decision>;
 
-impl Rule<'_> {
+impl Decider<'_> {
     pub(crate) fn decide<'a>(
         mut self,
         binds: impl Iterator<Item = &'a Bind>,
@@ -226,18 +226,19 @@ impl Rule<'_> {
         let beside = uses.keys().filter(|path| path.starts_with(self.folder));
         self.taken.extend(beside.map(|path| name_of(self.folder, path)));
         let (mut all, disks) = (Decisions::new(), Disks::of_this_computer());
-        let stray = self.unused_option(&uses, warnings);
+        let unused = self.unused_option(&uses, warnings);
         for (&path, binds) in &uses {
             let is_writable = binds.iter().any(|bind| !bind.read_only);
-            let outer = path.ancestors().find_map(|up| all.get(up));
-            let (kept, reason) = self.settled(path, outer).unwrap_or_else(|| {
-                match (self.reason_against_copy(path, is_writable, (&uses, &disks)), stray) {
-                    // A volume of this name may hold the path's data, so the user is asked before it is dropped.
+            let outer = path.ancestors().find_map(|ancestor| all.get(ancestor));
+            let (kept, reason) = self.decide_by_path(path, outer).unwrap_or_else(|| {
+                match (self.reason_against_copy(path, is_writable, (&uses, &disks)), unused) {
+                    // A volume of this name may hold the path's data, so the user is asked before the volume is
+                    // dropped.
                     (Some(reason), _) if is_writable || self.had_name(path) => {
                         (Kept::Undecided, reason)
                     }
                     (Some(reason), _) => (Kept::Local, reason),
-                    (None, Some(stray)) => (Kept::Undecided, Reason::Stray(stray.to_owned())),
+                    (None, Some(unused)) => (Kept::Undecided, Reason::Stray(unused.to_owned())),
                     (None, None) if self.known.is_client => (Kept::Undecided, Reason::Client),
                     (None, None) => (Kept::State, Reason::Default),
                 }
@@ -249,14 +250,14 @@ impl Rule<'_> {
             let is_file = binds.iter().any(|bind| bind.is_named_like_file(path));
             let exists = self.disk.exists(path);
             let is_missing = kept == Kept::State && !exists && !self.had_volume(path, binds);
-            let is_filled = |(other, binds): (&&Path, &Vec<&Bind>)| {
+            let is_written = |(other, binds): (&&Path, &Vec<&Bind>)| {
                 (path.starts_with(other) || other.starts_with(path))
                     && binds.iter().any(|it| !it.read_only)
             };
-            if is_missing && self.disk.is_pasted() && (is_file || !uses.iter().any(is_filled)) {
-                return Err(at.error(self.disk.lacks(path, "")));
+            if is_missing && self.disk.is_pasted() && (is_file || !uses.iter().any(is_written)) {
+                return Err(at.error(self.disk.missing_message(path, "")));
             }
-            // Docker makes a folder, and the program then looks for its file without success.
+            // Docker would create a folder, and the program would then not find its file.
             if is_missing && is_file {
                 return Err(at.error(format!(
                     "there is no {shown}: create this file, or a folder if the service needs one"
@@ -273,19 +274,20 @@ impl Rule<'_> {
 
     /// Warns of each option that covers no mount, and returns one of them.
     fn unused_option(&self, uses: &Uses<'_>, warnings: &mut Warnings) -> Option<&Path> {
-        let mut stray = None;
+        let mut unused = None;
         for (option, roots) in [("--state", &self.options.state), ("--local", &self.options.local)]
         {
             for root in roots.iter().filter(|root| !uses.keys().any(|it| it.starts_with(root))) {
                 let text = "has no effect: the file mounts nothing at or below this path";
                 warnings.add(self.at, format_args!("`{option} {}` {text}", quoted(root)));
-                stray.get_or_insert(&**root);
+                unused.get_or_insert(&**root);
             }
         }
-        stray
+        unused
     }
 
-    /// Containers write to the volume of a path, so a mount of the board shows files that never change.
+    /// Warns of local mounts that overlap a replicated path. Containers write to the volume of that path, so a local
+    /// mount shows the original files, which never change.
     fn warn_of_originals(&self, all: &Decisions, uses: &Uses<'_>, warnings: &mut Warnings) {
         let written: Vec<&Path> = all
             .values()
@@ -316,7 +318,7 @@ impl Rule<'_> {
         }
         for (service, theirs) in &self.known.others {
             let is_seen = |path: &&&Path| {
-                mounts(theirs).filter_map(own_path).any(|other| path.starts_with(other))
+                mounts(theirs).filter_map(local_path).any(|other| path.starts_with(other))
             };
             if let Some(path) = written.iter().find(is_seen) {
                 let text =
@@ -326,8 +328,9 @@ impl Rule<'_> {
         }
     }
 
-    /// The decision, unless it depends on the content. `outer` is that of the nearest mounted folder above the path.
-    fn settled(&self, path: &Path, outer: Option<&Decision>) -> Option<(Kept, Reason)> {
+    /// The decision, unless it depends on the content. `outer` is the decision for the nearest mounted folder above the
+    /// path.
+    fn decide_by_path(&self, path: &Path, outer: Option<&Decision>) -> Option<(Kept, Reason)> {
         let inside = |kept: Kept| {
             outer.filter(|it| it.kept == kept).map(|it| (kept, Reason::Inside(it.path.clone())))
         };
@@ -342,8 +345,9 @@ impl Rule<'_> {
             return Some((Kept::Local, Reason::System));
         }
         if local.is_some() && local >= state {
-            // Nothing would set its files aside, because their volume stays in use.
-            let stays = inside(Kept::State).filter(|_| self.was_part(path));
+            // A part of a volume stays state. The volume remains in use, so nothing would back up the files of that
+            // part.
+            let stays = inside(Kept::State).filter(|_| self.was_subpath(path));
             return stays.or(Some((Kept::Local, Reason::Given)));
         }
         if state.is_some() {
@@ -395,7 +399,7 @@ impl Rule<'_> {
 
     /// Another service that writes to the path, or to a part of it: on the board, or in its own copy.
     fn other_writer(&self, path: &Path) -> Option<String> {
-        let writes = |mount: &Mount| match own_path(mount) {
+        let writes = |mount: &Mount| match local_path(mount) {
             Some(other) => !mount.read_only && (path.starts_with(other) || other.starts_with(path)),
             None => self.written_volume(mount, path).is_some(),
         };
@@ -403,16 +407,16 @@ impl Rule<'_> {
         others.find(|(_, all)| mounts(all).any(writes)).map(|(name, _)| name.clone())
     }
 
-    /// The volume to which a mount of another service writes, if its name stands for a path that overlaps this one.
+    /// The volume to which a mount of another service writes, if the volume is named after a path that overlaps `path`.
     fn written_volume<'m>(&self, mount: &'m Mount, path: &Path) -> Option<&'m str> {
         let volume = mount.source.volume().filter(|_| !mount.read_only)?;
         let name = |path: &Path| name_of(Path::new("/"), path);
         let is_below = |path: &Path| volume.starts_with(&format!("{}-", name(path)));
-        let is_above = path.ancestors().any(|up| !is_top(up) && name(up) == volume);
+        let is_above = path.ancestors().any(|ancestor| !is_top(ancestor) && name(ancestor) == volume);
         // `srv-app-db` can be `/srv/app/db` or `/srv/app-db`.
         let is_neighbour = || {
             let mut longer =
-                survey::neighbours(path).filter(|it| name(it).len() > name(path).len());
+                survey::siblings(path).filter(|it| name(it).len() > name(path).len());
             longer.any(|it| name(&it) == volume || is_below(&it))
         };
         let is_inner = !path.starts_with(self.folder)
@@ -421,48 +425,49 @@ impl Rule<'_> {
         (is_above || is_inner).then_some(volume)
     }
 
-    /// Whether the present order has a volume with the name of this path, which is outside of the folder.
+    /// Whether the current order has a volume named after `path`, which is outside of `folder`.
     fn had_name(&self, path: &Path) -> bool {
-        let own = name_of(self.folder, path);
-        !self.taken.contains(&own)
-            && mounts(&self.known.before).any(|mount| mount.source.volume() == Some(&own))
+        let name = name_of(self.folder, path);
+        !self.taken.contains(&name)
+            && mounts(&self.known.before).any(|mount| mount.source.volume() == Some(&name))
     }
 
-    /// The names that the path and the folders above it have as volumes. `/data` is left out: many volumes are called `data`.
+    /// The volume names of the path and its ancestors. Top-level paths such as `/data` are skipped, because many
+    /// volumes are called `data`.
     fn volumes_above(&self, path: &Path) -> impl Iterator<Item = String> {
-        path.ancestors().filter(|up| !is_top(up)).map(|up| name_of(self.folder, up))
+        path.ancestors().filter(|ancestor| !is_top(ancestor)).map(|ancestor| name_of(self.folder, ancestor))
     }
 
-    /// Whether a volume of the present order has this path, which is outside of the folder.
+    /// Whether a volume of the current order contains `path`, which is outside of `folder`.
     fn was_state(&self, path: &Path, is_system: bool) -> bool {
         let before = &self.known.before;
         let is_sure = !is_top(path) || !is_system && self.known.state.iter().any(|it| it == path);
         self.had_name(path) && is_sure
             || self.volumes_above(path).any(|it| before.can_write(&it) && !self.taken.contains(&it))
-            || self.was_part(path)
+            || self.was_subpath(path)
     }
 
-    /// Whether the present order mounts the path as a part of the volume of a folder above it.
-    fn was_part(&self, path: &Path) -> bool {
-        path.ancestors().skip(1).any(|up| {
+    /// Whether the current order mounts the path as a subpath of an ancestor's volume.
+    fn was_subpath(&self, path: &Path) -> bool {
+        path.ancestors().skip(1).any(|ancestor| {
             let part =
-                Path::new(&name_of(self.folder, up)).join(path.strip_prefix(up).unwrap_or(path));
-            let is_it =
+                Path::new(&name_of(self.folder, ancestor)).join(path.strip_prefix(ancestor).unwrap_or(path));
+            let is_match =
                 |it: &Mount| matches!(&it.source, Source::Volume(name) if part == Path::new(name));
-            mounts(&self.known.before).any(is_it)
+            mounts(&self.known.before).any(is_match)
         })
     }
 
     /// Whether the service has the content of the path already, so that this computer need not have it.
     fn had_volume(&self, path: &Path, binds: &[&Bind]) -> bool {
-        let own = name_of(self.folder, path);
-        let is_it = |mount: &Mount| {
-            mount.source.volume() == Some(&own) && binds.iter().any(|it| it.target == mount.target)
+        let name = name_of(self.folder, path);
+        let is_match = |mount: &Mount| {
+            mount.source.volume() == Some(&name) && binds.iter().any(|it| it.target == mount.target)
         };
-        mounts(&self.known.before).any(is_it) || self.was_part(path)
+        mounts(&self.known.before).any(is_match) || self.was_subpath(path)
     }
 
-    /// The mounts of the present order that have this path of the board.
+    /// The mounts of the current order that use `path` as a local path.
     fn local_mounts(&self, path: &Path) -> impl Iterator<Item = (&Container, &Mount)> {
         let all = self.known.before.containers.iter();
         let all = all.flat_map(|it| it.mounts.iter().map(move |mount| (it, mount)));
@@ -471,9 +476,10 @@ impl Rule<'_> {
         )
     }
 
-    /// An empty folder cannot replace one with files. So such a path keeps the service on the boards that have it.
+    /// Whether a board creates the folder if it is missing. An empty folder cannot replace a folder with files, so a
+    /// path with files restricts the service to the boards that have the path.
     fn is_made(&self, path: &Path, binds: &[&Bind]) -> bool {
-        if !binds.iter().all(|bind| bind.may_create) || !survey::may_be_made(path) {
+        if !binds.iter().all(|bind| bind.may_create) || !survey::may_be_created(path) {
             return false;
         }
         match self.local_mounts(path).next() {
@@ -487,13 +493,13 @@ fn mounts(all: &Containers) -> impl Iterator<Item = &Mount> {
     all.containers.iter().flat_map(|container| &container.mounts)
 }
 
-/// The path of the board that is mounted, unless it is a part of the system.
-fn own_path(mount: &Mount) -> Option<&Path> {
+/// The source path of a local mount, unless it is a system path.
+fn local_path(mount: &Mount) -> Option<&Path> {
     let Source::Board(path) = &mount.source else { return None };
     Some(Path::new(path)).filter(|path| !survey::is_system(path))
 }
 
-/// Whether the path is the root, or a name in it.
+/// Whether the path is `/` or directly below `/`.
 pub(crate) fn is_top(path: &Path) -> bool {
     path.components().count() <= 2
 }

@@ -1,6 +1,7 @@
 //! Where the files of a project are: on this computer, or in memory.
 //!
-//! A pasted project is text from the network. It must not read the files of the computer that parses it.
+//! A pasted project is text that arrives through the API. Such a project must not read the files of the computer that
+//! parses it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 
 use crate::survey;
 
-/// A pasted project that was never on a computer has a virtual folder in this one.
+/// The parent of the virtual folders of pasted projects that have no real folder.
 pub const PASTED: &str = "/<pasted>";
 
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -19,12 +20,12 @@ pub(crate) enum Disk {
     Pasted(Arc<Pasted>),
 }
 
-/// All paths are absolute.
+/// The files of a pasted project. All paths are absolute.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Pasted {
-    /// The name of its service.
+    /// The name of the service.
     pub(crate) name: String,
-    /// It is never opened.
+    /// The base of relative paths. This folder is never opened.
     pub(crate) folder: PathBuf,
     pub(crate) texts: BTreeMap<PathBuf, String>,
     /// The mounted files and folders whose content the mesh has.
@@ -36,7 +37,7 @@ impl Disk {
         matches!(self, Self::Pasted(_))
     }
 
-    /// Whether there is something to read as text.
+    /// Whether the path can be read as a text file.
     pub(crate) fn has_text(&self, path: &Path) -> bool {
         match self {
             Self::Real => path.exists(),
@@ -44,7 +45,7 @@ impl Disk {
         }
     }
 
-    /// Whether there is something to mount.
+    /// Whether the path exists as the source of a mount.
     pub(crate) fn exists(&self, path: &Path) -> bool {
         let overlaps = |import: &PathBuf| import.starts_with(path) || path.starts_with(import);
         match self {
@@ -53,7 +54,7 @@ impl Disk {
         }
     }
 
-    /// Whether something that exists is a file. None: that is unknown.
+    /// Whether the path is a file. None: the path is missing, or the project is pasted.
     pub(crate) fn is_file(&self, path: &Path) -> Option<bool> {
         (!self.is_pasted() && path.exists()).then(|| path.is_file())
     }
@@ -81,8 +82,8 @@ impl Disk {
         }
     }
 
-    /// The problem with a missing file. `advice` is for files of this computer.
-    pub(crate) fn lacks(&self, path: &Path, advice: &str) -> String {
+    /// The error message for a missing file. `advice` is appended unless the project is pasted.
+    pub(crate) fn missing_message(&self, path: &Path, advice: &str) -> String {
         match self {
             Self::Real => format!("there is no file {}{advice}", path.display()),
             Self::Pasted(_) => not_pasted(shown(path).display()),
@@ -91,7 +92,7 @@ impl Disk {
 }
 
 impl fmt::Debug for Disk {
-    /// The texts have secrets.
+    /// Omits the file contents, which may have secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_pasted() { "Pasted" } else { "Real" })
     }
@@ -110,7 +111,7 @@ pub(crate) fn folder_for(name: &str) -> PathBuf {
     Path::new(PASTED).join(name)
 }
 
-/// A path for users. A virtual folder is left out.
+/// The path for messages, without the virtual folder.
 pub(crate) fn shown(path: &Path) -> &Path {
     let Ok(below) = path.strip_prefix(PASTED) else { return path };
     let mut parts = below.components();

@@ -1,4 +1,4 @@
-//! Files with lines such as `NAME=value`: `.env`, and those of `env_file`.
+//! Parses files with lines such as `NAME=value`: `.env`, and the files that `env_file` names.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,27 +10,27 @@ use crate::variables::{Expansion, Variables};
 use crate::warnings::Warnings;
 use crate::yaml::Node;
 
-const FORM: &str = "this line must have the form `NAME=value`";
+const SYNTAX_ERROR: &str = "this line must have the form `NAME=value`";
 
-type Found = BTreeMap<String, String>;
+type Values = BTreeMap<String, String>;
 
 /// The variables in all files of the `env_file` of a service.
 pub(crate) fn of_service(
     service: &Node,
     paths: &Paths<'_>,
     warnings: &mut Warnings,
-) -> Result<Found, ComposeError> {
+) -> Result<Values, ComposeError> {
     let own = service.get("environment").map_or(Ok(Vec::new()), |node| node.pairs(&['=']))?;
-    let own: Found = own.into_iter().filter_map(|(_, name, value)| Some((name, value?))).collect();
+    let own: Values = own.into_iter().filter_map(|(_, name, value)| Some((name, value?))).collect();
     let get = |name: &str| paths.variables.get(name).or_else(|| own.get(name).cloned());
     let outer = Variables::new(&get, paths.variables.budget);
-    let mut found = Found::new();
+    let mut found = Values::new();
     for item in service.get("env_file").map_or(&[][..], Node::items) {
         let node = item.get("path").unwrap_or(item);
         let path = paths.absolute(&node.at, node.text()?)?;
         if !paths.disk().has_text(&path) {
             if item.get("required").map_or(Ok(true), Node::flag)? {
-                return Err(node.error(paths.disk().lacks(&path, ": create it")));
+                return Err(node.error(paths.disk().missing_message(&path, ": create it")));
             }
             continue;
         }
@@ -47,25 +47,25 @@ pub(crate) fn of_service(
     Ok(found)
 }
 
-/// The text with `\n` at the ends of its lines.
+/// The text of the file, with all line endings converted to `\n`.
 fn lines_of(path: &Path, outer: &Variables<'_>) -> Result<String, ComposeError> {
     let text = read_text(path, true, outer.budget)?;
     Ok(text.replace(if text.contains('\n') { "\r\n" } else { "\r" }, "\n"))
 }
 
 /// `format: raw`: all that follows the `=` is the value.
-fn add_raw(path: &Path, outer: &Variables<'_>, found: &mut Found) -> Result<(), ComposeError> {
+fn add_raw(path: &Path, outer: &Variables<'_>, found: &mut Values) -> Result<(), ComposeError> {
     for (text, line) in lines_of(path, outer)?.lines().map(str::trim_start).zip(1..) {
         if text.is_empty() || text.starts_with('#') {
             continue;
         }
-        let at = Place { line, column: 1, ..Place::whole(path) };
+        let at = Place { line, column: 1, ..Place::of_file(path) };
         let (name, value) = match text.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (text, outer.get(text)),
         };
         if name.is_empty() || name.contains(char::is_whitespace) {
-            return Err(at.error(FORM));
+            return Err(at.error(SYNTAX_ERROR));
         }
         outer.budget.spend_at(value.as_ref().map_or(0, String::len), &at)?;
         found.extend(value.map(|value| (name.to_owned(), value)));
@@ -73,11 +73,11 @@ fn add_raw(path: &Path, outer: &Variables<'_>, found: &mut Found) -> Result<(), 
     Ok(())
 }
 
-/// Adds the variables of the file to `found`. Their values can contain `outer` ones, and those that are found so far.
+/// Adds the variables of the file to `found`. A value can refer to the variables in `outer` and in `found`.
 pub(crate) fn add(
     path: &Path,
     outer: &Variables<'_>,
-    found: &mut Found,
+    found: &mut Values,
     warnings: &mut Warnings,
 ) -> Result<(), ComposeError> {
     let text = lines_of(path, outer)?;
@@ -87,7 +87,7 @@ pub(crate) fn add(
         let begins = text.len() - rest.len();
         line += text[counted..begins].matches('\n').count();
         counted = begins;
-        let at = Place { line, column: 1, ..Place::whole(path) };
+        let at = Place { line, column: 1, ..Place::of_file(path) };
         if rest.starts_with('#') {
             rest = after_line(rest).trim_start();
             continue;
@@ -98,12 +98,12 @@ pub(crate) fn add(
             .filter(|it| it.starts_with(is_space))
             .unwrap_or(name)
             .trim();
-        let part = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '[' | ']');
-        if name.is_empty() || !name.chars().all(part) {
-            return Err(at.error(FORM));
+        let is_name_char = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '[' | ']');
+        if name.is_empty() || !name.chars().all(is_name_char) {
+            return Err(at.error(SYNTAX_ERROR));
         }
         let value = match after.strip_prefix(['=', ':']) {
-            // A name alone inherits the value that the variable has outside.
+            // A name without a value inherits the value from `outer`.
             None => {
                 rest = after;
                 outer.get(name)
@@ -139,29 +139,29 @@ fn is_space(c: char) -> bool {
     c.is_whitespace() && c != '\n'
 }
 
-/// The value with which the text begins, with its variables, and what follows it.
+/// Splits the text into the leading value and the rest. Variables are not expanded yet.
 fn value(text: &str) -> Result<(String, &str), String> {
     let text = text.trim_start_matches(is_space);
     let Some(quote @ ('"' | '\'')) = text.chars().next() else {
         let line = text.lines().next().unwrap_or_default();
-        // Without a space before it, `#` is part of the value: passwords contain it.
+        // A `#` without a space before it is part of the value, as in many passwords.
         let end = line.find(" #").unwrap_or(line.len());
         return Ok((line[..end].trim().to_owned(), after_line(text)));
     };
     // In quotes, the value can have several lines.
     let mut value = String::new();
     let mut chars = text.char_indices().skip(1);
-    while let Some((place, c)) = chars.next() {
+    while let Some((index, c)) = chars.next() {
         match c {
             _ if c == quote => {
                 let (line, _) =
-                    text[place + 1..].split_once('\n').unwrap_or((&text[place + 1..], ""));
+                    text[index + 1..].split_once('\n').unwrap_or((&text[index + 1..], ""));
                 return match line.trim().chars().next() {
-                    None | Some('#') => Ok((value, after_line(&text[place..]))),
+                    None | Some('#') => Ok((value, after_line(&text[index..]))),
                     _ => Err(format!("the line continues after the closing {quote}")),
                 };
             }
-            // Variables are replaced between `"` only.
+            // Variables are not expanded in single quotes.
             '$' if quote == '\'' => value.push_str("$$"),
             '\\' if quote == '"' => match chars.next() {
                 Some((_, 'n')) => value.push('\n'),
@@ -171,8 +171,8 @@ fn value(text: &str) -> Result<(String, &str), String> {
                 Some((_, 'b')) => value.push('\x08'),
                 Some((_, 'v')) => value.push('\x0b'),
                 Some((_, 'f')) => value.push('\x0c'),
-                Some((place, '0')) => {
-                    let digits = text.get(place + 1..place + 4).filter(|it| !it.starts_with('+'));
+                Some((index, '0')) => {
+                    let digits = text.get(index + 1..index + 4).filter(|it| !it.starts_with('+'));
                     match digits.and_then(|it| u8::from_str_radix(it, 8).ok()) {
                         Some(code) => {
                             value.push(code.into());
@@ -186,7 +186,7 @@ fn value(text: &str) -> Result<(String, &str), String> {
                 Some((_, c)) => value.extend(['\\', c]),
                 None => {}
             },
-            '\\' if text[place + 1..].starts_with(['\'', '\\']) => match chars.next() {
+            '\\' if text[index + 1..].starts_with(['\'', '\\']) => match chars.next() {
                 Some((_, '\'')) => value.push('\''),
                 _ => value.push_str(r"\\"),
             },

@@ -1,17 +1,17 @@
-//! Errors, and the place in a file that they are about.
+//! Errors with their file positions.
 
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A place in a file.
+/// A position in a file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Place {
     /// The file.
     pub file: Arc<Path>,
-    /// The line, from 1 on. 0: the whole file.
+    /// The line, counted from 1. 0 means the entire file.
     pub line: usize,
-    /// The column, from 1 on.
+    /// The column, counted from 1.
     pub column: usize,
 }
 
@@ -19,14 +19,14 @@ pub struct Place {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{at}: {problem}")]
 pub struct ComposeError {
-    /// Where the reason is.
+    /// The position of the error.
     pub at: Place,
     /// What is wrong, and what to write instead.
     pub problem: String,
 }
 
 impl Place {
-    pub(crate) fn whole(file: &Path) -> Self {
+    pub(crate) fn of_file(file: &Path) -> Self {
         Self { file: file.into(), line: 0, column: 0 }
     }
 

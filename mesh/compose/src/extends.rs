@@ -1,4 +1,4 @@
-//! `extends`: a service that begins with the keys of another one, of the same file or of another file.
+//! `extends`: a service inherits the keys of another service, from the same file or from another file.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,25 +12,25 @@ use crate::yaml::Node;
 /// The longest chain of `extends`.
 const CHAIN_MAX: usize = 64;
 
-/// The `services` of each file that was needed so far. None: the file that is being read.
-type Known = BTreeMap<Option<PathBuf>, Node>;
+/// The `services` of each file that was loaded so far. The key `None` is the current file.
+type LoadedFiles = BTreeMap<Option<PathBuf>, Node>;
 
-/// Gives each service of the file the keys of those that it extends.
+/// Merges the inherited keys into each service of the file.
 pub(crate) fn resolve(
     file: &mut Node,
     loader: &mut Loader<'_>,
     variables: &Variables<'_>,
 ) -> Result<(), ComposeError> {
     let Some(services) = file.get_mut("services") else { return Ok(()) };
-    let mut known = Known::from([(None, services.clone())]);
+    let mut loaded = LoadedFiles::from([(None, services.clone())]);
     for (_, service) in services.entries_mut() {
-        let mut bases = bases(service, &mut known, loader, variables)?.into_iter().rev();
-        let Some(mut whole) = bases.next() else { continue };
+        let mut bases = bases(service, &mut loaded, loader, variables)?.into_iter().rev();
+        let Some(mut merged) = bases.next() else { continue };
         for next in bases.chain([service.clone()]) {
-            whole = merge_services(without_tags(whole), next, loader.budget)?;
+            merged = merge_services(without_tags(merged), next, loader.budget)?;
         }
-        whole.remove("extends");
-        *service = whole;
+        merged.remove("extends");
+        *service = merged;
     }
     Ok(())
 }
@@ -38,7 +38,7 @@ pub(crate) fn resolve(
 /// The chain of services that this one extends, nearest first.
 fn bases(
     service: &Node,
-    known: &mut Known,
+    loaded: &mut LoadedFiles,
     loader: &mut Loader<'_>,
     variables: &Variables<'_>,
 ) -> Result<Vec<Node>, ComposeError> {
@@ -47,12 +47,12 @@ fn bases(
         if let Some(other) = extends.get("file") {
             let path = loader.file(other)?;
             file = Some(path.clone());
-            if !known.contains_key(&file) {
-                known.insert(file.clone(), loader.services_of(&path, variables)?);
+            if !loaded.contains_key(&file) {
+                loaded.insert(file.clone(), loader.services_of(&path, variables)?);
             }
         }
         let name = extends.get("service").unwrap_or(extends).text()?;
-        let Some(base) = known[&file].get(name) else {
+        let Some(base) = loaded[&file].get(name) else {
             let file = file.map_or("this file".to_owned(), |it| it.display().to_string());
             return Err(extends.error(format!("there is no service `{name}` in {file}")));
         };

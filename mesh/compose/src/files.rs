@@ -1,4 +1,4 @@
-//! Which files make a project: those that the user names, those of `COMPOSE_FILE`, or the usual ones of a folder.
+//! Finds the compose files of a project: from the user's arguments, from `COMPOSE_FILE`, or by their default names.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,13 +7,13 @@ use std::sync::Arc;
 use crate::budget::Budget;
 use crate::disk::{Disk, Pasted, folder_for};
 use crate::error::{ComposeError, Place};
-use crate::mounts::plain;
+use crate::mounts::normalized;
 use crate::variables::Variables;
 use crate::warnings::Warnings;
 use crate::{project, service_name};
 
 /// The names that Docker looks for. The first one wins.
-const USUAL: [&str; 4] =
+const DEFAULT_NAMES: [&str; 4] =
     ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 const OVERRIDES: [&str; 4] = [
     "compose.override.yml",
@@ -24,12 +24,13 @@ const OVERRIDES: [&str; 4] = [
 
 type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// The compose files of one project. Each one changes those before it, and relative paths begin in the folder of the first.
+/// The compose files of one project. Each file overrides the files before it. Relative paths start in the folder of the
+/// first file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Files {
-    /// At least one.
+    /// Never empty.
     pub(crate) paths: Vec<PathBuf>,
-    /// A further folder with a `.env`, whose variables override those beside the first file.
+    /// An additional folder whose `.env` overrides the `.env` next to the first file.
     pub(crate) start: Option<PathBuf>,
     pub(crate) warnings: Vec<(Place, String)>,
     pub(crate) disk: Disk,
@@ -39,7 +40,7 @@ pub struct Files {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Outline {
-    /// The name of its service in the mesh.
+    /// The name of the project's service in the mesh.
     pub name: String,
     /// The keys below `services`, whatever their profiles are.
     pub containers: Vec<String>,
@@ -52,8 +53,8 @@ impl Files {
         Self { paths, start: None, warnings: Vec::new(), disk: Disk::Real }
     }
 
-    /// The same files for the service `name`, but not on this computer. The project can read only `texts`, and only `imports` have
-    /// content to mount. Relative paths begin in the absolute `folder`, or else in a virtual one.
+    /// Turns these files into an in-memory project for the service `name`. The project can read only `texts`, and only
+    /// `imports` have content to mount. Relative paths start in the absolute `folder`, or else in a virtual folder.
     #[must_use]
     pub fn pasted(
         self,
@@ -63,10 +64,10 @@ impl Files {
     ) -> Self {
         let name = service_name(name);
         let folder = folder.unwrap_or_else(|| folder_for(&name));
-        let whole = |path: PathBuf| plain(&folder.join(path));
-        let paths = self.paths.into_iter().map(whole).collect();
-        let texts = texts.into_iter().map(|(path, text)| (whole(path), text)).collect();
-        let imports = imports.into_iter().map(whole).collect();
+        let resolve = |path: PathBuf| normalized(&folder.join(path));
+        let paths = self.paths.into_iter().map(resolve).collect();
+        let texts = texts.into_iter().map(|(path, text)| (resolve(path), text)).collect();
+        let imports = imports.into_iter().map(resolve).collect();
         let disk = Disk::Pasted(Arc::new(Pasted { name, folder, texts, imports }));
         Self { paths, start: None, warnings: Vec::new(), disk }
     }
@@ -74,7 +75,7 @@ impl Files {
     /// The files that `docker compose` finds in the current folder, or above it. None: there are none.
     ///
     /// # Errors
-    /// The file `.env` is wrong.
+    /// The file `.env` is invalid.
     pub fn here(environment: Environment<'_>) -> Result<Option<Self>, ComposeError> {
         let here = Path::new("");
         if let Some(files) = Self::of_variable(here, environment)? {
@@ -82,23 +83,23 @@ impl Files {
         }
         let current = std::env::current_dir().unwrap_or_default();
         let mut folders = std::iter::once(here).chain(current.ancestors().skip(1));
-        let found = folders.find_map(Self::usual);
+        let found = folders.find_map(Self::by_default_names);
         Ok(found.map(|files| Self { start: Some(here.to_owned()), ..files }))
     }
 
-    /// The files that `docker compose` finds in this folder. A file with a usual name, such as `compose.yaml`, also has its
-    /// override file, or the others of `COMPOSE_FILE`. Any other file stands alone.
+    /// The files that `docker compose` finds in this folder. If `path` is a file with a default name, such as
+    /// `compose.yaml`, its override file or the other files of `COMPOSE_FILE` are added. Any other file is used alone.
     ///
     /// # Errors
-    /// The folder has no compose file, or its `.env` is wrong.
+    /// The folder has no compose file, or its `.env` is invalid.
     pub fn at(path: &Path, environment: Environment<'_>) -> Result<Self, ComposeError> {
         if path.is_dir() {
-            let found = Self::of_variable(path, environment)?.or_else(|| Self::usual(path));
-            let none = "this folder has no compose.yaml or docker-compose.yml: name a file";
-            return found.ok_or_else(|| Place::whole(path).error(none));
+            let found = Self::of_variable(path, environment)?.or_else(|| Self::by_default_names(path));
+            let problem = "this folder has no compose.yaml or docker-compose.yml: name a file";
+            return found.ok_or_else(|| Place::of_file(path).error(problem));
         }
         let mut files = Self::listed(path.to_owned(), []);
-        if !USUAL.iter().any(|name| path.ends_with(name)) {
+        if !DEFAULT_NAMES.iter().any(|name| path.ends_with(name)) {
             return Ok(files);
         }
         let folder = folder_of(path);
@@ -106,7 +107,7 @@ impl Files {
             Some(all) if all.paths.iter().any(|it| is_same(it, path)) => return Ok(all),
             Some(_) => {
                 let text = "COMPOSE_FILE does not name this file, so it has no effect. To use it, run the folder";
-                files.warnings.push((Place::whole(path), text.to_owned()));
+                files.warnings.push((Place::of_file(path), text.to_owned()));
             }
             None => {}
         }
@@ -114,7 +115,7 @@ impl Files {
         Ok(files)
     }
 
-    /// The file that the others change.
+    /// The base file, which the other files override.
     pub fn first(&self) -> &Path {
         &self.paths[0]
     }
@@ -136,10 +137,10 @@ impl Files {
         &self.paths
     }
 
-    fn usual(folder: &Path) -> Option<Self> {
+    fn by_default_names(folder: &Path) -> Option<Self> {
         let mut files =
             Self { paths: Vec::new(), start: None, warnings: Vec::new(), disk: Disk::Real };
-        files.add_first(folder, &USUAL)?;
+        files.add_first(folder, &DEFAULT_NAMES)?;
         files.add_first(folder, &OVERRIDES);
         Some(files)
     }
@@ -149,7 +150,7 @@ impl Files {
         let mut found = names.iter().map(|name| folder.join(name)).filter(|path| path.is_file());
         let first = found.next()?;
         let text = format!("this file is not read, because there is {}", first.display());
-        self.warnings.extend(found.map(|other| (Place::whole(&other), text.clone())));
+        self.warnings.extend(found.map(|other| (Place::of_file(&other), text.clone())));
         self.paths.push(first);
         Some(())
     }
@@ -160,7 +161,7 @@ impl Files {
     ) -> Result<Option<Self>, ComposeError> {
         let budget = Budget::default();
         let mut variables = Variables::new(environment, &budget);
-        // The file is read again with the project, which reports its warnings.
+        // The warnings are dropped here, because loading the project reads `.env` again and reports them.
         variables.add_folder(folder, &mut Warnings::default())?;
         let get = |name| variables.get(name).filter(|value| !value.is_empty());
         let separator = get("COMPOSE_PATH_SEPARATOR").unwrap_or_else(|| ":".to_owned());
@@ -172,16 +173,16 @@ impl Files {
     }
 }
 
-/// The folder of a file, as it was written. It is empty for a name alone.
+/// The folder part of a path. Empty for a bare file name.
 pub(crate) fn folder_of(file: &Path) -> &Path {
     file.parent().unwrap_or(file)
 }
 
 /// The absolute path, without `.` and `..`.
 pub(crate) fn absolute(path: &Path) -> Result<PathBuf, ComposeError> {
-    let whole = std::path::absolute(Path::new(".").join(path));
-    let missing = |error| Place::whole(path).error(format!("cannot find this path: {error}"));
-    whole.map(|it| plain(&it)).map_err(missing)
+    let resolved = std::path::absolute(Path::new(".").join(path));
+    let missing = |error| Place::of_file(path).error(format!("cannot find this path: {error}"));
+    resolved.map(|it| normalized(&it)).map_err(missing)
 }
 
 /// Whether both paths lead to one file or folder that exists.

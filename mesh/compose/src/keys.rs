@@ -1,4 +1,4 @@
-//! The keys of compose files: those that are read, and what to say about the others.
+//! The supported keys of compose files, and the warnings for the other keys.
 
 use crate::error::ComposeError;
 use crate::warnings::Warnings;
@@ -8,7 +8,7 @@ use crate::yaml::Node;
 pub(crate) struct Keys {
     /// Keys that are read, or that can be ignored without a warning.
     pub(crate) known: &'static [&'static str],
-    /// Keys without effect, and what to know about them.
+    /// Keys without effect, each with the advice for its warning.
     pub(crate) no_effect: &'static [(&'static str, &'static str)],
 }
 
@@ -179,7 +179,7 @@ impl Keys {
     /// Checks the keys of the map.
     ///
     /// # Errors
-    /// A key looks like a typo. Without it, the service would run, but not as its author wants.
+    /// A key looks like a typo. If the key were ignored, the service would run, but not as its author wants.
     pub(crate) fn check(&self, map: &Node, warnings: &mut Warnings) -> Result<(), ComposeError> {
         for (key, _) in map.map()? {
             let name = &*key.name;
@@ -205,11 +205,11 @@ impl Keys {
     }
 }
 
-/// How many letters must be added, removed or replaced to make one word of the other.
+/// The Levenshtein distance between two words.
 pub(crate) fn edit_distance(word: &str, other: &str) -> usize {
-    // `Ports`, `env-file` and `envFile` are one mistake.
-    let plain = |word: &str| word.to_ascii_lowercase().replace(['-', '_', ' '], "");
-    if plain(word) == plain(other) {
+    // Differences in case and separators, as in `Ports`, `env-file` and `envFile`, count as one edit.
+    let normalize = |word: &str| word.to_ascii_lowercase().replace(['-', '_', ' '], "");
+    if normalize(word) == normalize(other) {
         return 1;
     }
     strsim::generic_levenshtein(&word.as_bytes().to_vec(), &other.as_bytes().to_vec())

@@ -45,7 +45,7 @@ pub use networks::NAME_LABEL;
 use project::Project;
 pub use settings::Settings;
 use variables::Variables;
-use volumes::{Volumes, is_plain};
+use volumes::{Volumes, is_valid_name};
 use warnings::Warnings;
 use yaml::{Key, Node};
 
@@ -60,17 +60,17 @@ pub struct Compose {
     pub containers: Containers,
     /// The ports of the service.
     pub ports: Vec<Port>,
-    /// The names of those whose `app_protocol` is HTTP.
+    /// The names of the ports whose `app_protocol` is HTTP.
     pub http_ports: BTreeSet<String>,
     /// What the volumes contain before the first start.
     pub imports: Vec<Import>,
-    /// What happens to each mounted path.
+    /// The decision for each mounted path: replicated or local.
     pub paths: Vec<Decision>,
     /// The replicas, the constraints and the reserved memory. Boards of release 0.3.0 can read only the default.
     pub placement: Placement,
-    /// The images that docker or podman can build, each after those of the containers that start before its own.
+    /// The images that docker or podman can build, in the start order of their containers.
     pub builds: Vec<Build>,
-    /// The settings under `x-hedgerow`. The other fields do not contain it.
+    /// The settings under `x-hedgerow`. They are not applied to the other fields.
     pub settings: Option<Settings>,
     /// One sentence for each key that has no effect, with its line.
     pub warnings: Vec<String>,
@@ -78,12 +78,12 @@ pub struct Compose {
     pub sources: Vec<Source>,
 }
 
-/// A port of the service. Its own number is any free one.
+/// A port of the service. The service itself listens on any free port number.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Port {
-    /// The name: that of the container and the number in the container, such as `web_80`.
+    /// The container's name and the port number in the container, such as `web_80`.
     pub name: String,
-    /// The numbers on which every board answers.
+    /// The port numbers on which every board listens.
     pub published: Vec<u16>,
 }
 
@@ -97,12 +97,13 @@ pub struct Import {
     pub path: PathBuf,
 }
 
-/// Decisions about mounted paths, which replace the default. They apply to everything below them, too.
+/// The user's decisions about mounted paths, which override the default. A decision also applies to all paths below its
+/// path.
 #[derive(Clone, Default, Debug)]
 pub struct Options {
-    /// Absolute paths whose content is state.
+    /// Absolute paths whose content is replicated.
     pub state: Vec<PathBuf>,
-    /// Absolute paths that each board has for itself.
+    /// Absolute paths that are local to each board.
     pub local: Vec<PathBuf>,
 }
 
@@ -120,7 +121,7 @@ pub fn read(
     let questions: Vec<_> = compose.paths.iter().filter(|it| it.is_question()).cloned().collect();
     match questions.is_empty() {
         true => Ok(compose),
-        false => Err(Place::whole(path).error(Decision::unanswered(&questions))),
+        false => Err(Place::of_file(path).error(Decision::unanswered(&questions))),
     }
 }
 
@@ -162,8 +163,8 @@ pub fn read_files(
     for (key, service) in &services {
         binds.push((key.name.clone(), mounts::read(service, &file, &paths, &mut warnings)?));
     }
-    let plain = |all: &[PathBuf]| all.iter().map(|path| mounts::plain(path)).collect();
-    let options = Options { state: plain(&options.state), local: plain(&options.local) };
+    let normalized = |all: &[PathBuf]| all.iter().map(|path| mounts::normalized(path)).collect();
+    let options = Options { state: normalized(&options.state), local: normalized(&options.local) };
     let mut volumes = Volumes::find(&paths, &options, &file, (&binds, known), &mut warnings)?;
     let mut containers = Vec::new();
     for ((key, node), (_, binds)) in services.iter().zip(&binds) {
@@ -196,7 +197,7 @@ pub fn read_files(
     })
 }
 
-/// The services that run.
+/// The services that are not disabled by a profile or by 0 replicas.
 fn services(
     all: &Node,
     variables: &Variables<'_>,
@@ -208,7 +209,7 @@ fn services(
     let mut found = Vec::new();
     for (key, service) in all.map()? {
         let name = &key.name;
-        if !is_plain(name) {
+        if !is_valid_name(name) {
             return Err(key.at.error(format!(
                 "`{name}` cannot be the name of a service: use up to 63 letters, digits, `-`, `_` and `.`, beginning with a letter or digit"
             )));
@@ -237,8 +238,8 @@ fn services(
 
 fn check_order(services: &[(Key, Node)], containers: &Containers) -> Result<(), ComposeError> {
     let order = containers.in_order();
-    let waits = services.iter().find(|(key, _)| !order.iter().any(|it| it.name == key.name));
-    waits.map_or(Ok(()), |(key, _)| {
+    let blocked = services.iter().find(|(key, _)| !order.iter().any(|it| it.name == key.name));
+    blocked.map_or(Ok(()), |(key, _)| {
         Err(key.at.error(format!(
             "`{}` never starts, because its `depends_on` forms a cycle: remove one",
             key.name
@@ -248,11 +249,11 @@ fn check_order(services: &[(Key, Node)], containers: &Containers) -> Result<(), 
 
 /// The valid service name that is closest to this name.
 fn service_name(name: &str) -> String {
-    let valid = |c: char| match c.to_ascii_lowercase() {
+    let sanitize = |c: char| match c.to_ascii_lowercase() {
         c if c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.') => c,
         _ => '-',
     };
-    let name: String = name.trim().chars().map(valid).collect();
+    let name: String = name.trim().chars().map(sanitize).collect();
     match name.trim_matches(['-', '_', '.']) {
         "" => "compose".to_owned(),
         name => name.chars().take(63).collect(),

@@ -1,4 +1,4 @@
-//! The limits of a container: the keys of the service, and those of `deploy`, which come first.
+//! The resource limits of a container. The keys under `deploy` override the keys of the service.
 
 use hedgerow_core::service::containers::Container;
 
@@ -8,7 +8,7 @@ use crate::mounts::size_of;
 use crate::warnings::Warnings;
 use crate::yaml::Node;
 
-/// Gives the container its limits of memory, processors and processes.
+/// Sets the container's limits for memory, CPU and processes.
 pub(crate) fn read(
     service: &Node,
     container: &mut Container,
@@ -46,7 +46,7 @@ fn deploy<'a>(
 fn millicores(node: &Node) -> Result<u64, ComposeError> {
     let text = node.text()?;
     match text.trim().parse::<f64>() {
-        // The kernel takes no smaller share.
+        // The kernel accepts no quota below 0.01 cores.
         Ok(cores) if cores == 0.0 || (0.01..=4096.0).contains(&cores) => {
             Ok((cores * 1000.0).round() as u64)
         }

@@ -1,5 +1,5 @@
-//! Docker's rules for a file that changes another one, and for a service that extends another one. Maps and lists get the
-//! entries of both, and a later value replaces an earlier one. [`special`] has the exceptions.
+//! Docker's merge rules for override files and for `extends`. Maps and lists get the entries of both sides, and a later
+//! value replaces an earlier one. [`special`] has the exceptions.
 
 use std::collections::{HashMap, HashSet};
 
@@ -8,16 +8,17 @@ use crate::error::ComposeError;
 use crate::settings;
 use crate::yaml::{Key, Node, Tag, Value};
 
-/// The file `own` on top of `base`, which has no tags. The tags of `own` stay, because they also apply to earlier files.
-pub(crate) fn merge(base: Node, own: Node, budget: &Budget) -> Result<Node, ComposeError> {
-    budget.spend_at(base.bytes().min(own.bytes()), &own.at)?;
-    at_path(base, own, &[])
+/// Merges the file `overlay` into `base`, which has no YAML tags. The tags of `overlay` stay, because they also apply
+/// to earlier files.
+pub(crate) fn merge(base: Node, overlay: Node, budget: &Budget) -> Result<Node, ComposeError> {
+    budget.spend_at(base.bytes().min(overlay.bytes()), &overlay.at)?;
+    merge_at(base, overlay, &[])
 }
 
-/// The same for two services.
-pub(crate) fn merge_services(base: Node, own: Node, budget: &Budget) -> Result<Node, ComposeError> {
-    budget.spend_at(base.bytes(), &own.at)?;
-    at_path(base, own, &["services", ""])
+/// Like `merge`, for two services.
+pub(crate) fn merge_services(base: Node, overlay: Node, budget: &Budget) -> Result<Node, ComposeError> {
+    budget.spend_at(base.bytes(), &overlay.at)?;
+    merge_at(base, overlay, &["services", ""])
 }
 
 /// The tree without its tags, and without the keys that have `!reset`.
@@ -35,34 +36,34 @@ pub(crate) fn without_tags(mut node: Node) -> Node {
     node
 }
 
-/// How two values become one.
+/// How two values are merged.
 #[derive(Clone, Copy, PartialEq)]
 enum Rule {
-    Usual,
-    /// The later one wins, even if it is empty.
+    Standard,
+    /// The later value wins, even if it is empty.
     Replace,
     /// A map, or a list such as `- NAME=value`.
     Pairs,
     /// A map, or a list of its keys.
     Names,
-    /// A map, or its `context` alone.
+    /// A map, or only the value of its `context`.
     Build,
-    /// A list, or one item alone.
+    /// A list, or a single item.
     Items,
-    /// The same, and an item counts once.
+    /// Like `Items`, but duplicates are removed.
     Set,
-    /// A list in which the path in the container counts once.
+    /// A list with one item for each path in the container.
     Devices,
 }
 
-fn special(path: &[&str], own: &Node) -> Rule {
+fn special(path: &[&str], overlay: &Node) -> Rule {
     let key = match path {
         ["services", _, key @ ..] => key,
         ["networks" | "volumes", _, "labels"] => return Rule::Pairs,
-        [settings::KEY, ..] if !matches!(own.value, Value::Map(_) | Value::Empty) => {
+        [settings::KEY, ..] if !matches!(overlay.value, Value::Map(_) | Value::Empty) => {
             return Rule::Replace;
         }
-        _ => return Rule::Usual,
+        _ => return Rule::Standard,
     };
     match key {
         ["command" | "entrypoint" | "extends"] | ["healthcheck", "test"] => Rule::Replace,
@@ -77,24 +78,24 @@ fn special(path: &[&str], own: &Node) -> Rule {
         | ["build", "extra_hosts"]
         | ["networks", _, "aliases"] => Rule::Set,
         ["devices"] => Rule::Devices,
-        _ => Rule::Usual,
+        _ => Rule::Standard,
     }
 }
 
-fn at_path(base: Node, own: Node, path: &[&str]) -> Result<Node, ComposeError> {
-    let rule = special(path, &own);
-    let (base, own) = match (rule, &base.value, &own.value) {
-        (Rule::Replace, ..) | (_, Value::Empty, _) => return Ok(own),
+fn merge_at(base: Node, overlay: Node, path: &[&str]) -> Result<Node, ComposeError> {
+    let rule = special(path, &overlay);
+    let (base, overlay) = match (rule, &base.value, &overlay.value) {
+        (Rule::Replace, ..) | (_, Value::Empty, _) => return Ok(overlay),
         (.., Value::Empty) => return Ok(base),
-        (Rule::Pairs, ..) => (pairs(base)?, pairs(own)?),
-        (Rule::Names, ..) => (names(base, path)?, names(own, path)?),
-        (Rule::Build, ..) => (with_context(base), with_context(own)),
-        (Rule::Set, Value::Map(_), Value::Map(_)) => (base, own),
-        (Rule::Set, ..) => (lines(base)?, lines(own)?),
-        (Rule::Items, ..) => (list(base), list(own)),
-        (Rule::Usual | Rule::Devices, ..) => (base, own),
+        (Rule::Pairs, ..) => (pairs(base)?, pairs(overlay)?),
+        (Rule::Names, ..) => (names(base, path)?, names(overlay, path)?),
+        (Rule::Build, ..) => (with_context(base), with_context(overlay)),
+        (Rule::Set, Value::Map(_), Value::Map(_)) => (base, overlay),
+        (Rule::Set, ..) => (lines(base)?, lines(overlay)?),
+        (Rule::Items, ..) => (list(base), list(overlay)),
+        (Rule::Standard | Rule::Devices, ..) => (base, overlay),
     };
-    let value = match (base.value, own.value) {
+    let value = match (base.value, overlay.value) {
         (Value::Map(first), Value::Map(second)) => Value::Map(maps(first, second, path)?),
         (Value::List(mut all), Value::List(second)) => {
             all.extend(second);
@@ -102,34 +103,34 @@ fn at_path(base: Node, own: Node, path: &[&str]) -> Result<Node, ComposeError> {
         }
         (Value::Text(_), value) => value,
         _ => {
-            return Err(own.at.error(format!(
+            return Err(overlay.at.error(format!(
                 "`{}` has another form at {}: write both in the same way, or put `!override` before this value",
                 path.last().unwrap_or(&"the file"),
                 base.at
             )));
         }
     };
-    Ok(Node { at: own.at, value })
+    Ok(Node { at: overlay.at, value })
 }
 
 type Map = Vec<(Key, Node)>;
 
-fn maps(mut all: Map, own: Map, path: &[&str]) -> Result<Map, ComposeError> {
-    let mut places: HashMap<String, usize> =
-        all.iter().enumerate().map(|(place, (key, _))| (key.name.clone(), place)).collect();
-    for (key, node) in own {
-        let Some(&place) = places.get(&key.name) else {
-            places.insert(key.name.clone(), all.len());
+fn maps(mut all: Map, overlay: Map, path: &[&str]) -> Result<Map, ComposeError> {
+    let mut indexes: HashMap<String, usize> =
+        all.iter().enumerate().map(|(index, (key, _))| (key.name.clone(), index)).collect();
+    for (key, node) in overlay {
+        let Some(&index) = indexes.get(&key.name) else {
+            indexes.insert(key.name.clone(), all.len());
             all.push((key, node));
             continue;
         };
-        let (_, before) = &mut all[place];
+        let (_, before) = &mut all[index];
         let base = Node { at: before.at.clone(), value: std::mem::take(&mut before.value) };
         let node = match key.tag {
             Some(_) => node,
-            None => at_path(base, node, &[path, &[&key.name]].concat())?,
+            None => merge_at(base, node, &[path, &[&key.name]].concat())?,
         };
-        all[place] = (key, node);
+        all[index] = (key, node);
     }
     Ok(all)
 }
@@ -176,7 +177,7 @@ fn names(node: Node, path: &[&str]) -> Result<Node, ComposeError> {
     if is_short && path.ends_with(&["depends_on"]) {
         for (_, node) in node.entries_mut() {
             node.value = Value::Text("service_started".to_owned());
-            *node = below("condition", node.clone());
+            *node = wrap_in_map("condition", node.clone());
         }
     }
     Ok(node)
@@ -184,10 +185,10 @@ fn names(node: Node, path: &[&str]) -> Result<Node, ComposeError> {
 
 /// `build: PATH` as a map.
 pub(crate) fn with_context(node: Node) -> Node {
-    if matches!(node.value, Value::Text(_)) { below("context", node) } else { node }
+    if matches!(node.value, Value::Text(_)) { wrap_in_map("context", node) } else { node }
 }
 
-fn below(key: &str, node: Node) -> Node {
+fn wrap_in_map(key: &str, node: Node) -> Node {
     let (at, key) = (node.at.clone(), Key::new(&node.at, key.to_owned()));
     Node { at, value: Value::Map(vec![(key, node)]) }
 }

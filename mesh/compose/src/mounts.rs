@@ -1,4 +1,4 @@
-//! What a service mounts, as the file says it: `volumes`, `tmpfs`, `secrets` and `configs`.
+//! Parses the mounts of a service: `volumes`, `tmpfs`, `secrets` and `configs`.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -14,18 +14,18 @@ use crate::variables::Variables;
 use crate::warnings::Warnings;
 use crate::yaml::{Node, Value};
 
-/// The options of a tmpfs that pass to the kernel.
+/// The tmpfs options that are passed to the kernel.
 const TMPFS_OPTIONS: &str = "async atime dev diratime dirsync exec gid mode mpol noatime nodev nodiratime noexec norelatime \
                              nostrictatime nosuid nr_blocks nr_inodes relatime size strictatime suid sync uid";
 
-/// One thing that a service mounts.
+/// One mount of a service.
 pub(crate) struct Bind {
     pub(crate) at: Place,
     /// The path in the container.
     pub(crate) target: String,
     pub(crate) from: Origin,
     pub(crate) read_only: bool,
-    /// Whether a missing source may become a folder.
+    /// Whether a missing source may be created as a folder.
     pub(crate) may_create: bool,
     /// Whether the source is the path behind a named volume.
     pub(crate) is_named: bool,
@@ -38,9 +38,10 @@ pub(crate) struct Bind {
 }
 
 impl Bind {
-    /// Adds what this mount needs to the options of its container. `is_volume`: its content is state.
+    /// Adds the options of this mount to the container's options. `is_volume`: the content is replicated.
     pub(crate) fn add_to(&self, options: &mut Options, is_volume: bool, disk: &Disk) {
-        // A folder is never filled from the image. If it exists, its volume begins with its files anyway.
+        // A mounted folder never gets the image's files. An existing folder needs no flag, because its volume starts
+        // with the folder's files.
         let is_new_folder = matches!(&self.from, Origin::Path(path) if !disk.exists(path));
         if is_volume && (self.no_copy || is_new_folder) {
             options.no_copy.insert(self.target.clone());
@@ -83,9 +84,9 @@ impl Bind {
     }
 }
 
-/// Where its content is.
+/// Where the content of a mount is.
 pub(crate) enum Origin {
-    /// In a volume that the file declares, and there at this path.
+    /// In a volume that the file declares, with an optional subpath.
     Volume(String, Option<String>),
     /// In a volume that has no name.
     Unnamed,
@@ -97,7 +98,7 @@ pub(crate) enum Origin {
     Text { kind: &'static str, name: String, text: String },
 }
 
-/// Finds the paths of a file.
+/// Resolves the paths in a compose file.
 pub(crate) struct Paths<'a> {
     /// The folder of the compose file.
     pub(crate) folder: &'a Path,
@@ -124,7 +125,7 @@ impl Paths<'_> {
             }
             None => self.folders.of(at).unwrap_or(self.folder).join(text),
         };
-        let path = plain(&path);
+        let path = normalized(&path);
         if self.disk().escapes_project(text, &path) {
             return Err(at.error(not_pasted(shown(Path::new(text)).display())));
         }
@@ -133,18 +134,18 @@ impl Paths<'_> {
 }
 
 /// The path without `.` and `..`.
-pub(crate) fn plain(path: &Path) -> PathBuf {
-    let mut plain = PathBuf::new();
+pub(crate) fn normalized(path: &Path) -> PathBuf {
+    let mut normalized = PathBuf::new();
     for part in path.components() {
         match part {
             Component::CurDir => {}
             Component::ParentDir => {
-                plain.pop();
+                normalized.pop();
             }
-            part => plain.push(part),
+            part => normalized.push(part),
         }
     }
-    plain
+    normalized
 }
 
 /// Everything that the service mounts.
@@ -176,7 +177,7 @@ pub(crate) fn read(
             binds.push(single_file(item, (key, folder), file, paths, warnings)?);
         }
     }
-    // The last one counts: a service can replace what it inherits from another one with `extends`.
+    // The last mount of a target wins, so a service can replace a mount that it inherits with `extends`.
     let mut last: Vec<Bind> = Vec::new();
     for bind in binds {
         last.retain(|other| other.target != bind.target);
@@ -194,7 +195,7 @@ fn bind(at: &Node, target: &str, from: Origin, read_only: bool) -> Result<Bind, 
     }
     Ok(Bind {
         at: at.at.clone(),
-        target: plain(Path::new(target)).to_string_lossy().into_owned(),
+        target: normalized(Path::new(target)).to_string_lossy().into_owned(),
         from,
         read_only,
         may_create: true,
@@ -213,7 +214,7 @@ fn with_driver(
     paths: &Paths<'_>,
     warnings: &mut Warnings,
 ) -> Result<Bind, ComposeError> {
-    let Origin::Volume(name, part) = &bind.from else { return Ok(bind) };
+    let Origin::Volume(name, subpath) = &bind.from else { return Ok(bind) };
     let driver = file.get("volumes").and_then(|all| all.get(name)?.get("driver_opts"));
     let Some(driver) = driver else { return Ok(bind) };
     let text = |key| driver.get(key).map_or(Ok(""), Node::text);
@@ -234,8 +235,8 @@ fn with_driver(
     if device.is_empty() {
         return Err(driver.error("`device` is missing: the path of the folder"));
     }
-    let part = part.as_deref().unwrap_or_default().trim_matches('/');
-    let from = Origin::Path(plain(&paths.absolute(&driver.at, device)?.join(part)));
+    let subpath = subpath.as_deref().unwrap_or_default().trim_matches('/');
+    let from = Origin::Path(normalized(&paths.absolute(&driver.at, device)?.join(subpath)));
     Ok(Bind {
         from,
         is_named: true,
@@ -300,9 +301,9 @@ fn long(item: &Node, paths: &Paths<'_>, warnings: &mut Warnings) -> Result<Bind,
     })?;
     let from = match (&*kind, source) {
         ("volume", Some(source)) => {
-            let part = item.get("volume").and_then(|volume| volume.get("subpath"));
-            let part = part.map(|part| part.text().map(str::to_owned)).transpose()?;
-            Origin::Volume(source, part)
+            let subpath = item.get("volume").and_then(|volume| volume.get("subpath"));
+            let subpath = subpath.map(|subpath| subpath.text().map(str::to_owned)).transpose()?;
+            Origin::Volume(source, subpath)
         }
         ("volume", None) => Origin::Unnamed,
         ("bind", Some(source)) => Origin::Path(paths.absolute(&item.at, &source)?),
@@ -375,7 +376,7 @@ fn single_file(
             let (at, source) = (&source.at, paths.absolute(&source.at, source.text()?)?);
             let disk = paths.disk();
             if !disk.exists(&source) || disk.is_file(&source) == Some(false) {
-                return Err(at.error(disk.lacks(&source, ": create it")));
+                return Err(at.error(disk.missing_message(&source, ": create it")));
             }
             Origin::Path(source)
         }

@@ -1,4 +1,4 @@
-//! The networks of the services, and their names there.
+//! Parses the networks of the services, and the host names in each network.
 
 use std::net::Ipv4Addr;
 
@@ -12,7 +12,8 @@ use crate::yaml::{Key, Node, Value};
 
 /// The longest prefix that leaves addresses for a router and a container.
 const PREFIX_MAX: u8 = 30;
-/// The label that tells the Docker API the `container_name`. Among the aliases, nothing marks that name.
+/// The label that passes the `container_name` to the Docker API. The list of aliases does not show which alias is that
+/// name.
 pub const NAME_LABEL: &str = "hedgerow.container_name";
 
 /// A network that the file defines.
@@ -20,13 +21,13 @@ struct Network<'a> {
     key: &'a str,
     /// The name in the order.
     name: String,
-    /// What all its containers have in common.
+    /// The settings that all containers in the network share.
     common: Attachment,
-    /// Whether its addresses are those of the LAN, which Hedgerow does not give to containers.
-    is_of_lan: bool,
+    /// Whether the network uses LAN addresses (macvlan, ipvlan), which Hedgerow does not give to containers.
+    is_lan: bool,
 }
 
-/// Gives each container its networks and its names. `containers` are those of `services`, in the same order.
+/// Sets the networks and host names of each container. `containers` and `services` have the same order.
 pub(crate) fn connect(
     file: &Node,
     services: &[(Key, Node)],
@@ -42,9 +43,9 @@ pub(crate) fn connect(
     let defined = defined.iter().map(|(key, node)| define(&key.name, node, warnings));
     let defined = defined.collect::<Result<Vec<_>, _>>()?;
     for ((_, service), container) in services.iter().zip(&mut *containers) {
-        let given = service.get("container_name").map(Node::text).transpose()?;
-        container.aliases.extend(given.filter(|it| *it != container.name).map(str::to_owned));
-        if let Some(name) = given {
+        let explicit = service.get("container_name").map(Node::text).transpose()?;
+        container.aliases.extend(explicit.filter(|it| *it != container.name).map(str::to_owned));
+        if let Some(name) = explicit {
             let label = (NAME_LABEL.to_owned(), name.to_owned());
             container.change_options(|options| options.labels.extend([label]));
         }
@@ -52,9 +53,9 @@ pub(crate) fn connect(
             attach(service, &defined, container, warnings)?;
         }
     }
-    for (number, (_, service)) in services.iter().enumerate() {
-        share(service, services, number, containers)?;
-        link(service, number, containers, warnings)?;
+    for (index, (_, service)) in services.iter().enumerate() {
+        share(service, services, index, containers)?;
+        link(service, index, containers, warnings)?;
     }
     warn_of_host(services, containers, warnings);
     check_addresses(services, containers)
@@ -70,8 +71,8 @@ fn define<'a>(
         Some(Node { value: Value::Map(_), .. }) => true,
         external => external.map_or(Ok(false), Node::flag)?,
     };
-    let given = node.get("name").or_else(|| external?.get("name"));
-    let name = match given.map(Node::text).transpose()?.filter(|name| !name.is_empty()) {
+    let explicit = node.get("name").or_else(|| external?.get("name"));
+    let name = match explicit.map(Node::text).transpose()?.filter(|name| !name.is_empty()) {
         Some(name) if name.starts_with(OWN) => {
             return Err(node.error(format!(
                 "`{name}` cannot be the name of a network: begin with a letter or digit"
@@ -82,14 +83,14 @@ fn define<'a>(
         None => format!("{OWN}{key}"),
     };
     let driver = node.get("driver");
-    let is_of_lan = driver.is_some_and(|it| matches!(it.text(), Ok("macvlan" | "ipvlan")));
-    if let Some(driver) = driver.filter(|_| is_of_lan) {
+    let is_lan = driver.is_some_and(|it| matches!(it.text(), Ok("macvlan" | "ipvlan")));
+    if let Some(driver) = driver.filter(|_| is_lan) {
         let text = "is an ordinary network here: for an address on the LAN, write `address` below `x-hedgerow`, and publish the ports";
         warnings.add(&driver.at, format_args!("`{key}` {text}"));
     }
     let mut common = Attachment::default();
     common.is_internal = node.get("internal").map_or(Ok(false), Node::flag)?;
-    let ranges = node.get("ipam").and_then(|ipam| ipam.get("config")).filter(|_| !is_of_lan);
+    let ranges = node.get("ipam").and_then(|ipam| ipam.get("config")).filter(|_| !is_lan);
     for range in ranges.map_or(&[][..], Node::items) {
         let Some(subnet) = range.get("subnet").filter(|it| !is_ipv6(it)) else { continue };
         let found =
@@ -99,14 +100,14 @@ fn define<'a>(
         common.subnet = Some((found.network(), found.prefix_len()));
         common.gateway = range.get("gateway").map(|it| address(it, &common)).transpose()?;
     }
-    Ok(Network { key, name, common, is_of_lan })
+    Ok(Network { key, name, common, is_lan })
 }
 
 fn is_ipv6(node: &Node) -> bool {
     node.text().is_ok_and(|text| text.contains(':'))
 }
 
-/// An address in the network.
+/// Parses an address, which must be in the subnet of `network`.
 fn address(node: &Node, network: &Attachment) -> Result<Ipv4Addr, ComposeError> {
     let text = node.text()?;
     let ip = text.parse().map_err(|_| node.error(format!("`{text}` must be an IPv4 address")))?;
@@ -120,7 +121,7 @@ fn address(node: &Node, network: &Attachment) -> Result<Ipv4Addr, ComposeError> 
     }
 }
 
-/// Reads `network_mode`. Returns whether it takes the place of `networks`.
+/// Reads `network_mode`. Returns whether the mode replaces `networks`.
 fn has_mode(
     service: &Node,
     container: &mut Container,
@@ -182,59 +183,59 @@ fn attach(
     if wanted.is_empty() {
         wanted.push((&service.at, "default", None));
     }
-    let mut places = std::collections::BTreeMap::new();
+    let mut attachments = std::collections::BTreeMap::new();
     for (at, key, settings) in wanted {
         let network = defined.iter().find(|network| network.key == key);
         if network.is_none() && key != "default" {
             let text = "is not below `networks` at the top of the file, so only this file has it";
             warnings.add(at, format_args!("the network `{key}` {text}"));
         }
-        let mut place = network.map(|it| it.common.clone()).unwrap_or_default();
+        let mut attachment = network.map(|it| it.common.clone()).unwrap_or_default();
         let setting = |key| settings.and_then(|node: &Node| node.get(key));
-        place.aliases = setting("aliases").map_or(Ok(Vec::new()), Node::texts)?;
+        attachment.aliases = setting("aliases").map_or(Ok(Vec::new()), Node::texts)?;
         let fixed = setting("ipv4_address").filter(|it| it.text() != Ok(""));
-        let fixed = fixed.filter(|_| !network.is_some_and(|it| it.is_of_lan));
-        place.address = fixed.map(|node| address(node, &place)).transpose()?;
+        let fixed = fixed.filter(|_| !network.is_some_and(|it| it.is_lan));
+        attachment.address = fixed.map(|node| address(node, &attachment)).transpose()?;
         if let Some(node) = setting("ipv6_address") {
             warnings.add(&node.at, "`ipv6_address` has no effect: containers have IPv4 only");
         }
-        places.insert(network.map_or_else(|| format!("{OWN}{key}"), |it| it.name.clone()), place);
+        attachments.insert(network.map_or_else(|| format!("{OWN}{key}"), |it| it.name.clone()), attachment);
     }
-    // Boards of 0.3.0 find aliases only there.
-    if let [place] = &mut *places.values_mut().collect::<Vec<_>>() {
-        container.aliases.append(&mut place.aliases);
+    // Boards of release 0.3.0 read aliases only from `container.aliases`.
+    if let [attachment] = &mut *attachments.values_mut().collect::<Vec<_>>() {
+        container.aliases.append(&mut attachment.aliases);
     }
-    if places.len() > 1 || places.get(DEFAULT) != Some(&Attachment::default()) {
-        container.change_options(|options| options.networks = places);
+    if attachments.len() > 1 || attachments.get(DEFAULT) != Some(&Attachment::default()) {
+        container.change_options(|options| options.networks = attachments);
     }
     Ok(())
 }
 
-/// Lets a container with `network_mode: service:NAME` use the network of the other one, and start after it.
+/// Lets a container with `network_mode: service:NAME` use the network of NAME, and start after NAME.
 fn share(
     service: &Node,
     services: &[(Key, Node)],
-    number: usize,
+    index: usize,
     containers: &mut [Container],
 ) -> Result<(), ComposeError> {
-    let named = |service: &Node| {
+    let owner_of = |service: &Node| {
         let mode = service.get("network_mode")?;
         let name = owner_in(mode.text().ok()?)?;
-        let has =
+        let has_name =
             |it: &(Key, Node)| it.1.get("container_name").is_some_and(|it| it.text() == Ok(name));
         let found = services.iter().position(|(key, _)| key.name == name);
-        Some(found.or_else(|| services.iter().position(has)).ok_or_else(|| {
+        Some(found.or_else(|| services.iter().position(has_name)).ok_or_else(|| {
             mode.error(format!("`{name}` does not run in this file. Containers that share a network must be in one file: move it here"))
         }))
     };
-    let Some(first) = named(service).transpose()? else { return Ok(()) };
+    let Some(first) = owner_of(service).transpose()? else { return Ok(()) };
     let mut owner = first;
     // A cycle is refused later, by the check of the start order.
     for _ in services {
-        owner = named(&services[owner].1).transpose()?.unwrap_or(owner);
+        owner = owner_of(&services[owner].1).transpose()?.unwrap_or(owner);
     }
     let (first, owner) = (containers[first].name.clone(), containers[owner].clone());
-    let container = &mut containers[number];
+    let container = &mut containers[index];
     wait_for(container, first);
     match owner.host_network {
         true => container.host_network = true,
@@ -246,10 +247,10 @@ fn share(
     Ok(())
 }
 
-/// Reads `links`: the other container starts first, and may have a further name.
+/// Reads `links`: the linked container starts first, and may get an alias.
 fn link(
     service: &Node,
-    number: usize,
+    index: usize,
     containers: &mut [Container],
     warnings: &mut Warnings,
 ) -> Result<(), ComposeError> {
@@ -267,9 +268,9 @@ fn link(
             other.aliases.push(alias.to_owned());
         }
         // Release 0.3.0 accepts containers that link to each other.
-        let own = containers[number].name.clone();
+        let own = containers[index].name.clone();
         if !waits_for(containers, name, &own) {
-            wait_for(&mut containers[number], name.to_owned());
+            wait_for(&mut containers[index], name.to_owned());
         }
     }
     Ok(())
@@ -311,9 +312,9 @@ fn warn_of_host(services: &[(Key, Node)], containers: &[Container], warnings: &m
 fn check_addresses(services: &[(Key, Node)], containers: &[Container]) -> Result<(), ComposeError> {
     let mut taken = std::collections::BTreeSet::new();
     for ((key, _), container) in services.iter().zip(containers) {
-        for (network, place) in container.options().networks {
-            let Some(ip) = place.address else { continue };
-            if place.gateway == Some(ip) || !taken.insert((network, ip)) {
+        for (network, attachment) in container.options().networks {
+            let Some(ip) = attachment.address else { continue };
+            if attachment.gateway == Some(ip) || !taken.insert((network, ip)) {
                 return Err(key.at.error(format!(
                     "the address {ip} is there twice: give `{}` another one",
                     key.name

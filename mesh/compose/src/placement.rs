@@ -1,6 +1,6 @@
-//! The keys that steer placement: replicas, constraints and reserved memory.
+//! The keys that control placement: replicas, constraints and reserved memory.
 //!
-//! Release 0.3.0 ran a file whatever these keys said. So a value that the mesh cannot follow is a warning, not an error.
+//! Release 0.3.0 accepts any value for these keys. For compatibility, an unsupported value is a warning, not an error.
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::service::containers::Containers;
@@ -11,7 +11,7 @@ use crate::mounts::size_of;
 use crate::warnings::Warnings;
 use crate::yaml::{Key, Node};
 
-/// What the containers of a file ask for together.
+/// The combined placement of all containers of a file.
 pub(crate) fn read(
     services: &[(Key, Node)],
     all: &Containers,
@@ -65,12 +65,12 @@ fn deploy<'a>(service: &'a Node, path: &[&str]) -> Option<&'a Node> {
     path.iter().try_fold(service.get("deploy")?, |node, key| node.get(key))
 }
 
-/// The number of replicas. 0 stands for one, which boards of every version can read.
+/// The number of replicas. A single replica is encoded as 0, which boards of every version can read.
 fn count(node: &Node, all: &Containers, warnings: &mut Warnings) -> Result<u16, ComposeError> {
-    let given = node.number::<u32>()?;
+    let requested = node.number::<u32>()?;
     let mut mounts = all.containers.iter().flat_map(|container| &container.mounts);
     let written = mounts.find_map(|it| it.source.volume().filter(|_| !it.read_only));
-    let why = match (u16::try_from(given), written) {
+    let why = match (u16::try_from(requested), written) {
         (Ok(1), _) => return Ok(0),
         _ if all.containers.len() > 1 => {
             "The containers of a file share one board: for replicas, move this one to a file of its own".to_owned()
@@ -82,7 +82,7 @@ fn count(node: &Node, all: &Containers, warnings: &mut Warnings) -> Result<u16, 
         (Ok(count @ ..=COUNT_MAX), None) => return Ok(count),
         _ => format!("A service has 1 to {COUNT_MAX} instances"),
     };
-    warnings.add(&node.at, format_args!("the container runs once, not {given} times. {why}"));
+    warnings.add(&node.at, format_args!("the container runs once, not {requested} times. {why}"));
     Ok(0)
 }
 

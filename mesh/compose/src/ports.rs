@@ -30,17 +30,17 @@ struct Entry {
 /// The ports of all containers.
 #[derive(Default)]
 struct Ports {
-    /// The ports that every board answers on.
+    /// The ports that every board listens on.
     open: Vec<Port>,
-    /// The names of those that speak HTTP.
+    /// The names of the HTTP ports.
     http: BTreeSet<String>,
     /// The name of each port, with its container.
     names: BTreeMap<String, String>,
     bindings: Vec<Binding>,
 }
 
-/// Gives each container its ports, and returns those that every board answers on, and the names of those that speak HTTP.
-/// `containers` are those of `services`.
+/// Sets the ports of each container. Returns the ports that every board listens on, and the names of the HTTP ports.
+/// `containers` and `services` have the same order.
 pub(crate) fn read(
     services: &[(Key, Node)],
     containers: &mut [Container],
@@ -132,13 +132,14 @@ impl Ports {
                 return Ok(());
             }
         }
-        // The specification has each number once, because boards of 0.3.0 answer there for both protocols.
+        // The service spec lists each number once, because boards of release 0.3.0 listen on a number for both TCP and
+        // UDP.
         let is_new = !self.open.iter().any(|port| port.published.contains(&new.port));
         let own = self.open.iter_mut().find(|port| port.name == *new.name);
         if let Some(own) = own.filter(|_| is_new && new.host.is_none()) {
             own.published.push(new.port);
         }
-        // What still overlaps is for one address, and the new one is for all.
+        // Any binding that still overlaps is for one address. The new binding is for all addresses, and replaces it.
         self.bindings.retain(|old| !overlaps(&old));
         container.change_options(|options| {
             options.bindings.retain(|old| !overlaps(&old));
@@ -162,7 +163,7 @@ fn short(item: &Node) -> Result<Entry, ComposeError> {
     Ok(Entry {
         protocol: protocol(item, name)?,
         numbers: range(item, numbers)?,
-        published: given(item, published)?,
+        published: published_range(item, published)?,
         host: host(item, address)?,
         is_http: false,
     })
@@ -173,12 +174,12 @@ fn long(item: &Node, warnings: &mut Warnings) -> Result<Entry, ComposeError> {
     let target = item.get("target").ok_or_else(|| {
         item.error("`target` is missing: the port on which the program in the container listens")
     })?;
-    let http_ports = item.get("app_protocol").map(Node::text).transpose()?;
+    let app_protocol = item.get("app_protocol").map(Node::text).transpose()?;
     let mut entry = Entry {
-        is_http: http_ports.is_some_and(|it| it.eq_ignore_ascii_case("http")),
+        is_http: app_protocol.is_some_and(|it| it.eq_ignore_ascii_case("http")),
         protocol: item.get("protocol").map_or(Ok(Protocol::Tcp), |it| protocol(it, it.text()?))?,
         numbers: range(target, target.text()?)?,
-        published: item.get("published").map_or(Ok(None), |it| given(it, it.text()?))?,
+        published: item.get("published").map_or(Ok(None), |it| published_range(it, it.text()?))?,
         host: item.get("host_ip").map_or(Ok(None), |it| host(it, it.text()?))?,
     };
     if entry.is_http && (entry.host.is_some() || entry.protocol != Protocol::Tcp) {
@@ -212,8 +213,8 @@ fn host(at: &Node, address: &str) -> Result<Option<IpAddr>, ComposeError> {
     }
 }
 
-/// The ports on the board. None: any free one.
-fn given(at: &Node, text: &str) -> Result<Option<Range>, ComposeError> {
+/// The ports on the board. None: any free port.
+fn published_range(at: &Node, text: &str) -> Result<Option<Range>, ComposeError> {
     (!matches!(text, "" | "0")).then(|| range(at, text)).transpose()
 }
 

@@ -1,5 +1,5 @@
-//! Makes one tree of the files of a project, in Docker's order: each file gets its variables, its `include` and its `extends`,
-//! and then changes the files before it.
+//! Merges the files of a project into one tree, in Docker's order. First the variables, `include` and `extends` of a
+//! file are resolved. Then the file overrides the files before it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use crate::budget::Budget;
 use crate::error::{ComposeError, Place};
 use crate::files::{Files, absolute, folder_of, is_same};
 use crate::merge::{self, merge, without_tags};
-use crate::mounts::plain;
+use crate::mounts::normalized;
 use crate::variables::{PROJECT_NAME, Variables};
 use crate::warnings::Warnings;
 use crate::yaml::{Node, Value};
@@ -16,31 +16,31 @@ use crate::{extends, file, keys, service_name, settings, yaml};
 
 /// The maximum number of times that a compose file is read for one project.
 const FILES_MAX: usize = 256;
-/// The maximum number of files that include each other in a row.
+/// The maximum nesting depth of `include`.
 const INCLUDE_DEPTH_MAX: usize = 16;
 /// The keys at the top of a file that `include` imports.
 const INCLUDED: [&str; 5] = ["services", "volumes", "networks", "secrets", "configs"];
 
-/// All files as one.
+/// The merged files of a project.
 pub(crate) struct Project<'a> {
     pub(crate) file: Node,
     /// The absolute path of the folder of the first file.
     pub(crate) folder: PathBuf,
     pub(crate) folders: Folders,
     pub(crate) variables: Variables<'a>,
-    /// The name as it is written, or that of the folder.
+    /// The explicit name of the project, or else the name of the folder.
     pub(crate) name: String,
     pub(crate) is_named: bool,
 }
 
-/// The folder in which the relative paths of each file begin.
+/// The base folder for the relative paths of each file.
 #[derive(Default)]
 pub(crate) struct Folders(Vec<(Arc<Path>, PathBuf)>);
 
 impl Folders {
-    /// The absolute path of the folder for a value at this place.
+    /// The absolute base folder for the value at this file position.
     pub(crate) fn of(&self, at: &Place) -> Option<&Path> {
-        // One file can be read twice with different folders. The values of each reading share their `Arc`.
+        // One file can be parsed twice with different folders. The values from one parse share one `Arc`.
         self.0.iter().find(|(file, _)| Arc::ptr_eq(file, &at.file)).map(|(_, folder)| &**folder)
     }
 }
@@ -61,8 +61,8 @@ pub(crate) fn load<'a>(
     warnings: &mut Warnings,
 ) -> Result<Project<'a>, ComposeError> {
     files.warnings.iter().for_each(|(at, text)| warnings.add(at, text));
-    let beside = folder_of(files.first());
-    let folder = absolute(beside)?;
+    let first_folder = folder_of(files.first());
+    let folder = absolute(first_folder)?;
     let mut loader =
         Loader { budget, warnings, folders: Folders::default(), including: Vec::new() };
     let mut documents = Vec::new();
@@ -70,23 +70,23 @@ pub(crate) fn load<'a>(
         documents.extend(loader.parse(path, &folder)?);
     }
     let mut variables = Variables::new(environment, budget);
-    let start = files.start.as_deref().filter(|start| !is_same(start, beside));
-    for folder in start.into_iter().chain([beside]) {
+    let start = files.start.as_deref().filter(|start| !is_same(start, first_folder));
+    for folder in start.into_iter().chain([first_folder]) {
         variables.add_folder(folder, loader.warnings)?;
     }
-    let given = given_name(&documents, &variables)?;
-    let is_named = given.is_some();
-    let of_folder = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let of_caller = files.disk.name().filter(|name| *name != service_name(&of_folder));
-    let name = given.or(of_caller.map(str::to_owned)).unwrap_or(of_folder);
+    let explicit = explicit_name(&documents, &variables)?;
+    let is_named = explicit.is_some();
+    let folder_name = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let pasted_name = files.disk.name().filter(|name| *name != service_name(&folder_name));
+    let name = explicit.or(pasted_name.map(str::to_owned)).unwrap_or(folder_name);
     variables.project_name = Some(docker_name(&name));
-    let empty = || Place::whole(files.first()).error("this file is empty");
+    let empty = || Place::of_file(files.first()).error("this file is empty");
     let file = loader.combine(documents, &variables)?.ok_or_else(empty)?;
     Ok(Project { file, folder, folders: loader.folders, variables, name, is_named })
 }
 
 /// The name of the project, if a variable or a file gives one.
-fn given_name(
+fn explicit_name(
     documents: &[Node],
     variables: &Variables<'_>,
 ) -> Result<Option<String>, ComposeError> {
@@ -96,7 +96,7 @@ fn given_name(
     let Some(mut name) = documents.iter().rev().find_map(|it| it.get("name")).cloned() else {
         return Ok(None);
     };
-    variables.fill(&mut name, &mut Warnings::default())?;
+    variables.expand(&mut name, &mut Warnings::default())?;
     Ok(Some(name.text()?.to_owned()))
 }
 
@@ -112,7 +112,7 @@ impl Loader<'_> {
     fn parse(&mut self, path: &Path, folder: &Path) -> Result<Vec<Node>, ComposeError> {
         if self.folders.0.len() == FILES_MAX {
             let problem = format!("a project has {FILES_MAX} compose files at most: split it");
-            return Err(Place::whole(path).error(problem));
+            return Err(Place::of_file(path).error(problem));
         }
         let file = Arc::from(path);
         let documents =
@@ -121,31 +121,31 @@ impl Loader<'_> {
         Ok(documents)
     }
 
-    /// The documents as one. None: there are none.
+    /// Merges the documents. None: the list is empty.
     fn combine(
         &mut self,
         documents: Vec<Node>,
         variables: &Variables<'_>,
     ) -> Result<Option<Node>, ComposeError> {
-        let mut whole = None;
-        for mut own in documents {
-            variables.fill(&mut own, self.warnings)?;
-            keys::FILE.check(&own, self.warnings)?;
-            for item in own.remove("include").as_ref().map_or(&[][..], Node::items) {
+        let mut merged = None;
+        for mut document in documents {
+            variables.expand(&mut document, self.warnings)?;
+            keys::FILE.check(&document, self.warnings)?;
+            for item in document.remove("include").as_ref().map_or(&[][..], Node::items) {
                 if let Some(included) = self.include(item, variables)? {
-                    own = merge(included, own, self.budget)?;
+                    document = merge(included, document, self.budget)?;
                 }
             }
-            extends::resolve(&mut own, self, variables)?;
-            whole = Some(without_tags(match whole {
-                Some(before) => merge(before, own, self.budget)?,
-                None => own,
+            extends::resolve(&mut document, self, variables)?;
+            merged = Some(without_tags(match merged {
+                Some(before) => merge(before, document, self.budget)?,
+                None => document,
             }));
         }
-        Ok(whole)
+        Ok(merged)
     }
 
-    /// What one item of `include` adds.
+    /// Loads one item of `include`.
     fn include(
         &mut self,
         item: &Node,
@@ -192,7 +192,8 @@ impl Loader<'_> {
         included.map(|file| self.export(file, &variables)).transpose()
     }
 
-    /// The parts of an included file that count outside, where its variables are unknown.
+    /// The parts of an included file that the including file gets. References to variables are resolved now, because
+    /// the including file has other variables.
     fn export(&mut self, mut file: Node, variables: &Variables<'_>) -> Result<Node, ComposeError> {
         if let Some(node) = file.get(settings::KEY) {
             let text = "has no effect in an included file: write it in the file that you run";
@@ -231,9 +232,9 @@ impl Loader<'_> {
     ) -> Result<Node, ComposeError> {
         let mut documents = self.parse(path, folder_of(path))?.into_iter();
         let mut services = documents.find_map(|mut it| it.remove("services")).ok_or_else(|| {
-            Place::whole(path).error("there is no `services`: write all services below this key")
+            Place::of_file(path).error("there is no `services`: write all services below this key")
         })?;
-        variables.fill(&mut services, self.warnings)?;
+        variables.expand(&mut services, self.warnings)?;
         Ok(services)
     }
 
@@ -245,17 +246,17 @@ impl Loader<'_> {
         }
         match self.budget.disk.has_text(&path) {
             true => Ok(path),
-            false => Err(node.error(self.budget.disk.lacks(&path, ""))),
+            false => Err(node.error(self.budget.disk.missing_message(&path, ""))),
         }
     }
 
     fn path(&self, node: &Node) -> Result<PathBuf, ComposeError> {
         let folder = self.folders.of(&node.at).expect("each value is from a file of this loader");
-        Ok(plain(&folder.join(node.text()?)))
+        Ok(normalized(&folder.join(node.text()?)))
     }
 }
 
-/// Gives each name that stands alone the value of its variable.
+/// Sets each name without a value to the value of the variable with that name.
 fn inherit_variables(names: &mut Node, variables: &Variables<'_>) -> Result<(), ComposeError> {
     *names = merge::pairs(names.clone())?;
     for (key, node) in names.entries_mut() {

@@ -1,4 +1,4 @@
-//! Makes a container of a service.
+//! Converts a compose service to a container.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,7 +15,7 @@ use crate::warnings::Warnings;
 use crate::yaml::{Key, Node, Value};
 use crate::{builds, env_file, limits, words};
 
-/// The maximum number of ports that one range of `expose` gives. A proxy takes the lowest one.
+/// The maximum number of ports that are taken from one range of `expose`. A proxy uses the lowest port.
 const EXPOSED_RANGE_MAX: usize = 64;
 
 /// The container, without its mounts and ports.
@@ -36,19 +36,19 @@ pub(crate) fn read(
     let texts = |key| service.get(key).map_or(Ok(Vec::new()), Node::texts);
     let size = |key| service.get(key).map_or(Ok(0), size_of);
     let entrypoint = command(service, "entrypoint", warnings)?;
-    // With an entry point of its own, docker does not use the command of the image.
-    let instead = entrypoint.is_some().then(Vec::new);
+    // If the service sets an entry point, docker does not use the command of the image.
+    let default_command = entrypoint.is_some().then(Vec::new);
     let capabilities = |key| {
-        let plain = |name: String| {
+        let normalize = |name: String| {
             let name = name.to_ascii_uppercase();
             name.strip_prefix("CAP_").map(str::to_owned).unwrap_or(name)
         };
-        Ok(texts(key)?.into_iter().map(plain).collect())
+        Ok(texts(key)?.into_iter().map(normalize).collect())
     };
     let mut container = Container {
         name: name.name.clone(),
         image: Image { name: builds::image(name, service, paths)?, digest: String::new() },
-        command: command(service, "command", warnings)?.or(instead),
+        command: command(service, "command", warnings)?.or(default_command),
         entrypoint,
         env: environment(service, paths, warnings)?,
         working_dir: text("working_dir")?,
@@ -73,7 +73,7 @@ pub(crate) fn read(
     };
     security(service, &mut container, warnings)?;
     // An unset variable leaves an empty text.
-    let filled = |key| Ok(texts(key)?.into_iter().filter(|text| !text.is_empty()).collect());
+    let non_empty = |key| Ok(texts(key)?.into_iter().filter(|text| !text.is_empty()).collect());
     let mut options = container.options();
     options.init = flag("init")?;
     options.tty = flag("tty")?;
@@ -81,13 +81,13 @@ pub(crate) fn read(
     options.domainname = text("domainname")?;
     options.labels = labels(service, paths, warnings)?;
     options.expose = exposed(service, warnings)?;
-    options.dns_search = filled("dns_search")?;
-    options.dns_options = filled("dns_opt")?;
+    options.dns_search = non_empty("dns_search")?;
+    options.dns_options = non_empty("dns_opt")?;
     container.change_options(|it| *it = options);
     limits::read(service, &mut container, warnings).map(|()| container)
 }
 
-/// The names of the services that start first, and what is waited for.
+/// Reads `depends_on`: the services that start first, each with its condition.
 pub(crate) fn after(
     service: &Node,
     services: &Node,
@@ -167,7 +167,7 @@ fn environment(
         if name.is_empty() || name.contains(char::is_whitespace) {
             return Err(at.error("the name of a variable is missing: write `NAME=value`"));
         }
-        // A name alone inherits the variable of the caller.
+        // A name without a value inherits the caller's variable.
         match value.or_else(|| paths.variables.get(&name)) {
             Some(value) => {
                 paths.variables.budget.spend_at(value.len(), &at)?;
@@ -182,7 +182,7 @@ fn environment(
     Ok(all)
 }
 
-/// Those of `labels` override those of `label_file`.
+/// The container's labels. `labels` overrides `label_file`.
 fn labels(
     service: &Node,
     paths: &Paths<'_>,
@@ -192,7 +192,7 @@ fn labels(
     for item in service.get("label_file").map_or(&[][..], Node::items) {
         let path = paths.absolute(&item.at, item.text()?)?;
         if !paths.disk().has_text(&path) {
-            return Err(item.error(paths.disk().lacks(&path, ": create it")));
+            return Err(item.error(paths.disk().missing_message(&path, ": create it")));
         }
         env_file::add(&path, paths.variables, &mut all, warnings)?;
     }
@@ -228,7 +228,7 @@ fn restart(service: &Node) -> Result<RestartContainer, ComposeError> {
     let policy = service.get("deploy").and_then(|deploy| deploy.get("restart_policy"));
     let policy = policy.and_then(|policy| policy.get("condition"));
     let Some(node) = policy.or_else(|| service.get("restart")) else {
-        // Docker would leave the container dead after a crash. The mesh is there to prevent that.
+        // Docker's default is no restart after a crash. But the purpose of the mesh is to keep services running.
         return Ok(RestartContainer::OnFailure);
     };
     match node.text()?.split(':').next() {
@@ -375,13 +375,13 @@ fn health(
         }
     };
     let time = |key, default| node.get(key).map_or(Ok(default), time);
-    let usual = ContainerHealth::default();
+    let defaults = ContainerHealth::default();
     Ok(Some(ContainerHealth {
         command,
-        every_ms: time("interval", usual.every_ms)?,
-        timeout_ms: time("timeout", usual.timeout_ms)?,
-        retries: node.get("retries").map_or(Ok(usual.retries), Node::number)?,
-        start_ms: time("start_period", 0)?.max(usual.start_ms),
+        every_ms: time("interval", defaults.every_ms)?,
+        timeout_ms: time("timeout", defaults.timeout_ms)?,
+        retries: node.get("retries").map_or(Ok(defaults.retries), Node::number)?,
+        start_ms: time("start_period", 0)?.max(defaults.start_ms),
     }))
 }
 

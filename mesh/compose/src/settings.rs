@@ -1,5 +1,6 @@
-//! `x-hedgerow`: the keys of a service file in a compose file. This module writes them as TOML and knows the origin of each
-//! line, so the parser of service files reads them, and its errors get their place in the compose file.
+//! `x-hedgerow`: the keys of a service file, inside a compose file. This module converts the keys to TOML for the
+//! parser of service files. The source position of each TOML line is kept, so that parse errors point into the compose
+//! file.
 
 use std::fmt::Write as _;
 
@@ -9,8 +10,8 @@ use crate::yaml::{Node, Value};
 
 pub(crate) const KEY: &str = "x-hedgerow";
 
-/// The keys of a service file that the compose file decides, and where to write each.
-const ELSEWHERE: [(&str, &str); 15] = [
+/// The keys of a service file that have a compose equivalent, each with that equivalent.
+const COMPOSE_EQUIVALENTS: [(&str, &str); 15] = [
     ("name", "`name` at the top of the file"),
     ("image", "`image` below a service"),
     ("command", "`command` below a service"),
@@ -27,21 +28,21 @@ const ELSEWHERE: [(&str, &str); 15] = [
     ("uses", "`networks` below a service: a container finds all names in its networks"),
     ("bundle", "`image` below a service"),
 ];
-/// The values below these keys are texts, also if they look like numbers.
-const TEXTS: [&str; 2] = ["about", "place"];
+/// The values below these keys are strings, even if they look like numbers.
+const STRING_KEYS: [&str; 2] = ["about", "place"];
 
 /// The settings under `x-hedgerow`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
     toml: String,
-    /// The place of each line.
-    places: Vec<Place>,
+    /// The position in the compose file for each line of `toml`.
+    positions: Vec<Place>,
     at: Place,
     is_everywhere: bool,
 }
 
 impl Settings {
-    /// The keys as a service file has them.
+    /// The settings in the format of a service file.
     pub fn toml(&self) -> &str {
         &self.toml
     }
@@ -51,18 +52,19 @@ impl Settings {
         self.is_everywhere
     }
 
-    /// An error about a line of [`Self::toml`], from 1 on. Any other number stands for `x-hedgerow` as a whole.
+    /// An error for a line of [`Self::toml`], counted from 1. For a line out of range, the error points to
+    /// `x-hedgerow`.
     pub fn error(&self, line: usize, problem: &str) -> ComposeError {
-        let at = line.checked_sub(1).and_then(|index| self.places.get(index));
+        let at = line.checked_sub(1).and_then(|index| self.positions.get(index));
         at.unwrap_or(&self.at).error(problem)
     }
 
     /// The keys of a service file that are not allowed here.
     pub fn refused_keys() -> impl Iterator<Item = &'static str> {
-        ELSEWHERE.iter().map(|(key, _)| *key)
+        COMPOSE_EQUIVALENTS.iter().map(|(key, _)| *key)
     }
 
-    /// Writes a value, with each of its parts in a line of its own.
+    /// Writes a value, with one line for each element.
     fn write(
         &mut self,
         (before, after): (&str, &str),
@@ -97,20 +99,20 @@ impl Settings {
 
     fn line(&mut self, at: &Place, text: &str) {
         self.toml.extend([text, "\n"]);
-        self.places.push(at.clone());
+        self.positions.push(at.clone());
     }
 }
 
-/// The settings of the file. None: it has none.
+/// The settings of the file. None: the file has no `x-hedgerow`.
 pub(crate) fn read(file: &Node) -> Result<Option<Settings>, ComposeError> {
     // Every other key with `x-` is ignored, so a typo would go unnoticed.
-    let is_meant = |name: &str| name.len() < 2 * KEY.len() && edit_distance(name, KEY) <= 2;
-    if let Some((key, _)) = file.map()?.iter().find(|it| it.0.name != KEY && is_meant(&it.0.name)) {
+    let is_similar = |name: &str| name.len() < 2 * KEY.len() && edit_distance(name, KEY) <= 2;
+    if let Some((key, _)) = file.map()?.iter().find(|it| it.0.name != KEY && is_similar(&it.0.name)) {
         return Err(key.at.error(format!("`{}` is unknown: write `{KEY}`", key.name)));
     }
     for (_, service) in file.get("services").map_or(Ok(&[][..]), Node::map)? {
         let keys = service.map().unwrap_or_default().iter();
-        if let Some(key) = keys.map(|(key, _)| key).find(|key| is_meant(&key.name)) {
+        if let Some(key) = keys.map(|(key, _)| key).find(|key| is_similar(&key.name)) {
             return Err(key.at.error(format!(
                 "`{KEY}` applies to all containers of the file: move it to the top, beside `services`"
             )));
@@ -120,20 +122,20 @@ pub(crate) fn read(file: &Node) -> Result<Option<Settings>, ComposeError> {
     let mut settings = Settings {
         is_everywhere: is_everywhere(file),
         toml: String::new(),
-        places: Vec::new(),
+        positions: Vec::new(),
         at: node.at.clone(),
     };
     for (key, value) in node.map()? {
         let name = &*key.name;
-        if let Some((_, place)) = ELSEWHERE.iter().find(|(other, _)| *other == name) {
-            return Err(key.at.error(format!("`{name}` is not a key of `{KEY}`: write {place}")));
+        if let Some((_, equivalent)) = COMPOSE_EQUIVALENTS.iter().find(|(other, _)| *other == name) {
+            return Err(key.at.error(format!("`{name}` is not a key of `{KEY}`: write {equivalent}")));
         }
         if let Some(command) = value.get("command").filter(|_| name == "health") {
             let advice = "write `healthcheck` below its service";
             return Err(command.error(format!("a command runs in one container: {advice}")));
         }
         let before = format!("{} = ", quoted(name));
-        settings.write((&before, ""), (&key.at, value), TEXTS.contains(&name))?;
+        settings.write((&before, ""), (&key.at, value), STRING_KEYS.contains(&name))?;
     }
     Ok(Some(settings))
 }
@@ -144,7 +146,7 @@ pub(crate) fn is_everywhere(file: &Node) -> bool {
     key.is_some_and(|node| node.flag().unwrap_or(false))
 }
 
-/// A string of TOML, in one line.
+/// A single-line TOML string.
 fn quoted(text: &str) -> String {
     let mut quoted = String::from('"');
     for c in text.chars() {

@@ -1,14 +1,14 @@
-//! What the name of a path and the disks of this computer say about it.
+//! Classifies a mounted path by its name and by the disks of this computer.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A folder with more bytes is not copied without a question.
+/// A folder with more bytes is not replicated without asking the user.
 pub(crate) const BYTES_MAX: u64 = 2 << 30;
-/// The same for its files and folders. No state has more.
+/// The same limit for the number of files and folders. A replicated state cannot have more.
 const ENTRIES_MAX: usize = 1 << 19;
 
-/// Paths that belong to the board, and all below them.
+/// System paths, including everything below them.
 const SYSTEM: &[&str] = &[
     "/bin",
     "/boot",
@@ -43,9 +43,9 @@ const SYSTEM: &[&str] = &[
     "/var/log",
     "/var/run",
 ];
-/// These belong to the board, too, but not all below them.
+/// System paths whose subfolders need not be system paths.
 const SYSTEM_TOPS: &[&str] = &["/", "/etc", "/tmp", "/usr", "/var", "/var/lib"];
-/// The places of the system at which an empty folder does no harm.
+/// System paths at which an empty folder does no harm.
 const MAY_BE_EMPTY: &[&str] = &["/usr/src", "/var/lib/docker", "/var/log"];
 /// Folders in `/run` that the system creates. That could fail if root has created them earlier.
 const SYSTEM_RUN_FOLDERS: &[&str] =
@@ -53,17 +53,17 @@ const SYSTEM_RUN_FOLDERS: &[&str] =
 
 /// Folders of the system with keys.
 const SECRET: &[&str] = &["/etc/pki", "/etc/ssh", "/etc/ssl", "/etc/wireguard"];
-/// The same in a home folder.
+/// Folders with keys in a home folder.
 const SECRET_AT_HOME: &[&str] = &[".aws", ".docker", ".gnupg", ".kube", ".ssh"];
 
 /// The last words in the names of folders that grow large, or that several programs share.
 const COLLECTIONS: &str = "audiobooks backup backups books comics download downloads ebooks films home media mnt movies music \
                            nas photos pictures podcasts recordings series shows torrents tv tvshows videos";
-const FILE_ENDINGS: &str = "cfg cnf conf crt csv db env html ini js json key log pem php properties py rb sh sock socket sql \
+const FILE_EXTENSIONS: &str = "cfg cnf conf crt csv db env html ini js json key log pem php properties py rb sh sock socket sql \
                             sqlite sqlite3 toml txt xml yaml yml";
-/// Endings that a folder has on both sides of a mount: `conf.d`, `example.org`.
-const FOLDER_ENDINGS: &str = "app com d dev git info io lan net org";
-/// Files of the system without an ending.
+/// Extensions that suggest a folder, even if both sides of a mount have them: `conf.d`, `example.org`.
+const FOLDER_EXTENSIONS: &str = "app com d dev git info io lan net org";
+/// System files without an extension.
 const SYSTEM_FILES: &str = "btmp lastlog messages secure syslog utmp wtmp";
 
 /// Whether the path is a part of the operating system, a socket, a pipe or a device.
@@ -77,12 +77,12 @@ pub(crate) fn is_system(path: &Path) -> bool {
 pub(crate) fn is_special(path: &Path) -> bool {
     match fs::metadata(path) {
         Ok(found) => !found.is_dir() && !found.is_file(),
-        Err(_) => matches!(ending(path), Some("sock" | "socket")),
+        Err(_) => matches!(extension_of(path), Some("sock" | "socket")),
     }
 }
 
 /// Whether a board may make a folder at this path.
-pub(crate) fn may_be_made(path: &Path) -> bool {
+pub(crate) fn may_be_created(path: &Path) -> bool {
     let in_run = ["/run", "/var/run"].iter().find_map(|run| path.strip_prefix(run).ok());
     let is_free = match in_run.and_then(|rest| rest.iter().next()) {
         Some(first) => !SYSTEM_RUN_FOLDERS.iter().any(|name| first == *name),
@@ -94,11 +94,11 @@ pub(crate) fn may_be_made(path: &Path) -> bool {
 /// Whether programs of the board keep these files up to date, so that a copy would be of no use.
 pub(crate) fn is_updated_by_board(path: &Path) -> bool {
     path.iter().any(|part| part == "log" || part == "logs")
-        || ending(path) == Some("log")
+        || extension_of(path) == Some("log")
         || path.starts_with("/etc/letsencrypt")
 }
 
-/// Whether the path is a home folder, or a usual place of keys and passwords. `home` is that of the caller.
+/// Whether the path is a home folder, or a usual location of keys and passwords. `home` is the caller's home folder.
 pub(crate) fn is_secret(path: &Path, home: Option<&Path>) -> bool {
     let is_home = |it: &Path| {
         Some(it) == home || it == Path::new("/root") || it.parent() == Some(Path::new("/home"))
@@ -108,26 +108,26 @@ pub(crate) fn is_secret(path: &Path, home: Option<&Path>) -> bool {
     is_below(path, SECRET) || is_home(path) || path.ancestors().any(has_keys)
 }
 
-/// All that is in the same folder as the path.
-pub(crate) fn neighbours(path: &Path) -> impl Iterator<Item = PathBuf> {
+/// The entries of the path's parent folder.
+pub(crate) fn siblings(path: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = path.parent().and_then(|folder| fs::read_dir(folder).ok());
     entries.into_iter().flatten().flatten().take(ENTRIES_MAX).map(|entry| entry.path())
 }
 
-/// Whether the last word of the path stands for a collection, as in `/srv/my_movies`.
+/// Whether the last word of the path suggests a collection, as in `/srv/my_movies`.
 pub(crate) fn is_collection(path: &Path) -> bool {
     let name = name(path);
     name.rsplit(['-', '_', ' ']).next().is_some_and(|word| is_one_of(COLLECTIONS, word))
 }
 
-/// Whether the names of a mount stand for a file.
+/// Whether the source and target of a mount look like file names.
 pub(crate) fn is_named_like_file(source: &Path, target: &Path) -> bool {
-    ending(source).is_some_and(|end| {
-        // Two letters are a country, and digits are a version.
-        let is_of_folder = is_one_of(FOLDER_ENDINGS, end)
-            || end.len() == 2
-            || end.contains(|c: char| c.is_ascii_digit() || c == '-');
-        is_one_of(FILE_ENDINGS, end) || ending(target) == Some(end) && !is_of_folder
+    extension_of(source).is_some_and(|extension| {
+        // Two letters suggest a country domain, and digits suggest a version.
+        let is_of_folder = is_one_of(FOLDER_EXTENSIONS, extension)
+            || extension.len() == 2
+            || extension.contains(|c: char| c.is_ascii_digit() || c == '-');
+        is_one_of(FILE_EXTENSIONS, extension) || extension_of(target) == Some(extension) && !is_of_folder
     })
 }
 
@@ -154,7 +154,7 @@ pub(crate) fn is_empty(folder: &Path) -> bool {
     fs::read_dir(folder).is_ok_and(|mut names| names.next().is_none())
 }
 
-/// The file systems of this computer beside its root, each with its mount point and its type.
+/// The file systems of this computer except `/`, each with its mount point and type.
 pub(crate) struct Disks {
     mounted: Vec<(PathBuf, String)>,
     expected: Vec<(PathBuf, String)>,
@@ -163,7 +163,7 @@ pub(crate) struct Disks {
 impl Disks {
     pub(crate) fn of_this_computer() -> Self {
         let text = |file| fs::read_to_string(file).unwrap_or_default();
-        Self { mounted: table(&text("/proc/self/mounts")), expected: table(&text("/etc/fstab")) }
+        Self { mounted: parse_mounts(&text("/proc/self/mounts")), expected: parse_mounts(&text("/etc/fstab")) }
     }
 
     /// The type of a network or FUSE file system that has the path, or a part of it.
@@ -189,7 +189,7 @@ impl Disks {
 }
 
 /// Reads the format of `fstab`.
-fn table(text: &str) -> Vec<(PathBuf, String)> {
+fn parse_mounts(text: &str) -> Vec<(PathBuf, String)> {
     let row = |line: &str| {
         let mut fields = line.split('#').next()?.split_whitespace().skip(1);
         let point = fields.next().filter(|point| point.starts_with('/') && *point != "/")?;
@@ -198,11 +198,11 @@ fn table(text: &str) -> Vec<(PathBuf, String)> {
     text.lines().filter_map(row).collect()
 }
 
-/// The path without links, also if its end is missing.
+/// The path with symlinks resolved, even if its last components do not exist.
 fn real(path: &Path) -> PathBuf {
     let found = path
         .ancestors()
-        .find_map(|up| Some(fs::canonicalize(up).ok()?.join(path.strip_prefix(up).ok()?)));
+        .find_map(|ancestor| Some(fs::canonicalize(ancestor).ok()?.join(path.strip_prefix(ancestor).ok()?)));
     found.unwrap_or_else(|| path.to_owned())
 }
 
@@ -218,7 +218,7 @@ fn name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-fn ending(path: &Path) -> Option<&str> {
+fn extension_of(path: &Path) -> Option<&str> {
     path.extension()?.to_str()
 }
 
@@ -232,7 +232,7 @@ mod tests {
             "x / fuse.root rw\nnas:/a /x/My\\040NAS nfs4 rw\n/dev/sda1 /x/My\\040NAS/usb ext4 rw";
         let expected =
             "# /dev/old /x/old ext4\nUUID=1 /x/usb ext4 nofail\nnas:/a /x/My\\040NAS nfs";
-        let disks = Disks { mounted: table(mounted), expected: table(expected) };
+        let disks = Disks { mounted: parse_mounts(mounted), expected: parse_mounts(expected) };
         let remote = |path: &str| disks.remote(Path::new(path));
         assert_eq!([remote("/x/My NAS/app"), remote("/x")], [Some("nfs4"); 2]);
         assert_eq!([remote("/x/My NAS/usb/app"), remote("/x/app")], [None; 2]);

@@ -21,7 +21,7 @@ pub(crate) fn milliseconds(text: &str) -> Option<u64> {
         sum += number * unit(&after[..end])?;
         rest = &after[end..];
     }
-    whole(sum).filter(|_| !text.trim().is_empty())
+    to_integer(sum).filter(|_| !text.trim().is_empty())
 }
 
 /// Bytes of a size such as `512m`. Units are powers of 1024, as docker reads them.
@@ -35,7 +35,7 @@ pub(crate) fn bytes(text: &str) -> Option<u64> {
         "t" | "tb" | "tib" => 1024.0 * 1024.0 * 1024.0 * 1024.0,
         _ => return None,
     };
-    whole(number * factor)
+    to_integer(number * factor)
 }
 
 /// The number with which the text begins, and the rest.
@@ -44,7 +44,7 @@ fn number(text: &str) -> Option<(f64, &str)> {
     Some((text[..end].parse().ok()?, &text[end..]))
 }
 
-fn whole(number: f64) -> Option<u64> {
+fn to_integer(number: f64) -> Option<u64> {
     // Up to this limit, a float represents every integer exactly.
     (number <= 9_007_199_254_740_992.0).then_some(number.round() as u64)
 }

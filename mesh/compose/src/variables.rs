@@ -1,4 +1,4 @@
-//! Variables of the caller and of the `.env` file, and texts that contain them.
+//! Expands the variables of the caller and of the `.env` file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -35,8 +35,8 @@ impl<'a> Variables<'a> {
         warnings: &mut Warnings,
     ) -> Result<(), ComposeError> {
         let disk = &self.budget.disk;
-        let is_there = |path: &PathBuf| disk.has_text(path) && disk.is_file(path) != Some(false);
-        let path = Some(folder.join(".env")).filter(is_there);
+        let exists = |path: &PathBuf| disk.has_text(path) && disk.is_file(path) != Some(false);
+        let path = Some(folder.join(".env")).filter(exists);
         self.add_files(path.as_slice(), warnings)
     }
 
@@ -60,8 +60,8 @@ impl<'a> Variables<'a> {
         project.or_else(|| (self.caller)(name)).or_else(|| self.file.get(name).cloned())
     }
 
-    /// Puts the variables into all values of the tree. Keys stay as they are.
-    pub(crate) fn fill(
+    /// Expands the variables in all values of the tree. Keys stay unchanged.
+    pub(crate) fn expand(
         &self,
         node: &mut Node,
         warnings: &mut Warnings,
@@ -75,17 +75,17 @@ impl<'a> Variables<'a> {
                 warnings.unset(&node.at, &expansion.unset);
             }
             Value::List(list) => {
-                list.iter_mut().try_for_each(|item| self.fill(item, warnings))?;
+                list.iter_mut().try_for_each(|item| self.expand(item, warnings))?;
             }
             Value::Map(map) => {
-                map.iter_mut().try_for_each(|(_, value)| self.fill(value, warnings))?;
+                map.iter_mut().try_for_each(|(_, value)| self.expand(value, warnings))?;
             }
         }
         Ok(())
     }
 }
 
-/// Puts variables into a text. A problem never contains a value: it may be a password.
+/// Expands the variables in a text. An error never contains a value, because the value may be a password.
 pub(crate) struct Expansion<'a> {
     get: &'a dyn Fn(&str) -> Option<String>,
     budget: &'a Budget,
@@ -104,32 +104,32 @@ impl<'a> Expansion<'a> {
         if self.depth > DEPTH_MAX {
             return Err(format!("more than {DEPTH_MAX} variables are nested here"));
         }
-        let mut done = String::new();
+        let mut output = String::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('$') {
-            done.push_str(before);
+            output.push_str(before);
             if let Some(after) = after.strip_prefix('$') {
-                done.push('$');
+                output.push('$');
                 rest = after;
             } else if let Some(after) = after.strip_prefix('{') {
                 let end = closing(after).ok_or("`${` has no `}`: write `$$` for a dollar sign")?;
                 self.depth += 1;
-                done.push_str(&self.braces(&after[..end])?);
+                output.push_str(&self.braces(&after[..end])?);
                 self.depth -= 1;
                 rest = &after[end + 1..];
             } else {
                 let (name, after) = after.split_at(name_length(after));
                 match name {
-                    "" => done.push('$'),
-                    name => done.push_str(&self.value(name)?),
+                    "" => output.push('$'),
+                    name => output.push_str(&self.value(name)?),
                 }
                 rest = after;
             }
         }
-        Ok(done + rest)
+        Ok(output + rest)
     }
 
-    /// What stands for `${inner}`.
+    /// Expands `${inner}`.
     fn braces(&mut self, inner: &str) -> Result<String, String> {
         let (name, rest) = inner.split_at(name_length(inner));
         let unknown = || {
@@ -143,7 +143,7 @@ impl<'a> Expansion<'a> {
         if rest.is_empty() {
             return self.value(name);
         }
-        // With a colon, an empty variable counts as none.
+        // With a colon, an empty variable counts as unset.
         let (found, rest) = match rest.strip_prefix(':') {
             Some(rest) => (self.find(name)?.filter(|value| !value.is_empty()), rest),
             None => (self.find(name)?, rest),
@@ -166,7 +166,7 @@ impl<'a> Expansion<'a> {
 
     fn value(&mut self, name: &str) -> Result<String, String> {
         let found = self.find(name)?;
-        // Every shell has it, so no author expects an empty text.
+        // Every shell sets `HOME`, so no author expects an empty value.
         if found.is_none() && name == "HOME" && self.budget.disk.is_pasted() {
             return Err(
                 "a pasted file has no `HOME`: write the path, or set `HOME` in `.env`".into()
@@ -186,13 +186,14 @@ impl<'a> Expansion<'a> {
     }
 }
 
-/// The place of the `}` that ends this. A default can contain pairs of braces. If they do not match, it is the last one.
+/// The index of the `}` that closes a `${`. A default can contain pairs of braces. If the braces are unbalanced, the
+/// last `}` is used.
 fn closing(text: &str) -> Option<usize> {
     let mut depth = 0;
-    for (place, c) in text.char_indices() {
+    for (index, c) in text.char_indices() {
         match c {
             '{' => depth += 1,
-            '}' if depth == 0 => return Some(place),
+            '}' if depth == 0 => return Some(index),
             '}' => depth -= 1,
             _ => {}
         }
@@ -202,10 +203,10 @@ fn closing(text: &str) -> Option<usize> {
 
 /// The length of the variable's name with which the text begins.
 fn name_length(text: &str) -> usize {
-    let part = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
     match text.starts_with(|c: char| c.is_ascii_digit()) {
         true => 0,
-        false => text.find(|c| !part(c)).unwrap_or(text.len()),
+        false => text.find(|c| !is_name_char(c)).unwrap_or(text.len()),
     }
 }
 

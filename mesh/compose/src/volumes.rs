@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_core::service::containers::{Container, Containers, Mount, Source};
 
-use crate::decisions::{Decision, Decisions, Kept, Known, Rule, is_top};
+use crate::decisions::{Decision, Decisions, Kept, Known, Decider, is_top};
 use crate::disk::Disk;
 use crate::error::{ComposeError, Place};
 use crate::mounts::{Bind, Origin, Paths};
@@ -25,9 +25,9 @@ pub(crate) struct Volumes<'a> {
     /// Folders and files of this computer, and the volume that each becomes.
     roots: BTreeMap<PathBuf, String>,
     disk: &'a Disk,
-    /// The empty folders that the image fills, because they are named volumes.
-    unfilled: BTreeSet<PathBuf>,
-    /// The secrets and configs that are no files of this computer, by their paths in the volumes.
+    /// Empty folders behind named volumes. These folders are not imported, so that the volumes get the image's files.
+    empty_folders: BTreeSet<PathBuf>,
+    /// The secrets and configs that have no source file, by their paths in the volumes.
     texts: BTreeMap<String, String>,
 }
 
@@ -40,12 +40,12 @@ impl<'a> Volumes<'a> {
         (binds, known): (&[(String, Vec<Bind>)], &'a Known),
         warnings: &mut Warnings,
     ) -> Result<Self, ComposeError> {
-        let (decisions, names, roots, unfilled, texts) = Default::default();
+        let (decisions, names, roots, empty_folders, texts) = Default::default();
         let (before, disk) = (&known.before, &variables.budget.disk);
         let mut all =
-            Self { folder, options, before, decisions, names, roots, disk, unfilled, texts };
+            Self { folder, options, before, decisions, names, roots, disk, empty_folders, texts };
         for (key, volume) in file.get("volumes").map_or(Ok(&[][..]), Node::map)? {
-            if !is_plain(&key.name) {
+            if !is_valid_name(&key.name) {
                 let problem =
                     "cannot be the name of a volume: use letters, digits, `-`, `_` and `.`";
                 return Err(key.at.error(format!("`{}` {problem}", key.name)));
@@ -66,27 +66,27 @@ impl<'a> Volumes<'a> {
         let binds = || binds.iter().flat_map(|(_, binds)| binds);
         let (at, home) = (&file.at, variables.get("HOME").map(PathBuf::from));
         let is_everywhere = settings::is_everywhere(file);
-        let rule =
-            Rule { folder, at, home, is_everywhere, options, known, disk, taken: taken.clone() };
-        all.decisions = rule.decide(binds(), warnings)?;
+        let decider =
+            Decider { folder, at, home, is_everywhere, options, known, disk, taken: taken.clone() };
+        all.decisions = decider.decide(binds(), warnings)?;
         let mut paths: Vec<(&PathBuf, &Place)> = Vec::new();
         for bind in binds() {
             if let Origin::Path(path) = &bind.from
                 && all.is_state(path)
             {
                 paths.push((path, &bind.at));
-                all.unfilled.extend((bind.is_named && disk.is_empty(path)).then(|| path.clone()));
+                all.empty_folders.extend((bind.is_named && disk.is_empty(path)).then(|| path.clone()));
             }
         }
-        // A folder comes before all that is in it. What is in it becomes a part of its volume.
+        // A folder sorts before the paths below it. These paths become subpaths of the folder's volume.
         paths.sort_by_key(|(path, _)| *path);
         for (path, at) in &paths {
-            let is_free = |up: &&Path| {
-                let name = all.name_of(up);
-                let conflicts = |other: &Path| other != *up && all.name_of(other) == name;
+            let is_free = |ancestor: &&Path| {
+                let name = all.name_of(ancestor);
+                let conflicts = |other: &Path| other != *ancestor && all.name_of(other) == name;
                 !taken.contains(&name) && !paths.iter().any(|(other, _)| conflicts(other))
             };
-            let kept = path.ancestors().filter(|up| all.was_root(up, path)).find(is_free);
+            let kept = path.ancestors().filter(|ancestor| all.was_root(ancestor, path)).find(is_free);
             let root = match (kept, all.root_of(path)) {
                 (Some(kept), Some((root, _))) if !root.starts_with(kept) => kept,
                 (_, Some(_)) => continue,
@@ -120,8 +120,8 @@ impl<'a> Volumes<'a> {
         Ok(())
     }
 
-    /// Adds a mount for each volume that is in a mounted folder, so that the container sees one tree there. `mounts` are those of
-    /// `binds`, in their order.
+    /// Adds a mount for each volume that is below a mounted folder, so that the container sees one tree there. `mounts`
+    /// and `binds` have the same order.
     fn mount_inner(&self, binds: &[Bind], mounts: &mut Vec<Mount>, warnings: &mut Warnings) {
         for (bind, outer) in binds.iter().zip(mounts.clone()) {
             let Origin::Path(path) = &bind.from else { continue };
@@ -135,7 +135,7 @@ impl<'a> Volumes<'a> {
                 if binds.iter().any(|other| is_nearer(Path::new(&other.target))) {
                     continue;
                 }
-                // A read-only volume needs the folder to mount on.
+                // In a read-only volume, the mount point must already exist.
                 if outer.read_only && !self.disk.exists(root) {
                     let (root, target) = (root.display(), target.display());
                     warnings.add(&bind.at, format_args!("{target} lacks the files of the volume `{name}`: create the folder {root}"));
@@ -153,21 +153,21 @@ impl<'a> Volumes<'a> {
         name_of(self.folder, root)
     }
 
-    /// Whether `up` is a volume of the present order, and has the data of `path`.
-    fn was_root(&self, up: &Path, path: &Path) -> bool {
-        let (name, before) = (self.name_of(up), self.before);
-        let is_given = self.options.state.iter().any(|it| up.starts_with(it));
-        let is_state = up.starts_with(self.folder)
-            || !path.starts_with(self.folder) && (is_given || up == path || !is_top(up));
+    /// Whether `ancestor` is a volume of the current order, and has the data of `path`.
+    fn was_root(&self, ancestor: &Path, path: &Path) -> bool {
+        let (name, before) = (self.name_of(ancestor), self.before);
+        let is_explicit = self.options.state.iter().any(|it| ancestor.starts_with(it));
+        let is_state = ancestor.starts_with(self.folder)
+            || !path.starts_with(self.folder) && (is_explicit || ancestor == path || !is_top(ancestor));
         let mut mounts = before.containers.iter().flat_map(|container| &container.mounts);
         is_state
-            && match up == path {
+            && match ancestor == path {
                 true => mounts.any(|mount| mount.source.volume() == Some(&name)),
                 false => before.can_write(&name),
             }
     }
 
-    /// What the container mounts.
+    /// The source of a mount.
     fn source(
         &mut self,
         service: &str,
@@ -202,7 +202,7 @@ impl<'a> Volumes<'a> {
             Origin::Path(path) => match self.root_of(path).filter(|_| self.is_state(path)) {
                 Some((root, name)) => Source::Volume(self.inside(root, name, path)),
                 None => {
-                    // `run` reports the usual places of this socket.
+                    // For the usual paths of this socket, `hedgerow run` prints its own message.
                     let is_usual = path.parent().is_some_and(|folder| folder.ends_with("run"));
                     if path.ends_with("docker.sock") && !is_usual {
                         let text = "the container sees the containers of docker on its board, and not those of Hedgerow";
@@ -216,26 +216,26 @@ impl<'a> Volumes<'a> {
 
     /// What is copied into the volumes at the first start.
     pub(crate) fn imports(&self) -> Vec<Import> {
-        let there = self
+        let existing = self
             .roots
             .iter()
-            .filter(|(path, _)| self.disk.exists(path) && !self.unfilled.contains(*path));
-        there.map(|(path, name)| Import { volume: name.clone(), path: path.clone() }).collect()
+            .filter(|(path, _)| self.disk.exists(path) && !self.empty_folders.contains(*path));
+        existing.map(|(path, name)| Import { volume: name.clone(), path: path.clone() }).collect()
     }
 
-    /// The texts that the order brings into the volumes.
+    /// The inline secrets and configs, which the order writes into the volumes.
     pub(crate) fn texts(&self) -> BTreeMap<String, String> {
         self.texts.clone()
     }
 
-    /// What happens to each mounted path.
+    /// The decision for each mounted path.
     pub(crate) fn decisions(&self) -> Vec<Decision> {
         self.decisions.values().cloned().collect()
     }
 
     fn root_of(&self, path: &Path) -> Option<(&Path, &str)> {
         path.ancestors()
-            .find_map(|up| self.roots.get_key_value(up).map(|(root, name)| (&**root, &**name)))
+            .find_map(|ancestor| self.roots.get_key_value(ancestor).map(|(root, name)| (&**root, &**name)))
     }
 
     fn is_state(&self, path: &Path) -> bool {
@@ -256,7 +256,8 @@ impl<'a> Volumes<'a> {
         if is_file { file } else { volume.to_owned() }
     }
 
-    /// Gives the volume to one owner. Names stay the same when the file changes, so two owners never get numbers.
+    /// Reserves a volume name for one owner. A conflict is an error: a numeric suffix could change when the file
+    /// changes, and names must be stable.
     fn claim(&mut self, at: &Place, name: &str, owner: String) -> Result<(), ComposeError> {
         match self.names.insert(name.to_owned(), owner.clone()) {
             Some(other) if other != owner => Err(at.error(format!(
@@ -267,19 +268,19 @@ impl<'a> Volumes<'a> {
     }
 }
 
-/// The name of the volume that a folder or file becomes. `folder` is that of the compose file.
+/// The name of the volume that a folder or file becomes. `folder` is the folder of the compose file.
 pub(crate) fn name_of(folder: &Path, root: &Path) -> String {
     volume_name(&root.strip_prefix(folder).unwrap_or(root).to_string_lossy())
 }
 
 /// A valid name of a volume for this path.
 fn volume_name(path: &str) -> String {
-    let valid = |c: char| match c {
+    let sanitize = |c: char| match c {
         c if c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.') => c,
         _ => '-',
     };
-    let name: String = path.chars().map(valid).collect();
-    // The end of a long path says more than its beginning.
+    let name: String = path.chars().map(sanitize).collect();
+    // The end of a long path is more distinctive than its start.
     let name = &name[name.len().saturating_sub(63)..];
     match name.trim_start_matches(['-', '_', '.']) {
         "" => "folder".to_owned(),
@@ -288,6 +289,6 @@ fn volume_name(path: &str) -> String {
 }
 
 /// Whether this can be the name of a volume or of a container.
-pub(crate) fn is_plain(name: &str) -> bool {
+pub(crate) fn is_valid_name(name: &str) -> bool {
     name.len() <= 63 && volume_name(name) == name
 }

@@ -1,4 +1,4 @@
-//! What the user must know, although the file can be run.
+//! Warnings about a compose file that can still be run.
 
 use crate::error::Place;
 
@@ -16,7 +16,7 @@ impl Warnings {
             WARNINGS_MAX => format!("{at}: further warnings are left out"),
             _ => return,
         };
-        // An anchor with a strange value can be used many times.
+        // A YAML anchor that is used many times would repeat its warning.
         if !self.0.contains(&warning) {
             self.0.push(warning);
         }

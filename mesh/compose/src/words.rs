@@ -1,4 +1,4 @@
-//! Commands that are written as one line.
+//! Splits a one-line command into arguments.
 
 use crate::error::{ComposeError, Place};
 use crate::warnings::Warnings;
@@ -42,7 +42,7 @@ fn split(line: &str) -> Result<Split, String> {
     // None: between two words. `''` is a word, too.
     let mut word: Option<String> = None;
     let mut quote = None;
-    // The end of a substitution, which stays one word with all its quotes.
+    // The character that closes the current command substitution. A substitution stays one word, with all its quotes.
     let mut until = None;
     let mut chars = line.chars();
     while let Some(c) = chars.next() {

@@ -1,5 +1,5 @@
-//! Reads YAML into a tree that knows the position of each value. Values stay as they are written, because `1.10` and `022` are
-//! texts for most programs. Aliases and merge keys are resolved.
+//! Parses YAML into a tree with the position of each value. Scalars keep their source text, because `1.10` and `022`
+//! are strings for most programs. Aliases and merge keys are resolved.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -10,12 +10,12 @@ use granit_parser::{Event, Parser, ScalarStyle, ScanError, Span, StrInput};
 use crate::budget::Budget;
 use crate::error::{ComposeError, Place};
 
-/// The maximum number of values of a file. A few lines of aliases can stand for billions.
+/// The maximum number of values of a file. A few lines of aliases can expand to billions.
 const NODES_MAX: usize = 100_000;
 /// The deepest nesting of lists and maps.
 const DEPTH_MAX: usize = 64;
 
-/// A value and its place.
+/// A value and its position in the file.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) at: Place,
@@ -37,7 +37,7 @@ pub(crate) enum Value {
 pub(crate) struct Key {
     pub(crate) at: Place,
     pub(crate) name: String,
-    /// The tag of its value.
+    /// The YAML tag of the key's value.
     pub(crate) tag: Option<Tag>,
 }
 
@@ -47,12 +47,12 @@ impl Key {
     }
 }
 
-/// What a value does to that of an earlier file, in place of the usual merge.
+/// A YAML tag that replaces the standard merge with an earlier file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Tag {
-    /// `!override` replaces it.
+    /// `!override` replaces the earlier value.
     Override,
-    /// `!reset` removes it.
+    /// `!reset` removes the earlier value.
     Reset,
 }
 
@@ -117,8 +117,8 @@ impl<'a> Tree<'a> {
         }
         // The parser stops before or after invalid whitespace.
         let lines = self.text.lines().take(at.line + 1).zip(1..);
-        let strange = lines.filter_map(|(line, number)| Some((number, invalid_whitespace(line)?)));
-        match strange.last() {
+        let invalid = lines.filter_map(|(line, number)| Some((number, invalid_whitespace(line)?)));
+        match invalid.last() {
             Some((line, problem)) => Place { line, column: 1, ..at }.error(problem),
             None if error.info().contains("while parsing a block") => at.error(format!(
                 "this is not YAML: {}. Check the indentation of this line and of the line above",
@@ -160,8 +160,8 @@ impl<'a> Tree<'a> {
                     _ => Value::Text(value.into_owned()),
                 }
             }
-            Event::SequenceStart { .. } => Value::List(self.inside(&at, Self::list)?),
-            Event::MappingStart { .. } => Value::Map(self.inside(&at, Self::map)?),
+            Event::SequenceStart { .. } => Value::List(self.nested(&at, Self::list)?),
+            Event::MappingStart { .. } => Value::Map(self.nested(&at, Self::map)?),
             _ => return Err(at.error("this is not YAML")),
         };
         let node = Node { at, value };
@@ -182,7 +182,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Reads the content of a list or map.
-    fn inside<T>(
+    fn nested<T>(
         &mut self,
         at: &Place,
         read: fn(&mut Self) -> Result<T, ComposeError>,
@@ -233,7 +233,7 @@ impl<'a> Tree<'a> {
             }
             map.push((Key { at: key.at, name, tag }, value));
         }
-        // Own keys come first, then those of the first map that has them.
+        // The map's own keys win. Among the merged maps, the first map with a key wins.
         for node in merged {
             let maps = match node.value {
                 Value::List(maps) => maps,
@@ -261,7 +261,7 @@ fn invalid_whitespace(line: &str) -> Option<&'static str> {
     if text.starts_with('\t') && !text.trim().is_empty() {
         return Some("this line begins with a tab: use spaces only");
     }
-    // Web pages contain them.
+    // Text that is copied from web pages contains these spaces.
     let copied = text.starts_with(['\u{a0}', '\u{3000}']) || text.contains(":\u{a0}");
     copied.then_some("this line contains a special space character that YAML does not accept: type the spaces again")
 }
@@ -299,7 +299,7 @@ impl Node {
         self.at.error(problem)
     }
 
-    /// The value of this key. None: it is not there, or empty, or this is no map.
+    /// The value of this key. None: the key is missing, its value is empty, or this node is not a map.
     pub(crate) fn get(&self, key: &str) -> Option<&Self> {
         let Value::Map(map) = &self.value else { return None };
         let (_, node) = map.iter().find(|(other, _)| other.name == key)?;
@@ -321,8 +321,8 @@ impl Node {
     /// Takes a key out of a map.
     pub(crate) fn remove(&mut self, key: &str) -> Option<Self> {
         let Value::Map(map) = &mut self.value else { return None };
-        let place = map.iter().position(|(other, _)| other.name == key)?;
-        Some(map.remove(place).1)
+        let index = map.iter().position(|(other, _)| other.name == key)?;
+        Some(map.remove(index).1)
     }
 
     pub(crate) fn text(&self) -> Result<&str, ComposeError> {
@@ -344,7 +344,7 @@ impl Node {
         }
     }
 
-    /// The items of a list. One value alone is a list, too.
+    /// The items of a list. A single value counts as a list with one item.
     pub(crate) fn items(&self) -> &[Self] {
         match &self.value {
             Value::List(list) => list,

@@ -1,4 +1,4 @@
-//! `config.json`: one container as runc wants it described (OCI runtime specification).
+//! Builds `config.json`, which describes one container for runc (OCI runtime specification).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::cgroup::Parent;
 use super::error::SetupError;
-use super::mounts::Placed;
+use super::mounts::Staged;
 use super::plan::Planned;
 use super::user::User;
 use super::{init, seccomp};
@@ -20,22 +20,22 @@ use super::{init, seccomp};
 /// The variable with the number of the instance.
 const ORDINAL: &str = "HEDGEROW_ORDINAL";
 
-/// What a container is given beside its own settings.
+/// What the supervisor provides to a container, in addition to the container's settings.
 pub(super) struct Environment<'a> {
     /// The mounted root.
     pub(super) root: &'a Path,
-    pub(super) mounts: &'a [Placed],
-    /// The path of its network. None: that of the board.
+    pub(super) mounts: &'a [Staged],
+    /// The path of the network namespace. None: the container uses the board's network.
     pub(super) network: Option<String>,
     /// The files for `/etc/hosts` and `/etc/resolv.conf`.
     pub(super) names: [PathBuf; 2],
     /// The control group of the service.
     pub(super) cgroup: &'a Parent,
-    /// The settings of CRIU, if the memory is kept.
+    /// The config file of CRIU, if the memory is replicated.
     pub(super) criu: Option<PathBuf>,
 }
 
-/// The capabilities that docker gives.
+/// Docker's default capabilities.
 const CAPABILITIES: [&str; 14] = [
     "AUDIT_WRITE",
     "CHOWN",
@@ -52,8 +52,8 @@ const CAPABILITIES: [&str; 14] = [
     "SETUID",
     "SYS_CHROOT",
 ];
-/// The capabilities that only privileged containers have, and those who ask for them.
-const FURTHER_CAPABILITIES: [&str; 27] = [
+/// The capabilities that need `privileged` or `cap_add`.
+const EXTRA_CAPABILITIES: [&str; 27] = [
     "AUDIT_CONTROL",
     "AUDIT_READ",
     "BLOCK_SUSPEND",
@@ -99,9 +99,9 @@ const MASKED: [&str; 11] = [
     "/proc/scsi",
     "/sys/firmware",
 ];
-/// The counters of energy. Only some boards have them.
+/// The energy counters. Only some boards have this path.
 const POWERCAP: &str = "/sys/devices/virtual/powercap";
-/// Each container has these for itself.
+/// Devices of which each container has its own instance.
 const OWN_DEVICES: [&str; 5] = ["/dev/console", "/dev/mqueue", "/dev/ptmx", "/dev/pts", "/dev/shm"];
 const READ_ONLY: [&str; 5] =
     ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
@@ -110,7 +110,7 @@ const READ_ONLY: [&str; 5] =
 ///
 /// # Errors
 /// The container cannot run on this board. The text is for users.
-pub(super) fn describe(planned: &Planned, given: &Environment<'_>) -> Result<Value, SetupError> {
+pub(super) fn describe(planned: &Planned, env: &Environment<'_>) -> Result<Value, SetupError> {
     let container = &planned.container;
     let user = container.user.as_ref().or(planned.image.user.as_ref());
     let user = User::find(&planned.root, user.map_or("", String::as_str), &container.groups)?;
@@ -130,36 +130,36 @@ pub(super) fn describe(planned: &Planned, given: &Environment<'_>) -> Result<Val
     }
     let is_masked = !container.privileged && !container.options().no_masks;
     let is_shared =
-        given.mounts.iter().any(|it| it.propagation.is_some_and(Propagation::is_shared));
+        env.mounts.iter().any(|it| it.propagation.is_some_and(Propagation::is_shared));
     let rlimits = container.ulimits.iter().map(|(name, (soft, hard))| {
         json!({"type": format!("RLIMIT_{}", name.to_uppercase()), "soft": soft, "hard": hard})
     });
     let working_dir = container.working_dir.as_ref().or(planned.image.working_dir.as_ref());
     let working_dir = working_dir.filter(|folder| !folder.is_empty());
-    let annotations = given.criu.as_ref().map(|path| json!({"org.criu.config": path}));
+    let annotations = env.criu.as_ref().map(|path| json!({"org.criu.config": path}));
     Ok(json!({
         "ociVersion": "1.0.2",
         "annotations": annotations.unwrap_or(json!({})),
         "process": {
-            "terminal": has_terminal(container, given),
+            "terminal": has_terminal(container, env),
             "user": {"uid": user.uid, "gid": user.gid, "additionalGids": groups},
-            "args": init::before(planned, argv),
+            "args": init::wrap_argv(planned, argv),
             "env": environment(planned, &user),
             "cwd": working_dir.map_or("/", String::as_str),
             "capabilities": capability_sets(planned, &user),
             "rlimits": rlimits.collect::<Vec<_>>(),
             "noNewPrivileges": container.no_new_privileges,
         },
-        "root": {"path": given.root, "readonly": container.read_only},
+        "root": {"path": env.root, "readonly": container.read_only},
         "hostname": planned.hostname(),
-        "mounts": mounts(planned, given),
+        "mounts": mounts(planned, env),
         "linux": {
-            "namespaces": namespaces(container, given),
+            "namespaces": namespaces(container, env),
             "devices": devices,
-            "resources": resources(container, allowed, given.cgroup),
-            "cgroupsPath": given.cgroup.group(&container.name),
+            "resources": resources(container, allowed, env.cgroup),
+            "cgroupsPath": env.cgroup.group(&container.name),
             "sysctl": sysctls(container),
-            "maskedPaths": is_masked.then(|| masked(given.criu.is_some())),
+            "maskedPaths": is_masked.then(|| masked(env.criu.is_some())),
             "readonlyPaths": is_masked.then_some(READ_ONLY),
             "seccomp": is_filtered(container).then(|| seccomp::profile(&capabilities(planned))),
             // Without this, runc stops all mounts from propagating back.
@@ -168,13 +168,13 @@ pub(super) fn describe(planned: &Planned, given: &Environment<'_>) -> Result<Val
     }))
 }
 
-fn namespaces(container: &Container, given: &Environment<'_>) -> Vec<Value> {
+fn namespaces(container: &Container, env: &Environment<'_>) -> Vec<Value> {
     let mut all = ["pid", "ipc", "uts", "mount"].map(|kind| json!({"type": kind})).to_vec();
-    all.extend(given.network.iter().map(|path| json!({"type": "network", "path": path})));
+    all.extend(env.network.iter().map(|path| json!({"type": "network", "path": path})));
     // With cgroup v1, the container has only its own groups mounted anyway.
-    match (super::cgroup::is_version_2(), &given.criu) {
+    match (super::cgroup::is_version_2(), &env.criu) {
         (true, None) => all.push(json!({"type": "cgroup"})),
-        // The namespace would begin at a group that the next board does not have.
+        // The root of a cgroup namespace would be a group that does not exist on the board that restores the memory.
         (true, Some(_)) if limits(container).next().is_some() => eprintln!(
             "hedgerow: container {} does not find its limits at the top of /sys/fs/cgroup, because its memory is kept",
             container.name
@@ -184,10 +184,11 @@ fn namespaces(container: &Container, given: &Environment<'_>) -> Vec<Value> {
     all
 }
 
-/// The other end of a terminal is runc, which is not part of a checkpoint.
-fn has_terminal(container: &Container, given: &Environment<'_>) -> bool {
+/// Whether the container gets a terminal. A container with replicated memory gets none, because runc holds the other
+/// end of the terminal and is not part of a checkpoint.
+fn has_terminal(container: &Container, env: &Environment<'_>) -> bool {
     let is_wanted = container.options().tty;
-    if is_wanted && given.criu.is_some() {
+    if is_wanted && env.criu.is_some() {
         let name = &container.name;
         eprintln!("hedgerow: container {name} gets no terminal, because its memory is kept");
         return false;
@@ -200,8 +201,8 @@ fn sysctls(container: &Container) -> BTreeMap<String, String> {
     domain.into_iter().chain(container.sysctls.clone()).collect()
 }
 
-/// [`MASKED`], and the counters of energy and of the heat of each core. These differ between boards, and a checkpoint with a
-/// mask cannot be restored on a board that lacks its path.
+/// [`MASKED`], and the energy and thermal counters. The counters are not masked if the memory is replicated: their
+/// paths differ between boards, and a checkpoint cannot be restored on a board that lacks a masked path.
 fn masked(keeps_memory: bool) -> Vec<PathBuf> {
     let always = MASKED.iter().map(PathBuf::from);
     if keeps_memory {
@@ -248,7 +249,7 @@ fn limits(container: &Container) -> impl Iterator<Item = (&'static str, Value)> 
         (millicores, "cpu", json!({"quota": quota, "period": CPU_PERIOD_US})),
         (pids, "pids", json!({"limit": pids})),
     ];
-    all.into_iter().filter(|(most, ..)| *most > 0).map(|(_, controller, limit)| (controller, limit))
+    all.into_iter().filter(|(max, ..)| *max > 0).map(|(_, controller, limit)| (controller, limit))
 }
 
 pub(super) fn environment(planned: &Planned, user: &User) -> Vec<String> {
@@ -261,41 +262,41 @@ pub(super) fn environment(planned: &Planned, user: &User) -> Vec<String> {
     let image = planned.image.env.iter().filter_map(|pair| pair.split_once('='));
     all.extend(image.map(|(name, value)| (name.to_owned(), value.to_owned())));
     all.extend(planned.container.env.clone());
-    // The shim gives it to the supervisor.
+    // The shim sets this variable for the supervisor.
     all.extend(std::env::var(ORDINAL).ok().map(|number| (ORDINAL.to_owned(), number)));
     all.iter().map(|(name, value)| format!("{name}={value}")).collect()
 }
 
 fn capabilities(planned: &Planned) -> Vec<String> {
     let container = &planned.container;
-    let plain = |name: &String| name.to_uppercase().trim_start_matches("CAP_").to_owned();
-    let added: Vec<String> = container.cap_add.iter().map(plain).collect();
-    let dropped: Vec<String> = container.cap_drop.iter().map(plain).collect();
+    let normalize = |name: &String| name.to_uppercase().trim_start_matches("CAP_").to_owned();
+    let added: Vec<String> = container.cap_add.iter().map(normalize).collect();
+    let dropped: Vec<String> = container.cap_drop.iter().map(normalize).collect();
     let has = |list: &[String], name: &str| list.iter().any(|it| it == name);
     let all_added = container.privileged || has(&added, "ALL");
-    let usual =
+    let defaults =
         CAPABILITIES.iter().filter(|name| !has(&dropped, "ALL") || has(&added, name) || all_added);
-    let further = FURTHER_CAPABILITIES.iter().filter(|name| all_added || has(&added, name));
-    let wanted = usual.chain(further).filter(|name| !has(&dropped, name));
+    let extra = EXTRA_CAPABILITIES.iter().filter(|name| all_added || has(&added, name));
+    let wanted = defaults.chain(extra).filter(|name| !has(&dropped, name));
     wanted.map(|name| format!("CAP_{name}")).collect()
 }
 
 fn capability_sets(planned: &Planned, user: &User) -> Value {
     let mut all = capabilities(planned);
     if planned.container.privileged {
-        all.retain(|name| can_give(name));
+        all.retain(|name| can_grant(name));
     }
     let held = if user.uid == 0 { json!(all) } else { json!([]) };
     json!({"bounding": all, "effective": held, "permitted": held})
 }
 
-/// An agent that runs in a container itself may lack some capabilities.
-fn can_give(capability: &str) -> bool {
+/// Whether this process can grant the capability. An agent that itself runs in a container may lack some capabilities.
+fn can_grant(capability: &str) -> bool {
     CapabilitySet::from_name(capability.trim_start_matches("CAP_"))
         .is_some_and(|it| capability_is_in_bounding_set(it) == Ok(true))
 }
 
-fn mounts(planned: &Planned, given: &Environment<'_>) -> Vec<Value> {
+fn mounts(planned: &Planned, env: &Environment<'_>) -> Vec<Value> {
     let mount = |target: &str, kind: &str, source: &str, options: &[&str]| json!({"destination": target, "type": kind, "source": source, "options": options});
     let container = &planned.container;
     let shm = if container.shm_bytes == 0 { SHM_BYTES } else { container.shm_bytes };
@@ -324,11 +325,11 @@ fn mounts(planned: &Planned, given: &Environment<'_>) -> Vec<Value> {
             &["nosuid", "noexec", "nodev", "relatime", sys],
         ),
     ];
-    let of_root = if container.read_only { "ro" } else { "rw" };
-    for (target, path) in ["/etc/hosts", "/etc/resolv.conf"].iter().zip(&given.names) {
-        all.push(mount(target, "bind", &path.to_string_lossy(), &["bind", "rprivate", of_root]));
+    let root_mode = if container.read_only { "ro" } else { "rw" };
+    for (target, path) in ["/etc/hosts", "/etc/resolv.conf"].iter().zip(&env.names) {
+        all.push(mount(target, "bind", &path.to_string_lossy(), &["bind", "rprivate", root_mode]));
     }
-    for Placed { mount: wanted, place, propagation, tmpfs } in given.mounts {
+    for Staged { mount: wanted, staging, propagation, tmpfs } in env.mounts {
         let mode = if wanted.read_only { "ro" } else { "rw" };
         all.push(match &wanted.source {
             Source::Tmpfs(bytes) => {
@@ -342,7 +343,7 @@ fn mounts(planned: &Planned, given: &Environment<'_>) -> Vec<Value> {
                 mount(
                     &wanted.target,
                     "bind",
-                    &place.to_string_lossy(),
+                    &staging.to_string_lossy(),
                     &["rbind", propagation, mode],
                 )
             }
@@ -351,13 +352,14 @@ fn mounts(planned: &Planned, given: &Environment<'_>) -> Vec<Value> {
     all
 }
 
-/// As with docker, a privileged container has the devices that the board has at its start, such as a radio stick.
+/// As with docker, a privileged container gets all devices that the board has when the container starts, such as a USB
+/// radio.
 fn add_devices_below(folder: &Path, wanted: &mut Vec<Device>) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let path = entry.path().to_string_lossy().into_owned();
-        let is_there =
+        let skip =
             OWN_DEVICES.contains(&&*path) || wanted.iter().any(|it| it.container == path);
-        match entry.file_type().ok().filter(|_| !is_there) {
+        match entry.file_type().ok().filter(|_| !skip) {
             Some(kind) if kind.is_dir() => add_devices_below(&entry.path(), wanted),
             Some(kind) if kind.is_char_device() || kind.is_block_device() => {
                 wanted.push(Device { board: path.clone(), container: path, rights: String::new() });

@@ -1,5 +1,5 @@
-//! The control groups of containers. They are below the group of their service: so the shim freezes the containers for a
-//! copy, and the limits of the service hold for them.
+//! The cgroups of containers. Each is below the cgroup of its service, so the shim's freeze for a state capture and the
+//! limits of the service also apply to the containers.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -50,7 +50,8 @@ impl Parent {
         self.controllers.contains(&controller)
     }
 
-    /// Each run has a new group: if a container was killed while it was paused, its old group may be frozen permanently.
+    /// A new cgroup name for each run. If a container was killed while it was paused, its old cgroup may be frozen
+    /// permanently.
     pub(super) fn group(&self, container: &str) -> PathBuf {
         self.path.join(format!("{container}-{:x}", clock::now_ns()))
     }
@@ -61,20 +62,21 @@ pub(super) fn is_version_2() -> bool {
     Path::new(ROOT).join("cgroup.controllers").exists()
 }
 
-/// Gives a controller to the groups below `own`. It must come from the group above.
+/// Enables a controller for the groups below `own`. The parent of `own` must enable the controller first.
 fn enable(own: &Path, controller: &str) -> bool {
-    let pass_on =
+    let delegate =
         |group: &Path| fs::write(group.join("cgroup.subtree_control"), format!("+{controller}"));
-    let _ = own.parent().map(pass_on);
-    pass_on(own).is_ok()
+    let _ = own.parent().map(delegate);
+    delegate(own).is_ok()
 }
 
 fn is_ours(group: &Path) -> bool {
     group.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX))
 }
 
-/// With cgroup v1, runc makes a group in the folder of every controller, and a shim with v2 leaves those. This removes the empty
-/// groups of services that have ended. `unified` is the folder of this service in cgroup v2.
+/// Removes the empty v1 groups of services that have ended. With cgroup v1, runc creates a group in the hierarchy of
+/// every controller, and a shim that uses v2 does not remove these groups. `unified` is the folder of this service in
+/// cgroup v2.
 fn sweep_version_1(own: &Path, unified: &Path) {
     let Some(above) = own.parent().and_then(|above| above.strip_prefix("/").ok()) else { return };
     for controller in fs::read_dir(ROOT).into_iter().flatten().flatten() {

@@ -1,4 +1,4 @@
-//! Finds out from its image whether a container could start, before anything is stopped for it.
+//! Checks against the image whether a container can start, before any running container is stopped.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,8 @@ use super::user::User;
 #[error(transparent)]
 pub struct NotStartable(InContainer<SetupError>);
 
-/// Checks the user and the program of a container. `has_layer`: it keeps files of its own, which may be the program.
+/// Checks the user and the program of a container. `has_layer`: the container has a persistent writable layer, which
+/// may contain the program.
 ///
 /// # Errors
 /// The start would fail for sure.
@@ -38,11 +39,11 @@ fn check(planned: &Planned, has_layer: bool) -> Result<(), SetupError> {
     let mounted = planned.mounts().into_iter();
     let mounted: Vec<PathBuf> = mounted.filter_map(|it| real(&image, it.target.as_ref())).collect();
     let may_be_program = |folder: &str| {
-        let place = working.join(folder).join(&program);
+        let candidate = working.join(folder).join(&program);
         let is_mounted = |real: PathBuf| mounted.iter().any(|target| real.starts_with(target));
         let can_run = |it: &hedgerow_sys::beneath::Status| it.is_file() && it.mode & 0o111 != 0;
-        real(&image, &place).is_none_or(is_mounted)
-            || image.pin(&place).is_ok_and(|it| can_run(it.status()))
+        real(&image, &candidate).is_none_or(is_mounted)
+            || image.pin(&candidate).is_ok_and(|it| can_run(it.status()))
     };
     match has_layer || folders.into_iter().any(may_be_program) {
         true => Ok(()),
@@ -50,16 +51,16 @@ fn check(planned: &Planned, has_layer: bool) -> Result<(), SetupError> {
     }
 }
 
-/// The place of a path on this board, with the links of the image resolved. None: a link leads to something that only a mount
-/// can bring.
+/// The path on this board for a path in the image, with symlinks resolved. None: a symlink is dangling, so only a mount
+/// can provide its target.
 fn real(image: &Folder, path: &Path) -> Option<PathBuf> {
-    for known in path.ancestors() {
-        match image.pin(known) {
+    for ancestor in path.ancestors() {
+        match image.pin(ancestor) {
             Ok(pinned) => {
-                let place = std::fs::read_link(pinned.proc_path()).ok()?;
-                return Some(place.join(path.strip_prefix(known).ok()?));
+                let resolved = std::fs::read_link(pinned.proc_path()).ok()?;
+                return Some(resolved.join(path.strip_prefix(ancestor).ok()?));
             }
-            Err(_) if image.has(known) => return None,
+            Err(_) if image.has(ancestor) => return None,
             Err(_) => {}
         }
     }

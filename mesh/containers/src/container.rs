@@ -1,4 +1,4 @@
-//! The lifecycle of one container: it waits for the containers that come first, runs, is checked, and is started again.
+//! The lifecycle of one container: waiting for its dependencies, start, health checks and restarts.
 //!
 //! Containers fail independently: one is restarted with a growing backoff while the others keep running. The service ends only if
 //! it cannot work without that container. Then this board or another one restarts all containers.
@@ -24,15 +24,15 @@ use super::plan::{Plan, Planned};
 use super::reports::{Failure, Reports};
 use super::runc::{Runc, Streams};
 
-/// A single container that fails within this time at its first start cannot run.
-const AT_ONCE: Duration = Duration::from_secs(1);
-/// A container is checked at least this often until it passes: other containers may wait for that.
+/// If the only container of a service exits within this time at its first start, the service fails.
+const EARLY_EXIT: Duration = Duration::from_secs(1);
+/// The maximum interval of health checks until the first pass, because other containers may wait for that pass.
 const STARTUP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The operator learns after this time that a container has not passed its first check.
+/// After this time, the operator is told that a container has not passed its first health check.
 const LATE_AFTER: Duration = Duration::from_secs(5);
 /// The exit code of a container that cannot be started, as with docker.
 const NOT_STARTED: u8 = 127;
-/// The maximum number of characters of a reason for a failure. The reports about all containers have one limit together.
+/// The maximum length of a failure reason, characters. The reports of all containers share one size limit.
 const REASON_CHARS_MAX: usize = 200;
 
 /// What a container is doing.
@@ -41,7 +41,7 @@ pub(super) enum State {
     Waits,
     Runs,
     Healthy,
-    /// It has ended with this code, and is not started again.
+    /// The container has exited with this code, and is not restarted.
     Ended(u8),
 }
 
@@ -59,8 +59,8 @@ pub(super) type States = BTreeMap<String, State>;
 pub(super) struct Runs {
     pub(super) count: u32,
     pub(super) last: Option<Instant>,
-    /// Whether an operator has asked for a further one.
-    is_asked: bool,
+    /// Whether an operator has requested a restart.
+    wants_restart: bool,
 }
 
 impl Runs {
@@ -74,7 +74,7 @@ pub(super) struct Group {
     pub(super) service: PathBuf,
     pub(super) plan: Plan,
     pub(super) states: watch::Sender<States>,
-    /// The containers that keep failing or have failed permanently, with a sentence for users.
+    /// The containers that keep failing or have failed permanently, each with a message for users.
     pub(super) failing: watch::Sender<BTreeMap<String, String>>,
     /// The containers that fail so quickly that they do not count as working.
     broken: watch::Sender<BTreeSet<String>>,
@@ -82,18 +82,18 @@ pub(super) struct Group {
     /// A checkpoint locks this for writing, so that no container and no health check starts meanwhile.
     pub(super) starts: RwLock<()>,
     /// Whether CRIU is saving the memory of the containers.
-    pub(super) is_dumped: watch::Sender<bool>,
+    pub(super) is_dumping: watch::Sender<bool>,
     stopping: watch::Sender<bool>,
 }
 
 impl Group {
-    /// `saved` are the states of the moment from which the containers continue.
+    /// `saved` has the states at the memory checkpoint from which the containers are restored.
     pub(super) fn new(service: &Path, plan: Plan, saved: Option<States>) -> Self {
         let names = plan.containers.iter().map(|planned| planned.container.name.clone());
         let state = |name: &str| saved.as_ref().and_then(|saved| saved.get(name).copied());
         let states = names.map(|name| (name.clone(), state(&name).unwrap_or(State::Waits)));
         let (states, stopping) = (watch::Sender::new(states.collect()), watch::Sender::new(false));
-        let (failing, broken, runs, starts, is_dumped) = Default::default();
+        let (failing, broken, runs, starts, is_dumping) = Default::default();
         Self {
             service: service.to_owned(),
             plan,
@@ -102,7 +102,7 @@ impl Group {
             broken,
             runs,
             starts,
-            is_dumped,
+            is_dumping,
             stopping,
         }
     }
@@ -117,14 +117,14 @@ impl Group {
     pub(super) fn streams(&self, runc: &Runc) -> Streams {
         let planned = self.plan.containers.iter().find(|it| it.container.name == runc.name);
         let options = planned.map(|it| it.container.options()).unwrap_or_default();
-        Streams { labelled: self.has_several(), waits: options.tty || options.stdin_open }
+        Streams { labelled: self.has_several(), stdin_blocks: options.tty || options.stdin_open }
     }
 
     fn has_several(&self) -> bool {
         self.plan.containers.len() > 1
     }
 
-    /// The sentences about all containers that fail.
+    /// The joined messages about all failing containers.
     pub(super) fn failing_text(&self) -> String {
         self.failing.borrow().values().map(String::as_str).collect::<Vec<_>>().join("; ")
     }
@@ -163,7 +163,7 @@ impl Group {
         self.runs.borrow().get(name).copied().unwrap_or_default()
     }
 
-    /// Lets a container end and start again. That is not a failure. Returns the number of its restarts so far.
+    /// Requests a restart of a container, which does not count as a failure. Returns the number of its restarts so far.
     pub(super) fn restart(&self, name: &str) -> io::Result<u32> {
         let (state, runs) = (self.states.borrow().get(name).copied(), self.runs_of(name));
         let refusal = match state {
@@ -171,8 +171,8 @@ impl Group {
             Some(_) if *self.stopping.borrow() => "its service is being stopped",
             Some(State::Waits) if runs.count == 0 => "it still waits for its first start",
             Some(_) => {
-                // A container that had ended before the checkpoint from which the others continue has run once, too.
-                let asked = Runs { count: runs.count.max(1), is_asked: true, ..runs };
+                // A container that had exited before the restored checkpoint has also run once.
+                let asked = Runs { count: runs.count.max(1), wants_restart: true, ..runs };
                 self.runs.send_modify(|all| all.extend([(name.to_owned(), asked)]));
                 return Ok(runs.restarts());
             }
@@ -180,11 +180,11 @@ impl Group {
         Err(io::Error::other(refusal))
     }
 
-    /// The containers that had ended permanently and shall run again. The caller must [keep](Container::keep) them.
+    /// The exited containers for which a restart was requested. The caller must [supervise](Container::supervise) them.
     pub(super) fn revive(self: &Arc<Self>) -> Vec<Container> {
         let is_due = |planned: &&Planned| {
             let name = &planned.container.name;
-            self.runs_of(name).is_asked && matches!(self.states.borrow()[name], State::Ended(_))
+            self.runs_of(name).wants_restart && matches!(self.states.borrow()[name], State::Ended(_))
         };
         let due = self.plan.containers.iter().filter(is_due);
         let all: Vec<_> =
@@ -196,9 +196,9 @@ impl Group {
         all
     }
 
-    async fn restart_asked(&self, name: &str) {
-        let is_asked = |all: &BTreeMap<String, Runs>| all.get(name).is_some_and(|it| it.is_asked);
-        let _ = self.runs.subscribe().wait_for(is_asked).await;
+    async fn restart_requested(&self, name: &str) {
+        let wants_restart = |all: &BTreeMap<String, Runs>| all.get(name).is_some_and(|it| it.wants_restart);
+        let _ = self.runs.subscribe().wait_for(wants_restart).await;
     }
 
     async fn stopped(&self) {
@@ -221,7 +221,7 @@ pub(super) struct Container {
 /// How one run of a container ended.
 enum End {
     Code(u8),
-    /// `healthy` is the time until the last check that it has passed.
+    /// `healthy` is the time from the start to the last passed check.
     Unhealthy {
         why: HealthError,
         has_passed: bool,
@@ -233,7 +233,7 @@ enum End {
 }
 
 impl End {
-    /// How it ended, for users.
+    /// A description for users.
     fn text(&self) -> String {
         let text = match self {
             Self::Code(0) => "exit code 0, but its command must stay in the foreground".to_owned(),
@@ -251,8 +251,9 @@ impl Container {
         Self { runc: Runc::new(&group.service, &planned.container.name), group, planned }
     }
 
-    /// Runs the container until it is to run no more. `restored` is its runc if it runs already. An error ends the service.
-    pub(super) async fn keep(self, mut restored: Option<Child>) -> Result<(), Failure> {
+    /// Runs and restarts the container until it ends permanently. `restored` is the runc process of a container that
+    /// already runs. An error ends the service.
+    pub(super) async fn supervise(self, mut restored: Option<Child>) -> Result<(), Failure> {
         match self.state() {
             State::Ended(code) => {
                 self.end_permanently(code, &End::Code(code));
@@ -260,9 +261,9 @@ impl Container {
             }
             State::Runs | State::Healthy => {}
             // An operator has asked for this start.
-            State::Waits if self.group.runs_of(&self.runc.name).is_asked => {}
+            State::Waits if self.group.runs_of(&self.runc.name).wants_restart => {}
             State::Waits => tokio::select! {
-                came = self.wait_for_others() => came?,
+                result = self.wait_for_others() => result?,
                 () = self.group.stopped() => return Ok(()),
             },
         }
@@ -287,29 +288,29 @@ impl Container {
             };
             failures.count(worked, healthy, code != 0);
             let is_unhealthy = matches!(end, End::Unhealthy { .. });
-            let starts_again = is_unhealthy || self.starts_again(code);
-            if starts_again || matches!(end, End::NotStarted(_)) {
+            let should_restart = is_unhealthy || self.should_restart(code);
+            if should_restart || matches!(end, End::NotStarted(_)) {
                 self.handle_exit(&end, worked, &failures, was_unhealthy)?;
             }
-            if !starts_again {
+            if !should_restart {
                 self.end_permanently(code, &end);
                 return Ok(());
             }
             was_unhealthy = is_unhealthy;
-            let (name, how) = (&self.runc.name, end.text());
-            eprintln!("hedgerow: container {name} has ended ({how}), and is started again");
-            // One such run takes minutes.
+            let (name, reason) = (&self.runc.name, end.text());
+            eprintln!("hedgerow: container {name} has ended ({reason}), and is started again");
+            // A run that never passes its health check takes minutes, so one such run is enough.
             let never_passed = matches!(end, End::Unhealthy { has_passed: false, .. });
             let is_broken = failures.keeps_failing() || never_passed;
             if is_broken {
                 self.group.broken.send_if_modified(|broken| broken.insert(name.clone()));
             }
-            if is_broken || failures.is_shown() {
-                self.report_failing(Some(format!("container {name} keeps failing ({how})")));
+            if is_broken || failures.is_reported() {
+                self.report_failing(Some(format!("container {name} keeps failing ({reason})")));
             }
             tokio::select! {
-                () = sleep(failures.pause()) => {}
-                () = self.group.restart_asked(name) => {}
+                () = sleep(failures.backoff()) => {}
+                () = self.group.restart_requested(name) => {}
                 () = self.group.stopped() => return Ok(()),
             }
         }
@@ -326,16 +327,16 @@ impl Container {
             }
             _ => return Err(Failure::Ended(format!("container {name}: {}", end.text()))),
         }
-        let is_open = |(name, state): (&String, &State)| {
+        let is_pending = |(name, state): (&String, &State)| {
             self.group.is_task(name) && *state != State::Ended(0)
         };
-        if !self.group.states.borrow().iter().any(is_open) {
+        if !self.group.states.borrow().iter().any(is_pending) {
             self.group.stop();
         }
         Ok(())
     }
 
-    /// Decides whether this end of the container is the end of the service.
+    /// Returns an error if this exit of the container must end the service.
     fn handle_exit(
         &self,
         end: &End,
@@ -348,7 +349,7 @@ impl Container {
         let is_needed = is_only || self.group.dependents(name).next().is_some();
         let none_works = !self.group.is_any_working();
         let gives_up = failures.is_crash_looping() && (is_needed || none_works);
-        let at_once = is_only && failures.is_first() && worked < AT_ONCE;
+        let is_early = is_only && failures.is_first() && worked < EARLY_EXIT;
         match end {
             End::NotStarted(why) if is_needed || gives_up => {
                 Err(Failure::NotStarted(format!("container {name}: {why}")))
@@ -359,7 +360,7 @@ impl Container {
             {
                 Err(Failure::Unhealthy(format!("container {name}: {why}")))
             }
-            End::Code(code) if gives_up || at_once => {
+            End::Code(code) if gives_up || is_early => {
                 let hint =
                     if *code == 0 { ": its command must stay in the foreground" } else { "" };
                 Err(Failure::Ended(format!("container {name} ends with code {code}{hint}")))
@@ -368,12 +369,12 @@ impl Container {
         }
     }
 
-    /// One run of the container: how it has ended, and for how long it has worked.
+    /// Runs the container once. Returns how the run ended, and for how long the container worked.
     async fn run(&self, restored: Option<Child>, failures: &Failures) -> (End, Duration) {
         self.group.runs.send_modify(|all| {
             let runs = all.entry(self.runc.name.clone()).or_default();
             let (count, last) = (runs.count.saturating_add(1), Some(Instant::now()));
-            *runs = Runs { count, last, is_asked: false };
+            *runs = Runs { count, last, wants_restart: false };
         });
         let runc = match restored {
             Some(runc) => runc,
@@ -387,7 +388,7 @@ impl Container {
             sleep(failures.recovered_after()).await;
             self.group.wait_for(&self.runc.name, |state| state == State::Healthy).await;
             self.group.broken.send_if_modified(|broken| broken.remove(&self.runc.name));
-            sleep(failures.shown_for().saturating_sub(began.elapsed())).await;
+            sleep(failures.reported_for().saturating_sub(began.elapsed())).await;
             self.report_failing(None);
             pending().await
         };
@@ -402,13 +403,13 @@ impl Container {
     }
 
     fn end_permanently(&self, code: u8, end: &End) {
-        let (name, how) = (&self.runc.name, end.text());
-        let text = format!("container {name} has failed ({how}), and has `restart: \"no\"`");
+        let (name, reason) = (&self.runc.name, end.text());
+        let text = format!("container {name} has failed ({reason}), and has `restart: \"no\"`");
         self.report_failing((code != 0).then_some(text));
         self.set(State::Ended(code));
     }
 
-    /// None: the container does not fail.
+    /// Sets the failure message of the container. None clears the message.
     fn report_failing(&self, text: Option<String>) {
         let name = &self.runc.name;
         self.group.failing.send_if_modified(|failing| match text {
@@ -417,7 +418,7 @@ impl Container {
         });
     }
 
-    fn starts_again(&self, code: u8) -> bool {
+    fn should_restart(&self, code: u8) -> bool {
         match self.planned.container.restart {
             RestartContainer::Always => true,
             RestartContainer::OnFailure => code != 0,
@@ -426,16 +427,16 @@ impl Container {
     }
 
     async fn wait_for_others(&self) -> Result<(), Failure> {
-        for first in &self.planned.container.after {
-            let came = self.group.wait_for(&first.container, |state| match first.until {
+        for dependency in &self.planned.container.after {
+            let reached = self.group.wait_for(&dependency.container, |state| match dependency.until {
                 Until::Started => state != State::Waits,
                 Until::Healthy => state >= State::Healthy,
                 Until::Done => matches!(state, State::Ended(_)),
             });
-            if let State::Ended(code @ 1..) = came.await {
+            if let State::Ended(code @ 1..) = reached.await {
                 return Err(Failure::Ended(format!(
                     "container {} waits for {}, which has failed with code {code}",
-                    self.runc.name, first.container
+                    self.runc.name, dependency.container
                 )));
             }
         }
@@ -458,8 +459,8 @@ impl Container {
                 eprintln!("hedgerow: container {} fails its health check: {why}", self.runc.name);
                 End::Unhealthy { why, has_passed: self.state() == State::Healthy, healthy }
             }
-            () = self.turn_to_stop() => End::Stopped,
-            () = self.group.restart_asked(&self.runc.name) => {
+            () = self.wait_for_stop() => End::Stopped,
+            () = self.group.restart_requested(&self.runc.name) => {
                 eprintln!("hedgerow: container {} is restarted", self.runc.name);
                 End::Restarted
             }
@@ -481,14 +482,15 @@ impl Container {
     }
 
     /// Returns when the service stops, and no container needs this one.
-    async fn turn_to_stop(&self) {
+    async fn wait_for_stop(&self) {
         self.group.stopped().await;
         for other in self.group.dependents(&self.runc.name) {
             self.group.wait_for(other, |state| !state.runs()).await;
         }
     }
 
-    /// Checks the container repeatedly. When it does not work, returns the last error and the time until its last pass.
+    /// Runs health checks until the container is unhealthy. Returns the last error, and the time from the start to the
+    /// last pass.
     async fn check(&self) -> (HealthError, Duration) {
         let Some(health) = self.planned.health() else {
             let all = self.group.plan.containers.iter().map(|planned| &planned.container);
@@ -502,28 +504,28 @@ impl Container {
             return pending().await;
         };
         let every = Duration::from_millis(health.every_ms.max(100));
-        let longest = Duration::from_millis(health.timeout_ms.max(100));
+        let limit = Duration::from_millis(health.timeout_ms.max(100));
         // Failures count from this time on. The quicker checks at the start must not use up the retries.
-        let mut counts = Duration::from_millis(health.start_ms).max(every);
+        let mut grace = Duration::from_millis(health.start_ms).max(every);
         let (began, mut failures, mut is_late) = (Instant::now(), 0, false);
         let mut healthy = Duration::ZERO;
         loop {
             let starts = self.state() == State::Runs;
             sleep(if starts { every.min(STARTUP_CHECK_INTERVAL) } else { every }).await;
             let _no_checkpoint = self.group.starts.read().await;
-            match self.runc.check(&health.command, longest).await {
+            match self.runc.check(&health.command, limit).await {
                 Ok(()) => {
                     (failures, healthy) = (0, began.elapsed());
                     self.set(State::Healthy);
                 }
-                Err(why) if starts && began.elapsed() < counts => {
+                Err(why) if starts && began.elapsed() < grace => {
                     if !is_late && began.elapsed() > LATE_AFTER {
                         is_late = true;
                         self.report_late(&why);
                     }
                 }
                 Err(why) if failures + 1 >= health.retries => return (why, healthy),
-                Err(_) => (failures, counts) = (failures + 1, began.elapsed() + every),
+                Err(_) => (failures, grace) = (failures + 1, began.elapsed() + every),
             }
         }
     }
@@ -552,7 +554,7 @@ impl Container {
     }
 }
 
-/// The exit code, as shells count: 128 and more for a signal.
+/// The exit code as shells report it: 128 + N for signal N.
 fn code_of(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)

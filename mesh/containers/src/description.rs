@@ -1,4 +1,5 @@
-//! What the neighbours of a container may know about it. That never includes its environment or its command.
+//! The public description of a container, for the services in the same networks (neighbours). A description never
+//! includes the environment or the command.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,25 +15,25 @@ use super::plan::{Plan, Planned};
 
 /// The label in which the reader of compose files puts `container_name`.
 const NAME_LABEL: &str = "hedgerow.container_name";
-/// The maximum number of bytes of the labels of all images of a service. With the labels of the file, they fit into one answer to
-/// a neighbour.
+/// The maximum total size of the image labels of a service, bytes. Together with the labels of the compose file, they
+/// fit into one response to a neighbour.
 const IMAGE_LABELS_BYTES_MAX: usize = 64 * 1024;
 /// The maximum number of labels of a container, and of its ports.
 const ENTRIES_MAX: usize = 1024;
 /// The longest name of a container or of an image.
 const NAME_BYTES_MAX: usize = 512;
 
-/// One container. Supervisors of different releases read it, so each field has a default.
+/// One container. Supervisors of different releases read this format, so each field has a default.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Description {
-    /// Its `container_name`.
+    /// The `container_name` from the compose file.
     pub(super) name: Option<String>,
     pub(super) image: String,
     pub(super) labels: BTreeMap<String, String>,
     /// The number and the protocol of each exposed port.
     pub(super) ports: BTreeSet<(u16, String)>,
-    /// The container whose network it shares.
+    /// The container whose network this container shares.
     pub(super) network_of: Option<String>,
     pub(super) condition: Condition,
 }
@@ -42,16 +43,16 @@ pub(super) struct Description {
 #[serde(default)]
 pub(super) struct Condition {
     pub(super) runs: bool,
-    /// Whether it has passed its health check. None: it has no check.
+    /// Whether the container has passed its health check. None: there is no check.
     pub(super) is_healthy: Option<bool>,
-    /// Whether it ends repeatedly.
+    /// Whether the container fails repeatedly.
     pub(super) is_failing: bool,
-    /// Its exit code, if it is not started again.
+    /// The exit code, if the container is not restarted.
     pub(super) exit_code: Option<u8>,
 }
 
 impl Condition {
-    /// Whether a proxy gives it clients.
+    /// Whether a proxy should route clients to the container.
     pub(super) fn is_up(self) -> bool {
         self.runs && self.is_healthy != Some(false)
     }
@@ -86,14 +87,14 @@ impl Description {
         }
     }
 
-    /// What another board has sent. None: it is no description, or it is too large.
+    /// Parses a description from another board. None: the value is invalid or too large.
     pub(super) fn read(value: &Value) -> Option<Self> {
         let it = Self::deserialize(value).ok()?;
         let is_short = it.name.iter().chain([&it.image]).all(|name| name.len() <= NAME_BYTES_MAX);
         (is_short && it.labels.len().max(it.ports.len()) <= ENTRIES_MAX).then_some(it)
     }
 
-    /// About the memory that it needs.
+    /// The approximate size in memory.
     pub(super) fn bytes(&self) -> usize {
         let labels = self.labels.iter().map(|(key, value)| key.len() + value.len());
         let ports = self.ports.iter().map(|(_, protocol)| protocol.len());

@@ -6,7 +6,7 @@
 //! neighbours ── their agents ── agent ── socket ─┴─▶ view ──▶ routes ──▶ one socket for each container that wants one
 //! ```
 //!
-//! Each container has its own view, because it sees only what shares a network with it.
+//! Each container has its own view, with only the containers that share one of its networks.
 
 mod filters;
 mod json;
@@ -32,11 +32,11 @@ use self::routes::Api;
 use super::plan::{FOLDER, Plan};
 use super::supervisor_socket::AgentLink;
 
-/// The folder of the sockets, in that of the supervisor. Only its owner can enter it.
+/// The folder of the sockets, in the supervisor's folder. Only the owner has access.
 const SOCKETS: &str = "docker-api";
 /// The maximum number of connections of one container. Further ones wait in the kernel.
 const CONNECTIONS_MAX: usize = 64;
-/// The longest head of a request.
+/// The maximum size of the request line and headers.
 const REQUEST_BYTES_MAX: usize = 32 * 1024;
 /// The pause when no file descriptor is free.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -45,7 +45,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(super) struct Sockets(Vec<(String, UnixListener)>);
 
 impl Sockets {
-    /// Call it before the mounts of the containers are prepared.
+    /// Binds the sockets. Call this before the mounts of the containers are prepared.
     pub(super) fn bind(service: &Path, plan: &Plan) -> io::Result<Self> {
         let mut all = Vec::new();
         for (number, planned) in plan.containers.iter().enumerate() {
@@ -60,16 +60,16 @@ impl Sockets {
         Ok(Self(all))
     }
 
-    /// Answers for as long as the supervisor runs.
+    /// Serves the API for as long as the supervisor runs.
     pub(super) fn serve(self, agent_link: &Arc<AgentLink>) {
         for (container, listener) in self.0 {
             let api = Api::new(container.clone(), view::follow(agent_link.clone(), container));
-            tokio::spawn(accept(listener, Arc::new(api), agent_link.group.is_dumped.subscribe()));
+            tokio::spawn(accept(listener, Arc::new(api), agent_link.group.is_dumping.subscribe()));
         }
     }
 }
 
-/// Holds the socket of a container, for its mount.
+/// Opens a handle to the socket of a container, as the source of a mount.
 pub(super) fn pin(service: &Path, plan: &Plan, container: &str) -> io::Result<Pinned> {
     let number = plan.containers.iter().position(|it| it.container.name == container);
     folder(service)?.pin(number.ok_or(io::ErrorKind::NotFound)?.to_string())
@@ -79,13 +79,14 @@ fn folder(service: &Path) -> io::Result<Folder> {
     Folder::open(service.join(FOLDER))?.make_folders(SOCKETS, 0o700)
 }
 
-/// CRIU cannot save a connection whose other end is outside the container. So there is none while memory is dumped.
-async fn accept(listener: UnixListener, api: Arc<Api>, mut is_dumped: watch::Receiver<bool>) {
+/// Accepts connections. CRIU cannot save a connection whose other end is outside the container, so all connections are
+/// closed during a memory dump.
+async fn accept(listener: UnixListener, api: Arc<Api>, mut is_dumping: watch::Receiver<bool>) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                Ok(_) if *is_dumped.borrow() => {}
+                Ok(_) if *is_dumping.borrow() => {}
                 Ok((stream, _)) => {
                     let api = api.clone();
                     let answer = service_fn(move |request| {
@@ -99,7 +100,7 @@ async fn accept(listener: UnixListener, api: Arc<Api>, mut is_dumped: watch::Rec
                 Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
             },
             Some(_) = connections.join_next() => {}
-            Ok(()) = is_dumped.changed() => if *is_dumped.borrow() {
+            Ok(()) = is_dumping.changed() => if *is_dumping.borrow() {
                 connections.shutdown().await;
             },
         }

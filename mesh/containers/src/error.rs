@@ -52,7 +52,7 @@ pub(crate) enum SetupError {
     ProgramMissing(String),
 }
 
-/// Why the texts of an order are not in their volumes.
+/// Why an inline file of an order could not be written to its volume.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {source}", path.display())]
 pub(crate) struct TextError {

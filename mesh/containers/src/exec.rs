@@ -1,4 +1,4 @@
-//! A further program in a running container, and the files of that container.
+//! Runs an additional program in a running container, and gives access to the container's files.
 //!
 //! The caller is a process in the namespaces and the cgroup of the service ([`hedgerow_shim::enter`]). The supervisor takes
 //! no part, so this also works with a supervisor of an earlier release.
@@ -31,12 +31,12 @@ pub struct Running {
     root: Folder,
 }
 
-/// A program, and what differs from the first program of its container.
+/// A program to run, with the settings that differ from the container's main process.
 #[derive(Debug)]
 pub struct Program<'a> {
     /// The program and its arguments.
     pub words: &'a [String],
-    /// Further variables.
+    /// Additional environment variables.
     pub env: &'a BTreeMap<String, String>,
     /// `user` or `user:group`.
     pub user: Option<&'a str>,
@@ -55,7 +55,7 @@ pub enum ExecError {
     /// The program, the user or the folder cannot be used.
     #[error("{0}")]
     CannotStart(String),
-    /// The board has failed.
+    /// An I/O error on the board.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -66,19 +66,19 @@ impl Running {
         let runc = Runc::new(service, name);
         let first = runc.first_process().await?;
         let root = Folder::open_root(format!("/proc/{first}/root")).ok()?;
-        // If the container has ended meanwhile, the id may belong to a process that sees the files of the board.
+        // If the container has exited meanwhile, the pid may now belong to a process that sees the board's files.
         (runc.first_process().await? == first).then(|| Self { service: service.into(), runc, root })
     }
 
-    /// The root of the container with all its mounts. No path leads out of it.
+    /// The root of the container with all its mounts. No path can escape from this root.
     pub fn into_root(self) -> Folder {
         self.root
     }
 
-    /// Starts a program as a child of this process. Returns its id, and the other end of its terminal.
+    /// Starts a program as a child of this process. Returns the pid, and the master side of the program's terminal.
     ///
     /// # Errors
-    /// Nothing runs.
+    /// The program was not started.
     pub async fn start(
         &self,
         program: &Program<'_>,
@@ -91,11 +91,11 @@ impl Running {
         let (mut process, log) = (in_memory()?, in_memory()?);
         process.write_all(self.describe(program)?.to_string().as_bytes())?;
         let bundle = File::open(&self.runc.bundle)?;
-        let [started, socket] = ["pid", "sock"]
-            .map(|end| Leftover(path_of(&bundle).join(format!("exec-{}.{end}", getpid()))));
+        let [pid_file, socket] = ["pid", "sock"]
+            .map(|end| TempFile(path_of(&bundle).join(format!("exec-{}.{end}", getpid()))));
         let mut command = self.runc.command();
         command.arg("--log").arg(path_of(&log)).args(["--log-format", "json", "exec", "--detach"]);
-        command.arg("--process").arg(path_of(&process)).arg("--pid-file").arg(&started.0);
+        command.arg("--process").arg(path_of(&process)).arg("--pid-file").arg(&pid_file.0);
         let console = program.terminal.map(|_| UnixListener::bind(&socket.0)).transpose()?;
         if console.is_some() {
             command.arg("--console-socket").arg(&socket.0);
@@ -105,20 +105,20 @@ impl Running {
         if !command.status().await?.success() {
             return Err(explain(Runc::last_error_in(&path_of(&log))));
         }
-        let id = fs::read_to_string(&started.0)?.trim().parse().ok().and_then(Pid::from_raw);
+        let id = fs::read_to_string(&pid_file.0)?.trim().parse().ok().and_then(Pid::from_raw);
         let id =
             id.ok_or_else(|| io::Error::other("runc has not reported the id of the program"))?;
         Ok((id, console.as_ref().map(receive_terminal).transpose()?))
     }
 
-    /// The description of the container's first program, with the changes for this one.
+    /// The OCI process spec of the container's main process, adjusted for `program`.
     fn describe(&self, program: &Program<'_>) -> Result<Value, ExecError> {
         let config = fs::read(self.runc.bundle.join("config.json"))?;
         let mut config: Value = serde_json::from_slice(&config).map_err(io::Error::from)?;
         let mut process = config["process"].take();
-        let given = process["env"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        let given = given.filter_map(|pair| pair.split_once('='));
-        let mut env: BTreeMap<_, _> = given.map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
+        let inherited = process["env"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let inherited = inherited.filter_map(|pair| pair.split_once('='));
+        let mut env: BTreeMap<_, _> = inherited.map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
         if let Some(user) = program.user {
             self.change_user(user, &mut process, &mut env)?;
         }
@@ -154,9 +154,9 @@ impl Running {
         let all = process["capabilities"]["bounding"].take();
         let held = if user.uid == 0 { all.clone() } else { json!([]) };
         process["capabilities"] = json!({"bounding": all, "effective": held, "permitted": held});
-        let is_given = planned.container.env.contains_key("HOME")
+        let has_home = planned.container.env.contains_key("HOME")
             || planned.image.env.iter().any(|pair| pair.starts_with("HOME="));
-        if !is_given {
+        if !has_home {
             env.insert("HOME".to_owned(), user.home.unwrap_or_else(|| "/".to_owned()));
         }
         Ok(())
@@ -164,9 +164,9 @@ impl Running {
 }
 
 /// A file that is removed when this is dropped.
-struct Leftover(PathBuf);
+struct TempFile(PathBuf);
 
-impl Drop for Leftover {
+impl Drop for TempFile {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.0);
     }
@@ -176,12 +176,12 @@ fn in_memory() -> io::Result<File> {
     Ok(memfd_create("exec", MemfdFlags::CLOEXEC)?.into())
 }
 
-/// A path by which runc finds an open file of this process. It is short enough for a socket.
+/// A path by which runc finds an open file of this process. The path is short enough for a socket address.
 fn path_of(file: &File) -> PathBuf {
     format!("/proc/{}/fd/{}", getpid(), file.as_raw_fd()).into()
 }
 
-/// runc has sent the terminal before it ended.
+/// Receives the terminal, which runc has sent before it exited.
 fn receive_terminal(console: &UnixListener) -> io::Result<OwnedFd> {
     console.set_nonblocking(true)?;
     let (runc, _) = console.accept()?;

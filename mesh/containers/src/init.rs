@@ -1,23 +1,23 @@
-//! `init: true`: a first process that passes on signals and collects ended processes.
+//! `init: true`: a PID 1 that forwards signals and reaps zombie processes.
 //!
-//! It is a static program of a few kilobytes, `init/init.c`, and part of this one. So a board needs no package for it. It is
-//! written into the root of the container, and is no mount: saved memory can only be restored with exactly the same file, and
-//! the root travels with the memory, also to a board of another release.
+//! The init is a static program of a few kilobytes, `init/init.c`, which is embedded in this binary. So a board needs
+//! no package. The init is written into the container's root instead of being mounted: saved memory can only be
+//! restored with exactly the same file, and the root is replicated with the memory, even to a board of another release.
 
 use super::plan::Planned;
 
-/// Its place in the container, as with docker.
+/// The path of the init in the container, as with docker.
 pub(super) const PATH: &str = "/sbin/docker-init";
-/// Empty if it cannot be built for this processor.
+/// Empty if the init cannot be built for this processor.
 const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/init"));
 
-/// The program, if this container gets it.
+/// The init binary, if this container uses one.
 pub(super) fn program(planned: &Planned) -> Option<&'static [u8]> {
     Some(PROGRAM).filter(|it| planned.container.options().init && !it.is_empty())
 }
 
 /// The command of the container's first process, which runs `argv`.
-pub(super) fn before(planned: &Planned, argv: Vec<String>) -> Vec<String> {
+pub(super) fn wrap_argv(planned: &Planned, argv: Vec<String>) -> Vec<String> {
     if program(planned).is_some() {
         return [PATH, "--"].into_iter().map(str::to_owned).chain(argv).collect();
     }

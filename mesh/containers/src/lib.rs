@@ -5,9 +5,9 @@
 //!                                          │ network, ports, volumes, order
 //! ```
 //!
-//! For its shim, the supervisor is a process like any other service. So the lease, the kill, the output and the copies of the
-//! state work as for processes, and all containers die with the shim. Nothing that the supervisor makes outlives it: mounts and
-//! networks are in namespaces, and veth pairs end with their networks.
+//! For the shim, the supervisor is a process like any other service. So leases, kills, output and state replication
+//! work as for processes, and all containers die with the shim. Nothing that the supervisor creates outlives the
+//! supervisor: mounts and networks are in namespaces, and veth pairs are removed with their namespaces.
 
 #![allow(rustdoc::private_intra_doc_links, reason = "an inner crate: its readers have the source")]
 
@@ -46,6 +46,6 @@ pub use root::LAYERS;
 pub use supervisor::main;
 pub use texts::NOTES as TEXT_NOTES;
 
-// Released names.
+// Old names, kept for compatibility with released versions.
 #[doc(hidden)]
 pub use self::{EgressError as WayOutError, probe_egress as try_way_out, reports as news};

@@ -1,4 +1,4 @@
-//! The memory of containers as a part of the state (`keep = "memory"`), with CRIU.
+//! Saves and restores the memory of containers with CRIU, as a part of the replicated state (`keep = "memory"`).
 //!
 //! ```text
 //! agent ── connects ──▶ supervisor: CRIU stops all processes and writes their memory into the state folder
@@ -6,8 +6,8 @@
 //!       ── hangs up ──▶ they continue
 //! ```
 //!
-//! The images are valid only together with the files of the same moment. So the file [`saved::CONSISTENT`] is beside them only
-//! while the agent reads: a state has it, and the folder in which the service keeps running does not.
+//! CRIU's images are valid only together with the files of the same moment. So the marker [`saved::CONSISTENT`] exists
+//! only while the agent reads the files: a captured state has the marker, and the live state folder does not.
 
 pub mod freeze;
 pub mod probe;
@@ -45,13 +45,13 @@ const SOCKET: &str = "memory.sock";
 const FROZEN: &[u8] = b"still\n";
 /// This file appears beside the images when they are complete.
 const DUMPED: &str = "dumped";
-/// Files of a dump that are no images.
-const NOTES: [&str; 5] = [DUMPED, "dump.log", "stats-dump", "restore.log", "stats-restore"];
-/// The longest time in which all processes must stop.
-const DUMP_MAX: Duration = Duration::from_secs(30);
+/// The files of a dump that are not images.
+const NON_IMAGES: [&str; 5] = [DUMPED, "dump.log", "stats-dump", "restore.log", "stats-restore"];
+/// The timeout for stopping and dumping all processes.
+const DUMP_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Connections are closed, since the next board has another address. Databases hold locks and removed files. runc puts the
-/// restored processes into their new control group.
+/// CRIU's options. Connections are closed, because the restoring board has another address. Databases hold file locks
+/// and deleted files. runc puts the restored processes into their new cgroup.
 const SETTINGS: &str = "tcp-close\nskip-in-flight\nnetwork-lock skip\nfile-locks\nghost-limit 64M\nmanage-cgroups=ignore\n";
 
 /// The content of [`saved::CONSISTENT`].
@@ -78,16 +78,16 @@ impl Memory {
         Ok(Self { service: service.to_owned(), scratch, settings: settings_of(plan) })
     }
 
-    /// The states of the containers, if they can continue with the memory in the state folder. No later start gets this
-    /// memory: from now on the files change, and the images do not.
+    /// The states of the containers, if they can be restored from the memory in the state folder. This call invalidates
+    /// the saved memory for later starts, because from now on the files change and the images do not.
     pub(super) fn take_saved(service: &Path, plan: &Plan) -> io::Result<Option<States>> {
         let text = saved::mark(service).unwrap_or_default();
         discard(service)?;
-        let whole = serde_json::from_slice::<Consistent>(&text).ok();
+        let marker = serde_json::from_slice::<Consistent>(&text).ok();
         let Some(Consistent { mut states, .. }) =
-            whole.filter(|it| it.settings == settings_of(plan))
+            marker.filter(|it| it.settings == settings_of(plan))
         else {
-            // The images would be copied for nothing.
+            // Removes the unusable images, so that they are not replicated.
             let _ = saved::remove(service);
             return Ok(None);
         };
@@ -104,7 +104,7 @@ impl Memory {
         let text = format!(
             "#!/bin/sh\n[ \"$CRTOOLS_SCRIPT_ACTION\" = post-dump ] || exit 0\n: > \"${{CRTOOLS_IMAGE_DIR:?}}/{DUMPED}\"\n\
              while [ -e {} ]; do sleep 0.01; done\n",
-            quoted(self.hold())
+            quoted(self.hold_file())
         );
         fs::write(&script, text)?;
         fs::set_permissions(&script, Permissions::from_mode(0o700))?;
@@ -113,7 +113,7 @@ impl Memory {
         Ok(settings)
     }
 
-    /// Lets the containers continue that ran when their memory was written. Returns their runc by name.
+    /// Restores the containers that ran when their memory was saved. Returns the runc process for each container name.
     pub(super) async fn restore(
         &self,
         group: &Group,
@@ -145,7 +145,7 @@ impl Memory {
             let service = self.service.clone();
             let _no_exec =
                 spawn_blocking(move || lock(&service, FlockOperation::LockExclusive)).await;
-            group.is_dumped.send_replace(true);
+            group.is_dumping.send_replace(true);
             let states = group.states.borrow().clone();
             let mut dumps: Vec<_> =
                 group.running(&states).into_iter().map(|it| (it, None)).collect();
@@ -158,9 +158,9 @@ impl Memory {
                     && are_all_paused(&mut dumps)
                 {}
             }
-            // An agent that still reads learns from this that its files are not of one moment.
+            // The closed connection tells an agent that still reads that its capture is inconsistent.
             drop(agent);
-            group.is_dumped.send_replace(false);
+            group.is_dumping.send_replace(false);
             self.resume(dumps).await;
         }
     }
@@ -170,32 +170,32 @@ impl Memory {
         if dumps.is_empty() {
             return Err(DumpError::NoContainer);
         }
-        fs::write(self.hold(), "")?;
+        fs::write(self.hold_file(), "")?;
         let written = join_all(dumps.iter_mut().map(|dump| self.write_one(dump))).await;
         written.into_iter().collect::<Result<(), _>>()?;
         if !are_all_paused(dumps) {
             return Err(DumpError::Killed);
         }
-        let whole = serde_json::json!(Consistent { settings: self.settings, states }).to_string();
-        Ok(saved::set_mark(&self.service, &whole)?)
+        let marker = serde_json::json!(Consistent { settings: self.settings, states }).to_string();
+        Ok(saved::set_mark(&self.service, &marker)?)
     }
 
     async fn write_one(&self, (runc, child): &mut Dump) -> Result<(), DumpError> {
         let (images, (packed, dump)) = (self.images(runc), self.folders(runc)?);
         let child = child.insert(runc.checkpoint(&images)?);
-        let dumped = runc.wait_for(child, &images.join(DUMPED), DUMP_MAX).await;
+        let dumped = runc.wait_for(child, &images.join(DUMPED), DUMP_TIMEOUT).await;
         dumped.map_err(|why| explain(runc, &images.join("dump.log"), why))?;
-        let packed = off_thread(move || pages::pack(&dump, &packed, &NOTES)).await;
+        let packed = off_thread(move || pages::pack(&dump, &packed, &NON_IMAGES)).await;
         packed.map_err(|source| DumpError::Pack { name: runc.name.clone(), source })
     }
 
-    /// Lets the containers continue, whatever has happened.
+    /// Resumes the containers, also after a failure.
     async fn resume(&self, dumps: Vec<Dump>) {
         let _ = discard(&self.service);
-        let _ = fs::remove_file(self.hold());
+        let _ = fs::remove_file(self.hold_file());
         for (runc, child) in dumps {
             if let Some(mut child) = child
-                && !matches!(timeout(DUMP_MAX, child.wait()).await, Ok(Ok(it)) if it.success())
+                && !matches!(timeout(DUMP_TIMEOUT, child.wait()).await, Ok(Ok(it)) if it.success())
             {
                 runc::kill(&mut child).await;
                 runc.resume().await;
@@ -215,21 +215,22 @@ impl Memory {
     }
 
     /// The processes are paused as long as this file exists.
-    fn hold(&self) -> PathBuf {
+    fn hold_file(&self) -> PathBuf {
         self.scratch.join(".hold")
     }
 }
 
-/// Waits for the end of a checkpoint. No other one begins until the result is dropped.
+/// Waits for the end of a running checkpoint. No new checkpoint begins until the result is dropped.
 ///
-/// CRIU holds only the processes that exist when it begins. A later one would change files that the agent reads.
+/// CRIU freezes only the processes that exist when the dump begins. A later process could change files that the agent
+/// reads.
 pub(super) fn between_checkpoints(service: &Path) -> io::Result<File> {
     lock(service, FlockOperation::LockShared)
 }
 
-fn lock(service: &Path, how: FlockOperation) -> io::Result<File> {
+fn lock(service: &Path, operation: FlockOperation) -> io::Result<File> {
     let folder = File::open(service.join(FOLDER))?;
-    rustix::io::retry_on_intr(|| flock(&folder, how))?;
+    rustix::io::retry_on_intr(|| flock(&folder, operation))?;
     Ok(folder)
 }
 
@@ -262,17 +263,17 @@ fn explain(runc: &Runc, log: &Path, why: RuncError) -> InContainer<RuncError> {
     InContainer { name: runc.name.clone(), source: first_error(log).map_or(why, RuncError::Criu) }
 }
 
-/// The first error in a log of CRIU. Later ones follow from it.
+/// The first error in a log of CRIU. Later errors are consequences of the first.
 fn first_error(log: &Path) -> Option<String> {
     let text = fs::read_to_string(log).ok()?;
     let errors = text.lines().filter_map(|line| line.split_once("Error (")?.1.split_once("): "));
     // CRIU tries features of the kernel first, and continues without those that fail.
     let mut errors = errors
-        .filter(|(place, message)| !place.contains("kerndat") && !message.starts_with("rlimit"));
+        .filter(|(location, message)| !location.contains("kerndat") && !message.starts_with("rlimit"));
     errors.next().map(|(_, message)| message.to_owned())
 }
 
-// Released name.
+// Old name, kept for compatibility with released versions.
 #[doc(hidden)]
 pub use self::freeze as still;
 
@@ -289,10 +290,10 @@ mod tests {
         let other = Plan { memory: true, files, ..Plan::default() };
         let states = |web| States::from([("web".into(), web), ("setup".into(), State::Ended(0))]);
         let save = || {
-            let whole =
+            let marker =
                 Consistent { settings: settings_of(&first), states: states(State::Healthy) };
             fs::create_dir_all(service.join("volumes").join(saved::MEMORY)).unwrap();
-            saved::set_mark(&service, &serde_json::json!(whole).to_string()).unwrap();
+            saved::set_mark(&service, &serde_json::json!(marker).to_string()).unwrap();
         };
         let take = |plan| Memory::take_saved(&service, plan).unwrap();
 

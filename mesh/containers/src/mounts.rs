@@ -1,12 +1,12 @@
 //! The sources of a container's mounts.
 //!
-//! runc takes paths and follows their links, and a container can change the paths in its volumes at any time. So before each
-//! start, the supervisor opens each source and binds that descriptor to a *place* which no container can reach. runc gets only
-//! the places.
+//! runc takes paths and follows symlinks, and a container can change the paths in its volumes at any time. So before
+//! each start, the supervisor opens each source and bind-mounts that descriptor on a staging path, which no container
+//! can reach. runc gets only the staging paths.
 //!
 //! ```text
 //! .hedgerow-containers/mounts/     a tmpfs in the mount namespace of the supervisor
-//!     NAME/0, NAME/1, …            the places of container NAME
+//!     NAME/0, NAME/1, …            the staging paths of container NAME
 //!     NAME/view                    see `targets`
 //!     .board/0, .board/1, …        see `board`
 //! ```
@@ -33,27 +33,28 @@ use super::error::SetupError;
 use super::plan::{FOLDER, Plan, Planned};
 use super::volumes::Volumes;
 
-const PLACES: &str = "mounts";
+const STAGING: &str = "mounts";
 const PRIVATE: MountPropagationFlags =
     MountPropagationFlags::PRIVATE.union(MountPropagationFlags::REC);
 const SLAVE: MountPropagationFlags =
     MountPropagationFlags::DOWNSTREAM.union(MountPropagationFlags::REC);
 
-/// A mount, as runc is to make it.
-pub(super) struct Placed {
+/// A mount that is ready for runc.
+pub(super) struct Staged {
     pub(super) mount: Mount,
-    /// Where its source is bound. Memory has no source.
-    pub(super) place: PathBuf,
+    /// The staging path of the source. Unused for a tmpfs.
+    pub(super) staging: PathBuf,
     pub(super) propagation: Option<Propagation>,
-    /// The options of a tmpfs beyond the usual ones. Of two that contradict each other, the later one counts.
+    /// Additional tmpfs options. If two options conflict, the later option wins.
     pub(super) tmpfs: Vec<String>,
 }
 
 /// The mounts of a container that is about to start.
 pub(super) struct Ready {
-    pub(super) all: Vec<Placed>,
-    /// Whether the path to a target leads through another mount. Then another container may be able to change it.
-    pub(super) has_loose_target: bool,
+    pub(super) all: Vec<Staged>,
+    /// Whether the path to a target leads through another mount. Then another container may be able to redirect that
+    /// path.
+    pub(super) has_nested_target: bool,
 }
 
 /// Makes the mounts of this thread, and of all that it starts, invisible to the rest of the board. Only the paths with a
@@ -63,14 +64,15 @@ pub(super) fn hide(service: &Path) -> io::Result<()> {
     // The supervisor reports a plan that cannot be read.
     let connected = board::Connected::take(service, &Plan::load(service).unwrap_or_default());
     mount_change("/", PRIVATE)?;
-    Folder::open(service.join(FOLDER))?.make_folders(PLACES, 0o700)?;
-    mount("hedgerow", places(service), "tmpfs", MountFlags::NOSUID, c"mode=0700")?;
-    // A container that mounts `/` would get a copy of all places with each start.
-    mount_change(places(service), MountPropagationFlags::UNBINDABLE)?;
+    Folder::open(service.join(FOLDER))?.make_folders(STAGING, 0o700)?;
+    mount("hedgerow", staging_dir(service), "tmpfs", MountFlags::NOSUID, c"mode=0700")?;
+    // Otherwise a container that mounts `/` would get a copy of all staged mounts with each start.
+    mount_change(staging_dir(service), MountPropagationFlags::UNBINDABLE)?;
     connected.put(service)
 }
 
-/// Lets mounts pass between the containers that have a propagation for the same volume. The agent never sees those mounts.
+/// Lets mounts propagate between the containers that have a propagation for the same volume. The agent never sees those
+/// mounts.
 pub(super) fn connect_volumes(
     service: &Path,
     plan: &Plan,
@@ -92,7 +94,7 @@ pub(super) fn connect_volumes(
     Ok(())
 }
 
-/// Binds the sources of a container to their places, and prepares its targets below `root`. The container must not run.
+/// Stages the mount sources of a container, and prepares the targets below `root`. The container must not run.
 pub(super) fn prepare(
     service: &Path,
     plan: &Plan,
@@ -100,8 +102,8 @@ pub(super) fn prepare(
     root: &Path,
 ) -> Result<Ready, SetupError> {
     let name = &planned.container.name;
-    let folder = Folder::open(places(service))?.make_folders(name, 0o700)?;
-    let (path, volumes) = (places(service).join(name), Volumes::of(service)?);
+    let folder = Folder::open(staging_dir(service))?.make_folders(name, 0o700)?;
+    let (path, volumes) = (staging_dir(service).join(name), Volumes::of(service)?);
     let (mut all, api) = (Vec::new(), planned.container.options().docker_api);
     for (number, mount) in planned.mounts().into_iter().enumerate() {
         let propagation = plan.propagation(planned, &mount);
@@ -116,49 +118,51 @@ pub(super) fn prepare(
             },
             Source::Tmpfs(_) => None,
         };
-        let (name, place) = (number.to_string(), path.join(number.to_string()));
+        let (name, staging) = (number.to_string(), path.join(number.to_string()));
         if let Some(source) = source {
-            let bound = bind(&source, (&folder, &name, &place), propagation);
+            let bound = bind(&source, (&folder, &name, &staging), propagation);
             bound.map_err(|source| SetupError::Target { target: mount.target.clone(), source })?;
         }
-        // An order of 0.3.0 has no entry, even if its file says `exec`.
-        let given = planned.container.options().tmpfs.remove(&mount.target);
-        let tmpfs = given.map(|it| [vec!["noexec".to_owned()], it].concat()).unwrap_or_default();
-        all.push(Placed { mount, place, propagation, tmpfs });
+        // An order from release 0.3.0 has no entry, even if its compose file says `exec`. So such a tmpfs gets no
+        // `noexec`.
+        let options = planned.container.options().tmpfs.remove(&mount.target);
+        let tmpfs = options.map(|it| [vec!["noexec".to_owned()], it].concat()).unwrap_or_default();
+        all.push(Staged { mount, staging, propagation, tmpfs });
     }
     folder.make_folders("view", 0o700)?;
-    let has_loose_target = targets::prepare(root, &path.join("view"), &all)?;
-    Ok(Ready { all, has_loose_target })
+    let has_nested_target = targets::prepare(root, &path.join("view"), &all)?;
+    Ok(Ready { all, has_nested_target })
 }
 
-/// Binds `source` to `place`, which is `name` in `folder`, instead of what an earlier start has bound there.
+/// Bind-mounts `source` on `staging`, which is `name` in `folder`. Replaces the mount of an earlier start.
 fn bind(
     source: &Pinned,
-    (folder, name, place): (&Folder, &str, &Path),
+    (folder, name, staging): (&Folder, &str, &Path),
     propagation: Option<Propagation>,
 ) -> io::Result<()> {
     if folder.has(name) {
-        detach(place)?;
+        detach(staging)?;
         folder.remove_tree(name)?;
     }
     match source.status().is_folder() {
         true => folder.create_folder(name, 0o700)?,
         false => drop(folder.create(name, 0o600)?),
     }
-    mount_bind_recursive(source.proc_path(), place)?;
+    mount_bind_recursive(source.proc_path(), staging)?;
     match propagation {
         Some(it) if it.is_shared() => Ok(()),
-        Some(_) => Ok(mount_change(place, SLAVE)?),
-        None => Ok(mount_change(place, PRIVATE)?),
+        Some(_) => Ok(mount_change(staging, SLAVE)?),
+        None => Ok(mount_change(staging, PRIVATE)?),
     }
 }
 
-/// Removes a mount with those below it. If they were shared, the board would lose its own mounts, too.
-fn detach(place: &Path) -> io::Result<()> {
-    mount_change(place, PRIVATE)?;
-    Ok(unmount(place, UnmountFlags::DETACH)?)
+/// Unmounts a mount and its submounts. They are made private first, because otherwise the unmount could propagate to
+/// the board.
+fn detach(staging: &Path) -> io::Result<()> {
+    mount_change(staging, PRIVATE)?;
+    Ok(unmount(staging, UnmountFlags::DETACH)?)
 }
 
-fn places(service: &Path) -> PathBuf {
-    service.join(FOLDER).join(PLACES)
+fn staging_dir(service: &Path) -> PathBuf {
+    service.join(FOLDER).join(STAGING)
 }

@@ -1,4 +1,4 @@
-//! How a container finds other computers by name: its files, and the name server at 127.0.0.11.
+//! Name resolution in a container: `/etc/hosts`, `/etc/resolv.conf`, and the name server at 127.0.0.11.
 
 mod server;
 mod upstream;
@@ -17,7 +17,7 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 const LOCAL_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::0\tip6-localnet\n\
     ff00::0\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n";
 
-/// The container whose network `container` uses. That is itself, unless it shares one.
+/// The container whose network namespace `container` uses. By default, that is `container` itself.
 pub(super) fn owner<'a>(plan: &'a Plan, container: &'a Container) -> &'a Container {
     let (name, mut all) =
         (container.options().network_of, plan.containers.iter().map(|it| &it.container));
@@ -27,21 +27,21 @@ pub(super) fn owner<'a>(plan: &'a Plan, container: &'a Container) -> &'a Contain
 /// `/etc/hosts`.
 pub(super) fn hosts(plan: &Plan, container: &Container, layout: &Layout) -> String {
     let owner = owner(plan, container);
-    let of_board =
+    let board_file =
         || fs::read_to_string("/etc/hosts").ok().map(|text| format!("{}\n", text.trim_end()));
     let mut text =
-        owner.host_network.then(of_board).flatten().unwrap_or_else(|| LOCAL_HOSTS.to_owned());
+        owner.host_network.then(board_file).flatten().unwrap_or_else(|| LOCAL_HOSTS.to_owned());
     for (name, ip) in
         owner.hosts.iter().chain(container.hosts.iter().filter(|_| owner != container))
     {
         let ip = if ip == "host-gateway" { BOARD.to_string() } else { ip.clone() };
         text.push_str(&format!("{ip}\t{name}\n"));
     }
-    if let Some(host) = layout.number_of(&container.name).map(|number| &layout.hosts[number]) {
+    if let Some(host) = layout.index_of(&container.name).map(|number| &layout.hosts[number]) {
         let hostname = container.hostname.as_ref().unwrap_or(&container.name);
-        let whole = container.options().domainname.map(|domain| format!("{hostname}.{domain} "));
+        let fqdn = container.options().domainname.map(|domain| format!("{hostname}.{domain} "));
         for (_, ip) in &host.addresses {
-            text.push_str(&format!("{ip}\t{}{hostname}\n", whole.as_deref().unwrap_or_default()));
+            text.push_str(&format!("{ip}\t{}{hostname}\n", fqdn.as_deref().unwrap_or_default()));
         }
     } else {
         for other in plan.containers.iter().map(|it| &it.container).filter(|it| it.host_network) {
@@ -69,9 +69,9 @@ pub(super) fn resolvers(plan: &Plan, container: &Container) -> String {
     resolv_conf(owner(plan, container), &fs::read_to_string(RESOLV_CONF).unwrap_or_default())
 }
 
-fn resolv_conf(container: &Container, of_board: &str) -> String {
+fn resolv_conf(container: &Container, board_file: &str) -> String {
     let words = |keys: &[&str]| -> Vec<String> {
-        let lines = of_board.lines().map(|line| line.split_whitespace().map(str::to_owned));
+        let lines = board_file.lines().map(|line| line.split_whitespace().map(str::to_owned));
         let values = lines.filter_map(|mut words| keys.contains(&&*words.next()?).then_some(words));
         values.flatten().collect()
     };
@@ -84,7 +84,7 @@ fn resolv_conf(container: &Container, of_board: &str) -> String {
         or_board(container.dns.iter().map(ToString::to_string).collect(), &["nameserver"]);
     if !container.host_network {
         servers = vec![NAME_SERVER.to_string()];
-        // The name of a container is asked for as it is, before any domain is added.
+        // The resolver must try a container's name unchanged, before it appends a search domain.
         if !options.iter().any(|option| option.starts_with("ndots:")) {
             options.push("ndots:0".to_owned());
         }

@@ -41,16 +41,17 @@ use super::plan::Plan;
 
 /// The board's end of each router's veth pair.
 pub(super) const BOARD: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
-/// The indexes of interfaces. They are the same on each board, because the memory of a container may refer to them.
+/// The interface indexes. They are the same on each board, because the saved memory of a container may refer to them.
 const FIRST_BRIDGE: u32 = 1000;
 const FIRST_VETH: u32 = 2000;
 const FIRST_INSIDE: u32 = 100;
-/// The maximum number of called ports that are remembered. A scan of all ports must not fill the memory.
-const VISITED_MAX: usize = 1024;
+/// The maximum number of entries in `contacted`. A port scan must not exhaust the memory.
+const CONTACTED_MAX: usize = 1024;
 /// The states in `/proc/net/tcp` of a connection that may wait for an answer: `ESTABLISHED`, `FIN_WAIT1`, `FIN_WAIT2`, `CLOSE_WAIT`.
 const OPEN: [&str; 4] = ["01", "04", "05", "08"];
 
-/// The router and the networks of the containers. They are gone when this and all processes in them are.
+/// The router and the networks of the containers. The kernel removes them when this value is dropped and all their
+/// processes have exited.
 #[derive(Debug)]
 pub(super) struct Router {
     pub(super) layout: Layout,
@@ -58,34 +59,35 @@ pub(super) struct Router {
     pub(super) address: Ipv4Addr,
     namespace: Namespace,
     /// The namespace of each host of the layout.
-    spaces: Vec<Namespace>,
+    namespaces: Vec<Namespace>,
     virtual_ips: Mutex<VirtualIps>,
-    /// The ports of containers that neighbours have called.
-    visited: Mutex<BTreeSet<(Ipv4Addr, u16)>>,
+    /// The container ports to which other services have connected.
+    contacted: Mutex<BTreeSet<(Ipv4Addr, u16)>>,
 }
 
 /// The sockets inside a container on which its name server answers.
 pub(super) type NameSockets = (std::net::UdpSocket, std::net::TcpListener);
 
 impl Router {
-    /// Makes all networks. Returns the sockets for calls to neighbours, and those of each host's name server.
+    /// Creates all networks. Also returns the sockets that intercept connections to other services, and the sockets of
+    /// each host's name server.
     pub(super) fn build(
         plan: &Plan,
     ) -> Result<(Self, Interceptor, Vec<NameSockets>), NetworkError> {
         let routes = links::Routes::read().map_err(NetworkError::Routes)?;
         let layout = Layout::of(plan, &routes)?;
-        let made = || -> io::Result<_> {
+        let create = || -> io::Result<_> {
             let router = Self::add_veths(&plan.service, layout, &routes)?;
             let interceptor = router.namespace.enter(Interceptor::bind)?;
             let bind = || {
                 let any_port = (NAME_SERVER, 0);
                 Ok((std::net::UdpSocket::bind(any_port)?, std::net::TcpListener::bind(any_port)?))
             };
-            let names = router.spaces.iter().map(|namespace| namespace.enter(bind));
+            let names = router.namespaces.iter().map(|namespace| namespace.enter(bind));
             let names = names.collect::<io::Result<Vec<_>>>()?;
             Ok((router, interceptor, names))
         };
-        let (router, interceptor, names) = made().map_err(NetworkError::Create)?;
+        let (router, interceptor, names) = create().map_err(NetworkError::Create)?;
         rules::load(&router, plan, &interceptor, &names)?;
         Ok((router, interceptor, names))
     }
@@ -93,17 +95,17 @@ impl Router {
     fn add_veths(service: &str, layout: Layout, routes: &links::Routes) -> io::Result<Self> {
         let namespace = Namespace::new()?;
         namespace.enter(|| {
-            set(&["ipv4/ip_forward"], "1");
-            // A new namespace inherits these from the board. With `src_valid_mark`, which wg-quick sets, each reply to a client
-            // would look forged.
+            sysctl(&["ipv4/ip_forward"], "1");
+            // A new namespace inherits these settings from the board. With `src_valid_mark`, which wg-quick sets, each
+            // reply to a client would look forged.
             for setting in ["arp_ignore", "arp_filter", "rp_filter", "src_valid_mark"] {
-                set(
+                sysctl(
                     &[&format!("ipv4/conf/all/{setting}"), &format!("ipv4/conf/default/{setting}")],
                     "0",
                 );
             }
-            set(&["bridge/bridge-nf-call-iptables"], "0");
-            set(&["ipv6/conf/default/disable_ipv6"], "1");
+            sysctl(&["bridge/bridge-nf-call-iptables"], "0");
+            sysctl(&["ipv6/conf/default/disable_ipv6"], "1");
             links::up(links::LOOPBACK)?;
             links::deliver_marked(rules::MARK)?;
             for (net, index) in layout.nets.iter().zip(FIRST_BRIDGE..) {
@@ -114,24 +116,25 @@ impl Router {
         })?;
         let address = uplink(service, &namespace, routes)?;
         let mut veths = FIRST_VETH..;
-        let mut spaces = Vec::new();
+        let mut namespaces = Vec::new();
         for host in &layout.hosts {
-            spaces.push(attach(&namespace, (&layout, host), &mut veths, routes.mtu)?);
+            namespaces.push(attach(&namespace, (&layout, host), &mut veths, routes.mtu)?);
         }
         namespace.enter(|| (FIRST_BRIDGE..).take(layout.nets.len()).try_for_each(links::up))?;
         Ok(Self {
             layout,
             address,
             namespace,
-            spaces,
+            namespaces,
             virtual_ips: Mutex::default(),
-            visited: Mutex::default(),
+            contacted: Mutex::default(),
         })
     }
 
-    /// The namespace of a container, which it may share with others. None: it has that of the board.
+    /// The network namespace of a container, which other containers may share. None: the container uses the board's
+    /// network.
     pub(super) fn namespace_of(&self, container: &str) -> Option<&Namespace> {
-        self.layout.number_of(container).map(|number| &self.spaces[number])
+        self.layout.index_of(container).map(|number| &self.namespaces[number])
     }
 
     /// The address under which the containers in a network know a member of another instance.
@@ -140,7 +143,7 @@ impl Router {
         self.virtual_ips().address(&self.layout, peer, make_local)
     }
 
-    /// The member for which an address stands.
+    /// The peer that has this virtual IP.
     pub(super) fn peer_at(&self, ip: Ipv4Addr) -> Option<Peer> {
         self.virtual_ips().peer_at(ip)
     }
@@ -149,7 +152,7 @@ impl Router {
         self.virtual_ips.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A socket to a container, from the address under which the container is to see the caller.
+    /// Connects to a container. The source address is the address that the container should see for the caller.
     pub(super) fn open(&self, call: &Call, protocol: Protocol) -> io::Result<OwnedFd> {
         let (from, to) = match call {
             Call::Port(name, client) => {
@@ -159,16 +162,16 @@ impl Router {
                     self.layout.primary_network(host).ok_or(io::ErrorKind::NetworkUnreachable)?;
                 // A container without a route to other computers could not answer the client.
                 let from =
-                    client.filter(|_| !net.is_internal).and_then(|it| self.shown_as(it.from.ip()));
+                    client.filter(|_| !net.is_internal).and_then(|it| self.source_address(it.from.ip()));
                 (from.unwrap_or(net.gateway), (ip, port))
             }
             Call::Visit(Visit { from_instance, from_member, network, member, port }) => {
                 let host = self.layout.hosts.iter().find(|it| it.member.name == *member);
                 let ip = host.and_then(|host| self.layout.address_in(host, network));
                 let ip = ip.ok_or(io::ErrorKind::PermissionDenied)?;
-                let mut visited = self.visited.lock().unwrap_or_else(PoisonError::into_inner);
-                if visited.len() < VISITED_MAX {
-                    visited.insert((ip, *port));
+                let mut contacted = self.contacted.lock().unwrap_or_else(PoisonError::into_inner);
+                if contacted.len() < CONTACTED_MAX {
+                    contacted.insert((ip, *port));
                 }
                 (self.virtual_ip(&Peer::new(network, from_instance, from_member))?, (ip, *port))
             }
@@ -187,9 +190,9 @@ impl Router {
         }
     }
 
-    /// The address of a client as a container sees it. None: the gateway. A member may lie about the address, so it is never one
-    /// that a container trusts more than the LAN.
-    fn shown_as(&self, client: IpAddr) -> Option<Ipv4Addr> {
+    /// The address of a client as a container sees it. None: use the gateway's address. Another board may forge the
+    /// client's address, so the result is never an address that a container trusts more than the LAN.
+    fn source_address(&self, client: IpAddr) -> Option<Ipv4Addr> {
         match client.to_canonical() {
             ip if ip.is_loopback()
                 || ip.is_unspecified()
@@ -213,16 +216,16 @@ impl Router {
     /// A socket in the router with any address.
     fn socket(&self, protocol: Protocol, address: SocketAddr) -> io::Result<Socket> {
         let socket = self.namespace.enter(|| transparent(protocol))?;
-        // The sockets of a virtual IP for the datagrams of several containers have one port.
+        // If several containers send datagrams to one virtual IP, their sockets in the router share one port.
         socket.set_reuse_address(address.port() > 0)?;
         socket.bind(&address.into())?;
         Ok(socket)
     }
 
-    /// Whether a client or a neighbour is connected to a container.
+    /// Whether a client or another service is connected to a container.
     pub(super) fn has_clients(&self) -> io::Result<bool> {
         let table = self.namespace.enter(|| fs::read_to_string("/proc/thread-self/net/tcp"))?;
-        let mut ends = self.visited.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut ends = self.contacted.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for host in &self.layout.hosts {
             let primary = self.layout.primary_network(host);
             ends.extend(host.ports.iter().filter_map(|port| Some((primary?.1, port.number))));
@@ -232,7 +235,7 @@ impl Router {
         };
         let ends: Vec<String> = ends.into_iter().map(text).collect();
         Ok(table.lines().any(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-            // No program has a socket without an inode.
+            // A socket with inode 0 belongs to no process.
             [_, _, remote, state, _, _, _, _, _, inode, ..] => {
                 OPEN.contains(&state) && inode != "0" && ends.iter().any(|end| end == remote)
             }
@@ -241,7 +244,7 @@ impl Router {
     }
 }
 
-/// A socket that does not block, and may have an address that is not its router's.
+/// A non-blocking socket that can bind to a non-local address.
 fn transparent(protocol: Protocol) -> io::Result<Socket> {
     let kind = if protocol == Protocol::Tcp { Type::STREAM } else { Type::DGRAM };
     let socket = Socket::new(Domain::IPV4, kind.nonblocking(), None)?;
@@ -249,14 +252,14 @@ fn transparent(protocol: Protocol) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// The agent clears this option when a call has ended cleanly. So if the agent dies, no container mistakes a truncated response for a
-/// complete one.
+/// Makes a close send a TCP reset. The agent clears this option when a connection has ended cleanly. So if the agent
+/// dies, no container mistakes a truncated response for a complete one.
 fn reset_at_close(socket: impl AsFd) -> io::Result<()> {
     Ok(rustix::net::sockopt::set_socket_linger(socket, Some(std::time::Duration::ZERO))?)
 }
 
-/// Changes settings of the network of this thread. A kernel may lack some of them.
-fn set(settings: &[&str], value: &str) {
+/// Sets sysctls in the network namespace of this thread. Errors are ignored, because a kernel may lack a setting.
+fn sysctl(settings: &[&str], value: &str) {
     for setting in settings {
         let _ = fs::write(format!("/proc/sys/net/{setting}"), value);
     }
@@ -264,7 +267,7 @@ fn set(settings: &[&str], value: &str) {
 
 /// Creates the veth pair from the board to the router. Returns the address of the router.
 fn uplink(service: &str, router: &Namespace, routes: &links::Routes) -> io::Result<Ipv4Addr> {
-    // Services that start at the same moment begin at different places.
+    // The hash lets services that start at the same moment try different addresses first.
     let [a, b, ..] = hash(&[service]);
     let all = (0..u16::MAX).map(|step| u16::from_le_bytes([a, b]).wrapping_add(step));
     for host in all.filter(|host| *host > 1) {
@@ -278,7 +281,7 @@ fn uplink(service: &str, router: &Namespace, routes: &links::Routes) -> io::Resu
             made => made?,
         }
         let outside = links::index(&name)?;
-        set(&[&format!("ipv6/conf/{name}/disable_ipv6")], "1");
+        sysctl(&[&format!("ipv6/conf/{name}/disable_ipv6")], "1");
         links::address(outside, BOARD, 32)?;
         links::up(outside)?;
         links::route_to(ip, outside)?;
@@ -304,11 +307,11 @@ fn attach(
     let namespace = Namespace::new()?;
     namespace.enter(|| {
         // As with docker, each user of the container may listen on low ports, and may ping.
-        set(&["ipv4/ip_unprivileged_port_start"], "0");
-        set(&["ipv4/ping_group_range"], "0 2147483647");
+        sysctl(&["ipv4/ip_unprivileged_port_start"], "0");
+        sysctl(&["ipv4/ping_group_range"], "0 2147483647");
         // Images for VPNs look for the 1 that docker's containers inherit. A board may have another value.
-        set(&["ipv4/ip_forward"], "1");
-        set(&["ipv6/conf/default/disable_ipv6"], "1");
+        sysctl(&["ipv4/ip_forward"], "1");
+        sysctl(&["ipv6/conf/default/disable_ipv6"], "1");
         links::up(links::LOOPBACK)
     })?;
     let primary = layout.primary_network(host).filter(|(net, _)| !net.is_internal);

@@ -1,4 +1,5 @@
-//! The containers of a service share one pipe to the shim. Each line begins with the name of its container, which chooses its log.
+//! The containers of a service share one pipe to the shim. Each line begins with the name of its container, which
+//! selects the log for the line.
 
 use std::time::Duration;
 
@@ -7,13 +8,13 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 use tokio::process::Child;
 use tokio::time::timeout;
 
-/// A longer line is broken.
+/// A longer line is split.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
-/// A line that has not ended after this time is broken, so that a prompt or a row of dots is seen.
+/// An unfinished line is written after this time, so that a prompt or progress dots become visible.
 const LINE_WAIT: Duration = Duration::from_secs(5);
 
 /// Copies the piped output of a container to the output of this process.
-pub(super) fn pass_on(runc: &mut Child, name: &str) {
+pub(super) fn forward(runc: &mut Child, name: &str) {
     let label = format!("{name}{LABEL_END}");
     if let Some(out) = runc.stdout.take() {
         tokio::spawn(label_lines(out, tokio::io::stdout(), label.clone()));
@@ -23,14 +24,15 @@ pub(super) fn pass_on(runc: &mut Child, name: &str) {
     }
 }
 
-/// Copies output, with the label before each line. Only whole lines are written, so no other container gets in between.
+/// Copies output, with the label before each line. Only complete lines are written, so the output of containers does
+/// not mix within a line.
 async fn label_lines(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, label: String) {
     let mut from = BufReader::new(from);
     let mut out = Vec::new();
     while from.fill_buf().await.is_ok_and(|bytes| !bytes.is_empty()) {
         out.extend_from_slice(label.as_bytes());
         let mut line = (&mut from).take(LINE_BYTES_MAX);
-        // What was read before the time is over stays in `out`.
+        // After a timeout, the bytes read so far stay in `out`.
         let _ = timeout(LINE_WAIT, line.read_until(b'\n', &mut out)).await;
         if !out.ends_with(b"\n") {
             out.push(b'\n');

@@ -1,8 +1,9 @@
 //! Memory images of CRIU in a form that changes little from one checkpoint to the next.
 //!
-//! CRIU writes all pages of a process contiguously. A single new page shifts all later ones, and then no part of the file is like
-//! the one before. Here each page has its place in a block of [`BLOCK`] bytes by its address, and each block keeps its
-//! [slot](slots) in the file. So only changed memory is written, and copies to the standby are small.
+//! CRIU writes all pages of a process contiguously. A single new page shifts all later pages, and then the file no
+//! longer matches its previous version. In this format, a page's address determines its offset in a block of [`BLOCK`]
+//! bytes, and each block keeps its [slot](slots) in the file. So only changed memory is written, and copies to the
+//! standby are small.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -23,14 +24,15 @@ use self::slots::Slots;
 const BLOCK: u64 = 16 * 1024;
 /// Images are read in pieces of this size.
 const BUFFER: usize = 256 * 1024;
-/// Pages that are in the image, and not only mentioned.
+/// The flag of pages whose content is in the image.
 const PRESENT: u64 = 1 << 2;
 /// An entry of an index is a few numbers.
 const ENTRY_BYTES_MAX: usize = 1024;
 /// A table has a number for each block. This is enough for a process with 128 GiB.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
-/// Copies the images in `from` to `to`, and writes only blocks that have changed there. `skips` names files that are no images.
+/// Copies the images in `from` to `to`, and writes only the blocks that have changed. `skips` names the files that are
+/// not images.
 pub(super) fn pack(from: &Folder, to: &Folder, skips: &[&str]) -> io::Result<()> {
     let mut names = BTreeSet::new();
     for name in from.list()? {
@@ -70,9 +72,10 @@ pub(super) fn unpack(from: &Folder, to: &Folder) -> io::Result<()> {
             let (pages, runs) = read_index(from.file(&name)?)?;
             let [name, table] = names_of(pages);
             let packed = from.file(&name)?;
-            // The index decides how much memory the slots need, so it must not promise more than the file has.
-            let promised = runs.iter().fold(0, |sum: u64, (_, count)| sum.saturating_add(*count));
-            if promised > packed.metadata()?.len() / page_size() as u64 {
+            // The index determines how much memory the slots need, so the index must not declare more pages than the
+            // file has.
+            let declared = runs.iter().fold(0, |sum: u64, (_, count)| sum.saturating_add(*count));
+            if declared > packed.metadata()?.len() / page_size() as u64 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             let slots = Slots::assign(&read_table(from, &table)?, addresses(&runs));
@@ -102,19 +105,19 @@ fn names_of(pages: u64) -> [String; 2] {
 
 /// Without a table, the blocks are in the order of their addresses.
 fn read_table(folder: &Folder, name: &str) -> io::Result<Vec<u8>> {
-    let is_there = folder.status(name).is_ok_and(|it| it.is_file());
-    if is_there { folder.read(name, TABLE_BYTES_MAX) } else { Ok(Vec::new()) }
+    let exists = folder.status(name).is_ok_and(|it| it.is_file());
+    if exists { folder.read(name, TABLE_BYTES_MAX) } else { Ok(Vec::new()) }
 }
 
-/// Leaves equal blocks alone.
+/// Writes only the blocks that differ from the file's content.
 fn write_blocks(from: File, file: &File, runs: &[Run], slots: &Slots) -> io::Result<()> {
     let mut pages = BufReader::with_capacity(BUFFER, from);
     let (mut new, mut old) = (vec![0; BLOCK as usize], vec![0; BLOCK as usize]);
-    let mut places = addresses(runs).map(|address| slots.place(address)).peekable();
-    while let Some(start) = places.peek().map(|place| place - place % BLOCK) {
+    let mut offsets = addresses(runs).map(|address| slots.offset(address)).peekable();
+    while let Some(start) = offsets.peek().map(|offset| offset - offset % BLOCK) {
         new.fill(0);
-        while let Some(place) = places.next_if(|place| place / BLOCK == start / BLOCK) {
-            pages.read_exact(&mut new[(place - start) as usize..][..piece() as usize])?;
+        while let Some(offset) = offsets.next_if(|offset| offset / BLOCK == start / BLOCK) {
+            pages.read_exact(&mut new[(offset - start) as usize..][..unit_bytes() as usize])?;
         }
         if file.read_exact_at(&mut old, start).is_err() || old != new {
             file.write_all_at(&new, start)?;
@@ -124,11 +127,11 @@ fn write_blocks(from: File, file: &File, runs: &[Run], slots: &Slots) -> io::Res
 }
 
 fn read_blocks(mut packed: File, mut pages: File, runs: &[Run], slots: &Slots) -> io::Result<()> {
-    let mut places = addresses(runs).map(|address| slots.place(address)).peekable();
-    while let Some(start) = places.next() {
-        let mut bytes = piece();
-        while places.next_if_eq(&(start + bytes)).is_some() {
-            bytes += piece();
+    let mut offsets = addresses(runs).map(|address| slots.offset(address)).peekable();
+    while let Some(start) = offsets.next() {
+        let mut bytes = unit_bytes();
+        while offsets.next_if_eq(&(start + bytes)).is_some() {
+            bytes += unit_bytes();
         }
         packed.seek(SeekFrom::Start(start))?;
         if io::copy(&mut (&packed).take(bytes), &mut pages)? < bytes {
@@ -142,22 +145,22 @@ fn read_blocks(mut packed: File, mut pages: File, runs: &[Run], slots: &Slots) -
 type Run = (u64, u64);
 
 /// The bytes that are moved at once: a page, or a block on a board with larger pages.
-fn piece() -> u64 {
+fn unit_bytes() -> u64 {
     BLOCK.min(page_size() as u64)
 }
 
-/// The address of each piece.
+/// The address of each unit of `unit_bytes`.
 fn addresses(runs: &[Run]) -> impl Iterator<Item = u64> + '_ {
     runs.iter().flat_map(|(first, count)| {
         let end = first.saturating_add(count.saturating_mul(page_size() as u64));
-        (*first..end).step_by(piece() as usize)
+        (*first..end).step_by(unit_bytes() as usize)
     })
 }
 
-/// The number of the file with the pages, and what it holds.
+/// Parses a pagemap image. Returns the id of the pages file, and the runs of pages in that file.
 fn read_index(file: File) -> io::Result<(u64, Vec<Run>)> {
     let mut file = BufReader::new(file);
-    // Two words name the kind of the file.
+    // Skips the two magic numbers.
     file.read_exact(&mut [0; 8])?;
     let head = entry(&mut file)?.ok_or(io::ErrorKind::UnexpectedEof)?;
     let (pages, mut runs) = (field(&head, 1).unwrap_or(0), Vec::new());
@@ -190,7 +193,7 @@ fn entry(file: &mut impl Read) -> io::Result<Option<Fields>> {
     let (mut rest, mut fields) = (&bytes[..], Vec::new());
     while !rest.is_empty() {
         let key = number(&mut rest)?;
-        // All fields of these entries are plain numbers.
+        // All fields of these entries are varints.
         fields.push((key >> 3, number(&mut rest)?));
     }
     Ok(Some(fields))
@@ -198,10 +201,10 @@ fn entry(file: &mut impl Read) -> io::Result<Option<Fields>> {
 
 fn number(rest: &mut &[u8]) -> io::Result<u64> {
     let mut value = 0;
-    for place in 0..10 {
+    for index in 0..10 {
         let (byte, tail) = rest.split_first().ok_or(io::ErrorKind::UnexpectedEof)?;
         *rest = tail;
-        value |= u64::from(byte & 0x7f) << (7 * place).min(63);
+        value |= u64::from(byte & 0x7f) << (7 * index).min(63);
         if byte & 0x80 == 0 {
             break;
         }
@@ -211,7 +214,7 @@ fn number(rest: &mut &[u8]) -> io::Result<u64> {
 
 /// Writes a file, unless it has this content.
 fn rewrite(folder: &Folder, name: &str, text: &[u8]) -> io::Result<()> {
-    if folder.read(name, text.len() as u64).is_ok_and(|known| known == text) {
+    if folder.read(name, text.len() as u64).is_ok_and(|current| current == text) {
         return Ok(());
     }
     let mut file = open_to_write(folder, name)?;
@@ -254,7 +257,7 @@ mod tests {
         fs::write(folder.join("pagemap-1.img"), index).unwrap();
         // The content of each page depends only on its address.
         let pages = addresses(runs)
-            .flat_map(|at| vec![(at / page_size() as u64 % 251) as u8; piece() as usize]);
+            .flat_map(|at| vec![(at / page_size() as u64 % 251) as u8; unit_bytes() as usize]);
         fs::write(folder.join("pages-7.img"), pages.collect::<Vec<_>>()).unwrap();
         fs::write(folder.join("core-1.img"), "core").unwrap();
     }

@@ -27,15 +27,15 @@ pub struct Plan {
     pub ordinal: u16,
     /// The containers of the service.
     pub containers: Vec<Planned>,
-    /// Texts in volumes, see [`hedgerow_core::service::containers::Containers`].
+    /// Small files that the order writes into volumes, see [`hedgerow_core::service::containers::Containers`].
     pub files: BTreeMap<String, String>,
-    /// Whether the memory is kept.
+    /// Whether the memory is replicated.
     #[serde(default)]
     pub memory: bool,
-    /// Whether the writable layers are kept.
+    /// Whether the writable layers are replicated.
     #[serde(default)]
     pub disk: bool,
-    /// Whether the service has further instances, which can take the clients of this one.
+    /// Whether the service has other instances, which can serve the clients of this instance.
     #[serde(default)]
     pub has_siblings: bool,
     /// Whether this is one run of a job.
@@ -43,10 +43,10 @@ pub struct Plan {
     pub is_job: bool,
 }
 
-/// A container, and what its image says.
+/// A container, with the settings of its image.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Planned {
-    /// The container as it was ordered.
+    /// The container as the order defines it.
     pub container: Container,
     /// The unpacked image.
     pub root: PathBuf,
@@ -54,7 +54,7 @@ pub struct Planned {
     pub image: Defaults,
 }
 
-/// The settings of an image. Those of the container override them.
+/// The settings of an image. The container's settings override them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Defaults {
     /// `ENTRYPOINT` of the image.
@@ -71,7 +71,7 @@ pub struct Defaults {
     pub volumes: Vec<String>,
     /// `STOPSIGNAL` of the image.
     pub stop_signal: Option<String>,
-    /// Its health check, if that counts.
+    /// `HEALTHCHECK` of the image, if that check is used.
     #[serde(default)]
     pub health: Option<ContainerHealth>,
     /// `LABEL` of the image.
@@ -89,7 +89,7 @@ pub enum PlanError {
     /// The file cannot be read.
     #[error("{}: {}", .0.display(), .1)]
     Io(PathBuf, #[source] io::Error),
-    /// The file is no plan.
+    /// The file is not a valid plan.
     #[error("{}: {}", .0.display(), .1)]
     Json(PathBuf, #[source] serde_json::Error),
 }
@@ -115,7 +115,8 @@ impl Plan {
         hedgerow_network::publish::service_of(&self.service, self.ordinal)
     }
 
-    /// Which later mounts pass through this mount. None do if the memory is kept: CRIU could not restore them.
+    /// The propagation of this mount. None if the memory is replicated, because CRIU could not restore propagated
+    /// mounts.
     pub(super) fn propagation(&self, planned: &Planned, mount: &Mount) -> Option<Propagation> {
         let options = planned.container.options();
         let wanted = options.propagation.get(&mount.target).copied();
@@ -134,7 +135,8 @@ impl Plan {
         }
     }
 
-    /// Whether nothing that the containers write is kept: neither their file nor their images ask for a writable volume.
+    /// Whether the containers have no persistent data: no replicated memory or layer, and no writable volume from the
+    /// order or from an image.
     pub fn is_without_data(&self) -> bool {
         let mut mounts = self.containers.iter().flat_map(Planned::mounts);
         let keeps_nothing = mounts.all(|it| it.read_only || it.source.volume().is_none());
@@ -156,7 +158,7 @@ impl Planned {
         mounts.iter().filter_map(|mount| mount.source.volume()).map(str::to_owned).collect()
     }
 
-    /// The name that the container has for itself.
+    /// The host name inside the container.
     pub(super) fn hostname(&self) -> &str {
         self.container.hostname.as_ref().unwrap_or(&self.container.name)
     }
@@ -173,17 +175,17 @@ impl Planned {
         [entrypoint.unwrap_or(&self.image.entrypoint).clone(), command].concat()
     }
 
-    /// All its mounts, with a volume for each place where the image expects one. Deeper mounts come later.
+    /// All mounts, including a volume for each `VOLUME` of the image. Deeper mounts come later.
     pub(super) fn mounts(&self) -> Vec<Mount> {
         let mut all = self.container.mounts.clone();
         for target in &self.image.volumes {
-            let is_there = |mount: &Mount| Path::new(target).starts_with(&mount.target);
-            // runc trusts what it finds there, and a volume begins with files of the image.
-            let is_of_runc = targets::is_of_runc(Path::new(target)) && target != "/sys/fs/cgroup";
-            if !all.iter().any(is_there) && !is_of_runc {
-                let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
-                let place: String = target.chars().map(plain).collect();
-                let source = Source::Volume(format!("{}{place}", self.container.name));
+            let covers = |mount: &Mount| Path::new(target).starts_with(&mount.target);
+            // runc trusts the files at reserved paths, but a volume there would start with files from the image.
+            let is_reserved = targets::is_reserved(Path::new(target)) && target != "/sys/fs/cgroup";
+            if !all.iter().any(covers) && !is_reserved {
+                let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
+                let suffix: String = target.chars().map(sanitize).collect();
+                let source = Source::Volume(format!("{}{suffix}", self.container.name));
                 all.push(Mount { target: target.clone(), source, read_only: false });
             }
         }

@@ -1,4 +1,5 @@
-//! The own ports of the service on this board lead to the containers. `resolve` names them, and boards of 0.3.0 forward to them.
+//! Forwards the service's own ports on this board to the containers. `resolve` returns these ports, and boards of
+//! release 0.3.0 forward to them.
 
 use std::sync::Arc;
 
@@ -12,24 +13,24 @@ use tokio::sync::watch;
 use super::container::States;
 use super::supervisor_socket::AgentLink;
 
-/// Forwards until it is dropped.
+/// The listeners, which forward until this value is dropped.
 #[derive(Debug)]
 pub(super) struct Ports {
     _publisher: Task,
     sender: watch::Sender<Places>,
     /// Each port, with the name of its container.
-    places: Vec<(String, PublishedView)>,
+    views: Vec<(String, PublishedView)>,
     has_siblings: bool,
 }
 
 impl Ports {
     /// Listens on each port of the service. Clients wait until [`Ports::forward`] is called.
     ///
-    /// An instance with siblings listens only while the container of a port runs. A client that it refuses goes to a sibling,
-    /// but one that it has accepted cannot.
+    /// If the service has other instances, a port is open only while its container runs. A refused client goes to
+    /// another instance, but an accepted client cannot.
     pub(super) fn open(agent_link: &Arc<AgentLink>) -> Self {
         let (plan, layout) = (&agent_link.group.plan, &agent_link.router.layout);
-        let mut places = Vec::new();
+        let mut views = Vec::new();
         for container in
             plan.containers.iter().map(|it| &it.container).filter(|it| !it.host_network)
         {
@@ -50,7 +51,7 @@ impl Ports {
                         [Some(_), None] => Some(Protocol::Tcp),
                         [None, _] => Some(Protocol::Udp),
                     };
-                let place = number(&port.name).map(|number| PublishedView {
+                let view = number(&port.name).map(|number| PublishedView {
                     service: plan.service.clone(),
                     ordinal: 0,
                     name: port.name.clone(),
@@ -59,25 +60,25 @@ impl Ports {
                     addresses: Vec::new(),
                     scope,
                 });
-                places.extend(place.map(|place| (container.name.clone(), place)));
+                views.extend(view.map(|view| (container.name.clone(), view)));
             }
         }
-        let held = places.iter().filter(|_| !plan.has_siblings);
-        let held = held.map(|(_, place)| PublishedView { target: None, ..place.clone() });
-        let (sender, variable) = watch::channel(Places::new(held.collect(), []));
+        let held = views.iter().filter(|_| !plan.has_siblings);
+        let held = held.map(|(_, view)| PublishedView { target: None, ..view.clone() });
+        let (sender, receiver) = watch::channel(Places::new(held.collect(), []));
         let agent_link = agent_link.clone();
         let publisher = publish::start_for_containers(
-            variable,
+            receiver,
             Arc::new(move |call, protocol| agent_link.open(call, protocol)),
         );
-        Self { _publisher: publisher, sender, places, has_siblings: plan.has_siblings }
+        Self { _publisher: publisher, sender, views, has_siblings: plan.has_siblings }
     }
 
-    /// Leads each port to its container.
+    /// Forwards each port to its container.
     pub(super) fn forward(&self, states: &States) {
         let is_open = |container: &str| !self.has_siblings || states[container].runs();
-        let open = self.places.iter().filter(|(container, _)| is_open(container));
-        self.sender.send_replace(Places::new(open.map(|(_, place)| place.clone()).collect(), []));
+        let open = self.views.iter().filter(|(container, _)| is_open(container));
+        self.sender.send_replace(Places::new(open.map(|(_, view)| view.clone()).collect(), []));
     }
 }
 

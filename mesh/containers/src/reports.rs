@@ -22,10 +22,10 @@ pub enum Failure {
     /// A container could not be started.
     #[error("{0}")]
     NotStarted(String),
-    /// A container could not continue with its memory. Another state may work.
+    /// The memory of a container could not be restored. Another state may work.
     #[error("{0}")]
     NotRestored(String),
-    /// A container ends repeatedly, and the service cannot do without it.
+    /// A container exits repeatedly, and the service needs that container.
     #[error("{0}")]
     Ended(String),
     /// A container fails its health check, also after a restart, and no other one works.
@@ -48,19 +48,19 @@ impl Reports {
         fs::read_to_string(self.0.join(ADDRESS)).ok()?.parse().ok()
     }
 
-    /// Whether each container runs and has passed its health check, or has done its work.
+    /// Whether each container is healthy or has exited with code 0.
     pub fn works(&self) -> bool {
         self.0.join(WORKS).exists()
     }
 
     /// Whether the containers still start, and which of them fail.
     pub fn condition(&self) -> Condition {
-        // In this order: a start that ends with a failure must not look like a good one.
+        // `STARTING` is read before `FAILING`, so that a failed start never looks successful.
         let is_starting = self.0.join(STARTING).exists();
         Condition::new(is_starting, &fs::read_to_string(self.0.join(FAILING)).unwrap_or_default())
     }
 
-    /// The containers that need long for their first health check, for users.
+    /// A message for each container that is slow to pass its first health check.
     pub fn late(&self) -> Vec<String> {
         let files = fs::read_dir(self.0.join(LATE)).into_iter().flatten().flatten();
         files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect()
@@ -109,6 +109,6 @@ impl Reports {
     }
 }
 
-// Released name.
+// Old name, kept for compatibility with released versions.
 #[doc(hidden)]
 pub use self::Reports as News;

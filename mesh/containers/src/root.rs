@@ -1,4 +1,4 @@
-//! The root of a container: its image, with a layer of its own above it.
+//! The root file system of a container: an overlay of its image and a writable layer.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -14,7 +14,7 @@ use super::init;
 use super::plan::{FOLDER, Planned};
 use super::volumes::state_folder;
 
-/// The folder of what containers write beside their volumes, in the state.
+/// The folder with the writable layers of the containers, in the state folder.
 pub const LAYERS: &str = ".hedgerow-layers";
 /// The file in a layer with the digest of its image.
 const IMAGE: &str = "image";
@@ -23,7 +23,7 @@ const DIGEST_BYTES_MAX: u64 = 1024;
 const MTAB: &str = "/etc/mtab";
 const MOUNTS: &str = "/proc/mounts";
 
-/// The place of the root in a bundle.
+/// The path of the root in a bundle.
 pub(super) fn path(bundle: &Path) -> PathBuf {
     bundle.join("root")
 }
@@ -40,7 +40,7 @@ pub(super) fn mount(
     let folder = Folder::open(&own).and_then(|own| own.make_folders(inside, 0o755));
     let folder = folder.and_then(|it| it.make_folders("root", 0o755).map(|_| it));
     let folder = folder.map_err(|source| SetupError::Folder { path: bundle.to_owned(), source })?;
-    // The layer and its work folder must be on one file system, and the state may have one of its own.
+    // The layer and its work folder must be on one file system, and the state folder may be on a separate file system.
     let layer = if kept { kept_layer(service, planned) } else { Ok(folder) };
     let both = layer
         .and_then(|it| Ok([it.make_folders("upper", 0o755)?, it.make_folders("work", 0o755)?]));
@@ -51,18 +51,18 @@ pub(super) fn mount(
         }
         None => SetupError::Layer(source),
     })?;
-    // The folder above decides who may enter the root: as the image says.
+    // The overlay's root has the mode of `upper`, so `upper` gets the mode of the image's root.
     upper.set_mode("", Folder::open(&planned.root)?.status("")?.mode)?;
     Ok(overlay::mount(&planned.root, &upper.proc_path(), &work.proc_path(), &path(bundle))?)
 }
 
-/// Puts the files into a mounted root that docker adds to each image. The container must not run.
+/// Writes the files that docker adds to each container into a mounted root. The container must not run.
 ///
-/// They are no mounts, so a board of any release can restore the memory of the container.
+/// The files are not mounts, so a board of any release can restore the memory of the container.
 pub(super) fn add_runtime_files(root: &Path, planned: &Planned) -> Result<(), SetupError> {
     let root = Folder::open_root(root)?;
     let hostname = format!("{}\n", planned.hostname());
-    // Most programs run without these, also on a full disk.
+    // Errors such as a full disk are ignored, because most programs run without these files.
     let _ = put(&root, "/.dockerenv".as_ref(), b"", 0o755);
     let _ = put(&root, "/etc/hostname".as_ref(), hostname.as_bytes(), 0o644);
     if !root.read_link(MTAB).is_ok_and(|it| it == Path::new(MOUNTS)) {
@@ -73,25 +73,25 @@ pub(super) fn add_runtime_files(root: &Path, planned: &Planned) -> Result<(), Se
     put(&root, init::PATH.as_ref(), program, 0o755).map_err(SetupError::Init)
 }
 
-/// Writes a file unless it has this content. It need not reach the disk: each start checks it.
+/// Writes a file unless it already has this content. No fsync is needed, because each start checks the file.
 fn put(root: &Folder, path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let folder = root.make_folders(path.parent().unwrap_or(path), 0o755)?;
     let name = path.file_name().unwrap_or_default();
-    if folder.read(name, bytes.len() as u64).is_ok_and(|there| there == bytes) {
+    if folder.read(name, bytes.len() as u64).is_ok_and(|current| current == bytes) {
         return Ok(());
     }
     let _ = folder.remove_file(name);
     folder.create(name, mode)?.write_all(bytes)
 }
 
-/// The folder of a writable layer in the state. A layer fits only the image on which it was written. So another image begins
-/// with an empty layer, as with docker.
+/// The folder of a replicated writable layer. A layer is valid only for the image on which it was written. So another
+/// image starts with an empty layer, as with docker.
 fn kept_layer(service: &Path, planned: &Planned) -> io::Result<Folder> {
     let path = Path::new(LAYERS).join(&planned.container.name);
     let layer = state_folder(service)?.make_folders(path, 0o755)?;
     let image = planned.container.image.digest.as_bytes();
     match layer.read(IMAGE, DIGEST_BYTES_MAX) {
-        Ok(noted) if noted == image => return Ok(layer),
+        Ok(recorded) if recorded == image => return Ok(layer),
         Ok(_) => layer.remove_tree("upper")?,
         Err(_) => {}
     }

@@ -14,8 +14,8 @@ use super::error::{HealthError, RuncError};
 use super::output;
 use super::plan::FOLDER;
 
-/// The longest time for a start, also with much memory on a slow board.
-const START_MAX: Duration = Duration::from_secs(120);
+/// The timeout for a start. This is enough to restore much memory on a slow board.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 /// One container, as runc knows it.
@@ -25,52 +25,52 @@ pub(super) struct Runc {
     /// The folder with `config.json`.
     pub(super) bundle: PathBuf,
     /// The folder in which runc keeps its state files.
-    notes: PathBuf,
+    state_dir: PathBuf,
 }
 
 /// The input and the output of a container.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Streams {
-    /// Whether each line of its output begins with its name.
+    /// Whether each output line begins with the container's name.
     pub(super) labelled: bool,
-    /// Whether a read of its input waits forever. If not, the input is empty.
-    pub(super) waits: bool,
+    /// Whether a read of stdin blocks forever. If not, stdin is empty.
+    pub(super) stdin_blocks: bool,
 }
 
 impl Runc {
     pub(super) fn new(service: &Path, name: &str) -> Self {
         let folder = service.join(FOLDER);
         let bundle = folder.join("bundles").join(name);
-        Self { name: name.to_owned(), bundle, notes: folder.join("runc") }
+        Self { name: name.to_owned(), bundle, state_dir: folder.join("runc") }
     }
 
-    /// Starts the container, or continues it from `images`. Returns when it runs.
+    /// Starts the container, or restores it from CRIU's `images`. Returns when the container runs.
     pub(super) async fn start(
         &self,
         images: Option<&Path>,
         streams: Streams,
     ) -> Result<Child, RuncError> {
-        if self.notes.join(&self.name).exists() {
+        if self.state_dir.join(&self.name).exists() {
             // A runc that was killed has left its state files.
             self.run_quietly(&["delete", "--force", &self.name]).await;
         }
-        let started = self.bundle.join("pid");
-        let _ = fs::remove_file(&started);
+        let pid_file = self.bundle.join("pid");
+        let _ = fs::remove_file(&pid_file);
         let mut command = match images {
             None => self.logged("run"),
             Some(images) => self.with_images("restore", images),
         };
-        command.arg("--bundle").arg(&self.bundle).arg("--pid-file").arg(&started).arg(&self.name);
-        if streams.waits {
-            // A terminal at which nobody types. runc gives a container a terminal only if it has one itself.
+        command.arg("--bundle").arg(&self.bundle).arg("--pid-file").arg(&pid_file).arg(&self.name);
+        if streams.stdin_blocks {
+            // A terminal without input. runc gives a container a terminal only if runc has one itself.
             command.stdin(File::options().read(true).write(true).open("/dev/ptmx")?);
         }
         if streams.labelled {
             command.stdout(Stdio::piped()).stderr(Stdio::piped());
         }
         let mut runc = command.spawn().map_err(RuncError::Missing)?;
-        output::pass_on(&mut runc, &self.name);
-        self.wait_for(&mut runc, &started, START_MAX).await.map(|()| runc)
+        output::forward(&mut runc, &self.name);
+        self.wait_for(&mut runc, &pid_file, START_TIMEOUT).await.map(|()| runc)
     }
 
     /// Begins to write the memory of the container to `images`.
@@ -84,7 +84,7 @@ impl Runc {
         &self,
         runc: &mut Child,
         file: &Path,
-        longest: Duration,
+        limit: Duration,
     ) -> Result<(), RuncError> {
         let began = Instant::now();
         loop {
@@ -95,9 +95,9 @@ impl Runc {
             if let Some(status) = ended {
                 return Err(self.last_error().map_or(RuncError::Failed(status), RuncError::Logged));
             }
-            if began.elapsed() > longest {
+            if began.elapsed() > limit {
                 kill(runc).await;
-                return Err(RuncError::Timeout(longest));
+                return Err(RuncError::Timeout(limit));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -106,28 +106,28 @@ impl Runc {
     /// Runs a health check in the container.
     pub(super) async fn check(
         &self,
-        words: &[String],
-        longest: Duration,
+        args: &[String],
+        limit: Duration,
     ) -> Result<(), HealthError> {
-        let started = self.bundle.join("check.pid");
-        let _ = fs::remove_file(&started);
+        let pid_file = self.bundle.join("check.pid");
+        let _ = fs::remove_file(&pid_file);
         let mut command = self.command();
-        command.args(["exec", "--pid-file"]).arg(&started).arg(&self.name).args(words);
+        command.args(["exec", "--pid-file"]).arg(&pid_file).arg(&self.name).args(args);
         let spawned = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let mut runc = spawned?;
-        let Ok(ended) = timeout(longest, runc.wait()).await else {
-            // The check is not a child of the container, so it would block each later checkpoint.
-            let id = fs::read_to_string(&started).ok().and_then(|id| id.trim().parse().ok());
+        let Ok(ended) = timeout(limit, runc.wait()).await else {
+            // Kills the check. The check is not a child of the container, so it would block each later checkpoint.
+            let id = fs::read_to_string(&pid_file).ok().and_then(|id| id.trim().parse().ok());
             if let Some(id) = id.and_then(Pid::from_raw) {
                 let _ = kill_process_group(id, Signal::KILL);
                 let _ = kill_process(id, Signal::KILL);
             }
-            return Err(HealthError::Timeout(longest));
+            return Err(HealthError::Timeout(limit));
         };
         match ended? {
             status if status.success() => Ok(()),
-            _ if !started.exists() => {
-                let program = words.first().cloned().unwrap_or_default();
+            _ if !pid_file.exists() => {
+                let program = args.first().cloned().unwrap_or_default();
                 Err(HealthError::NotStarted { program })
             }
             status => Err(HealthError::Failed(status)),
@@ -136,8 +136,8 @@ impl Runc {
 
     /// The id of the first process of the container, if that runs.
     pub(super) async fn first_process(&self) -> Option<u64> {
-        let printed = self.command().args(["state", &self.name]).output().await.ok()?;
-        let state: serde_json::Value = serde_json::from_slice(&printed.stdout).ok()?;
+        let output = self.command().args(["state", &self.name]).output().await.ok()?;
+        let state: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
         state["pid"]
             .as_u64()
             .filter(|_| state["status"] == "running" || state["status"] == "paused")
@@ -158,9 +158,9 @@ impl Runc {
         self.run_quietly(&["resume", &self.name]).await;
     }
 
-    /// Runs a command that fails if there is nothing to do.
-    async fn run_quietly(&self, words: &[&str]) {
-        let _ = self.command().args(words).output().await;
+    /// Runs a command and ignores the result, because these commands fail if there is nothing to do.
+    async fn run_quietly(&self, args: &[&str]) {
+        let _ = self.command().args(args).output().await;
     }
 
     fn with_images(&self, verb: &str, images: &Path) -> Command {
@@ -180,7 +180,7 @@ impl Runc {
         let mut command = Command::new("runc");
         // The shim signals the whole group of the supervisor, and runc would pass the signal on at once.
         command.process_group(0).stdin(Stdio::null()).kill_on_drop(true);
-        command.arg("--root").arg(&self.notes);
+        command.arg("--root").arg(&self.state_dir);
         command
     }
 

@@ -39,7 +39,7 @@ pub(super) fn is_available() -> bool {
     std::fs::read_to_string("/proc/self/status").is_ok_and(|text| text.contains("\nSeccomp:"))
 }
 
-/// Allows a call if its first argument compares so with `value`.
+/// Allows a call if `comparison` holds between the first argument and `value`.
 fn allow_if(name: &str, comparison: &str, value: u32) -> Value {
     let test = json!({"index": 0, "op": format!("SCMP_CMP_{comparison}"), "value": value});
     json!({"names": [name], "action": ALLOW, "args": [test]})

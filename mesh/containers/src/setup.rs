@@ -27,15 +27,15 @@ impl Setup<'_> {
     pub(super) fn all(&self) -> Result<(), InContainer<SetupError>> {
         self.plan.containers.iter().try_for_each(|planned| {
             let name = planned.container.name.clone();
-            self.one(planned).map_err(|source| InContainer { name, source })
+            self.prepare_one(planned).map_err(|source| InContainer { name, source })
         })
     }
 
-    fn one(&self, planned: &Planned) -> Result<(), SetupError> {
+    fn prepare_one(&self, planned: &Planned) -> Result<(), SetupError> {
         let (service, plan, container) = (self.service, self.plan, &planned.container);
         let runc = Runc::new(service, &container.name);
         root::mount(service, &runc.bundle, planned, plan.memory || plan.disk)?;
-        Volumes::of(service)?.begin(plan, planned)?;
+        Volumes::of(service)?.create_missing(plan, planned)?;
         if plan.memory && !container.options().propagation.is_empty() {
             eprintln!(
                 "hedgerow: container {} gets no later mounts, because its memory is kept",
@@ -50,7 +50,7 @@ impl Setup<'_> {
             fs::write(&path, text).map(|()| path)
         };
         let criu = self.memory.map(|memory| memory.settings(&runc)).transpose();
-        let given = Environment {
+        let environment = Environment {
             criu: criu?,
             root: &root,
             mounts: &mounts,
@@ -61,7 +61,7 @@ impl Setup<'_> {
             ],
             cgroup: &self.cgroup,
         };
-        write("config.json", bundle::describe(planned, &given)?.to_string())?;
+        write("config.json", bundle::describe(planned, &environment)?.to_string())?;
         Ok(())
     }
 }

@@ -22,18 +22,19 @@ pub(super) async fn start(
     let root = root::path(&runc.bundle);
     let streams = group.streams(runc);
     let prepare = || mounts::prepare(&group.service, &group.plan, planned, &root);
-    let writes_beside = |other: &&Planned| {
+    let is_other_writer = |other: &&Planned| {
         other.container.name != runc.name && can_change(&other.container, planned)
     };
-    let others: Vec<_> = group.plan.containers.iter().filter(writes_beside).collect();
+    let others: Vec<_> = group.plan.containers.iter().filter(is_other_writer).collect();
     {
         let _no_checkpoint = group.starts.read().await;
         root::add_runtime_files(&root, planned)?;
-        if !prepare()?.has_loose_target || others.is_empty() {
+        if !prepare()?.has_nested_target || others.is_empty() {
             return runc.start(None, streams).await;
         }
     }
-    // runc looks for the targets again. Until it has found them, the containers that could swap one are paused.
+    // runc resolves the mount targets again. Until runc has done so, the containers that could swap a target are
+    // paused.
     let _guard = group.starts.write().await;
     let mut running = group.running(&group.states.borrow());
     running.retain(|it| others.iter().any(|other| other.container.name == it.name));

@@ -23,18 +23,18 @@ use super::setup::Setup;
 use super::supervisor_socket::AgentLink;
 use super::{docker_api, mounts, names, texts};
 
-/// A start is over when no container has started or ended for this time.
+/// Startup is complete when no container has started or exited for this time.
 const QUIET: Duration = Duration::from_millis(1500);
-/// The time instead while a container waits for another one, or for its next start.
+/// Replaces `QUIET` while a container waits for a dependency or for its restart.
 const QUIET_WHILE_WAITING: Duration = Duration::from_secs(15);
-/// A start is over after this time in any case.
+/// Startup counts as complete after this time in any case.
 const START_MAX: Duration = Duration::from_secs(60);
 
 /// `shim-containers FOLDER`: runs the containers of the service in that folder.
 pub fn main(service: &Path) -> ExitCode {
-    // The agent closes its files to other users, and images have programs of many users.
+    // The agent's umask excludes other users, but the programs in images run as many users.
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
-    // This comes before there are other threads, which would not see it.
+    // This must happen before other threads start, because those threads would stay in the old mount namespace.
     let hidden = mounts::hide(service).map_err(|error| format!("cannot hide its mounts: {error}"));
     let runtime = hidden.and_then(|()| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -76,18 +76,18 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     names::start(&agent_link, name_sockets).map_err(|error| cannot("serve names", error))?;
     api.serve(&agent_link);
     let ports = Ports::open(&agent_link);
-    // No client is served until all memory is back: after a failure, the agent tries another state.
+    // No client is served until all memory is restored, because the agent tries another state if the restore fails.
     let mut restored = match &memory {
         Some(memory) => {
             memory.restore(&group).await.map_err(|it| Failure::NotRestored(it.to_string()))?
         }
         None => Default::default(),
     };
-    agent_link.take_clients();
+    agent_link.accept_clients();
     let mut running = JoinSet::new();
     for planned in &group.plan.containers {
         let runc = restored.remove(&planned.container.name);
-        running.spawn(Container::new(group.clone(), planned.clone()).keep(runc));
+        running.spawn(Container::new(group.clone(), planned.clone()).supervise(runc));
     }
     if let Some(memory) = memory {
         tokio::spawn(memory.serve(group.clone()));
@@ -109,7 +109,7 @@ async fn watch(
     let mut runs = group.runs.subscribe();
     loop {
         for container in group.revive() {
-            running.spawn(container.keep(None));
+            running.spawn(container.supervise(None));
         }
         let works = |state: &State| matches!(state, State::Healthy | State::Ended(0));
         reports.report_works(states.borrow_and_update().values().all(works));

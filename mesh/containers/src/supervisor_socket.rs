@@ -19,9 +19,9 @@ use super::container::Group;
 use super::description;
 use super::network::{Interceptor, Peer, Router};
 
-/// How long a call waits for an agent, which may be restarting.
-const AGENT_MAX: Duration = Duration::from_secs(10);
-/// The time in which a new agent learns the table, and gets the orders and the descriptions of the neighbours.
+/// How long a container's outgoing connection (a call) waits for an agent, which may be restarting.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time that a new agent needs to get the placement table, and the orders and descriptions of the neighbours.
 const AGENT_WARM_UP: Duration = Duration::from_secs(10);
 /// The maximum number of calls that wait for an agent. Further ones wait in the kernel.
 const WAITING_MAX: usize = 256;
@@ -35,15 +35,15 @@ pub(super) type Neighbours = watch::Receiver<Option<Vec<Seen>>>;
 pub(super) struct AgentLink {
     pub(super) group: Arc<Group>,
     pub(super) router: Arc<Router>,
-    /// Whether the containers take clients.
+    /// Whether the containers accept clients.
     is_open: AtomicBool,
     neighbours: watch::Sender<Option<Vec<Seen>>>,
-    /// Takes the calls for the agent that has joined last.
+    /// The queue of calls for the agent that has connected last.
     agent: watch::Sender<Option<mpsc::Sender<(Outgoing, OwnedFd)>>>,
 }
 
 impl AgentLink {
-    /// Begins to answer, but takes no client until [`AgentLink::take_clients`] is called.
+    /// Starts to serve the agent. Clients are refused until [`AgentLink::accept_clients`] is called.
     pub(super) fn start(
         group: Arc<Group>,
         router: Arc<Router>,
@@ -53,11 +53,11 @@ impl AgentLink {
         let (is_open, neighbours, agent) = Default::default();
         let agent_link = Arc::new(Self { group, router, is_open, neighbours, agent });
         tokio::spawn(agent_link.clone().accept(listener));
-        tokio::spawn(agent_link.clone().hand_over(interceptor));
+        tokio::spawn(agent_link.clone().queue_calls(interceptor));
         agent_link
     }
 
-    pub(super) fn take_clients(&self) {
+    pub(super) fn accept_clients(&self) {
         self.is_open.store(true, Ordering::Relaxed);
     }
 
@@ -125,9 +125,9 @@ impl AgentLink {
     ) -> io::Result<()> {
         loop {
             let (all, _) = supervisor_socket.receive::<Vec<Seen>>().await?;
-            // A container that has continued with its memory knows virtual IPs without asking.
-            for (seen, member) in
-                all.iter().flat_map(|seen| seen.members.iter().map(move |it| (seen, it)))
+            // Creates all virtual IPs now, because a container with restored memory uses them without a DNS query.
+            for (other, member) in
+                all.iter().flat_map(|other| other.members.iter().map(move |it| (other, it)))
             {
                 let shared = self
                     .router
@@ -137,11 +137,11 @@ impl AgentLink {
                     .filter(|net| member.networks.contains_key(&net.name));
                 for net in shared {
                     if let Err(why) =
-                        self.router.virtual_ip(&Peer::new(&net.name, &seen.instance, &member.name))
+                        self.router.virtual_ip(&Peer::new(&net.name, &other.instance, &member.name))
                     {
                         eprintln!(
                             "hedgerow: the containers do not reach {} of {}: {why}",
-                            member.name, seen.instance
+                            member.name, other.instance
                         );
                     }
                 }
@@ -150,7 +150,8 @@ impl AgentLink {
         }
     }
 
-    /// Applies the updates from an agent. A new agent knows little, so at first no neighbour is removed.
+    /// Applies the updates from an agent. A new agent has an incomplete list, so no neighbour is removed during the
+    /// warm-up.
     async fn follow(&self, mut updates: Neighbours) -> io::Result<()> {
         let (before, until) =
             (self.neighbours.borrow().clone().unwrap_or_default(), Instant::now() + AGENT_WARM_UP);
@@ -184,21 +185,21 @@ impl AgentLink {
         Err(io::Error::other("another agent has joined"))
     }
 
-    /// Gives each call of a container to the agent.
-    async fn hand_over(self: Arc<Self>, interceptor: Interceptor) {
+    /// Passes each call of a container to the agent.
+    async fn queue_calls(self: Arc<Self>, interceptor: Interceptor) {
         let permits = Arc::new(Semaphore::new(WAITING_MAX));
         loop {
             for call in interceptor.next(&self.router, &self.group.plan.service).await {
                 let Ok(permit) = permits.clone().acquire_owned().await else { return };
                 let mut agent = self.agent.subscribe();
-                let give = async move {
-                    let is_there = |it: &Option<mpsc::Sender<_>>| {
+                let enqueue = async move {
+                    let is_connected = |it: &Option<mpsc::Sender<_>>| {
                         it.as_ref().is_some_and(|it| !it.is_closed())
                     };
-                    let sender = agent.wait_for(is_there).await.ok()?.clone()?;
+                    let sender = agent.wait_for(is_connected).await.ok()?.clone()?;
                     sender.send(call).await.ok().map(|()| drop(permit))
                 };
-                tokio::spawn(timeout(AGENT_MAX, give));
+                tokio::spawn(timeout(AGENT_TIMEOUT, enqueue));
             }
         }
     }

@@ -1,5 +1,5 @@
-//! Writes the small texts of an order into their volumes. A program may change such a file, so only a text that the operator has
-//! changed replaces it.
+//! Writes the small inline files (texts) of an order into their volumes. A program may change such a file, so the file
+//! is replaced only when the operator changes its text.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -13,52 +13,52 @@ use hedgerow_sys::beneath::{Access, Folder};
 use super::error::TextError;
 use super::volumes::state_folder;
 
-/// The texts of the earlier orders.
+/// The history file, which records the texts of the earlier orders.
 pub const NOTES: &str = ".hedgerow-files.json";
 /// The volumes that had other files when they got their first texts. An order can change a text there, but never remove it.
 const WITH_DATA: &str = ".hedgerow-data.json";
-/// The texts of many orders.
+/// Enough for the texts of many orders.
 const HISTORY_BYTES_MAX: u64 = 4 << 20;
 
 type Texts = BTreeMap<String, String>;
 
-/// No container may run.
+/// Writes the texts. Call this only while no container runs.
 pub(super) fn write(service: &Path, texts: &Texts) -> Result<(), TextError> {
     let failed = |name: &str, source| TextError { path: service.join(VOLUMES).join(name), source };
     let volumes = state_folder(service).map_err(|source| failed("", source))?;
-    let noted = volumes.read(NOTES, HISTORY_BYTES_MAX).unwrap_or_default();
-    let noted: Texts = serde_json::from_slice(&noted).unwrap_or_default();
-    if noted == *texts {
+    let recorded = volumes.read(NOTES, HISTORY_BYTES_MAX).unwrap_or_default();
+    let recorded: Texts = serde_json::from_slice(&recorded).unwrap_or_default();
+    if recorded == *texts {
         return Ok(());
     }
     let with_data =
-        record_volumes_with_data(&volumes, &noted, texts).map_err(|it| failed(WITH_DATA, it))?;
-    for (name, text) in texts.iter().filter(|(name, text)| noted.get(*name) != Some(*text)) {
-        let written = write_one(&volumes, name, text, has_volume_of(&noted, name));
+        record_volumes_with_data(&volumes, &recorded, texts).map_err(|it| failed(WITH_DATA, it))?;
+    for (name, text) in texts.iter().filter(|(name, text)| recorded.get(*name) != Some(*text)) {
+        let written = write_one(&volumes, name, text, has_volume_of(&recorded, name));
         written.map_err(|source| failed(name, source))?;
     }
-    let mut new_notes = texts.clone();
-    for (name, text) in noted.into_iter().filter(|(name, _)| !texts.contains_key(name)) {
+    let mut history = texts.clone();
+    for (name, text) in recorded.into_iter().filter(|(name, _)| !texts.contains_key(name)) {
         if !has_volume_of(texts, &name) || with_data.contains(volume_of(&name)) {
-            // The order carries only a part of that folder, or nothing.
-            new_notes.insert(name, text);
+            // The order contains only a part of that volume, or none of it. So the file stays.
+            history.insert(name, text);
         } else if volumes.read(&name, text.len() as u64).is_ok_and(|it| it == text.as_bytes()) {
             volumes.remove_file(&name).map_err(|source| failed(&name, source))?;
         }
     }
-    let new_notes = serde_json::json!(new_notes).to_string();
-    volumes.replace(NOTES, new_notes.as_bytes(), 0o600).map_err(|source| failed(NOTES, source))
+    let history = serde_json::json!(history).to_string();
+    volumes.replace(NOTES, history.as_bytes(), 0o600).map_err(|source| failed(NOTES, source))
 }
 
 fn record_volumes_with_data(
     volumes: &Folder,
-    noted: &Texts,
+    recorded: &Texts,
     texts: &Texts,
 ) -> io::Result<BTreeSet<String>> {
     let known = volumes.read(WITH_DATA, HISTORY_BYTES_MAX).unwrap_or_default();
     let mut all: BTreeSet<String> = serde_json::from_slice(&known).unwrap_or_default();
     let count = all.len();
-    let first = texts.keys().filter(|name| !has_volume_of(noted, name));
+    let first = texts.keys().filter(|name| !has_volume_of(recorded, name));
     let first: BTreeSet<&str> = first.map(|name| volume_of(name)).collect();
     let found = first.into_iter().filter(|volume| has_other_files(volumes, volume, texts));
     all.extend(found.map(str::to_owned));
@@ -68,7 +68,7 @@ fn record_volumes_with_data(
     Ok(all)
 }
 
-/// Ends at the first such file.
+/// Whether the volume has a file that is not in `texts`. Stops at the first such file.
 fn has_other_files(volumes: &Folder, volume: &str, texts: &Texts) -> bool {
     let mut waiting = vec![PathBuf::from(volume)];
     while let Some(path) = waiting.pop() {
@@ -83,7 +83,7 @@ fn has_other_files(volumes: &Folder, volume: &str, texts: &Texts) -> bool {
     false
 }
 
-/// `replaces`: also if something has this name.
+/// Writes one text. An existing file is overwritten only if `replaces` is set.
 fn write_one(volumes: &Folder, name: &str, text: &str, replaces: bool) -> io::Result<()> {
     match volumes.status(name) {
         Err(error) if error.kind() == ErrorKind::NotFound => create(volumes, name, text),

@@ -1,4 +1,4 @@
-//! The volumes of a service. Its containers, and the board that ran it before, decide what is in them.
+//! The volumes of a service. The content is untrusted, because containers and other boards write it.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -13,7 +13,7 @@ use hedgerow_sys::beneath::{Folder, Kind, Pinned, Refused};
 use super::error::SetupError;
 use super::plan::{Plan, Planned};
 
-/// A volume has this name until it is filled. No volume has a name that begins with a dot.
+/// The temporary name of a volume during its initialization. No volume name begins with a dot.
 const NEW: &str = ".hedgerow-new";
 
 /// The state folder of a service with containers.
@@ -23,7 +23,7 @@ pub(super) struct Volumes {
     path: PathBuf,
 }
 
-/// Opens the state folder. The operator may have put a link in its place; no container can.
+/// Opens the state folder. A symlink is followed here, because only the operator can create one at this path.
 pub(super) fn state_folder(service: &Path) -> io::Result<Folder> {
     Folder::open(service.join(VOLUMES))
 }
@@ -35,24 +35,26 @@ impl Volumes {
 
     /// Makes the volumes of this container that do not exist yet.
     ///
-    /// Only then is a volume filled. So one that exists keeps its owner, and stays empty if a program has emptied it.
-    pub(super) fn begin(&self, plan: &Plan, planned: &Planned) -> Result<(), SetupError> {
+    /// Only a new volume gets the image's files. So an existing volume keeps its owner, and stays empty if a program
+    /// has emptied it.
+    pub(super) fn create_missing(&self, plan: &Plan, planned: &Planned) -> Result<(), SetupError> {
         for mount in planned.mounts() {
             if let Some(name) = mount.source.volume().filter(|name| !self.folder.has(name)) {
-                self.begin_one(plan, name).map_err(|source| self.failed(name, source))?;
+                self.create_volume(plan, name).map_err(|source| self.failed(name, source))?;
             }
         }
         Ok(())
     }
 
-    /// As with docker, the first image that has files at the place of the volume gives them, with the owner of their folder.
-    fn begin_one(&self, plan: &Plan, name: &str) -> io::Result<()> {
+    /// As with docker, the volume gets the files and the owner from the first image that has files at the mount target.
+    fn create_volume(&self, plan: &Plan, name: &str) -> io::Result<()> {
         self.folder.remove_tree(NEW)?;
         let new = self.folder.make_folders(NEW, 0o755)?;
         for template in plan.containers.iter().flat_map(|planned| templates(planned, name)) {
             copy(&template, &new)?;
             if new.list()?.next().is_some() {
-                // The file server of a write log ignores this call. Its disk is reached through the folder above the mount.
+                // The file system that records a write log ignores `syncfs`. So the disk is also synced through the
+                // folder above that mount.
                 for disk in [&new, &Folder::open(self.path.join(".."))?] {
                     rustix::fs::syncfs(disk.open_itself()?)?;
                 }
@@ -62,7 +64,7 @@ impl Volumes {
         self.folder.rename(NEW, &self.folder, name)
     }
 
-    /// Holds a volume, or a file or folder in one. A link in a volume leads to nothing outside of that volume.
+    /// Opens a handle to a volume, or to a path in a volume. Symlinks cannot lead out of the volume.
     pub(super) fn pin(&self, path: &str) -> Result<Pinned, SetupError> {
         let (name, inside) = path.split_once('/').unwrap_or((path, ""));
         let pinned = self.folder.folder(name).and_then(|volume| {
@@ -86,15 +88,15 @@ impl Volumes {
     }
 }
 
-/// The folders of a container's image with which this volume may begin.
+/// The folders of a container's image that can initialize this volume.
 fn templates(planned: &Planned, volume: &str) -> Vec<Folder> {
     let no_copy = planned.container.options().no_copy;
-    let fills = |mount: &Mount| {
+    let initializes = |mount: &Mount| {
         matches!(&mount.source, Source::Volume(name) if name == volume)
             && !no_copy.contains(&mount.target)
     };
     let open = |mount: Mount| Folder::open_root(&planned.root)?.folder(mount.target);
-    planned.mounts().into_iter().filter(fills).flat_map(open).collect()
+    planned.mounts().into_iter().filter(initializes).flat_map(open).collect()
 }
 
 /// `cp -a` follows no link, and opens no pipe and no device.

@@ -23,19 +23,19 @@ use crate::{ImageError, compression};
 
 /// The maximum number of files in an archive with an image.
 pub const ARCHIVE_FILES_MAX: usize = 20_000;
-/// The maximum number of bytes of all their names and links.
+/// The maximum total size of the file names and link targets in an archive, bytes.
 const NAMES_BYTES_MAX: usize = 4 << 20;
 /// Old archives have links for layers that occur twice.
 const LINKS_MAX: usize = 8;
-/// Where a descriptor has the full name of an image, if `docker save` wrote it.
+/// The annotation in which `docker save` writes the full name of an image.
 const DOCKER_NAME: &str = "io.containerd.image.name";
-/// Where a descriptor has a tag or a full name, depending on the program that wrote it.
+/// The annotation with a tag or a full name, depending on the program that wrote the archive.
 const NAME: &str = "org.opencontainers.image.ref.name";
 
 /// An image that was imported.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Imported {
-    /// Its name, if the archive tells one.
+    /// The name of the image, if the archive has one.
     pub name: Option<String>,
     /// The digest by which boards fetch the image.
     pub digest: String,
@@ -55,7 +55,7 @@ pub(crate) fn import(folder: &Folder, path: &Path) -> Result<Imported, ImageErro
         return import.layout(&index);
     }
     match import.file(Path::new("manifest.json"))? {
-        Some(list) => import.old(&list),
+        Some(list) => import.legacy(&list),
         None => Err(import.not_an_image("it has no index.json and no manifest.json")),
     }
 }
@@ -65,7 +65,7 @@ struct Import<'a> {
     /// The path, for users.
     what: String,
     source: Source,
-    /// All that was imported, so that nobody removes it before the end.
+    /// Protects the imported blobs from removal until the import ends.
     claims: Vec<Claim>,
     /// The blobs that were inspected, and whether they are complete. A bad index can name the same blob thousands of times.
     seen: HashMap<Digest, bool>,
@@ -79,13 +79,13 @@ enum Source {
 
 #[derive(Clone)]
 enum Content {
-    File(Taken),
+    File(Stored),
     Link(PathBuf),
 }
 
-/// A file that is a blob now.
+/// A file that was stored as a blob.
 #[derive(Clone)]
-struct Taken {
+struct Stored {
     digest: Digest,
     size: u64,
 }
@@ -113,7 +113,7 @@ impl Import<'_> {
             let (parent, name) = tree::split(&entry.name);
             let content = match entry.kind {
                 EntryType::Regular | EntryType::Continuous => {
-                    Content::File(self.take(&mut entries)?)
+                    Content::File(self.store_blob(&mut entries)?)
                 }
                 EntryType::Symlink => {
                     let target = parent.join(OsStr::from_bytes(&entry.link));
@@ -123,7 +123,7 @@ impl Import<'_> {
                 _ => continue,
             };
             files.insert(parent.join(name), content);
-            // A name can be there many times.
+            // Entries are counted separately, because one name can occur many times.
             count += 1;
             name_bytes += entry.name.len() + entry.link.len();
             if count > ARCHIVE_FILES_MAX {
@@ -138,7 +138,7 @@ impl Import<'_> {
     }
 
     /// Stores a file as a blob.
-    fn take(&mut self, content: &mut impl Read) -> Result<Taken, ImageError> {
+    fn store_blob(&mut self, content: &mut impl Read) -> Result<Stored, ImageError> {
         let temporary = self.folder.temporary();
         let mut file = temporary.file()?;
         let mut content = Hashed::new(content);
@@ -149,11 +149,11 @@ impl Import<'_> {
         if !self.folder.blobs.has(&digest) {
             self.folder.blobs.keep_checked(&temporary.0, &file, &digest)?;
         }
-        Ok(Taken { digest, size })
+        Ok(Stored { digest, size })
     }
 
     /// Imports the file with this path. None: there is none.
-    fn file(&mut self, path: &Path) -> Result<Option<Taken>, ImageError> {
+    fn file(&mut self, path: &Path) -> Result<Option<Stored>, ImageError> {
         let mut file = match &self.source {
             Source::Folder(tree) => match tree.file(path) {
                 Ok(file) => file,
@@ -164,7 +164,7 @@ impl Import<'_> {
                 let mut path = path;
                 for _ in 0..LINKS_MAX {
                     match files.get(path) {
-                        Some(Content::File(taken)) => return Ok(Some(taken.clone())),
+                        Some(Content::File(stored)) => return Ok(Some(stored.clone())),
                         Some(Content::Link(target)) => path = target,
                         None => return Ok(None),
                     }
@@ -172,22 +172,22 @@ impl Import<'_> {
                 return Ok(None);
             }
         };
-        self.take(&mut file).map(Some)
+        self.store_blob(&mut file).map(Some)
     }
 
-    fn read(&self, file: &Taken) -> Result<Vec<u8>, ImageError> {
-        self.folder.blobs.small(&file.digest)
+    fn read(&self, file: &Stored) -> Result<Vec<u8>, ImageError> {
+        self.folder.blobs.read_small(&file.digest)
     }
 
     /// The OCI layout: `index.json` lists the images, and `blobs` has their blobs.
-    fn layout(&mut self, file: &Taken) -> Result<Imported, ImageError> {
+    fn layout(&mut self, file: &Stored) -> Result<Imported, ImageError> {
         let Manifest::Index(index) = Manifest::parse(&self.what, &self.read(file)?)? else {
             return Err(self.not_an_image("its index.json has no list of images"));
         };
         let images: Vec<_> = index.manifests().iter().filter(|it| is_image(it)).collect();
-        let note = |image: &Descriptor, key| image.annotations().as_ref()?.get(key).cloned();
+        let annotation = |image: &Descriptor, key| image.annotations().as_ref()?.get(key).cloned();
         let digests: HashSet<_> = images.iter().map(|image| image.digest()).collect();
-        let names: HashSet<_> = images.iter().map(|image| note(image, NAME)).collect();
+        let names: HashSet<_> = images.iter().map(|image| annotation(image, NAME)).collect();
         let digest = match digests.len() {
             0 => return Err(self.not_an_image("it is empty")),
             1 => Digest::parse(images[0].digest().as_ref())?,
@@ -199,14 +199,15 @@ impl Import<'_> {
             return Err(self.missing("a part of the image"));
         }
         let name = images.iter().find_map(|image| {
-            // A tag alone, such as `7`, is no name.
-            note(image, DOCKER_NAME)
-                .or_else(|| note(image, NAME).filter(|name| name.contains([':', '/'])))
+            // A bare tag, such as `7`, is not a name.
+            annotation(image, DOCKER_NAME)
+                .or_else(|| annotation(image, NAME).filter(|name| name.contains([':', '/'])))
         });
         Ok(Imported { name, digest: digest.to_string() })
     }
 
-    /// Imports a blob and all below it. False: some of it is missing, as the variants for other processors often are.
+    /// Imports a blob and the blobs that it references. False: a blob is missing, which is common in the variants for
+    /// other processors.
     fn complete(&mut self, blob: &Blob, indexes: usize) -> Result<bool, ImageError> {
         if let Some(complete) = self.seen.get(&blob.digest) {
             return Ok(*complete);
@@ -232,7 +233,7 @@ impl Import<'_> {
         if !blob.manifest {
             return Ok(true);
         }
-        match Manifest::parse(&self.what, &self.folder.blobs.small(&blob.digest)?)? {
+        match Manifest::parse(&self.what, &self.folder.blobs.read_small(&blob.digest)?)? {
             Manifest::Index(_) if indexes == INDEXES_MAX => {
                 Err(self.not_an_image("it has too many indexes"))
             }
@@ -254,8 +255,8 @@ impl Import<'_> {
         }
     }
 
-    /// The older format has no manifest with digests, so one is made.
-    fn old(&mut self, list: &Taken) -> Result<Imported, ImageError> {
+    /// Imports the older format of `docker save`. That format has no manifest with digests, so a manifest is generated.
+    fn legacy(&mut self, list: &Stored) -> Result<Imported, ImageError> {
         #[derive(Deserialize)]
         #[serde(rename_all = "PascalCase")]
         struct Old {
@@ -293,7 +294,7 @@ impl Import<'_> {
             .expect("all fields are there");
         let manifest = serde_json::to_vec(&manifest).expect("a manifest is JSON");
         Manifest::parse(&self.what, &manifest)?;
-        let digest = self.take(&mut &manifest[..])?.digest;
+        let digest = self.store_blob(&mut &manifest[..])?.digest;
         let name = image.repo_tags.as_ref().and_then(|names| names.first().cloned());
         Ok(Imported { name, digest: digest.to_string() })
     }

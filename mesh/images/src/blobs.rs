@@ -1,4 +1,4 @@
-//! The image blobs, as registries give them: one file for each, with its digest as the name.
+//! The image blobs, as registries serve them: one file for each blob, named by its digest.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek};
@@ -8,17 +8,17 @@ use crate::ImageError;
 use crate::digest::{self, Digest};
 use crate::recipe::{Blob, MANIFEST_BYTES_MAX};
 
-/// Where else the image blobs are: on the other boards.
+/// Another source of image blobs: the other boards.
 pub trait Blobs {
-    /// Writes the blob with this digest to `to`. False: nobody has it, or none answers. It has at most `size` bytes: stop after
-    /// them. The store checks the digest.
+    /// Writes the blob with this digest to `to`, and stops after `size` bytes. False: no board has the blob, or no
+    /// board answers. The store checks the digest.
     ///
     /// # Errors
     /// Any failure counts as false.
     fn copy(&self, digest: &str, size: u64, to: &mut File) -> io::Result<bool>;
 }
 
-/// For a board without neighbours.
+/// An empty source, for a board without peers.
 impl Blobs for () {
     fn copy(&self, _: &str, _: u64, _: &mut File) -> io::Result<bool> {
         Ok(false)
@@ -28,7 +28,7 @@ impl Blobs for () {
 /// The suffix of an incomplete download.
 const INCOMPLETE: &str = "part";
 
-/// The folder with the blobs that are here.
+/// The folder with the local blobs.
 pub(crate) struct BlobStore {
     folder: PathBuf,
 }
@@ -52,7 +52,7 @@ impl BlobStore {
     }
 
     /// Reads a manifest or configuration.
-    pub(crate) fn small(&self, digest: &Digest) -> Result<Vec<u8>, ImageError> {
+    pub(crate) fn read_small(&self, digest: &Digest) -> Result<Vec<u8>, ImageError> {
         let mut content = Vec::new();
         let read = self.open(digest)?.take(MANIFEST_BYTES_MAX + 1).read_to_end(&mut content);
         read.map_err(ImageError::disk("read", &self.path(digest)))?;
@@ -62,13 +62,13 @@ impl BlobStore {
         Ok(content)
     }
 
-    /// The bytes that a download has got.
+    /// The number of bytes that were downloaded so far.
     pub(crate) fn downloaded(&self, digest: &Digest) -> u64 {
         let path = self.path(digest).with_extension(INCOMPLETE);
         fs::metadata(path).map_or(0, |file| file.len())
     }
 
-    /// The file for a download. It has what an earlier attempt got.
+    /// Opens the file for a download. The file has the bytes from earlier attempts.
     pub(crate) fn download(&self, digest: &Digest) -> Result<(PathBuf, File), ImageError> {
         let path = self.path(digest).with_extension(INCOMPLETE);
         let file =
@@ -76,7 +76,7 @@ impl BlobStore {
         Ok((path.clone(), file.map_err(ImageError::disk("create", &path))?))
     }
 
-    /// Imports a file from the same disk, if it has this digest. False: it has another one.
+    /// Moves a file from the same disk into the store, if the file has this digest. False: the digest differs.
     pub(crate) fn keep(
         &self,
         path: &Path,
@@ -91,14 +91,14 @@ impl BlobStore {
         Ok(true)
     }
 
-    /// Imports a file from the same disk. The caller knows that it has this digest.
+    /// Moves a file from the same disk into the store. The caller has verified the digest.
     pub(crate) fn keep_checked(
         &self,
         path: &Path,
         file: &File,
         digest: &Digest,
     ) -> Result<(), ImageError> {
-        // The name promises a complete file, also after a power cut.
+        // A file with its final name must be complete, even after a power cut.
         let kept = file.sync_all().and_then(|()| fs::rename(path, self.path(digest)));
         kept.and_then(|()| File::open(&self.folder)?.sync_all())
             .map_err(ImageError::disk("keep", path))
@@ -110,7 +110,7 @@ impl BlobStore {
         }
     }
 
-    /// All files: path, digest, whether it is complete, and its metadata.
+    /// The path, digest and metadata of all files, including incomplete downloads.
     pub(crate) fn list(&self) -> io::Result<Vec<(PathBuf, Digest, fs::Metadata)>> {
         let mut list = Vec::new();
         for entry in fs::read_dir(&self.folder)? {

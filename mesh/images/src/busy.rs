@@ -1,11 +1,13 @@
-//! What is in use now: it is fetched by one thread at a time, and nobody removes it.
+//! Tracks the blobs and images that are in use. Only one thread at a time fetches such a digest, and the digest is
+//! never removed.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
 use crate::digest::Digest;
 
-/// A digest stays in use as long as somebody holds its claim. The thread that locks the claim fetches or unpacks it.
+/// A digest is in use as long as a clone of its claim exists. The thread that locks the claim fetches or unpacks the
+/// digest.
 pub(crate) type Claim = Arc<Mutex<()>>;
 
 /// All digests that are in use.
@@ -17,8 +19,8 @@ impl Busy {
         lock(&self.0).entry(digest.clone()).or_default().clone()
     }
 
-    /// Whether a thread fetches or unpacks this now.
-    pub(crate) fn is_worked_on(&self, digest: &Digest) -> bool {
+    /// Whether a thread is fetching or unpacking this digest.
+    pub(crate) fn is_in_progress(&self, digest: &Digest) -> bool {
         let claims = lock(&self.0);
         let claim = claims.get(digest).map(|claim| claim.try_lock());
         matches!(claim, Some(Err(TryLockError::WouldBlock)))
@@ -32,7 +34,7 @@ impl Busy {
     }
 }
 
-/// Locks, also after a panic of another thread: all that these locks guard is on the disk and complete at any time.
+/// Locks a mutex and ignores poisoning. The guarded data is on the disk, and is consistent at all times.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 
-/// Reads the plain content. The first bytes tell the format, because media types are not always right.
+/// Decompresses the content. The format is detected from the first bytes, because media types are not always right.
 pub(crate) fn plain<'a>(content: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut content = BufReader::with_capacity(64 * 1024, content);
     Ok(match content.fill_buf()? {

@@ -4,7 +4,7 @@
 //!
 //! - The path that the user has typed is resolved inside a root. Below it, no link is followed.
 //! - The receiver chooses the name of the copy. The stream decides only what is inside of it.
-//! - A file gets its name when it is complete.
+//! - A file is renamed to its final name when it is complete.
 //! - Devices, pipes and sockets are left out. So are the bits for set-user-id and set-group-id, unless owners are kept.
 
 #![warn(clippy::disallowed_methods)]
@@ -39,7 +39,7 @@ pub enum CopyError {
     /// The copy would change a read-only mount.
     #[error("{} is read-only", .0.display())]
     ReadOnly(PathBuf),
-    /// A folder is needed there.
+    /// The path must be a folder, but is not.
     #[error("{} is not a folder", .0.display())]
     NoFolder(PathBuf),
     /// A file would take the place of a folder.
@@ -48,7 +48,7 @@ pub enum CopyError {
     /// The stream has an entry that does not belong to the copy.
     #[error("the archive has `{}`, which lies outside of the copy", .0.display())]
     Outside(PathBuf),
-    /// The stream is no archive, or it ends too early.
+    /// The stream is not an archive, or is truncated.
     #[error("cannot read the archive: {0}")]
     Archive(#[source] io::Error),
     /// A file cannot be read or written.
@@ -77,30 +77,30 @@ pub fn name_of(path: &str) -> &str {
 /// Writes `path` with all that is in it, under the name `name`. With `follow`, a link at `path` itself is followed.
 ///
 /// # Errors
-/// The stream is incomplete then. It never ends with a file that only looks complete.
+/// The stream is then incomplete. A truncated file in the stream never looks complete.
 pub fn pack(
     root: &Folder,
     (path, name): (&str, &str),
     follow: bool,
     mut to: impl Write,
 ) -> Result<(), CopyError> {
-    let (shown, failed) = (Path::new(path), CopyError::at(Path::new(path)));
+    let (source, failed) = (Path::new(path), CopyError::at(Path::new(path)));
     let (folder, top) = if path.ends_with('/') || name_of(path) == "." {
         (root.folder(path).map_err(&failed)?, OsString::new())
     } else {
-        locate(root, shown, follow).map_err(&failed)?
+        locate(root, source, follow).map_err(&failed)?
     };
     if folder.status(&top).map_err(&failed)?.kind == Kind::Special {
         return Err(failed(io::Error::other("it is a device, a pipe or a socket")));
     }
-    // A builder that is dropped writes zeros, which could complete the last file.
+    // Dropping a builder writes zeros, which could make a truncated last file look complete.
     let mut archive = ManuallyDrop::new(Builder::new(&mut to));
     let mut packer = Packer { archive: &mut archive, names: HashMap::new() };
-    packer.add((&folder, &top), Path::new(name), shown)?;
+    packer.add((&folder, &top), Path::new(name), source)?;
     archive.finish().and_then(|()| archive.get_mut().flush()).map_err(failed)
 }
 
-/// The folder that holds `path`, and its name there. The name is empty if `path` ends with no name.
+/// The parent folder of `path`, and the file name. The name is empty if `path` has no file name.
 fn locate(root: &Folder, path: &Path, follow: bool) -> io::Result<(Folder, OsString)> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
@@ -118,37 +118,37 @@ fn locate(root: &Folder, path: &Path, follow: bool) -> io::Result<(Folder, OsStr
 
 struct Packer<'a, W: Write> {
     archive: &'a mut Builder<W>,
-    /// The first name of each file with several names.
+    /// The first name of each file with hard links, by device and inode.
     names: HashMap<(u64, u64), PathBuf>,
 }
 
 impl<W: Write> Packer<'_, W> {
-    /// Adds `own` in `folder` under the name `name`. `shown` is its name in errors.
+    /// Adds `entry` of `folder` to the archive as `name`. `label` is the path for errors.
     fn add(
         &mut self,
-        (folder, own): (&Folder, &OsStr),
+        (folder, entry): (&Folder, &OsStr),
         name: &Path,
-        shown: &Path,
+        label: &Path,
     ) -> Result<(), CopyError> {
-        let failed = CopyError::at(shown);
-        let status = match folder.status(own) {
+        let failed = CopyError::at(label);
+        let status = match folder.status(entry) {
             Ok(status) if status.kind != Kind::Special => status,
-            // Its program has removed it meanwhile.
+            // An entry that was removed meanwhile is skipped.
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
             _ => return Ok(()),
         };
         if name.components().count() > DEPTH_MAX || self.names.len() as u64 > ENTRIES_MAX {
             return Err(failed(io::Error::other("it lies too deep, or has too many hard links")));
         }
-        files::append(self.archive, &mut self.names, (folder, own.as_ref()), &status, name.into())
+        files::append(self.archive, &mut self.names, (folder, entry.as_ref()), &status, name.into())
             .map_err(&failed)?;
         if !status.is_folder() {
             return Ok(());
         }
-        let folder = folder.folder(own).map_err(&failed)?;
+        let folder = folder.folder(entry).map_err(&failed)?;
         for inner in folder.list().map_err(&failed)? {
             let inner = inner.map_err(&failed)?;
-            self.add((&folder, &inner), &name.join(&inner), &shown.join(&inner))?;
+            self.add((&folder, &inner), &name.join(&inner), &label.join(&inner))?;
         }
         Ok(())
     }

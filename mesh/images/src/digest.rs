@@ -41,7 +41,7 @@ impl fmt::Display for Digest {
 pub(crate) struct Hashed<R> {
     inner: R,
     hash: Sha256,
-    /// The bytes up to now.
+    /// The number of bytes read so far.
     pub(crate) bytes: u64,
 }
 
@@ -65,7 +65,7 @@ impl<R: Read> Read for Hashed<R> {
     }
 }
 
-/// The digest of all that `content` still has.
+/// The digest of the rest of `content`.
 pub(crate) fn of(content: impl Read) -> io::Result<Digest> {
     let mut content = Hashed::new(content);
     let mut buffer = vec![0; 128 * 1024];

@@ -1,7 +1,7 @@
 //! Reads tar archives entry by entry.
 //!
-//! The `tar` crate splits extended headers at line ends. The value of `security.capability` is binary and can have one. This
-//! reader uses the lengths in the headers, and it limits the memory that the headers of an entry take.
+//! The `tar` crate splits extended headers at newlines, but the binary value of `security.capability` can contain a
+//! newline. This reader uses the lengths in the headers, and limits the memory for the headers of an entry.
 
 use std::io::{self, ErrorKind, Read};
 
@@ -19,30 +19,31 @@ pub(crate) struct Entry {
     pub(crate) link: Vec<u8>,
     pub(crate) kind: EntryType,
     pub(crate) size: u64,
-    /// The size of a sparse file. Its content is then the list of its runs of data, and these runs.
+    /// The real size of a sparse file. The content of such an entry is a list of the data ranges, followed by their
+    /// data.
     pub(crate) sparse_size: Option<u64>,
     pub(crate) owner: u32,
     pub(crate) group: u32,
     pub(crate) mode: u32,
-    /// When it was changed: seconds since 1970, and nanoseconds.
+    /// The modification time: seconds since 1970, and nanoseconds.
     pub(crate) time: (i64, u32),
     /// Major and minor number.
     pub(crate) device: (u32, u32),
     pub(crate) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// The entries of an archive. As a reader, it gives the content of the last entry.
+/// The entries of an archive. `Read` returns the content of the current entry.
 pub(crate) struct Entries<R> {
     archive: R,
     content: u64,
     padding: u64,
     needs_padding: bool,
-    takes_sparse: bool,
+    allows_sparse: bool,
 }
 
 impl<R: Read> Entries<R> {
     pub(crate) fn new(archive: R) -> Entries<R> {
-        Entries { archive, content: 0, padding: 0, needs_padding: true, takes_sparse: false }
+        Entries { archive, content: 0, padding: 0, needs_padding: true, allows_sparse: false }
     }
 
     /// Lets the archive end directly after the content of a file, as the layers of `umoci insert` do. The caller must check by a
@@ -51,12 +52,13 @@ impl<R: Read> Entries<R> {
         Entries { needs_padding: false, ..self }
     }
 
-    /// Takes sparse files in GNU tar's format 1.0, which `export` writes. The caller must handle [`Entry::sparse_size`].
+    /// Accepts sparse files in GNU tar's format 1.0, which `export` writes. The caller must handle
+    /// [`Entry::sparse_size`].
     pub(crate) fn with_sparse_files(self) -> Entries<R> {
-        Entries { takes_sparse: true, ..self }
+        Entries { allows_sparse: true, ..self }
     }
 
-    /// The next entry. What is left of the content before it is skipped.
+    /// The next entry. The unread content of the current entry is skipped.
     pub(crate) fn next(&mut self) -> io::Result<Option<Entry>> {
         let (mut extended, mut left) = (Extended::default(), HEADER_BYTES_MAX);
         loop {
@@ -74,7 +76,7 @@ impl<R: Read> Entries<R> {
                 EntryType::XGlobalHeader => drop(self.extension(&mut left)?),
                 _ => {
                     let entry = extended.complete(&header)?;
-                    if entry.sparse_size.is_some() && !self.takes_sparse {
+                    if entry.sparse_size.is_some() && !self.allows_sparse {
                         return Err(sparse());
                     }
                     self.expect(entry.size);
@@ -124,7 +126,8 @@ impl<R: Read> Entries<R> {
         Ok(Some(header))
     }
 
-    /// Reads an extended header. `left` are the bytes that this entry may still have. An empty header counts, too.
+    /// Reads an extended header. `left` is the remaining header budget of this entry, in bytes. An empty header also
+    /// counts.
     fn extension(&mut self, left: &mut u64) -> io::Result<Vec<u8>> {
         let rest = left.checked_sub(self.content.max(BLOCK));
         *left = rest.ok_or_else(|| invalid("the headers of a file are too long"))?;
@@ -136,11 +139,11 @@ impl<R: Read> Entries<R> {
 
 impl<R: Read> Read for Entries<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let most = usize::try_from(self.content).unwrap_or(usize::MAX).min(buffer.len());
-        if most == 0 {
+        let limit = usize::try_from(self.content).unwrap_or(usize::MAX).min(buffer.len());
+        if limit == 0 {
             return Ok(0);
         }
-        let read = self.archive.read(&mut buffer[..most])?;
+        let read = self.archive.read(&mut buffer[..limit])?;
         if read == 0 {
             return Err(ErrorKind::UnexpectedEof.into());
         }
@@ -149,7 +152,7 @@ impl<R: Read> Read for Entries<R> {
     }
 }
 
-/// What extended headers say of the next entry.
+/// The values from the extended headers of the next entry.
 #[derive(Default)]
 struct Extended {
     name: Option<Vec<u8>>,
@@ -201,7 +204,7 @@ impl Extended {
             return Err(invalid("a name is too long"));
         }
         let kind = match header.entry_type() {
-            // The oldest archives know folders only by the last character.
+            // The oldest format marks a folder only by a trailing slash.
             EntryType::Regular if name.ends_with(b"/") => EntryType::Directory,
             EntryType::GNUSparse => return Err(sparse()),
             kind => kind,
@@ -217,7 +220,7 @@ impl Extended {
             link,
             sparse_size: self.sparse_size,
             size: match (kind, self.size) {
-                // These have no content, even if the header has a size.
+                // These types have no content, even if the header has a size.
                 (
                     EntryType::Link
                     | EntryType::Symlink

@@ -1,11 +1,11 @@
-//! What can go wrong with an image, for the person who wants to run it.
+//! The errors about images, with messages for users.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::free_space::RESERVED_BYTES;
 
-/// Why an image is not here. Each text says what to do.
+/// Why an image is not available. Each message says what to do.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ImageError {
@@ -16,7 +16,7 @@ pub enum ImageError {
     Name {
         /// The input.
         name: String,
-        /// What is wrong with it.
+        /// What is wrong with the name.
         cause: String,
     },
     /// The image came from a file, so no registry has it.
@@ -25,7 +25,7 @@ pub enum ImageError {
          service there again"
     )]
     OnlyOnBoards(String),
-    /// No other board gives packed files.
+    /// No other board provides the packed files.
     #[error(
         "the board with these files does not answer, or has removed them. Start the board on which `hedgerow run` read them, and run the service there again"
     )]
@@ -86,7 +86,7 @@ pub enum ImageError {
     Settings {
         /// The file with the fault.
         file: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the file.
         cause: String,
     },
     /// The digest is invalid.
@@ -149,7 +149,7 @@ pub enum ImageError {
         registry: String,
         /// The image.
         name: String,
-        /// What the registry says.
+        /// The registry's message.
         cause: String,
     },
     /// The disk is full, or would be.
@@ -165,20 +165,20 @@ pub enum ImageError {
         /// The bytes that have to be free.
         needed: u64,
     },
-    /// The content is not what its digest promises, or it is cut short.
+    /// The content does not match its digest, or is truncated.
     #[error("{what} is damaged: {cause}. Get it again")]
     Damaged {
         /// The file or blob.
         what: String,
-        /// What is wrong with it.
+        /// The kind of damage.
         cause: String,
     },
-    /// Something else than a container image.
+    /// The input is not a container image.
     #[error("{what} is not a container image: {cause}")]
     NotAnImage {
         /// The file or digest.
         what: String,
-        /// Why not.
+        /// The reason.
         cause: String,
     },
     /// The image exceeds one of the limits of this crate.

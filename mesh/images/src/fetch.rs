@@ -22,12 +22,12 @@ use crate::{ImageError, compression};
 pub enum Progress {
     /// The layers are being downloaded.
     Loading {
-        /// The bytes that are here.
+        /// The bytes that are stored so far.
         bytes: u64,
         /// The bytes of all layers.
         of: u64,
     },
-    /// The layers are unpacked.
+    /// The layers are being unpacked.
     Unpacking {
         /// The layers that are done.
         layers: usize,
@@ -45,7 +45,7 @@ pub(crate) struct Fetch<'a> {
     progress: &'a dyn Fn(Progress),
     /// Only a fetch that needs the registry connects to it.
     sources: OnceCell<Sources>,
-    /// All blobs of the image, so that nobody removes them before it is unpacked.
+    /// Protects the blobs of the image from removal until the image is unpacked.
     claims: RefCell<Vec<Claim>>,
 }
 
@@ -76,11 +76,11 @@ impl<'a> Fetch<'a> {
             self.folder.refusals.check(&recipe.manifest)?;
             self.layers(&recipe)?;
             let began = Instant::now();
-            // A layer that the disk has damaged is gone, and the next attempt gets it again.
-            let is_whole = || recipe.layers.iter().all(|(it, _)| self.folder.blobs.has(&it.digest));
+            // No backoff applies if a corrupt layer was deleted, because the next attempt downloads that layer again.
+            let is_intact = || recipe.layers.iter().all(|(it, _)| self.folder.blobs.has(&it.digest));
             self.unpack(&recipe).inspect_err(|error| {
-                if is_whole() {
-                    self.folder.refusals.note(&recipe.manifest, error, began.elapsed());
+                if is_intact() {
+                    self.folder.refusals.record(&recipe.manifest, error, began.elapsed());
                 }
             })?;
         }
@@ -111,7 +111,7 @@ impl<'a> Fetch<'a> {
         Ok(())
     }
 
-    /// Gets packed files from other boards, unless they are here.
+    /// Fetches packed files from other boards, unless the files are stored locally.
     pub(crate) fn packed_files(&self, blob: &Blob) -> Result<(), ImageError> {
         self.claim(&blob.digest);
         if !self.folder.blobs.has(&blob.digest) {
@@ -127,7 +127,7 @@ impl<'a> Fetch<'a> {
         Recipe::read(self.name, digest, &mut |blob| {
             blobs::check_small(blob)?;
             self.blob(blob, &|_| {})?;
-            self.folder.blobs.small(&blob.digest)
+            self.folder.blobs.read_small(&blob.digest)
         })
     }
 
@@ -150,7 +150,7 @@ impl<'a> Fetch<'a> {
         Ok(())
     }
 
-    /// Gets one blob, if it is not here.
+    /// Fetches one blob, unless it is stored locally.
     fn blob(&self, blob: &Blob, progress: &dyn Fn(u64)) -> Result<(), ImageError> {
         let working = self.claim(&blob.digest);
         if self.folder.blobs.has(&blob.digest) {
@@ -226,7 +226,7 @@ impl<'a> Fetch<'a> {
     fn unpack(&self, recipe: &Recipe) -> Result<(), ImageError> {
         let temporary = self.folder.temporary();
         let root = temporary.0.join("root");
-        // The programs of all users of a container go through its root.
+        // Every user in a container needs access to the root folder.
         let open_to_all = fs::Permissions::from_mode(0o755);
         let created =
             fs::create_dir_all(&root).and_then(|()| fs::set_permissions(&root, open_to_all));
@@ -244,9 +244,9 @@ impl<'a> Fetch<'a> {
             let unpacked = unpacker.layer(&what, &mut layer);
             let damaged = matches!(unpacked, Err(ImageError::Damaged { .. }));
             if damaged || (unpacked.is_ok() && layer.digest() != *plain) {
-                // Another download helps only if the disk has damaged the layer since it came.
-                let now = digest::of(self.folder.blobs.open(&blob.digest)?);
-                if !now.is_ok_and(|now| now == blob.digest) {
+                // Another download helps only if the layer was corrupted on the disk after its download.
+                let actual = digest::of(self.folder.blobs.open(&blob.digest)?);
+                if !actual.is_ok_and(|actual| actual == blob.digest) {
                     self.folder.blobs.remove(&blob.digest);
                 }
                 unpacked?;

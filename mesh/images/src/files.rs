@@ -1,4 +1,4 @@
-//! Packs files of this board as one blob, so that another board can begin a volume with them.
+//! Packs files of this board as one blob, so that another board can initialize a volume with them.
 //!
 //! The blob is a tar archive, compressed with zstd. It keeps owners, modes, times and links. The same files give the same digest.
 
@@ -36,25 +36,25 @@ impl Packed {
     /// # Errors
     /// The files cannot be read, change meanwhile, or are too many.
     pub fn without_storing(path: &Path, store: &Path) -> Result<Self, ImageError> {
-        let listed = Listed::of(path, store)?;
+        let listed = FileList::of(path, store)?;
         Self::of_written(path, |to| listed.write(to, path))
     }
 
-    /// The digest and the size of what `write` makes of the files at `path`.
+    /// The digest and the size of the output of `write`. `path` is for errors.
     pub(crate) fn of_written(
         path: &Path,
         write: impl FnOnce(io::PipeWriter) -> Result<(), ImageError>,
     ) -> Result<Self, ImageError> {
-        let unread = || ImageError::disk::<io::Error>("read", path);
-        let (from, to) = io::pipe().map_err(unread())?;
+        let read_error = || ImageError::disk::<io::Error>("read", path);
+        let (from, to) = io::pipe().map_err(read_error())?;
         std::thread::scope(|scope| {
-            let sum = scope.spawn(move || {
+            let hasher = scope.spawn(move || {
                 let mut counted = from.take(u64::MAX);
                 let digest = digest::of(&mut counted)?.to_string();
                 Ok(Self { digest, bytes: u64::MAX - counted.limit() })
             });
             write(to)?;
-            sum.join().expect("a hash does not panic").map_err(unread())
+            hasher.join().expect("a hash does not panic").map_err(read_error())
         })
     }
 }
@@ -66,7 +66,7 @@ impl Packed {
     /// # Errors
     /// As for [`Packed::without_storing`], or the file cannot be written.
     pub fn write(path: &Path, private: &Path, to: &fs::File) -> Result<(), ImageError> {
-        Listed::of(path, private)?.write(to, private)
+        FileList::of(path, private)?.write(to, private)
     }
 }
 
@@ -81,29 +81,29 @@ pub(crate) fn take(folder: &Folder, mut blob: fs::File) -> Result<Packed, ImageE
 }
 
 pub(crate) fn pack(folder: &Folder, path: &Path) -> Result<Packed, ImageError> {
-    let listed = Listed::of(path, &folder.path)?;
+    let listed = FileList::of(path, &folder.path)?;
     FreeSpace::of(&folder.path, listed.entries.iter().map(|(_, meta)| meta.blocks * 512).sum())?;
     let temporary = folder.temporary();
     let mut file = temporary.file()?;
-    let unwritten = || ImageError::disk::<io::Error>("write", &temporary.0);
+    let write_error = || ImageError::disk::<io::Error>("write", &temporary.0);
     listed.write(&file, &temporary.0)?;
-    let bytes = file.stream_position().map_err(unwritten())?;
-    let digest = file.rewind().and_then(|()| digest::of(&mut file)).map_err(unwritten())?;
+    let bytes = file.stream_position().map_err(write_error())?;
+    let digest = file.rewind().and_then(|()| digest::of(&mut file)).map_err(write_error())?;
     folder.blobs.keep_checked(&temporary.0, &file, &digest)?;
     Ok(Packed { digest: digest.to_string(), bytes })
 }
 
 /// The files of an archive.
-struct Listed<'a> {
-    /// As the operator has named it.
+struct FileList<'a> {
+    /// The path as the operator wrote it.
     path: &'a Path,
-    /// The same without links.
+    /// `path` with symlinks resolved.
     top: PathBuf,
     root: beneath::Folder,
     entries: Vec<(PathBuf, Status)>,
 }
 
-impl<'a> Listed<'a> {
+impl<'a> FileList<'a> {
     fn of(path: &'a Path, store: &Path) -> Result<Self, ImageError> {
         #[expect(clippy::disallowed_methods, reason = "the operator has chosen these paths")]
         let [top, store] = [path, store].map(fs::canonicalize);
@@ -116,12 +116,12 @@ impl<'a> Listed<'a> {
         Ok(Self { path, entries: list(&root, &top)?, top, root })
     }
 
-    /// `shown` is the name of `to` in errors.
-    fn write(&self, to: impl Write, shown: &Path) -> Result<(), ImageError> {
+    /// `label` is the name of `to` in errors.
+    fn write(&self, to: impl Write, label: &Path) -> Result<(), ImageError> {
         let Self { path, top, root, entries } = self;
         let is_folder = entries.first().is_some_and(|(_, top)| top.is_folder());
-        let unwritten = || ImageError::disk::<io::Error>("write", shown);
-        let mut archive = Builder::new(zstd::Encoder::new(to, 1).map_err(unwritten())?);
+        let write_error = || ImageError::disk::<io::Error>("write", label);
+        let mut archive = Builder::new(zstd::Encoder::new(to, 1).map_err(write_error())?);
         let mut names = HashMap::new();
         let appended = entries.iter().try_for_each(|(entry, meta)| {
             let name = match is_folder {
@@ -131,12 +131,12 @@ impl<'a> Listed<'a> {
             append(&mut archive, &mut names, (root, entry), meta, name)
                 .map_err(ImageError::disk("copy", entry))
         });
-        // The files of a database fit together only if they are of one moment.
+        // The files of a database are consistent only if no file changes during the copy.
         if let Some((entry, _)) = entries.iter().find(|(it, meta)| has_changed(root, it, meta)) {
             return Err(ImageError::Changing(entry.clone()));
         }
         appended?;
-        archive.into_inner().and_then(zstd::Encoder::finish).map(drop).map_err(unwritten())
+        archive.into_inner().and_then(zstd::Encoder::finish).map(drop).map_err(write_error())
     }
 }
 
@@ -144,9 +144,9 @@ impl<'a> Listed<'a> {
 fn list(root: &beneath::Folder, top: &Path) -> Result<Vec<(PathBuf, Status)>, ImageError> {
     let (mut entries, mut waiting, mut bytes) = (Vec::new(), vec![top.to_owned()], 0);
     while let Some(path) = waiting.pop() {
-        let meta = root.status(below(&path)).map_err(ImageError::disk("read", &path))?;
+        let meta = root.status(relative(&path)).map_err(ImageError::disk("read", &path))?;
         if meta.is_folder() {
-            let names = root.folder(below(&path)).and_then(|folder| folder.list());
+            let names = root.folder(relative(&path)).and_then(|folder| folder.list());
             for name in names.map_err(ImageError::disk("read", &path))? {
                 waiting.push(path.join(name.map_err(ImageError::disk("read", &path))?));
             }
@@ -168,7 +168,7 @@ pub(crate) fn too_large(path: &Path) -> ImageError {
     ImageError::TooLargeForState { path: path.to_owned(), limit }
 }
 
-/// `names` has the first name of each file with several names.
+/// Appends one entry. `names` has the first name of each file with hard links.
 pub(crate) fn append(
     archive: &mut Builder<impl Write>,
     names: &mut HashMap<(u64, u64), PathBuf>,
@@ -181,7 +181,7 @@ pub(crate) fn append(
         return archive.append_data(&mut header, name, io::empty());
     }
     if meta.is_link() {
-        return archive.append_link(&mut header, name, root.read_link(below(path))?);
+        return archive.append_link(&mut header, name, root.read_link(relative(path))?);
     }
     if meta.names > 1 {
         let first = names.entry((meta.device, meta.inode)).or_insert_with(|| name.clone());
@@ -191,7 +191,7 @@ pub(crate) fn append(
             return archive.append_link(&mut header, name, first);
         }
     }
-    archive.append_data(&mut header, name, ExactLength(root.file(below(path))?.take(meta.len)))
+    archive.append_data(&mut header, name, ExactLength(root.file(relative(path))?.take(meta.len)))
 }
 
 /// A file that must have the length in its header.
@@ -210,7 +210,7 @@ impl Read for ExactLength {
 
 /// The same bytes as `Header::set_metadata` writes: they are covered by the digest.
 fn header_of(meta: &Status) -> io::Result<Header> {
-    let (entry, sort, len) = match meta.kind {
+    let (entry, file_type, len) = match meta.kind {
         Kind::Folder => (EntryType::Directory, FileType::Directory, 0),
         Kind::Link => (EntryType::Symlink, FileType::Symlink, 0),
         _ => (EntryType::Regular, FileType::RegularFile, meta.len),
@@ -218,7 +218,7 @@ fn header_of(meta: &Status) -> io::Result<Header> {
     let mut header = Header::new_gnu();
     header.set_entry_type(entry);
     header.set_size(len);
-    header.set_mode(sort.as_raw_mode() | meta.mode);
+    header.set_mode(file_type.as_raw_mode() | meta.mode);
     header.set_mtime(meta.modified.0.cast_unsigned());
     header.set_uid(meta.uid.into());
     header.set_gid(meta.gid.into());
@@ -229,10 +229,10 @@ fn header_of(meta: &Status) -> io::Result<Header> {
 
 fn has_changed(root: &beneath::Folder, path: &Path, listed: &Status) -> bool {
     let stamp = |meta: &Status| (meta.inode, meta.len, meta.changed);
-    !root.status(below(path)).is_ok_and(|now| stamp(&now) == stamp(listed))
+    !root.status(relative(path)).is_ok_and(|now| stamp(&now) == stamp(listed))
 }
 
-/// An absolute path, as seen from the root.
-fn below(path: &Path) -> &Path {
+/// An absolute path as a path relative to `/`.
+fn relative(path: &Path) -> &Path {
     path.strip_prefix("/").unwrap_or(path)
 }

@@ -1,4 +1,4 @@
-//! Never fills the disk: the other programs of the board need some of it.
+//! Keeps images from filling the disk, because the other programs of the board need some space.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use crate::ImageError;
 
-/// What images leave free on the disk, bytes.
+/// The disk space that images leave free, bytes.
 pub const RESERVED_BYTES: u64 = 64 * 1024 * 1024;
 /// After this many written bytes, the space is measured again.
 const MEASURE_EVERY: u64 = 16 * 1024 * 1024;
 
-/// The disk that has a folder.
+/// Checks the free space on the disk of a folder.
 pub(crate) struct FreeSpace {
     folder: PathBuf,
     unmeasured: u64,
@@ -36,7 +36,7 @@ impl FreeSpace {
         Ok(())
     }
 
-    /// Copies all of `from`, which messages call `what`. Returns the number of bytes.
+    /// Copies all of `from`, and returns the number of bytes. `what` names the source in errors.
     pub(crate) fn copy(
         &mut self,
         what: &str,

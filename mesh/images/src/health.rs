@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// How the author of an image finds out whether its program works. A value that is missing has docker's default.
+/// The health check that an image defines. A missing value means docker's default.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HealthCheck {
     /// The program and its arguments.
     pub command: Vec<String>,
     /// The time between two checks.
     pub interval: Option<Duration>,
-    /// The longest time of one check.
+    /// The timeout of one check.
     pub timeout: Option<Duration>,
     /// Failures do not count during this time after the start.
     pub start_period: Option<Duration>,

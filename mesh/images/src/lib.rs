@@ -4,7 +4,7 @@
 //! share as their read-only root. Its compressed blobs stay, too, so that other boards can get them from here, until the space is
 //! needed.
 //!
-//! The files with which a volume begins travel between boards as such a blob, too.
+//! The initial files of a volume are also transferred between boards as a blob.
 //!
 //! Unpacking needs Linux 5.6 or later. Only root can keep owners and devices.
 
@@ -47,6 +47,6 @@ pub use store::{Image, Removed, Store};
 pub use unpack::{ENTRIES_MAX, UNPACKED_BYTES_MAX};
 pub use volume_archive::VolumeArchive;
 
-// Released name.
+// Old name, kept for compatibility with released versions.
 #[doc(hidden)]
 pub use self::RESERVED_BYTES as ROOM_LEFT_FREE;

@@ -28,7 +28,7 @@ pub(crate) struct Blob {
 }
 
 impl Blob {
-    /// The blob from which all others follow.
+    /// The top-level manifest, which references all other blobs.
     pub(crate) fn first(digest: Digest) -> Blob {
         Blob { digest, size: MANIFEST_BYTES_MAX, manifest: true }
     }
@@ -43,16 +43,16 @@ impl Blob {
     }
 }
 
-/// The image for this board.
+/// The parts of an image, in the variant for this board.
 pub(crate) struct Recipe {
     /// The manifest of the variant for this processor.
     pub(crate) manifest: Digest,
     pub(crate) configuration: ImageConfiguration,
     pub(crate) health: Option<HealthCheck>,
-    /// The layers, lowest first, each with the digest of its plain content.
+    /// The layers, lowest first, each with the digest of its uncompressed content.
     pub(crate) layers: Vec<(Blob, Digest)>,
-    /// Manifests and configuration. They are small, and the unpacked image is of no use without them.
-    pub(crate) small: Vec<Digest>,
+    /// The manifests and the configuration. The unpacked image is unusable without these small blobs.
+    pub(crate) metadata: Vec<Digest>,
 }
 
 /// The two kinds of manifest.
@@ -63,30 +63,31 @@ pub(crate) enum Manifest {
 }
 
 impl Recipe {
-    /// Reads the image `digest`, which messages call `name`. `read` gives the content of small blobs.
+    /// Reads the image `digest`. `name` is for errors. `read` returns the content of a manifest or configuration.
     pub(crate) fn read(
         name: &str,
         digest: &Digest,
         read: &mut dyn FnMut(&Blob) -> Result<Vec<u8>, ImageError>,
     ) -> Result<Recipe, ImageError> {
         let mut blob = Blob::first(digest.clone());
-        let mut small = Vec::new();
+        let mut metadata = Vec::new();
         let what = format!("the image {name}");
-        // A build for another processor often writes its own into the configuration, so docker believes the index.
+        // A cross-build often writes the builder's processor into the configuration, so docker trusts the index
+        // instead.
         let mut index_has_chosen = false;
         for _ in 0..=INDEXES_MAX {
-            small.push(blob.digest.clone());
+            metadata.push(blob.digest.clone());
             match Manifest::parse(&what, &read(&blob)?)? {
                 Manifest::Index(index) => {
                     let variant = variant::choose(index.manifests()).map_err(|there| {
-                        ImageError::NoVariant { image: what.clone(), here: variant::here(), there }
+                        ImageError::NoVariant { image: what.clone(), here: variant::local_platform(), there }
                     })?;
                     index_has_chosen = variant.platform().is_some();
                     blob = Blob::new(variant, true)?;
                 }
                 Manifest::Image(manifest) => {
                     let configuration = Blob::new(manifest.config(), false)?;
-                    small.push(configuration.digest.clone());
+                    metadata.push(configuration.digest.clone());
                     let json = read(&configuration)?;
                     let (configuration, health) = (parse(&what, &json)?, HealthCheck::of(&json));
                     if !index_has_chosen {
@@ -98,7 +99,7 @@ impl Recipe {
                         configuration,
                         health,
                         layers,
-                        small,
+                        metadata,
                     });
                 }
             }
@@ -146,7 +147,7 @@ impl Manifest {
 
 /// Reads JSON of an image. `what` names it in messages.
 pub(crate) fn parse<T: DeserializeOwned>(what: &str, json: &[u8]) -> Result<T, ImageError> {
-    // One of these stands before each value. In texts they are too rare to matter.
+    // One of these characters precedes each value. Inside strings they are too rare to matter.
     if json.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() > VALUES_MAX {
         let limit = format!("{VALUES_MAX} values in a manifest or configuration");
         return Err(ImageError::TooLarge { what: what.into(), limit });
@@ -160,7 +161,7 @@ fn check_processor(what: &str, configuration: &ImageConfiguration) -> Result<(),
     let variant = configuration.variant().as_deref();
     if variant::rank(os, architecture, variant).is_none() {
         let there = variant::text(os, architecture, variant);
-        return Err(ImageError::NoVariant { image: what.into(), here: variant::here(), there });
+        return Err(ImageError::NoVariant { image: what.into(), here: variant::local_platform(), there });
     }
     Ok(())
 }

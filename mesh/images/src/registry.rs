@@ -1,4 +1,4 @@
-//! Talks to the registry that the name of an image means.
+//! A client for the registry in an image's name.
 
 mod http;
 mod settings;
@@ -28,7 +28,7 @@ use crate::recipe::Blob;
 
 /// The read timeout for a registry.
 pub const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// The longest time for a manifest.
+/// The timeout for fetching a manifest.
 pub const MANIFEST_TIME_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of consecutive attempts of a download that make no progress.
 pub const ATTEMPTS_MAX: u32 = 5;
@@ -51,7 +51,8 @@ pub fn needed_logins(name: &str) -> Logins {
 }
 
 impl Registries {
-    /// The digest that a name such as `redis:7` has in its registry now. A name that has a digest keeps it.
+    /// The current digest of a name such as `redis:7` in its registry. If the name contains a digest, that digest is
+    /// returned.
     ///
     /// # Errors
     /// The registry has no such image, does not answer, or wants credentials.
@@ -77,7 +78,7 @@ impl Registries {
         let Ok(image) = parse(name) else { return Logins::new() };
         let host = image.resolve_registry();
         let Some((user, password)) = credentials(host) else { return Logins::new() };
-        match Registry::reach(&image, &None, self).and_then(|registry| registry.digest()) {
+        match Registry::connect_as(&image, &None, self).and_then(|registry| registry.digest()) {
             Ok(_) => Logins::new(),
             Err(_) => Logins::from([(host.to_owned(), (user, password))]),
         }
@@ -92,24 +93,24 @@ pub fn is_path(name: &str) -> bool {
 
 /// A connection for one image.
 pub(crate) struct Registry {
-    asked: Asked,
+    context: Context,
     repository: Repository,
     runtime: Runtime,
 }
 
-/// What errors say about a connection.
-struct Asked {
+/// The details of a connection, for error messages.
+struct Context {
     image: Reference,
     /// The registry or its mirror, with the port.
     host: String,
     is_anonymous: bool,
 }
 
-/// The result of a download.
-enum Pause {
+/// Why a download attempt has failed.
+enum Failure {
     /// The download was interrupted, and can be resumed.
-    Broken(String),
-    Failed(ImageError),
+    Retry(String),
+    Fatal(ImageError),
 }
 
 impl Registry {
@@ -121,13 +122,13 @@ impl Registry {
         let host = image.resolve_registry();
         let own = credentials(host);
         if let Some((user, password)) = logins.get(host).cloned() {
-            let given = Registry::reach(image, &Some((user, password)), settings);
+            let from_order = Registry::connect_as(image, &Some((user, password)), settings);
             // The password in an old order may have expired.
-            if own.is_none() || given.as_ref().is_ok_and(|it| it.digest().is_ok()) {
-                return given;
+            if own.is_none() || from_order.as_ref().is_ok_and(|it| it.digest().is_ok()) {
+                return from_order;
             }
         }
-        Registry::reach(image, &own, settings)
+        Registry::connect_as(image, &own, settings)
     }
 
     /// A mirror gets only the credentials for itself, never those for Docker Hub.
@@ -141,7 +142,7 @@ impl Registry {
         Registry::log_in(image, (host, mirror.url()), credentials(host), client)
     }
 
-    fn reach(
+    fn connect_as(
         image: &Reference,
         credentials: &Credentials,
         settings: &Registries,
@@ -153,7 +154,7 @@ impl Registry {
             let client = client(host, is_insecure, settings)?;
             Registry::log_in(image, (host, &url), credentials.clone(), client)
         };
-        // As docker does: what stays on this board needs no encryption.
+        // As with docker, a registry on loopback needs no encryption.
         let may_be_plain = is_insecure || is_loopback_host(without_port(host));
         match log_in("https") {
             Err(ImageError::Unreachable { .. } | ImageError::NoTls { .. }) if may_be_plain => {
@@ -172,18 +173,18 @@ impl Registry {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| unreachable(host, error.to_string()))?;
         let is_anonymous = credentials.is_none();
-        let asked = Asked { image: image.clone(), host: host.to_owned(), is_anonymous };
+        let context = Context { image: image.clone(), host: host.to_owned(), is_anonymous };
         let login = Repository::log_in(client, url, image.repository(), credentials);
-        let repository = runtime.block_on(asked.in_time(login))?;
-        Ok(Registry { asked, repository, runtime })
+        let repository = runtime.block_on(context.with_timeout(login))?;
+        Ok(Registry { context, repository, runtime })
     }
 
     fn digest(&self) -> Result<String, ImageError> {
-        let reference = self.asked.image.digest().or(self.asked.image.tag()).unwrap_or("latest");
+        let reference = self.context.image.digest().or(self.context.image.tag()).unwrap_or("latest");
         if let Some(digest) = self.wait_for(self.repository.digest(reference))? {
             return Ok(digest);
         }
-        // Only this answer has a body that explains an error.
+        // Falls back to GET, because only that response has a body that explains an error.
         let manifest = self.wait_for(self.repository.manifest(reference))?;
         Ok(digest::of(&manifest[..]).map_err(ImageError::damaged("the manifest"))?.to_string())
     }
@@ -192,7 +193,8 @@ impl Registry {
         self.wait_for(self.repository.manifest(&digest.to_string()))
     }
 
-    /// Writes the rest of the blob to `to`, the file `path`, which has its beginning. `progress` gets the bytes that are there.
+    /// Appends the missing part of the blob to `to`, which is the file at `path`. `progress` gets the number of bytes
+    /// in the file.
     pub(crate) fn download(
         &self,
         blob: &Blob,
@@ -203,18 +205,18 @@ impl Registry {
         let mut attempts = 0;
         let mut best = 0;
         loop {
-            let pause = match self.runtime.block_on(self.attempt(blob, path, to, progress)) {
+            let reason = match self.runtime.block_on(self.attempt(blob, path, to, progress)) {
                 Ok(()) => return Ok(()),
-                Err(Pause::Failed(error)) => return Err(error),
-                Err(Pause::Broken(cause)) => cause,
+                Err(Failure::Fatal(error)) => return Err(error),
+                Err(Failure::Retry(cause)) => cause,
             };
             let have = to.stream_position().unwrap_or(0);
             attempts = if have > best { 1 } else { attempts + 1 };
             best = best.max(have);
             if attempts == ATTEMPTS_MAX {
-                return Err(unreachable(&self.asked.host, pause));
+                return Err(unreachable(&self.context.host, reason));
             }
-            tracing::debug!(digest = %blob.digest, have, cause = pause, "the download was interrupted, and continues");
+            tracing::debug!(digest = %blob.digest, have, cause = reason, "the download was interrupted, and continues");
             std::thread::sleep(Duration::from_millis(200) * attempts * attempts);
         }
     }
@@ -225,45 +227,45 @@ impl Registry {
         path: &Path,
         to: &mut File,
         progress: &dyn Fn(u64),
-    ) -> Result<(), Pause> {
-        let disk = |error| Pause::Failed(ImageError::disk("write", path)(error));
-        let mut have = to.seek(SeekFrom::End(0)).map_err(disk)?;
-        if have >= blob.size {
+    ) -> Result<(), Failure> {
+        let disk = |error| Failure::Fatal(ImageError::disk("write", path)(error));
+        let mut offset = to.seek(SeekFrom::End(0)).map_err(disk)?;
+        if offset >= blob.size {
             return Ok(());
         }
         let digest = blob.digest.to_string();
-        let answer = self.repository.blob(&digest, have).await;
-        let mut content = answer.map_err(|error| self.pause(error))?;
+        let answer = self.repository.blob(&digest, offset).await;
+        let mut content = answer.map_err(|error| self.classify(error))?;
         if content.status() != StatusCode::PARTIAL_CONTENT {
-            // The registry cannot continue in the middle.
+            // The registry does not support range requests.
             to.set_len(0).and_then(|()| to.rewind()).map_err(disk)?;
-            have = 0;
+            offset = 0;
         }
         while let Some(bytes) =
-            content.chunk().await.map_err(|error| Pause::Broken(innermost(&error)))?
+            content.chunk().await.map_err(|error| Failure::Retry(innermost(&error)))?
         {
-            have += bytes.len() as u64;
-            if have > blob.size {
+            offset += bytes.len() as u64;
+            if offset > blob.size {
                 let cause = "the registry sends more bytes than the manifest declares".into();
-                return Err(Pause::Failed(ImageError::Damaged { what: digest, cause }));
+                return Err(Failure::Fatal(ImageError::Damaged { what: digest, cause }));
             }
             to.write_all(&bytes).map_err(disk)?;
-            progress(have);
+            progress(offset);
         }
-        if have < blob.size {
-            Err(Pause::Broken("the connection ended too early".into()))
+        if offset < blob.size {
+            Err(Failure::Retry("the connection ended too early".into()))
         } else {
             Ok(())
         }
     }
 
-    fn pause(&self, error: HttpError) -> Pause {
+    fn classify(&self, error: HttpError) -> Failure {
         match error {
-            HttpError::Request(error) => Pause::Broken(innermost(&error)),
-            HttpError::Status(status, words) if status.is_server_error() => {
-                Pause::Broken(message(status, &words))
+            HttpError::Request(error) => Failure::Retry(innermost(&error)),
+            HttpError::Status(status, text) if status.is_server_error() => {
+                Failure::Retry(message(status, &text))
             }
-            error => Pause::Failed(self.asked.explain(error)),
+            error => Failure::Fatal(self.context.explain(error)),
         }
     }
 
@@ -271,12 +273,12 @@ impl Registry {
         &self,
         request: impl Future<Output = Result<T, HttpError>>,
     ) -> Result<T, ImageError> {
-        self.runtime.block_on(self.asked.in_time(request))
+        self.runtime.block_on(self.context.with_timeout(request))
     }
 }
 
-impl Asked {
-    async fn in_time<T>(
+impl Context {
+    async fn with_timeout<T>(
         &self,
         request: impl Future<Output = Result<T, HttpError>>,
     ) -> Result<T, ImageError> {
@@ -316,8 +318,8 @@ impl Asked {
             }
             HttpError::Refused => ImageError::CredentialsRefused { registry, name },
             HttpError::NotFound => ImageError::NoSuchImage { registry, name },
-            HttpError::Status(status, words) => {
-                ImageError::Registry { registry, name, cause: message(status, &words) }
+            HttpError::Status(status, text) => {
+                ImageError::Registry { registry, name, cause: message(status, &text) }
             }
             HttpError::TooLarge(bytes) => ImageError::TooLarge {
                 what: format!("an answer of the registry {registry} about {name}"),
@@ -346,8 +348,8 @@ fn without_port(host: &str) -> &str {
     host.rsplit_once(':').map_or(host, |(name, _)| name)
 }
 
-fn message(status: StatusCode, words: &str) -> String {
-    if words.is_empty() { status.to_string() } else { format!("{words} ({status})") }
+fn message(status: StatusCode, text: &str) -> String {
+    if text.is_empty() { status.to_string() } else { format!("{text} ({status})") }
 }
 
 fn parse(name: &str) -> Result<Reference, ImageError> {
@@ -360,7 +362,7 @@ fn parse(name: &str) -> Result<Reference, ImageError> {
     })
 }
 
-/// What `docker login` left on this board for the registry.
+/// The credentials that `docker login` has stored on this board for the registry.
 fn credentials(host: &str) -> Credentials {
     // Docker keeps the credentials of its own registry under this name.
     let key = if host == "index.docker.io" { "https://index.docker.io/v1/" } else { host };
@@ -373,12 +375,12 @@ fn credentials(host: &str) -> Credentials {
             );
             None
         }
-        // Most boards have none. A registry that wants some says so.
+        // Most boards have no credentials. A registry that needs them returns its own error.
         Err(_) => None,
     }
 }
 
-/// The first cause. The outer errors repeat the address only.
+/// The root cause. The outer errors only repeat the URL.
 fn innermost(error: &(dyn Error + 'static)) -> String {
     causes(error).last().unwrap_or(error).to_string()
 }

@@ -1,9 +1,9 @@
 //! The folder with the images of a board.
 //!
-//! - `blobs/DIGEST`: the image blobs, as registries give them.
-//! - `roots/DIGEST/root`: an unpacked image, by the digest of its manifest. The folder gets its name when it is complete and on
-//!   the disk.
-//! - `work`: what is being made. Nothing in it survives a restart.
+//! - `blobs/DIGEST`: the image blobs, as registries serve them.
+//! - `roots/DIGEST/root`: an unpacked image, by the digest of its manifest. The folder gets this name when its content
+//!   is complete and synced.
+//! - `work`: temporary files, which are removed at a restart.
 
 use std::collections::HashSet;
 use std::fs::{self, File};
@@ -33,7 +33,7 @@ pub struct Store {
     access: Access,
 }
 
-/// What a download needs beside the name of the image.
+/// The credentials and registry settings for downloads.
 #[derive(Clone)]
 pub(crate) struct Access {
     pub(crate) logins: Logins,
@@ -45,13 +45,13 @@ type ReadRegistries = dyn Fn() -> Result<Registries, ImageError> + Send + Sync +
 /// An image that is unpacked here.
 #[derive(Clone, Debug)]
 pub struct Image {
-    /// The folder with its files. It is shared: mount it read-only, for example as the lower folder of an overlay.
+    /// The shared folder with the image's files. Mount it read-only, for example as the lower folder of an overlay.
     pub root: PathBuf,
-    /// How its program starts.
+    /// How the image's program starts.
     pub config: ImageConfiguration,
-    /// Its own health check.
+    /// The image's health check.
     pub health: Option<HealthCheck>,
-    /// The digest by which it was asked for.
+    /// The digest by which the image was requested.
     pub digest: String,
 }
 
@@ -101,9 +101,9 @@ impl Store {
         self.folder.root(&recipe.manifest).exists().then(|| self.folder.image(&digest, recipe))
     }
 
-    /// Fetches and unpacks the image. Each blob comes from this board, else from `others`, else from the registry that `name`
-    /// means. Two calls at the same time get each blob once. After an error, the next call continues with what is here. An image
-    /// that could not be unpacked gives the same error for a while, without another attempt.
+    /// Fetches and unpacks the image. Each blob comes from this board, else from `others`, else from the registry in
+    /// `name`. Concurrent calls fetch each blob once. After an error, the next call reuses the stored data. An image
+    /// that could not be unpacked returns the same error for a while, without another attempt.
     ///
     /// # Errors
     /// See [`ImageError`].
@@ -134,15 +134,15 @@ impl Store {
     /// Packs a file, or the content of a folder, as a blob that other boards can get.
     ///
     /// # Errors
-    /// The files cannot be read, change meanwhile, or have no space.
+    /// The files cannot be read or change meanwhile, or the disk is full.
     pub fn pack_files(&self, path: &Path) -> Result<Packed, ImageError> {
         files::pack(&self.folder, path)
     }
 
-    /// Keeps the blob that [`Packed::write`] has made on another computer.
+    /// Stores the blob that [`Packed::write`] has made on another computer.
     ///
     /// # Errors
-    /// It cannot be read, or has no space.
+    /// The blob cannot be read, or the disk is full.
     pub fn take_files(&self, blob: File) -> Result<Packed, ImageError> {
         files::take(&self.folder, blob)
     }
@@ -150,7 +150,7 @@ impl Store {
     /// Writes the files that this board or one of the `others` has packed into a folder.
     ///
     /// # Errors
-    /// No board gives them, or they have no space.
+    /// No board provides the files, or the disk is full.
     pub fn unpack_files(
         &self,
         packed: &Packed,
@@ -182,8 +182,8 @@ impl Store {
     /// The manifests, the configuration and the layers of an image for this board. None: not all of them are here.
     #[must_use]
     pub fn parts_of(&self, digest: &str) -> Option<Vec<Packed>> {
-        let Recipe { small, layers, .. } = self.folder.recipe(&Digest::parse(digest).ok()?)?;
-        let all = small.into_iter().chain(layers.into_iter().map(|(blob, _)| blob.digest));
+        let Recipe { metadata, layers, .. } = self.folder.recipe(&Digest::parse(digest).ok()?)?;
+        let all = metadata.into_iter().chain(layers.into_iter().map(|(blob, _)| blob.digest));
         let with_size = |digest: Digest| {
             let bytes = self.folder.blobs.open(&digest).ok()?.metadata().ok()?.len();
             Some(Packed { digest: digest.to_string(), bytes })
@@ -191,11 +191,11 @@ impl Store {
         all.map(with_size).collect()
     }
 
-    /// The number of bytes that are here of a blob that is being fetched now. None: nobody fetches it.
+    /// The bytes downloaded so far of a blob that is being fetched. None: the blob is not being fetched.
     #[must_use]
     pub fn arriving(&self, digest: &str) -> Option<u64> {
         let digest = Digest::parse(digest).ok()?;
-        self.folder.busy.is_worked_on(&digest).then(|| self.folder.blobs.downloaded(&digest))
+        self.folder.busy.is_in_progress(&digest).then(|| self.folder.blobs.downloaded(&digest))
     }
 
     /// Imports the image in a file or folder: what `docker save`, `podman save` or `skopeo copy` write, also compressed with gzip
@@ -227,7 +227,7 @@ impl Store {
     }
 }
 
-/// The folder, for the modules that fill it.
+/// The store's folder, shared by the modules that write to it.
 pub(crate) struct Folder {
     pub(crate) path: PathBuf,
     pub(crate) blobs: BlobStore,
@@ -240,7 +240,7 @@ pub(crate) struct Folder {
 
 impl Folder {
     fn open(path: &Path) -> Result<Folder, ImageError> {
-        // Images have programs that run as root for everybody who reaches them.
+        // The folder is private, because images contain setuid-root programs.
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
         created.map_err(ImageError::disk("create", path))?;
         let lock = File::open(path).map_err(ImageError::disk("open", path))?;
@@ -285,29 +285,29 @@ impl Folder {
         }
     }
 
-    /// Gives an unpacked image its name, as soon as it survives a power cut.
+    /// Syncs an unpacked image to the disk, and then renames it into `roots`.
     pub(crate) fn add_root(
         &self,
         manifest: &Digest,
-        made: Temporary,
+        unpacked: Temporary,
         bytes: u64,
     ) -> Result<(), ImageError> {
         let root = self.root(manifest);
         let add = || {
-            fs::write(made.0.join("bytes"), bytes.to_string())?;
-            let top = File::open(&made.0)?;
+            fs::write(unpacked.0.join("bytes"), bytes.to_string())?;
+            let top = File::open(&unpacked.0)?;
             rustix::fs::syncfs(&top)?;
-            fs::rename(&made.0, &root)?;
+            fs::rename(&unpacked.0, &root)?;
             File::open(self.path.join("roots"))?.sync_all()
         };
         add().map_err(ImageError::disk("keep", &root))
     }
 
-    /// What an image is made of, if its manifest is here.
+    /// The parts of an image, if its manifest is stored.
     fn recipe(&self, digest: &Digest) -> Option<Recipe> {
         let read = &mut |blob: &Blob| {
             blobs::check_small(blob)?;
-            self.blobs.small(&blob.digest)
+            self.blobs.read_small(&blob.digest)
         };
         Recipe::read(digest.hex(), digest, read).ok()
     }
@@ -327,7 +327,7 @@ impl Folder {
             needed.insert(digest);
             let Some(recipe) = recipe else { continue };
             roots.insert(recipe.manifest);
-            needed.extend(recipe.small);
+            needed.extend(recipe.metadata);
             needed.extend(recipe.layers.into_iter().map(|(blob, _)| blob.digest));
         }
         let mut removed = Removed::default();
@@ -377,11 +377,11 @@ impl Folder {
     }
 }
 
-/// A file or folder in `work`. It is removed at the end, unless it was renamed.
+/// A file or folder in `work`, which is removed on drop unless it was renamed.
 pub(crate) struct Temporary(pub(crate) PathBuf);
 
 impl Temporary {
-    /// Creates it as a file.
+    /// Creates a file at this path.
     pub(crate) fn file(&self) -> Result<File, ImageError> {
         let new = File::options().read(true).write(true).create_new(true).open(&self.0);
         new.map_err(ImageError::disk("create", &self.0))

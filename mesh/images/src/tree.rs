@@ -1,4 +1,4 @@
-//! A folder that no path leads out of.
+//! A folder that no path can escape from.
 //!
 //! The kernel resolves every path as for a program that has this folder as its root: links and `..` stay inside. Layers need
 //! that, because they write through links such as `lib -> usr/lib` all the time.
@@ -38,7 +38,7 @@ impl Tree {
         self.0.folder(path).and_then(|folder| folder.open_itself()).map(Into::into).map_err(errno)
     }
 
-    /// Holds a folder for calls with a single name, and creates what is missing of its path.
+    /// Opens a folder for `*at` calls, and creates the missing folders of its path.
     pub(crate) fn make_folder(&self, path: &Path) -> rustix::io::Result<OwnedFd> {
         self.0.make_folders(path, 0o755).map(Into::into).map_err(errno)
     }
@@ -63,9 +63,10 @@ pub(crate) fn split(path: &[u8]) -> (PathBuf, OsString) {
     (clean, name)
 }
 
-/// Removes things from a folder, but nothing that the layer has itself.
+/// Removes entries from a folder, except the entries of the current layer.
 pub(crate) struct Removal<'a> {
-    /// Whether a name stays, with the folders above it. It gets the number of the folder and the name in it.
+    /// Whether an entry stays, together with its parent folders. The arguments are the folder's inode and the entry's
+    /// name.
     keep: &'a dyn Fn(u64, &OsStr) -> bool,
     depth: u32,
 }
@@ -92,7 +93,7 @@ impl<'a> Removal<'a> {
             return Ok(());
         }
         match rustix::fs::unlinkat(folder, name, AtFlags::REMOVEDIR) {
-            // Something in it is kept.
+            // The folder contains an entry that is kept.
             Err(Errno::NOTEMPTY) => Ok(()),
             result => result,
         }

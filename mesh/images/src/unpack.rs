@@ -23,9 +23,9 @@ use crate::tree::{self, Removal, Tree};
 pub const ENTRIES_MAX: u64 = 2_000_000;
 /// The maximum number of bytes that the files of one image have together.
 pub const UNPACKED_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
-/// The maximum number of bytes of the plain archives of one image, with their headers and with what is not unpacked.
+/// The maximum uncompressed size of all layers of one image, including headers and skipped entries.
 const ARCHIVE_BYTES_MAX: u64 = UNPACKED_BYTES_MAX + ENTRIES_MAX * 2048;
-/// The maximum number of folders whose times wait in memory, and the most bytes of their paths.
+/// The maximum number of folders with pending modification times, and the maximum total size of their paths.
 const TIMES_MAX: usize = 10_000;
 const TIMES_BYTES_MAX: usize = 2 << 20;
 
@@ -33,30 +33,31 @@ const TIMES_BYTES_MAX: usize = 2 << 20;
 const WHITEOUT: &[u8] = b".wh.";
 /// This name removes all that the layers below have in its folder.
 const OPAQUE: &[u8] = b".wh..wh..opq";
-/// Other names with this prefix are metadata of an old file system.
-const NOTE: &[u8] = b".wh..wh.";
+/// Other names with this prefix are AUFS metadata.
+const AUFS_METADATA: &[u8] = b".wh..wh.";
 
 /// The folder into which an image is unpacked.
 pub(crate) struct Unpacker {
     folder: PathBuf,
     tree: Tree,
     free_space: FreeSpace,
-    /// Only root can give files to others and create devices.
-    root: bool,
+    /// Only root can change owners and create devices.
+    is_privileged: bool,
     whiteouts: bool,
     entries: u64,
     bytes: u64,
-    /// The bytes that further archives may have.
+    /// What remains of `ARCHIVE_BYTES_MAX`.
     archive_left: u64,
 }
 
-/// What one layer did up to now.
+/// The state of the layer that is being applied.
 #[derive(Default)]
 struct Layer {
-    /// A hash of each name that the layer has, with the number of its folder. Whiteouts do not concern these names.
+    /// A hash of the folder's inode and the name, for each entry of this layer. Whiteouts do not remove these entries.
     names: HashSet<u64>,
     hasher: RandomState,
-    /// The times of folders. They are set later, because each new name in a folder changes them.
+    /// The modification times of folders. The times are set later, because each new entry changes the time of its
+    /// folder.
     times: Vec<(PathBuf, (i64, u32))>,
     times_bytes: usize,
 }
@@ -70,12 +71,12 @@ impl Layer {
 impl Unpacker {
     pub(crate) fn new(folder: &Path, free_space: FreeSpace) -> Result<Unpacker, ImageError> {
         let tree = Tree::open(folder).map_err(ImageError::disk("open", folder))?;
-        let root = rustix::process::geteuid().is_root();
+        let is_privileged = rustix::process::geteuid().is_root();
         Ok(Unpacker {
             folder: folder.to_owned(),
             tree,
             free_space,
-            root,
+            is_privileged,
             whiteouts: true,
             entries: 0,
             bytes: 0,
@@ -83,7 +84,7 @@ impl Unpacker {
         })
     }
 
-    /// For an archive that is no layer: each name in it is a file.
+    /// For an archive that is not a layer: whiteout names are ordinary files.
     pub(crate) fn without_whiteouts(self) -> Unpacker {
         Unpacker { whiteouts: false, ..self }
     }
@@ -93,7 +94,7 @@ impl Unpacker {
         self.bytes
     }
 
-    /// Applies a plain tar, whose digest the caller checks. `what` names it in messages.
+    /// Applies an uncompressed tar, whose digest the caller checks. `what` names the tar in errors.
     pub(crate) fn layer(&mut self, what: &str, archive: impl Read) -> Result<(), ImageError> {
         let mut archive = archive.take(self.archive_left);
         let applied = self.apply(what, &mut archive);
@@ -142,7 +143,7 @@ impl Unpacker {
             EntryType::Char => FileType::CharacterDevice,
             EntryType::Block => FileType::BlockDevice,
             EntryType::Fifo => FileType::Fifo,
-            // A further name of a file, which has its owner and mode already.
+            // A hard link to a file that already has its owner and mode.
             EntryType::Link => FileType::Unknown,
             _ => return Ok(()),
         };
@@ -155,8 +156,8 @@ impl Unpacker {
         let folder = self.tree.make_folder(&parent).map_err(self.failed(&path))?;
         let file = self.create(kind, entry, &folder, &name).map_err(self.failed(&path))?;
         let Some(file) = file else { return Ok(()) };
-        let number = rustix::fs::fstat(&folder).map_err(self.failed(&path))?.st_ino;
-        layer.names.insert(layer.hash(number, &name));
+        let inode = rustix::fs::fstat(&folder).map_err(self.failed(&path))?.st_ino;
+        layer.names.insert(layer.hash(inode, &name));
         if let Created::File(mut file) = file {
             self.bytes += self.free_space.copy(what, content, &mut file)?;
         }
@@ -208,13 +209,13 @@ impl Unpacker {
         let keep = |folder: u64, name: &OsStr| layer.names.contains(&layer.hash(folder, name));
         match hidden {
             _ if name.as_bytes() == OPAQUE => Removal::except(&keep).all(folder),
-            _ if name.as_bytes().starts_with(NOTE) => Ok(()),
+            _ if name.as_bytes().starts_with(AUFS_METADATA) => Ok(()),
             b"" | b"." | b".." => Err(Errno::INVAL),
             _ => Removal::except(&keep).name(folder.as_fd(), OsStr::from_bytes(hidden)),
         }
     }
 
-    /// Creates the name, in place of what has it now. None: this process cannot create such a thing.
+    /// Creates an entry, and replaces an existing entry with that name. None: this process may not create a device.
     fn create(
         &self,
         kind: FileType,
@@ -273,7 +274,7 @@ impl Unpacker {
         }
     }
 
-    /// Sets owner, attributes, mode and time, in this order: a new owner clears some of the others.
+    /// Sets owner, attributes, mode and time, in this order, because `chown` clears setuid bits and capabilities.
     fn set_metadata(
         &self,
         kind: FileType,
@@ -281,7 +282,7 @@ impl Unpacker {
         folder: BorrowedFd<'_>,
         name: &OsStr,
     ) -> rustix::io::Result<()> {
-        if self.root {
+        if self.is_privileged {
             let (owner, group) = (Uid::from_raw(entry.owner), Gid::from_raw(entry.group));
             rustix::fs::chownat(folder, name, Some(owner), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
         }
@@ -290,7 +291,7 @@ impl Unpacker {
         }
         if kind != FileType::Symlink {
             // Other users than root need these rights to write into the folder, and to remove it.
-            let own = if kind == FileType::Directory && !self.root { 0o700 } else { 0 };
+            let own = if kind == FileType::Directory && !self.is_privileged { 0o700 } else { 0 };
             rustix::fs::chmodat(
                 folder,
                 name,
@@ -303,7 +304,7 @@ impl Unpacker {
 }
 
 enum Created {
-    /// It needs its content.
+    /// A new file, whose content is not written yet.
     File(File),
     Other,
 }

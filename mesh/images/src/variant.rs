@@ -5,7 +5,7 @@ use std::env::consts::ARCH;
 use oci_spec::image::{Arch, Descriptor, MediaType, Os};
 
 /// An index marks an attestation or a signature with one of these annotations.
-const NOTES: [&str; 2] = ["vnd.docker.reference.type", "io.containerd.manifest.subject"];
+const METADATA_KEYS: [&str; 2] = ["vnd.docker.reference.type", "io.containerd.manifest.subject"];
 /// The type of the configuration of an image in the format of Docker.
 pub(crate) const DOCKER_CONFIG: &str = "application/vnd.docker.container.image.v1+json";
 
@@ -34,13 +34,13 @@ fn arm_v7() -> bool {
     !rustix::system::uname().machine().to_bytes().starts_with(b"armv6")
 }
 
-/// What this board runs, such as `linux/arm/v7`.
-pub(crate) fn here() -> String {
+/// The platform of this board, such as `linux/arm/v7`.
+pub(crate) fn local_platform() -> String {
     let (architecture, variant) = &runnable(ARCH)[0];
     text(&Os::Linux, architecture, Some(variant))
 }
 
-/// How people write a platform.
+/// Formats a platform as `os/architecture/variant`.
 pub(crate) fn text(os: &Os, architecture: &Arch, variant: Option<&str>) -> String {
     match variant {
         None | Some("") => format!("{os}/{architecture}"),
@@ -48,7 +48,7 @@ pub(crate) fn text(os: &Os, architecture: &Arch, variant: Option<&str>) -> Strin
     }
 }
 
-/// How well this board runs such an image: less is better. None: not at all.
+/// The preference of this board for a platform: less is better. None: the board cannot run the platform.
 pub(crate) fn rank(os: &Os, architecture: &Arch, variant: Option<&str>) -> Option<usize> {
     let wanted = (architecture.clone(), variant.unwrap_or(""));
     runnable(ARCH).iter().position(|known| *known == wanted).filter(|_| *os == Os::Linux)
@@ -56,7 +56,7 @@ pub(crate) fn rank(os: &Os, architecture: &Arch, variant: Option<&str>) -> Optio
 
 /// Whether an entry of an index is an image or an index, and not metadata about one, such as an attestation or a signature.
 pub(crate) fn is_image(entry: &Descriptor) -> bool {
-    let is_marked = entry.annotations().iter().flatten().any(|(key, _)| NOTES.contains(&&**key));
+    let is_marked = entry.annotations().iter().flatten().any(|(key, _)| METADATA_KEYS.contains(&&**key));
     let runs_nowhere = entry.platform().as_ref().is_some_and(|it| it.os().to_string() == "unknown");
     // Some programs repeat the type of the configuration here.
     let is_artifact = entry
@@ -66,10 +66,10 @@ pub(crate) fn is_image(entry: &Descriptor) -> bool {
     !(is_marked || runs_nowhere || is_artifact)
 }
 
-/// The best of the variants. The error lists what there is.
+/// The best variant for this board. The error lists the available platforms.
 pub(crate) fn choose(variants: &[Descriptor]) -> Result<&Descriptor, String> {
     let variants: Vec<&Descriptor> = variants.iter().filter(|it| is_image(it)).collect();
-    // The platform is optional. The configuration tells it then.
+    // The platform is optional in an index. The image's configuration then names the platform.
     if let [only] = variants[..]
         && only.platform().is_none()
     {
@@ -85,13 +85,13 @@ pub(crate) fn choose(variants: &[Descriptor]) -> Result<&Descriptor, String> {
     if let Some((_, variant)) = ranked.min_by_key(|(rank, _)| *rank) {
         return Ok(variant);
     }
-    let mut there: Vec<String> = platforms()
+    let mut available: Vec<String> = platforms()
         .map(|(_, platform)| {
             text(platform.os(), platform.architecture(), platform.variant().as_deref())
         })
         .collect();
-    there.dedup();
-    Err(if there.is_empty() { "nothing".to_owned() } else { there.join(", ") })
+    available.dedup();
+    Err(if available.is_empty() { "nothing".to_owned() } else { available.join(", ") })
 }
 
 #[cfg(test)]

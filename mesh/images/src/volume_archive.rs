@@ -16,7 +16,7 @@ use crate::{ImageError, Packed, compression};
 
 /// The maximum number of folders that are remembered as candidates, and named in an error.
 const CANDIDATES_MAX: usize = 256;
-/// The maximum number of runs of data in a sparse file: one for every other chunk of the largest state.
+/// The maximum number of data ranges in a sparse file: one for every second chunk of the largest state.
 const RUNS_MAX: u64 = 1 << 20;
 /// The prefixes of Hedgerow's own files and attributes in a state.
 const OWN_NAME: &[u8] = b".hedgerow";
@@ -30,25 +30,26 @@ pub struct VolumeArchive {
     folder: PathBuf,
 }
 
-/// What an archive has at its top.
+/// The top-level structure of an archive.
 #[derive(Default)]
 struct Outline {
-    /// Whether its first entry is `./`.
+    /// Whether the first entry is `./`.
     has_root: bool,
-    /// Whether it is a state of a service, with one folder for each volume.
+    /// Whether the archive is an exported state of a service, with one folder for each volume.
     is_state: bool,
     has_files: bool,
     /// The folders that are in no other folder of the archive.
     folders: Vec<PathBuf>,
-    /// Whether it has anything in the folder that the user has named.
+    /// Whether the archive contains the folder that the user has named.
     has_named: bool,
 }
 
 type Archive = Entries<Box<dyn Read>>;
 
 impl VolumeArchive {
-    /// Finds a volume in the archive at `path`, which may be compressed with gzip or zstd. `targets` are the paths at which
-    /// containers mount the volume. `folder` is its place in the archive, if the user has named one. None: it is no archive.
+    /// Finds a volume in the archive at `path`, which may be compressed with gzip or zstd. `targets` are the paths at
+    /// which containers mount the volume. `folder` is the volume's folder in the archive, if the user has named one.
+    /// None: the file is not an archive.
     ///
     /// # Errors
     /// The archive is damaged, or it lacks the volume.
@@ -75,12 +76,12 @@ impl VolumeArchive {
             Some(named) => outline.has_named.then_some(named),
             None => outline.choose(volume, targets),
         };
-        let lacks = || ImageError::NoVolume {
+        let not_found = || ImageError::NoVolume {
             path: path.to_owned(),
             volume: folder.unwrap_or(volume).to_owned(),
             folders: outline.folders.iter().map(|it| it.display().to_string()).collect(),
         };
-        found.map(|folder| Some(Self { path: path.to_owned(), folder })).ok_or_else(lacks)
+        found.map(|folder| Some(Self { path: path.to_owned(), folder })).ok_or_else(not_found)
     }
 
     /// The folder of the volume in the archive. Empty: the whole archive.
@@ -92,18 +93,18 @@ impl VolumeArchive {
     /// The digest and the size of what [`VolumeArchive::write`] writes.
     ///
     /// # Errors
-    /// As for that.
+    /// As for `write`.
     pub fn packed(&self) -> Result<Packed, ImageError> {
         Packed::of_written(&self.path, |to| self.write(to))
     }
 
-    /// Writes the blob with which a volume begins. The same archive gives the same bytes.
+    /// Writes the blob with the initial files of the volume. The same archive gives the same bytes.
     ///
     /// # Errors
     /// The archive is damaged, or too large for a volume.
     pub fn write(&self, to: impl Write) -> Result<(), ImageError> {
         let damaged = || ImageError::damaged_file(&self.path);
-        let mut part = Builder::new(zstd::Encoder::new(to, 1).map_err(damaged())?);
+        let mut output = Builder::new(zstd::Encoder::new(to, 1).map_err(damaged())?);
         let (mut archive, mut count, mut bytes) = (open(&self.path)?, 0, 0_u64);
         while let Some(entry) = archive.next().map_err(damaged())? {
             let Some(name) = self.inside(&entry.name).map_err(damaged())? else { continue };
@@ -112,19 +113,19 @@ impl VolumeArchive {
             if count > ENTRIES_MAX || bytes > GIGABYTES_MAX * 1_000_000_000 {
                 return Err(too_large(&self.path));
             }
-            self.append(&mut part, &name, &entry, &mut archive).map_err(damaged())?;
+            self.append(&mut output, &name, &entry, &mut archive).map_err(damaged())?;
         }
-        part.into_inner().and_then(zstd::Encoder::finish).map(drop).map_err(damaged())
+        output.into_inner().and_then(zstd::Encoder::finish).map(drop).map_err(damaged())
     }
 
-    /// The name of an entry in the volume, if it lies there.
+    /// The path of an entry relative to the volume. None: the entry is outside of the volume.
     fn inside(&self, name: &[u8]) -> io::Result<Option<PathBuf>> {
         Ok(relative(name)?.strip_prefix(&self.folder).ok().map(|it| Path::new(".").join(it)))
     }
 
     fn append(
         &self,
-        part: &mut Builder<impl Write>,
+        output: &mut Builder<impl Write>,
         name: &Path,
         entry: &Entry,
         content: &mut impl Read,
@@ -145,24 +146,24 @@ impl VolumeArchive {
         header.set_mtime(entry.time.0.cast_unsigned());
         let time = format!("{}.{:09}", entry.time.0, entry.time.1).into_bytes();
         let kept = entry.xattrs.iter().filter(|(key, _)| !key.starts_with(OWN_ATTRIBUTE));
-        let mut more = vec![("mtime".to_owned(), &time)];
-        more.extend(kept.filter_map(|(key, value)| {
+        let mut pax = vec![("mtime".to_owned(), &time)];
+        pax.extend(kept.filter_map(|(key, value)| {
             Some((format!("SCHILY.xattr.{}", str::from_utf8(key).ok()?), value))
         }));
-        part.append_pax_extensions(more.iter().map(|(key, value)| (&**key, &value[..])))?;
+        output.append_pax_extensions(pax.iter().map(|(key, value)| (&**key, &value[..])))?;
         match (kind, entry.sparse_size) {
             (EntryType::Symlink, _) => {
-                part.append_link(&mut header, name, OsStr::from_bytes(&entry.link))
+                output.append_link(&mut header, name, OsStr::from_bytes(&entry.link))
             }
             (EntryType::Link, _) => {
                 let outside = || format!("{} is a hard link out of the volume", name.display());
                 let first = self.inside(&entry.link)?.ok_or_else(|| io::Error::other(outside()))?;
-                part.append_link(&mut header, name, first)
+                output.append_link(&mut header, name, first)
             }
             (EntryType::Regular, Some(size)) => {
-                part.append_data(&mut header, name, Sparse::new(content, size)?)
+                output.append_data(&mut header, name, Sparse::new(content, size)?)
             }
-            _ => part.append_data(&mut header, name, content),
+            _ => output.append_data(&mut header, name, content),
         }
     }
 }
@@ -171,7 +172,7 @@ impl Outline {
     fn read(first: Entry, mut archive: Archive, named: Option<&Path>) -> io::Result<Self> {
         let has_root = relative(&first.name)?.as_os_str().is_empty();
         let mut outline = Self { has_root, ..Self::default() };
-        // `export` begins with `./`, and then leaves the dot out. Other programs do not.
+        // `hedgerow export` writes `./` as the first entry, and omits the `./` in later names. Other programs do not.
         let (is_export, mut next) = (first.name == b"./", Some(first));
         while let Some(entry) = next {
             let (name, is_folder) = (relative(&entry.name)?, entry.kind == EntryType::Directory);
@@ -197,7 +198,7 @@ impl Outline {
 
     fn choose(&self, volume: &str, targets: &[&str]) -> Option<PathBuf> {
         let find =
-            |is_it: &dyn Fn(&Path) -> bool| self.folders.iter().find(|it| is_it(it)).cloned();
+            |test: &dyn Fn(&Path) -> bool| self.folders.iter().find(|it| test(it)).cloned();
         if self.is_state {
             return find(&|it| it == Path::new(volume));
         }
@@ -214,10 +215,11 @@ impl Outline {
     }
 }
 
-/// The content of a sparse file in GNU tar's format 1.0, with its zeros: a list of the runs of data precedes them.
+/// Reads a sparse file in GNU tar's format 1.0, with zeros in its holes. In that format, a list of the data ranges
+/// precedes the data.
 struct Sparse<R> {
     data: BufReader<R>,
-    /// The end of each hole and of each run, the last one first.
+    /// The end offset of each hole and of each data range, in reverse order.
     ends: Vec<u64>,
     at: u64,
 }

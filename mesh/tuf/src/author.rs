@@ -77,8 +77,8 @@ pub enum AuthorError {
 impl Default for Repository {
     /// An empty repository. Each top-level role needs [`set_keys`](Self::set_keys).
     fn default() -> Self {
-        let nobody = Quorum { keyids: Vec::new(), threshold: 1 };
-        let roles = TOP_ROLES.map(|role| (role.into(), nobody.clone())).into();
+        let no_keys = Quorum { keyids: Vec::new(), threshold: 1 };
+        let roles = TOP_ROLES.map(|role| (role.into(), no_keys.clone())).into();
         let root =
             Draft::new("root", 1, Root { consistent_snapshot: true, keys: Keys::new(), roles });
         let targets = [("targets".into(), Draft::new("targets", 1, Targets::default()))].into();
@@ -107,7 +107,7 @@ impl Repository {
         let mut this = Self::default();
         if !files.is_empty() {
             let mut trusted = Trusted::restore(files, [&[], &[]])?;
-            // `restore` skips damage, and `absorb` names it.
+            // `restore` skips damaged documents, and `absorb` reports them.
             trusted.absorb(files)?;
             trusted.verifier.wanted(None)?;
             this = Self::without_drafts(trusted);
@@ -153,7 +153,7 @@ impl Repository {
     /// Adds or replaces the target `CHANNEL/…`.
     ///
     /// # Errors
-    /// The path is not valid, the channel does not exist, or `custom` has a fraction.
+    /// The path is not valid, the channel does not exist, or `custom` has a number that is not an integer.
     pub fn add(&mut self, path: &str, target: Target) -> Result<(), AuthorError> {
         crate::json::parse(target.custom.to_string().as_bytes())
             .map_err(|why| crate::Error::malformed(path, why))?;
@@ -217,7 +217,7 @@ impl Repository {
 
     fn without_drafts(trusted: Trusted) -> Self {
         let roles = trusted.verifier.targets.iter();
-        let targets = roles.map(|(role, held)| (role.clone(), Draft::of(held))).collect();
+        let targets = roles.map(|(role, document)| (role.clone(), Draft::of(document))).collect();
         Self { root: Draft::of(&trusted.verifier.root), targets, published: Some(trusted) }
     }
 

@@ -44,8 +44,8 @@ impl<T: Body> Document<T> {
     }
 
     fn read(role: &str, raw: &[u8]) -> Result<Self, Box<dyn std::error::Error>> {
-        let whole = json::parse(raw)?;
-        let signed = &whole["signed"];
+        let envelope = json::parse(raw)?;
+        let signed = &envelope["signed"];
         let head = Head::deserialize(signed)?;
         if head.kind != kind(role) {
             return Err(format!("its `_type` is {:?}", head.kind).into());
@@ -56,7 +56,7 @@ impl<T: Body> Document<T> {
         if head.version == 0 {
             return Err("its version is 0".into());
         }
-        let signatures = Vec::<Signature>::deserialize(&whole["signatures"])?;
+        let signatures = Vec::<Signature>::deserialize(&envelope["signatures"])?;
         if !distinct(signatures.iter().map(|signature| &signature.keyid)) {
             return Err("one key id has two signatures".into());
         }
@@ -106,7 +106,7 @@ pub fn date(seconds: u64) -> String {
 }
 
 fn seconds(date: &str) -> Result<u64, jiff::Error> {
-    // A common way to write "never". It lies beyond the range of `jiff`.
+    // A common way to write "never". This date is outside the range of `jiff`.
     if date.starts_with("9999-12-31T") {
         return Ok(u64::MAX);
     }

@@ -33,7 +33,7 @@ pub enum Error {
         date(*since)
     )]
     Expired { role: String, since: u64 },
-    /// `first` and `second` are both documents. Together they prove the misuse of a key.
+    /// `first` and `second` are the two conflicting documents. Together they prove the misuse of a key.
     #[error(
         "two different timestamps have version {version}, and the first one stays; \
          two copies of the repository are in use, or the timestamp key is stolen and must be rotated"
@@ -45,7 +45,7 @@ pub enum Error {
 
 impl Error {
     pub(crate) fn malformed(role: &str, why: impl ToString) -> Self {
-        // A parser quotes its input, which comes from a stranger and goes into logs.
+        // A parse error quotes untrusted input, and the message goes into logs.
         let why = why.to_string().chars().filter(|c| !c.is_control()).take(WHY_CHARS_MAX).collect();
         Self::Malformed { role: role.into(), why }
     }

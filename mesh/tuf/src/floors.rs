@@ -1,4 +1,5 @@
-//! The highest versions and the latest signed time that a client has accepted.
+//! Rollback protection: the highest versions and the latest signed time that a client has accepted. These lower bounds
+//! for new documents are the *floors*.
 //!
 //! The floors are stored apart from the documents, so a damaged document does not allow a rollback.
 
@@ -18,7 +19,8 @@ pub(crate) struct Floors {
     pub(crate) time: u64,
     /// The versions that the snapshot lists, by file name.
     pub(crate) listed: BTreeMap<String, u64>,
-    /// Retired root keys could sign another root with the version `root`.
+    /// The hash of the root with version `root`. Without the hash, retired keys could sign another root with that
+    /// version.
     pub(crate) root_sha256: String,
 }
 
@@ -30,8 +32,8 @@ impl Floors {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (sum, text) = str::from_utf8(bytes).ok()?.split_once('\n')?;
-        serde_json::from_str(text).ok().filter(|_| sum == sha256(text.as_bytes()))
+        let (checksum, text) = str::from_utf8(bytes).ok()?.split_once('\n')?;
+        serde_json::from_str(text).ok().filter(|_| checksum == sha256(text.as_bytes()))
     }
 }
 

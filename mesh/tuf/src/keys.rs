@@ -1,4 +1,4 @@
-//! Public keys, and the rule "this many of these keys".
+//! Public keys and signature thresholds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +33,7 @@ pub(crate) struct Signature {
     pub(crate) sig: String,
 }
 
-/// A key in one encoding, so that two spellings of the key compare equal.
+/// A decoded key, so that two encodings of one key compare equal.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Material {
     Ed25519([u8; 32]),
@@ -67,7 +67,7 @@ impl PublicKey {
                 .is_ok(),
             #[cfg(feature = "p256")]
             Some(Material::P256(key)) => p256::ecdsa::Signature::from_der(signature)
-                .and_then(|made| p256::ecdsa::signature::Verifier::verify(&key, message, &made))
+                .and_then(|parsed| p256::ecdsa::signature::Verifier::verify(&key, message, &parsed))
                 .is_ok(),
         }
     }
@@ -96,7 +96,7 @@ impl Quorum {
     }
 }
 
-/// Refuses each way to reach a threshold with too few keys.
+/// Refuses duplicate keys and a threshold of 0, with which too few keys could reach a threshold.
 pub(crate) fn check<'a>(
     keys: &Keys,
     mut quorums: impl Iterator<Item = &'a Quorum>,

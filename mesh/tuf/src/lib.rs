@@ -9,7 +9,7 @@
 //!
 //! - [`Verifier`] is the client workflow (section 5 of the specification), one document at a time. Use it with a
 //!   server.
-//! - [`Trusted`] holds a whole verified repository and passes it on. Use it between peers.
+//! - [`Trusted`] holds a complete verified repository, and can forward it. Use it between peers.
 //! - The module `author` (feature `author`) creates and signs repositories.
 //!
 //! ```
@@ -52,7 +52,7 @@ pub const BUILD_TIME: u64 = match u64::from_str_radix(env!("HEDGEROW_BUILD_TIME"
 pub const DOCUMENT_BYTES_MAX: usize = 512 << 10;
 /// The largest timestamp document.
 pub const TIMESTAMP_BYTES_MAX: usize = 16 << 10;
-/// The largest sum of all documents of a [`Trusted`].
+/// The maximum total size of all documents of a [`Trusted`].
 pub const BUNDLE_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of delegated roles that one search visits, and that a [`Trusted`] holds.
 pub const DELEGATIONS_MAX: usize = 32;

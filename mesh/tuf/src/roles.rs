@@ -66,9 +66,9 @@ impl Root {
         (&self.keys, &self.roles[role])
     }
 
-    /// Whether `next` takes power from the timestamp keys or the snapshot keys.
+    /// Whether `next` removes a timestamp key or a snapshot key, or raises the threshold of one of these roles.
     ///
-    /// A key that is only added does not count: old documents stay valid, so their floors must stay, too.
+    /// An added key does not count: old documents stay valid, so the rollback protection must stay, too.
     pub(crate) fn loses_online_keys(&self, next: &Self) -> bool {
         ["timestamp", "snapshot"].into_iter().any(|role| {
             let (old, new) = (&self.roles[role], &next.roles[role]);
@@ -138,7 +138,8 @@ impl Body for Targets {
         if patterns().chain(self.targets.keys()).any(|path| path.len() > PATH_BYTES_MAX) {
             return Err("a path is too long");
         }
-        // Other clients read `[` as a set of characters. To read it as text could give a path to another role.
+        // Other clients read `[` as the start of a character class. Reading `[` literally could assign a path to
+        // another role.
         if patterns().any(|pattern| pattern.contains('[')) {
             return Err("a path pattern has `[`, but only `*` and `?` are supported");
         }

@@ -40,9 +40,9 @@ impl Target {
         let content = content.take(self.length.saturating_add(1));
         let why = match Self::measure(content, self.hashes.keys().map(String::as_str)) {
             Err(error) => error.to_string(),
-            Ok(seen) if seen.length != self.length => format!("its length is not {}", self.length),
-            Ok(seen) if seen.hashes.is_empty() => "the target has no hash".into(),
-            Ok(seen) if seen.hashes != self.hashes => "its hash differs".into(),
+            Ok(actual) if actual.length != self.length => format!("its length is not {}", self.length),
+            Ok(actual) if actual.hashes.is_empty() => "the target has no hash".into(),
+            Ok(actual) if actual.hashes != self.hashes => "its hash differs".into(),
             Ok(_) => return Ok(()),
         };
         Err(Error::WrongTarget { why })
@@ -53,7 +53,7 @@ impl Target {
         self.hashes.get("sha256").map(String::as_str).filter(|hash| hash.len() == 64)
     }
 
-    /// The place of the target `path` in a repository with consistent snapshots: `folder/HASH.name`.
+    /// The location of the target `path` in a repository with consistent snapshots: `folder/HASH.name`.
     ///
     /// TUF allows any text as a path. Check the result before you use it as the name of a local file.
     pub fn location(&self, path: &str) -> String {
@@ -79,7 +79,7 @@ impl Target {
         }
         let length = io::copy(&mut content, &mut hashers)?;
         let hashes =
-            hashers.0.into_iter().map(|(name, sum)| (name, HEXLOWER.encode(&sum.finalize())));
+            hashers.0.into_iter().map(|(name, state)| (name, HEXLOWER.encode(&state.finalize())));
         Ok(Self { length, hashes: hashes.collect(), custom: Value::Null })
     }
 }

@@ -1,4 +1,4 @@
-//! A whole verified repository, which peers pass to each other.
+//! A complete verified repository, which peers send to each other.
 //!
 //! A peer cannot ask a server for a missing document later. So a release is accepted with all its documents or
 //! not at all. Accepting needs no clock: a peer with a wrong clock still relays. Only [`Trusted::target`] checks
@@ -61,7 +61,7 @@ impl Trusted {
         let mut this = first.ok_or_else(|| Error::missing("root"))?;
         let floors = floors.into_iter().filter_map(Floors::decode).max().unwrap_or_default();
         this.verifier = Verifier::starting_at(this.verifier.root, floors);
-        // The versions show what is lost, and a peer sends it again.
+        // Errors are ignored: the versions show which documents are lost, and a peer sends those documents again.
         let _ = this.absorb_roots(files, usize::MAX);
         let _ = this.absorb_release(files, &Files::new());
         Ok(this)
@@ -70,24 +70,24 @@ impl Trusted {
     /// Accepts the newer documents in `files`, from any source. Returns whether anything changed.
     ///
     /// # Errors
-    /// A document is refused. Valid new roots are kept even then, so compare the [`versions`](Self::versions).
-    /// If such a root retires a key of the held release, no target is left until a newer release arrives.
+    /// A document is refused. Valid new roots are kept even then, so compare the [`versions`](Self::versions). If such
+    /// a root retires a key of the stored release, no target is left until a newer release arrives.
     pub fn absorb(&mut self, files: &Files) -> Result<bool, Error> {
-        let (before, held) = (self.versions(), self.release(true));
+        let (before, stored) = (self.versions(), self.release(true));
         let roots = self.absorb_roots(files, ROOTS_MAX);
         if self.versions().root != before.root {
-            let _ = self.absorb_release(&held, &Files::new());
+            let _ = self.absorb_release(&stored, &Files::new());
         }
         roots?;
-        self.absorb_release(files, &held)?;
+        self.absorb_release(files, &stored)?;
         Ok(self.versions() != before)
     }
 
-    /// The versions to tell other peers.
+    /// The versions to announce to other peers.
     pub fn versions(&self) -> Versions {
         let Verifier { root, timestamp, snapshot, .. } = &self.verifier;
         let [timestamp, snapshot] =
-            [timestamp, snapshot].map(|held| held.as_ref().map_or(0, |held| held.version));
+            [timestamp, snapshot].map(|stored| stored.as_ref().map_or(0, |stored| stored.version));
         Versions { root: root.version, timestamp, snapshot }
     }
 
@@ -105,7 +105,8 @@ impl Trusted {
         files
     }
 
-    /// The version floors with a checksum. Store them after the files, in two places, one after the other.
+    /// The lowest acceptable versions (floors), with a checksum. Store them after the files, in two places, one after
+    /// the other.
     pub fn floors(&self) -> Vec<u8> {
         self.verifier.floors.encode()
     }
@@ -118,15 +119,15 @@ impl Trusted {
     /// The earliest expiry of any document, if it has passed.
     pub fn stale_since(&self, clock: u64) -> Option<u64> {
         let Verifier { root, timestamp, snapshot, targets, .. } = &self.verifier;
-        let listings = timestamp.iter().chain(snapshot).map(|held| held.expires);
-        let expiries = listings.chain(targets.values().map(|held| held.expires));
+        let listings = timestamp.iter().chain(snapshot).map(|stored| stored.expires);
+        let expiries = listings.chain(targets.values().map(|stored| stored.expires));
         Some(expiries.fold(root.expires, u64::min)).filter(|first| *first <= self.now(clock))
     }
 
     /// The target `path`, if it may be installed now.
     ///
     /// # Errors
-    /// A document that the target depends on is expired, or no release is held.
+    /// A document that the target depends on is expired, or no release is stored.
     pub fn target(&self, path: &str, clock: u64) -> Result<Option<&Target>, Error> {
         self.find(path, Some(self.now(clock)))
     }
@@ -145,12 +146,12 @@ impl Trusted {
         }
     }
 
-    /// The timestamp and, if `whole`, the documents that it pins.
-    fn release(&self, whole: bool) -> Files {
+    /// The timestamp and, if `with_pinned`, the documents that the timestamp pins.
+    fn release(&self, with_pinned: bool) -> Files {
         let Verifier { timestamp, snapshot, targets, .. } = &self.verifier;
         let file = |role, version, raw: &[u8]| (file_name(role, version), raw.to_vec());
         let mut files: Files = timestamp.iter().map(|it| file(&it.role, None, &it.raw)).collect();
-        if whole {
+        if with_pinned {
             files.extend(snapshot.iter().map(|it| file(&it.role, Some(it.version), &it.raw)));
             files.extend(targets.values().map(|it| file(&it.role, Some(it.version), &it.raw)));
         }
@@ -164,7 +165,8 @@ impl Trusted {
             within(count, limit, "new roots in one run")?;
             let mut next = self.verifier.clone();
             next.update_root(raw)?;
-            // No hash pins a root, and roots stay forever. A peer could inflate them until no release fits.
+            // No hash pins a root, and roots are kept forever. A peer could pad the roots until no release fits into
+            // the size limit.
             let padding = raw.len().saturating_sub(4 * next.root.message.len());
             within(padding, PADDING_BYTES_MAX, "unsigned bytes in a root")?;
             self.verifier = next;
@@ -173,7 +175,7 @@ impl Trusted {
         Ok(())
     }
 
-    fn absorb_release(&mut self, offered: &Files, held: &Files) -> Result<(), Error> {
+    fn absorb_release(&mut self, offered: &Files, stored: &Files) -> Result<(), Error> {
         let Some(timestamp) = offered.get("timestamp.json") else { return Ok(()) };
         let mut next = self.verifier.clone();
         if !next.update_timestamp(timestamp, None)? {
@@ -182,9 +184,9 @@ impl Trusted {
         let mut bytes = timestamp.len() + self.roots.values().map(Vec::len).sum::<usize>();
         while let Some(request) = next_request(&next)? {
             let name = file_name(&request.role, Some(request.version));
-            let plain = offered.get(&file_name(&request.role, None));
+            let unversioned = offered.get(&file_name(&request.role, None));
             let mut outcome = Err(Error::missing(&request.role));
-            for raw in held.get(&name).into_iter().chain(offered.get(&name).or(plain)) {
+            for raw in stored.get(&name).into_iter().chain(offered.get(&name).or(unversioned)) {
                 outcome = outcome.or_else(|_| next.update(&request, raw, None).map(|()| raw.len()));
             }
             bytes += outcome?;
@@ -208,5 +210,5 @@ fn next_request(verifier: &Verifier) -> Result<Option<Request>, Error> {
     [verifier.wanted(None)].into_iter().chain(delegated).find_map(Result::transpose).transpose()
 }
 
-/// The allowance for the signatures of a root, beside the allowance for its indentation.
+/// The bytes allowed for the signatures of a root, in addition to the bytes allowed for indentation.
 const PADDING_BYTES_MAX: usize = 8 << 10;

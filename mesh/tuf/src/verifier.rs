@@ -18,7 +18,7 @@ use crate::{DELEGATIONS_MAX, DOCUMENT_BYTES_MAX, Error, TIMESTAMP_BYTES_MAX, Tar
 /// 4. Answer [`wanted`](Self::wanted) with [`update`](Self::update) until it wants nothing.
 /// 5. Call [`find`](Self::find), and answer its requests in the same way.
 ///
-/// With `now = None`, a method ignores expiry. Such a result is fit to pass on, but not to install.
+/// With `now = None`, a method ignores expiry. Such a result may be forwarded, but not installed.
 #[derive(Clone, Debug)]
 pub struct Verifier {
     pub(crate) root: Arc<Document<Root>>,
@@ -37,7 +37,7 @@ pub struct Request {
     pub role: String,
     /// The version.
     pub version: u64,
-    /// Read no more than this.
+    /// The maximum number of bytes to read.
     pub bytes_max: u64,
     delegator: String,
 }
@@ -45,9 +45,9 @@ pub struct Request {
 /// The result of a search for a target.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Lookup<'a> {
-    /// A role with the right to do so has signed the target.
+    /// An authorised role has signed the target.
     Found(&'a Target),
-    /// No such role has signed the target.
+    /// No authorised role has signed the target.
     Absent,
     /// Answer the request, and search again.
     Needs(Request),
@@ -85,7 +85,7 @@ impl Verifier {
     /// Accepts the next root (5.3), and forgets all other documents.
     ///
     /// Returns `true` if the root retires a timestamp key or a snapshot key. The caller then deletes its stored
-    /// timestamp and snapshot, because a thief may have raised their versions.
+    /// timestamp and snapshot, because an attacker may have raised their versions.
     ///
     /// # Errors
     /// The version is not the next one, or the old keys or the new keys did not sign.
@@ -105,7 +105,8 @@ impl Verifier {
         Ok(reset)
     }
 
-    /// Raises the floors to the stored documents of the last run. Ignores a document that is empty or not valid.
+    /// Raises the lowest acceptable versions (floors) to the stored documents of the last run. Ignores a document that
+    /// is empty or not valid.
     pub fn remember(&mut self, timestamp: &[u8], snapshot: &[u8]) {
         let _ = self.update_timestamp(timestamp, None);
         // After an interrupted run, the stored timestamp does not pin the stored snapshot.
@@ -183,7 +184,7 @@ impl Verifier {
     /// Searches the delegations for `path`, depth first and in their order (5.6.7).
     ///
     /// # Errors
-    /// A document on the way is expired or not in the snapshot, or the search visits too many roles.
+    /// A visited document is expired or not in the snapshot, or the search visits too many roles.
     pub fn find(&self, path: &str, now: Option<u64>) -> Result<Lookup<'_>, Error> {
         if let Some(request) = self.wanted(now)? {
             return Ok(Lookup::Needs(request));
@@ -238,7 +239,7 @@ impl Verifier {
         listing.body.pin(role)
     }
 
-    /// A snapshot may neither lower nor drop a role (5.5.5).
+    /// A snapshot may neither lower the version of a role nor drop a role (5.5.5).
     fn raise_floors(&mut self, snapshot: &Document<Listing>) -> Result<(), Error> {
         snapshot.verify(self.root.body.signers("snapshot"))?;
         let meta = &snapshot.body.meta;

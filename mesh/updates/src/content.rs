@@ -1,4 +1,5 @@
-//! The contents on this board's disk: `content/ID.index`, and `content/ID.part` until it is whole and becomes `content/ID`.
+//! Stores the bytes of releases (contents) on this board. A content has the index `content/ID.index` and the file
+//! `content/ID.part`, which is renamed to `content/ID` when it is complete.
 //!
 //! A chunk is checked before it is written, and whenever it is read. So a download needs no journal: after a restart, the
 //! hashes say which chunks are there.
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use hedgerow_replication::vfs::{Vfs, VfsFile};
 
 use crate::bits::Bits;
-use crate::index::{Chunk, cut};
+use crate::index::{Chunk, split_chunks};
 use crate::{Id, Index, disk};
 
 const FOLDER: &str = "content";
@@ -25,7 +26,7 @@ pub(crate) struct Store {
 pub(crate) struct Item {
     pub(crate) index: Index,
     pub(crate) have: Bits,
-    /// The places of each chunk that is missing. A content may have the same chunk many times.
+    /// The positions in the index of each missing chunk. A content may have the same chunk many times.
     missing: BTreeMap<Id, Vec<usize>>,
     file: Box<dyn VfsFile>,
 }
@@ -48,15 +49,15 @@ impl Store {
         self.items.get(&content)
     }
 
-    pub(crate) fn is_whole(&self, content: Id) -> bool {
+    pub(crate) fn is_complete(&self, content: Id) -> bool {
         self.get(content).is_some_and(|item| item.missing.is_empty())
     }
 
-    pub(crate) fn whole_file(&self, content: Id) -> Option<String> {
-        self.is_whole(content).then(|| path(content, ""))
+    pub(crate) fn complete_file(&self, content: Id) -> Option<String> {
+        self.is_complete(content).then(|| path(content, ""))
     }
 
-    /// Begins a content, with the chunks that other contents have.
+    /// Adds a new content, and copies the chunks that other contents already have.
     pub(crate) fn begin(&mut self, content: Id, index: Index) -> io::Result<()> {
         disk::replace(&*self.disk, &path(content, ".index"), &index.encode())?;
         self.disk.sync_folder("")?;
@@ -74,22 +75,22 @@ impl Store {
         Ok(())
     }
 
-    /// Takes the missing chunks that are in `source`.
-    pub(crate) fn fill(&mut self, content: Id, source: impl Read) -> io::Result<()> {
-        cut(source).try_for_each(|bytes| bytes.and_then(|it| self.put(content, Id::of(&it), &it)))
+    /// Stores the missing chunks that `source` contains.
+    pub(crate) fn add_from(&mut self, content: Id, source: impl Read) -> io::Result<()> {
+        split_chunks(source).try_for_each(|bytes| bytes.and_then(|it| self.put(content, Id::of(&it), &it)))
     }
 
-    /// Keeps a chunk if it is missing. `id` is the hash of `bytes`.
+    /// Stores a chunk if it is missing. `id` is the hash of `bytes`.
     pub(crate) fn put(&mut self, content: Id, id: Id, bytes: &[u8]) -> io::Result<()> {
         let Some(item) = self.items.get_mut(&content) else { return Ok(()) };
-        let Some(places) = item.missing.get(&id) else { return Ok(()) };
-        for place in places {
-            item.file.write_at(item.index.chunks[*place].offset, bytes)?;
+        let Some(positions) = item.missing.get(&id) else { return Ok(()) };
+        for position in positions {
+            item.file.write_at(item.index.chunks[*position].offset, bytes)?;
         }
         if item.missing.len() == 1 {
-            seal(&*self.disk, content, &mut *item.file)?;
+            finalize(&*self.disk, content, &mut *item.file)?;
         }
-        places.iter().for_each(|place| item.have.add(*place));
+        positions.iter().for_each(|position| item.have.add(*position));
         item.missing.remove(&id);
         Ok(())
     }
@@ -112,11 +113,11 @@ impl Store {
         read_index(&*self.disk, content).map_or(Ok(()), |_| self.load(content, item.index))
     }
 
-    /// Removes all other contents.
-    pub(crate) fn keep(&mut self, contents: &BTreeSet<Id>) -> io::Result<()> {
+    /// Removes all contents except `contents`.
+    pub(crate) fn keep_only(&mut self, contents: &BTreeSet<Id>) -> io::Result<()> {
         while let Some(&content) = self.items.keys().find(|it| !contents.contains(it)) {
-            for ending in ["", ".part", ".index"] {
-                disk::remove(&*self.disk, &path(content, ending))?;
+            for suffix in ["", ".part", ".index"] {
+                disk::remove(&*self.disk, &path(content, suffix))?;
             }
             self.items.remove(&content);
         }
@@ -124,20 +125,20 @@ impl Store {
     }
 
     fn load(&mut self, content: Id, index: Index) -> io::Result<()> {
-        let (whole, part) = (self.disk.open(&path(content, "")), path(content, ".part"));
-        let is_sealed = whole.is_ok();
+        let (complete, part) = (self.disk.open(&path(content, "")), path(content, ".part"));
+        let is_final = complete.is_ok();
         let mut file =
-            whole.or_else(|_| self.disk.open(&part)).or_else(|_| self.disk.create(&part))?;
+            complete.or_else(|_| self.disk.open(&part)).or_else(|_| self.disk.create(&part))?;
         let (mut have, mut missing) = (Bits::default(), BTreeMap::<_, Vec<_>>::new());
         let written = file.len_bytes()?;
-        for (place, chunk) in index.chunks.iter().enumerate() {
-            match is_sealed || chunk.offset < written && read_chunk(&*file, chunk).is_ok() {
-                true => have.add(place),
-                false => missing.entry(chunk.id).or_default().push(place),
+        for (position, chunk) in index.chunks.iter().enumerate() {
+            match is_final || chunk.offset < written && read_chunk(&*file, chunk).is_ok() {
+                true => have.add(position),
+                false => missing.entry(chunk.id).or_default().push(position),
             }
         }
-        if missing.is_empty() && !is_sealed {
-            seal(&*self.disk, content, &mut *file)?;
+        if missing.is_empty() && !is_final {
+            finalize(&*self.disk, content, &mut *file)?;
         }
         self.items.insert(content, Item { index, have, missing, file });
         Ok(())
@@ -153,7 +154,7 @@ impl Item {
 /// Writes a content from the disk of an updater to `to`. Each chunk is checked first.
 ///
 /// # Errors
-/// The content is missing or damaged, or `to` does not take it.
+/// The content is missing or damaged, or a write to `to` fails.
 pub fn read_content(disk: &dyn Vfs, content: Id, to: &mut dyn Write) -> io::Result<()> {
     let (index, file) = (read_index(disk, content)?, disk.open(&path(content, ""))?);
     index.chunks.iter().try_for_each(|chunk| to.write_all(&read_chunk(&*file, chunk)?))
@@ -170,14 +171,14 @@ fn read_chunk(file: &dyn VfsFile, chunk: &Chunk) -> io::Result<Vec<u8>> {
     (Id::of(&bytes) == chunk.id).then_some(bytes).ok_or_else(damaged)
 }
 
-fn seal(disk: &dyn Vfs, content: Id, file: &mut dyn VfsFile) -> io::Result<()> {
+fn finalize(disk: &dyn Vfs, content: Id, file: &mut dyn VfsFile) -> io::Result<()> {
     file.sync()?;
-    // A power cut may undo this. The next start then checks the chunks and repeats it.
+    // A power cut may undo the rename. The next start then checks the chunks and repeats the rename.
     disk.rename(&path(content, ".part"), &path(content, ""))
 }
 
-fn path(content: Id, ending: &str) -> String {
-    format!("{FOLDER}/{content}{ending}")
+fn path(content: Id, suffix: &str) -> String {
+    format!("{FOLDER}/{content}{suffix}")
 }
 
 fn damaged() -> io::Error {

@@ -1,4 +1,4 @@
-//! Small files that are replaced as a whole.
+//! Small files that are replaced atomically.
 
 use std::io;
 
@@ -17,12 +17,12 @@ pub(crate) fn read(disk: &dyn Vfs, path: &str) -> io::Result<Option<Vec<u8>>> {
 
 /// After a power cut, the file has its old bytes or the new ones.
 pub(crate) fn replace(disk: &dyn Vfs, path: &str, bytes: &[u8]) -> io::Result<()> {
-    let draft = format!("{path}.new");
-    remove(disk, &draft)?;
-    let mut file = disk.create(&draft)?;
+    let temporary = format!("{path}.new");
+    remove(disk, &temporary)?;
+    let mut file = disk.create(&temporary)?;
     file.write_at(0, bytes)?;
     file.sync()?;
-    disk.rename(&draft, path)?;
+    disk.rename(&temporary, path)?;
     disk.sync_folder(path.rsplit_once('/').map_or("", |(folder, _)| folder))
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn remove(disk: &dyn Vfs, path: &str) -> io::Result<()> {
     }
 }
 
-/// Writes each piece with its length in front.
+/// Concatenates the pieces, each with a length prefix.
 pub(crate) fn join<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut bytes = Vec::new();
     for piece in pieces {
@@ -43,7 +43,7 @@ pub(crate) fn join<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     bytes
 }
 
-/// The inverse of [`join`]. It ends at a piece that is cut off.
+/// The inverse of [`join`]. Stops at a truncated piece.
 pub(crate) fn split(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (length, rest) = bytes.split_first_chunk()?;

@@ -1,7 +1,7 @@
 //! The import of releases from a federation into one cluster, and the rule that lets a canary cluster go first.
 //!
-//! The updater of a gateway installs nothing. It carries the releases, and its cluster imports the metadata when no release in it
-//! is [held](hold).
+//! A gateway is the board that connects a cluster to the federation. The gateway's updater installs nothing, and only
+//! stores and forwards releases. The cluster imports the metadata when no release in the metadata is [blocked](hold).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use serde_json::Value;
 use crate::message::Versions;
 use crate::{Id, Phase, Release, RolloutState, Status, Updater};
 
-/// The key in the `custom` field of a target. It is beside `hedgerow`, where a board without a federation does not look.
+/// The key in the `custom` field of a target. The key is outside of `hedgerow`, so a board without a federation ignores
+/// it.
 pub const CANARIES_KEY: &str = "hedgerow-canaries";
 /// The longest cluster report, bytes.
 pub const CLUSTER_REPORT_BYTES_MAX: usize = 24 << 10;
@@ -21,13 +22,13 @@ pub const CLUSTER_REPORT_BYTES_MAX: usize = 24 << 10;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Canary {
-    /// The id of its mesh.
+    /// The mesh id of the cluster.
     pub mesh: String,
-    /// Its name, for users.
+    /// The name of the cluster, for users.
     pub name: String,
 }
 
-/// The newest release of a package, channel and processor, as a gateway has it.
+/// A release that a gateway stores and forwards: the newest one of a package, channel and processor.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Carried {
@@ -35,15 +36,15 @@ pub struct Carried {
     pub release: Release,
     /// The clusters that go first.
     pub canaries: Vec<Canary>,
-    /// The file with its content, in the folder of the updater. None: chunks are missing.
+    /// The file with the release's content, in the folder of the updater. None: chunks are missing.
     pub file: Option<String>,
 }
 
-/// What the updater of a gateway has.
+/// The inventory of a gateway's updater.
 #[derive(Clone, Default, Debug)]
 #[non_exhaustive]
 pub struct Cargo {
-    /// Its metadata.
+    /// The versions of the metadata.
     pub versions: Versions,
     /// The releases.
     pub releases: Vec<Carried>,
@@ -73,18 +74,18 @@ pub struct ClusterRollout {
     pub is_removal: bool,
 }
 
-/// Why a cluster does not get the metadata yet.
+/// A release that blocks the import of the metadata into a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{target} waits for the canary cluster {canary}{}", state.as_ref().map(|it| format!(", where it is {it}")).unwrap_or_default())]
 #[non_exhaustive]
 pub struct Held {
     /// The release.
     pub target: String,
-    /// The name of the cluster.
+    /// The name of the canary cluster.
     pub canary: String,
-    /// Its id.
+    /// The mesh id of the canary cluster.
     pub mesh: String,
-    /// The state of the rollout there, if it has stopped.
+    /// The state of the rollout in the canary cluster, if the rollout has stopped.
     pub state: Option<String>,
 }
 
@@ -94,7 +95,8 @@ impl Canary {
         Self { mesh, name }
     }
 
-    /// The canaries in the `custom` field of a target. A list that cannot be read holds the release like a cluster that never answers.
+    /// The canaries in the `custom` field of a target. An unreadable list blocks the release, like a canary that never
+    /// answers.
     pub fn all_in(custom: &Value) -> Vec<Self> {
         let unreadable = |_| vec![Self::new(String::new(), "(unreadable)".to_owned())];
         let list = custom.get(CANARIES_KEY);
@@ -132,16 +134,16 @@ impl ClusterRollout {
 }
 
 impl Updater {
-    /// What this board carries.
+    /// The inventory of this gateway.
     pub fn cargo(&self) -> Cargo {
-        let carried = |release: &Release| Carried {
+        let stored = |release: &Release| Carried {
             release: release.clone(),
             canaries: self.metadata.canaries.get(&release.target()).cloned().unwrap_or_default(),
-            file: self.store.whole_file(release.content),
+            file: self.store.complete_file(release.content),
         };
         Cargo {
             versions: self.metadata.versions(),
-            releases: self.metadata.newest().map(carried).collect(),
+            releases: self.metadata.newest().map(stored).collect(),
             bulletins: self
                 .notes
                 .cluster_reports()
@@ -154,10 +156,10 @@ impl Updater {
 /// The first release that keeps the cluster `mesh` from importing (rule `canaries-go-first`). `own` is the status of that cluster.
 /// `rollouts_of` gives what all gateways of a cluster have reported.
 ///
-/// Metadata is imported as a whole, so one release holds all others. A release that the cluster knows already holds nothing, and
-/// neither does a rollback from a revoked version.
+/// Metadata is imported all at once, so one blocked release blocks all others. A release that the cluster already knows
+/// blocks nothing, and neither does a rollback from a revoked version.
 pub fn hold<'a>(
-    carried: &[Carried],
+    stored: &[Carried],
     (mesh, own): (&str, &Status),
     rollouts_of: impl Fn(&str) -> Vec<&'a ClusterRollout>,
 ) -> Option<Held> {
@@ -168,11 +170,12 @@ pub fn hold<'a>(
         })
     };
     let is_canary = |it: &Carried| it.canaries.iter().any(|canary| canary.mesh == mesh);
-    let mut waiting = carried.iter().filter(|it| !is_known(&it.release) && !is_canary(it));
+    let mut waiting = stored.iter().filter(|it| !is_known(&it.release) && !is_canary(it));
     waiting.find_map(|Carried { release, canaries, .. }| {
         canaries.iter().find_map(|canary| {
-            // The release for a second processor may fit no board there. Its sibling of the same push stands in for it.
-            let siblings = carried.iter().map(|it| &it.release).filter(|it| {
+            // The release for a second processor may fit no board of the canary. Then the result of another release of
+            // the same push counts instead.
+            let siblings = stored.iter().map(|it| &it.release).filter(|it| {
                 (&it.channel, &it.name) == (&release.channel, &release.name)
                     && (it.version >= release.version || !is_known(it))
             });
@@ -187,7 +190,7 @@ pub fn hold<'a>(
     })
 }
 
-/// Whether the release has passed in a cluster. The error has the state in which it has stopped.
+/// Whether the release has passed in a cluster. The error has the state in which the rollout has stopped.
 fn verdict<'a>(
     release: &Release,
     siblings: impl Iterator<Item = &'a Release>,
@@ -195,7 +198,7 @@ fn verdict<'a>(
 ) -> Result<(), Option<String>> {
     let target = release.target();
     let same = || all.iter().filter(|it| it.target == target && it.round >= release.round);
-    // A gateway that is cut off from the board that failed sees no failure.
+    // One report of a stop is enough, because a gateway that cannot reach the failed board sees no failure.
     if let Some(it) =
         same().find(|it| matches!(it.rollout_state(), RolloutState::Halted | RolloutState::Paused))
     {
@@ -214,7 +217,7 @@ fn verdict<'a>(
     }
 }
 
-// Released name.
+// Old name, kept for compatibility with released versions.
 #[doc(hidden)]
 pub use self::CLUSTER_REPORT_BYTES_MAX as BULLETIN_BYTES_MAX;
 
@@ -240,11 +243,11 @@ mod tests {
         }
     }
 
-    /// Why `web` 2 with the canary `a` is held in a cluster that knows the version `known`.
-    fn held(mesh: &str, known: u64, reports: &[ClusterRollout]) -> Option<Option<String>> {
+    /// Why `web` 2 with the canary `a` is blocked in a cluster that knows the version `known`.
+    fn blocked(mesh: &str, known: u64, reports: &[ClusterRollout]) -> Option<Option<String>> {
         let canaries = vec![Canary::new("a".into(), "barn".into())];
         let for_arm = |version| Release { arch: "arm".into(), ..release(version) };
-        let carried = [
+        let stored = [
             Carried { release: release(2), canaries, file: None },
             Carried { release: for_arm(3), canaries: Vec::new(), file: None },
         ];
@@ -258,32 +261,32 @@ mod tests {
         };
         let own = Status { releases: vec![known], ..Status::default() };
         let rollouts_of = |mesh: &str| reports.iter().filter(|_| mesh == "a").collect();
-        hold(&carried, (mesh, &own), rollouts_of).map(|it| it.state)
+        hold(&stored, (mesh, &own), rollouts_of).map(|it| it.state)
     }
 
     #[test]
     fn a_release_waits_until_its_canary_has_committed_it() {
         let (done, halted) = (rollout("all/web/2", "done", 3), rollout("all/web/2", "halted", 0));
         let stopped = |state: &str| Some(Some(state.to_owned()));
-        assert_eq!(held("b", 1, &[]), Some(None));
-        assert_eq!(held("b", 1, &[rollout("all/web/1", "done", 3)]), Some(None));
-        assert_eq!(held("b", 1, &[rollout("all/web/2", "spreading", 2)]), Some(None));
-        assert_eq!(held("b", 1, &[rollout("all/web/2", "done", 0)]), stopped("done"));
-        assert_eq!(held("b", 1, &[done.clone(), halted]), stopped("halted"));
-        assert_eq!(held("b", 1, &[done]), None);
+        assert_eq!(blocked("b", 1, &[]), Some(None));
+        assert_eq!(blocked("b", 1, &[rollout("all/web/1", "done", 3)]), Some(None));
+        assert_eq!(blocked("b", 1, &[rollout("all/web/2", "spreading", 2)]), Some(None));
+        assert_eq!(blocked("b", 1, &[rollout("all/web/2", "done", 0)]), stopped("done"));
+        assert_eq!(blocked("b", 1, &[done.clone(), halted]), stopped("halted"));
+        assert_eq!(blocked("b", 1, &[done]), None);
 
         let unfit = rollout("all/web/2", "no-board", 0);
-        assert_eq!(held("b", 1, std::slice::from_ref(&unfit)), stopped("no-board"));
+        assert_eq!(blocked("b", 1, std::slice::from_ref(&unfit)), stopped("no-board"));
         let old = rollout("all/web/1-arm", "done", 1);
-        assert_eq!(held("b", 1, &[unfit.clone(), old]), stopped("no-board"));
-        assert_eq!(held("b", 1, &[unfit, rollout("all/web/3-arm", "done", 1)]), None);
+        assert_eq!(blocked("b", 1, &[unfit.clone(), old]), stopped("no-board"));
+        assert_eq!(blocked("b", 1, &[unfit, rollout("all/web/3-arm", "done", 1)]), None);
     }
 
     #[test]
     fn the_canary_itself_and_a_rollback_do_not_wait() {
-        assert_eq!(held("a", 1, &[]), None);
-        assert_eq!(held("b", 2, &[]), None);
-        assert_eq!(held("b", 3, &[]), None);
+        assert_eq!(blocked("a", 1, &[]), None);
+        assert_eq!(blocked("b", 2, &[]), None);
+        assert_eq!(blocked("b", 3, &[]), None);
     }
 
     #[test]

@@ -1,10 +1,12 @@
-//! One download: which neighbour is asked for which chunk.
+//! Schedules one download: which connected board (neighbour) is asked for which chunk.
 //!
 //! - **LAN first.** A neighbour is asked only for chunks that no neighbour of a lower [`Cost`] has.
-//! - **Rarest first.** So neighbours have something to give to each other.
-//! - **The publisher gives each chunk once**, and again only to a board that starves.
-//! - **Queues stay short.** The window of a neighbour shrinks when its answers come later, so heartbeats pass.
-//! - **No neighbour can hold a download up.** A late chunk is asked for elsewhere.
+//! - **Rarest first.** So neighbours have different chunks to exchange.
+//! - **The publisher sends each chunk once.** Only a starving board, whose download makes no progress, gets the chunk
+//!   again.
+//! - **Queues stay short.** The request window of a neighbour shrinks when its latency grows, so heartbeats are not
+//!   delayed.
+//! - **No neighbour can block a download.** A late chunk is requested from another neighbour.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,18 +18,18 @@ use crate::{Cost, Id};
 
 /// The maximum number of chunks in flight from one neighbour, and from all.
 const WINDOW_MAX: usize = 8;
-const ASKED_MAX: usize = 32;
+const IN_FLIGHT_MAX: usize = 32;
 /// The delay that a download may add to a link.
 const QUEUE_MS: u64 = 50;
 /// After this time, another neighbour is asked too.
 const LATE_MS: u64 = 2_000;
 /// After this time, a request counts as lost.
 const LOST_MS: u64 = 15_000;
-/// A board starves if it gets nothing for this long.
-const STARVES_MS: u64 = 4_000;
+/// A board counts as starving if its download makes no progress for this long.
+const STARVATION_MS: u64 = 4_000;
 /// The rarest chunk is chosen among this many.
 const SAMPLE: usize = 16;
-/// The time between two messages about new chunks, and between two questions for the chunks of the neighbours.
+/// The intervals for announcing new chunks, and for asking the neighbours which chunks they have.
 const ANNOUNCE_MS: u64 = 100;
 const ASK_MS: u64 = 1_000;
 /// The interval between two such requests grows to this while no neighbour has any chunk.
@@ -38,8 +40,8 @@ pub(crate) struct Download {
     content: Id,
     sources: BTreeMap<Id, Source>,
     rng: Id,
-    /// When the last chunk arrived that this board did not have to request as a starving board.
-    fed_ms: u64,
+    /// When the last chunk arrived in time, not counting the chunks that only a starving board gets.
+    progress_ms: u64,
     has_new_chunks: bool,
     announce_ms: u64,
     ask_ms: u64,
@@ -49,11 +51,11 @@ pub(crate) struct Download {
 #[derive(Default, Debug)]
 struct Source {
     have: Bits,
-    /// The chunks that it gives only to a board that starves.
-    given: Bits,
+    /// The chunks that this publisher has already sent to a board. Only a starving board gets them again.
+    served: Bits,
     /// The open requests, and their times.
-    asked: BTreeMap<usize, u64>,
-    /// The requests that may be open beside the first one.
+    pending: BTreeMap<usize, u64>,
+    /// The number of open requests allowed in addition to the first.
     window: usize,
     index_requests: u64,
     fastest_ms: Option<u64>,
@@ -68,7 +70,7 @@ impl Download {
             content,
             sources,
             rng,
-            fed_ms: now_ms,
+            progress_ms: now_ms,
             has_new_chunks: false,
             announce_ms: 0,
             ask_ms: 0,
@@ -81,14 +83,14 @@ impl Download {
         (source.have, source.cost) = (capped(bits), cost);
     }
 
-    pub(crate) fn on_given(&mut self, from: Id, chunk: usize, bits: &[u8], now_ms: u64) {
+    pub(crate) fn on_served(&mut self, from: Id, chunk: usize, bits: &[u8], now_ms: u64) {
         let starves = self.starves(now_ms);
         let Some(source) = self.sources.get_mut(&from) else { return };
-        source.asked.remove(&chunk);
-        source.given = capped(bits);
-        source.given.add(chunk);
+        source.pending.remove(&chunk);
+        source.served = capped(bits);
+        source.served.add(chunk);
         if starves {
-            // It is not asked again before it says what it has.
+            // The neighbour is not asked again until it announces its chunks.
             source.have = Bits::default();
         }
     }
@@ -96,7 +98,7 @@ impl Download {
     pub(crate) fn on_chunk(&mut self, from: Id, chunk: usize, now_ms: u64) {
         self.has_new_chunks = true;
         let Some(source) = self.sources.get_mut(&from) else { return };
-        let Some(asked_ms) = source.asked.remove(&chunk) else { return };
+        let Some(asked_ms) = source.pending.remove(&chunk) else { return };
         let took_ms = now_ms - asked_ms;
         let fastest_ms =
             *source.fastest_ms.insert(source.fastest_ms.unwrap_or(took_ms).min(took_ms));
@@ -105,8 +107,8 @@ impl Download {
             true => source.window.saturating_sub(1),
             false => (source.window + 1).min(WINDOW_MAX - 1),
         };
-        if !source.given.has(chunk) && !source.is_late {
-            self.fed_ms = now_ms;
+        if !source.served.has(chunk) && !source.is_late {
+            self.progress_ms = now_ms;
         }
     }
 
@@ -114,11 +116,11 @@ impl Download {
         self.sources.retain(|peer, _| is_usable(peer));
     }
 
-    /// The message that all neighbours shall get now.
+    /// The announcement for all neighbours, if one is due.
     pub(crate) fn announcement(&mut self, now_ms: u64) -> Option<Head> {
         let asks = now_ms >= self.ask_ms;
         if asks {
-            self.ask_ms = now_ms + ((now_ms - self.fed_ms) / 8).clamp(ASK_MS, ASK_MS_MAX);
+            self.ask_ms = now_ms + ((now_ms - self.progress_ms) / 8).clamp(ASK_MS, ASK_MS_MAX);
         } else if !self.has_new_chunks || now_ms < self.announce_ms {
             return None;
         }
@@ -126,72 +128,72 @@ impl Download {
         Some(Head::Have { content: self.content, asks, starves: self.starves(now_ms) })
     }
 
-    /// The requests that are due. `item` is none until the index is here.
+    /// The requests that are due. `item` is None until the index has arrived.
     pub(crate) fn requests(&mut self, item: Option<&Item>, now_ms: u64) -> Vec<(Id, Head)> {
         let (content, starves) = (self.content, self.starves(now_ms));
         let useful = self.sources.iter().filter(|(_, source)| !source.have.0.is_empty());
         let mut peers: Vec<Id> = useful.map(|(peer, _)| *peer).collect();
-        let Some(first) = self.roll().checked_rem(peers.len()) else { return Vec::new() };
+        let Some(first) = self.random().checked_rem(peers.len()) else { return Vec::new() };
         peers.rotate_left(first);
         let Some(item) = item else {
             if now_ms < self.index_ms {
                 return Vec::new();
             }
             self.index_ms = now_ms + LATE_MS;
-            // Round robin, so that a silent neighbour costs its time only once.
+            // Round robin, so that an unresponsive neighbour causes only one timeout.
             peers.sort_by_key(|peer| self.sources[peer].index_requests);
             self.sources.entry(peers[0]).or_default().index_requests += 1;
             return vec![(peers[0], Head::WantIndex { content })];
         };
-        let (mut coming, mut requests) = (self.coming(now_ms), Vec::new());
+        let (mut in_flight, mut requests) = (self.in_flight(now_ms), Vec::new());
         for peer in peers {
-            while coming.len() < ASKED_MAX
-                && let Some(chunk) = self.choose(peer, item, &coming, starves)
+            while in_flight.len() < IN_FLIGHT_MAX
+                && let Some(chunk) = self.choose(peer, item, &in_flight, starves)
             {
-                coming.insert(chunk);
-                self.sources.entry(peer).or_default().asked.insert(chunk, now_ms);
+                in_flight.insert(chunk);
+                self.sources.entry(peer).or_default().pending.insert(chunk, now_ms);
                 requests.push((peer, Head::Want { content, chunk: chunk as u16, starves }));
             }
         }
         requests
     }
 
-    /// The chunks that are asked for, and not late.
-    fn coming(&mut self, now_ms: u64) -> BTreeSet<usize> {
-        let mut coming = BTreeSet::new();
+    /// The requested chunks that are not late.
+    fn in_flight(&mut self, now_ms: u64) -> BTreeSet<usize> {
+        let mut in_flight = BTreeSet::new();
         for source in self.sources.values_mut() {
-            for (chunk, asked_ms) in &source.asked {
+            for (chunk, asked_ms) in &source.pending {
                 match now_ms - asked_ms > LATE_MS {
                     true => (source.is_late, source.window) = (true, 0),
-                    false => drop(coming.insert(*chunk)),
+                    false => drop(in_flight.insert(*chunk)),
                 }
             }
-            source.asked.retain(|_, asked_ms| now_ms - *asked_ms < LOST_MS);
+            source.pending.retain(|_, asked_ms| now_ms - *asked_ms < LOST_MS);
         }
-        coming
+        in_flight
     }
 
     fn choose(
         &mut self,
         peer: Id,
         item: &Item,
-        coming: &BTreeSet<usize>,
+        in_flight: &BTreeSet<usize>,
         starves: bool,
     ) -> Option<usize> {
-        self.sources.get(&peer).filter(|it| it.asked.len() <= it.window)?;
+        self.sources.get(&peer).filter(|it| it.pending.len() <= it.window)?;
         let count = item.index.chunks.len();
         let bytes = count.div_ceil(8);
-        let first = self.roll().checked_rem(bytes)?;
+        let first = self.random().checked_rem(bytes)?;
         let source = &self.sources[&peer];
-        let prompt = || self.sources.values().filter(|it| !it.is_late);
+        let responsive = || self.sources.values().filter(|it| !it.is_late);
         let offered = |at| {
             let useful = source.have.byte(at) & !item.have.byte(at);
             if starves || useful == 0 {
                 return useful;
             }
-            let cheaper = prompt().filter(|it| it.cost < source.cost);
-            cheaper.fold(useful & !source.given.byte(at), |left, it| {
-                left & !(it.have.byte(at) & !it.given.byte(at))
+            let cheaper = responsive().filter(|it| it.cost < source.cost);
+            cheaper.fold(useful & !source.served.byte(at), |left, it| {
+                left & !(it.have.byte(at) & !it.served.byte(at))
             })
         };
         let groups =
@@ -201,17 +203,17 @@ impl Download {
                 (0..8).filter(move |bit| bits & 1 << bit != 0).map(move |bit| at * 8 + bit)
             })
             .filter(|chunk| {
-                *chunk < count && !coming.contains(chunk) && !source.asked.contains_key(chunk)
+                *chunk < count && !in_flight.contains(chunk) && !source.pending.contains_key(chunk)
             })
             .take(SAMPLE)
-            .min_by_key(|chunk| prompt().filter(|it| it.have.has(*chunk)).count())
+            .min_by_key(|chunk| responsive().filter(|it| it.have.has(*chunk)).count())
     }
 
     fn starves(&self, now_ms: u64) -> bool {
-        now_ms - self.fed_ms > STARVES_MS
+        now_ms - self.progress_ms > STARVATION_MS
     }
 
-    fn roll(&mut self) -> usize {
+    fn random(&mut self) -> usize {
         self.rng = Id::of(&self.rng.0);
         self.rng.short() as u32 as usize
     }

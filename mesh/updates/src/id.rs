@@ -1,4 +1,4 @@
-//! Names of boards and of bytes.
+//! Ids of boards and of contents.
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
-//! The list of the chunks of a content.
+//! The list of the chunks of a content, which is the bytes of a release.
 //!
-//! Chunking is content-defined (FastCDC). So two versions share most chunks, even if the newer one has moved them. Signers and
-//! boards must cut alike: the sizes below are a part of the format.
+//! Chunking is content-defined (FastCDC). So two versions share most chunks, even if the data has moved. Signers and
+//! boards must find the same chunks, so the sizes below are a part of the format.
 
 use std::io::{self, Read};
 
@@ -31,13 +31,13 @@ pub(crate) struct Chunk {
 }
 
 impl Index {
-    /// Cuts a content.
+    /// Splits a content into chunks.
     ///
     /// # Errors
-    /// It cannot be read, or it is too large.
+    /// The content cannot be read, or is too large.
     pub fn of(content: impl Read) -> io::Result<Self> {
         let mut index = Self::default();
-        for bytes in cut(content) {
+        for bytes in split_chunks(content) {
             let bytes = bytes?;
             index.push(Id::of(&bytes), bytes.len() as u32).ok_or_else(|| {
                 io::Error::other(format!(
@@ -48,7 +48,7 @@ impl Index {
         Ok(index)
     }
 
-    /// The name of the content.
+    /// The id of the content: the hash of this index.
     pub fn id(&self) -> Id {
         Id::of(&self.encode())
     }
@@ -82,7 +82,7 @@ impl Index {
     }
 }
 
-pub(crate) fn cut(content: impl Read) -> impl Iterator<Item = io::Result<Vec<u8>>> {
+pub(crate) fn split_chunks(content: impl Read) -> impl Iterator<Item = io::Result<Vec<u8>>> {
     StreamCDC::new(content, CHUNK_BYTES_MIN, CHUNK_BYTES, CHUNK_BYTES_MAX)
         .map(|chunk| Ok(chunk?.data))
 }

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! stage ─▶ preflight ─▶ switch ─▶ trial ─▶ commit
-//!   └─────────┴─▶ set aside ◀── rollback ◀─┘ (from switch or trial)
+//!   └─────────┴─▶ rejected ◀─── rollback ◀─┘ (from switch or trial)
 //! ```
 //!
-//! The journal names a step before the step begins, and every step can be repeated. So a board continues after a crash. No step
-//! writes to the slot of the committed version.
+//! The journal records a step before the step begins, and every step can be repeated. So a board resumes after a crash.
+//! A package has two slots (A/B), and no step writes to the slot of the committed version.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,8 +20,8 @@ use crate::{Release, disk};
 const FILE: &str = "journal.json";
 /// A step fails after this many starts, since the release may be what crashes the board.
 const STARTS_MAX: u8 = 4;
-/// The versions of one package that stay set aside.
-const ASIDE_MAX: usize = 8;
+/// The number of rejected versions that are remembered for one package.
+const REJECTED_MAX: usize = 8;
 const WHY_CHARS_MAX: usize = 240;
 
 /// A step of an installation.
@@ -51,16 +51,17 @@ pub struct Installed {
     pub slot: char,
 }
 
-/// A step for the driver, which answers with [`Updater::done`](crate::Updater::done).
+/// A step for the caller to execute. The caller reports the result with [`Updater::done`](crate::Updater::done).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Task {
     /// The step.
     pub step: Step,
-    /// The version that is installed.
+    /// The version that is being installed.
     pub new: Installed,
     /// The committed version.
     pub old: Option<Installed>,
-    /// Another board is ahead. An order from this step would undo what has happened to the service since then.
+    /// Another board has already committed a newer version than `old`. An order from this step would undo the later
+    /// changes to the service.
     pub is_overtaken: bool,
 }
 
@@ -68,7 +69,8 @@ pub struct Task {
 pub(crate) struct Package {
     pub(crate) committed: Option<Installed>,
     pub(crate) attempt: Option<Attempt>,
-    aside: Vec<Aside>,
+    /// The versions whose installation has failed, newest first.
+    aside: Vec<Rejected>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -79,7 +81,7 @@ pub(crate) struct Attempt {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Aside {
+struct Rejected {
     version: u64,
     round: u32,
     why: String,
@@ -100,7 +102,7 @@ impl Journal {
         Ok(Self { disk, packages: packages.unwrap_or_default() })
     }
 
-    /// Changes a package durably, or not at all. Returns its next step, whose start is counted.
+    /// Changes a package atomically and durably. Returns the next step, and counts one start of that step.
     pub(crate) fn advance(
         &mut self,
         name: &str,
@@ -122,14 +124,14 @@ impl Package {
         self.committed.as_ref().map_or(0, |it| it.release.version)
     }
 
-    /// The version that shall run now.
+    /// The version that should run now.
     pub(crate) fn current(&self) -> Option<&Installed> {
         let switched =
             self.attempt.as_ref().filter(|it| matches!(it.step, Step::Trial | Step::Commit));
         switched.map(|it| &it.new).or(self.committed.as_ref())
     }
 
-    /// Why the release was set aside.
+    /// Why the installation of this release has failed, if it has.
     pub(crate) fn failure(&self, release: &Release) -> Option<&str> {
         self.aside
             .iter()
@@ -163,8 +165,8 @@ impl Package {
         };
         let Release { version, round, .. } = new.release;
         self.aside
-            .insert(0, Aside { version, round, why: why.chars().take(WHY_CHARS_MAX).collect() });
-        self.aside.truncate(ASIDE_MAX);
+            .insert(0, Rejected { version, round, why: why.chars().take(WHY_CHARS_MAX).collect() });
+        self.aside.truncate(REJECTED_MAX);
         self.attempt =
             (step >= Step::Switch).then_some(Attempt { new, step: Step::Rollback, starts: 0 });
     }

@@ -1,6 +1,6 @@
-//! Signed releases, from board to board and into their places.
+//! Distributes signed releases from board to board, and installs them.
 //!
-//! An [`Updater`] holds the rules of one board. It has no socket, clock, process or randomness, and its disk is a
+//! An [`Updater`] is the state machine of one board. It has no socket, clock, process or randomness, and its disk is a
 //! [`Vfs`](hedgerow_replication::vfs::Vfs). So boards and the simulator run the same code.
 //!
 //! ```text
@@ -11,10 +11,10 @@
 //! | word | meaning |
 //! |---|---|
 //! | release | one version of one package: a target of The Update Framework with our `custom` fields |
-//! | content | the bytes of a release. The hash of its list of chunks names it. |
+//! | content | the bytes of a release. The id is the hash of the list of chunks. |
 //! | note | a signed statement of a board or an operator. Every board gets every note. |
-//! | cluster report | a note of a board whose text means nothing to the updater. Gateways report their clusters with it. |
-//! | slot | one of the two places for the versions of a package |
+//! | cluster report | a note in which a gateway describes its cluster. The text is opaque to the updater. |
+//! | slot | one of the two locations (A/B) for the versions of a package |
 //!
 //! Only [`steps`] uses the operating system: it has the parts of a [`Task`] that need no mesh.
 
@@ -47,6 +47,6 @@ pub use rollout::{Cost, Fleet, Member};
 pub use status::{BoardStatus, ReleaseStatus, RolloutState, Status};
 pub use updater::{Abilities, Effect, Error, Now, Updater};
 
-// Released name.
+// Old name, kept for compatibility with released versions.
 #[doc(hidden)]
 pub use self::EverywhereOrder as Decree;

@@ -29,7 +29,8 @@ pub struct Versions {
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Head {
-    /// The sender's metadata, and a hash of its notes. If it `asks`, a board that differs answers with its own summary.
+    /// The sender's metadata versions, and a hash of its signed statements (notes). If `asks` is set, a receiver with
+    /// another summary answers with that summary.
     Summary { versions: Versions, notes: u64, asks: bool },
     /// Asks for the documents that a board with these versions lacks.
     WantMetadata { versions: Versions },
@@ -39,18 +40,19 @@ pub enum Head {
     WantNotes,
     /// The body has signed notes.
     Notes,
-    /// The body has a bit for each chunk that the sender has. If it `asks`, the receiver answers with its own bits. If it
-    /// `starves`, the receiver fetches the content for it.
+    /// The body has a bit for each chunk that the sender has. If `asks` is set, the receiver answers with its own bits.
+    /// `starves` means that the sender's download makes no progress: the receiver then fetches the content for the
+    /// sender.
     Have { content: Id, asks: bool, starves: bool },
-    /// Asks for the index.
+    /// Asks for the list of chunks (the index).
     WantIndex { content: Id },
     /// The body is the index.
     Index { content: Id },
-    /// Asks for a chunk. A sender that `starves` gets it from no other board.
+    /// Asks for a chunk. `starves` means that no other board provides the chunk to the sender.
     Want { content: Id, chunk: u16, starves: bool },
     /// The body is that chunk.
     Chunk { content: Id, chunk: u16 },
-    /// The publisher has given that chunk to another board. The body has a bit for each such chunk.
+    /// The publisher has already sent that chunk to another board. The body has a bit for each such chunk.
     Given { content: Id, chunk: u16 },
 }
 

@@ -1,6 +1,7 @@
 //! The verified metadata of a board, on its disk, and the releases in it.
 //!
-//! `metadata` has all documents, `floors.a` and `floors.b` have the version floors, and `root.json` is the first root.
+//! The file `metadata` has all documents. `floors.a` and `floors.b` have the lowest acceptable versions, against
+//! rollback. `root.json` is the first root (the trust anchor).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,8 +20,8 @@ const FILES_MAX: usize = 4096;
 const FILE: &str = "metadata";
 const FLOORS: [&str; 2] = ["floors.a", "floors.b"];
 const ANCHOR: &str = "root.json";
-/// Two timestamps with one version.
-const PROOF: [&str; 2] = ["equivocation.first.json", "equivocation.second.json"];
+/// The files for two different timestamps with the same version.
+const EQUIVOCATION: [&str; 2] = ["equivocation.first.json", "equivocation.second.json"];
 
 #[derive(Debug)]
 pub(crate) struct Metadata {
@@ -28,7 +29,7 @@ pub(crate) struct Metadata {
     trusted: Option<Trusted>,
     versions: Versions,
     pub(crate) releases: Vec<Release>,
-    /// By target.
+    /// The canary clusters of each release, by target path.
     pub(crate) canaries: BTreeMap<String, Vec<Canary>>,
     ages: BTreeMap<String, usize>,
     ignored: Vec<String>,
@@ -50,7 +51,7 @@ impl Metadata {
         Ok(metadata)
     }
 
-    /// Takes the first root. Only its own keys can replace it.
+    /// Stores the first root, unless a root is trusted already. Only the keys of that root can replace it.
     pub(crate) fn anchor(&mut self, root: &[u8]) -> Result<(), Error> {
         if self.trusted.is_none() {
             let trusted = Trusted::new(root)?;
@@ -60,7 +61,7 @@ impl Metadata {
         Ok(())
     }
 
-    /// Documents count only when they are durable.
+    /// Verifies and stores documents. The documents take effect only after they are durable.
     pub(crate) fn accept(&mut self, files: &Files) -> Result<(), Error> {
         let mut next = self.trusted.clone().ok_or(Error::NoRoot)?;
         let result = next.absorb(files);
@@ -70,10 +71,10 @@ impl Metadata {
             self.set(next);
         }
         if let Err(tuf::Error::Equivocation { first, second, .. }) = &result
-            && !self.has_proof()
+            && !self.has_equivocation()
         {
-            disk::replace(&*self.disk, PROOF[0], first)?;
-            disk::replace(&*self.disk, PROOF[1], second)?;
+            disk::replace(&*self.disk, EQUIVOCATION[0], first)?;
+            disk::replace(&*self.disk, EQUIVOCATION[1], second)?;
         }
         Ok(result.map(drop)?)
     }
@@ -111,13 +112,13 @@ impl Metadata {
     }
 
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
-        let proof = "two different timestamps had one version: rotate the timestamp key. \
+        let warning = "two different timestamps had one version: rotate the timestamp key. \
                      Both are in updates/equivocation.* in the data folder; remove them to end this warning";
-        self.ignored.iter().cloned().chain(self.has_proof().then(|| proof.to_owned()))
+        self.ignored.iter().cloned().chain(self.has_equivocation().then(|| warning.to_owned()))
     }
 
-    fn has_proof(&self) -> bool {
-        self.disk.open(PROOF[1]).is_ok()
+    fn has_equivocation(&self) -> bool {
+        self.disk.open(EQUIVOCATION[1]).is_ok()
     }
 
     fn set(&mut self, trusted: Trusted) {
@@ -137,15 +138,15 @@ impl Metadata {
         }
         self.releases
             .sort_by_key(|it| (it.name.clone(), it.channel.clone(), it.arch.clone(), it.version));
-        for line in self
+        for series in self
             .releases
             .chunk_by(|a, b| (&a.name, &a.channel, &a.arch) == (&b.name, &b.channel, &b.arch))
         {
-            let line = Vec::from_iter(line);
+            let series = Vec::from_iter(series);
             self.ages.extend(
-                line.iter()
+                series.iter()
                     .rev()
-                    .filter(|it| !is_revoked(it.version, &line))
+                    .filter(|it| !is_revoked(it.version, &series))
                     .map(|it| it.target())
                     .zip(0..),
             );
@@ -172,12 +173,12 @@ pub fn read_metadata(disk: Arc<dyn Vfs>) -> Result<(Files, Vec<Release>), Error>
     Ok((all_files(&trusted.ok_or(Error::NoRoot)?), releases))
 }
 
-/// Documents as the body of a message.
+/// Encodes documents as the body of a message.
 pub fn encode_files(files: &Files) -> Vec<u8> {
     disk::join(files.iter().flat_map(|(name, bytes)| [name.as_bytes(), bytes]))
 }
 
-/// The inverse of [`encode_files`]. It ends at a document that is cut off.
+/// The inverse of [`encode_files`]. Stops at a truncated document.
 pub fn decode_files(bytes: &[u8]) -> Files {
     let mut pieces = disk::split(bytes);
     let next =

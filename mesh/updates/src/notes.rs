@@ -1,4 +1,4 @@
-//! Notes: signed statements that every board gets. For each subject, the note with the highest number counts.
+//! Notes: signed statements that are gossiped to every board. For each subject, the note with the highest number wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -10,7 +10,7 @@ use crate::federation::CLUSTER_REPORT_BYTES_MAX;
 use crate::release::is_revoked;
 use crate::{Id, Release};
 
-/// The maximum number of notes of boards, and the most notes of operators.
+/// The maximum number of notes from boards. The same limit applies to the notes from operators.
 pub(crate) const NOTES_MAX: usize = 1024;
 /// The largest signed note, bytes.
 pub(crate) const NOTE_BYTES_MAX: usize = 64 << 10;
@@ -18,7 +18,7 @@ pub(crate) const NOTE_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of bytes of all notes on a gateway, whose federation is not trusted.
 const GATEWAY_BYTES_MAX: usize = 4 << 20;
 
-/// Signs and checks with the keys of the mesh.
+/// Signs and verifies notes with the keys of the mesh.
 pub trait Notary: Debug + Send {
     /// Signs as this board.
     fn seal(&self, body: &[u8]) -> Vec<u8>;
@@ -30,20 +30,21 @@ pub trait Notary: Debug + Send {
 /// The signer of a note.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Author {
-    /// This board.
+    /// The board with this id.
     Board(Id),
     /// An operator of the mesh.
     Operator,
-    /// An operator who is revoked or expired. A board keeps the notes that it has, and takes no new one.
+    /// An operator who is revoked or expired. A board keeps the stored notes of that operator, and accepts no new
+    /// notes.
     FormerOperator,
 }
 
 /// The body of a note, as JSON.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Note {
-    /// It is higher than the number of the note that this one replaces.
+    /// The sequence number, which is higher than in the replaced note.
     pub number: u64,
-    /// The content.
+    /// The statement.
     pub says: Statement,
 }
 
@@ -53,9 +54,9 @@ pub struct Note {
 pub enum Statement {
     /// The state of each package on the board.
     Results(BTreeMap<String, Report>),
-    /// The first root of the repository. Only a board without a root takes it.
+    /// The first root of the repository (the trust anchor). Only a board without a root accepts it.
     Anchor(String),
-    /// No further board shall begin with this target in this round. No other note replaces it.
+    /// No more boards may start to install this target in this round. No other note replaces a pause.
     Pause(String, u32),
     /// An order about the service of this name, which runs everywhere.
     Decree(String, EverywhereOrder),
@@ -64,7 +65,7 @@ pub enum Statement {
 /// `hedgerow run` or `stop` for a service that runs everywhere.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EverywhereOrder {
-    /// It takes the place of the releases up to this version.
+    /// The order overrides the releases up to this version.
     pub over: u64,
     /// The specification. None: the service does not run.
     pub service: Option<serde_json::Value>,
@@ -80,17 +81,18 @@ pub struct Report {
     pub version: u64,
     /// The round of that version.
     pub round: u32,
-    /// How far the board is.
+    /// The board's progress with that version.
     pub phase: Phase,
     /// The reason of a failure, for users.
     pub why: String,
-    /// Set if its disk or its clock keeps the board from beginning: the version of the timestamp by which it has judged.
+    /// Set if a full disk or expired metadata keeps the board from starting. The value is the version of the board's
+    /// timestamp.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unable_at: Option<u64>,
 }
 
 impl Report {
-    /// How far the board is with a release. `of_package` has the releases that fit the board.
+    /// The board's progress with a release. `of_package` has the releases that fit the board.
     pub(crate) fn phase_of(&self, release: &Release, of_package: &[&Release]) -> Phase {
         let is_later = |version| version > release.version && !is_revoked(version, of_package);
         if (self.version, self.round) == (release.version, release.round) {
@@ -100,7 +102,7 @@ impl Report {
         } else if is_later(self.committed)
             || is_later(self.version) && of_package.iter().any(|it| it.version == self.version)
         {
-            // A board that has skipped this version says nothing about it.
+            // A board that has skipped this version reports nothing about this version.
             Phase::Skipped
         } else {
             Phase::Unknown
@@ -155,7 +157,7 @@ enum Body {
 }
 
 #[derive(Debug)]
-struct Kept {
+struct Entry {
     number: u64,
     body: Body,
     digest: u64,
@@ -164,7 +166,7 @@ struct Kept {
 
 #[derive(Default, Debug)]
 pub(crate) struct Notes {
-    kept: BTreeMap<Subject, Kept>,
+    entries: BTreeMap<Subject, Entry>,
     digests: BTreeSet<u64>,
     /// A gateway keeps only cluster reports and the anchor. A board keeps no cluster report.
     pub(crate) is_gateway: bool,
@@ -179,28 +181,29 @@ impl Notes {
         self.digests.contains(&Id::of(signed).short())
     }
 
-    /// Keeps a note whose signature is checked. False: it is outdated, or its author may not say that.
+    /// Stores a note whose signature is verified. False: the note is invalid, outdated, over a limit, or not allowed
+    /// for its author.
     pub(crate) fn put(&mut self, author: Author, body: &[u8], signed: &[u8]) -> bool {
         let Some((subject, number, body)) = read(author, body) else { return false };
         let digest = Id::of(signed).short();
-        let is_similar = |it: &&Subject| it.is_of_board() == subject.is_of_board();
-        if !self.has_place(&subject, signed.len()) {
+        let is_same_kind = |it: &&Subject| it.is_of_board() == subject.is_of_board();
+        if !self.may_store(&subject, signed.len()) {
             return false;
         }
-        match self.kept.get(&subject) {
+        match self.entries.get(&subject) {
             Some(old) if (old.number, old.digest) >= (number, digest) => return false,
             Some(old) => drop(self.digests.remove(&old.digest)),
-            None if self.kept.keys().filter(is_similar).count() >= NOTES_MAX => return false,
+            None if self.entries.keys().filter(is_same_kind).count() >= NOTES_MAX => return false,
             None => {}
         }
         self.digests.insert(digest);
-        self.kept.insert(subject, Kept { number, body, digest, signed: signed.to_vec() });
+        self.entries.insert(subject, Entry { number, body, digest, signed: signed.to_vec() });
         true
     }
 
-    fn has_place(&self, subject: &Subject, bytes: usize) -> bool {
+    fn may_store(&self, subject: &Subject, bytes: usize) -> bool {
         let others =
-            self.kept.iter().filter(|(it, _)| *it != subject).map(|(_, it)| it.signed.len());
+            self.entries.iter().filter(|(it, _)| *it != subject).map(|(_, it)| it.signed.len());
         match subject {
             Subject::Anchor => true,
             Subject::ClusterReport(_) => {
@@ -212,7 +215,7 @@ impl Notes {
 
     pub(crate) fn forget(&mut self, board: Id) {
         for subject in [Subject::Board(board), Subject::ClusterReport(board)] {
-            if let Some(old) = self.kept.remove(&subject) {
+            if let Some(old) = self.entries.remove(&subject) {
                 self.digests.remove(&old.digest);
             }
         }
@@ -226,32 +229,32 @@ impl Notes {
         self.digests.iter().fold(0, |sum, digest| sum ^ digest)
     }
 
-    /// Each signed note with its digest, those of operators first.
+    /// Each signed note with its digest. The notes of operators come first.
     pub(crate) fn signed(&self) -> impl Iterator<Item = (u64, &[u8])> {
-        self.kept.values().map(|it| (it.digest, &it.signed[..]))
+        self.entries.values().map(|it| (it.digest, &it.signed[..]))
     }
 
     pub(crate) fn of_board(&self, board: Id) -> Option<&Note> {
-        self.kept.get(&Subject::Board(board)).and_then(Kept::note)
+        self.entries.get(&Subject::Board(board)).and_then(Entry::note)
     }
 
     pub(crate) fn of_operators(&self) -> impl Iterator<Item = &Note> {
-        self.kept.range(..Subject::Board(Id::default())).filter_map(|(_, it)| it.note())
+        self.entries.range(..Subject::Board(Id::default())).filter_map(|(_, it)| it.note())
     }
 
     pub(crate) fn cluster_reports(&self) -> impl Iterator<Item = (Id, &Arc<str>)> {
-        self.kept.range(Subject::ClusterReport(Id::default())..).filter_map(|kept| match kept {
-            (Subject::ClusterReport(board), Kept { body: Body::ClusterReport(text), .. }) => {
+        self.entries.range(Subject::ClusterReport(Id::default())..).filter_map(|entry| match entry {
+            (Subject::ClusterReport(board), Entry { body: Body::ClusterReport(text), .. }) => {
                 Some((*board, text))
             }
             _ => None,
         })
     }
 
-    /// The number for a cluster report of this board. None: its last one has this text.
+    /// The number for the next cluster report of this board. None: the last report has the same text.
     pub(crate) fn next_cluster_report(&self, board: Id, text: &str) -> Option<u64> {
-        match self.kept.get(&Subject::ClusterReport(board)) {
-            Some(Kept { body: Body::ClusterReport(last), .. }) if **last == *text => None,
+        match self.entries.get(&Subject::ClusterReport(board)) {
+            Some(Entry { body: Body::ClusterReport(last), .. }) if **last == *text => None,
             last => Some(last.map_or(1, |it| it.number.saturating_add(1))),
         }
     }
@@ -262,7 +265,7 @@ impl Notes {
     }
 
     pub(crate) fn is_paused(&self, release: &Release) -> bool {
-        self.kept.contains_key(&Subject::Pause(release.target(), release.round))
+        self.entries.contains_key(&Subject::Pause(release.target(), release.round))
     }
 }
 
@@ -272,7 +275,7 @@ impl Subject {
     }
 }
 
-impl Kept {
+impl Entry {
     fn note(&self) -> Option<&Note> {
         match &self.body {
             Body::Note(note) => Some(note),
@@ -281,7 +284,7 @@ impl Kept {
     }
 }
 
-/// None: the body is not understood, or its author may not say that.
+/// Parses a note. None: the body is unknown, or is not allowed for its author.
 fn read(author: Author, body: &[u8]) -> Option<(Subject, u64, Body)> {
     let Ok(note) = serde_json::from_slice::<Note>(body) else {
         let Author::Board(board) = author else { return None };

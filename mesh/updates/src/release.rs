@@ -132,18 +132,19 @@ impl Release {
     /// The name of the package that is the program itself.
     pub const PROGRAM: &str = "hedgerow";
 
-    /// The path of its target.
+    /// The path of the release's TUF target.
     pub fn target(&self) -> String {
         let dash = if self.arch.is_empty() { "" } else { "-" };
         format!("{}/{}/{}{dash}{}", self.channel, self.name, self.version, self.arch)
     }
 
-    /// Whether this version takes the package off the boards. It has no path, so boards of 0.3.0 ignore it.
+    /// Whether this version removes the package from the boards. A removal has no path, so boards of release 0.3.0
+    /// ignore it.
     pub fn is_removal(&self) -> bool {
         self.path.is_empty() && self.kind != Kind::Program
     }
 
-    /// The field `custom` of its target.
+    /// The field `custom` of the release's TUF target.
     pub fn custom(&self) -> serde_json::Value {
         serde_json::json!({ "hedgerow": self })
     }
@@ -151,7 +152,7 @@ impl Release {
     /// Reads a target.
     ///
     /// # Errors
-    /// Why it is no release, for users.
+    /// Why the target is not a valid release, for users.
     pub fn of_target(path: &str, bytes: u64, custom: &serde_json::Value) -> Result<Self, String> {
         let release = Self::deserialize(&custom["hedgerow"]).map_err(|error| error.to_string())?;
         release.check()?;
@@ -168,11 +169,11 @@ impl Release {
     /// The rule that a field breaks, for users.
     pub fn check(&self) -> Result<(), String> {
         let Rollout { waves, abort_percent, window, .. } = &self.rollout;
-        let word = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+        let is_alnum = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
         let is_name = |it: &str| {
             it.len() < 64
-                && it.starts_with(word)
-                && it.chars().all(|c| word(c) || "-_.".contains(c))
+                && it.starts_with(is_alnum)
+                && it.chars().all(|c| is_alnum(c) || "-_.".contains(c))
         };
         let relative = match self.kind {
             Kind::File | Kind::Folder => self.path.strip_prefix('/').unwrap_or(&self.path),
@@ -225,7 +226,8 @@ impl Release {
         is_revoked(self.version, &Vec::from_iter(all.iter().filter(is_similar)))
     }
 
-    /// Whether it is a removal, or a later removal covers it. A removal in the channel `all` reaches the boards of every channel.
+    /// Whether this release is a removal, or a later removal covers this release. A removal in the channel `all`
+    /// applies to every channel.
     pub fn is_removed_in(&self, all: &[Self]) -> bool {
         let mut removals = all.iter().filter(|it| it.is_removal() && it.name == self.name);
         removals.any(|it| {
@@ -235,7 +237,7 @@ impl Release {
         })
     }
 
-    /// Whether it is another package, and one of the two would replace files of the other.
+    /// Whether the two releases are of different packages, and one would replace files of the other.
     pub fn overlaps(&self, other: &Self) -> bool {
         let [a, b] = [self, other].map(|it| Path::new(&it.path));
         self.name != other.name
@@ -257,7 +259,8 @@ impl Release {
     }
 }
 
-/// Whether boards must leave this version. A revocation also covers the versions between itself and the safe one.
+/// Whether this version is revoked. A revocation also covers the versions between the safe version and the revoked
+/// version.
 pub(crate) fn is_revoked(version: u64, of_package: &[&Release]) -> bool {
     let covers = |it: &&Release| {
         it.safe.is_some_and(|safe| version == it.version || safe < version && version < it.version)

@@ -1,7 +1,7 @@
-//! Waves: whether a board may begin with a release.
+//! Staged rollouts: decides whether a board may start to install a release. A wave is the group of boards in one stage.
 //!
-//! No board leads. Each one computes the same waves from the list of members, and decides from the signed results of the
-//! others. A missing result only delays: a wave needs a success to end.
+//! There is no coordinator. Each board computes the same waves from the list of members, and decides from the signed
+//! results of the other boards. A missing result only causes a delay, because a wave needs a success to end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,17 +11,17 @@ use crate::{Id, Phase, Release, Report, Wave, Window};
 /// The mesh as one board sees it.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Fleet {
-    /// All members, with this board and those that are down.
+    /// All members, including this board and the boards that are down.
     pub members: BTreeMap<Id, Member>,
     /// The members with a connection to this board.
     pub links: BTreeMap<Id, Cost>,
     /// The boards that have left the mesh.
     pub gone: BTreeSet<Id>,
-    /// False while this board may not know all members. It then begins no release that has waves.
+    /// False while this board may not know all members. The board then starts no release that has waves.
     pub is_known: bool,
-    /// This board is a super-peer: it fetches the releases of all boards.
+    /// Whether this board fetches the releases of all boards, as voters do.
     pub carries_all: bool,
-    /// Most super-peers are up, so the mesh can take an order for a service.
+    /// Whether a majority of the voters is up, so that the mesh can accept an order for a service.
     pub takes_orders: bool,
 }
 
@@ -33,9 +33,9 @@ pub enum Cost {
     /// The neighbour is in another network.
     #[default]
     Direct,
-    /// A third board carries the bytes, too.
+    /// A third board relays the traffic.
     Relayed,
-    /// Each byte of the neighbour costs money.
+    /// The neighbour's traffic costs money.
     Metered,
 }
 
@@ -53,19 +53,19 @@ impl Cost {
 pub struct Member {
     /// The name for users.
     pub name: String,
-    /// Its labels, as `key=value`.
+    /// The board's labels, as `key=value`.
     pub labels: Vec<String>,
-    /// Its processor.
+    /// The processor architecture.
     pub arch: String,
-    /// Its class.
+    /// The size class.
     pub class: String,
-    /// Whether it answers.
+    /// Whether the board answers.
     pub is_up: bool,
 }
 
-/// Why a board does not begin.
+/// Why a board may not start to install.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum Hold {
+pub(crate) enum Blocker {
     #[error(
         "halted: {failed} of {of} boards in wave {wave} failed; push a newer version, or resume"
     )]
@@ -88,9 +88,9 @@ pub(crate) struct Participant<'a> {
     pub(crate) id: Id,
     pub(crate) member: &'a Member,
     pub(crate) phase: Phase,
-    /// The version that it has committed, or 0.
+    /// The version that the board has committed, or 0.
     committed: u64,
-    /// Its disk or its clock keeps it from beginning. It holds no other board up.
+    /// A full disk or expired metadata keeps the board from starting. No other board waits for this board.
     pub(crate) is_unable: bool,
 }
 
@@ -111,56 +111,57 @@ impl<'a> Plan<'a> {
         notes: &Notes,
     ) -> Self {
         let fitting = fleet.members.iter().filter(|(_, member)| release.fits(member));
-        let silence = Report::default();
+        let no_report = Report::default();
         let participants = fitting.map(|(&id, member)| {
-            let report = notes.report(id, &release.name).unwrap_or(&silence);
+            let report = notes.report(id, &release.name).unwrap_or(&no_report);
             let of_package = all.iter().filter(|it| it.name == release.name && it.fits(member));
             let phase = report.phase_of(release, &Vec::from_iter(of_package));
             let is_unable = report.unable_at == Some(timestamp) && phase != Phase::Committed;
             Participant { id, member, phase, committed: report.committed, is_unable }
         });
-        let mut left: Vec<Participant<'_>> =
+        let mut remaining: Vec<Participant<'_>> =
             participants.filter(|it| it.phase != Phase::Skipped).collect();
-        // Another board is the first one in each release and round.
+        // The salt changes the order of the boards for each release and round.
         let salt = format!("{} {}", release.target(), release.round);
-        left.sort_by_cached_key(|it| Id::of(&[&it.id.0, salt.as_bytes()].concat()));
+        remaining.sort_by_cached_key(|it| Id::of(&[&it.id.0, salt.as_bytes()].concat()));
         let mut waves: Vec<Vec<Participant<'_>>> = Vec::new();
         for wave in &release.rollout.waves {
             let earlier = waves.iter().flatten().filter(|it| it.is_for(wave)).count();
-            let all = earlier + left.iter().filter(|it| it.is_for(wave)).count();
+            let all = earlier + remaining.iter().filter(|it| it.is_for(wave)).count();
             let count = (all * usize::from(wave.percent)).div_ceil(100).saturating_sub(earlier);
-            waves.push(left.extract_if(.., |it| it.is_for(wave)).take(count).collect());
+            waves.push(remaining.extract_if(.., |it| it.is_for(wave)).take(count).collect());
         }
-        waves.push(left);
+        waves.push(remaining);
         Self { release, is_paused: notes.is_paused(release), waves }
     }
 
-    /// The reason that holds all boards.
-    pub(crate) fn stop(&self) -> Option<Hold> {
+    /// The reason that blocks all boards, if any.
+    pub(crate) fn stop_reason(&self) -> Option<Blocker> {
         let halted = self.waves.iter().zip(1..).find_map(|(participants, wave)| {
             let failed = participants.iter().filter(|it| it.phase == Phase::Failed).count();
-            self.is_too_many(failed, participants).then_some(Hold::Halted {
+            self.is_too_many(failed, participants).then_some(Blocker::Halted {
                 wave,
                 failed,
                 of: participants.len(),
             })
         });
-        halted.or(self.is_paused.then_some(Hold::Paused))
+        halted.or(self.is_paused.then_some(Blocker::Paused))
     }
 
-    /// None: the board may begin.
-    pub(crate) fn hold(&self, board: Id, unix: u64) -> Option<Hold> {
+    /// What blocks this board. None: the board may start.
+    pub(crate) fn blocker(&self, board: Id, unix: u64) -> Option<Blocker> {
         let closed = self.release.rollout.window.filter(|it| !it.is_open(unix));
-        self.stop().or_else(|| self.before(board)).or(closed.map(Hold::Window))
+        self.stop_reason().or_else(|| self.waits_for(board)).or(closed.map(Blocker::Window))
     }
 
-    /// The same for a board that leaves a revoked version. That has no waves, but the boards still take turns.
-    pub(crate) fn hold_down(&self, board: Id) -> Option<Hold> {
+    /// What blocks a board that downgrades from a revoked version. A downgrade has no waves, but `at_once` still
+    /// applies.
+    pub(crate) fn downgrade_blocker(&self, board: Id) -> Option<Blocker> {
         let above = self.participants().filter(|it| it.committed > self.release.version);
         self.turn(board, above)
     }
 
-    /// Why no board will continue unless a person helps.
+    /// Why no board will continue without the help of an operator.
     pub(crate) fn deadlock(&self) -> Option<String> {
         let mut why = self
             .participants()
@@ -174,9 +175,9 @@ impl<'a> Plan<'a> {
             {
                 return None;
             }
-            match self.before(participant.id)? {
-                hold @ Hold::NoBoard(..) => why = Some(hold.to_string()),
-                Hold::Wave(_) => {}
+            match self.waits_for(participant.id)? {
+                blocker @ Blocker::NoBoard(..) => why = Some(blocker.to_string()),
+                Blocker::Wave(_) => {}
                 _ => return None,
             }
         }
@@ -197,18 +198,18 @@ impl<'a> Plan<'a> {
         &self,
         board: Id,
         participants: impl Iterator<Item = &'s Participant<'s>>,
-    ) -> Option<Hold> {
+    ) -> Option<Blocker> {
         let mut is_before = true;
         let mut ahead = participants.filter(|it| {
             is_before &= it.id != board;
             it.id != board && it.phase == Phase::Installing || is_before && it.is_awaited()
         });
         let participant = ahead.nth(usize::from(self.release.rollout.at_once).checked_sub(1)?)?;
-        Some(Hold::Turn(participant.member.name.clone()))
+        Some(Blocker::Turn(participant.member.name.clone()))
     }
 
-    /// The wave or the board that is before this one.
-    pub(crate) fn before(&self, board: Id) -> Option<Hold> {
+    /// The earlier wave or board that this board waits for.
+    pub(crate) fn waits_for(&self, board: Id) -> Option<Blocker> {
         for (at, participants) in self.waves.iter().enumerate() {
             if participants.iter().any(|it| it.id == board) {
                 return self.turn(board, participants.iter());
@@ -218,17 +219,18 @@ impl<'a> Plan<'a> {
                 && !self.participants().any(|it| it.is_for(wave))
                 && !self.waves[at..].iter().flatten().any(|it| it.phase == Phase::Committed)
             {
-                return Some(Hold::NoBoard(at + 1, wave.label.clone()));
+                return Some(Blocker::NoBoard(at + 1, wave.label.clone()));
             }
             if !participants.is_empty() && !self.has_passed(participants) {
-                return Some(Hold::Wave(at + 1));
+                return Some(Blocker::Wave(at + 1));
             }
         }
         None
     }
 
     fn has_passed(&self, participants: &[Participant<'_>]) -> bool {
-        // The release may be the reason why a board went down after it began.
+        // `Installing` counts as a failure, because the release may be the reason why a board went down during its
+        // installation.
         let bad =
             participants.iter().filter(|it| matches!(it.phase, Phase::Failed | Phase::Installing));
         !participants.iter().any(Participant::is_awaited)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::message::Versions;
-use crate::rollout::{Hold, Participant};
+use crate::rollout::{Blocker, Participant};
 use crate::{Phase, Release, Updater};
 
 /// The answer to `update status`.
@@ -155,24 +155,25 @@ impl Updater {
                 _ if participant.id == self.me => self.obstacle(release),
                 _ if !participant.member.is_up => Some("the board is down".to_owned()),
                 Phase::Waiting if report.committed > release.version => {
-                    plan.hold_down(participant.id).map(|hold| hold.to_string())
+                    plan.downgrade_blocker(participant.id).map(|blocker| blocker.to_string())
                 }
                 Phase::Waiting => {
-                    plan.hold(participant.id, self.now.unix).map(|hold| hold.to_string())
+                    plan.blocker(participant.id, self.now.unix).map(|blocker| blocker.to_string())
                 }
                 _ => None,
             };
             let (name, why) = (participant.member.name.clone(), why.unwrap_or_default());
             BoardStatus { name, wave, committed: report.committed, phase: participant.phase, why }
         };
-        let (stop, stale_since) = (plan.stop(), self.metadata.stale_since(release, self.now.unix));
-        // A board may count as down while its program restarts, or because the release broke it.
+        let (stop, stale_since) = (plan.stop_reason(), self.metadata.stale_since(release, self.now.unix));
+        // A board that is down during its installation keeps the rollout open. The board may be restarting its program,
+        // or the release may have broken the board.
         let is_open = |participant: &Participant<'_>| {
             participant.is_awaited() || participant.phase == Phase::Installing
         };
         let deadlock = plan.deadlock();
         let state = match stop {
-            Some(Hold::Halted { .. }) => RolloutState::Halted,
+            Some(Blocker::Halted { .. }) => RolloutState::Halted,
             _ if plan.participants().next().is_none() => RolloutState::NoBoard,
             _ if deadlock.is_none() && !plan.participants().any(is_open) => RolloutState::Done,
             Some(_) => RolloutState::Paused,
@@ -185,7 +186,7 @@ impl Updater {
             release: release.clone(),
             state: state.as_str().to_owned(),
             why: stop
-                .map(|hold| hold.to_string())
+                .map(|blocker| blocker.to_string())
                 .or(deadlock.filter(|_| state == RolloutState::Stuck))
                 .unwrap_or_default(),
             stale_since,

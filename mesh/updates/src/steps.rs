@@ -23,12 +23,12 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes or replaces a link, in one step and durably.
+/// Creates or replaces a symlink, atomically and durably.
 fn link(target: &Path, path: &Path) -> io::Result<()> {
-    let draft = with_ending(path, ".hedgerow-new");
-    remove(&draft)?;
-    symlink(target, &draft)?;
-    fs::rename(&draft, path)?;
+    let temporary = with_suffix(path, ".hedgerow-new");
+    remove(&temporary)?;
+    symlink(target, &temporary)?;
+    fs::rename(&temporary, path)?;
     sync_parent(path)
 }
 
@@ -36,8 +36,8 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }
 
-fn with_ending(path: &Path, ending: &str) -> PathBuf {
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut path = path.as_os_str().to_owned();
-    path.push(ending);
+    path.push(suffix);
     path.into()
 }

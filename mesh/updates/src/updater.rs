@@ -1,4 +1,4 @@
-//! The rules of one board, as a state machine: calls go in, and [`Effect`]s come out.
+//! The update logic of one board, as a state machine: calls go in, and [`Effect`]s come out.
 
 mod chunks;
 mod decide;
@@ -24,12 +24,12 @@ use crate::{
     EverywhereOrder, Files, Fleet, Id, Index, Installed, Kind, Notary, Release, Statement, Task,
 };
 
-/// The time between two ticks while something happens, and otherwise.
+/// The tick intervals when busy and when idle.
 const BUSY_MS: u64 = 50;
 const IDLE_MS: u64 = 1_000;
-/// How long a neighbour is ignored after it sent something false.
+/// How long a neighbour is ignored after it sent invalid data.
 const BAN_MS: u64 = 30_000;
-/// The pause after a fault of the disk, or a step that must be repeated.
+/// The retry delay after a disk error, or for a step that must be repeated.
 const RETRY_MS: u64 = 5_000;
 
 /// The updates of one board.
@@ -49,15 +49,15 @@ pub struct Updater {
     disk: Arc<dyn Vfs>,
     notary: Box<dyn Notary>,
     abilities: Abilities,
-    /// The members that know no removals.
+    /// The members whose program is too old to support the removal of a package.
     outdated: BTreeSet<Id>,
     gossip: Gossip,
     downloads: BTreeMap<Id, Download>,
     /// The contents that this board fetches for a neighbour.
     relayed: BTreeSet<Id>,
-    /// The contents that were imported here, and the chunks that were given to a neighbour.
+    /// The contents that were imported on this board, each with the chunks that were sent to a neighbour.
     published: BTreeMap<Id, Bits>,
-    /// The packages with a step that the driver works on.
+    /// The packages with a step that the caller is executing.
     working: BTreeSet<String>,
     banned: BTreeMap<Id, u64>,
     opened_ms: u64,
@@ -69,31 +69,32 @@ pub struct Updater {
 /// The clocks of the board.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// Milliseconds that never run backwards.
+    /// Monotonic milliseconds.
     pub ms: u64,
-    /// The clock of day in seconds. It may be wrong.
+    /// The wall clock in Unix seconds, which may be wrong.
     pub unix: u64,
 }
 
 /// The things that this board can do.
 #[derive(Clone, Default, Debug)]
 pub struct Abilities {
-    /// The releases that it installs. It passes the others on.
+    /// The kinds of release that the board installs. Other kinds are only forwarded.
     pub kinds: Vec<Kind>,
-    /// The space on its disk that releases may take.
+    /// The disk space that releases may use.
     pub free_bytes: u64,
 }
 
-/// Work for the driver.
+/// Work for the caller.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// Send this message to this neighbour.
     Send(Id, Vec<u8>),
-    /// Carry out this step, and then call [`Updater::done`].
+    /// Execute this step, and then call [`Updater::done`].
     Run(Box<Task>),
-    /// The step of this package may end early, because its release is revoked. It comes again until the step is done.
+    /// The step of this package may end early, because its release is revoked. This effect repeats until the step is
+    /// done.
     Cancel(String),
-    /// The download of this release begins. The driver may [offer](Updater::offer) a similar file.
+    /// The download of this release begins. The caller may [offer](Updater::offer) a similar file.
     Fetches(Box<Release>),
     /// A line for the log.
     Info(String),
@@ -119,7 +120,7 @@ pub enum Error {
     /// The disk is too full for this target.
     #[error("the disk has too little free space for {0}")]
     NoRoom(String),
-    /// The note does not count.
+    /// The operator's signed statement is refused.
     #[error("the order is outdated, too large, or not signed by an operator of this mesh")]
     Note,
     /// The disk fails.
@@ -141,7 +142,7 @@ impl Updater {
         Self::open_with(Notes::new(false), me, disk, notary, now)
     }
 
-    /// The same for the second node of a [gateway](crate::federation).
+    /// Like `open`, for the federation node of a [gateway](crate::federation).
     ///
     /// # Errors
     /// As for [`open`](Self::open).
@@ -191,18 +192,18 @@ impl Updater {
         Ok(updater)
     }
 
-    /// To be called at the start, and when one of the two changes.
+    /// Sets the view of the mesh and the abilities of this board. Call this at the start, and after each change.
     pub fn see(&mut self, fleet: Fleet, abilities: Abilities) {
         fleet.gone.iter().for_each(|board| self.notes.forget(*board));
         (self.fleet, self.abilities) = (fleet, abilities);
     }
 
-    /// Takes the members that run release 0.3.0. They ignore a removal, so none waits for them.
+    /// Sets the members that run release 0.3.0. These members ignore a removal, so no removal waits for them.
     pub fn see_outdated(&mut self, boards: BTreeSet<Id>) {
         self.outdated = boards;
     }
 
-    /// When [`tick`](Self::tick) is due. Every other call may change it.
+    /// When [`tick`](Self::tick) is due. Any other call may change this time.
     pub fn tick_ms(&self) -> u64 {
         self.tick_ms
     }
@@ -212,15 +213,15 @@ impl Updater {
         (self.now, self.tick_ms) = (now, now.ms + IDLE_MS);
         self.banned.retain(|_, until_ms| *until_ms > now.ms);
         if now.ms >= self.retry_ms {
-            // A full disk fails each of them, and only the last one frees space.
-            let results = [self.install(), self.save_notes(), self.carry()];
-            self.note_fault(results.into_iter().collect());
+            // All three run even after an error: a full disk fails each call, and only the last call frees space.
+            let results = [self.install(), self.save_notes(), self.sync_contents()];
+            self.record_fault(results.into_iter().collect());
         }
         self.report();
         self.gossip();
     }
 
-    /// Handles a message of a member. No message can make it panic.
+    /// Handles a message of a member. No message can cause a panic.
     pub fn receive(&mut self, now: Now, from: Id, message: &[u8]) {
         self.now = now;
         self.received_bytes += message.len() as u64;
@@ -230,7 +231,7 @@ impl Updater {
             return;
         };
         let result = self.dispatch(from, head, body);
-        self.note_fault(result);
+        self.record_fault(result);
     }
 
     fn dispatch(&mut self, from: Id, head: Head, body: &[u8]) -> io::Result<()> {
@@ -253,7 +254,7 @@ impl Updater {
                 self.on_want(from, content, chunk, starves)?
             }
             Head::Chunk { content, chunk } => self.on_chunk(from, content, chunk.into(), body)?,
-            Head::Given { content, chunk } => self.on_given(from, content, chunk.into(), body),
+            Head::Given { content, chunk } => self.on_served(from, content, chunk.into(), body),
         }
         Ok(())
     }
@@ -263,17 +264,18 @@ impl Updater {
         std::mem::take(&mut self.effects)
     }
 
-    /// Takes metadata from a file or folder. Returns the releases whose [content](Self::import_content) this board would take.
+    /// Imports metadata from a file or folder. Returns the releases whose [content](Self::import_content) this board
+    /// still needs.
     ///
     /// # Errors
     /// The metadata is refused, or cannot be stored.
     pub fn import(&mut self, now: Now, files: &Files) -> Result<Vec<Release>, Error> {
         self.now = now;
         self.accept(files)?;
-        Ok(self.worth_keeping().filter(|it| !self.store.is_whole(it.content)).cloned().collect())
+        Ok(self.worth_keeping().filter(|it| !self.store.is_complete(it.content)).cloned().collect())
     }
 
-    /// Takes the content of a release from a file. This board is its publisher then.
+    /// Imports the content of a release from a file. This board then is the publisher of that content.
     ///
     /// # Errors
     /// The bytes are not the signed ones, or cannot be stored.
@@ -292,28 +294,28 @@ impl Updater {
         }
         file.seek(io::SeekFrom::Start(start))?;
         self.store.begin(content, index)?;
-        self.store.fill(content, file.take(release.bytes))?;
+        self.store.add_from(content, file.take(release.bytes))?;
         self.published.entry(content).or_default();
         Ok(())
     }
 
-    /// Takes the chunks of a download that are in `file`.
+    /// Copies the missing chunks of a download from `file`, if `file` has any.
     pub fn offer(&mut self, content: Id, file: impl Read) {
-        let result = self.store.fill(content, file);
-        self.note_fault(result);
+        let result = self.store.add_from(content, file);
+        self.record_fault(result);
     }
 
-    /// The version of each package that shall run now. It may be on trial.
+    /// The version of each package that should run now. A version may not be committed yet.
     pub fn current(&self) -> impl Iterator<Item = &Installed> {
         self.journal.packages.values().filter_map(|package| package.current())
     }
 
-    /// The orders about services that run everywhere, by name. The removal of a package ends the orders before it.
+    /// The orders about services that run on every board, by name. The removal of a package cancels the earlier orders.
     pub fn everywhere_orders(&self) -> impl Iterator<Item = (&str, &EverywhereOrder)> {
         self.all_everywhere_orders().filter(|(name, order)| !self.is_void(name, order))
     }
 
-    /// The released name of [`Self::everywhere_orders`].
+    /// The old name of [`Self::everywhere_orders`], kept for compatibility.
     #[doc(hidden)]
     pub fn decrees(&self) -> impl Iterator<Item = (&str, &EverywhereOrder)> {
         self.everywhere_orders()
@@ -337,7 +339,7 @@ impl Updater {
                 "metadata: root {}, timestamp {}",
                 after.root, after.timestamp
             )));
-            self.soon();
+            self.tick_soon();
         }
         result
     }
@@ -348,7 +350,7 @@ impl Updater {
         self.effects.push(Effect::Send(to, message));
     }
 
-    fn soon(&mut self) {
+    fn tick_soon(&mut self) {
         self.tick_ms = self.tick_ms.min(self.now.ms + BUSY_MS);
     }
 
@@ -365,7 +367,7 @@ impl Updater {
         self.fleet.members.get(&board).map_or_else(|| format!("{board:.8}"), |it| it.name.clone())
     }
 
-    fn note_fault(&mut self, result: io::Result<()>) {
+    fn record_fault(&mut self, result: io::Result<()>) {
         if let Err(error) = result {
             self.retry_ms = self.now.ms + RETRY_MS;
             self.warn(format!("the disk fails: {error}"));

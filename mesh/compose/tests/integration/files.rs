@@ -1,4 +1,4 @@
-//! Small files: what is wrong in them, and how editors save them.
+//! Tests with small compose files: errors, warnings and text encodings.
 
 use std::fs;
 
@@ -25,7 +25,7 @@ fn read_with(name: &str, content: impl AsRef<[u8]>, options: &Options) -> Result
     })
 }
 
-/// A file with one service, which has these further lines.
+/// A file with one service, which has these extra lines.
 fn service(lines: &str) -> String {
     let lines = lines.replace('\n', "\n    ");
     format!("services:\n  web:\n    image: nginx\n    {lines}\nvolumes:\n  data:\n")
@@ -207,7 +207,7 @@ fn editors_save_the_same_file_in_different_forms() {
     let plain = service("environment:\n  CITY: Düsseldorf");
     let expected = read("saved", &plain).unwrap();
     assert_eq!(expected.containers.containers[0].env["CITY"], "Düsseldorf");
-    let wide = |bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
+    let utf16 = |bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
         format!("\u{feff}{plain}").encode_utf16().flat_map(bytes).collect()
     };
     for saved in [
@@ -215,8 +215,8 @@ fn editors_save_the_same_file_in_different_forms() {
         plain.replace('\n', "\r\n").into_bytes(),
         plain.trim_end().as_bytes().to_vec(),
         format!("---\n{plain}...\n").into_bytes(),
-        wide(u16::to_le_bytes),
-        wide(u16::to_be_bytes),
+        utf16(u16::to_le_bytes),
+        utf16(u16::to_be_bytes),
     ] {
         // The sources are the texts as they were saved.
         let read =
@@ -271,8 +271,8 @@ volumes: {data: }
 fn a_few_lines_cannot_fill_the_memory() {
     let mut file = "a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
     for level in 1..12 {
-        let again = format!("*a{}, ", level - 1).repeat(10);
-        file += &format!("a{level}: &a{level} [{again}]\n");
+        let aliases = format!("*a{}, ", level - 1).repeat(10);
+        file += &format!("a{level}: &a{level} [{aliases}]\n");
     }
     assert!(read("many", file).unwrap_err().contains("more than 100000 values"));
 }

@@ -48,7 +48,7 @@ fn a_file_that_grows_without_end_is_refused() {
 }
 
 #[test]
-fn warnings_have_an_end() {
+fn the_number_of_warnings_is_limited() {
     let unset: String = (0..5000).map(|n| format!("${{V{n}}}")).collect();
     let warnings = read(&format!("x-a: {unset}\n{WEB}"), "", "warns").unwrap().warnings;
     assert!(warnings.len() < 1000 && warnings.last().unwrap().contains("are left out"));

@@ -1,4 +1,4 @@
-//! Which mounted paths are state, and the mounts that are no paths.
+//! Tests which mounted paths are replicated, and the mounts without a source path.
 
 use std::fs;
 use std::os::unix::net::UnixListener;
@@ -8,9 +8,9 @@ use hedgerow_compose::{Compose, Kept, Known, Options, Reason};
 use hedgerow_core::service::containers::{Container, Source};
 use hedgerow_testkit::{TempDir, temp_dir};
 
-/// A computer with the compose file in the folder `app`. `HERE` in a file is its top.
+/// A fake computer with the compose file in the folder `app`. `HERE` in a compose file is replaced with `root`.
 struct Computer {
-    top: PathBuf,
+    root: PathBuf,
     options: Options,
     known: Known,
     _temp: TempDir,
@@ -19,22 +19,22 @@ struct Computer {
 impl Computer {
     fn new(name: &str) -> Self {
         let temp = temp_dir();
-        let top = temp.path().join(name);
-        fs::create_dir_all(top.join("app")).unwrap();
-        Self { top, options: Options::default(), known: Known::default(), _temp: temp }
+        let root = temp.path().join(name);
+        fs::create_dir_all(root.join("app")).unwrap();
+        Self { root, options: Options::default(), known: Known::default(), _temp: temp }
     }
 
     fn file(&self, name: &str, bytes: u64) {
-        let path = self.top.join(name);
+        let path = self.root.join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::File::create(path).unwrap().set_len(bytes).unwrap();
     }
 
-    /// `keys` are those of the one service, and `rest` follows it.
+    /// Reads a file whose only service has these `keys`. `rest` is appended at the top level.
     fn read(&self, keys: &str, rest: &str) -> Result<Compose, String> {
         let text = format!("services:\n  web: {{image: nginx, {keys}}}\n{rest}");
-        let file = self.top.join("app/compose.yaml");
-        fs::write(&file, text.replace("HERE", self.top.to_str().unwrap())).unwrap();
+        let file = self.root.join("app/compose.yaml");
+        fs::write(&file, text.replace("HERE", self.root.to_str().unwrap())).unwrap();
         let variable = |name: &str| (name == "TOKEN").then(|| "secret".to_owned());
         hedgerow_compose::read_again(&file, &variable, &self.options, &self.known)
             .map_err(|error| error.problem)
@@ -60,12 +60,12 @@ fn the_first_rule_that_fits_decides() {
     let mut pi = Computer::new("rules");
     pi.file("large/deep/file", (2 << 30) + 1);
     pi.file("small/file", 10);
-    let _socket = UnixListener::bind(pi.top.join("door")).unwrap();
+    let _socket = UnixListener::bind(pi.root.join("door")).unwrap();
     pi.known.others.insert("other".into(), pi.mounts("HERE/theirs:/x").containers);
     pi.file("near-by/file", 1);
     let inner = pi.mounts("HERE/above/db:/x, HERE/near-by:/y").containers;
     pi.known.others.insert("inner".into(), inner);
-    pi.known.data_folder = Some(pi.top.join("lib/hedgerow"));
+    pi.known.data_folder = Some(pi.root.join("lib/hedgerow"));
     let other = || Reason::Shared("other".into());
     for (volumes, kept, reason) in [
         ("/etc:/host/etc", Kept::Local, Reason::System),
@@ -91,7 +91,7 @@ fn the_first_rule_that_fits_decides() {
         ("/home/nobody-here/app:/x", Kept::State, Reason::Default),
         ("/etc/wireguard:/x", Kept::Undecided, Reason::Secret),
         ("HERE/lib:/x", Kept::Undecided, Reason::DataFolder),
-        ("HERE/small:/x, HERE/small/db:/y", Kept::State, Reason::Inside(pi.top.join("small"))),
+        ("HERE/small:/x, HERE/small/db:/y", Kept::State, Reason::Inside(pi.root.join("small"))),
         ("HERE/large:/x:ro, HERE/large/db:/y", Kept::State, Reason::Default),
     ] {
         assert_eq!(pi.decides(volumes), (kept, reason), "{volumes}");
@@ -105,7 +105,7 @@ fn a_later_run_keeps_each_decision() {
     let mut pi = Computer::new("again");
     pi.file("grows/db", 10);
     pi.file("site.conf", 10);
-    pi.options = Options { state: vec![pi.top.join("photos")], local: vec![pi.top.join("own")] };
+    pi.options = Options { state: vec![pi.root.join("photos")], local: vec![pi.root.join("own")] };
     let volumes = "HERE/grows:/a, HERE/photos:/b, HERE/own/cache:/c, HERE/site.conf:/d";
     let first = pi.mounts(volumes);
     assert_eq!(web(&first).options().create, ["/c".to_owned()].into());
@@ -113,7 +113,7 @@ fn a_later_run_keeps_each_decision() {
     (pi.options, pi.known.before) = (Options::default(), first.containers.clone());
     pi.file("grows/db", 3 << 30);
     pi.file("own/cache/file", 1);
-    fs::remove_file(pi.top.join("site.conf")).unwrap();
+    fs::remove_file(pi.root.join("site.conf")).unwrap();
     let second = pi.mounts(volumes);
     assert_eq!(web(&second).mounts, web(&first).mounts);
     assert_eq!(web(&second).options().create, web(&first).options().create);
@@ -124,16 +124,16 @@ fn a_later_run_keeps_each_decision() {
     let photos = web(&first).mounts[1].source.volume().unwrap();
     assert_eq!(web(&part).mounts[0].source, Source::Volume(format!("{photos}/2020")));
 
-    pi.options.local = vec![pi.top.join("grows")];
+    pi.options.local = vec![pi.root.join("grows")];
     assert_eq!(pi.decides("HERE/grows:/a"), (Kept::Local, Reason::Given));
 }
 
 #[test]
-fn a_path_of_the_board_that_shows_the_original_of_state_is_named() {
+fn a_local_mount_that_overlaps_replicated_data_gets_a_warning() {
     let mut pi = Computer::new("stale");
-    pi.options.local = vec![pi.top.join("srv")];
+    pi.options.local = vec![pi.root.join("srv")];
     let backup = pi.mounts("HERE/srv:/source:ro").containers;
-    pi.options.state = vec![pi.top.join("srv/app")];
+    pi.options.state = vec![pi.root.join("srv/app")];
     let warnings = pi.mounts("HERE/srv:/source:ro, HERE/srv/app:/x").warnings;
     assert!(warnings[0].contains("/source shows the original files"), "{warnings:?}");
     assert_eq!(pi.mounts("HERE/srv:/source:ro, HERE/srv/app:/source/app").warnings, [""; 0]);
@@ -147,14 +147,14 @@ fn a_path_of_the_board_that_shows_the_original_of_state_is_named() {
 }
 
 #[test]
-fn the_nearest_option_wins_and_one_without_a_mount_allows_no_guess() {
+fn the_nearest_option_wins_and_an_unused_option_disables_the_default() {
     let mut pi = Computer::new("options");
-    pi.options.local = vec![pi.top.join("app/../srv")];
+    pi.options.local = vec![pi.root.join("app/../srv")];
     assert_eq!(pi.decides("../srv/db:/x"), (Kept::Local, Reason::Given));
-    assert_eq!(pi.decides("../other:/x"), (Kept::Undecided, Reason::Stray(pi.top.join("srv"))));
+    assert_eq!(pi.decides("../other:/x"), (Kept::Undecided, Reason::Stray(pi.root.join("srv"))));
     assert!(pi.mounts("./data:/x").warnings[0].contains("has no effect"));
     pi.known.before = pi.mounts("../srv/db:/x").containers;
-    pi.options.state = vec![pi.top.join("srv/db")];
+    pi.options.state = vec![pi.root.join("srv/db")];
     assert_eq!(pi.decides("../srv/db:/x"), (Kept::State, Reason::Given));
 }
 
@@ -184,7 +184,7 @@ fn what_docker_reads_unlike_a_shell_gets_a_warning() {
         assert_eq!(warns(&format!("command: {command}")), 1, "{command}");
     }
     assert_eq!(warns(r#"command: 'a\ b \d "\""'"#), 0);
-    fs::write(pi.top.join("app/env"), "A=abc\t# note\nB=#x\nC='#x'\nD=a#b # note").unwrap();
+    fs::write(pi.root.join("app/env"), "A=abc\t# note\nB=#x\nC='#x'\nD=a#b # note").unwrap();
     assert_eq!(warns("env_file: env"), 2);
 }
 
@@ -192,7 +192,7 @@ fn what_docker_reads_unlike_a_shell_gets_a_warning() {
 fn only_a_missing_or_empty_folder_is_made_on_each_board() {
     let mut pi = Computer::new("made");
     pi.file("own/full/file", 1);
-    pi.options.local = vec![pi.top.join("own")];
+    pi.options.local = vec![pi.root.join("own")];
     let never = "{type: bind, source: HERE/own/new, target: /x, bind: {create_host_path: false}}";
     for (volume, is_made) in [
         ("HERE/own/new:/x", true),
@@ -241,7 +241,7 @@ fn a_volume_with_a_driver_is_a_path_or_names_the_cause() {
     };
     let bound = read("type: none, o: bind, device: ./db").unwrap();
     assert_eq!(web(&bound).mounts[0].source, Source::Volume("db".into()));
-    assert_eq!(bound.imports[0].path, pi.top.join("app/db"));
+    assert_eq!(bound.imports[0].path, pi.root.join("app/db"));
     let error = read("type: nfs, o: 'addr=nas', device: ':/db'").unwrap_err();
     assert!(error.starts_with("the volume `db` needs nfs"), "{error}");
 }

@@ -30,7 +30,7 @@ impl Folder {
         Self { path: folder, _temp: temp }
     }
 
-    /// Reads a file or a folder in this one.
+    /// Reads the project at this relative path, which is a file or a folder.
     fn read(&self, path: &str) -> Result<Compose, String> {
         let read = hedgerow_compose::read(&self.path.join(path), &|_| None, &Options::default());
         read.map_err(|error| self.short(&error.to_string()))

@@ -1,18 +1,18 @@
-//! The parameter `filters` of a request. Of the values of one key, one must fit; of those of `label`, all must.
+//! The `filters` parameter of a request. For each key, one value must match. For `label`, all values must match.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::view::Shown;
+use super::view::Entry;
 
 /// The keys for lists of containers.
-pub(super) const OF_CONTAINERS: &[&str] =
+pub(super) const CONTAINER_KEYS: &[&str] =
     &["ancestor", "health", "id", "label", "name", "network", "status"];
 /// The keys for events.
-pub(super) const OF_EVENTS: &[&str] = &["container", "event", "image", "label", "type"];
+pub(super) const EVENT_KEYS: &[&str] = &["container", "event", "image", "label", "type"];
 /// The keys for lists of networks.
-pub(super) const OF_NETWORKS: &[&str] = &["driver", "id", "name", "scope"];
+pub(super) const NETWORK_KEYS: &[&str] = &["driver", "id", "name", "scope"];
 
 #[derive(Debug, Default)]
 pub(super) struct Filters(BTreeMap<String, Vec<String>>);
@@ -52,58 +52,58 @@ impl Filters {
         self.0.get(key).is_some_and(|values| !values.is_empty())
     }
 
-    pub(super) fn take_container(&self, shown: &Shown) -> bool {
-        let image = &shown.description.image;
-        self.take(|key, value| match key {
+    pub(super) fn matches_container(&self, entry: &Entry) -> bool {
+        let image = &entry.description.image;
+        self.matches_all(|key, value| match key {
             "ancestor" | "image" => {
                 image.strip_prefix(value).is_some_and(|it| it.is_empty() || it.starts_with(':'))
             }
-            "container" => shown.name == value || shown.id.starts_with(value),
-            "health" => shown.health().unwrap_or("none") == value,
-            "id" => shown.id.starts_with(value),
+            "container" => entry.name == value || entry.id.starts_with(value),
+            "health" => entry.health().unwrap_or("none") == value,
+            "id" => entry.id.starts_with(value),
             "label" => {
                 let (key, wanted) =
                     value.split_once('=').map_or((value, None), |it| (it.0, Some(it.1)));
-                shown
+                entry
                     .description
                     .labels
                     .get(key)
                     .is_some_and(|it| wanted.is_none_or(|wanted| it == wanted))
             }
-            "name" => is_in(value, &shown.name) || is_in(value, &format!("/{}", shown.name)),
-            "network" => shown.networks.contains_key(value),
-            "status" => shown.state() == value,
+            "name" => name_matches(value, &entry.name) || name_matches(value, &format!("/{}", entry.name)),
+            "network" => entry.networks.contains_key(value),
+            "status" => entry.state() == value,
             _ => true,
         })
     }
 
-    pub(super) fn take_event(&self, action: &str, shown: &Shown) -> bool {
-        self.take_container(shown)
-            && self.take(|key, value| match key {
+    pub(super) fn matches_event(&self, action: &str, entry: &Entry) -> bool {
+        self.matches_container(entry)
+            && self.matches_all(|key, value| match key {
                 "event" => action == value || action.split(':').next() == Some(value),
                 "type" => value == "container",
                 _ => true,
             })
     }
 
-    pub(super) fn take_network(&self, name: &str, id: &str) -> bool {
-        self.take(|key, value| match key {
+    pub(super) fn matches_network(&self, name: &str, id: &str) -> bool {
+        self.matches_all(|key, value| match key {
             "driver" => value == "bridge",
             "id" => id.starts_with(value),
-            "name" => is_in(value, name),
+            "name" => name_matches(value, name),
             _ => value == "local",
         })
     }
 
-    fn take(&self, fits: impl Fn(&str, &str) -> bool) -> bool {
+    fn matches_all(&self, test: impl Fn(&str, &str) -> bool) -> bool {
         self.0.iter().all(|(key, values)| match key == "label" || values.is_empty() {
-            true => values.iter().all(|value| fits(key, value)),
-            false => values.iter().any(|value| fits(key, value)),
+            true => values.iter().all(|value| test(key, value)),
+            false => values.iter().any(|value| test(key, value)),
         })
     }
 }
 
-/// Whether a name contains a text. Of Docker's regular expressions, `^` and `$` are known.
-fn is_in(text: &str, name: &str) -> bool {
-    format!("^{name}$").contains(text)
+/// Whether `name` contains `pattern`. Of Docker's regular expression syntax, only `^` and `$` are supported.
+fn name_matches(pattern: &str, name: &str) -> bool {
+    format!("^{name}$").contains(pattern)
 }

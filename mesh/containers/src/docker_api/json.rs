@@ -3,11 +3,11 @@
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use super::view::{Place, Shown, id, now};
+use super::view::{Endpoint, Entry, id, now};
 
-/// The version of the API whose forms these are. A request may name any other one.
+/// The API version that these formats follow. A request may name any version.
 pub(super) const API_VERSION: &str = "1.44";
-/// The release of Docker that has brought that version. Some clients compare it.
+/// The Docker release that introduced `API_VERSION`. Some clients check this number.
 const DOCKER_VERSION: &str = "25.0.0-hedgerow";
 
 pub(super) fn version() -> Value {
@@ -20,7 +20,7 @@ pub(super) fn version() -> Value {
     })
 }
 
-pub(super) fn info(view: &[Shown]) -> Value {
+pub(super) fn info(view: &[Entry]) -> Value {
     let running = view.iter().filter(|it| it.description.condition.runs).count();
     json!({
         "Name": "hedgerow",
@@ -35,57 +35,57 @@ pub(super) fn info(view: &[Shown]) -> Value {
 }
 
 /// An entry of the list of containers.
-pub(super) fn summary(shown: &Shown) -> Value {
-    let description = &shown.description;
+pub(super) fn summary(entry: &Entry) -> Value {
+    let description = &entry.description;
     let port =
         |(number, protocol): &(u16, String)| json!({ "PrivatePort": number, "Type": protocol });
-    let status = match (description.condition.runs, shown.health()) {
+    let status = match (description.condition.runs, entry.health()) {
         (true, None) => "Up".to_owned(),
         (true, Some("starting")) => "Up (health: starting)".to_owned(),
         (true, Some(health)) => format!("Up ({health})"),
-        (false, _) if shown.state() == "restarting" => "Restarting".to_owned(),
+        (false, _) if entry.state() == "restarting" => "Restarting".to_owned(),
         (false, _) => format!("Exited ({})", description.condition.exit_code.unwrap_or(0)),
     };
     json!({
-        "Id": shown.id,
-        "Names": [format!("/{}", shown.name)],
+        "Id": entry.id,
+        "Names": [format!("/{}", entry.name)],
         "Image": description.image,
         "Command": "",
-        "Created": shown.since_s,
-        "State": shown.state(),
+        "Created": entry.since_s,
+        "State": entry.state(),
         "Status": status,
         "Labels": description.labels,
         "Ports": description.ports.iter().map(port).collect::<Value>(),
-        "HostConfig": host_config(shown),
-        "NetworkSettings": { "Networks": networks(shown) },
+        "HostConfig": host_config(entry),
+        "NetworkSettings": { "Networks": networks(entry) },
         "Mounts": [],
     })
 }
 
 /// All that is known about a container.
-pub(super) fn details(shown: &Shown) -> Value {
-    let description = &shown.description;
+pub(super) fn details(entry: &Entry) -> Value {
+    let description = &entry.description;
     let ports = |value: Value| -> Map<String, Value> {
         let names =
             description.ports.iter().map(|(number, protocol)| format!("{number}/{protocol}"));
         names.map(|name| (name, value.clone())).collect()
     };
-    let since = i64::try_from(shown.since_s).ok().and_then(|it| Timestamp::from_second(it).ok());
+    let since = i64::try_from(entry.since_s).ok().and_then(|it| Timestamp::from_second(it).ok());
     let since = since.unwrap_or_default().to_string();
     let mut state = json!({
-        "Status": shown.state(),
+        "Status": entry.state(),
         "Running": description.condition.runs,
-        "Restarting": shown.state() == "restarting",
+        "Restarting": entry.state() == "restarting",
         "Paused": false,
         "ExitCode": description.condition.exit_code.unwrap_or(0),
         "StartedAt": since,
     });
-    if let Some(health) = shown.health() {
+    if let Some(health) = entry.health() {
         state["Health"] = json!({ "Status": health, "FailingStreak": 0, "Log": [] });
     }
     json!({
-        "Id": shown.id,
-        "Name": format!("/{}", shown.name),
+        "Id": entry.id,
+        "Name": format!("/{}", entry.name),
         "Created": since,
         "Image": description.image,
         "State": state,
@@ -96,57 +96,57 @@ pub(super) fn details(shown: &Shown) -> Value {
             "Env": [],
             "Tty": false,
         },
-        "HostConfig": host_config(shown),
-        "NetworkSettings": { "Ports": ports(Value::Null), "Networks": networks(shown) },
+        "HostConfig": host_config(entry),
+        "NetworkSettings": { "Ports": ports(Value::Null), "Networks": networks(entry) },
         "Mounts": [],
     })
 }
 
-fn host_config(shown: &Shown) -> Value {
-    json!({ "NetworkMode": shown.networks.keys().next().map_or("none", String::as_str) })
+fn host_config(entry: &Entry) -> Value {
+    json!({ "NetworkMode": entry.networks.keys().next().map_or("none", String::as_str) })
 }
 
-fn networks(shown: &Shown) -> Map<String, Value> {
-    let endpoint = |(name, place): (&String, &Place)| {
+fn networks(entry: &Entry) -> Map<String, Value> {
+    let endpoint = |(name, net): (&String, &Endpoint)| {
         let endpoint = json!({
             "NetworkID": id(&[name]),
-            "IPAddress": place.address,
-            "IPPrefixLen": place.subnet.prefix_len(),
-            "Gateway": place.gateway,
+            "IPAddress": net.address,
+            "IPPrefixLen": net.subnet.prefix_len(),
+            "Gateway": net.gateway,
         });
         (name.clone(), endpoint)
     };
-    shown.networks.iter().map(endpoint).collect()
+    entry.networks.iter().map(endpoint).collect()
 }
 
-pub(super) fn network(name: &str, place: &Place) -> Value {
-    let range = json!({ "Subnet": place.subnet.to_string(), "Gateway": place.gateway });
+pub(super) fn network(name: &str, net: &Endpoint) -> Value {
+    let range = json!({ "Subnet": net.subnet.to_string(), "Gateway": net.gateway });
     json!({
         "Name": name,
         "Id": id(&[name]),
         "Scope": "local",
         "Driver": "bridge",
-        "Internal": place.is_internal,
+        "Internal": net.is_internal,
         "IPAM": { "Driver": "default", "Config": [range] },
         "Labels": {},
         "Options": {},
     })
 }
 
-pub(super) fn event(action: &str, shown: &Shown) -> Value {
-    let (mut attributes, now) = (shown.description.labels.clone(), now());
-    attributes.insert("name".to_owned(), shown.name.clone());
-    attributes.insert("image".to_owned(), shown.description.image.clone());
+pub(super) fn event(action: &str, entry: &Entry) -> Value {
+    let (mut attributes, now) = (entry.description.labels.clone(), now());
+    attributes.insert("name".to_owned(), entry.name.clone());
+    attributes.insert("image".to_owned(), entry.description.image.clone());
     json!({
         "Type": "container",
         "Action": action,
-        "Actor": { "ID": shown.id, "Attributes": attributes },
+        "Actor": { "ID": entry.id, "Attributes": attributes },
         "scope": "local",
         "time": now.as_secs(),
         "timeNano": u64::try_from(now.as_nanos()).unwrap_or(0),
-        // Older clients read these.
+        // Older clients read these fields.
         "status": action,
-        "id": shown.id,
-        "from": shown.description.image,
+        "id": entry.id,
+        "from": entry.description.image,
     })
 }

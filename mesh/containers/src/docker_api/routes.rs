@@ -1,4 +1,4 @@
-//! The requests that the API answers. It refuses all others.
+//! The supported requests of the Docker API. All other requests are refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -15,13 +15,14 @@ use futures::stream;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::filters::{FilterError, Filters, OF_CONTAINERS, OF_EVENTS, OF_NETWORKS};
+use super::filters::{FilterError, Filters, CONTAINER_KEYS, EVENT_KEYS, NETWORK_KEYS};
 use super::json;
-use super::view::{Shown, View, Views, changes, id};
+use super::view::{Entry, View, Views, changes, id};
 
-/// Clients list the containers first, and ask for events then. Within this time, they also get the events in between.
-const LISTED_MAX: Duration = Duration::from_secs(2);
-/// The maximum number of refused requests that the log names.
+/// Clients list the containers, and then subscribe to events. A client that subscribes within this time also gets the
+/// events since the list.
+const REPLAY_WINDOW: Duration = Duration::from_secs(2);
+/// The maximum number of refused requests that are logged.
 const REFUSALS_MAX: usize = 16;
 /// The maximum number of characters of a request in a message.
 const CALL_CHARS_MAX: usize = 120;
@@ -30,7 +31,7 @@ const CALL_CHARS_MAX: usize = 120;
 pub(super) struct Api {
     container: String,
     views: Views,
-    /// The last list that was given out.
+    /// The time and the view of the last list response.
     listed: Mutex<Option<(Instant, View)>>,
     refused: Mutex<BTreeSet<String>>,
 }
@@ -50,7 +51,7 @@ impl Api {
 
     pub(super) async fn answer(&self, method: &Method, uri: &Uri) -> Response {
         let mut response = match Query::try_from_uri(uri) {
-            Ok(Query(given)) => self.route(method, uri.path(), &given).await.into_response(),
+            Ok(Query(query)) => self.route(method, uri.path(), &query).await.into_response(),
             Err(why) => error(StatusCode::BAD_REQUEST, &why.body_text()),
         };
         for (name, value) in [("api-version", json::API_VERSION), ("ostype", "linux")] {
@@ -63,24 +64,24 @@ impl Api {
         &self,
         method: &Method,
         path: &str,
-        given: &Parameters,
+        query: &Parameters,
     ) -> Result<Response, FilterError> {
         if ![Method::GET, Method::HEAD].contains(method) {
             return Ok(self.refuse(method, path));
         }
-        let value = match steps(path)[..] {
+        let value = match segments(path)[..] {
             ["_ping"] => return Ok("OK".into_response()),
             ["version"] => json::version(),
             ["info"] => json::info(&self.view().await),
-            ["containers", "json"] => self.containers(given).await?,
+            ["containers", "json"] => self.containers(query).await?,
             ["containers", name, "json"] => match find(&self.view().await, name) {
-                Some(shown) => json::details(shown),
+                Some(entry) => json::details(entry),
                 None => {
                     return Ok(error(StatusCode::NOT_FOUND, &format!("No such container: {name}")));
                 }
             },
-            ["events"] => return self.events(given).await,
-            ["networks"] => networks(&self.view().await, given)?,
+            ["events"] => return self.events(query).await,
+            ["networks"] => networks(&self.view().await, query)?,
             _ => return Ok(self.refuse(method, path)),
         };
         Ok(Json(value).into_response())
@@ -91,26 +92,26 @@ impl Api {
         views.wait_for(Option::is_some).await.ok().and_then(|it| it.clone()).unwrap_or_default()
     }
 
-    async fn containers(&self, given: &Parameters) -> Result<Value, FilterError> {
-        let (filters, view) = (Filters::read(&given.filters, OF_CONTAINERS)?, self.view().await);
-        let is_off = ["", "0", "no", "false", "none"].contains(&&*given.all.to_lowercase());
+    async fn containers(&self, query: &Parameters) -> Result<Value, FilterError> {
+        let (filters, view) = (Filters::read(&query.filters, CONTAINER_KEYS)?, self.view().await);
+        let is_off = ["", "0", "no", "false", "none"].contains(&&*query.all.to_lowercase());
         let wants_all = !is_off || filters.has("status");
         let wanted = view.iter().filter(|it| wants_all || it.description.condition.runs);
-        let list = wanted.filter(|it| filters.take_container(it)).map(json::summary).collect();
+        let list = wanted.filter(|it| filters.matches_container(it)).map(json::summary).collect();
         *self.listed.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), view));
         Ok(list)
     }
 
-    /// A line for each event. A slow reader gets the difference to the newest view, so nothing piles up.
-    async fn events(&self, given: &Parameters) -> Result<Response, FilterError> {
-        let filters = Filters::read(&given.filters, OF_EVENTS)?;
+    /// Streams one line for each event. A slow reader gets the difference to the newest view, so no queue grows.
+    async fn events(&self, query: &Parameters) -> Result<Response, FilterError> {
+        let filters = Filters::read(&query.filters, EVENT_KEYS)?;
         let kind = [(CONTENT_TYPE, "application/json")];
-        // Such a client wants events of the past, and none are kept.
-        if !given.until.is_empty() {
+        // `until` asks for past events, which are not stored.
+        if !query.until.is_empty() {
             return Ok((kind, "").into_response());
         }
         let listed = self.listed.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let first = match listed.filter(|(at, _)| at.elapsed() < LISTED_MAX) {
+        let first = match listed.filter(|(at, _)| at.elapsed() < REPLAY_WINDOW) {
             Some((_, view)) => view,
             None => self.view().await,
         };
@@ -118,9 +119,9 @@ impl Api {
             loop {
                 let new = views.borrow_and_update().clone()?;
                 let mut lines = String::new();
-                for (action, shown) in changes(&old, &new) {
-                    if filters.take_event(action, shown) {
-                        lines += &format!("{}\n", json::event(action, shown));
+                for (action, entry) in changes(&old, &new) {
+                    if filters.matches_event(action, entry) {
+                        lines += &format!("{}\n", json::event(action, entry));
                     }
                 }
                 old = new;
@@ -155,25 +156,25 @@ impl Api {
 }
 
 /// The parts of a path, without the version of the API.
-fn steps(path: &str) -> Vec<&str> {
-    let mut steps = path.split('/').filter(|step| !step.is_empty()).peekable();
-    steps.next_if(|step| step.strip_prefix("v1.").is_some_and(|it| it.parse::<u8>().is_ok()));
-    steps.collect()
+fn segments(path: &str) -> Vec<&str> {
+    let mut segments = path.split('/').filter(|segment| !segment.is_empty()).peekable();
+    segments.next_if(|segment| segment.strip_prefix("v1.").is_some_and(|it| it.parse::<u8>().is_ok()));
+    segments.collect()
 }
 
 /// The container with this name, or else the only one whose id has this prefix.
-fn find<'a>(view: &'a [Shown], name: &str) -> Option<&'a Shown> {
+fn find<'a>(view: &'a [Entry], name: &str) -> Option<&'a Entry> {
     let mut by_id = view.iter().filter(|it| it.id.starts_with(name));
     let by_id = by_id.next().filter(|_| by_id.next().is_none());
-    // No name hides a whole id: a board chooses the names of its containers.
+    // A full id wins over a name, because another board can choose any name for its containers.
     by_id.filter(|it| it.id == name).or_else(|| view.iter().find(|it| it.name == name)).or(by_id)
 }
 
-fn networks(view: &[Shown], given: &Parameters) -> Result<Value, FilterError> {
-    let filters = Filters::read(&given.filters, OF_NETWORKS)?;
+fn networks(view: &[Entry], query: &Parameters) -> Result<Value, FilterError> {
+    let filters = Filters::read(&query.filters, NETWORK_KEYS)?;
     let all: BTreeMap<_, _> = view.iter().flat_map(|it| &it.networks).collect();
-    let wanted = all.into_iter().filter(|(name, _)| filters.take_network(name, &id(&[name])));
-    Ok(wanted.map(|(name, place)| json::network(name, place)).collect())
+    let wanted = all.into_iter().filter(|(name, _)| filters.matches_network(name, &id(&[name])));
+    Ok(wanted.map(|(name, net)| json::network(name, net)).collect())
 }
 
 impl IntoResponse for FilterError {

@@ -1,7 +1,8 @@
 //! The containers that one container sees, and how they change.
 //!
-//! A takeover of a neighbour changes nothing here: its virtual IP stays, and the agent holds its connections meanwhile. A proxy
-//! that withdrew the route would answer with errors instead, and would need seconds to add it again.
+//! A neighbour is another service in the same network. The takeover of a neighbour does not change the view: the
+//! virtual IP stays, and the agent holds the connections meanwhile. A proxy that removed the route would answer with
+//! errors instead, and would need seconds to add the route again.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -18,34 +19,34 @@ use crate::description::{Condition, Description};
 use crate::network::{Net, Peer};
 use crate::supervisor_socket::AgentLink;
 
-/// The first view waits this long for neighbours that are not up. They may be starting too, after the failure of the same board.
-/// Traefik takes a second list only two seconds after the first.
-const NEIGHBOURS_MAX: Duration = Duration::from_secs(2);
+/// The first view waits this long for neighbours that are not up, because they may be restarting after the failure of
+/// the same board. Traefik applies a second list only two seconds after the first.
+const NEIGHBOUR_WAIT: Duration = Duration::from_secs(2);
 /// The maximum number of containers of neighbours in one view.
 const CONTAINERS_MAX: usize = 1024;
-/// The maximum memory for their descriptions.
+/// The maximum memory for the descriptions of neighbours.
 const BYTES_MAX: usize = 4 << 20;
 
-/// The own containers come first.
-pub(super) type View = Arc<[Shown]>;
+/// The visible containers. The containers of this service come first.
+pub(super) type View = Arc<[Entry]>;
 /// None: the first view is not complete yet.
 pub(super) type Views = watch::Receiver<Option<View>>;
 
 /// A container as the API shows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Shown {
+pub(super) struct Entry {
     /// The same on all boards, and for all versions of the service.
     pub(super) id: String,
     pub(super) name: String,
     pub(super) description: Description,
-    /// Its address in each network that it shares with the requesting container.
-    pub(super) networks: BTreeMap<String, Place>,
-    /// When this view first had it, in seconds of Unix time.
+    /// The address in each network that is shared with the requesting container.
+    pub(super) networks: BTreeMap<String, Endpoint>,
+    /// When the container first appeared in this view, Unix seconds.
     pub(super) since_s: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Place {
+pub(super) struct Endpoint {
     pub(super) address: Ipv4Addr,
     pub(super) subnet: Ipv4Net,
     pub(super) gateway: Ipv4Addr,
@@ -58,25 +59,25 @@ pub(super) fn follow(agent_link: Arc<AgentLink>, container: String) -> Views {
     let (mut states, mut neighbours) =
         (agent_link.group.states.subscribe(), agent_link.neighbours());
     let mut failing = agent_link.group.failing.subscribe();
-    let late = Instant::now() + NEIGHBOURS_MAX;
+    let deadline = Instant::now() + NEIGHBOUR_WAIT;
     tokio::spawn(async move {
         loop {
             let before = sender.borrow().clone();
             let (view, is_complete) = {
-                let seen = neighbours.borrow_and_update();
-                let is_complete = seen.as_ref().is_some_and(|all| all.iter().all(is_settled));
-                let seen = seen.as_deref().unwrap_or_default();
+                let instances = neighbours.borrow_and_update();
+                let is_complete = instances.as_ref().is_some_and(|all| all.iter().all(is_settled));
+                let instances = instances.as_deref().unwrap_or_default();
                 (
                     current_view(
                         &agent_link,
                         &container,
-                        seen,
+                        instances,
                         before.as_deref().unwrap_or_default(),
                     ),
                     is_complete,
                 )
             };
-            let waits = before.is_none() && !is_complete && Instant::now() < late;
+            let waits = before.is_none() && !is_complete && Instant::now() < deadline;
             if !waits && before.as_ref() != Some(&view) {
                 sender.send_replace(Some(view));
             }
@@ -84,116 +85,117 @@ pub(super) fn follow(agent_link: Arc<AgentLink>, container: String) -> Views {
                 _ = states.changed() => {}
                 _ = failing.changed() => {}
                 _ = neighbours.changed() => {}
-                () = sleep_until(late), if waits => {}
+                () = sleep_until(deadline), if waits => {}
             }
         }
     });
     views
 }
 
-/// Whether nothing more is to be expected of a neighbour.
-fn is_settled(seen: &Seen) -> bool {
-    // A process has no descriptions, and none of Docker's names.
+/// Whether the first view need not wait for this neighbour.
+fn is_settled(other: &Seen) -> bool {
+    // A process service has no descriptions, and no Docker-style name.
     let is_container = |it: &Member| {
-        let usual = format!("{}-{}-1", seen.service, it.name);
-        it.networks.keys().any(|network| it.is_called(network, &usual))
+        let docker_name = format!("{}-{}-1", other.service, it.name);
+        it.networks.keys().any(|network| it.is_called(network, &docker_name))
     };
-    let mut conditions = described(seen).map(|(_, it)| it.condition);
-    seen.is_stopped
-        || !seen.members.iter().any(is_container)
-        || (!seen.descriptions.is_empty() && conditions.all(|it| it.is_up() || !may_start(it)))
+    let mut conditions = described(other).map(|(_, it)| it.condition);
+    other.is_stopped
+        || !other.members.iter().any(is_container)
+        || (!other.descriptions.is_empty() && conditions.all(|it| it.is_up() || !may_start(it)))
 }
 
 fn may_start(condition: Condition) -> bool {
     !condition.is_failing && condition.exit_code.is_none()
 }
 
-fn described(seen: &Seen) -> impl Iterator<Item = (&String, Description)> {
-    seen.descriptions.iter().filter_map(|(name, value)| Some((name, Description::read(value)?)))
+fn described(other: &Seen) -> impl Iterator<Item = (&String, Description)> {
+    other.descriptions.iter().filter_map(|(name, value)| Some((name, Description::read(value)?)))
 }
 
 fn current_view(
     agent_link: &AgentLink,
     viewer: &str,
     neighbours: &[Seen],
-    before: &[Shown],
+    before: &[Entry],
 ) -> View {
     let (plan, layout) = (&agent_link.group.plan, &agent_link.router.layout);
-    let host_of = |container: &str| layout.number_of(container).map(|it| &layout.hosts[it]);
+    let host_of = |container: &str| layout.index_of(container).map(|it| &layout.hosts[it]);
     let nets: Vec<&Net> =
-        host_of(viewer).into_iter().flat_map(|it| layout.places(it)).map(|it| it.0).collect();
+        host_of(viewer).into_iter().flat_map(|it| layout.endpoints(it)).map(|it| it.0).collect();
     let mut all = Vec::new();
     for planned in &plan.containers {
         let name = &planned.container.name;
-        let networks = places(&nets, |network| layout.address_in(host_of(name)?, network));
+        let networks = endpoints(&nets, |network| layout.address_in(host_of(name)?, network));
         if name == viewer || !networks.is_empty() {
             let description = Description::of(&agent_link.group, planned);
-            all.push(Shown::new((&plan.service, plan.service_name()), name, description, networks));
+            all.push(Entry::new((&plan.service, plan.service_name()), name, description, networks));
         }
     }
     let virtual_ip = |peer: &Peer| agent_link.router.virtual_ip(peer).ok();
     all.extend(of_neighbours(neighbours, &nets, virtual_ip, before));
-    for shown in &mut all {
-        shown.since_s = find(before, &shown.id).unwrap_or(shown).since_s;
+    for entry in &mut all {
+        entry.since_s = find(before, &entry.id).unwrap_or(entry).since_s;
     }
     all.into()
 }
 
-/// The containers of other instances in `nets`. The signed orders tell who is in a network, and no description can change that.
+/// The containers of other instances in `nets`. The signed orders define the members of a network, and a description
+/// cannot add members.
 fn of_neighbours(
     neighbours: &[Seen],
     nets: &[&Net],
     virtual_ip: impl Fn(&Peer) -> Option<Ipv4Addr>,
-    before: &[Shown],
-) -> Vec<Shown> {
+    before: &[Entry],
+) -> Vec<Entry> {
     let (mut all, mut bytes) = (Vec::new(), 0);
-    for seen in neighbours.iter().filter(|it| !it.is_stopped) {
-        for (name, mut description) in described(seen) {
+    for other in neighbours.iter().filter(|it| !it.is_stopped) {
+        for (name, mut description) in described(other) {
             let owner = description.network_of.as_ref().unwrap_or(name);
-            let Some(member) = seen.members.iter().find(|it| it.name == *owner) else { continue };
-            let networks = places(nets, |network| {
+            let Some(member) = other.members.iter().find(|it| it.name == *owner) else { continue };
+            let networks = endpoints(nets, |network| {
                 member.networks.get(network)?;
-                virtual_ip(&Peer::new(network, &seen.instance, &member.name))
+                virtual_ip(&Peer::new(network, &other.instance, &member.name))
             });
-            let more = bytes + description.bytes() + 3 * name.len();
-            if !networks.is_empty() && more <= BYTES_MAX && all.len() < CONTAINERS_MAX {
-                bytes = more;
-                description.condition.runs &= seen.runs;
-                let shown =
-                    Shown::new((&seen.instance, &seen.service), name, description, networks);
-                all.push(((&seen.service, name), shown));
+            let total = bytes + description.bytes() + 3 * name.len();
+            if !networks.is_empty() && total <= BYTES_MAX && all.len() < CONTAINERS_MAX {
+                bytes = total;
+                description.condition.runs &= other.runs;
+                let entry =
+                    Entry::new((&other.instance, &other.service), name, description, networks);
+                all.push(((&other.service, name), entry));
             }
         }
     }
     let up = all.iter().filter(|(_, it)| it.description.condition.is_up());
     let up: Vec<_> = up.map(|(kind, _)| *kind).collect();
     // A restarting container is shown unchanged, unless a replica can take its clients.
-    for (_, shown) in all.iter_mut().filter(|(kind, _)| !up.contains(kind)) {
-        let last = find(before, &shown.id).map(|it| it.description.condition);
-        if let Some(last) = last.filter(|it| it.is_up() && may_start(shown.description.condition)) {
-            shown.description.condition = last;
+    for (_, entry) in all.iter_mut().filter(|(kind, _)| !up.contains(kind)) {
+        let last = find(before, &entry.id).map(|it| it.description.condition);
+        if let Some(last) = last.filter(|it| it.is_up() && may_start(entry.description.condition)) {
+            entry.description.condition = last;
         }
     }
-    all.into_iter().map(|(_, shown)| shown).collect()
+    all.into_iter().map(|(_, entry)| entry).collect()
 }
 
-fn places(nets: &[&Net], address: impl Fn(&str) -> Option<Ipv4Addr>) -> BTreeMap<String, Place> {
-    let place = |net: &&Net| {
+fn endpoints(nets: &[&Net], address: impl Fn(&str) -> Option<Ipv4Addr>) -> BTreeMap<String, Endpoint> {
+    let endpoint = |net: &&Net| {
         let Net { subnet, gateway, is_internal, .. } = **net;
         Some((
             net.name.clone(),
-            Place { address: address(&net.name)?, subnet, gateway, is_internal },
+            Endpoint { address: address(&net.name)?, subnet, gateway, is_internal },
         ))
     };
-    nets.iter().filter_map(place).collect()
+    nets.iter().filter_map(endpoint).collect()
 }
 
-impl Shown {
+impl Entry {
     fn new(
         (instance, service): (&str, &str),
         container: &str,
         mut description: Description,
-        networks: BTreeMap<String, Place>,
+        networks: BTreeMap<String, Endpoint>,
     ) -> Self {
         let ordinal = instance.strip_prefix(service).and_then(|it| it.strip_prefix('.'));
         let number =
@@ -230,7 +232,7 @@ impl Shown {
         }
     }
 
-    /// The health, as Docker names it. None: it has no check, or it does not run.
+    /// The health, as Docker names it. None: the container has no check, or does not run.
     pub(super) fn health(&self) -> Option<&'static str> {
         let Condition { runs, is_healthy, .. } = self.description.condition;
         is_healthy.filter(|_| runs).map(|it| if it { "healthy" } else { "starting" })
@@ -247,33 +249,33 @@ impl Shown {
 }
 
 /// The events between two views, each with Docker's name for it.
-pub(super) fn changes<'a>(old: &'a [Shown], new: &'a [Shown]) -> Vec<(&'static str, &'a Shown)> {
+pub(super) fn changes<'a>(old: &'a [Entry], new: &'a [Entry]) -> Vec<(&'static str, &'a Entry)> {
     let mut all = Vec::new();
-    for shown in old.iter().filter(|it| it.description.condition.runs) {
-        if !find(new, &shown.id).is_some_and(|it| it.runs_like(shown)) {
-            all.push(("die", shown));
+    for entry in old.iter().filter(|it| it.description.condition.runs) {
+        if !find(new, &entry.id).is_some_and(|it| it.runs_like(entry)) {
+            all.push(("die", entry));
         }
     }
-    for shown in new.iter().filter(|it| it.description.condition.runs) {
-        let last = find(old, &shown.id).filter(|it| it.runs_like(shown));
+    for entry in new.iter().filter(|it| it.description.condition.runs) {
+        let last = find(old, &entry.id).filter(|it| it.runs_like(entry));
         if last.is_none() {
-            all.push(("start", shown));
+            all.push(("start", entry));
         }
-        match shown.health() {
-            health if health == last.and_then(Shown::health) => {}
-            Some("healthy") => all.push(("health_status: healthy", shown)),
-            _ if last.is_some() => all.push(("health_status: starting", shown)),
+        match entry.health() {
+            health if health == last.and_then(Entry::health) => {}
+            Some("healthy") => all.push(("health_status: healthy", entry)),
+            _ if last.is_some() => all.push(("health_status: starting", entry)),
             _ => {}
         }
     }
     all
 }
 
-fn find<'a>(view: &'a [Shown], id: &str) -> Option<&'a Shown> {
+fn find<'a>(view: &'a [Entry], id: &str) -> Option<&'a Entry> {
     view.iter().find(|it| it.id == id)
 }
 
-/// An id in Docker's form, which follows from these names.
+/// A Docker-style id, derived from these names.
 pub(super) fn id(names: &[&str]) -> String {
     blake3::hash(names.join("\0").as_bytes()).to_string()
 }
@@ -289,7 +291,7 @@ mod tests {
 
     use super::*;
 
-    fn seen(instance: &str, runs: bool, description: &Value) -> Seen {
+    fn neighbour(instance: &str, runs: bool, description: &Value) -> Seen {
         let mut member = Member::default();
         (member.name, member.networks) = ("web".into(), [("proxy".into(), Vec::new())].into());
         Seen {
@@ -303,7 +305,7 @@ mod tests {
     }
 
     /// Changes the view, and returns the events.
-    fn step(view: &mut Vec<Shown>, neighbours: &[Seen]) -> Vec<String> {
+    fn step(view: &mut Vec<Entry>, neighbours: &[Seen]) -> Vec<String> {
         let (subnet, gateway) = (Ipv4Net::default(), Ipv4Addr::UNSPECIFIED);
         let net =
             Net { name: "proxy".into(), subnet, gateway, is_internal: false, bridge: "".into() };
@@ -320,11 +322,11 @@ mod tests {
     fn a_takeover_is_no_event_but_a_failure_and_new_labels_are() {
         let (view, healthy) = (&mut Vec::new(), condition(true, true));
         assert_eq!(
-            step(view, &[seen("shop", true, &condition(true, false))]),
+            step(view, &[neighbour("shop", true, &condition(true, false))]),
             ["start shop-web-1"]
         );
         assert_eq!(
-            step(view, &[seen("shop", true, &healthy)]),
+            step(view, &[neighbour("shop", true, &healthy)]),
             ["health_status: healthy shop-web-1"]
         );
         for (runs, description) in [
@@ -333,21 +335,21 @@ mod tests {
             (true, &condition(true, false)),
             (true, &healthy),
         ] {
-            assert_eq!(step(view, &[seen("shop", runs, description)]), [""; 0], "{description}");
+            assert_eq!(step(view, &[neighbour("shop", runs, description)]), [""; 0], "{description}");
         }
         let labelled = json!({ "labels": { "a": "b" }, "condition": { "runs": true } });
         assert_eq!(
-            step(view, &[seen("shop", true, &labelled)]),
+            step(view, &[neighbour("shop", true, &labelled)]),
             ["die shop-web-1", "start shop-web-1"]
         );
         let failing = json!({ "condition": { "is_failing": true } });
-        assert_eq!(step(view, &[seen("shop", true, &failing)]), ["die shop-web-1"]);
+        assert_eq!(step(view, &[neighbour("shop", true, &failing)]), ["die shop-web-1"]);
     }
 
     #[test]
     fn a_replica_that_does_not_run_leaves_its_clients_to_one_that_does() {
         let (view, up) = (&mut Vec::new(), json!({ "condition": { "runs": true } }));
-        let both = |first, second| [seen("shop", first, &up), seen("shop.1", second, &up)];
+        let both = |first, second| [neighbour("shop", first, &up), neighbour("shop.1", second, &up)];
         assert_eq!(step(view, &both(true, true)), ["start shop-web-1", "start shop-web-2"]);
         assert_eq!(step(view, &both(true, false)), ["die shop-web-2"]);
         assert_eq!(step(view, &both(false, false)), [""; 0]);
@@ -356,13 +358,13 @@ mod tests {
 
     #[test]
     fn a_board_cannot_describe_strangers_or_fill_the_memory() {
-        let (view, mut liar) = (&mut Vec::new(), seen("shop", true, &json!({})));
-        liar.descriptions = [("stranger".into(), condition(true, true))].into();
-        step(view, &[liar.clone()]);
+        let (view, mut forged) = (&mut Vec::new(), neighbour("shop", true, &json!({})));
+        forged.descriptions = [("stranger".into(), condition(true, true))].into();
+        step(view, &[forged.clone()]);
         assert_eq!(*view, []);
         let guest = json!({ "network_of": "web", "labels": { "a": "b".repeat(BYTES_MAX / 4) } });
-        liar.descriptions = (0..8).map(|it| (it.to_string(), guest.clone())).collect();
-        step(view, &[liar]);
+        forged.descriptions = (0..8).map(|it| (it.to_string(), guest.clone())).collect();
+        step(view, &[forged]);
         assert_eq!(view.len(), 3);
     }
 }

@@ -1,10 +1,10 @@
-//! The agent's side of a checkpoint.
+//! The agent's side of a memory checkpoint.
 
 use std::io::{self, Read};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use super::{DUMP_MAX, FROZEN, at_socket};
+use super::{DUMP_TIMEOUT, FROZEN, at_socket};
 
 /// The longest answer of the supervisor that is read, bytes.
 const ANSWER_BYTES_MAX: usize = 4096;
@@ -40,7 +40,7 @@ impl Frozen {
         let connected = at_socket(service, UnixStream::connect);
         let mut supervisor = connected.map_err(|_| FreezeError::BeingStarted)?;
         let mut answer = [0; ANSWER_BYTES_MAX];
-        let limited = supervisor.set_read_timeout(Some(DUMP_MAX * 2));
+        let limited = supervisor.set_read_timeout(Some(DUMP_TIMEOUT * 2));
         match limited.and_then(|()| supervisor.read(&mut answer)).map(|count| &answer[..count]) {
             Ok(FROZEN) => Ok(Self(supervisor)),
             Ok([]) => Err(FreezeError::Ended),
@@ -51,7 +51,7 @@ impl Frozen {
 
     /// Whether the containers are still paused.
     pub fn lasts(&self) -> bool {
-        // The supervisor says nothing more until it ends.
+        // The supervisor sends nothing more, and closes the connection when the pause ends.
         self.0.set_nonblocking(true).is_ok()
             && (&self.0)
                 .read(&mut [0; 1])
@@ -59,6 +59,6 @@ impl Frozen {
     }
 }
 
-// Released names.
+// Old names, kept for compatibility with released versions.
 #[doc(hidden)]
 pub use self::{FreezeError as StillError, Frozen as Still};

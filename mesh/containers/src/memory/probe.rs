@@ -1,4 +1,5 @@
-//! Finds out whether this board can keep memory: stops a program, writes its memory, and lets it continue from there.
+//! Tests whether this board can replicate the memory of containers: dumps a small program with CRIU, and restores the
+//! program.
 
 use std::os::fd::{BorrowedFd, RawFd};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -25,7 +26,7 @@ const SECONDS_MAX: &str = "20";
 const CANNOT: &str = "this board cannot keep the memory of containers";
 const NEEDS: &str = "it needs `criu` 4.1 or newer";
 
-/// Why this board cannot keep memory.
+/// Why this board cannot save and restore memory.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProbeError {
@@ -51,31 +52,31 @@ pub enum ProbeError {
     },
 }
 
-/// Tries it in `folder`. A success is cached there until the next boot or the next CRIU: an agent that restarts must
-/// be back before the leases of its services end.
+/// Runs the test in `folder`. A success is cached there until the board reboots or CRIU changes, because a restarting
+/// agent must be back before the leases of its services end.
 ///
 /// # Errors
-/// This board cannot keep memory. The message is for users.
+/// This board cannot save and restore memory. The message is for users.
 pub fn probe(folder: &Path) -> Result<(), ProbeError> {
     if !geteuid().is_root() {
         return Err(ProbeError::NotRoot);
     }
     let criu = installed("criu").and_then(|path| fs::metadata(path).ok());
     let criu = criu.ok_or(ProbeError::NoCriu)?;
-    let tried = format!("{} {}\n", clock::boot_id().unwrap_or_default(), criu.ctime());
-    let note = folder.join("criu-works");
-    if fs::read_to_string(&note).is_ok_and(|noted| noted == tried) {
+    let cache_key = format!("{} {}\n", clock::boot_id().unwrap_or_default(), criu.ctime());
+    let cache_file = folder.join("criu-works");
+    if fs::read_to_string(&cache_file).is_ok_and(|cached| cached == cache_key) {
         return Ok(());
     }
     let images = folder.join(format!("criu-probe-{:x}", clock::now_ns()));
     let result = dump_and_restore(&images);
     let _ = fs::remove_dir_all(&images);
     result?;
-    let _ = fs::write(note, tried);
+    let _ = fs::write(cache_file, cache_key);
     Ok(())
 }
 
-/// The path of a program of this board.
+/// Finds a program in `PATH`.
 pub fn installed(program: &str) -> Option<PathBuf> {
     let folders = std::env::var_os("PATH")?;
     std::env::split_paths(&folders).map(|folder| folder.join(program)).find(|path| path.exists())

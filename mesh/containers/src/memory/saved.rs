@@ -1,4 +1,5 @@
-//! The folder of the memory in the state. The board that ran the service before may have put anything there.
+//! The folder with the memory images, in the state folder. The content is untrusted, because another board may have
+//! written it.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -12,7 +13,7 @@ use crate::volumes::state_folder;
 pub(super) const MEMORY: &str = ".hedgerow-memory";
 /// Marks the images as consistent with the files around them. No container name starts with a dot.
 pub(super) const CONSISTENT: &str = ".whole";
-/// The mark has a line for each container.
+/// The marker has one short entry for each container.
 const MARKER_BYTES_MAX: u64 = 64 << 10;
 
 /// The folder with the images of a container.
@@ -31,7 +32,7 @@ pub(super) fn set_mark(service: &Path, text: &str) -> io::Result<()> {
     folder.create(CONSISTENT, 0o644)?.write_all(text.as_bytes())
 }
 
-/// Makes the next start of a service one without its memory.
+/// Invalidates the saved memory, so that the next start of the service does not restore it.
 pub fn discard(service: &Path) -> io::Result<()> {
     match state_folder(service).and_then(|state| state.status(MEMORY)) {
         Ok(found) if found.is_folder() => {

@@ -1,8 +1,9 @@
 //! The paths of the board that containers mount.
 //!
-//! A path with a propagation must stay connected to the board, while all other mounts of the supervisor are private. So its
-//! mounts are copied before that step. They come from the shim, whose namespace follows the board. Mounts also pass back to the
-//! board only through the copies that the shim keeps for that ([`SHARED`]).
+//! A path with mount propagation must stay connected to the board, while the supervisor makes all its other mounts
+//! private. So the mounts at such a path are cloned before that step. The mounts come from the shim, whose namespace
+//! receives the board's mounts. Mounts propagate back to the board only through the clones that the shim keeps for that
+//! purpose ([`SHARED`]).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,31 +14,31 @@ use hedgerow_core::service::containers::{Propagation, Source};
 use hedgerow_shim::view::{SHARED, attach, copy_mounts};
 use hedgerow_sys::beneath::{Folder, Pinned, Refused, Resolution};
 
-use super::places;
+use super::staging_dir;
 use crate::error::SetupError;
 use crate::plan::{FOLDER, Plan};
 
-/// The folder of the copies, among the places. No container has a name that begins with a dot.
+/// The folder of the cloned mounts, in the staging folder. No container name begins with a dot.
 const COPIES: &str = ".board";
 
-/// Copies of the mounts at the paths of [`connected`], in the same order. None: the path is no folder.
+/// Clones of the mounts at the paths of [`connected`], in the same order. None: the path is not a folder.
 pub(super) struct Connected(Vec<Option<OwnedFd>>);
 
 impl Connected {
-    /// Call it in a new mount namespace, before that is made private.
+    /// Call this in a new mount namespace, before the namespace is made private.
     pub(super) fn take(service: &Path, plan: &Plan) -> Self {
         let shared = shared(plan);
         let writable = writable(plan);
         let copy = |path: &PathBuf| {
-            // `pin` reports a path that leads out.
+            // `pin` reports the error for a path that escapes.
             let real = resolve(&writable, path).ok()?;
             let number = shared.iter().position(|it| it == path);
             let kept = number.map(|it| service.join(FOLDER).join(SHARED).join(it.to_string()));
             let from = kept.and_then(|kept| Folder::open(kept).ok());
             let from = from.or_else(|| Folder::open_real(real).ok())?;
-            if let Some(how) = missing_connection(&from, number.is_some()) {
+            if let Some(direction) = missing_connection(&from, number.is_some()) {
                 eprintln!(
-                    "hedgerow: later mounts at {} do not pass {how}: the path must be on a shared mount (`mount --make-rshared \
+                    "hedgerow: later mounts at {} do not pass {direction}: the path must be on a shared mount (`mount --make-rshared \
                      /`), and for `rshared` apart from the data folder",
                     path.display()
                 );
@@ -48,7 +49,7 @@ impl Connected {
     }
 
     pub(super) fn put(self, service: &Path) -> io::Result<()> {
-        let copies = Folder::open(places(service))?.make_folders(COPIES, 0o700)?;
+        let copies = Folder::open(staging_dir(service))?.make_folders(COPIES, 0o700)?;
         for (number, copy) in self.0.iter().enumerate() {
             if let Some(copy) = copy {
                 attach(copy, &copies.make_folders(number.to_string(), 0o700)?)?;
@@ -58,7 +59,7 @@ impl Connected {
     }
 }
 
-/// Holds a path of the board. `is_connected`: later mounts pass through it.
+/// Opens a handle to a path of the board. `is_connected`: later mounts propagate through the path.
 pub(super) fn pin(
     service: &Path,
     plan: &Plan,
@@ -67,11 +68,11 @@ pub(super) fn pin(
 ) -> Result<Pinned, SetupError> {
     let (top, rest) = split(plan, Path::new(path));
     let number = connected(plan, |_| true).iter().position(|it| is_connected && it == top);
-    let copy = number.map(|number| places(service).join(COPIES).join(number.to_string()));
+    let copy = number.map(|number| staging_dir(service).join(COPIES).join(number.to_string()));
     let pinned = match copy.and_then(|copy| Folder::open_root(copy).ok()) {
         Some(copy) => copy.pin(rest),
         None => {
-            // Neither branch follows a link that has got into the real path since.
+            // Neither branch follows a symlink that appears in the path after `resolve`.
             let real = resolve(&writable(plan), top)?;
             match top == Path::new(path) {
                 true => Folder::open("/")
@@ -86,12 +87,12 @@ pub(super) fn pin(
     })
 }
 
-/// The folders from which mounts pass back to the board.
+/// The folders from which mounts propagate back to the board.
 pub(crate) fn shared(plan: &Plan) -> Vec<PathBuf> {
     connected(plan, Propagation::is_shared)
 }
 
-/// The trusted parts of the paths with such a propagation.
+/// The trusted prefixes of the paths whose propagation matches `is_wanted`.
 fn connected(plan: &Plan, is_wanted: fn(Propagation) -> bool) -> Vec<PathBuf> {
     let mut all = BTreeSet::new();
     for planned in &plan.containers {
@@ -106,7 +107,7 @@ fn connected(plan: &Plan, is_wanted: fn(Propagation) -> bool) -> Vec<PathBuf> {
     all.into_iter().collect()
 }
 
-/// Where a path of the board leads at this moment.
+/// A path of the board with its current symlinks resolved.
 pub(crate) fn real_path(path: &str) -> PathBuf {
     Resolution::of(Path::new(path))
         .map_or_else(|_| PathBuf::from(path), |resolution| resolution.real)
@@ -122,8 +123,9 @@ fn writable(plan: &Plan) -> Vec<PathBuf> {
     paths.collect()
 }
 
-/// The real path of a part that [`split`] trusts. The part can be in a `writable` folder under another name, and a link in such a
-/// folder must not lead out of it. Each folder counts, because a container can redirect one that is in another.
+/// The real path of a prefix that [`split`] trusts. The prefix can be in a `writable` folder under another name, and a
+/// symlink in such a folder must not lead out of that folder. Every folder is checked, because a container can redirect
+/// a folder that is inside another folder.
 fn resolve(writable: &[PathBuf], top: &Path) -> Result<PathBuf, SetupError> {
     let path = || top.to_string_lossy().into_owned();
     let resolution =
@@ -138,7 +140,7 @@ fn resolve(writable: &[PathBuf], top: &Path) -> Result<PathBuf, SetupError> {
     Ok(resolution.real)
 }
 
-/// Splits a path into a trusted part, and a rest that a container of the service can change through another mount.
+/// Splits a path into a trusted prefix, and a rest that a container of the service can change through another mount.
 fn split<'a>(plan: &Plan, path: &'a Path) -> (&'a Path, &'a Path) {
     let is_writable = |folder: &&Path| {
         let mut mounts = plan.containers.iter().flat_map(|planned| &planned.container.mounts);
@@ -154,9 +156,9 @@ fn split<'a>(plan: &Plan, path: &'a Path) -> (&'a Path, &'a Path) {
 /// The direction in which mounts cannot propagate through this folder, for users. None if they can, or if the kernel does not tell.
 #[expect(clippy::disallowed_methods, reason = "files of the kernel about this process")]
 fn missing_connection(folder: &Folder, is_shared: bool) -> Option<&'static str> {
-    let about = Path::new("/proc/self/fdinfo").join(folder.proc_path().file_name()?);
-    let about = std::fs::read_to_string(about).ok()?;
-    let id = about.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim();
+    let fdinfo = Path::new("/proc/self/fdinfo").join(folder.proc_path().file_name()?);
+    let fdinfo = std::fs::read_to_string(fdinfo).ok()?;
+    let id = fdinfo.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim();
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
     let line = mounts.lines().find(|line| line.split(' ').next() == Some(id))?;
     match (line.contains(" shared:"), line.contains(" master:")) {

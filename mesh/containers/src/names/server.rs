@@ -1,7 +1,7 @@
 //! The name server of the containers. It runs in the supervisor, with sockets inside each container, and has no cache.
 //!
-//! It knows the containers of its service and their neighbours, as far as they share a network with the container that asks. It
-//! passes all other queries on.
+//! The server resolves the containers of its own service and of other services (neighbours), if they share a network
+//! with the querying container. All other queries are forwarded.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -23,16 +23,16 @@ use crate::network::{BOARD, Host, NameSockets, Peer};
 use crate::supervisor_socket::AgentLink;
 
 const TTL_S: u32 = 10;
-/// The maximum number of addresses in an answer. They fit into the 512 bytes that each client takes.
+/// The maximum number of addresses in an answer. The answer then fits into the 512 bytes that every client accepts.
 const ADDRESSES_MAX: usize = 12;
 /// The maximum number of queries of one container that wait for other servers, and of its TCP connections.
 const WAITING_MAX: usize = 256;
 const QUESTION_BYTES_MAX: usize = 4096;
 /// Programs such as nginx end if a name is unknown at their start. So after its start, the server waits this long for the agent's
 /// list of neighbours.
-const NEIGHBOURS_MAX: Duration = Duration::from_secs(2);
+const NEIGHBOUR_WAIT: Duration = Duration::from_secs(2);
 /// A TCP connection without a query is closed after this time.
-const IDLE_MAX: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause when no file descriptor is free.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -43,7 +43,7 @@ struct Server {
     upstream: Upstream,
     permits: Arc<Semaphore>,
     began: Instant,
-    /// Whether the file has given the host a network that is meant for other files, too.
+    /// Whether the host is in a network that other compose files can join.
     has_named_network: bool,
 }
 
@@ -104,56 +104,57 @@ impl Server {
 
     async fn serve_tcp(&self, mut client: TcpStream) -> io::Result<()> {
         loop {
-            let question = timeout(IDLE_MAX, upstream::read(&mut client)).await??;
+            let question = timeout(IDLE_TIMEOUT, upstream::read(&mut client)).await??;
             let answer =
                 self.answer(&question, Protocol::Tcp).await.ok_or(io::ErrorKind::InvalidData)?;
-            timeout(IDLE_MAX, upstream::write(&mut client, &answer)).await??;
+            timeout(IDLE_TIMEOUT, upstream::write(&mut client, &answer)).await??;
         }
     }
 
-    /// None: the bytes are no query.
+    /// Answers a query. None: the bytes are not a valid query.
     async fn answer(&self, bytes: &[u8], protocol: Protocol) -> Option<Vec<u8>> {
         let question = Message::from_vec(bytes)
             .ok()
             .filter(|it| it.metadata.message_type == MessageType::Query)?;
         let query = question.queries.first().filter(|_| question.metadata.op_code == OpCode::Query);
-        if let Some(records) = query.and_then(|query| self.known(query)) {
+        if let Some(records) = query.and_then(|query| self.lookup(query)) {
             return response(&question, ResponseCode::NoError, records);
         }
         let Ok(_permit) = self.permits.try_acquire() else {
             return response(&question, ResponseCode::ServFail, Vec::new());
         };
         let mut neighbours = self.agent_link.neighbours();
-        // The orders of neighbours may come a moment after the first list. Outside names have a dot, and need not wait for those.
+        // The orders of neighbours may arrive shortly after the first list. External names have a dot, and need not
+        // wait for these orders.
         let may_be_neighbour =
             query.is_some_and(|it| it.name.num_labels() == 1) && self.has_named_network;
         while may_be_neighbour || neighbours.borrow().is_none() {
             if !matches!(
-                timeout_at(self.began + NEIGHBOURS_MAX, neighbours.changed()).await,
+                timeout_at(self.began + NEIGHBOUR_WAIT, neighbours.changed()).await,
                 Ok(Ok(()))
             ) {
                 break;
             }
-            if let Some(records) = query.and_then(|query| self.known(query)) {
+            if let Some(records) = query.and_then(|query| self.lookup(query)) {
                 return response(&question, ResponseCode::NoError, records);
             }
         }
         let router = &self.agent_link.router;
         let has_egress =
             router.layout.primary_network(self.host()).is_some_and(|(net, _)| !net.is_internal);
-        let passed = match router.namespace_of(&self.host().member.name) {
+        let forwarded = match router.namespace_of(&self.host().member.name) {
             Some(namespace) => self.upstream.ask(bytes, protocol, namespace, has_egress).await,
             None => None,
         };
-        passed.or_else(|| response(&question, ResponseCode::ServFail, Vec::new()))
+        forwarded.or_else(|| response(&question, ResponseCode::ServFail, Vec::new()))
     }
 
     fn host(&self) -> &Host {
         &self.agent_link.router.layout.hosts[self.number]
     }
 
-    /// The records for a name or an address in the networks of the host. None: it is not there.
-    fn known(&self, query: &Query) -> Option<Vec<Record>> {
+    /// The records for a name or an address in the networks of the host. None: the name or address is unknown there.
+    fn lookup(&self, query: &Query) -> Option<Vec<Record>> {
         let record = |data| Record::from_rdata(query.name.clone(), TTL_S, data);
         if query.query_type == RecordType::PTR {
             let IpAddr::V4(ip) = query.name.parse_arpa_name().ok()?.addr() else { return None };
@@ -166,7 +167,8 @@ impl Server {
         (!addresses.is_empty()).then(|| wanted.map(|ip| record(RData::A(A(*ip)))).collect())
     }
 
-    /// The own service comes first. Among neighbours, those that run do.
+    /// The addresses for a name. The own service has priority over neighbours, and running neighbours have priority
+    /// over the others.
     fn addresses(&self, name: &str) -> Vec<Ipv4Addr> {
         let (router, client) = (&self.agent_link.router, &self.host().member);
         let network_of =
@@ -185,21 +187,21 @@ impl Server {
         }
         let neighbours = self.agent_link.neighbours();
         let neighbours = neighbours.borrow();
-        let virtual_ip = |(seen, member): (&Seen, &Member)| {
-            let peer = Peer::new(&network_of(member)?, &seen.instance, &member.name);
-            Some((router.virtual_ip(&peer).ok()?, seen.runs))
+        let virtual_ip = |(neighbour, member): (&Seen, &Member)| {
+            let peer = Peer::new(&network_of(member)?, &neighbour.instance, &member.name);
+            Some((router.virtual_ip(&peer).ok()?, neighbour.runs))
         };
         let members = neighbours
             .iter()
             .flatten()
-            .flat_map(|seen| seen.members.iter().map(move |it| (seen, it)));
+            .flat_map(|neighbour| neighbour.members.iter().map(move |it| (neighbour, it)));
         let found: Vec<_> = members.filter_map(virtual_ip).collect();
         let one_runs = found.iter().any(|(_, runs)| *runs);
         let mut found: Vec<_> =
             found.into_iter().filter(|(_, runs)| *runs || !one_runs).map(|it| it.0).collect();
-        // Many programs take the first address, and replicas are to share them.
-        let turn = self.began.elapsed().subsec_micros() as usize % found.len().max(1);
-        found.rotate_left(turn);
+        // Rotates the list to balance the load over replicas, because many programs use only the first address.
+        let offset = self.began.elapsed().subsec_micros() as usize % found.len().max(1);
+        found.rotate_left(offset);
         found
     }
 
@@ -207,7 +209,7 @@ impl Server {
     fn name_at(&self, ip: Ipv4Addr) -> Option<String> {
         let router = &self.agent_link.router;
         let (net, _) =
-            router.layout.places(self.host()).find(|(net, _)| net.subnet.contains(&ip))?;
+            router.layout.endpoints(self.host()).find(|(net, _)| net.subnet.contains(&ip))?;
         let name = match router.layout.host_at(ip) {
             Some(host) => {
                 format!("{}-{}-1", self.agent_link.group.plan.service_name(), host.member.name)
@@ -215,10 +217,10 @@ impl Server {
             None => {
                 let (peer, neighbours) = (router.peer_at(ip)?, self.agent_link.neighbours());
                 let neighbours = neighbours.borrow();
-                let seen = neighbours.iter().flatten().find(|it| it.instance == peer.instance)?;
-                let usual = format!("{}-{}-1", seen.service, peer.member);
-                let is_known = seen.members.iter().any(|it| it.is_called(&net.name, &usual));
-                if is_known { usual } else { peer.member }
+                let neighbour = neighbours.iter().flatten().find(|it| it.instance == peer.instance)?;
+                let docker_name = format!("{}-{}-1", neighbour.service, peer.member);
+                let is_known = neighbour.members.iter().any(|it| it.is_called(&net.name, &docker_name));
+                if is_known { docker_name } else { peer.member }
             }
         };
         Some(format!("{name}.{}", net.name))

@@ -1,4 +1,4 @@
-//! Passes a query on to the name servers of the container, or to those of the board.
+//! Forwards a DNS query to the name servers of the container, or to the name servers of the board.
 
 use std::fs;
 use std::io;
@@ -18,10 +18,11 @@ use super::RESOLV_CONF;
 use crate::network::{NAME_SERVER, Namespace};
 
 const PORT: u16 = 53;
-/// The board's file is read again after this time: DHCP may write it after a container has started.
+/// The board's `resolv.conf` is reloaded after this time, because DHCP may write the file after a container has
+/// started.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
-/// The time limit for one server. Clients ask again after 5 s.
-const ANSWER_MAX: Duration = Duration::from_secs(4);
+/// The timeout for one server. Clients retry after 5 s.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 /// The next server is asked, too, if no answer has come after this time.
 const NEXT_AFTER: Duration = Duration::from_secs(1);
 /// The maximum number of servers that are asked, as in the C library.
@@ -33,11 +34,11 @@ const TRY_NEXT: [u8; 2] = [2, 5];
 /// The servers for one container.
 pub(super) struct Upstream {
     own: Vec<SocketAddr>,
-    of_board: Mutex<Option<(Instant, Vec<SocketAddr>)>>,
+    board_servers: Mutex<Option<(Instant, Vec<SocketAddr>)>>,
 }
 
 impl Upstream {
-    /// A file may also name this server, which would make each query loop.
+    /// Skips the address of the built-in name server, because a query to that address would loop.
     pub(super) fn new(own: &[IpAddr]) -> Self {
         Self {
             own: own
@@ -45,7 +46,7 @@ impl Upstream {
                 .filter(|ip| **ip != NAME_SERVER)
                 .map(|ip| SocketAddr::new(*ip, PORT))
                 .collect(),
-            of_board: Mutex::default(),
+            board_servers: Mutex::default(),
         }
     }
 
@@ -57,17 +58,18 @@ impl Upstream {
         namespace: &Namespace,
         has_egress: bool,
     ) -> Option<Vec<u8>> {
-        // A query from the container takes its VPN, if it has one. But the container has neither IPv6 nor the board's loopback.
+        // Queries are sent from the container's namespace, so that they use its VPN, if any. But that namespace has
+        // neither IPv6 nor the board's loopback.
         let is_for_board =
             |it: &SocketAddr| it.is_ipv6() || (self.own.is_empty() && it.ip().is_loopback());
-        let all = if self.own.is_empty() { self.of_board() } else { self.own.clone() };
+        let all = if self.own.is_empty() { self.board_servers() } else { self.own.clone() };
         let mut all =
             all.into_iter().filter(|it| has_egress || !is_for_board(it)).take(SERVERS_MAX);
         let (mut asked, mut last) = (FuturesUnordered::new(), None);
         loop {
             if let Some(server) = all.next() {
                 let from = (!is_for_board(&server)).then_some(namespace);
-                asked.push(timeout(ANSWER_MAX, ask(server, question, protocol, from)));
+                asked.push(timeout(QUERY_TIMEOUT, ask(server, question, protocol, from)));
             }
             tokio::select! {
                 ended = asked.next() => match ended {
@@ -81,11 +83,11 @@ impl Upstream {
         }
     }
 
-    fn of_board(&self) -> Vec<SocketAddr> {
-        let mut known = self.of_board.lock().unwrap_or_else(PoisonError::into_inner);
-        known.take_if(|(read, _)| read.elapsed() >= RELOAD_INTERVAL);
+    fn board_servers(&self) -> Vec<SocketAddr> {
+        let mut cached = self.board_servers.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.take_if(|(read, _)| read.elapsed() >= RELOAD_INTERVAL);
         let read = || (Instant::now(), servers(&fs::read(RESOLV_CONF).unwrap_or_default()));
-        known.get_or_insert_with(read).1.clone()
+        cached.get_or_insert_with(read).1.clone()
     }
 }
 
@@ -139,7 +141,7 @@ async fn ask(
     }
 }
 
-/// Reads a message from a TCP connection, where its length is in front.
+/// Reads a length-prefixed message from a TCP connection.
 pub(super) async fn read(from: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut message = vec![0; from.read_u16().await?.into()];
     from.read_exact(&mut message).await?;

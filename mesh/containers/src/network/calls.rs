@@ -69,7 +69,8 @@ impl Interceptor {
         }
     }
 
-    /// Gives each flow of datagrams a socket of its own, which gets all further ones. Those that came before go with the call.
+    /// Gives each UDP flow its own socket, which receives all later datagrams. The datagrams received so far are
+    /// attached to the call.
     fn new_flows(&self, router: &Router, instance: &str) -> Vec<Intercepted> {
         let mut flows: BTreeMap<(SocketAddr, SocketAddr), Intercepted> = BTreeMap::new();
         let mut buffer = vec![0; DATAGRAM_MAX];

@@ -1,5 +1,5 @@
-//! The addresses of the networks and of the containers. The same plan gives the same addresses on boards with similar routes, so
-//! a container can continue with its memory.
+//! Assigns addresses to networks and containers. The same plan gives the same addresses on boards with similar routes,
+//! so a container's memory can be restored on another board.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -28,7 +28,7 @@ pub(crate) struct Layout {
 
 #[derive(Debug)]
 pub(crate) struct Net {
-    /// Its name in the mesh.
+    /// The name of the network in the mesh.
     pub(crate) name: String,
     pub(crate) subnet: Ipv4Net,
     pub(crate) gateway: Ipv4Addr,
@@ -40,9 +40,9 @@ pub(crate) struct Net {
 #[derive(Debug)]
 pub(crate) struct Host {
     pub(crate) member: Member,
-    /// The number of each of its networks, with its address there: `eth0`, `eth1`, and so on.
+    /// For each interface (`eth0`, `eth1`, and so on): the index of the network, and the address.
     pub(crate) addresses: Vec<(usize, Ipv4Addr)>,
-    /// The containers that share its namespace.
+    /// The other containers that share this namespace.
     guests: Vec<String>,
     pub(super) ports: Vec<ContainerPort>,
     bindings: Vec<Binding>,
@@ -53,19 +53,19 @@ impl Layout {
         let all: Vec<&Container> = plan.containers.iter().map(|it| &it.container).collect();
         let own = all.iter().filter(|it| !it.host_network && it.options().network_of.is_none());
         let own: Vec<_> = own.map(|it| (*it, it.networks(plan.service_name()))).collect();
-        let mut places: BTreeMap<&String, Vec<&Attachment>> = BTreeMap::new();
-        for (network, place) in own.iter().flat_map(|(_, networks)| networks) {
-            places.entry(network).or_default().push(place);
+        let mut endpoints: BTreeMap<&String, Vec<&Attachment>> = BTreeMap::new();
+        for (network, endpoint) in own.iter().flat_map(|(_, networks)| networks) {
+            endpoints.entry(network).or_default().push(endpoint);
         }
-        let mut layout = Self { nets: nets(&places, routes)?, hosts: Vec::new() };
+        let mut layout = Self { nets: nets(&endpoints, routes)?, hosts: Vec::new() };
         for (container, networks) in &own {
             let mut addresses = Vec::new();
             for (number, net) in layout.nets.iter().enumerate() {
-                let Some(place) = networks.get(&net.name) else { continue };
+                let Some(endpoint) = networks.get(&net.name) else { continue };
                 let is_fixed =
-                    |ip: &Ipv4Addr| places[&net.name].iter().any(|it| it.address == Some(*ip));
+                    |ip: &Ipv4Addr| endpoints[&net.name].iter().any(|it| it.address == Some(*ip));
                 let free = || net.subnet.hosts().find(|ip| !is_fixed(ip) && !layout.is_taken(*ip));
-                let ip = place.address.filter(|ip| net.subnet.contains(ip)).or_else(free);
+                let ip = endpoint.address.filter(|ip| net.subnet.contains(ip)).or_else(free);
                 addresses.push((number, ip.ok_or_else(|| NetworkError::Full(net.name.clone()))?));
             }
             let options = container.options();
@@ -93,15 +93,15 @@ impl Layout {
         self.hosts.iter().find(|host| host.addresses.iter().any(|(_, own)| *own == ip))
     }
 
-    /// The number of the host in whose namespace a container runs. None: in that of the board.
-    pub(crate) fn number_of(&self, container: &str) -> Option<usize> {
+    /// The index of the host in whose namespace a container runs. None: the container uses the board's network.
+    pub(crate) fn index_of(&self, container: &str) -> Option<usize> {
         self.hosts.iter().position(|it| {
             it.member.name == container || it.guests.iter().any(|it| it == container)
         })
     }
 
     /// The networks of a host, each with its address there.
-    pub(crate) fn places<'a>(
+    pub(crate) fn endpoints<'a>(
         &'a self,
         host: &'a Host,
     ) -> impl Iterator<Item = (&'a Net, Ipv4Addr)> {
@@ -109,12 +109,12 @@ impl Layout {
     }
 
     pub(crate) fn address_in(&self, host: &Host, network: &str) -> Option<Ipv4Addr> {
-        self.places(host).find(|(net, _)| net.name == network).map(|(_, ip)| ip)
+        self.endpoints(host).find(|(net, _)| net.name == network).map(|(_, ip)| ip)
     }
 
     /// The network in which a host has its default route and gets its clients, and its address there.
     pub(crate) fn primary_network<'a>(&'a self, host: &'a Host) -> Option<(&'a Net, Ipv4Addr)> {
-        self.places(host).min_by_key(|(net, _)| net.is_internal)
+        self.endpoints(host).min_by_key(|(net, _)| net.is_internal)
     }
 
     /// The host and the number of the port with this name, if that port is for this protocol.
@@ -129,20 +129,20 @@ impl Layout {
 }
 
 fn nets(
-    places: &BTreeMap<&String, Vec<&Attachment>>,
+    endpoints: &BTreeMap<&String, Vec<&Attachment>>,
     routes: &Routes,
 ) -> Result<Vec<Net>, NetworkError> {
     let overlap = |one: &Ipv4Net, other: &Ipv4Net| one.contains(other) || other.contains(one);
-    let mut given: BTreeMap<&String, Ipv4Net> = BTreeMap::new();
-    for (name, places) in places {
-        let around = || places.iter().find_map(|it| Some((it.address?, GUESSED_PREFIX)));
-        let wanted = places.iter().find_map(|it| it.subnet).or_else(around);
+    let mut fixed: BTreeMap<&String, Ipv4Net> = BTreeMap::new();
+    for (name, endpoints) in endpoints {
+        let around = || endpoints.iter().find_map(|it| Some((it.address?, GUESSED_PREFIX)));
+        let wanted = endpoints.iter().find_map(|it| it.subnet).or_else(around);
         let Some(subnet) = wanted.and_then(|(ip, prefix)| Ipv4Net::new(ip, prefix).ok()) else {
             continue;
         };
-        // The containers would not reach the LAN, or the other network.
+        // With this subnet, the containers could not reach the LAN or the overlapping network.
         if routes.gateways.iter().any(|ip| subnet.contains(ip))
-            || given.values().any(|it| overlap(it, &subnet))
+            || fixed.values().any(|it| overlap(it, &subnet))
         {
             eprintln!(
                 "hedgerow: network {name} gets other addresses than {}, because the LAN or another network has those",
@@ -150,31 +150,31 @@ fn nets(
             );
             continue;
         }
-        given.insert(name, subnet.trunc());
+        fixed.insert(name, subnet.trunc());
     }
     let ranges =
         RANGES.iter().filter_map(|[a, b]| Ipv4Net::new(Ipv4Addr::new(*a, *b, 0, 0), 16).ok());
     let all = ranges.filter_map(|range| range.subnets(PREFIX).ok()).flatten();
     let mut free: Vec<Ipv4Net> =
-        all.filter(|it| !given.values().any(|given| overlap(given, it))).collect();
+        all.filter(|it| !fixed.values().any(|fixed| overlap(fixed, it))).collect();
     free.sort_by_key(|it| routes.ranges.iter().any(|routed| overlap(routed, it)));
     let mut free = free.into_iter();
-    let net = |(number, (name, places)): (usize, (&&String, &Vec<&Attachment>))| {
-        let subnet = given.get(*name).copied().or_else(|| free.next());
+    let net = |(number, (name, endpoints)): (usize, (&&String, &Vec<&Attachment>))| {
+        let subnet = fixed.get(*name).copied().or_else(|| free.next());
         let full = || NetworkError::Full((*name).clone());
         let subnet = subnet.ok_or_else(full)?;
         let first_free =
-            || subnet.hosts().find(|ip| places.iter().all(|it| it.address != Some(*ip)));
-        let gateway = places.iter().find_map(|it| it.gateway).filter(|ip| subnet.contains(ip));
+            || subnet.hosts().find(|ip| endpoints.iter().all(|it| it.address != Some(*ip)));
+        let gateway = endpoints.iter().find_map(|it| it.gateway).filter(|ip| subnet.contains(ip));
         Ok(Net {
             name: (*name).clone(),
             subnet,
             gateway: gateway.or_else(first_free).ok_or_else(full)?,
-            is_internal: places.iter().any(|it| it.is_internal),
+            is_internal: endpoints.iter().any(|it| it.is_internal),
             bridge: format!("net{number}"),
         })
     };
-    places.iter().enumerate().map(net).collect()
+    endpoints.iter().enumerate().map(net).collect()
 }
 
 #[cfg(test)]
@@ -185,10 +185,10 @@ mod tests {
     fn layout(addresses: &[Option<&str>], routes: &Routes) -> Vec<String> {
         let planned = |(number, address): (usize, &Option<&str>)| {
             let mut container = Container { name: format!("c{number}"), ..Container::default() };
-            let mut place = Attachment::default();
-            place.address = address.map(|it| it.parse().unwrap());
+            let mut endpoint = Attachment::default();
+            endpoint.address = address.map(|it| it.parse().unwrap());
             container
-                .change_options(|options| options.networks = [("net".to_owned(), place)].into());
+                .change_options(|options| options.networks = [("net".to_owned(), endpoint)].into());
             Planned { container, root: "/".into(), image: Default::default() }
         };
         let plan = Plan {

@@ -1,4 +1,4 @@
-//! Interfaces, addresses and routes in the network of this thread.
+//! Configures interfaces, addresses and routes in the network namespace of this thread.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -21,18 +21,18 @@ use super::Namespace;
 
 pub(super) const LOOPBACK: u32 = 1;
 const NEW: u16 = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
-/// The table of the kernel for its own addresses.
+/// The kernel's routing table for local addresses.
 const LOCAL_TABLE: u8 = 255;
-/// The table in which each address is the router's own.
+/// The routing table for marked packets, in which every address is local.
 const MARKED_TABLE: u8 = 100;
 const MTU_MAX: u32 = 1500;
-/// A VPN takes all addresses with two routes that are shorter than this.
+/// A route with a shorter prefix counts as a default route. A VPN covers all addresses with two such routes.
 const PREFIX_MIN: u8 = 8;
 
 /// What the routes of the board mean for its containers.
 #[derive(Debug, Default)]
 pub(super) struct Routes {
-    /// The ranges to which the board has a route of their own.
+    /// The ranges for which the board has a specific route.
     pub(super) ranges: Vec<Ipv4Net>,
     /// The routers of the board.
     pub(super) gateways: Vec<Ipv4Addr>,
@@ -163,7 +163,7 @@ pub(super) fn make_local(ip: Ipv4Addr) -> io::Result<()> {
     put(route(Some(ip), LOOPBACK, (RouteType::Local, RouteScope::Host, LOCAL_TABLE)))
 }
 
-/// Gives packets with this mark to the sockets of this network, whatever their destination is.
+/// Delivers packets with this mark to local sockets, whatever their destination is.
 pub(super) fn deliver_marked(mark: u32) -> io::Result<()> {
     let mut rule = RuleMessage::default();
     rule.header.family = AddressFamily::Inet;

@@ -12,7 +12,7 @@ pub(crate) struct Namespace(File);
 
 impl Namespace {
     pub(super) fn new() -> io::Result<Self> {
-        let _back = RestoreNamespace(Self::current()?);
+        let _restore = RestoreNamespace(Self::current()?);
         #[expect(unsafe_code, reason = "rustix cannot know that no descriptors are changed")]
         // SAFETY: a network namespace changes no file descriptor.
         unsafe {
@@ -27,7 +27,7 @@ impl Namespace {
 
     /// Runs `work` in this namespace. The sockets that it makes and the programs that it starts stay there.
     pub(crate) fn enter<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let _back = RestoreNamespace(Self::current()?);
+        let _restore = RestoreNamespace(Self::current()?);
         self.switch()?;
         work()
     }
@@ -40,13 +40,13 @@ impl Namespace {
         self.0.as_raw_fd()
     }
 
-    /// The path by which runc finds it.
+    /// The path by which runc finds the namespace.
     pub(crate) fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.descriptor())
     }
 }
 
-/// Brings the thread back to its namespace.
+/// A guard that returns the thread to its previous namespace.
 struct RestoreNamespace(Namespace);
 
 impl Drop for RestoreNamespace {

@@ -13,7 +13,7 @@ use crate::plan::Plan;
 pub(crate) const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The router's end of its veth pair to the board.
 pub(super) const UPLINK: &str = "uplink";
-/// Marks the connections that the router makes in the name of a client. Their replies are for the router.
+/// Marks the connections that the router opens with a client's address. The replies are delivered to the router.
 pub(super) const MARK: u32 = 1;
 /// The maximum number of `nft` processes at once.
 const PARALLEL_MAX: usize = 8;
@@ -25,18 +25,18 @@ pub(super) fn load(
     interceptor: &Interceptor,
     names: &[NameSockets],
 ) -> Result<(), NetworkError> {
-    let plain = of_router(router, plan);
+    let base = router_rules(router, plan);
     let catch = catch(router, interceptor).map_err(NetworkError::Create)?;
-    let own = start(&router.namespace, &format!("{plain}{catch}"))?;
-    let inside: Vec<_> = router.spaces.iter().zip(names).collect();
-    for some in inside.chunks(PARALLEL_MAX) {
+    let own = start(&router.namespace, &format!("{base}{catch}"))?;
+    let inside: Vec<_> = router.namespaces.iter().zip(names).collect();
+    for batch in inside.chunks(PARALLEL_MAX) {
         let start = |(namespace, sockets): &(&Namespace, &NameSockets)| {
-            start(namespace, &of_container(sockets).map_err(NetworkError::Create)?)
+            start(namespace, &container_rules(sockets).map_err(NetworkError::Create)?)
         };
-        some.iter().map(start).collect::<Result<Vec<_>, _>>()?.into_iter().try_for_each(finish)?;
+        batch.iter().map(start).collect::<Result<Vec<_>, _>>()?.into_iter().try_for_each(finish)?;
     }
     if let Err(why) = finish(own) {
-        finish(start(&router.namespace, &plain)?)?;
+        finish(start(&router.namespace, &base)?)?;
         eprintln!(
             "hedgerow: the containers reach no other service by name, because this kernel lacks nft_tproxy: {why}"
         );
@@ -44,9 +44,9 @@ pub(super) fn load(
     Ok(())
 }
 
-fn of_router(router: &Router, plan: &Plan) -> String {
+fn router_rules(router: &Router, plan: &Plan) -> String {
     let (mut egress, mut translate) = (String::new(), String::new());
-    // If Docker starts later, its module br_netfilter shows these rules the packets inside a network, too.
+    // If Docker starts later, its module br_netfilter also applies these rules to the packets inside a network.
     for bridge in router.layout.nets.iter().map(|net| &net.bridge) {
         let _ = writeln!(egress, "iifname {bridge} oifname {bridge} accept");
     }
@@ -58,7 +58,7 @@ fn of_router(router: &Router, plan: &Plan) -> String {
     }
     let first = plan.containers.first().map(|it| &it.container);
     let checked = first
-        .and_then(|it| Some((router.layout.hosts.get(router.layout.number_of(&it.name)?)?, it)));
+        .and_then(|it| Some((router.layout.hosts.get(router.layout.index_of(&it.name)?)?, it)));
     if let Some((host, container)) = checked
         && let Some((_, ip)) = router.layout.primary_network(host)
     {
@@ -87,7 +87,8 @@ fn of_router(router: &Router, plan: &Plan) -> String {
     )
 }
 
-/// Leads all calls to virtual IPs to the [`Interceptor`]. Unlike a redirect, `tproxy` keeps the destination of a datagram.
+/// Redirects all traffic for virtual IPs to the [`Interceptor`]. Unlike `redirect`, `tproxy` keeps the destination of a
+/// datagram.
 fn catch(router: &Router, interceptor: &Interceptor) -> io::Result<String> {
     let mut rules = String::new();
     for net in &router.layout.nets {
@@ -109,8 +110,8 @@ fn catch(router: &Router, interceptor: &Interceptor) -> io::Result<String> {
     ))
 }
 
-/// The name server has other ports than 53, so that a program in the container can listen on that port at all addresses.
-fn of_container((udp, tcp): &NameSockets) -> io::Result<String> {
+/// The name server does not bind port 53, so that a program in the container can listen on port 53 at all addresses.
+fn container_rules((udp, tcp): &NameSockets) -> io::Result<String> {
     Ok(format!(
         "table ip hedgerow {{
             chain names {{
@@ -128,13 +129,13 @@ fn start(namespace: &Namespace, rules: &str) -> Result<Child, NetworkError> {
     let mut nft = Command::new("nft");
     nft.args(["-f", "-"]).stdin(Stdio::piped()).stderr(Stdio::piped());
     let mut nft = namespace.enter(|| nft.spawn()).map_err(NetworkError::NftMissing)?;
-    let given = nft.stdin.take().map_or(Ok(()), |mut input| input.write_all(rules.as_bytes()));
-    given.map(|()| nft).map_err(NetworkError::NftPipe)
+    let written = nft.stdin.take().map_or(Ok(()), |mut input| input.write_all(rules.as_bytes()));
+    written.map(|()| nft).map_err(NetworkError::NftPipe)
 }
 
 fn finish(nft: Child) -> Result<(), NetworkError> {
-    let done = nft.wait_with_output().map_err(NetworkError::NftPipe)?;
+    let output = nft.wait_with_output().map_err(NetworkError::NftPipe)?;
     let stderr =
-        String::from_utf8_lossy(&done.stderr).lines().next().unwrap_or_default().to_owned();
-    if done.status.success() { Ok(()) } else { Err(NetworkError::NftRefused { stderr }) }
+        String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or_default().to_owned();
+    if output.status.success() { Ok(()) } else { Err(NetworkError::NftRefused { stderr }) }
 }

@@ -1,7 +1,8 @@
 //! Virtual IPs: the addresses under which the containers know the members of other instances.
 //!
-//! A virtual IP stays for as long as the supervisor runs, wherever its member runs. So a program may keep the address. It follows
-//! from a hash, so a container that continues with its memory on another board finds it again, unless two hashes clash.
+//! A virtual IP is stable while the supervisor runs, wherever its member runs. So a program may cache the address. The
+//! address is derived from a hash, so a container whose memory is restored on another board finds the same address,
+//! unless two hashes collide.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -39,7 +40,7 @@ pub(super) struct VirtualIps {
 }
 
 impl VirtualIps {
-    /// The virtual IP of a peer. A new one is given to `announce` first.
+    /// The virtual IP of a peer. A new address is passed to `announce` first.
     pub(super) fn address(
         &mut self,
         layout: &Layout,

@@ -1,4 +1,5 @@
-//! The place of each block of memory in its file. A block keeps its slot, and a new block takes the first free one.
+//! The position (slot) of each block of memory in its file. A block keeps its slot, and a new block takes the first
+//! free slot.
 //!
 //! The table on the disk has eight bytes for each slot, little-endian: the address of its block divided by [`BLOCK`], or [`FREE`].
 
@@ -12,7 +13,8 @@ const FREE: u64 = u64::MAX;
 pub(super) struct Slots(BTreeMap<u64, u64>);
 
 impl Slots {
-    /// Gives a slot to each of these addresses. Its own table and the same addresses give the same slots again.
+    /// Assigns a slot to the block of each address. The resulting table and the same addresses give the same slots
+    /// again.
     pub(super) fn assign(table: &[u8], addresses: impl Iterator<Item = u64>) -> Self {
         let blocks: BTreeSet<u64> = addresses.map(|address| address / BLOCK).collect();
         let former = table.as_chunks().0.iter().map(|bytes| u64::from_le_bytes(*bytes));
@@ -27,7 +29,7 @@ impl Slots {
     }
 
     /// The offset in the file, for one of the assigned addresses.
-    pub(super) fn place(&self, address: u64) -> u64 {
+    pub(super) fn offset(&self, address: u64) -> u64 {
         self.0[&(address / BLOCK)] * BLOCK + address % BLOCK
     }
 

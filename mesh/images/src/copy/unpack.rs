@@ -1,4 +1,4 @@
-//! The receiving end of a copy.
+//! The receiving end of `cp`.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, ErrorKind, Read};
@@ -22,7 +22,7 @@ pub enum Shape<'a> {
     Archive,
 }
 
-/// Unpacks a stream to `path`. Without `keeps_owners`, all that is new belongs to the user of this process.
+/// Unpacks a stream to `path`. Without `keeps_owners`, all new entries belong to the user of this process.
 ///
 /// # Errors
 /// The files before the failure stay, and each of them is complete.
@@ -35,50 +35,50 @@ pub fn unpack(
     let mut entries = Entries::new(from);
     let first = entries.next().map_err(CopyError::Archive)?;
     let first = first.ok_or_else(|| CopyError::Archive(io::Error::other("it is empty")))?;
-    let (folder, top, shown) = destination(root, path, shape, &first)?;
-    let sent_top = match shape {
+    let (folder, top, label) = destination(root, path, shape, &first)?;
+    let stream_top = match shape {
         Shape::One(_) => clean(&first.name)?,
         Shape::Archive => PathBuf::new(),
     };
     let keeps_owners = keeps_owners && rustix::process::geteuid().is_root();
-    let mut copy = Unpacker { folder, top, sent_top, shown, keeps_owners, open: Vec::new() };
+    let mut copy = Unpacker { folder, top, stream_top, label, keeps_owners, open: Vec::new() };
     let mut next = Some(first);
     while let Some(entry) = next {
         copy.entry(&entry, &mut entries)?;
         next = entries.next().map_err(CopyError::Archive)?;
     }
-    copy.leave_for(Path::new(""))
+    copy.close_folders(Path::new(""))
 }
 
-/// The folder that takes the copy, the name of the copy in it, and the name of that folder in errors.
+/// The destination folder, the name of the copy in that folder, and the folder's path for errors.
 fn destination(
     root: &Folder,
     path: &str,
     shape: Shape<'_>,
     first: &Entry,
 ) -> Result<(Folder, PathBuf, PathBuf), CopyError> {
-    let (given, is_folder) = (Path::new(path), first.kind == EntryType::Directory);
-    let missing = match (root.folder(given), shape) {
+    let (target, is_folder) = (Path::new(path), first.kind == EntryType::Directory);
+    let missing = match (root.folder(target), shape) {
         (Ok(folder), Shape::One(name)) => {
-            return Ok((folder, clean(name.as_bytes())?, given.into()));
+            return Ok((folder, clean(name.as_bytes())?, target.into()));
         }
-        (Ok(folder), Shape::Archive) => return Ok((folder, PathBuf::new(), given.into())),
+        (Ok(folder), Shape::Archive) => return Ok((folder, PathBuf::new(), target.into())),
         (Err(error), _) if error.kind() == ErrorKind::NotFound => true,
         (Err(error), _) if error.kind() == ErrorKind::NotADirectory => false,
-        (Err(error), _) => return Err(CopyError::at(given)(error)),
+        (Err(error), _) => return Err(CopyError::at(target)(error)),
     };
     let needs_folder = matches!(shape, Shape::Archive) || path.ends_with("/.");
     match (missing, needs_folder || path.ends_with('/') && !is_folder) {
-        (true, true) => return Err(CopyError::Missing(given.into())),
-        (false, wanted) if wanted || is_folder => return Err(CopyError::NoFolder(given.into())),
+        (true, true) => return Err(CopyError::Missing(target.into())),
+        (false, wanted) if wanted || is_folder => return Err(CopyError::NoFolder(target.into())),
         _ => {}
     }
-    let parent = given.parent().unwrap_or(given);
-    let (folder, name) = locate(root, given, true).map_err(CopyError::at(parent))?;
+    let parent = target.parent().unwrap_or(target);
+    let (folder, name) = locate(root, target, true).map_err(CopyError::at(parent))?;
     Ok((folder, name.into(), parent.into()))
 }
 
-/// The name of an entry without `/` and `.`. One with `..` is refused.
+/// The name of an entry without a leading `/` and without `.`. A name with `..` is refused.
 fn clean(name: &[u8]) -> Result<PathBuf, CopyError> {
     let name = Path::new(OsStr::from_bytes(name));
     let parts = name.components().filter_map(|part| match part {
@@ -90,22 +90,22 @@ fn clean(name: &[u8]) -> Result<PathBuf, CopyError> {
 }
 
 struct Unpacker {
-    /// No link is followed in it.
+    /// The destination folder. No symlink in this folder is followed.
     folder: Folder,
     /// The name of the copy in that folder, and its name in the stream. Either may be empty.
     top: PathBuf,
-    sent_top: PathBuf,
-    shown: PathBuf,
+    stream_top: PathBuf,
+    label: PathBuf,
     keeps_owners: bool,
-    /// The folders around the last entry. They get their mode and time when they are complete.
+    /// The ancestor folders of the last entry. Each gets its mode and time when its content is complete.
     open: Vec<(PathBuf, u32, (i64, u32))>,
 }
 
 impl Unpacker {
-    /// Where a name of the stream is in the folder.
-    fn place(&self, name: &[u8]) -> Result<PathBuf, CopyError> {
+    /// The path in `folder` for a name in the stream.
+    fn local_path(&self, name: &[u8]) -> Result<PathBuf, CopyError> {
         let name = clean(name)?;
-        match name.strip_prefix(&self.sent_top) {
+        match name.strip_prefix(&self.stream_top) {
             Ok(inside) if inside.components().count() <= DEPTH_MAX => {
                 Ok(self.top.components().chain(inside.components()).collect())
             }
@@ -114,23 +114,23 @@ impl Unpacker {
     }
 
     fn entry(&mut self, entry: &Entry, content: &mut impl Read) -> Result<(), CopyError> {
-        let path = self.place(&entry.name)?;
-        let (shown, is_folder) = (self.shown.join(&path), entry.kind == EntryType::Directory);
-        let failed = CopyError::at(&shown);
-        self.leave_for(&path)?;
+        let path = self.local_path(&entry.name)?;
+        let (label, is_folder) = (self.label.join(&path), entry.kind == EntryType::Directory);
+        let failed = CopyError::at(&label);
+        self.close_folders(&path)?;
         let Some((parent, name)) = path.parent().zip(path.file_name()) else {
             // The destination itself stays as it is.
-            return if is_folder { Ok(()) } else { Err(CopyError::IsFolder(shown.clone())) };
+            return if is_folder { Ok(()) } else { Err(CopyError::IsFolder(label.clone())) };
         };
         let folder = self.folder.make_folders(parent, 0o755).map_err(&failed)?;
-        let there = folder.status(name).ok().map(|it| it.is_folder());
-        match (there, is_folder) {
-            (Some(true), false) => Err(CopyError::IsFolder(shown.clone())),
-            (Some(false), true) => Err(CopyError::NoFolder(shown.clone())),
-            // A database does not start if its folder has got another owner or mode.
+        let existing = folder.status(name).ok().map(|it| it.is_folder());
+        match (existing, is_folder) {
+            (Some(true), false) => Err(CopyError::IsFolder(label.clone())),
+            (Some(false), true) => Err(CopyError::NoFolder(label.clone())),
+            // An existing folder keeps its owner and mode. A database does not start if these change.
             (Some(true), true) if !self.keeps_owners => Ok(()),
             (_, true) => {
-                if there.is_none() {
+                if existing.is_none() {
                     folder.create_folder(name, 0o700).map_err(&failed)?;
                 }
                 self.set_owner(&folder, name, entry).map_err(&failed)?;
@@ -138,24 +138,24 @@ impl Unpacker {
                 Ok(())
             }
             (_, false) => {
-                let first = (entry.kind == EntryType::Link).then(|| self.place(&entry.link));
-                let new = (entry, first.transpose()?, there.is_some());
+                let original = (entry.kind == EntryType::Link).then(|| self.local_path(&entry.link));
+                let new = (entry, original.transpose()?, existing.is_some());
                 self.replace((&folder, name), new, content).map_err(&failed)
             }
         }
     }
 
-    /// Makes a file or a link under another name, and then renames it. `first` is the file of a hard link.
+    /// Creates a file or link under a temporary name, and then renames it. `original` is the target of a hard link.
     fn replace(
         &self,
         (folder, name): (&Folder, &OsStr),
-        (entry, first, replaces): (&Entry, Option<PathBuf>, bool),
+        (entry, original, replaces): (&Entry, Option<PathBuf>, bool),
         content: &mut impl Read,
     ) -> io::Result<()> {
         let random = data_encoding::HEXLOWER.encode(&hedgerow_sys::random_seed()[..8]);
         let new = OsString::from(format!(".hedgerow-cp-{random}"));
-        let made = match (entry.kind, first) {
-            (_, Some(first)) => self.folder.hard_link(first, folder, &new),
+        let made = match (entry.kind, original) {
+            (_, Some(original)) => self.folder.hard_link(original, folder, &new),
             (EntryType::Symlink, _) => {
                 let made = folder.symlink(OsStr::from_bytes(&entry.link), &new);
                 made.and_then(|()| self.set_owner(folder, &new, entry))
@@ -186,22 +186,22 @@ impl Unpacker {
         if self.keeps_owners {
             std::os::unix::fs::fchown(&file, Some(entry.owner), Some(entry.group))?;
         }
-        // Some disks have no modes.
+        // Some file systems have no modes.
         let _ = rustix::fs::fchmod(&file, rustix::fs::Mode::from_raw_mode(self.mode(entry)));
         rustix::fs::futimens(&file, &timestamps(entry.time))?;
-        // A power cut must not take both the old content and the new one.
+        // A power cut must not lose both the old content and the new content.
         if replaces { file.sync_all() } else { Ok(()) }
     }
 
-    /// Completes the open folders that do not hold `next`.
-    fn leave_for(&mut self, next: &Path) -> Result<(), CopyError> {
+    /// Sets the mode and time of the open folders that do not contain `next`.
+    fn close_folders(&mut self, next: &Path) -> Result<(), CopyError> {
         let holds = |folder: &Path| next.starts_with(folder) && next != folder;
         while let Some((path, mode, time)) = self.open.pop_if(|(it, ..)| !holds(it)) {
             let _ = self.folder.set_mode(&path, mode);
             let set = self.folder.at(&path, |folder, name| {
                 utimensat(folder, name, &timestamps(time), AtFlags::SYMLINK_NOFOLLOW)
             });
-            set.map_err(CopyError::at(&self.shown.join(path)))?;
+            set.map_err(CopyError::at(&self.label.join(path)))?;
         }
         Ok(())
     }
@@ -213,7 +213,8 @@ impl Unpacker {
         }
     }
 
-    /// With another owner, the bit for set-user-id would give away the rights of that owner.
+    /// Drops the setuid and setgid bits if the owner changes, because these bits would grant the rights of the new
+    /// owner.
     fn mode(&self, entry: &Entry) -> u32 {
         entry.mode & if self.keeps_owners { 0o7777 } else { 0o1777 }
     }

@@ -1,6 +1,6 @@
 //! The requests of the OCI distribution protocol that a pull needs.
 //!
-//! The clients on crates.io read manifests, tokens and errors whole, however long they are. This one stops at a limit.
+//! The clients on crates.io read manifests, tokens and errors without a size limit. This client has limits.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -15,16 +15,16 @@ use serde::Deserialize;
 use super::{SILENCE_MAX, is_loopback_host};
 use crate::recipe::MANIFEST_BYTES_MAX;
 
-/// The largest answer with a token, bytes. A token can carry a chain of certificates.
+/// The maximum size of a token response, bytes. A token can contain a certificate chain.
 const TOKEN_BYTES_MAX: u64 = 256 * 1024;
-/// The maximum number of bytes that are read of an error.
+/// The maximum number of bytes that are read from an error response.
 const ERROR_BYTES_MAX: u64 = 16 * 1024;
 /// The maximum number of characters that are shown of an error.
 const ERROR_CHARS_MAX: usize = 300;
 /// This many redirects of one request are followed.
 const REDIRECTS_MAX: usize = 10;
-const CONNECT_MAX: Duration = Duration::from_secs(10);
-/// What all registries and clients understand.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The accepted media types of manifests, which all registries support.
 const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \
     application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, \
@@ -77,7 +77,7 @@ pub(super) fn client(tls: ClientConfig, proxies: Vec<Proxy>) -> reqwest::Result<
         .no_proxy()
         .redirect(Policy::none())
         .read_timeout(SILENCE_MAX)
-        .connect_timeout(CONNECT_MAX)
+        .connect_timeout(CONNECT_TIMEOUT)
         .user_agent(concat!("hedgerow/", env!("CARGO_PKG_VERSION")));
     proxies.into_iter().fold(builder, reqwest::ClientBuilder::proxy).build()
 }
@@ -93,7 +93,7 @@ impl Repository {
         let root = format!("{registry}/v2/");
         let answer = follow(client.get(&root)).await?;
         let challenge = Challenge::of(&answer);
-        // Such an answer has no challenge, so the next request would look like one with wrong credentials.
+        // A transient error has no challenge, so the next request would fail as if the credentials were wrong.
         if is_transient(answer.status()) {
             successful(answer).await?;
         }
@@ -105,7 +105,8 @@ impl Repository {
         Ok(repository)
     }
 
-    /// The digest of the manifest with this tag or digest, if the registry tells it. This request counts as no download.
+    /// The digest of the manifest with this tag or digest, if the registry sends that header. A HEAD request does not
+    /// count as a pull.
     pub(super) async fn digest(&self, reference: &str) -> Result<Option<String>, HttpError> {
         let answer = self.send(|| self.manifest_request(Method::HEAD, reference)).await?;
         let digest = answer.headers().get("docker-content-digest");
@@ -141,7 +142,7 @@ impl Repository {
         follow(self.authorized(request())).await
     }
 
-    /// [`follow`] drops this header when a redirect leads to another host.
+    /// Adds the `Authorization` header. [`follow`] drops this header when a redirect leads to another host.
     fn authorized(&self, request: RequestBuilder) -> RequestBuilder {
         match (&self.challenge, &*self.token.lock().unwrap_or_else(PoisonError::into_inner)) {
             (Challenge::Password, _) => self.with_password(request),
@@ -196,9 +197,10 @@ impl Challenge {
     }
 }
 
-/// Sends a request without a body, and follows its redirects. Only its own scheme, host and port get the credentials.
+/// Sends a request without a body, and follows redirects. Only the original scheme, host and port get the credentials.
 ///
-/// `reqwest` compares each hop with the one before, so it sends them again when another host redirects to itself.
+/// `reqwest` compares each hop only with the previous hop, so `reqwest` would send the credentials when another host
+/// redirects to itself.
 async fn follow(request: RequestBuilder) -> Result<Response, HttpError> {
     let (client, first) = request.build_split();
     let first = first?;
@@ -215,8 +217,8 @@ async fn follow(request: RequestBuilder) -> Result<Response, HttpError> {
             return Err(HttpError::Status(answer.status(), "it redirects too often".into()));
         }
         if loses_encryption(&url, &next) {
-            let words = "it redirects to an address without https";
-            return Err(HttpError::Status(answer.status(), words.into()));
+            let text = "it redirects to an address without https";
+            return Err(HttpError::Status(answer.status(), text.into()));
         }
         (url, redirects) = (next, redirects + 1);
     }
@@ -268,9 +270,9 @@ async fn successful(answer: Response) -> Result<Response, HttpError> {
             HttpError::NotFound
         }
         _ => {
-            let words =
+            let text =
                 if code.is_empty() { String::from_utf8_lossy(&bytes) } else { message.into() };
-            HttpError::Status(status, words.trim().chars().take(ERROR_CHARS_MAX).collect())
+            HttpError::Status(status, text.trim().chars().take(ERROR_CHARS_MAX).collect())
         }
     })
 }
@@ -295,7 +297,7 @@ mod tests {
 
     use super::*;
 
-    /// A server that answers one request with each head. Its thread tells which requests had credentials.
+    /// A server that sends one of `heads` for each request. The thread returns which requests had credentials.
     fn serve(heads: Vec<String>) -> (String, JoinHandle<Vec<bool>>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -312,7 +314,7 @@ mod tests {
 
     #[test]
     fn only_the_first_host_gets_the_credentials() {
-        let to = |place: &str| format!("307 Temporary Redirect\r\nlocation: {place}");
+        let to = |location: &str| format!("307 Temporary Redirect\r\nlocation: {location}");
         let (cdn, at_cdn) = serve(vec![to("/b"), "200 OK".to_owned()]);
         let (registry, at_registry) = serve(vec![to("/moved"), to(&format!("{cdn}/a"))]);
         _ = rustls::crypto::ring::default_provider().install_default();

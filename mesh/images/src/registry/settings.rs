@@ -14,7 +14,7 @@ use super::without_port;
 
 /// Where Docker keeps the certificates of registries.
 const CERTS_DIR: &str = "/etc/docker/certs.d";
-/// A proxy would take these for itself.
+/// A proxy would resolve these addresses to the proxy's own host.
 const NEVER_THROUGH_A_PROXY: &str = "localhost,127.0.0.0/8,::1";
 
 /// The table `[registries]` in the settings of a board. By default, every registry but one on loopback needs a trusted
@@ -35,7 +35,7 @@ pub struct Registries {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(try_from = "String")]
 enum Insecure {
-    /// With its port, as the names of images have it.
+    /// A host with its port, as in the names of images.
     Host(String),
     Network(IpNet),
 }
@@ -56,7 +56,8 @@ impl Registries {
         if registry == "docker.io" { &self.registry_mirrors } else { &[] }
     }
 
-    /// Whether the settings list this host, with its port, or a network in which it lies. May ask the name server, and blocks.
+    /// Whether the settings list this host with its port, or a network that contains the host. May block on a DNS
+    /// lookup.
     pub(super) fn is_insecure(&self, host: &str) -> bool {
         let mut addresses = None;
         self.insecure_registries.iter().any(|entry| match entry {
@@ -73,7 +74,7 @@ impl Registries {
         self.certs_dir.clone().unwrap_or_else(|| CERTS_DIR.into()).join(host)
     }
 
-    /// The proxies. Each setting overrides its variable.
+    /// The proxies. Each setting overrides the matching environment variable.
     pub(super) fn proxies(&self) -> Vec<Proxy> {
         let url = |set: &Option<ProxyUrl>, name| {
             let set = set.as_ref().map(|it| it.0.clone());
@@ -94,12 +95,12 @@ impl Registries {
 }
 
 impl Mirror {
-    /// Its host, with its port.
+    /// The host and port.
     pub(super) fn host(&self) -> &str {
         self.0.authority()
     }
 
-    /// Its address, without a `/` at the end.
+    /// The URL, without a trailing `/`.
     pub(super) fn url(&self) -> &str {
         self.0.as_str().trim_end_matches('/')
     }

@@ -1,4 +1,4 @@
-//! The places that have an image: the mirrors of its registry, and then the registry itself.
+//! The sources of an image: the mirrors of its registry, and then the registry itself.
 
 use std::cell::{Cell, OnceCell};
 
@@ -13,9 +13,10 @@ pub(crate) struct Sources {
     image: Reference,
     settings: Registries,
     logins: Logins,
-    /// The mirrors that have failed. They are not asked again, since each attempt can take until a timeout.
+    /// The number of mirrors that have failed. These mirrors are skipped, because each attempt can last until a
+    /// timeout.
     failed: Cell<usize>,
-    /// Why the first of them has failed.
+    /// The error of the first failed mirror.
     first_failure: OnceCell<String>,
     mirrors: Vec<OnceCell<Registry>>,
     origin: OnceCell<Registry>,
@@ -39,16 +40,16 @@ impl Sources {
         })
     }
 
-    /// The answer of the first source that has one. The error is that of the registry itself.
+    /// Runs `request` on each source until one succeeds. If all fail, returns the error of the registry itself.
     pub(crate) fn ask<T>(
         &self,
-        question: impl Fn(&Registry) -> Result<T, ImageError>,
+        request: impl Fn(&Registry) -> Result<T, ImageError>,
     ) -> Result<T, ImageError> {
         let Self { image, settings, logins, .. } = self;
         let mirrors = settings.mirrors_of(image.registry()).iter().zip(&self.mirrors);
         for (mirror, connection) in mirrors.skip(self.failed.get()) {
             let connect = || Registry::connect_mirror(image, mirror, settings);
-            match connected(connection, connect).and_then(&question) {
+            match connected(connection, connect).and_then(&request) {
                 Err(error @ (ImageError::NoRoom { .. } | ImageError::Disk { .. })) => {
                     return Err(error);
                 }
@@ -61,8 +62,9 @@ impl Sources {
             }
         }
         let mut answer = connected(&self.origin, || Registry::connect(image, logins, settings))
-            .and_then(&question);
-        // Without the internet, or over the limit of Docker Hub, only the mirror can be repaired.
+            .and_then(&request);
+        // The message includes the mirror's error. Without internet access, or over the rate limit of Docker Hub, the
+        // user can fix only the mirror.
         if let Err(ImageError::Unreachable { cause, .. } | ImageError::Registry { cause, .. }) =
             &mut answer
             && let Some(failure) = self.first_failure.get()

@@ -1,4 +1,4 @@
-//! Which certificates of a registry are accepted, and which one this board shows.
+//! TLS for registries: which server certificates are accepted, and which client certificate this board presents.
 //!
 //! The folder of a registry is read as Docker reads it: `*.crt` are authorities in addition to those of the system, and
 //! `NAME.cert` with `NAME.key` is the certificate of the client.
@@ -23,16 +23,16 @@ use crate::ImageError;
 
 /// The settings of TLS for a registry whose certificates are in `folder`. An insecure registry may have any certificate.
 pub(super) fn config(folder: &Path, is_insecure: bool) -> Result<ClientConfig, ImageError> {
-    // Other code in the program can have chosen the cryptography before. That one is fine, too.
+    // Other code in the program may already have installed a crypto provider. That provider works, too.
     _ = rustls::crypto::ring::default_provider().install_default();
     let builder = ClientConfig::builder();
     let files = files_in(folder)?;
-    let ending = |end: &'static str| {
+    let with_extension = |end: &'static str| {
         files.iter().filter(move |file| file.extension().is_some_and(|it| it == end))
     };
-    // A system without any still reaches the registries that need none.
+    // Errors are ignored: a system without CA certificates can still reach the registries that need none.
     let mut trusted = rustls_native_certs::load_native_certs().certs;
-    for file in ending("crt") {
+    for file in with_extension("crt") {
         trusted.extend(certificates(file)?);
     }
     let mut roots = RootCertStore::empty();
@@ -40,7 +40,7 @@ pub(super) fn config(folder: &Path, is_insecure: bool) -> Result<ClientConfig, I
     let algorithms = builder.crypto_provider().signature_verification_algorithms;
     let verifier = Arc::new(Verifier { trusted, roots, algorithms, is_insecure });
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
-    let Some(own) = ending("cert").next() else { return Ok(builder.with_no_client_auth()) };
+    let Some(own) = with_extension("cert").next() else { return Ok(builder.with_no_client_auth()) };
     let key = own.with_extension("key");
     if !key.exists() {
         return Err(unusable(
@@ -81,14 +81,14 @@ struct Verifier {
     trusted: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
-    /// Nothing is checked. The check of the handshake would refuse certificates of the old version 1.
+    /// Skips all checks. That includes the handshake signature, because that check refuses X.509 v1 certificates.
     is_insecure: bool,
 }
 
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _: &[u8],
@@ -97,11 +97,11 @@ impl ServerCertVerifier for Verifier {
         if self.is_insecure || is_loopback_host(&name.to_str()) {
             return Ok(ServerCertVerified::assertion());
         }
-        let parsed = ParsedCertificate::try_from(shown)?;
+        let parsed = ParsedCertificate::try_from(presented)?;
         let (roots, all) = (&self.roots, self.algorithms.all);
         match verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all) {
             // Docker and curl accept a certificate that is trusted itself. webpki has checked its dates at this point.
-            Err(error) if lacks_authority(&error) && self.trusted.contains(shown) => {}
+            Err(error) if lacks_authority(&error) && self.trusted.contains(presented) => {}
             Err(error) if lacks_authority(&error) && self.trusted.is_empty() => {
                 return Err(Error::General(NO_AUTHORITIES.to_owned()));
             }

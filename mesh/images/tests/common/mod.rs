@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tar::{EntryType, Header};
 
-/// One entry of an archive. The name can be one that no honest program writes.
+/// One entry of a tar archive. The name is not validated, so it can be malicious.
 pub fn entry(kind: EntryType, name: &str, link: &str, content: &[u8]) -> Vec<u8> {
     let mut header = Header::new_gnu();
     header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
@@ -103,7 +103,7 @@ impl MemoryBlobs {
         json!({ "mediaType": kind, "digest": digest, "size": self.0[digest].len() })
     }
 
-    /// Adds an image with these plain layers, and returns its digest.
+    /// Adds an image with these uncompressed layers, and returns its digest.
     pub fn image(&mut self, architecture: &str, layers: &[Vec<u8>]) -> String {
         let plain: Vec<String> = layers.iter().map(|layer| digest(layer)).collect();
         let configuration = self.json(&json!({
@@ -152,8 +152,8 @@ pub fn write(folder: &Path, files: &[(String, Vec<u8>)]) {
     }
 }
 
-/// Runs the test in a process of its own, which has no credentials or proxies of the person who runs it. True: this is that
-/// process, and `home` is where it looks for credentials and certificates. It has no certificates at first.
+/// Runs the current test again in a child process, without the user's credentials and proxies. Returns true in the
+/// child. The child looks for credentials and certificates in `home`, which has no certificates at first.
 pub fn in_own_process(home: &Path) -> bool {
     const INNER: &str = "HEDGEROW_IMAGES_TEST";
     if std::env::var_os(INNER).is_some() {

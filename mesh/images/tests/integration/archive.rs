@@ -34,7 +34,7 @@ fn import(home: &TempDir, content: &[u8]) -> Result<(Store, Imported), ImageErro
 }
 
 #[test]
-fn takes_in_the_oci_layout_as_file_and_folder() {
+fn imports_the_oci_layout_as_file_and_folder() {
     let (blobs, image) = layout();
     let expected =
         Imported { name: Some("docker.io/library/test:1".into()), digest: image.clone() };
@@ -50,13 +50,13 @@ fn takes_in_the_oci_layout_as_file_and_folder() {
     common::write(&home.path().join("layout"), &blobs.layout(&image, "1"));
     let store = Store::open(&home.path().join("images")).unwrap();
     let imported = store.import(&home.path().join("layout")).unwrap();
-    // A tag alone is no name.
+    // A bare tag is not a name.
     assert_eq!(imported, Imported { name: None, ..expected });
     check_imported(&store, &imported);
 }
 
 #[test]
-fn takes_in_the_old_format_of_docker() {
+fn imports_the_old_format_of_docker() {
     let home = temp_dir();
     let layer = archive(&[file("a", "text")]);
     let empty = archive(&[]);
@@ -82,14 +82,14 @@ fn takes_in_the_old_format_of_docker() {
 #[test]
 fn explains_what_is_wrong_with_a_file() {
     let (blobs, image) = layout();
-    let whole = saved(&blobs, &image);
+    let complete = saved(&blobs, &image);
     let home = temp_dir();
     let fails = |content: &[u8]| {
         import(&home, content).map(|(_, imported)| imported).unwrap_err().to_string()
     };
-    let error = fails(&whole[..whole.len() / 2 / 512 * 512 + 100]);
+    let error = fails(&complete[..complete.len() / 2 / 512 * 512 + 100]);
     assert!(error.ends_with("image.tar is damaged: it is cut short. Get it again"), "{error}");
-    let packed = gzip(&whole);
+    let packed = gzip(&complete);
     assert!(fails(&packed[..packed.len() / 2]).contains("it is cut short"));
     assert!(fails(b"Hello").contains("is damaged"));
     assert!(
@@ -98,14 +98,14 @@ fn explains_what_is_wrong_with_a_file() {
     );
     let mut missing = blobs;
     missing.0.retain(|_, blob| !blob.starts_with(&[0x1f, 0x8b]));
-    // Parts that are in the store already need not be in the file.
+    // Uses a new store, because blobs that the store already has need not be in the file.
     let home = temp_dir();
     let error = import(&home, &saved(&missing, &image)).map(|(_, imported)| imported).unwrap_err();
     assert!(error.to_string().contains("is missing"), "{error}");
 }
 
 #[test]
-fn names_the_processors_of_an_image_for_others() {
+fn an_image_for_other_processors_lists_its_platforms() {
     let mut blobs = MemoryBlobs::default();
     let layer = archive(&[file("a", "text")]);
     let mut variants = Vec::new();
@@ -144,23 +144,23 @@ fn variant(blobs: &MemoryBlobs, image: &str, processor: &str) -> Value {
 }
 
 /// The entry of an index for a manifest with the empty configuration, as attestations and signatures have it.
-fn note(blobs: &mut MemoryBlobs, annotations: Value) -> Value {
+fn attestation(blobs: &mut MemoryBlobs, annotations: Value) -> Value {
     let (empty, statement) = (blobs.json(&json!({})), blobs.json(&annotations));
     let manifest = blobs.json(&json!({
         "schemaVersion": 2,
         "config": blobs.descriptor(&empty, "application/vnd.oci.empty.v1+json"),
         "layers": [blobs.descriptor(&statement, "application/vnd.in-toto+json")],
     }));
-    let mut note = blobs.descriptor(&manifest, MANIFEST);
-    note["annotations"] = annotations;
-    note
+    let mut attestation = blobs.descriptor(&manifest, MANIFEST);
+    attestation["annotations"] = annotations;
+    attestation
 }
 
 #[test]
 fn an_attestation_in_an_archive_is_skipped() {
     let (mut blobs, image) = layout();
-    let marks = json!({ "vnd.docker.reference.type": "attestation-manifest" });
-    let manifests = [variant(&blobs, &image, architecture()), note(&mut blobs, marks)];
+    let annotations = json!({ "vnd.docker.reference.type": "attestation-manifest" });
+    let manifests = [variant(&blobs, &image, architecture()), attestation(&mut blobs, annotations)];
     let index = blobs.json(&json!({ "schemaVersion": 2, "manifests": manifests }));
     let home = temp_dir();
     let (store, imported) = import(&home, &saved(&blobs, &index)).unwrap();
@@ -170,7 +170,7 @@ fn an_attestation_in_an_archive_is_skipped() {
 #[test]
 fn a_signature_in_an_archive_is_no_second_image() {
     let (mut blobs, image) = layout();
-    let signature = note(&mut blobs, json!({ "io.containerd.manifest.subject": image }));
+    let signature = attestation(&mut blobs, json!({ "io.containerd.manifest.subject": image }));
     let mut files = blobs.layout(&image, "1");
     let mut index: Value = serde_json::from_slice(&files[1].1).unwrap();
     index["manifests"].as_array_mut().unwrap().insert(0, signature);
@@ -202,11 +202,11 @@ fn the_index_tells_the_processor_and_32_bits_are_the_last_choice() {
     assert_eq!(chosen(&[("s390x", Some(own))]).unwrap(), "s390x");
     assert_eq!(chosen(&[(own, None)]).unwrap(), own);
     assert_eq!(chosen(&[("s390x", None)]), None);
-    let small = match own {
+    let arch32 = match own {
         "amd64" => "386",
         "arm64" => "arm",
         _ => return,
     };
-    assert_eq!(chosen(&[(small, Some(small))]).unwrap(), small);
-    assert_eq!(chosen(&[(small, Some(small)), (own, Some(own))]).unwrap(), own);
+    assert_eq!(chosen(&[(arch32, Some(arch32))]).unwrap(), arch32);
+    assert_eq!(chosen(&[(arch32, Some(arch32)), (own, Some(own))]).unwrap(), own);
 }

@@ -1,4 +1,4 @@
-//! The two ends of `cp`.
+//! Tests packing and unpacking for `cp`.
 
 use std::fs;
 use std::io::{self, Write};
@@ -11,7 +11,7 @@ use hedgerow_sys::beneath::Folder;
 use hedgerow_testkit::temp_dir;
 use tar::{EntryType, Header};
 
-/// A root with some files, and a secret beside it.
+/// A root folder with some files, and a secret file outside of the root.
 struct Fixture {
     scratch: hedgerow_testkit::TempDir,
     root: Folder,
@@ -53,7 +53,7 @@ impl Fixture {
     }
 }
 
-/// An archive whose names no library would write.
+/// An archive whose names are not validated, so they can be malicious.
 fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (kind, name, link) in entries {
@@ -74,7 +74,7 @@ fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
 
 #[test]
 fn the_destination_is_chosen_as_by_docker() {
-    for (from, to, then) in [
+    for (from, to, expected) in [
         ("/src/a", "/new", "new"),
         ("/src/a", "/old", "old"),
         ("src/a", "dest", "dest/a"),
@@ -87,7 +87,7 @@ fn the_destination_is_chosen_as_by_docker() {
     ] {
         let fixture = Fixture::new();
         fixture.copy(from, to, false).unwrap();
-        assert_eq!(fs::read_to_string(fixture.path(then)).unwrap(), "root/src/a", "{from} {to}");
+        assert_eq!(fs::read_to_string(fixture.path(expected)).unwrap(), "root/src/a", "{from} {to}");
     }
     for (from, to, why) in [
         ("/none", "/dest", "/none does not exist"),
@@ -100,7 +100,7 @@ fn the_destination_is_chosen_as_by_docker() {
 }
 
 #[test]
-fn links_modes_and_times_come_along() {
+fn links_modes_and_times_are_preserved() {
     let fixture = Fixture::new();
     fixture.copy("/link", "/dest", false).unwrap();
     assert_eq!(fs::read_link(fixture.path("dest/link")).unwrap(), Path::new("/src/a"));
@@ -133,8 +133,8 @@ fn a_stream_writes_nothing_beside_its_copy() {
         let fixture = Fixture::new();
         fs::write(fixture.path("dest/mine"), "").unwrap();
         let stream = archive(entries);
-        let ended = unpack(&fixture.root, "/dest", (Shape::One("asked"), false), &stream[..]);
-        assert!(ended.is_err() && !fixture.path("dest/asked/evil").exists(), "{entries:?}");
+        let result = unpack(&fixture.root, "/dest", (Shape::One("asked"), false), &stream[..]);
+        assert!(result.is_err() && !fixture.path("dest/asked/evil").exists(), "{entries:?}");
         assert_eq!(fixture.names("dest"), ["asked", "mine"], "{entries:?}");
     }
 }

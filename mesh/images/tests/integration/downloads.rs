@@ -44,7 +44,7 @@ fn answer(connection: &mut TcpStream, content: &[u8], ranges: &Mutex<Vec<String>
 }
 
 #[test]
-fn a_broken_download_goes_on_where_it_stopped() {
+fn an_interrupted_download_resumes() {
     let home = temp_dir();
     if !in_own_process(home.path()) {
         return;
@@ -77,8 +77,8 @@ fn a_broken_download_goes_on_where_it_stopped() {
     assert_eq!(*ranges.lock().unwrap(), ["0-".to_owned(), format!("{}-", layer.len() / 2)]);
 }
 
-/// Answers one request as a registry with tokens does. The name of the repository says which answer has no end. A token
-/// is valid once.
+/// Answers one request as a registry with token authentication does. The repository name selects which response is
+/// endless. A token is valid once.
 fn answer_with_tokens(mut connection: TcpStream, token: &mut u32) -> std::io::Result<()> {
     let (mut request, own) = (String::new(), connection.local_addr()?);
     let mut reader = BufReader::new(connection.try_clone()?);

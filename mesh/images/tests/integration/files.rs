@@ -1,4 +1,4 @@
-//! The files with which a volume begins.
+//! Tests packing and unpacking the initial files of a volume.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};

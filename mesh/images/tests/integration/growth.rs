@@ -26,10 +26,10 @@ fn the_headers_of_a_file_count_together_and_the_image_is_tried_once() {
         let mut blobs = MemoryBlobs::default();
         let image = blobs.image(architecture(), &[archive(&[headers, file("a", "")])]);
         for is_first in [true, false] {
-            let works = Cell::new(false);
-            let error = store.fetch("./image", &image, &blobs, &|_| works.set(true)).unwrap_err();
+            let attempted = Cell::new(false);
+            let error = store.fetch("./image", &image, &blobs, &|_| attempted.set(true)).unwrap_err();
             assert!(error.to_string().contains("the headers of a file are too long"), "{error}");
-            assert_eq!(works.get(), is_first);
+            assert_eq!(attempted.get(), is_first);
         }
     }
 }

@@ -17,7 +17,7 @@ fn thousands_of_layers_become_one_root_and_more_are_refused() {
     let too_many = blobs.image(architecture(), &layers);
     let error = store.fetch("./deep", &too_many, &blobs, &|_| {}).unwrap_err();
     assert_eq!(error.to_string(), "the image ./deep is too large: at most 4096 layers are allowed");
-    let most = blobs.image(architecture(), &layers[1..]);
-    let image = store.fetch("./deep", &most, &blobs, &|_| {}).unwrap();
+    let at_limit = blobs.image(architecture(), &layers[1..]);
+    let image = store.fetch("./deep", &at_limit, &blobs, &|_| {}).unwrap();
     assert_eq!(fs::read_to_string(image.root.join("a")).unwrap(), "on top");
 }

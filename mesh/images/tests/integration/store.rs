@@ -25,12 +25,12 @@ fn removes_images_and_then_blobs_until_the_quota_fits() {
     let removed = store.keep_only(&[&images[0]], u64::MAX).unwrap();
     assert_eq!((removed.images, removed.bytes), (1, 1));
     assert!(store.get(&images[0]).is_some() && store.get(&images[1]).is_none());
-    // The blobs are still here, so no neighbour is needed.
+    // The blobs are still stored, so no other board is needed.
     store.fetch("", &images[1], &(), &|_| {}).unwrap();
 
     store.keep_only(&[&images[0]], 0).unwrap();
     assert!(store.get(&images[0]).is_some());
-    // Its manifest, configuration and layer stay for other boards.
+    // The manifest, configuration and layer of the kept image stay for other boards.
     assert_eq!(fs::read_dir(home.path().join("images/blobs")).unwrap().count(), 3);
     assert!(matches!(store.fetch("", &images[1], &(), &|_| {}), Err(ImageError::Name { .. })));
 }
@@ -87,7 +87,7 @@ fn a_damaged_blob_of_a_neighbour_is_not_used() {
     blobs.0.get_mut(&image).unwrap()[0] = b' ';
     let home = temp_dir();
     let store = Store::open(home.path()).unwrap();
-    // The next one to ask is the registry, and "" names none.
+    // The store falls back to the registry, and "" is not a valid image name.
     assert!(matches!(store.fetch("", &image, &blobs, &|_| {}), Err(ImageError::Name { .. })));
     assert!(store.blob(&image).is_none());
 }

@@ -1,4 +1,4 @@
-//! Valid and malicious layers become one folder. All blobs come from a "neighbour", so there is no network.
+//! Tests unpacking valid and malicious layers. All blobs come from memory, so no network is needed.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -12,7 +12,7 @@ use crate::common::{
     MemoryBlobs, architecture, archive, entry, file, folder, hard_link, link, reopen,
 };
 
-/// Unpacks an image. No registry has a name such as "", so nobody is asked.
+/// Unpacks an image. The name "" is invalid, so no registry is contacted.
 fn unpack(home: &TempDir, layers: &[Vec<u8>]) -> Result<PathBuf, ImageError> {
     let mut blobs = MemoryBlobs::default();
     let image = blobs.image(architecture(), layers);
@@ -155,9 +155,9 @@ fn nothing_is_written_outside_of_the_root() {
 #[test]
 fn a_layer_that_is_cut_short_is_an_error_and_leaves_nothing() {
     let home = temp_dir();
-    let whole = archive(&[file("a", &"x".repeat(2000)), file("b", "y")]);
+    let complete = archive(&[file("a", &"x".repeat(2000)), file("b", "y")]);
     for length in [100, 700, 2600] {
-        let error = unpack(&home, &[whole[..length].to_vec()]).unwrap_err();
+        let error = unpack(&home, &[complete[..length].to_vec()]).unwrap_err();
         assert!(
             matches!(&error, ImageError::Damaged { cause, .. } if cause.contains("cut short")),
             "{error}"

@@ -1,4 +1,4 @@
-//! Volumes that begin with a folder of an archive. GNU tar makes the archives.
+//! Tests initializing a volume from a folder of an archive. GNU tar makes the archives.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, symlink};
@@ -10,10 +10,10 @@ use hedgerow_testkit::{skip, temp_dir};
 
 use crate::common::{self, MemoryBlobs};
 
-fn archive(home: &Path, words: &str) -> PathBuf {
+fn archive(home: &Path, args: &str) -> PathBuf {
     let path = home.join("archive");
     let mut tar = Command::new("tar");
-    tar.current_dir(home.join("from")).arg("-cf").arg(&path).args(words.split(' '));
+    tar.current_dir(home.join("from")).arg("-cf").arg(&path).args(args.split(' '));
     assert!(tar.status().unwrap().success());
     path
 }
@@ -38,9 +38,9 @@ fn the_folder_of_the_volume_is_found_as_people_make_archives() {
         ("logs db", "db"),
         ("db note", ""),
     ];
-    for (words, folder) in cases {
-        let found = find(&archive(home.path(), words), None).unwrap().unwrap();
-        assert_eq!(found.folder(), Path::new(folder), "{words}");
+    for (args, folder) in cases {
+        let found = find(&archive(home.path(), args), None).unwrap().unwrap();
+        assert_eq!(found.folder(), Path::new(folder), "{args}");
     }
     let path = archive(home.path(), "logs more");
     let error = find(&path, None).unwrap_err().to_string();

@@ -25,11 +25,11 @@ fn an_image_that_does_not_fit_is_refused_and_frees_its_space() {
         if !with_disk().arg("true").status().is_ok_and(|status| status.success()) {
             return skip("mount namespaces are not allowed here");
         }
-        let again = with_disk()
+        let rerun = with_disk()
             .arg(std::env::current_exe().unwrap())
             .args(["--exact", std::thread::current().name().unwrap()])
             .status();
-        return assert!(again.unwrap().success());
+        return assert!(rerun.unwrap().success());
     };
     let store = Store::open(&disk).unwrap();
     let mut blobs = MemoryBlobs::default();

@@ -17,21 +17,21 @@ use crate::common::{
     self, MemoryBlobs, architecture, archive, entry, file, folder, hard_link, in_own_process, link,
 };
 
-/// Makes a certificate for `nas.test` as the manual of the registry does: it is its own authority. Returns the settings of a
-/// registry that uses it.
+/// Makes a self-signed certificate for `nas.test`, as the manual of the registry does. Returns the TLS settings of a
+/// registry that uses the certificate.
 fn certificate(folder: &Path, name: &str) -> serde_json::Value {
     let [certificate, key] = ["pem", "key"].map(|end| folder.join(name).with_extension(end));
-    let words = format!(
+    let args = format!(
         "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} \
          -addext subjectAltName=DNS:nas.test"
     );
     let mut openssl = Command::new("openssl");
-    openssl.args(words.split(' ')).arg("-out").arg(&certificate).arg("-keyout").arg(&key);
+    openssl.args(args.split(' ')).arg("-out").arg(&certificate).arg("-keyout").arg(&key);
     assert!(openssl.output().unwrap().status.success());
     json!({ "certificate": certificate, "key": key })
 }
 
-/// A child that ends with the test.
+/// A child process that is killed on drop.
 struct Server {
     child: Child,
     address: String,
@@ -70,7 +70,7 @@ fn registry(home: &Path, auth: &serde_json::Value, tls: &serde_json::Value) -> S
         if let Some((_, rest)) = line.split_once("listening on ") {
             let end = rest.find(|c: char| c != '.' && c != ':' && !c.is_ascii_digit()).unwrap();
             server.address = rest[..end].to_owned();
-            // Reads on, so that the registry can write on.
+            // Drains the log, so that the registry does not block on a full pipe.
             std::thread::spawn(move || std::io::copy(&mut log, &mut std::io::sink()));
             return server;
         }

@@ -40,7 +40,7 @@ impl<T: Clone + Serialize> Draft<T> {
         Ok(())
     }
 
-    /// Opens the next version. A change makes the collected signatures worthless.
+    /// Starts or continues the draft of the next version. A change invalidates the collected signatures.
     pub(super) fn edit(&mut self) -> &mut T {
         self.version = self.version.saturating_add(u64::from(!self.open));
         self.open = true;
@@ -48,8 +48,8 @@ impl<T: Clone + Serialize> Draft<T> {
         &mut self.body
     }
 
-    /// Adds signatures until the quorum is reached, and returns what is still missing. The first signature fixes
-    /// the expiry.
+    /// Adds signatures until the quorum is reached, and returns what is still missing. The first signature sets the
+    /// expiry.
     pub(super) fn sign(
         &mut self,
         (keys, quorum): (&Keys, &Quorum),

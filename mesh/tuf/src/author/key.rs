@@ -5,10 +5,10 @@ use ed25519_dalek::SigningKey;
 use super::AuthorError;
 use crate::PublicKey;
 
-/// A secret key, wherever it is. The repository asks only for signatures that it needs, so a signer may ask for a
-/// passphrase at that moment.
+/// A secret key in any kind of storage. The repository requests only the signatures that it needs, so a signer may ask
+/// for a passphrase at that moment.
 pub trait Signer {
-    /// The public half.
+    /// The public key.
     fn public(&self) -> PublicKey;
 
     /// Signs `message`.

@@ -16,17 +16,17 @@ use crate::{Files, Trusted, Versions, file_name};
 pub struct Waiting {
     /// The name of the role.
     pub role: String,
-    /// The number of signatures that it needs.
+    /// The number of missing signatures.
     pub missing: u64,
-    /// The ids of the keys that can give them.
+    /// The ids of the keys that have not signed yet.
     pub keys: Vec<String>,
 }
 
 impl Repository {
     /// Signs the drafts with `signers`, publishes the complete ones, and renews the timestamp.
     ///
-    /// Returns the missing signatures: none if everything is published. A waiting draft holds up neither the
-    /// timestamp nor another channel. A role past half of its lifetime is renewed if `signers` are enough for that.
+    /// Returns the missing signatures: none if everything is published. An incomplete draft blocks neither the
+    /// timestamp nor another channel. A role past half of its lifetime is renewed if `signers` reach its threshold.
     ///
     /// # Errors
     /// A signer fails, `now` is earlier than the last signature, or a verifier would refuse the result.
@@ -47,7 +47,7 @@ impl Repository {
         let valid = valid.or_else(|| self.last_lifetime()).unwrap_or(lifetime("timestamp"));
         self.check_clock(now)?;
         for role in self.roles() {
-            if !role.draft && is_due(&role.name, role.expires, now) && self.can(&role.name, signers)
+            if !role.draft && is_due(&role.name, role.expires, now) && self.can_sign(&role.name, signers)
             {
                 self.renew(&role.name)?;
             }
@@ -67,7 +67,8 @@ impl Repository {
         timestamp.expires.checked_sub(timestamp.body.custom["time"].as_u64()?)
     }
 
-    /// Clients judge expiry by the latest signed time, so a signature from the past may be expired at once.
+    /// Refuses a clock that is far behind the last signature. Clients check expiry against the latest signed time, so a
+    /// signature with an earlier time may be expired at once.
     fn check_clock(&self, now: u64) -> Result<(), AuthorError> {
         let Some(published) = &self.published else { return Ok(()) };
         let signed = published.now(now);
@@ -78,11 +79,11 @@ impl Repository {
     }
 
     /// Whether `signers` reach the threshold of `role`.
-    fn can(&self, role: &str, signers: &[impl Signer]) -> bool {
+    fn can_sign(&self, role: &str, signers: &[impl Signer]) -> bool {
         self.signers(role).is_some_and(|(keys, quorum)| {
             let keys = quorum.keyids.iter().filter_map(|id| keys.get(id));
-            let held = keys.filter(|key| signers.iter().any(|signer| signer.public() == **key));
-            held.count() as u64 >= quorum.threshold
+            let available = keys.filter(|key| signers.iter().any(|signer| signer.public() == **key));
+            available.count() as u64 >= quorum.threshold
         })
     }
 
@@ -124,7 +125,7 @@ impl Repository {
         let Some(mut rest) = self.published.clone().map(Self::without_drafts) else {
             return Ok(());
         };
-        let mut ready = if rest.can("snapshot", signers) { self.channels() } else { Vec::new() };
+        let mut ready = if rest.can_sign("snapshot", signers) { self.channels() } else { Vec::new() };
         ready.retain(|role| {
             let [old, new] = [&rest, &*self].map(|it| it.signers(role).map(|(_, quorum)| quorum));
             old == new && waiting.iter().all(|waiting| waiting.role != *role)
@@ -169,7 +170,7 @@ impl Repository {
         let None = waiting else { return Ok(waiting) };
         files.insert(file_name("timestamp", None), draft.encode());
 
-        // The author is the first client of each release.
+        // Verifies the new files as a client would.
         let mut trusted =
             self.published.clone().map_or_else(|| Trusted::new(&self.root.encode()), Ok)?;
         trusted.absorb(&files)?;
@@ -188,7 +189,7 @@ impl Repository {
         old.is_none_or(|old| {
             old.body.meta != *meta
                 || old.verify(self.root.body.signers("snapshot")).is_err()
-                || (is_due("snapshot", old.expires, now) && self.can("snapshot", signers))
+                || (is_due("snapshot", old.expires, now) && self.can_sign("snapshot", signers))
         })
     }
 }
@@ -207,7 +208,8 @@ fn expiry(role: &str, now: u64) -> u64 {
     now.saturating_add(lifetime(role))
 }
 
-/// The timestamp bounds a freeze attack. The other roles live long, because their keys are harder to reach.
+/// The timestamp's lifetime bounds a freeze attack. The other roles live longer, because their keys are harder to
+/// access.
 fn lifetime(role: &str) -> u64 {
     match role {
         "timestamp" => 90 * DAY,

@@ -23,7 +23,7 @@ pub struct Role {
     pub version: u64,
     /// The expiry of the published document, or 0.
     pub expires: u64,
-    /// Whether a draft waits.
+    /// Whether the role has an unpublished draft.
     pub draft: bool,
 }
 
@@ -63,7 +63,7 @@ impl Repository {
             .collect()
     }
 
-    /// Everything that the documents say, by subject.
+    /// The content of all documents, as a flat map by subject.
     fn statements(&self) -> BTreeMap<String, Value> {
         let root = &self.root.body;
         let mut all = BTreeMap::new();
@@ -94,7 +94,7 @@ impl Repository {
     }
 }
 
-/// The ids are computed from the keys, because a draft could put a stranger's key under a familiar id.
+/// The ids are computed from the keys, because a draft could list an attacker's key under a familiar id.
 fn signers(keys: &Keys, quorum: &Quorum) -> Value {
     let ids: Vec<_> = quorum.keyids.iter().map(|id| keys.get(id).map(PublicKey::id)).collect();
     json!({ "keys": ids, "threshold": quorum.threshold })

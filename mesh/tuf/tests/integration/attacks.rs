@@ -1,4 +1,5 @@
-//! The named attacks. Slow retrieval needs a transport, so the client and the boards test that one.
+//! The attacks that the TUF specification names. Slow retrieval needs a transport, so the tests of the client and of
+//! the boards cover that attack.
 
 use hedgerow_tuf::author::Signer as _;
 use hedgerow_tuf::{DOCUMENT_BYTES_MAX, Error, ROOTS_MAX};
@@ -99,9 +100,9 @@ fn a_wrong_target_fails() {
         json!({ "md5": "00" }),
         json!({ "sha256": target("1").sha256(), "sha512": "00" }),
     ] {
-        let odd =
+        let invalid =
             hedgerow_tuf::Target { hashes: serde_json::from_value(hashes).unwrap(), ..target("1") };
-        assert!(odd.verify(&b"1"[..]).is_err());
+        assert!(invalid.verify(&b"1"[..]).is_err());
     }
 }
 
@@ -148,8 +149,8 @@ fn a_replay_changes_nothing_even_after_a_root_that_adds_a_key() {
     let (mut repository, mut board) = start();
     let (mut old, new) = (repository.files(), release(&mut repository, "2", NOW));
     assert_eq!([board.absorb(&new), board.absorb(&new)], [Ok(true), Ok(false)]);
-    let again = [("2.root.json".into(), old["1.root.json"].clone())].into();
-    assert_eq!(refusal(&board, &again), Error::Mismatch { role: "root".into(), expected: 2 });
+    let replayed = [("2.root.json".into(), old["1.root.json"].clone())].into();
+    assert_eq!(refusal(&board, &replayed), Error::Mismatch { role: "root".into(), expected: 2 });
 
     let both = [keys(TIMESTAMP)[0].public(), keys(SPARE)[0].public()];
     repository.set_keys("timestamp", &both, 1).unwrap();

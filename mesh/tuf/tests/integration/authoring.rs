@@ -1,12 +1,12 @@
-//! Drafts that travel from signer to signer.
+//! Tests drafts that several signers sign one after another.
 
 use hedgerow_tuf::author::{AuthorError, Repository};
 use hedgerow_tuf::{Target, Versions};
 
 use crate::forge::*;
 
-/// One signer opens the stored repository and signs. Returns the roles that still wait.
-fn visit(repository: &mut Repository, seeds: &[&[u8]], now: u64) -> Vec<String> {
+/// One signer opens the stored repository and signs. Returns the roles that still need signatures.
+fn sign_as(repository: &mut Repository, seeds: &[&[u8]], now: u64) -> Vec<String> {
     *repository = Repository::open(&repository.files(), &repository.drafts()).unwrap();
     repository.sign(&keys(&seeds.concat()), now).unwrap().into_iter().map(|it| it.role).collect()
 }
@@ -16,11 +16,11 @@ fn a_new_root_needs_two_old_keys_and_two_new_keys_on_any_days() {
     let (mut repository, mut board) = start();
     rotate(&mut repository, "root", SPARE);
     for (day, seed) in (0..).zip([ROOT[0], ROOT[0], SPARE[1], SPARE[2]]) {
-        assert_eq!(visit(&mut repository, &[&[seed]], NOW + day * DAY)[0], "root");
+        assert_eq!(sign_as(&mut repository, &[&[seed]], NOW + day * DAY)[0], "root");
     }
-    assert_eq!(visit(&mut repository, &[&ROOT[2..]], NOW), ["timestamp"]);
+    assert_eq!(sign_as(&mut repository, &[&ROOT[2..]], NOW), ["timestamp"]);
     assert_eq!(board.absorb(&repository.files()), Ok(false));
-    assert!(visit(&mut repository, &[TIMESTAMP], NOW).is_empty());
+    assert!(sign_as(&mut repository, &[TIMESTAMP], NOW).is_empty());
     board.absorb(&repository.files()).unwrap();
     assert_eq!(board.versions(), Versions { root: 2, timestamp: 2, snapshot: 1 });
 }
@@ -31,7 +31,7 @@ fn a_waiting_draft_holds_up_no_other_channel_and_a_change_voids_its_signatures()
     repository.add(WEB, target("2")).unwrap();
     repository.add("canary/web", target("3")).unwrap();
     assert_eq!(
-        visit(&mut repository, &[&STABLE[..1], CANARY, SNAPSHOT, TIMESTAMP], NOW),
+        sign_as(&mut repository, &[&STABLE[..1], CANARY, SNAPSHOT, TIMESTAMP], NOW),
         ["stable"]
     );
     board.absorb(&repository.files()).unwrap();
@@ -39,7 +39,7 @@ fn a_waiting_draft_holds_up_no_other_channel_and_a_change_voids_its_signatures()
 
     repository.add(WEB, target("evil")).unwrap();
     assert!(repository.changes().concat().contains(target("evil").sha256().unwrap()));
-    assert_eq!(visit(&mut repository, &[&STABLE[1..], SNAPSHOT, TIMESTAMP], NOW), ["stable"]);
+    assert_eq!(sign_as(&mut repository, &[&STABLE[1..], SNAPSHOT, TIMESTAMP], NOW), ["stable"]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The role that decides about a path.
+//! Tests which delegated role provides the target for a path.
 
 use hedgerow_tuf::author::Signer as _;
 use hedgerow_tuf::{DELEGATIONS_MAX, Error};

@@ -75,5 +75,5 @@ fn unknown_fields_are_signed_and_the_raw_bytes_are_kept() {
     let mut root = signed(&start().0.files()["1.root.json"]);
     (root["unknown"], root["expires"]) = (json!([u64::MAX, "\n"]), json!("9999-12-31T23:59:59Z"));
     let raw = format!("{:#}", serde_json::from_slice::<Value>(&seal(&root, ROOT)).unwrap());
-    assert_eq!(held(&Trusted::new(raw.as_bytes()).unwrap())["1.root.json"], raw.as_bytes());
+    assert_eq!(stored(&Trusted::new(raw.as_bytes()).unwrap())["1.root.json"], raw.as_bytes());
 }

@@ -1,4 +1,4 @@
-//! An honest repository, and the tools of somebody who has stolen some of its keys.
+//! A valid repository, and helpers that forge documents with stolen keys.
 
 use data_encoding::HEXLOWER;
 use hedgerow_tuf::author::{Key, Repository, Signer as _};
@@ -51,7 +51,7 @@ pub(crate) fn release(repository: &mut Repository, content: &str, now: u64) -> F
     repository.files()
 }
 
-pub(crate) fn held(board: &Trusted) -> Files {
+pub(crate) fn stored(board: &Trusted) -> Files {
     board.files_since(Versions::default())
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn held(board: &Trusted) -> Files {
 pub(crate) fn refusal(board: &Trusted, files: &Files) -> Error {
     let mut after = board.clone();
     let error = after.absorb(files).unwrap_err();
-    assert!(held(&after) == held(board) && after.floors() == board.floors(), "{error}");
+    assert!(stored(&after) == stored(board) && after.floors() == board.floors(), "{error}");
     error
 }
 

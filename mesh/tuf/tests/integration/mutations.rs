@@ -20,7 +20,7 @@ const DOCUMENTS: [(&str, &[u8]); 5] = [
 fn no_mutated_document_leads_to_a_wrong_install() {
     let ((before, honest), mut outcomes) = (fixture(), BTreeMap::<String, u64>::new());
     let genuine: Vec<_> =
-        honest.values().chain(held(&before).values()).map(|raw| signed(raw)).collect();
+        honest.values().chain(stored(&before).values()).map(|raw| signed(raw)).collect();
     for seed in 0..count() {
         let (mut mutator, mut files, mut board) =
             (Mutator::new(seed), honest.clone(), before.clone());
@@ -30,7 +30,7 @@ fn no_mutated_document_leads_to_a_wrong_install() {
             match mutator.below(3) {
                 0 => (0..=mutator.below(3)).for_each(|_| mutator.mutate_bytes(raw)),
                 1 => *raw = mutator.mutate(serde_json::from_slice(raw).unwrap()).to_string().into(),
-                // A thief who has one key too few, and the key of another role.
+                // An attacker who has one key too few, and the key of another role.
                 _ => {
                     *raw = seal(
                         &mutator.mutate(signed(raw)),
@@ -43,7 +43,7 @@ fn no_mutated_document_leads_to_a_wrong_install() {
         let expected = target(if result.is_ok() { "2" } else { "1" });
         assert_eq!(board.targets(), [(WEB, &expected)].into(), "seed {seed}");
         assert!(
-            held(&board).get(name).is_none_or(|raw| genuine.contains(&signed(raw))),
+            stored(&board).get(name).is_none_or(|raw| genuine.contains(&signed(raw))),
             "seed {seed}"
         );
         let outcome = result.map_or_else(|error| format!("{error:?}"), |_| "Harmless".into());
@@ -62,7 +62,7 @@ fn no_mutated_document_with_valid_signatures_causes_a_panic() {
         let (name, seeds) = *mutator.pick(&DOCUMENTS);
         files.insert(name.into(), seal(&mutator.mutate(signed(&honest[name])), seeds));
         accepted += u64::from(board.absorb(&files).is_ok());
-        let restored = Trusted::restore(&held(&board), [&board.floors(), &[]]).unwrap();
+        let restored = Trusted::restore(&stored(&board), [&board.floors(), &[]]).unwrap();
         assert_eq!(restored.target(WEB, NOW), board.target(WEB, NOW), "seed {seed}");
     }
     println!("{} mutated and signed documents: {accepted} accepted", count() / 5);
@@ -73,7 +73,8 @@ fn count() -> u64 {
     std::env::var("HEDGEROW_MUTATIONS").map_or(2_000, |count| count.parse().unwrap())
 }
 
-/// A board, and a release in which all five documents are new. No hash shields a document from the parser.
+/// A board, and a release in which all five documents are new. No document is pinned by a hash, so each mutation
+/// reaches the parser.
 fn fixture() -> (Trusted, Files) {
     let (mut repository, board) = start();
     ["root", "targets"].iter().for_each(|role| repository.renew(role).unwrap());

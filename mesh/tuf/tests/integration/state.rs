@@ -15,7 +15,7 @@ fn a_clock_in_the_past_installs_and_cannot_undo_an_expiry_that_signed_time_prove
         board.absorb(&files).unwrap();
         forge(&mut files, "timestamp", TIMESTAMP, |it| it["custom"]["time"] = NOW.into());
         board.absorb(&files).unwrap();
-        let board = Trusted::restore(&held(&board), [&board.floors(), &[]]).unwrap();
+        let board = Trusted::restore(&stored(&board), [&board.floors(), &[]]).unwrap();
         assert!(
             matches!(board.target(WEB, clock), Err(Error::Expired { role, .. }) if role == "stable")
         );
@@ -26,7 +26,7 @@ fn a_clock_in_the_past_installs_and_cannot_undo_an_expiry_that_signed_time_prove
 fn a_clock_ten_years_ahead_installs_nothing_relays_all_and_leaves_no_trace() {
     let (repository, board) = start();
     assert!(matches!(board.target(WEB, NOW + 3650 * DAY), Err(Error::Expired { .. })));
-    assert_eq!(held(&board), repository.files());
+    assert_eq!(stored(&board), repository.files());
     assert_eq!(board.target(WEB, NOW), Ok(Some(&target("1"))));
 }
 
@@ -78,5 +78,5 @@ fn a_root_that_arrives_alone_withdraws_the_targets_of_a_retired_key() {
     board.absorb(&files).unwrap();
     assert!(board.targets().is_empty() && board.target(WEB, NOW).is_err());
     board.absorb(&neighbour.files_since(board.versions())).unwrap();
-    assert_eq!(held(&board), held(&neighbour));
+    assert_eq!(stored(&board), stored(&neighbour));
 }

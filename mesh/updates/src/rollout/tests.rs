@@ -29,15 +29,15 @@ impl Fixture {
         Self { release, fleet, notes: Notes::default(), number: 0 }
     }
 
-    fn say(&mut self, author: Author, says: Statement) -> bool {
+    fn post(&mut self, author: Author, statement: Statement) -> bool {
         self.number += 1;
-        let body = serde_json::to_vec(&Note { number: self.number, says }).unwrap();
+        let body = serde_json::to_vec(&Note { number: self.number, says: statement }).unwrap();
         self.notes.put(author, &body, &body)
     }
 
     fn report(&mut self, board: u8, phase: Phase) {
         let report = Report { version: 2, round: self.release.round, phase, ..Report::default() };
-        self.say(
+        self.post(
             Author::Board(Id([board; 32])),
             Statement::Results([("app".into(), report)].into()),
         );
@@ -47,21 +47,21 @@ impl Fixture {
         self.fleet.members.get_mut(&Id([board; 32])).unwrap().is_up = false;
     }
 
-    /// The boards that begin at this hour.
-    fn begin(&self, hour: u64) -> Vec<u8> {
+    /// The boards that may start to install at this hour.
+    fn ready(&self, hour: u64) -> Vec<u8> {
         let plan = Plan::new(&self.release, (&[], 1), &self.fleet, &self.notes);
         let begins = |id| {
             self.fleet.members[&id].is_up
                 && plan.participants().any(|it| it.id == id && it.phase == Phase::Unknown)
-                && plan.hold(id, hour * 3600).is_none()
+                && plan.blocker(id, hour * 3600).is_none()
         };
         (0..10).filter(|n| begins(Id([*n; 32]))).collect()
     }
 
-    /// How many boards begin together, step by step, if all succeed.
+    /// How many boards start together in each step, if all succeed.
     fn steps(&mut self) -> Vec<usize> {
         let step = || {
-            let boards = self.begin(0);
+            let boards = self.ready(0);
             boards.iter().for_each(|board| self.report(*board, Phase::Committed));
             Some(boards.len()).filter(|count| *count > 0)
         };
@@ -83,15 +83,15 @@ fn shares_add_up_and_are_rounded_up() {
 
 #[test]
 fn a_wave_needs_a_success() {
-    assert!(Fixture::new(&[("ring=typo", 100)]).begin(0).is_empty());
+    assert!(Fixture::new(&[("ring=typo", 100)]).ready(0).is_empty());
     let mut fixture = Fixture::new(&[CANARY]);
     fixture.down(0);
     fixture.down(1);
-    assert!(fixture.begin(0).is_empty());
+    assert!(fixture.ready(0).is_empty());
     fixture.report(0, Phase::Committed);
-    assert_eq!(fixture.begin(0).len(), 8);
+    assert_eq!(fixture.ready(0).len(), 8);
     fixture.report(1, Phase::Installing);
-    assert!(fixture.begin(0).is_empty(), "a canary went down during its trial");
+    assert!(fixture.ready(0).is_empty(), "a canary went down during its trial");
 }
 
 #[test]
@@ -106,22 +106,22 @@ fn failures_halt_a_round_above_the_signed_share() {
     let mut fixture = Fixture::new(&[CANARY]);
     fixture.report(0, Phase::Failed);
     fixture.release.rollout.abort_percent = 49;
-    assert!(fixture.begin(0).is_empty());
+    assert!(fixture.ready(0).is_empty());
     fixture.release.rollout.abort_percent = 50;
-    assert_eq!(fixture.begin(0), [1]);
+    assert_eq!(fixture.ready(0), [1]);
     (fixture.release.rollout.abort_percent, fixture.release.round) = (0, 1);
-    assert_eq!(fixture.begin(0), [0, 1]);
+    assert_eq!(fixture.ready(0), [0, 1]);
 }
 
 #[test]
 fn only_an_operator_pauses_and_only_a_new_round_resumes() {
     let mut fixture = Fixture::new(&[]);
     let pause = Statement::Pause("all/app/2".into(), 0);
-    assert!(!fixture.say(Author::Board(Id([3; 32])), pause.clone()));
-    assert!(fixture.say(Author::Operator, pause));
-    assert!(fixture.begin(0).is_empty());
-    fixture.say(Author::Operator, Statement::Pause("all/app/2".into(), 7));
-    assert!(fixture.begin(0).is_empty());
+    assert!(!fixture.post(Author::Board(Id([3; 32])), pause.clone()));
+    assert!(fixture.post(Author::Operator, pause));
+    assert!(fixture.ready(0).is_empty());
+    fixture.post(Author::Operator, Statement::Pause("all/app/2".into(), 7));
+    assert!(fixture.ready(0).is_empty());
     fixture.release.round = 1;
     assert_eq!(fixture.steps(), [10]);
 }
@@ -130,7 +130,7 @@ fn only_an_operator_pauses_and_only_a_new_round_resumes() {
 fn a_window_may_include_midnight() {
     let mut fixture = Fixture::new(&[]);
     fixture.release.rollout.window = Some(Window { from: 23 * 60, to: 2 * 60 });
-    assert_eq!(Vec::from_iter((0..24).filter(|hour| !fixture.begin(*hour).is_empty())), [0, 1, 23]);
+    assert_eq!(Vec::from_iter((0..24).filter(|hour| !fixture.ready(*hour).is_empty())), [0, 1, 23]);
 }
 
 #[test]

@@ -13,25 +13,26 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 /// A command that writes more is killed.
 const OUTPUT_BYTES_MAX: u64 = 16 << 20;
-/// The end of the output that becomes a part of the reason.
+/// This many bytes from the end of the output go into the error message.
 const TAIL_BYTES: u64 = 180;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs a command, and kills it with its children after `limit` or when `cancelled` is set. Its output goes to the file `log`.
 ///
 /// # Errors
-/// How it failed, with the end of its output.
+/// How the command failed, with the end of its output.
 pub fn run(
     command: &mut Command,
     log: &Path,
     limit: Duration,
     cancelled: &AtomicBool,
 ) -> Result<(), String> {
-    // A pipe would stay open for as long as a server runs that the command has started.
+    // The output goes to a file. If the command starts a server, a pipe would stay open for as long as that server
+    // runs.
     let log = super::remove(log)
         .and_then(|()| File::create_new(log))
         .map_err(|error| format!("cannot write its log: {error}"))?;
-    let how = match wait(command, &log, limit, cancelled) {
+    let reason = match wait(command, &log, limit, cancelled) {
         Ok(status) if status.success() => return Ok(()),
         Ok(status) => status.to_string(),
         Err(error) => error.to_string(),
@@ -41,7 +42,7 @@ pub fn run(
         log.metadata().and_then(|it| log.read_at(&mut tail, it.len().saturating_sub(TAIL_BYTES)));
     let tail = String::from_utf8_lossy(&tail[..read.unwrap_or(0)]);
     let words = Vec::from_iter(tail.split_whitespace());
-    Err(if words.is_empty() { how } else { format!("{} ({how})", words.join(" ")) })
+    Err(if words.is_empty() { reason } else { format!("{} ({reason})", words.join(" ")) })
 }
 
 fn wait(

@@ -1,7 +1,8 @@
-//! The program replaces itself. The installed file, such as `/usr/bin/hedgerow`, never changes: it becomes the launcher.
+//! Self-update of the program. The installed file, such as `/usr/bin/hedgerow`, never changes, and launches the version
+//! in a slot.
 //!
-//! An old launcher starts every later version, so `program/launch.json` may only gain fields. The launcher ends a trial that
-//! fails. The new version needs to do nothing for that.
+//! An old launcher starts every later version, so `program/launch.json` may only gain fields. A new version first runs
+//! on trial. If the trial fails, the launcher rolls back without help from the new version.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::disk;
 
 const FILE: &str = "launch.json";
-/// The starts of one trial. Each further one follows a crash of the whole board.
+/// The maximum number of starts in one trial. A trial is started again only after a crash of the board.
 const STARTS_MAX: u8 = 3;
 
 /// The versions of the program on one board.
@@ -24,19 +25,20 @@ pub struct Programs {
     installed: PathBuf,
 }
 
-/// The program that shall run.
+/// The program that should run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Launch {
-    /// Its file.
+    /// The executable file.
     pub program: PathBuf,
-    /// Set if it is on trial: it must commit within this time.
+    /// Set if the version is on trial. The version must be committed within this time.
     pub trial: Option<Duration>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct State {
-    /// The length and the time of the installed file. A package that is installed later wins over the slots.
+    /// The length and modification time of the installed file. If they change, the newly installed file overrides the
+    /// slots.
     installed: (u64, i64),
     committed: Option<char>,
     trial: Option<char>,
@@ -53,7 +55,7 @@ impl Programs {
         Self { folder: home.join("program"), installed }
     }
 
-    /// The program that shall run. If the slot is missing or broken, that is the installed one.
+    /// The program that should run. If the slot is missing or broken, that is the installed file.
     pub fn due(&self) -> Launch {
         let state = self.read();
         let path = |slot: Option<char>| {
@@ -98,7 +100,7 @@ impl Programs {
         })
     }
 
-    /// Ends the trial: the slot stays.
+    /// Ends the trial, and makes the slot the committed version.
     ///
     /// # Errors
     /// The disk fails.
@@ -119,7 +121,7 @@ impl Programs {
         self.read().broken
     }
 
-    /// Sets the committed version aside, or lets it run again.
+    /// Marks the committed version as broken, or clears that mark.
     ///
     /// # Errors
     /// The disk fails.

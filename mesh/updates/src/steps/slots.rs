@@ -1,4 +1,4 @@
-//! The two slots of a package.
+//! The two slots (A/B) of a package.
 //!
 //! ```text
 //! /opt/app ─▶ app.slots/a        the link that a switch replaces
@@ -15,13 +15,13 @@ use std::path::{Path, PathBuf};
 use hedgerow_replication::vfs::Vfs;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::{link, remove, sync_parent, with_ending};
+use super::{link, remove, sync_parent, with_suffix};
 use crate::{Installed, Kind, Release, read_content};
 
 const ORIGINAL: &str = "original";
 const DRAFT: &str = "draft";
 
-/// The place of a package on this board. Every method can be repeated after a crash.
+/// The location of a package on this board. Every method can be repeated after a crash.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Slots {
     /// The link to the current slot.
@@ -29,7 +29,7 @@ pub struct Slots {
 }
 
 impl Slots {
-    /// The place of a release. `home` is the data folder of the board.
+    /// The location of a release. `home` is the data folder of the board.
     pub fn of(home: &Path, release: &Release) -> Self {
         let link = match release.kind {
             // An absolute path stays as it is.
@@ -52,14 +52,14 @@ impl Slots {
     /// # Errors
     /// The content is damaged, or a disk fails.
     pub fn stage(&self, store: &dyn Vfs, new: &Installed) -> io::Result<()> {
-        // The disk may be full, and the states of services need space.
+        // Cleans up after a failure, because the disk may be full and the states of services need space.
         self.write(store, new).inspect_err(|_| {
             let _ = [self.path(new.slot), self.folder().join(DRAFT)].map(|it| remove(&it));
         })
     }
 
-    /// For a board that has lost its journal: the version in use leaves its slot, and takes the place of the link. The next
-    /// release then treats it as the original.
+    /// For a board that has lost its journal: moves the version in use from its slot to the path of the link. The next
+    /// release then treats that version as the original.
     ///
     /// # Errors
     /// The disk fails.
@@ -70,7 +70,7 @@ impl Slots {
         let original = self.folder().join(ORIGINAL);
         if self.is_foreign(&original) {
             let inode = original.symlink_metadata()?.ino();
-            fs::rename(&original, with_ending(&original, &format!(".{inode}")))?;
+            fs::rename(&original, with_suffix(&original, &format!(".{inode}")))?;
         }
         self.exchange(&self.link.with_file_name(self.link.read_link()?))
     }
@@ -88,28 +88,28 @@ impl Slots {
             fs::rename(&draft, &slot)?;
         } else {
             make_folders(&slot)?;
-            // It writes nothing outside of the slot, and sets no set-user-id bit.
+            // The `tar` crate writes nothing outside of the slot, and sets no setuid bit.
             let mut archive = tar::Archive::new(BufReader::new(File::open(&draft)?));
             // Caches and web servers tell versions apart by the time of a file.
             archive.set_preserve_mtime(false);
             archive.unpack(&slot)?;
             remove(&draft)?;
         }
-        fs::write(with_ending(&slot, ".sum"), sum(&slot)?)?;
+        fs::write(with_suffix(&slot, ".sum"), checksum(&slot)?)?;
         walk(&slot, &mut |path| {
             if path.is_symlink() { Ok(()) } else { File::open(path)?.sync_all() }
         })?;
-        File::open(with_ending(&slot, ".sum"))?.sync_all()?;
+        File::open(with_suffix(&slot, ".sum"))?.sync_all()?;
         sync_parent(&slot)
     }
 
     /// Checks that a slot is as it was written.
     ///
     /// # Errors
-    /// It has changed, or cannot be read.
+    /// The slot has changed, or cannot be read.
     pub fn verify(&self, slot: char) -> io::Result<()> {
         let slot = self.path(slot);
-        match fs::read(with_ending(&slot, ".sum"))? == sum(&slot)? {
+        match fs::read(with_suffix(&slot, ".sum"))? == checksum(&slot)? {
             true => Ok(()),
             false => Err(io::Error::other(
                 "the new version has changed since it was written: a hook wrote to it, or the disk fails",
@@ -117,10 +117,10 @@ impl Slots {
         }
     }
 
-    /// Lets the link lead to a slot. The path exists at every moment.
+    /// Points the link to a slot. The path exists at every moment.
     ///
     /// # Errors
-    /// The disk fails, or something else has taken the place of the link.
+    /// The disk fails, or something else has replaced the link.
     pub fn switch(&self, slot: char) -> io::Result<()> {
         let (target, original) =
             (self.relative().join(slot.to_string()), self.folder().join(ORIGINAL));
@@ -161,9 +161,9 @@ impl Slots {
         }
         self.switch_back(None)?;
         let slots = ['a', 'b'].map(|slot| self.path(slot));
-        let beside = slots.iter().flat_map(|it| [".sum", ".json"].map(|end| with_ending(it, end)));
+        let side_files = slots.iter().flat_map(|it| [".sum", ".json"].map(|end| with_suffix(it, end)));
         let link = Some(folder.join(ORIGINAL)).filter(|it| !self.is_foreign(it));
-        let own = beside.chain(slots.clone()).chain(link).chain([folder.join(DRAFT)]);
+        let own = side_files.chain(slots.clone()).chain(link).chain([folder.join(DRAFT)]);
         own.into_iter().try_for_each(|path| remove(&path))?;
         match fs::remove_dir(&folder) {
             Err(error) if error.kind() != io::ErrorKind::DirectoryNotEmpty => Err(error),
@@ -176,14 +176,14 @@ impl Slots {
         sync_parent(other).and_then(|()| sync_parent(&self.link))
     }
 
-    /// Whether something is there that is no link to a slot.
+    /// Whether the path exists and is not a link to a slot.
     fn is_foreign(&self, path: &Path) -> bool {
         path.symlink_metadata().is_ok()
             && !path.read_link().is_ok_and(|it| it.starts_with(self.relative()))
     }
 
     fn folder(&self) -> PathBuf {
-        with_ending(&self.link, ".slots")
+        with_suffix(&self.link, ".slots")
     }
 
     fn relative(&self) -> PathBuf {
@@ -194,7 +194,7 @@ impl Slots {
 /// Writes a folder, or one file, as a tar archive, without times and owners. Equal folders give equal bytes.
 ///
 /// # Errors
-/// The folder cannot be read, or `to` does not take it.
+/// The folder cannot be read, or a write to `to` fails.
 pub fn pack(folder: &Path, to: impl Write) -> io::Result<()> {
     pack_below(folder, Path::new(""), to)
 }
@@ -218,7 +218,7 @@ pub fn pack_below(folder: &Path, top: &Path, to: impl Write) -> io::Result<()> {
     archive.into_inner()?.flush()
 }
 
-/// Visits a path and everything below it, by name. It follows no link.
+/// Visits a path and everything below it, sorted by name. No symlink is followed.
 fn walk(path: &Path, visit: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
     let kind = path.symlink_metadata()?.file_type();
     if !(kind.is_dir() || kind.is_file() || kind.is_symlink()) {
@@ -234,7 +234,7 @@ fn walk(path: &Path, visit: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Resu
     Ok(())
 }
 
-fn sum(slot: &Path) -> io::Result<[u8; 32]> {
+fn checksum(slot: &Path) -> io::Result<[u8; 32]> {
     let mut hasher = blake3::Hasher::new();
     match slot.is_dir() {
         true => pack(slot, &mut hasher)?,
@@ -243,7 +243,7 @@ fn sum(slot: &Path) -> io::Result<[u8; 32]> {
     Ok(hasher.finalize().into())
 }
 
-/// The folders are open to all users, whatever the mask of the agent is.
+/// Creates folders that all users can read, whatever the agent's umask is.
 fn make_folders(path: &Path) -> io::Result<()> {
     if !path.exists() {
         path.parent().map_or(Ok(()), make_folders)?;

@@ -1,4 +1,4 @@
-//! The contents that a board fetches and keeps, and its answers about chunks.
+//! Decides which release contents a board fetches and keeps, and handles the messages about chunks.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -8,22 +8,22 @@ use crate::fetch::Download;
 use crate::message::Head;
 use crate::{Id, Index, Kind, Release};
 
-/// The newest versions of a package whose contents stay on the disk, for boards that are behind.
+/// The number of newest versions of a package whose contents stay on the disk, for boards that are behind.
 const VERSIONS_KEPT: usize = 3;
 
 impl Updater {
     /// Begins and ends downloads, and removes old contents.
-    pub(super) fn carry(&mut self) -> io::Result<()> {
+    pub(super) fn sync_contents(&mut self) -> io::Result<()> {
         let own: BTreeSet<Id> =
-            self.choices().filter(|it| self.needs(it)).map(|it| it.content).collect();
+            self.desired().filter(|it| self.needs(it)).map(|it| it.content).collect();
         let is_wanted = |it: &&Release| {
             own.contains(&it.content)
                 || self.relayed.contains(&it.content)
                 || self.fleet.carries_all && self.metadata.age(it) == Some(0)
         };
         let wanted = self.metadata.releases.iter().filter(is_wanted);
-        let lacking = wanted.clone().filter(|it| !self.store.is_whole(it.content));
-        let (possible, too_large): (Vec<_>, Vec<_>) = lacking.partition(|it| self.has_space(it));
+        let missing = wanted.clone().filter(|it| !self.store.is_complete(it.content));
+        let (possible, too_large): (Vec<_>, Vec<_>) = missing.partition(|it| self.has_space(it));
         let fetched: BTreeSet<Id> = possible.iter().map(|it| it.content).collect();
         let no_space = too_large.first().map(|it| Error::NoRoom(it.target()).to_string());
         let packages = self.journal.packages.values();
@@ -41,8 +41,8 @@ impl Updater {
         }
         fetched.into_iter().for_each(|content| self.fetch(content));
         self.published.retain(|content, _| kept.contains(content));
-        // Between a new root and its timestamp, a board knows no releases.
-        if self.metadata.releases.is_empty() { Ok(()) } else { self.store.keep(&kept) }
+        // Nothing is removed while no release is known, which happens between a new root and its timestamp.
+        if self.metadata.releases.is_empty() { Ok(()) } else { self.store.keep_only(&kept) }
     }
 
     pub(super) fn worth_keeping(&self) -> impl Iterator<Item = &Release> {
@@ -52,7 +52,8 @@ impl Updater {
             .filter(|it| self.metadata.age(it).is_some_and(|age| age < VERSIONS_KEPT))
     }
 
-    /// The content and its slot must fit, and an archive once more while it is unpacked.
+    /// Whether the disk has space for the content and the installed copy. An archive needs one more copy while it is
+    /// unpacked.
     pub(super) fn has_space(&self, release: &Release) -> bool {
         let is_archive = !matches!(release.kind, Kind::File | Kind::Program);
         let copies =
@@ -70,7 +71,7 @@ impl Updater {
     ) {
         if starves && self.metadata.release_with(content).is_some() && self.relayed.insert(content)
         {
-            self.soon();
+            self.tick_soon();
         }
         if asks && let Some(have) = self.store.get(content).map(|item| item.have.clone()) {
             self.send(from, Head::Have { content, asks: false, starves: false }, &have.0);
@@ -110,13 +111,13 @@ impl Updater {
         chunk: u16,
         starves: bool,
     ) -> io::Result<()> {
-        if let Some(given) = self.published.get_mut(&content) {
-            if given.has(chunk.into()) && !starves {
-                let given = given.clone();
-                self.send(from, Head::Given { content, chunk }, &given.0);
+        if let Some(served) = self.published.get_mut(&content) {
+            if served.has(chunk.into()) && !starves {
+                let served = served.clone();
+                self.send(from, Head::Given { content, chunk }, &served.0);
                 return Ok(());
             }
-            given.add(chunk.into());
+            served.add(chunk.into());
         }
         if let Some(bytes) = self.store.read(content, chunk.into())? {
             self.send(from, Head::Chunk { content, chunk }, &bytes);
@@ -147,9 +148,9 @@ impl Updater {
         Ok(())
     }
 
-    pub(super) fn on_given(&mut self, from: Id, content: Id, chunk: usize, bits: &[u8]) {
+    pub(super) fn on_served(&mut self, from: Id, content: Id, chunk: usize, bits: &[u8]) {
         if let Some(download) = self.downloads.get_mut(&content) {
-            download.on_given(from, chunk, bits, self.now.ms);
+            download.on_served(from, chunk, bits, self.now.ms);
         }
     }
 
@@ -157,7 +158,7 @@ impl Updater {
         if content == Index::default().id() {
             // An empty file has no chunk that a neighbour could announce.
             let result = self.store.begin(content, Index::default());
-            return self.note_fault(result);
+            return self.record_fault(result);
         }
         let download = self
             .downloads
@@ -169,7 +170,7 @@ impl Updater {
             self.announce(content, head);
         }
         self.request(content);
-        self.soon();
+        self.tick_soon();
     }
 
     fn announce(&mut self, content: Id, head: Head) {

@@ -9,19 +9,19 @@ use crate::release::{is_revoked, newest};
 use crate::rollout::Plan;
 use crate::{Kind, Member, Release, Report, Step, Task};
 
-/// After its start, a board waits this long for the pauses and failures that it has missed.
-const LISTEN_MS: u64 = 4_000;
+/// After its start, a board waits at most this long for the reports of pauses and failures that it has missed.
+const CATCH_UP_MS: u64 = 4_000;
 pub(super) const NO_SPACE: &str = "its disk has too little free space";
 
 impl Updater {
-    /// Takes the result of the step of a package. An error is a reason for users.
+    /// Records the result of a package's step. An error is a message for users.
     pub fn done(&mut self, now: Now, name: &str, result: Result<(), String>) {
         self.now = now;
         if self.working.remove(name) {
             // If the journal cannot be written, the step is repeated.
             let written = self.finish(name, result);
-            self.note_fault(written);
-            self.soon();
+            self.record_fault(written);
+            self.tick_soon();
         }
     }
 
@@ -43,7 +43,7 @@ impl Updater {
         }
         if step == Step::Stage {
             self.store.check(release.content)?;
-            if !self.store.is_whole(release.content) {
+            if !self.store.is_complete(release.content) {
                 // The disk is at fault, and the release is not: the board fetches the damaged chunks again.
                 return self.advance(name, |package| package.attempt = None);
             }
@@ -63,7 +63,7 @@ impl Updater {
             }
         }
         let due: Vec<Release> = self
-            .choices()
+            .desired()
             .filter(|it| self.needs(it) && self.obstacle(it).is_none())
             .cloned()
             .collect();
@@ -103,11 +103,11 @@ impl Updater {
     fn is_overtaken(&self, Task { step, new, old, .. }: &Task) -> bool {
         let old = old.as_ref().map_or(0, |it| it.release.version);
         self.reports(&new.release.name).any(|it| {
-            // A later version may have given the name of a removed service to a new one.
+            // A later version may have given the name of a removed service to a new service.
             let is_past = it.committed == new.release.version
                 || new.release.is_removal()
                     && it.committed > new.release.version
-                    && !self.is_plain(&new.release.name, it.committed);
+                    && !self.is_file_or_folder(&new.release.name, it.committed);
             it.committed > old && (*step == Step::Rollback || is_past)
         })
     }
@@ -127,11 +127,12 @@ impl Updater {
         others.filter_map(move |board| self.notes.report(*board, name))
     }
 
-    /// Whether this release of a service that runs everywhere has ended here: by an order, or because a later release has another
-    /// `place`. Some board must have committed that release, so a mistyped label stops nothing.
+    /// Whether this release of a service that runs on every board no longer applies to this board. The cause is an
+    /// order, or a later release whose `place` excludes this board. Some board must have committed that later release,
+    /// so a mistyped label stops nothing.
     pub fn is_displaced(&self, release: &Release) -> bool {
         let all = &self.metadata.releases;
-        let leaves_out = |me: &Member| {
+        let excludes = |me: &Member| {
             all.iter().any(|it| {
                 (&it.name, &it.channel, &it.arch)
                     == (&release.name, &release.channel, &release.arch)
@@ -145,7 +146,7 @@ impl Updater {
             && (self
                 .all_everywhere_orders()
                 .any(|(name, it)| name == release.name && it.over >= release.version)
-                || self.fleet.members.get(&self.me).is_some_and(leaves_out))
+                || self.fleet.members.get(&self.me).is_some_and(excludes))
     }
 
     /// The releases that fit this board, by package.
@@ -157,18 +158,19 @@ impl Updater {
         all
     }
 
-    /// The release of each package that this board aims at.
-    pub(super) fn choices(&self) -> impl Iterator<Item = &Release> {
+    /// The release of each package that this board should have.
+    pub(super) fn desired(&self) -> impl Iterator<Item = &Release> {
         self.fitting().into_values().filter_map(|all| {
             let newest = newest(&all)?;
             if let Some(removal) = self.missed_removal(&all, newest) {
                 return Some(removal);
             }
-            // A new board must not stay empty for as long as a rollout is halted or paused. A board that skips the
-            // release must keep saying so: otherwise it would count in its wave, and lower the share of failures.
+            // A new board installs an older version while a rollout is halted or paused. But a board that skips the
+            // newest release must keep reporting that. Otherwise the board would count in its wave, and lower the share
+            // of failures.
             let is_stuck = self.version_of(&newest.name) == 0
                 && !self.skips(newest)
-                && self.plan(newest).stop().is_some();
+                && self.plan(newest).stop_reason().is_some();
             let older = all.iter().copied().filter(|it| {
                 is_stuck && it.version < newest.version && !is_revoked(it.version, &all)
             });
@@ -184,16 +186,16 @@ impl Updater {
         same > 0 && 2 * same >= versions.count()
     }
 
-    /// Whether this board lacks the release. It goes down only from a revoked version.
+    /// Whether this board should install the release. A board downgrades only from a revoked version.
     pub(super) fn needs(&self, release: &Release) -> bool {
         let Release { name, version, .. } = release;
-        let floor = self.version_of(name);
-        (*version > floor || self.is_revoked(name, floor))
+        let current = self.version_of(name);
+        (*version > current || self.is_revoked(name, current))
             && !self.skips(release)
             && self.journal.packages.get(name).is_none_or(|it| it.failure(release).is_none())
     }
 
-    /// Whether this board takes no part in the rollout, although the release fits it.
+    /// Whether this board takes no part in the rollout, although the release fits the board.
     fn skips(&self, release: &Release) -> bool {
         match release.is_removal() {
             true => self.skips_removal(release),
@@ -201,7 +203,7 @@ impl Updater {
         }
     }
 
-    /// Why this board does not begin with a release that it needs.
+    /// Why this board does not start to install a release that it needs.
     pub(crate) fn obstacle(&self, release: &Release) -> Option<String> {
         let Release { name, rollout, .. } = release;
         if let Some(attempt) = self.journal.packages.get(name).and_then(|it| it.attempt.as_ref()) {
@@ -215,8 +217,8 @@ impl Updater {
                 "the metadata has expired by this board's clock: sign and push it again".to_owned(),
             );
         }
-        // No step of a removal reads its content, and no board may have that any more.
-        if !self.store.is_whole(release.content) && !release.is_removal() {
+        // A removal needs no content. No step reads the content, and it may be gone from all boards.
+        if !self.store.is_complete(release.content) && !release.is_removal() {
             return Some(format!(
                 "has {}%",
                 self.store.get(release.content).map_or(0, |it| it.percent())
@@ -233,22 +235,23 @@ impl Updater {
         }
         let plan = self.plan(release);
         if release.version < self.version_of(name) {
-            return plan.hold_down(self.me).map(|hold| hold.to_string());
+            return plan.downgrade_blocker(self.me).map(|blocker| blocker.to_string());
         }
         if !self.has_space(release) {
             return Some(NO_SPACE.to_owned());
         }
-        let has_listened = self.gossip.has_compared
+        let has_caught_up = self.gossip.has_compared
             || self.fleet.members.len() == 1
-            || self.now.ms >= self.opened_ms + LISTEN_MS;
-        if !has_listened || !self.fleet.is_known && !rollout.waves.is_empty() {
+            || self.now.ms >= self.opened_ms + CATCH_UP_MS;
+        if !has_caught_up || !self.fleet.is_known && !rollout.waves.is_empty() {
             return Some("waits for news from other boards".to_owned());
         }
-        if self.is_passed_removal(release) {
-            // Only the newest release can be resumed, so a pause or a failure would hold this board forever.
-            return plan.before(self.me).map(|hold| hold.to_string());
+        if self.is_superseded_removal(release) {
+            // Only the newest release can be resumed, so a pause or a failure would block this board forever.
+            return plan.waits_for(self.me).map(|blocker| blocker.to_string());
         }
-        // During the first rollout of a package, all boards are empty. And no board is without a program.
+        // A board without the package counts as new, except in the package's first rollout, where no board has the
+        // package. The program is never new, because every board has one.
         let is_new = self.version_of(name) == 0
             && release.kind != Kind::Program
             && self
@@ -256,10 +259,10 @@ impl Updater {
                 .releases
                 .iter()
                 .any(|it| it.name == *name && it.version < release.version);
-        if is_new && plan.stop().is_some() && plan.has_majority() {
+        if is_new && plan.stop_reason().is_some() && plan.has_majority() {
             return None;
         }
-        plan.hold(self.me, self.now.unix).map(|hold| hold.to_string())
+        plan.blocker(self.me, self.now.unix).map(|blocker| blocker.to_string())
     }
 
     pub(super) fn version_of(&self, name: &str) -> u64 {

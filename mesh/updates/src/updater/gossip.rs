@@ -1,4 +1,5 @@
-//! Metadata and notes. A board tells its neighbours a summary, and a board that lacks something asks for it.
+//! Gossips metadata and signed statements (notes). A board sends its neighbours a summary, and a neighbour requests
+//! what it lacks.
 //!
 //! A mesh that has no repository and no notes sends nothing.
 
@@ -11,7 +12,7 @@ use crate::notes::{ClusterReport, NOTE_BYTES_MAX, NOTES_MAX};
 use crate::{Author, Id, Statement, decode_files, disk};
 
 const FILE: &str = "notes";
-/// One neighbour after the other gets the summary again, since messages may be lost.
+/// At this interval, one neighbour in turn gets the summary again, because messages may be lost.
 const REPEAT_MS: u64 = 3_000;
 /// The shortest time between two summaries for one neighbour.
 const ANNOUNCE_MS: u64 = 200;
@@ -19,7 +20,7 @@ const ANNOUNCE_MS: u64 = 200;
 const ASK_MS: u64 = 500;
 /// The longest time until the results of other boards are on the disk.
 const SAVE_MS: u64 = 5_000;
-/// The same for all notes on a gateway. Its federation must not keep the disk busy.
+/// The same limit for all notes on a gateway. Other clusters must not be able to keep the disk busy.
 const GATEWAY_SAVE_MS: u64 = 60_000;
 /// The maximum number of bytes of notes in one message.
 const NOTES_BYTES_MAX: usize = 1 << 20;
@@ -31,7 +32,7 @@ type Summary = (Versions, u64);
 #[derive(Default, Debug)]
 pub(super) struct Gossip {
     announced: BTreeMap<Id, Summary>,
-    /// The neighbours that say that they have other metadata.
+    /// The neighbours that have announced different metadata.
     ahead: BTreeMap<Id, Versions>,
     /// The neighbours whose metadata is awaited.
     asked: BTreeSet<Id>,
@@ -47,27 +48,28 @@ pub(super) struct Gossip {
 }
 
 impl Updater {
-    /// Takes the signed note of an operator, durably.
+    /// Accepts the signed note of an operator, and stores it durably.
     ///
     /// # Errors
-    /// The note does not count, or cannot be stored.
+    /// The note is refused, or cannot be stored.
     pub fn order(&mut self, signed: &[u8]) -> Result<(), Error> {
-        match self.notes.knows(signed) || self.take_note(signed) {
+        match self.notes.knows(signed) || self.accept_note(signed) {
             true => Ok(self.save_notes()?),
             false => Err(Error::Note),
         }
     }
 
-    /// Sends this text to all members, in place of the last one. The same text again costs nothing.
+    /// Sends this text to all members, as a replacement for the last report. An unchanged text is not sent again.
     pub fn post_cluster_report(&mut self, text: &str) {
-        // If this board has lost a cluster report with a higher number, that one comes back, and the next call replaces it.
+        // If this board has lost a report with a higher number, gossip brings that report back, and the next call
+        // replaces it.
         if let Some(number) = self.notes.next_cluster_report(self.me, text) {
             let body = serde_json::json!(ClusterReport { number, cluster_report: text.to_owned() });
-            self.take_note(&self.notary.seal(body.to_string().as_bytes()));
+            self.accept_note(&self.notary.seal(body.to_string().as_bytes()));
         }
     }
 
-    /// The released name of [`Self::post_cluster_report`].
+    /// The old name of [`Self::post_cluster_report`], kept for compatibility.
     #[doc(hidden)]
     pub fn post_bulletin(&mut self, text: &str) {
         self.post_cluster_report(text)
@@ -79,7 +81,7 @@ impl Updater {
         gossip.announced.retain(|peer, _| fleet.links.contains_key(peer));
         if now_ms >= gossip.repeat_ms {
             gossip.repeat_ms = now_ms + REPEAT_MS;
-            take_turn(&mut gossip.announced, &mut gossip.last_repeated);
+            pop_next(&mut gossip.announced, &mut gossip.last_repeated);
         }
         let is_due = |peer: &Id| gossip.announced.get(peer).copied().unwrap_or_default() != summary;
         let due: Vec<Id> = fleet.links.keys().copied().filter(is_due).collect();
@@ -88,7 +90,7 @@ impl Updater {
                 gossip.announce_ms = now_ms + ANNOUNCE_MS;
                 due.into_iter().for_each(|peer| self.send_summary(peer, true));
             }
-            self.soon();
+            self.tick_soon();
         }
         self.ask_for_metadata();
     }
@@ -110,7 +112,8 @@ impl Updater {
     }
 
     pub(super) fn on_metadata(&mut self, from: Id, body: &[u8]) {
-        // Each answer costs signature checks. Old files may be an honest answer that another one has overtaken.
+        // Only requested metadata is accepted, because signature checks are expensive. Old files cause no ban: a newer
+        // answer from another board may have arrived first.
         if self.gossip.asked.remove(&from)
             && let Err(error) = self.accept(&decode_files(body))
         {
@@ -122,9 +125,9 @@ impl Updater {
         let known = body.as_chunks().0.iter().take(2 * NOTES_MAX);
         let known: BTreeSet<u64> = known.map(|it| u64::from_le_bytes(*it)).collect();
         let mut bytes = 0;
-        let lacking =
+        let missing =
             self.notes.signed().filter(|(digest, _)| !known.contains(digest)).map(|it| it.1);
-        let body = disk::join(lacking.take_while(|signed| {
+        let body = disk::join(missing.take_while(|signed| {
             bytes += signed.len();
             bytes <= NOTES_BYTES_MAX
         }));
@@ -133,14 +136,14 @@ impl Updater {
 
     pub(super) fn on_notes(&mut self, body: &[u8]) -> io::Result<()> {
         for signed in disk::split(body).take(2 * NOTES_MAX) {
-            self.take_note(signed);
+            self.accept_note(signed);
         }
         self.gossip.has_compared = true;
         self.save_notes()
     }
 
-    /// Returns whether the note is new and counts.
-    pub(super) fn take_note(&mut self, signed: &[u8]) -> bool {
+    /// Verifies and stores a note. Returns whether the note is new and accepted.
+    pub(super) fn accept_note(&mut self, signed: &[u8]) -> bool {
         if signed.len() > NOTE_BYTES_MAX || self.notes.knows(signed) {
             return false;
         }
@@ -148,18 +151,18 @@ impl Updater {
         if author == Author::FormerOperator {
             self.warn(FORMER_OPERATOR.to_owned());
         }
-        let is_stranger =
+        let is_non_member =
             matches!(author, Author::Board(board) if !self.fleet.members.contains_key(&board));
-        if is_stranger || !self.notes.put(author, &body, signed) {
+        if is_non_member || !self.notes.put(author, &body, signed) {
             return false;
         }
         if author == Author::Operator {
             if !self.notes.is_gateway || self.metadata.versions().root == 0 {
                 self.gossip.save_ms = 0;
             }
-            self.take_anchor();
+            self.apply_anchor();
         }
-        self.soon();
+        self.tick_soon();
         true
     }
 
@@ -172,20 +175,20 @@ impl Updater {
             }
         }
         self.gossip.saved = self.notes.hash();
-        self.take_anchor();
+        self.apply_anchor();
         Ok(())
     }
 
     pub(super) fn save_notes(&mut self) -> io::Result<()> {
         if self.gossip.saved != self.notes.hash() && self.now.ms >= self.gossip.save_ms {
             disk::replace(&*self.disk, FILE, &disk::join(self.notes.signed().map(|it| it.1)))?;
-            let pause = if self.notes.is_gateway { GATEWAY_SAVE_MS } else { SAVE_MS };
-            (self.gossip.saved, self.gossip.save_ms) = (self.notes.hash(), self.now.ms + pause);
+            let delay = if self.notes.is_gateway { GATEWAY_SAVE_MS } else { SAVE_MS };
+            (self.gossip.saved, self.gossip.save_ms) = (self.notes.hash(), self.now.ms + delay);
         }
         Ok(())
     }
 
-    fn take_anchor(&mut self) {
+    fn apply_anchor(&mut self) {
         let first = self.notes.of_operators().next().map(|it| &it.says);
         if let Some(Statement::Anchor(root)) = first
             && let Err(error) = self.metadata.anchor(root.as_bytes())
@@ -202,13 +205,13 @@ impl Updater {
         }
         // Round robin, so that a neighbour that falsely claims newer metadata cannot keep the others from being asked.
         if self.now.ms >= gossip.ask_ms
-            && let Some(peer) = take_turn(&mut gossip.ahead, &mut gossip.last_asked)
+            && let Some(peer) = pop_next(&mut gossip.ahead, &mut gossip.last_asked)
         {
             gossip.ask_ms = self.now.ms + ASK_MS;
             self.gossip.asked.insert(peer);
             self.send(peer, Head::WantMetadata { versions: mine }, &[]);
         }
-        self.soon();
+        self.tick_soon();
     }
 
     fn send_summary(&mut self, peer: Id, asks: bool) {
@@ -222,8 +225,8 @@ impl Updater {
     }
 }
 
-/// Removes the peer after `last`, which becomes the last one.
-fn take_turn<T>(peers: &mut BTreeMap<Id, T>, last: &mut Id) -> Option<Id> {
+/// Round robin: removes and returns the peer after `last`, and updates `last`.
+fn pop_next<T>(peers: &mut BTreeMap<Id, T>, last: &mut Id) -> Option<Id> {
     *last = *peers.keys().find(|peer| **peer > *last).or(peers.keys().next())?;
     peers.remove(last).map(|_| *last)
 }

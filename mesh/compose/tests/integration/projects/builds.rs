@@ -1,4 +1,4 @@
-//! `build`.
+//! Tests the `build` key.
 
 use hedgerow_compose::BuildWhen;
 

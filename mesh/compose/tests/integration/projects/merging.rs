@@ -145,7 +145,7 @@ fn a_service_of_another_file_keeps_the_folder_of_that_file() {
 }
 
 #[test]
-fn circles_and_endless_files_are_refused() {
+fn cycles_and_too_many_files_are_refused() {
     let extends = |file| format!("services: {{a: {{extends: {{file: {file}, service: a}}}}}}");
     for (first, second, expected) in [
         ("include: [b.yaml]", "include: [./compose.yaml]", "b.yaml:1:11: compose.yaml includes"),
@@ -167,8 +167,8 @@ fn circles_and_endless_files_are_refused() {
         let error = folder.read("").unwrap_err();
         assert!(error.starts_with(expected), "{error}");
     }
-    let row: Vec<_> =
+    let chain: Vec<_> =
         (0..20).map(|n| (format!("{n}.yaml"), format!("include: [{}.yaml]", n + 1))).collect();
-    let row: Vec<_> = row.iter().map(|(name, text)| (&**name, &**text)).collect();
-    assert!(Folder::new("row", &row).read("0.yaml").unwrap_err().contains("more than 16 files"));
+    let chain: Vec<_> = chain.iter().map(|(name, text)| (&**name, &**text)).collect();
+    assert!(Folder::new("row", &chain).read("0.yaml").unwrap_err().contains("more than 16 files"));
 }

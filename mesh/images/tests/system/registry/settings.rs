@@ -1,4 +1,5 @@
-//! The settings for registries. The names under `.test` exist only for a proxy of the test, and so does Docker Hub.
+//! Tests the settings for registries. Requests for names under `.test`, and for Docker Hub, reach only the test's own
+//! proxy.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -17,41 +18,41 @@ use crate::common::{self, MemoryBlobs, architecture, archive, file, in_own_proce
 
 const NAME: &str = "nas.test:5000/busybox:1";
 
-/// A proxy that leads all names under `.test` to one registry, and refuses all others.
+/// A proxy that forwards all names under `.test` to one registry, and refuses all other names.
 struct Proxy {
     url: String,
     /// The heads of the requests.
-    asked: Arc<Mutex<Vec<String>>>,
+    requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl Proxy {
     fn to(server: &Server) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://me:secret@{}", listener.local_addr().unwrap());
-        let (asked, address) = (Arc::new(Mutex::new(Vec::new())), server.address.clone());
-        let heads = asked.clone();
+        let (requests, address) = (Arc::new(Mutex::new(Vec::new())), server.address.clone());
+        let heads = requests.clone();
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let (heads, address) = (heads.clone(), address.clone());
-                thread::spawn(move || pass_on(client, &address, &heads));
+                thread::spawn(move || forward(client, &address, &heads));
             }
         });
-        Proxy { url, asked }
+        Proxy { url, requests }
     }
 
-    /// These settings, and this proxy.
+    /// Adds this proxy to the settings.
     fn with(&self, mut settings: Value) -> Registries {
         settings["http_proxy"] = json!(self.url);
         settings["https_proxy"] = json!(self.url);
         serde_json::from_value(settings).unwrap()
     }
 
-    fn has_seen(&self, words: &str) -> bool {
-        self.asked.lock().unwrap().iter().any(|head| head.contains(words))
+    fn has_seen(&self, text: &str) -> bool {
+        self.requests.lock().unwrap().iter().any(|head| head.contains(text))
     }
 }
 
-fn pass_on(mut client: TcpStream, to: &str, heads: &Mutex<Vec<String>>) -> io::Result<()> {
+fn forward(mut client: TcpStream, to: &str, heads: &Mutex<Vec<String>>) -> io::Result<()> {
     let (mut head, mut byte) = (String::new(), [0]);
     while !head.ends_with("\r\n\r\n") {
         client.read_exact(&mut byte)?;
@@ -73,15 +74,15 @@ fn pass_on(mut client: TcpStream, to: &str, heads: &Mutex<Vec<String>>) -> io::R
     client.shutdown(Shutdown::Write)
 }
 
-/// A folder for a test that runs in a process of its own. None: this is not that process.
+/// A folder for a test that runs in a child process. None: this is the parent process, or a program is missing.
 fn begin() -> Option<TempDir> {
     let home = temp_dir();
     let programs = ["docker-registry", "skopeo", "openssl"];
     (has_programs(&programs) && in_own_process(home.path())).then_some(home)
 }
 
-/// A registry without TLS that has `busybox:1`. Others in the same folder have the image, too.
-fn filled(home: &Path) -> Server {
+/// A registry without TLS that has `busybox:1`. Other registries with the same `home` also have the image.
+fn registry_with_image(home: &Path) -> Server {
     let mut blobs = MemoryBlobs::default();
     let image = blobs.image(architecture(), &[archive(&[file("a", "text")])]);
     common::write(&home.join("layout"), &blobs.layout(&image, "1"));
@@ -99,15 +100,15 @@ fn fetch(home: &Path, name: &str, settings: Registries) {
 }
 
 #[track_caller]
-fn fails(settings: &Registries, name: &str, words: &str) {
+fn fails(settings: &Registries, name: &str, text: &str) {
     let error = settings.resolve(name).unwrap_err().to_string();
-    assert!(error.contains(words) && !error.contains("secret"), "{error}");
+    assert!(error.contains(text) && !error.contains("secret"), "{error}");
 }
 
 #[test]
 fn a_registry_without_tls_must_be_listed() {
     let Some(home) = begin() else { return };
-    let server = filled(home.path());
+    let server = registry_with_image(home.path());
     let proxy = Proxy::to(&server);
     // Loopback needs no setting, no proxy and no certificates on the board.
     proxy.with(json!({})).resolve(&format!("{}/busybox:1", server.address)).unwrap();
@@ -124,7 +125,7 @@ fn a_registry_without_tls_must_be_listed() {
 fn certificates_are_read_as_docker_reads_them() {
     let Some(home) = begin() else { return };
     let (home, folder) = (home.path(), home.path().join("certs.d/nas.test:5000"));
-    drop(filled(home));
+    drop(registry_with_image(home));
     let mut tls = certificate(home, "registry");
     let server = registry(home, &Value::Null, &tls);
     let proxy = Proxy::to(&server);
@@ -148,10 +149,10 @@ fn certificates_are_read_as_docker_reads_them() {
     settings.resolve("nas.test:5001/busybox:1").unwrap();
     fails(&settings, "other.test/busybox:1", "not valid for name");
 
-    // A certificate that an authority has signed, for a registry that wants one of the client.
-    let words = "req -x509 -key client.key -CA registry.pem -CAkey registry.key -subj /CN=nas -out signed.pem \
+    // A registry with a CA-signed certificate, which requires a client certificate.
+    let args = "req -x509 -key client.key -CA registry.pem -CAkey registry.key -subj /CN=nas -out signed.pem \
                  -addext subjectAltName=DNS:nas.test -addext basicConstraints=CA:FALSE";
-    let openssl = Command::new("openssl").args(words.split(' ')).current_dir(home).status();
+    let openssl = Command::new("openssl").args(args.split(' ')).current_dir(home).status();
     assert!(openssl.unwrap().success());
     fs::remove_file(&system).unwrap();
     tls["certificate"] = json!(home.join("signed.pem"));
@@ -169,7 +170,7 @@ fn certificates_are_read_as_docker_reads_them() {
 #[test]
 fn mirrors_are_asked_in_their_order_before_docker_hub() {
     let Some(home) = begin() else { return };
-    let server = filled(home.path());
+    let server = registry_with_image(home.path());
     let repositories = home.path().join("registry/docker/registry/v2/repositories");
     fs::create_dir(repositories.join("library")).unwrap();
     fs::rename(repositories.join("busybox"), repositories.join("library/busybox")).unwrap();
