@@ -73,7 +73,7 @@ use crate::runtime::hosts::{Hosts, Overrun};
 
 /// Capacity of the node's command queue.
 const REQUESTS_MAX: usize = 256;
-/// How long the journal's thread of a node that was dropped a moment ago may take to end.
+/// How long to wait for the lock of the data folder. The journal thread of a dropped node holds the lock for a moment.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How to start a node.
@@ -142,8 +142,7 @@ impl Node {
     /// Starts a node on the current tokio runtime.
     ///
     /// # Errors
-    /// The data folder, the journal, the ticket or a listening address cannot be used; each has its
-    /// own sentence.
+    /// The data folder, the journal, the ticket or a listening address cannot be used. Each case has its own message.
     #[cfg(feature = "net")]
     pub async fn start(settings: Settings) -> Result<Self, StartError> {
         Self::start_with(settings, NatSettings::default(), None).await
@@ -196,7 +195,7 @@ impl Node {
             .await
     }
 
-    /// As [`Node::start`], for a program that hosts services itself. The log gives its advice in `terms`.
+    /// As [`Node::start`], for a program that hosts services itself. `terms` selects the wording of advice in the log.
     pub(crate) async fn start_hosting(
         settings: Settings,
         nat: NatSettings,
@@ -213,12 +212,12 @@ impl Node {
         let head = Head { version, config, seed: *random_seed(), durable, held, now };
         let node = head.node()?;
         let recorder = recorder(&settings, &head)?;
-        let (fronts, published) = (publish::hosts_of(&settings.listen), publish::Faults::default());
+        let (listen_hosts, published) = (publish::hosts_of(&settings.listen), publish::Faults::default());
         let swarm_config = swarm_config(&settings, identity.clone());
         let (swarm, swarm_events) =
             swarm::start(swarm_config.clone()).await.map_err(ListenError::from)?;
-        let no_thread = |source| StartError::System { what: "a thread", source };
-        let journal = journal.spawn(lock.clone()).map_err(no_thread)?;
+        let thread_error = |source| StartError::System { what: "a thread", source };
+        let journal = journal.spawn(lock.clone()).map_err(thread_error)?;
         let (requests, request_queue) = mpsc::channel(REQUESTS_MAX);
         let (id, stop, observer) = (identity.public(), Arc::new(Notify::new()), Observer::new());
         #[cfg(feature = "net")]
@@ -230,7 +229,7 @@ impl Node {
         let (places, supervisors) = (observer.places(), services::supervisors(home.path()));
         let planner = Planner::new(&swarm, settings.announce, nat, places.clone(), supervisors);
         let tunnels = planner.tunnels.clone();
-        let publisher = publish::start(fronts, places, published.clone(), tunnels.clone());
+        let publisher = publish::start(listen_hosts, places, published.clone(), tunnels.clone());
         let ((remote, calls), is_gateway) = (mpsc::channel(REQUESTS_MAX), services.is_gateway());
         let client = Client {
             services: services.handle(),
@@ -246,7 +245,7 @@ impl Node {
         #[cfg(feature = "net")]
         services.connect(client.clone(), &swarm);
         #[cfg(feature = "net")]
-        client.begin_history(&lock, head.durable.incarnation.0 == 0).map_err(no_thread)?;
+        client.begin_history(&lock, head.durable.incarnation.0 == 0).map_err(thread_error)?;
         let driver = Driver {
             node,
             swarm,
@@ -377,7 +376,7 @@ fn open_journal(home: &Home) -> Result<(Journal, Durable, Keypair), StartError> 
     Ok((journal, durable, identity))
 }
 
-/// Whether the journal has a role that only a board with a disk gets: a vote beside other voters, or a service with a state.
+/// Whether the journal records a role that needs a persistent disk: one of several voters, or a service with a state.
 fn needs_disk(durable: &Durable, me: NodeId) -> bool {
     let voters = durable.table.as_ref().map(|table| table.electorate()).unwrap_or_default();
     let orders = durable.assigned.values().filter_map(|it| durable.specs.get(&it.row.spec));

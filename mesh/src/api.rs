@@ -52,8 +52,8 @@ const HEADER_BYTES_MAX: usize = 16 * 1024;
 const DRAIN_WAIT: Duration = Duration::from_secs(2);
 /// The pause after an error of `accept`, for example when no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// The socket in the data folder. It has a folder of its own, because a service sees folders, and finds there
-/// also the socket of a later start. `api.sock` is a link to it.
+/// The socket in the data folder. It has a folder of its own: a service that sees this folder also finds the socket of
+/// a later agent there. `api.sock` is a link to the socket.
 const SOCKET: &str = "api/sock";
 
 /// The server of the control socket. Dropping it stops it at once.
@@ -122,7 +122,7 @@ struct Routers {
 }
 
 impl Routers {
-    /// `None` for other users.
+    /// The router for the peer of this connection. `None` if the peer's user has no access.
     fn of(&self, stream: &UnixStream) -> Option<Router> {
         let peer = stream.peer_cred().ok()?;
         if peer.pid().is_some_and(hedgerow_shim::is_of_a_service) {
@@ -136,10 +136,10 @@ impl Routers {
 fn bind(socket: &Path, link: &Path) -> io::Result<UnixListener> {
     let folder = socket.parent().unwrap_or(socket);
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    // A service of root may run as another user. Nobody else gets through the data folder, if that is closed.
+    // If the agent is root, a service may run as another user. A private data folder keeps all other users out.
     let home = link.parent().unwrap_or(link);
-    let is_closed = fs::metadata(home)?.permissions().mode() & 0o077 == 0;
-    let (folder_mode, rights) = match geteuid().is_root() && is_closed {
+    let is_private = fs::metadata(home)?.permissions().mode() & 0o077 == 0;
+    let (folder_mode, socket_mode) = match geteuid().is_root() && is_private {
         true => (0o711, 0o666),
         false => (0o700, 0o600),
     };
@@ -147,7 +147,7 @@ fn bind(socket: &Path, link: &Path) -> io::Result<UnixListener> {
     remove(socket)?;
     // Nobody else can connect before the permissions are set: this folder or the data folder is closed to others.
     let listener = ShortPath::of(socket).and_then(|short| UnixListener::bind(short.path()))?;
-    fs::set_permissions(socket, Permissions::from_mode(rights))?;
+    fs::set_permissions(socket, Permissions::from_mode(socket_mode))?;
     // In release 0.1.0, the socket itself was here.
     if fs::read_link(link).is_ok_and(|target| target == Path::new(SOCKET)) {
         return Ok(listener);

@@ -111,7 +111,7 @@ impl Gateway {
     /// # Errors
     /// No board serves this client.
     pub async fn open(&self) -> Result<Box<dyn Stream>, Error> {
-        // If the session has ended just now, the caller sees that like an end a moment later.
+        // If the session has just ended, the caller gets a closed stream, as if the session had ended a moment later.
         let stream = self.link().await?.1.open().await;
         Ok(stream.map_or_else(|| Box::new(tokio::io::duplex(1).0) as _, |it| Box::new(it) as _))
     }
@@ -144,15 +144,15 @@ impl Gateway {
     }
 
     async fn link(&self) -> Result<(Contact, Arc<Session>), Error> {
-        let mut kept = self.link.lock().await;
-        kept.take_if(|link| link.session.is_closed() || link.watch.is_finished());
-        let link = match &mut *kept {
+        let mut cached = self.link.lock().await;
+        cached.take_if(|link| link.session.is_closed() || link.watch.is_finished());
+        let link = match &mut *cached {
             Some(link) => link,
             None => {
                 let avoided = self.avoided.lock().await.clone();
                 let connect =
                     runtime()?.spawn(connect(self.home.clone(), self.options.clone(), avoided));
-                kept.insert(connect.await.map_err(failed)??)
+                cached.insert(connect.await.map_err(failed)??)
             }
         };
         Ok((link.board.clone(), link.session.clone()))
@@ -166,7 +166,7 @@ async fn connect(
 ) -> Result<Link, Error> {
     let mut profile = Profile::read(&home)?;
     let found = match search::search(&profile, &profile.operator()?, &options, &avoided).await {
-        // This client could make the ticket only through a board.
+        // A new ticket needs a board, so the advice names the alternative that needs only the root key.
         Err(Error::Refused { board, why }) if profile.root_key() == RootKey::Valid => {
             let key = home.join("operator.key");
             let why = format!("{why}. Or remove {}: the root key makes a new one", key.display());
@@ -178,7 +178,7 @@ async fn connect(
     let board =
         profile.learn(&found.board, &found.welcome, options.via.is_none() && avoided.is_empty());
     if profile != before {
-        // The command works without it, and the next one tries again.
+        // The command works even if this write fails, and the next command tries again.
         let _ = profile.write();
     }
     let session = Arc::new(found.line.into_session());
@@ -186,8 +186,8 @@ async fn connect(
 }
 
 async fn watch(session: Arc<Session>) {
-    if let Ok(Some(mut signs)) = timeout(SILENCE_TIMEOUT, session.accept()).await {
-        while let Ok(Ok(1..)) = timeout(SILENCE_TIMEOUT, signs.read(&mut [0; 64])).await {}
+    if let Ok(Some(mut heartbeats)) = timeout(SILENCE_TIMEOUT, session.accept()).await {
+        while let Ok(Ok(1..)) = timeout(SILENCE_TIMEOUT, heartbeats.read(&mut [0; 64])).await {}
     }
     session.close();
 }

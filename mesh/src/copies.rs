@@ -50,7 +50,7 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
 use self::capture::{CaptureFailure, FreezeError, Freezer, capture_as};
-use self::efforts::Efforts;
+use self::efforts::Compression;
 use self::fetch::{FetchError, Fetcher, Job};
 use self::folder::preserve::Superseded;
 use self::log::{Feeds, Inboxes};
@@ -66,9 +66,9 @@ const INPUTS_MAX: usize = 256;
 /// The driver's handle.
 #[derive(Debug)]
 pub(crate) struct Copies {
-    /// The write logs that this board sends …
+    /// The write logs that this board sends.
     pub(crate) feeds: Feeds,
-    /// … and those that it receives.
+    /// The write logs that this board receives.
     pub(crate) inboxes: Inboxes,
     store_workers: StoreWorkers,
     server: Arc<Server>,
@@ -82,7 +82,7 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    /// Works with these stores. The results come out of the queue.
+    /// Returns the handle, and the queue that delivers the results.
     pub(crate) fn new(store_workers: StoreWorkers) -> (Self, mpsc::Receiver<Input>) {
         let (inputs, outcomes) = mpsc::channel(INPUTS_MAX);
         store_workers.report_to(&inputs);
@@ -151,7 +151,7 @@ impl Copies {
             Input::Fetched { instance, id, result: Ok(_), .. } => {
                 self.inboxes.on_stored(instance, *id)
             }
-            // The receipts may count on a state that is gone.
+            // The acknowledgements of the write log may depend on a state that is gone.
             Input::Spoilt { instance, .. } => self.inboxes.close(instance),
             Input::Workload { instance, report } => self.feeds.on_report(instance, report),
             _ => {}
@@ -182,7 +182,8 @@ impl Copies {
         self.store_workers.known(instance)
     }
 
-    /// The same for a state that does not come through [`Copies::fetch`].
+    /// The queue of an instance's store, which is created if necessary. For a state that does not come through
+    /// [`Copies::fetch`].
     pub(crate) fn store_for(&self, instance: &Instance) -> Result<Queue, StoreWorkerError> {
         self.store_workers.of(instance)
     }
@@ -192,9 +193,9 @@ impl Copies {
         self.inputs.clone()
     }
 
-    /// The compression levels ("efforts") for the deltas of this board.
-    pub(crate) fn efforts(&self) -> Efforts {
-        self.server.efforts.clone()
+    /// The compression levels for the deltas of this board.
+    pub(crate) fn compression(&self) -> Compression {
+        self.server.compression.clone()
     }
 
     /// Keeps these states of an instance, and deletes the others.
@@ -259,7 +260,7 @@ impl Copies {
             let _ = inputs.send(Input::Fetched { instance: of, id, from, result }).await;
             if let (true, Some(queue), Some(spec)) = (arrived, queue, spec) {
                 // If the queue is full, the next state triggers this again.
-                let _ = queue.put(move |worker| worker.fill(&spec));
+                let _ = queue.put(move |worker| worker.prepare_takeover(&spec));
             }
         });
         if let Some(older) = self.fetching.insert(instance, task) {

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! cluster's node ── status ──▶ survey ─── report ───▶ second node ◀──▶ other gateways
-//!                ◀── import ── releases ◀── cargo ───
+//!                ◀── import ── releases ◀── files ───
 //!                ◀── TCP ───── requests ◀────────────
 //! ```
 //!
@@ -61,11 +61,11 @@ pub(crate) struct Shared {
     node: Client,
     folder: PathBuf,
     clusters: watch::Sender<Arc<[Cluster]>>,
-    keeper: backups::BackupServer,
-    /// Whether it stores the releases of the federation.
-    carries: AtomicBool,
-    /// Connections into the cluster take turns.
-    connects: tokio::sync::Mutex<()>,
+    backup_server: backups::BackupServer,
+    /// Whether this gateway stores the releases of the federation.
+    stores_releases: AtomicBool,
+    /// Only one connection into the cluster is opened at a time.
+    connect_lock: tokio::sync::Mutex<()>,
 }
 
 /// The full id of a mesh, as in JSON. The `Display` form is so short that another cluster could forge it.
@@ -90,10 +90,10 @@ impl Federation {
             board,
             home: home.to_owned(),
             node: node.client(),
-            keeper: backups::BackupServer::new(&folder),
+            backup_server: backups::BackupServer::new(&folder),
             folder,
-            carries: AtomicBool::new(false),
-            connects: tokio::sync::Mutex::default(),
+            stores_releases: AtomicBool::new(false),
+            connect_lock: tokio::sync::Mutex::default(),
             clusters: watch::Sender::new(Arc::default()),
         });
         shared.node.serve_gateway_requests(requests::server(&shared)).await;
@@ -110,8 +110,8 @@ impl Federation {
 }
 
 impl Shared {
-    pub(crate) fn carries(&self) -> bool {
-        self.carries.load(Ordering::Relaxed)
+    pub(crate) fn stores_releases(&self) -> bool {
+        self.stores_releases.load(Ordering::Relaxed)
     }
 
     pub(crate) fn clusters(&self) -> Arc<[Cluster]> {

@@ -76,7 +76,7 @@ use crate::runtime::hosts::Hosts;
 /// How long a shutdown waits until the standbys have taken over.
 #[cfg(feature = "net")]
 const HAND_OVER_MAX: Duration = Duration::from_secs(10);
-/// After that: how long a shutdown waits until services without a standby have ended.
+/// How long a shutdown then waits until services without a standby have ended.
 #[cfg(feature = "net")]
 const STOP_MAX: Duration = Duration::from_secs(6);
 /// The polling interval for a condition that has no notification.
@@ -102,14 +102,14 @@ pub struct Mesh {
 #[derive(Debug)]
 struct Alive {
     node: Node,
-    keeps_members: JoinHandle<()>,
+    members_task: JoinHandle<()>,
     #[cfg(feature = "control")]
     control: Option<Control>,
 }
 
 impl Drop for Alive {
     fn drop(&mut self) {
-        self.keeps_members.abort();
+        self.members_task.abort();
     }
 }
 
@@ -175,7 +175,7 @@ impl Mesh {
         self.id
     }
 
-    /// Its data folder. Beside this program, `hedgerow --home` takes it.
+    /// This board's data folder. While this program runs, `hedgerow --home` can use that folder.
     pub fn data_dir(&self) -> &Path {
         &self.home
     }
@@ -388,7 +388,7 @@ impl Mesh {
     }
 
     /// Waits until the node takes part in the mesh.
-    async fn has_begun(&self) -> Result<(), MeshError> {
+    async fn wait_until_started(&self) -> Result<(), MeshError> {
         loop {
             match self.ask(Command::Status).await? {
                 Reply::Status(status) if status.view != ViewState::Starting => return Ok(()),
@@ -399,12 +399,12 @@ impl Mesh {
 
     async fn start(node: Node, builder: Builder, home: PathBuf) -> Result<Self, MeshError> {
         let client = node.client().in_terms(Terms::METHODS);
-        let (members, keeps_members) = members::keep(client.clone());
+        let (members, members_task) = members::keep(client.clone());
         #[cfg(feature = "control")]
         let control = Control::start(&Home::at(&home), node.client());
         let alive = Alive {
             node,
-            keeps_members,
+            members_task,
             #[cfg(feature = "control")]
             control: control
                 .inspect_err(|error| {
@@ -424,7 +424,7 @@ impl Mesh {
             operator: builder.operator,
             members,
         };
-        mesh.has_begun().await?;
+        mesh.wait_until_started().await?;
         let mut members = mesh.members.clone();
         let is_listed = members.wait_for(|members| members.iter().any(|member| member.me));
         is_listed.await.map_err(|_| MeshError::Gone)?;

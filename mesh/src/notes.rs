@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 #[derive(Serialize, Deserialize)]
-struct Sealed {
+struct SignedNote {
     signer: PublicKey,
     /// None: the signer is a board.
     operator: Option<Credential>,
@@ -42,7 +42,7 @@ pub fn sign_note(note: &Note, key: &Keypair, credential: Credential) -> Vec<u8> 
 /// A note that is too large becomes empty, and the updater refuses it.
 fn seal(body: Vec<u8>, key: &Keypair, operator: Option<Credential>) -> Vec<u8> {
     let signature = key.sign(Domain::UpdateNote, &body);
-    codec::encode(&Sealed { signer: key.public(), operator, signature, body }).unwrap_or_default()
+    codec::encode(&SignedNote { signer: key.public(), operator, signature, body }).unwrap_or_default()
 }
 
 impl Notary for Keys {
@@ -51,10 +51,11 @@ impl Notary for Keys {
     }
 
     fn open(&self, signed: &[u8]) -> Option<(Author, Vec<u8>)> {
-        let sealed: Sealed = codec::decode(signed).ok()?;
-        // Any board could make new notes of an old one by adding bytes.
+        let sealed: SignedNote = codec::decode(signed).ok()?;
+        // Only the canonical encoding is accepted. Otherwise any board could turn an old note into new ones by adding
+        // bytes.
         codec::encode(&sealed).ok().filter(|bytes| bytes == signed)?;
-        let Sealed { signer, operator, signature, body } = sealed;
+        let SignedNote { signer, operator, signature, body } = sealed;
         signer.verify(Domain::UpdateNote, &body, &signature).then_some(())?;
         let Some(credential) = operator else { return Some((Author::Board(Id(signer.0)), body)) };
         let trust = self.trust.borrow();

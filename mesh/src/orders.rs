@@ -196,8 +196,8 @@ pub struct Orders {
     is_pasted: bool,
     /// If this is set, nothing is changed or stored, and what would happen is recorded here.
     preview: Option<Arc<Mutex<Preview>>>,
-    /// The states with which an order to run a service lets its new instances begin, by ordinal.
-    given: Vec<(u16, CheckpointId)>,
+    /// The uploaded states from which the new instances of a `run` order start, by ordinal.
+    initial_states: Vec<(u16, CheckpointId)>,
 }
 
 /// An open step. Dropping it ends the step.
@@ -218,7 +218,7 @@ impl Orders {
             is_member: false,
             is_pasted: false,
             preview: None,
-            given: Vec::new(),
+            initial_states: Vec::new(),
         }
     }
 
@@ -248,9 +248,9 @@ impl Orders {
     /// The board does not answer.
     pub async fn instances_of(&self, name: &str) -> Result<Vec<InstanceView>> {
         let all = self.board.instances().await?.into_iter();
-        let (whole, mut others): (Vec<_>, Vec<_>) = all.partition(|it| it.service() == name);
+        let (of_service, mut others): (Vec<_>, Vec<_>) = all.partition(|it| it.service() == name);
         others.retain(|it| format!("{}.{}", it.service(), it.ordinal) == name);
-        Ok(if whole.is_empty() { others } else { whole })
+        Ok(if of_service.is_empty() { others } else { of_service })
     }
 
     /// Gives a board a task in the name of the operator. The channel has its input and output.
@@ -268,7 +268,7 @@ impl Orders {
     }
 
     /// After an update, the old program may still run here. It would reject an order that it cannot read as forged.
-    async fn board_speaks(&self, wire: u16, cannot: &'static str) -> Result<()> {
+    async fn require_wire(&self, wire: u16, cannot: &'static str) -> Result<()> {
         if wire > WIRE_VERSION_MIN && self.board.wire_max().await? < wire {
             return Err(Error::UpdateFirst { cannot });
         }
@@ -280,15 +280,15 @@ impl Orders {
     async fn wait(
         &self,
         name: &str,
-        most: Duration,
+        time_limit: Duration,
         mut is_wanted: impl FnMut(&InstanceView) -> bool,
     ) -> Result<(Option<InstanceView>, bool)> {
         let begun = Instant::now();
         loop {
             let found = self.find(name).await?;
-            let is_so = found.as_ref().is_some_and(&mut is_wanted);
-            if is_so || begun.elapsed() > most {
-                return Ok((found, is_so));
+            let matches = found.as_ref().is_some_and(&mut is_wanted);
+            if matches || begun.elapsed() > time_limit {
+                return Ok((found, matches));
             }
             sleep(POLL_INTERVAL).await;
         }

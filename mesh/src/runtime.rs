@@ -1,8 +1,8 @@
 //! The instances on this board: a small thread for each one, between its shim and the driver.
 //!
 //! The node decides. This module executes `Start`, `Extend`, `Thaw`, `Stop` and `Commit`, and reports the
-//! results. A thread ([`worker`]) sleeps until its shim or the driver has something for it. It decides
-//! nothing: the shim keeps the deadline, even if this thread or the whole agent is gone.
+//! results. A thread ([`worker`]) sleeps until its shim or the driver has something for it. The thread decides nothing:
+//! the shim enforces the lease deadline, even if this thread or the whole agent is gone.
 
 mod backend;
 pub(crate) mod calendar;
@@ -135,11 +135,11 @@ fn may_run(found: &process::Found, name: &str) -> bool {
         process::Found::Unclear { files, .. } => files,
         _ => return false,
     };
-    instance::Instance::load(files).map_or(true, |what| what.folder.ends_with(name))
+    instance::Instance::load(files).map_or(true, |config| config.folder.ends_with(name))
 }
 
 impl Workloads {
-    /// Finds the instances that an earlier agent left running, continues with them, and reports them.
+    /// Finds the instances that an earlier agent left running, adopts them, and reports them.
     pub(crate) fn open(
         shim: &Path,
         home: &Path,
@@ -213,7 +213,7 @@ impl Workloads {
         self.backends.images.clone()
     }
 
-    /// The rules of this board for containers.
+    /// The firewall rules of this board for containers.
     #[cfg(feature = "containers")]
     pub(crate) fn firewall(&self) -> firewall::Firewall {
         self.backends.firewall.clone()
@@ -227,30 +227,31 @@ impl Workloads {
     fn adopt(&self, found: process::Found) {
         match found {
             process::Found::Running(mut handle) => {
-                let what = instance::Instance::load(handle.files()).ok();
-                let Some(what) = what.filter(|what| is_service_name(&what.service)) else {
+                let config = instance::Instance::load(handle.files()).ok();
+                let Some(config) = config.filter(|config| is_service_name(&config.service)) else {
                     tracing::warn!(
                         "a shim without a readable instance file: it ends with its lease"
                     );
                     return;
                 };
-                let key = Instance { service: Name::capped(&what.service), ordinal: what.ordinal };
-                let epoch = Epoch(what.epoch);
-                let spec = Digest16::parse(&what.spec);
-                let found = Found { epoch, spec, ports: ports_of(&what) };
+                let key = Instance { service: Name::capped(&config.service), ordinal: config.ordinal };
+                let epoch = Epoch(config.epoch);
+                let spec = Digest16::parse(&config.spec);
+                let found = Found { epoch, spec, ports: ports_of(&config) };
                 let is_everywhere = everywhere::Ordinal::of(&key).is_some();
                 let workers = if is_everywhere { &self.everywhere.workers } else { &self.workers };
-                // The driver reads only after all were found. If the queue is full, an instance is not reported.
+                // The driver reads the queue only after all instances were found. If the queue is full, an instance is
+                // not reported.
                 if workers.report(&key, Report::Found(found)) {
                     let _ = handle.status();
-                    let backend = self.backends.of_shim(&what);
+                    let backend = self.backends.of_shim(&config);
                     let shim = handle.shim_pid();
                     workers.spawn((key.clone(), epoch), true, move |thread| {
-                        let exit = backend.adopt(thread, &what, *handle);
-                        links::ended(&what.folder);
+                        let exit = backend.adopt(thread, &config, *handle);
+                        links::ended(&config.folder);
                         Ok(exit)
                     });
-                    // The first measurement must not take the instance for another program.
+                    // The first memory measurement must not count the instance as another program.
                     if let Some(worker) = workers.of(&key) {
                         worker.shared.shim.store(shim, Ordering::Relaxed);
                     }
@@ -340,7 +341,7 @@ impl Workloads {
             };
             let Some(result) = result else { return };
             if let (Ok(()), Ok((_, job)), None) = (&result, &job, &replaced) {
-                drills.stands_by(job, order);
+                drills.on_standby_check(job, order);
             }
             workers.report(&instance, Report::Checked { order, result });
         });

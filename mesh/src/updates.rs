@@ -46,7 +46,7 @@ const EVENTS_MAX: usize = 256;
 pub enum Request {
     /// Changes nothing.
     Status,
-    /// Spreads a note from [`sign_note`].
+    /// Sends a note (a signed control message) from [`sign_note`] to all boards.
     Note(Vec<u8>),
     /// Imports a repository, and spreads it.
     Import {
@@ -84,8 +84,8 @@ enum Event {
 pub(crate) struct GatewayCall {
     /// The report about its cluster.
     pub(crate) cluster_report: Option<String>,
-    /// Whether it gives the releases of the federation space on its disk.
-    pub(crate) carries: bool,
+    /// Whether the gateway stores the releases of the federation.
+    pub(crate) stores_releases: bool,
 }
 
 /// The handle for the updater of a node.

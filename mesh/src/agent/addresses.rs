@@ -30,7 +30,7 @@ enum Usefulness {
     Temporary,
     /// The interface connects containers or virtual machines inside this board.
     Inside,
-    /// The address belongs to a service, and soon to another board. Or it leads to containers of this board.
+    /// A floating address, which moves to other boards with its service. Or an address in the network of containers.
     None,
 }
 
@@ -45,9 +45,9 @@ pub(super) struct Interfaces {
 impl Interfaces {
     /// Asks the kernel. The result is empty if the kernel refuses.
     pub(super) async fn read() -> Self {
-        let asked = match rtnetlink::new_connection() {
+        let result = match rtnetlink::new_connection() {
             Ok((connection, handle, _)) => tokio::select! {
-                asked = ask(&handle) => asked,
+                asked = query_kernel(&handle) => asked,
                 () = connection => Err(rtnetlink::Error::RequestFailed),
             },
             Err(error) => {
@@ -55,7 +55,7 @@ impl Interfaces {
                 return Self::default();
             }
         };
-        asked.unwrap_or_else(|error| {
+        result.unwrap_or_else(|error| {
             tracing::debug!(%error, "the system does not report its network interfaces");
             Self::default()
         })
@@ -90,7 +90,7 @@ impl Interfaces {
     }
 }
 
-async fn ask(handle: &rtnetlink::Handle) -> Result<Interfaces, rtnetlink::Error> {
+async fn query_kernel(handle: &rtnetlink::Handle) -> Result<Interfaces, rtnetlink::Error> {
     let links: Vec<LinkMessage> = handle.link().get().execute().try_collect().await?;
     let routes = handle.route().get(RouteMessage::default()).execute();
     let routes: Vec<RouteMessage> = routes.try_collect().await?;
@@ -108,9 +108,9 @@ async fn ask(handle: &rtnetlink::Handle) -> Result<Interfaces, rtnetlink::Error>
             return Some((ip, Usefulness::None));
         }
         // IPv4 has the same flag for a second address in one network.
-        let passing = AddressHeaderFlags::Secondary | AddressHeaderFlags::Deprecated;
-        let is_passing = ip.is_ipv6() && address.header.flags.intersects(passing);
-        Some((ip, if is_passing { interface.max(Usefulness::Temporary) } else { interface }))
+        let temporary = AddressHeaderFlags::Secondary | AddressHeaderFlags::Deprecated;
+        let is_temporary = ip.is_ipv6() && address.header.flags.intersects(temporary);
+        Some((ip, if is_temporary { interface.max(Usefulness::Temporary) } else { interface }))
     });
     let networks = addresses.iter().filter_map(|it| Some((ip_of(it)?, it.header.prefix_len)));
     Ok(Interfaces { known: known.collect(), networks: networks.collect() })

@@ -125,7 +125,7 @@ fn member_in(reply: &Reply<Reason>) -> Option<NodeId> {
 }
 
 impl Client {
-    /// Gives a command and waits for the answer. An error reply becomes [`AskError::Refused`].
+    /// Sends a command and waits for the answer. An error reply becomes [`AskError::Refused`].
     ///
     /// # Errors
     /// The node has stopped, or refuses.
@@ -155,7 +155,7 @@ impl Client {
         #[cfg(not(feature = "net"))]
         let workloads = self.instances().await?;
         #[cfg(feature = "net")]
-        let (workloads, verdict) = self.judge(&coded, cut_off).await?;
+        let (workloads, diagnosis) = self.diagnose(&coded, cut_off).await?;
         #[cfg(feature = "net")]
         if seen.master.is_some() {
             warnings.extend(self.undeclared(&workloads));
@@ -171,9 +171,9 @@ impl Client {
             published: self.places().to_vec(),
             warnings,
             #[cfg(feature = "net")]
-            problems: Some(verdict.problems),
+            problems: Some(diagnosis.problems),
             #[cfg(feature = "net")]
-            notices: verdict.notices,
+            notices: diagnosis.notices,
         };
         #[cfg(feature = "net")]
         let status = {

@@ -41,7 +41,7 @@ pub(crate) enum TrySubmitError {
 }
 
 impl Client {
-    /// Gives a command and waits for the reply.
+    /// Sends a command and waits for the reply.
     ///
     /// # Errors
     /// The node has stopped.
@@ -49,7 +49,7 @@ impl Client {
         Ok(self.in_words(self.ask_for_codes(command).await?))
     }
 
-    /// A copy of this handle whose replies phrase their advice in these terms.
+    /// A copy of this handle. `terms` selects the wording of the advice in its replies.
     pub(crate) fn in_terms(self, terms: &'static Terms) -> Self {
         Self { terms, ..self }
     }
@@ -98,7 +98,7 @@ impl Client {
         })
     }
 
-    /// Changes whenever a service may be reached somewhere else.
+    /// A counter that changes whenever the address of a service may have changed.
     pub(crate) fn moves(&self) -> watch::Receiver<u64> {
         self.watcher.moves()
     }
@@ -108,7 +108,7 @@ impl Client {
         &self.tunnels
     }
 
-    /// The published ports, and where each leads now.
+    /// The published ports, and the current target of each port.
     pub(crate) fn places(&self) -> publish::Places {
         self.watcher.places()
     }

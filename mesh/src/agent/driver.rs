@@ -38,7 +38,7 @@ use crate::board::journal::{Persisted, Worker};
 
 /// How often the wall clock and the network interfaces are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The maximum number of frames that are handled before their answers leave.
+/// The maximum number of frames that are handled before their answers are sent.
 const ROUND_FRAMES_MAX: usize = 32;
 
 /// A command, and the channel for its reply.
@@ -61,7 +61,7 @@ pub(crate) struct Driver {
     pub(crate) requests: mpsc::Receiver<Request>,
     pub(crate) stop: Arc<Notify>,
     pub(crate) observer: Observer,
-    /// The terms of the advice in the log.
+    /// Selects the wording of advice in the log.
     pub(crate) terms: &'static words::Terms,
     /// Records every call of the node, if that is wanted.
     pub(crate) recorder: Option<Recorder>,
@@ -82,7 +82,7 @@ pub(crate) struct State {
     connected: BTreeSet<NodeId>,
     /// The peers whose frames wait for the end of this round, so that they share a packet.
     unflushed: BTreeSet<NodeId>,
-    /// A member is up or down, so services may be reached or not.
+    /// A member went up or down, so the reachability of services may have changed.
     members_changed: bool,
     /// Whether the input that is being handled [is routine](Services::take_routine).
     is_routine: bool,
@@ -106,7 +106,7 @@ impl Driver {
         self.state.backlog.extend(build_commit().map(Input::BuildCommit));
         self.announce_addresses(Interfaces::read().await);
         loop {
-            self.settle();
+            self.run_due_work();
             self.flush();
             if let Some(why) = self.state.halted.take() {
                 self.swarm.shutdown().await;
@@ -151,7 +151,7 @@ impl Driver {
                     self.observer.log_summaries();
                     self.services.clean_up(&self.node);
                 }
-                // These three take turns: a program that floods a topic must not keep heartbeats out.
+                // These three have equal priority: a program that floods a topic must not starve heartbeats.
                 work = async {
                     tokio::select! {
                         Some(request) = self.requests.recv() => Work::Request(request),
@@ -172,7 +172,7 @@ impl Driver {
     }
 
     /// Handles everything that is due now, and everything that follows from it.
-    fn settle(&mut self) {
+    fn run_due_work(&mut self) {
         loop {
             while let Some(input) = self.state.backlog.pop_front() {
                 self.input(input);
@@ -196,7 +196,7 @@ impl Driver {
             }
             self.record(now, None);
             self.node.handle_timeout(now, &mut self.state.effects);
-            self.carry_out();
+            self.execute_effects();
         }
     }
 
@@ -205,7 +205,7 @@ impl Driver {
         self.record(now, Some(&input));
         self.state.is_routine = self.services.take_routine(&input);
         self.node.handle_input(now, input, &mut self.state.effects);
-        self.carry_out();
+        self.execute_effects();
         self.state.is_routine = false;
     }
 
@@ -215,7 +215,7 @@ impl Driver {
         }
     }
 
-    fn carry_out(&mut self) {
+    fn execute_effects(&mut self) {
         if let Some(recorder) = &mut self.recorder {
             recorder.effects(self.state.effects.as_slice());
         }
@@ -245,7 +245,7 @@ impl Driver {
                 Effect::Event(event) => self.on_event(event),
                 _ if self.services.is_gateway() => {}
                 effect => {
-                    let refused = self.services.carry_out(effect, &self.node, &self.swarm);
+                    let refused = self.services.execute(effect, &self.node, &self.swarm);
                     self.state.backlog.extend(refused);
                 }
             }
@@ -276,7 +276,7 @@ impl Driver {
         let text = self.describe(&event);
         let is_planned = match event {
             Event::SteppedDown { .. } => self.node.authority().has_handed_over(),
-            // The active may hear before this board that another one has taken its place.
+            // The active may learn before this board that another standby has replaced this board.
             Event::CopyFailed { .. } => self.node.withdraws(),
             _ => false,
         };
@@ -314,7 +314,7 @@ impl Driver {
         self.input(Input::Command { op, command });
     }
 
-    /// Handles an event, and the frames that have come with it. It waits for none, and ends when other work is due.
+    /// Handles an event, and the frames that are queued behind it. Never waits, and returns when other work is due.
     fn on_swarm_round(&mut self, mut event: SwarmEvent) {
         for _ in 1..ROUND_FRAMES_MAX {
             let is_frame = matches!(event, SwarmEvent::Control { .. });
@@ -392,16 +392,16 @@ impl Driver {
         }
     }
 
-    fn on_frame(&mut self, from: NodeId, frame: &[u8], hello_lane: bool) {
+    fn on_frame(&mut self, from: NodeId, frame: &[u8], on_hello_protocol: bool) {
         let what = match wire::decode(frame) {
-            Ok(message) if is_hello(&message) == hello_lane => {
+            Ok(message) if is_hello(&message) == on_hello_protocol => {
                 return self.input(Input::Received { from, message });
             }
             Ok(message) => format!("{} on the wrong protocol", message.name()),
             Err(FrameError::Unknown(kind)) => return self.observer.skipped(from, kind),
             Err(error) => error.to_string(),
         };
-        if !hello_lane {
+        if !on_hello_protocol {
             self.swarm.note_garbled(from);
         }
         self.input(Input::Garbled { from, what });

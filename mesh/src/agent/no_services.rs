@@ -75,7 +75,7 @@ impl Services {
         false
     }
 
-    pub(super) fn carry_out(&mut self, effect: Effect, _: &Node, _: &Swarm) -> Option<Input> {
+    pub(super) fn execute(&mut self, effect: Effect, _: &Node, _: &Swarm) -> Option<Input> {
         let why = NO_SERVICES.to_owned();
         Some(match effect {
             Effect::Start { instance, epoch, .. } => {

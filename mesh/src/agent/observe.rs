@@ -29,8 +29,8 @@ use self::rate::Rate;
 pub const EVENTS_LAG_MAX: usize = 1024;
 /// Past events that are kept for later listeners.
 pub const EVENTS_KEPT: usize = 256;
-/// Maximum number of similar events among them: about copies of one instance to one board, or about non-members.
-const ALIKE_KEPT: usize = 8;
+/// Maximum number of similar events that are kept: about copies of one instance to one board, or about non-members.
+const SIMILAR_KEPT: usize = 8;
 /// `ps` reports failed copies after this many in a row. A single one may fail when a board restarts.
 const FAILURES_MIN: usize = 3;
 /// A failure without a further attempt is no longer shown after this time.
@@ -141,7 +141,7 @@ impl Observer {
         }
     }
 
-    /// Where the published ports lead from now on.
+    /// Updates the targets of the published ports.
     pub(crate) fn published_ports(&self, places: Places) {
         self.places.send_if_modified(|known| {
             let has_changed = *known != places;
@@ -152,7 +152,7 @@ impl Observer {
         });
     }
 
-    /// The published ports, and where they lead.
+    /// The published ports and their targets.
     pub(crate) fn places(&self) -> watch::Receiver<Places> {
         self.places.subscribe()
     }
@@ -177,9 +177,9 @@ impl Observer {
         let stamped = Stamped { at_ms: unix_ms(), event, text };
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         // Some events are so frequent that they would displace all others.
-        let alike = |(_, old): &(u64, Stamped)| is_alike(&stamped.event, &old.event);
-        if kept.iter().filter(|old| alike(old)).count() >= ALIKE_KEPT {
-            kept.iter().position(alike).map(|oldest| kept.remove(oldest));
+        let similar = |(_, old): &(u64, Stamped)| is_similar(&stamped.event, &old.event);
+        if kept.iter().filter(|old| similar(old)).count() >= SIMILAR_KEPT {
+            kept.iter().position(similar).map(|oldest| kept.remove(oldest));
         }
         if kept.len() == EVENTS_KEPT {
             kept.pop_front();
@@ -292,12 +292,12 @@ impl Watcher {
         failed.into_iter().map(|(name, (_, why, _))| (name.to_owned(), why.to_owned())).collect()
     }
 
-    /// The published ports, and where each leads now.
+    /// The published ports, and the current target of each port.
     pub(crate) fn places(&self) -> Places {
         self.places.borrow().clone()
     }
 
-    /// Changes whenever a service may be reached somewhere else.
+    /// A counter that changes whenever the address of a service may have changed.
     pub(crate) fn moves(&self) -> watch::Receiver<u64> {
         self.moves.clone()
     }
@@ -323,7 +323,7 @@ impl Events {
     }
 }
 
-/// Whether the name of a topic matches. In `wanted`, a part `*` between colons stands for any one part.
+/// Whether the name of a topic matches. In `wanted`, a part `*` between colons matches any one part.
 pub(super) fn is_wanted(wanted: &str, topic: &str) -> bool {
     let (mut wanted, mut parts) = (wanted.split(':'), topic.split(':'));
     loop {
@@ -341,7 +341,7 @@ fn unix_ms() -> u64 {
 }
 
 /// Whether both events are about copies of one instance to one board, or are of the same rate-limited kind.
-fn is_alike(new: &Event, old: &Event) -> bool {
+fn is_similar(new: &Event, old: &Event) -> bool {
     match (new, old) {
         (Event::Copied { instance, by, .. }, Event::Copied { instance: of, by: scope, .. }) => {
             instance == of && by == scope
@@ -458,7 +458,7 @@ mod tests {
         emit(copied(1, two));
         let kept: Vec<Event> = observer.watcher().kept().into_iter().map(|it| it.event).collect();
         let newest =
-            (2 * EVENTS_KEPT - ALIKE_KEPT..2 * EVENTS_KEPT).map(|seq| copied(seq as u64, one));
+            (2 * EVENTS_KEPT - SIMILAR_KEPT..2 * EVENTS_KEPT).map(|seq| copied(seq as u64, one));
         let expected: Vec<Event> =
             [Event::Left].into_iter().chain(newest).chain([copied(1, two)]).collect();
         assert_eq!(kept, expected);

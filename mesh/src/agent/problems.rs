@@ -1,7 +1,8 @@
 //! What is wrong with the mesh, as one board sees it: the list behind `status` and `status --check`.
 //!
-//! A *problem* needs an operator. A *notice* is worth knowing: it was ordered, or is expected to pass. Faults with one
-//! cause are one entry, so the services that a dead board leaves without a standby appear in the entry of that board.
+//! A *problem* needs an operator. A *notice* needs no action: the condition was ordered, or should end by itself.
+//! Faults with one cause are one entry, so the services that a dead board leaves without a standby appear in the entry
+//! of that board.
 //!
 //! This module is a pure function of the [`Facts`]. The codes are listed in docs/reference/status.md.
 
@@ -48,15 +49,15 @@ pub struct MeshProblem {
     pub board: Option<String>,
 }
 
-/// A finding of the agent about this board or an instance. The node does not know it.
+/// A problem or notice about this board or an instance. The agent finds it, and the core's node does not know it.
 #[derive(Clone, Debug)]
 pub(super) struct Remark {
     pub(super) code: &'static str,
-    pub(super) is_wrong: bool,
+    pub(super) is_problem: bool,
     pub(super) text: String,
 }
 
-/// An instance, with the reasons behind its sentence.
+/// An instance, with the structured reasons for its status message.
 #[derive(Clone, Debug)]
 pub(super) struct Examined {
     pub(super) view: InstanceView,
@@ -69,12 +70,12 @@ pub(super) struct Facts<'a> {
     pub(super) status: &'a StatusView<Reason>,
     pub(super) instances: &'a [Examined],
     pub(super) drained: &'a [NodeId],
-    /// The recent past of each instance.
+    /// The recent history of each instance.
     pub(super) records: &'a BTreeMap<String, Record>,
     /// The faults of this board.
     pub(super) own: &'a [Remark],
     /// The thresholds that are exceeded on this board.
-    pub(super) passed: &'a [MeshProblem],
+    pub(super) exceeded: &'a [MeshProblem],
     /// The packages whose rollout has halted, and why.
     pub(super) halted: &'a BTreeMap<String, String>,
     pub(super) terms: &'a Terms,
@@ -82,7 +83,7 @@ pub(super) struct Facts<'a> {
 
 /// The result. The entries about the mesh come first, then those about boards, services and updates.
 #[derive(Default, Debug)]
-pub(super) struct Verdict {
+pub(super) struct Diagnosis {
     pub(super) problems: Vec<MeshProblem>,
     pub(super) notices: Vec<MeshProblem>,
 }
@@ -101,18 +102,18 @@ impl MeshProblem {
 
 impl Remark {
     pub(super) fn problem(code: &'static str, text: impl Into<String>) -> Self {
-        Self { code, is_wrong: true, text: text.into() }
+        Self { code, is_problem: true, text: text.into() }
     }
 
     pub(super) fn notice(code: &'static str, text: impl Into<String>) -> Self {
-        Self { code, is_wrong: false, text: text.into() }
+        Self { code, is_problem: false, text: text.into() }
     }
 }
 
-impl Verdict {
+impl Diagnosis {
     /// Adds an entry, or its instances to the entry with the same code and subject.
-    fn add(&mut self, is_wrong: bool, new: MeshProblem) {
-        let list = if is_wrong { &mut self.problems } else { &mut self.notices };
+    fn add(&mut self, is_problem: bool, new: MeshProblem) {
+        let list = if is_problem { &mut self.problems } else { &mut self.notices };
         match list.iter_mut().find(|it| it.code == new.code && it.subject == new.subject) {
             Some(known) => {
                 known.instances.extend(new.instances);
@@ -124,43 +125,43 @@ impl Verdict {
 }
 
 impl Facts<'_> {
-    pub(super) fn judge(&self) -> Verdict {
-        let mut verdict = Verdict::default();
+    pub(super) fn diagnose(&self) -> Diagnosis {
+        let mut diagnosis = Diagnosis::default();
         let (services, impact) = self.services();
-        self.view(&mut verdict);
+        self.view(&mut diagnosis);
         if let Some(mut problem) = self.no_master() {
             problem.instances = impact.without_master;
-            verdict.add(true, problem);
+            diagnosis.add(true, problem);
         }
         for board in &self.status.nodes {
-            self.board(board, impact.by_board.get(&board.node), &mut verdict);
+            self.board(board, impact.by_board.get(&board.node), &mut diagnosis);
         }
-        for Remark { code, is_wrong, text } in self.own {
-            verdict.add(*is_wrong, MeshProblem::new(code, &self.status.name, text));
+        for Remark { code, is_problem, text } in self.own {
+            diagnosis.add(*is_problem, MeshProblem::new(code, &self.status.name, text));
         }
-        verdict.problems.extend(services.problems);
-        self.passed.iter().for_each(|it| verdict.add(true, it.clone()));
+        diagnosis.problems.extend(services.problems);
+        self.exceeded.iter().for_each(|it| diagnosis.add(true, it.clone()));
         for (package, why) in self.halted {
             let problem = MeshProblem::new("update-halted", package, why);
-            verdict.add(true, problem.with_next(self.command("update status")));
+            diagnosis.add(true, problem.with_next(self.command("update status")));
         }
-        self.survival(&mut verdict);
-        verdict.notices.extend(services.notices);
+        self.survival(&mut diagnosis);
+        diagnosis.notices.extend(services.notices);
         if self.status.outdated != Reason::Nothing {
-            verdict.add(false, self.about_mesh("outdated", &self.status.outdated));
+            diagnosis.add(false, self.about_mesh("outdated", &self.status.outdated));
         }
-        verdict
+        diagnosis
     }
 
-    /// What this board sees of the mesh.
-    fn view(&self, verdict: &mut Verdict) {
+    /// Adds the entry about this board's view of the mesh, for example that the board is isolated.
+    fn view(&self, diagnosis: &mut Diagnosis) {
         let Reason::View(reason) = &self.status.view_why else { return };
-        let (code, is_wrong) = match reason {
+        let (code, is_problem) = match reason {
             ViewReason::WaitsForDisk | ViewReason::NobodyAnswers => ("not-joined", true),
             ViewReason::Halted(_) | ViewReason::Left => ("halted", true),
             ViewReason::RefusedBy(_, Refusal::DuplicateKey)
             | ViewReason::Refuses(_, Refusal::DuplicateKey) => ("duplicate-key", true),
-            // Any non-member can cause a refusal. One that keeps a member out shows as a board that is down.
+            // Any non-member can cause a refusal. A member that is refused appears as a board that is down.
             ViewReason::RefusedBy(..) | ViewReason::Refuses(..) => {
                 ("refused", self.status.view != ViewState::Whole)
             }
@@ -169,10 +170,10 @@ impl Facts<'_> {
             ViewReason::NobodyJoined | ViewReason::AllGone => ("alone", false),
         };
         let text = reason.in_terms(self.terms);
-        verdict.add(is_wrong, MeshProblem::new(code, &self.status.name, text));
+        diagnosis.add(is_problem, MeshProblem::new(code, &self.status.name, text));
     }
 
-    /// The entry for a board that knows no master that could decide.
+    /// The entry for a missing master, or for a master without a quorum.
     fn no_master(&self) -> Option<MeshProblem> {
         const CODE: &str = "no-master";
         let Some(master) = &self.status.master else {
@@ -190,13 +191,13 @@ impl Facts<'_> {
         is_stuck.then(|| self.about_mesh(CODE, &master.why))
     }
 
-    fn board(&self, board: &NodeView<Reason>, impact: Option<&Impact>, verdict: &mut Verdict) {
+    fn board(&self, board: &NodeView<Reason>, impact: Option<&Impact>, diagnosis: &mut Diagnosis) {
         let Reason::Board(reason) = &board.why else { return };
         let name = self.name_of(board);
         let code = match reason {
-            BoardReason::Down(seconds) => return self.down(board, *seconds, impact, verdict),
+            BoardReason::Down(seconds) => return self.down(board, *seconds, impact, diagnosis),
             BoardReason::Left(_) | BoardReason::Revoked | BoardReason::Resting(_) => return,
-            // This board has a longer sentence about itself.
+            // `Facts::own` has a more detailed message for this board.
             BoardReason::Volatile if board.me => return,
             BoardReason::Volatile => "volatile",
             BoardReason::Stalled { .. } => "stalled",
@@ -207,7 +208,7 @@ impl Facts<'_> {
             | BoardReason::DrainedLikeAll { .. }
             | BoardReason::Draining { .. } => "drained",
         };
-        verdict.add(false, MeshProblem::new(code, &name, reason.in_terms(self.terms)));
+        diagnosis.add(false, MeshProblem::new(code, &name, reason.in_terms(self.terms)));
     }
 
     fn down(
@@ -215,18 +216,18 @@ impl Facts<'_> {
         board: &NodeView<Reason>,
         seconds: u64,
         impact: Option<&Impact>,
-        verdict: &mut Verdict,
+        diagnosis: &mut Diagnosis,
     ) {
         let name = self.name_of(board);
         // Operators drain a board in order to switch it off.
         if self.drained.contains(&board.node) && impact.is_none() {
-            return verdict.add(false, MeshProblem::new("drained", &name, "drained, and off"));
+            return diagnosis.add(false, MeshProblem::new("drained", &name, "drained, and off"));
         }
-        let (down, exposed) = impact.map_or((&[][..], &[][..]), |it| (&it.down, &it.exposed));
-        let mut text = format!("down for {}", span(seconds));
-        for (instances, what) in [(down, "not running"), (exposed, "without a standby")] {
+        let (down, unprotected) = impact.map_or((&[][..], &[][..]), |it| (&it.down, &it.unprotected));
+        let mut text = format!("down for {}", duration_text(seconds));
+        for (instances, what) in [(down, "not running"), (unprotected, "without a standby")] {
             if !instances.is_empty() {
-                text = format!("{text}; {what}: {}", named(instances));
+                text = format!("{text}; {what}: {}", short_list(instances));
             }
         }
         if let Some(master) =
@@ -240,28 +241,28 @@ impl Facts<'_> {
         }
         let forget = self.command(&format!("forget {}", quote(&name)));
         let is_lost = board.power.as_ref().is_some_and(|it| it.phase == PowerPhase::Lost);
-        let again = match is_lost {
+        let wake_hint = match is_lost {
             true => format!(", and try {}", self.command(&format!("power {} wake", quote(&name)))),
             false => String::new(),
         };
         let next =
-            format!("check its power and network{again}. If it is gone permanently: {forget}");
+            format!("check its power and network{wake_hint}. If it is gone permanently: {forget}");
         let problem = MeshProblem::new("board-down", &name, text).with_next(next);
-        verdict.add(true, MeshProblem { instances: [down, exposed].concat(), ..problem });
+        diagnosis.add(true, MeshProblem { instances: [down, unprotected].concat(), ..problem });
     }
 
     /// Reports a lack of spare capacity. Other risks of a board failure have their own entries, or follow from the number
     /// of boards.
-    fn survival(&self, verdict: &mut Verdict) {
+    fn survival(&self, diagnosis: &mut Diagnosis) {
         let Reason::Survival(survival) = &self.status.survives_why else { return };
-        let is_short_handed = self.status.down > 0 || !self.drained.is_empty();
+        let lacks_boards = self.status.down > 0 || !self.drained.is_empty();
         if survival.lacks_capacity() {
             let entry = self.about_mesh("no-capacity", &self.status.survives_why);
             let next = "add a board, or stop a service".to_owned();
-            verdict.add(!is_short_handed, entry.with_next(next));
-        } else if self.status.survives == Some(false) && self.status.up == 2 && !is_short_handed {
+            diagnosis.add(!lacks_boards, entry.with_next(next));
+        } else if self.status.survives == Some(false) && self.status.up == 2 && !lacks_boards {
             let text = "one of its two boards decides alone; with a third one, any board may die";
-            verdict.add(false, MeshProblem::new("two-boards", &self.status.mesh_name, text));
+            diagnosis.add(false, MeshProblem::new("two-boards", &self.status.mesh_name, text));
         }
     }
 
@@ -275,8 +276,8 @@ impl Facts<'_> {
 
     /// The name of a board, or the prefix of its id if another board has that name. Commands take both.
     fn name_of(&self, board: &NodeView<Reason>) -> String {
-        let namesakes = self.status.nodes.iter().filter(|it| it.name == board.name);
-        match namesakes.filter(|it| it.board_state() != BoardState::Left).count() {
+        let same_name = self.status.nodes.iter().filter(|it| it.name == board.name);
+        match same_name.filter(|it| it.board_state() != BoardState::Left).count() {
             0 | 1 => board.name.clone(),
             _ => board.node.short(),
         }
@@ -287,11 +288,11 @@ impl Facts<'_> {
 #[derive(Default, Debug)]
 struct Impact {
     down: Vec<String>,
-    exposed: Vec<String>,
+    unprotected: Vec<String>,
 }
 
 /// The first names, and the number of the others.
-fn named(names: &[String]) -> String {
+fn short_list(names: &[String]) -> String {
     const NAMED_MAX: usize = 3;
     match names.split_at_checked(NAMED_MAX) {
         Some((first, more @ [_, ..])) => format!("{} and {} more", first.join(", "), more.len()),
@@ -299,8 +300,8 @@ fn named(names: &[String]) -> String {
     }
 }
 
-/// A time in its largest unit that gives at least 2.
-fn span(seconds: u64) -> String {
+/// Formats a duration in the largest unit in which its value is at least 2.
+fn duration_text(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
         120..7_200 => format!("{} min", seconds / 60),

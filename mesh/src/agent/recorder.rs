@@ -14,7 +14,7 @@ use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{Effect, Input};
 use hedgerow_core::interface::recording::{Call, Head, digest};
 
-/// Calls that wait for the disk.
+/// Capacity of the queue of calls that are not written yet.
 const WAITING_MAX: usize = 4096;
 /// The size limit of a recording: some weeks of an idle board, or a day of a busy one.
 pub const RECORDING_BYTES_MAX: u64 = 4 << 30;

@@ -110,7 +110,7 @@ impl Client {
         let _ = self.remote.send(Call::Allow(access)).await;
     }
 
-    /// Opens a stream for one remote command. A [`Channel`] speaks over it.
+    /// Opens a stream for one remote command. Wrap the stream in a [`Channel`].
     ///
     /// # Errors
     /// Why the board cannot be reached. The text is for users.
@@ -190,27 +190,27 @@ impl Remote {
                 let swarm = swarm.clone();
                 tokio::spawn(async move { drop(answer.send(open(&swarm, target).await)) });
             }
-            Call::Authorize(asked, answer) => {
+            Call::Authorize(request, answer) => {
                 let verdict =
-                    self.authorize(&asked, node).inspect_err(|Failure { message, .. }| {
+                    self.authorize(&request, node).inspect_err(|Failure { message, .. }| {
                         let text = format!(
                             "refused a remote command from {}: {message}",
-                            node.name_of(&asked.from)
+                            node.name_of(&request.from)
                         );
-                        observer.log_rate_limited(Level::WARN, Kind::Remote, asked.from, &text);
+                        observer.log_rate_limited(Level::WARN, Kind::Remote, request.from, &text);
                     });
                 let _ = answer.send(verdict);
             }
         }
     }
 
-    fn authorize(&self, asked: &IncomingRequest, node: &Node) -> Result<Task, Failure> {
-        let task = match &asked.by {
+    fn authorize(&self, request: &IncomingRequest, node: &Node) -> Result<Task, Failure> {
+        let task = match &request.by {
             Principal::Operator(signed) => {
-                node.judge_remote(Time(clock::now_ns()), signed, &asked.challenge)
+                node.judge_remote(Time(clock::now_ns()), signed, &request.challenge)
             }
             Principal::Member(task) => {
-                node.judge_member(asked.from, task).map(|()| Task::Service(task.clone()))
+                node.judge_member(request.from, task).map(|()| Task::Service(task.clone()))
             }
         };
         let task = task.map_err(|why| Failure::new("refused", why))?;

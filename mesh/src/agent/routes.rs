@@ -1,4 +1,4 @@
-//! The routing table of this board, and the free CPU that its weights need.
+//! The routing table of this board, and the free CPU of boards, from which the load balancers compute weights.
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Reply};
@@ -35,7 +35,7 @@ impl Client {
     }
 }
 
-/// Thousandths of a core, and their age.
+/// The free CPU of a board in millicores, and the age of that value.
 #[cfg(feature = "net")]
 fn free_cpu(board: &crate::telemetry::BoardTelemetry) -> Option<(u32, std::time::Duration)> {
     let value = |metric: &str| board.readings.values.get(metric).filter(|_| board.stale.is_none());

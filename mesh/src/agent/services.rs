@@ -91,7 +91,7 @@ pub(super) struct Services {
     updates: Updates,
     sweeper: Sweeper,
     assignments: Assignments,
-    given: uploads::UploadFetcher,
+    upload_fetcher: uploads::UploadFetcher,
     policies: Policies,
     queries: (mpsc::Sender<Query>, mpsc::Receiver<Query>),
     metering: Metering,
@@ -131,9 +131,9 @@ impl Services {
         let sweeper = Sweeper::new(home, stores.clone(), workloads.workers());
         let queries = mpsc::channel(QUERIES_MAX);
         let (copies, copied) = Copies::new(stores);
-        let (asks, name_conflicts) = (queries.0.clone(), Conflicts::default());
+        let (query_sender, name_conflicts) = (queries.0.clone(), Conflicts::default());
         let names = settings.mdns.then(|| {
-            let boards = move || board_names(asks.clone());
+            let boards = move || board_names(query_sender.clone());
             names::start(
                 publish::hosts_of(&settings.listen),
                 places,
@@ -157,7 +157,7 @@ impl Services {
             updates,
             sweeper,
             assignments: Assignments::default(),
-            given: uploads::UploadFetcher::default(),
+            upload_fetcher: uploads::UploadFetcher::default(),
             policies,
             queries,
             metering,
@@ -183,7 +183,7 @@ impl Services {
     pub(super) fn handle(&self) -> Handle {
         Handle {
             workers: self.workloads.workers(),
-            efforts: self.copies.efforts(),
+            compression: self.copies.compression(),
             images: self.workloads.images().as_ref().map(Arc::downgrade),
             #[cfg(feature = "containers")]
             firewall: self.workloads.firewall(),
@@ -210,7 +210,7 @@ impl Services {
         self.updates.give_orders_to(Arc::new(client.clone()));
         #[cfg(feature = "orders")]
         tokio::spawn(client.clone().forget_former_identities());
-        self.given.start(client.clone());
+        self.upload_fetcher.start(client.clone());
         self.workloads.read_through(client.reader());
         telemetry::start(client.clone(), self.metering.gauge.clone());
         tokio::spawn(client.clone().supply_free_cpu());
@@ -261,8 +261,8 @@ impl Services {
         }
     }
 
-    /// Whether this input is an end or a failed capture that belongs to each planned move. The event that follows from
-    /// it has only a text. Call it once for each input.
+    /// Whether this input is an exit or a failed capture that is normal in a planned move. The resulting event has only
+    /// a text, so the input must be checked. Call this once for each input.
     pub(super) fn take_routine(&self, input: &Input) -> bool {
         match input {
             Input::Captured { instance, id, .. } => self.copies.take_too_early(instance, *id),
@@ -272,7 +272,7 @@ impl Services {
     }
 
     /// Executes an effect about an instance or its states. Returns the result if it is known at once.
-    pub(super) fn carry_out(
+    pub(super) fn execute(
         &mut self,
         effect: Effect,
         node: &Node,
@@ -381,10 +381,10 @@ impl Services {
     pub(super) fn watch(&mut self, node: &Node) {
         self.sweeper.watch(node);
         self.assignments.watch(node);
-        self.given.watch(node);
+        self.upload_fetcher.watch(node);
     }
 
-    /// Removes the images and mirrors that no service needs, and sets aside what had to wait. Called periodically.
+    /// Removes the images and mirrors that no service needs, and retries a postponed sweep. Called periodically.
     pub(super) fn clean_up(&self, node: &Node) {
         self.sweeper.retry(node);
         if let Some(newest) = node.directory().newest() {
@@ -408,7 +408,7 @@ impl Services {
     }
 }
 
-/// Begins to take the write log of an instance from a peer, if the node allows that.
+/// Begins to receive the write log of an instance from a peer, if the node allows that.
 async fn open_inbox(
     queries: mpsc::Sender<Query>,
     instance: Instance,
@@ -424,8 +424,8 @@ async fn open_inbox(
     opened.inspect_err(|error| tracing::warn!(%error, "a write log cannot be received")).ok()
 }
 
-/// Opens the stores, off the runtime: there may be much to read. Returns them with their states, and when each
-/// state came there.
+/// Opens the stores on a blocking thread: there may be much to read. Returns the stores, their states, and the time at
+/// which each state was stored.
 pub(super) async fn open_stores(home: &Path) -> Result<(Stores, Held, Vec<Input>), StartError> {
     let home = home.to_owned();
     let open = move || {

@@ -38,8 +38,8 @@ use crate::telemetry::history::History;
 use crate::telemetry::report::{self, Report};
 use crate::telemetry::{BoardTelemetry, Telemetry};
 
-/// Values of this age are used again. A caller that comes every two seconds always gets new ones.
-const FRESH: Duration = Duration::from_millis(1800);
+/// Values are cached for this long. A caller that polls every two seconds always gets new values.
+const CACHE_TIME: Duration = Duration::from_millis(1800);
 /// An answer waits this long for a board that has died and is not suspected yet.
 const BOARD_TIMEOUT: Duration = Duration::from_millis(900);
 /// After this time, a busy board answers with its previous sample, so that the answer is in time.
@@ -81,7 +81,7 @@ pub(super) struct Shared {
     others: Mutex<BTreeMap<NodeId, watch::Sender<CachedReport>>>,
     history: History,
     demand: Mutex<demand::Demand>,
-    /// Readers of the history take turns, so a stalled disk holds one thread.
+    /// Allows one reader of the history at a time, so a stalled disk blocks only one thread.
     reading: Arc<Semaphore>,
     lock: Weak<HomeLock>,
 }
@@ -93,7 +93,7 @@ struct CachedReport {
     report: Option<(Instant, Arc<Report>)>,
     /// Why the last request has brought no report.
     failure: Option<String>,
-    asked: Option<Instant>,
+    asked_at: Option<Instant>,
     is_asking: bool,
 }
 
@@ -103,8 +103,8 @@ struct CachedReport {
 pub(super) enum Request {
     /// The answer is a [`Report`].
     Present,
-    /// The answer is the points of that time.
-    Past(history::Past),
+    /// The answer is the data points of that time range.
+    Past(history::HistoryQuery),
 }
 
 impl Client {
@@ -117,14 +117,14 @@ impl Client {
         let last = Some(self.shared().own.borrow().clone());
         Some(match last.filter(|last| view.me && last.report.is_some()) {
             Some(last) => last.view(&view),
-            None => self.known(&view).await.view(&view),
+            None => self.cached(&view).await.view(&view),
         })
     }
 
     /// As [`Client::telemetry_of`], but this board measures, too. So the values of all boards have about the same age.
     pub(super) async fn fresh_telemetry_of(&self, board: NodeId) -> Option<BoardTelemetry> {
         let view = self.boards().await.ok()?.into_iter().find(|it| it.node == board)?;
-        Some(self.known(&view).await.view(&view))
+        Some(self.cached(&view).await.view(&view))
     }
 
     /// The newest values of the whole mesh. Stale values are not part of the sums for services.
@@ -139,14 +139,14 @@ impl Client {
     ) -> Result<Telemetry, AskError> {
         let mut views = self.boards().await?;
         views.retain(|view| is_wanted(&view.node));
-        let known = join_all(views.iter().map(|view| self.known(view))).await;
-        let boards: Vec<_> = known.iter().zip(&views).map(|(it, view)| it.view(view)).collect();
-        let fresh = known.iter().zip(&boards).filter(|(_, board)| board.stale.is_none());
+        let cached = join_all(views.iter().map(|view| self.cached(view))).await;
+        let boards: Vec<_> = cached.iter().zip(&views).map(|(it, view)| it.view(view)).collect();
+        let fresh = cached.iter().zip(&boards).filter(|(_, board)| board.stale.is_none());
         let services = report::services(fresh.filter_map(|(it, _)| Some(&*it.report.as_ref()?.1)));
         Ok(Telemetry { boards, services })
     }
 
-    /// The answer to another board.
+    /// The report of this board, as an answer to another board.
     pub(super) async fn report_here(&self) -> Result<Report, QueryError> {
         let (at, report) =
             self.shared().sampled(SAMPLE_WAIT).await.report.ok_or(QueryError::NoAnswer)?;
@@ -165,25 +165,25 @@ impl Client {
         Ok(all)
     }
 
-    async fn known(&self, view: &NodeView) -> CachedReport {
+    async fn cached(&self, view: &NodeView) -> CachedReport {
         if view.me {
             return self.shared().sampled(BOARD_TIMEOUT).await;
         }
         let (board, others) = (view.node, &self.shared().others);
-        let known =
+        let cached =
             others.lock().unwrap_or_else(PoisonError::into_inner).entry(board).or_default().clone();
         if view.board_state() != BoardState::Up {
-            return known.borrow().clone();
+            return cached.borrow().clone();
         }
-        if known.send_if_modified(CachedReport::begin_asking) {
-            let (client, known) = (self.clone(), known.clone());
+        if cached.send_if_modified(CachedReport::begin_asking) {
+            let (client, cached) = (self.clone(), cached.clone());
             // The task continues if this caller gives up.
             tokio::spawn(async move {
                 let report = client.report_of(board).await;
-                known.send_modify(|known| known.take(report));
+                cached.send_modify(|cached| cached.take(report));
             });
         }
-        answered(&known, BOARD_TIMEOUT).await
+        answered(&cached, BOARD_TIMEOUT).await
     }
 
     async fn report_of(&self, board: NodeId) -> Result<Report, QueryError> {
@@ -252,11 +252,11 @@ impl Shared {
 }
 
 impl CachedReport {
-    /// Returns whether the caller must ask.
+    /// Returns whether the caller must start a new request.
     fn begin_asking(&mut self) -> bool {
-        let is_due = !self.is_asking && self.asked.is_none_or(|at| at.elapsed() >= FRESH);
+        let is_due = !self.is_asking && self.asked_at.is_none_or(|at| at.elapsed() >= CACHE_TIME);
         if is_due {
-            (self.is_asking, self.asked) = (true, Some(Instant::now()));
+            (self.is_asking, self.asked_at) = (true, Some(Instant::now()));
         }
         is_due
     }
@@ -295,10 +295,10 @@ impl CachedReport {
 }
 
 /// Waits for the request in progress, until `wait` after its start. So a silent board does not delay every caller.
-async fn answered(known: &watch::Sender<CachedReport>, wait: Duration) -> CachedReport {
-    let waited = known.borrow().asked.map_or(wait, |at| at.elapsed());
-    let mut changes = known.subscribe();
+async fn answered(cached: &watch::Sender<CachedReport>, wait: Duration) -> CachedReport {
+    let waited = cached.borrow().asked_at.map_or(wait, |at| at.elapsed());
+    let mut changes = cached.subscribe();
     let answer = async { drop(changes.wait_for(|it| !it.is_asking).await) };
     let _ = timeout(wait.saturating_sub(waited), answer).await;
-    known.borrow().clone()
+    cached.borrow().clone()
 }

@@ -14,9 +14,9 @@ use crate::remote::Stream;
 
 /// An upgraded connection does not count among the connections of the socket, so it has this limit.
 static STREAMS: Semaphore = Semaphore::const_new(64);
-/// The same for the second node of a gateway, whose clients must not take the streams of the cluster.
+/// A separate limit for the second node of a gateway, so that its clients cannot use up the streams of the cluster.
 static GATEWAY_STREAMS: Semaphore = Semaphore::const_new(256);
-/// The bytes that are passed on at once.
+/// The size of the buffer for forwarding, in each direction.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Whether this is the second node of a gateway.
@@ -26,8 +26,8 @@ pub(super) fn is_gateway(node: &Client) -> bool {
 
 /// Whether a request comes from a job of this board that may read all services (rule `jobs-read-by-order`).
 pub(super) async fn is_of_reader(node: &Client, headers: &HeaderMap) -> bool {
-    let given = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-    match given.and_then(|value| value.strip_prefix("Job ")?.split_once(' ')) {
+    let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+    match authorization.and_then(|value| value.strip_prefix("Job ")?.split_once(' ')) {
         Some((job, token)) => node.is_reader_job(job, token).await,
         None => false,
     }
@@ -73,7 +73,7 @@ pub(super) async fn join(
             (split(TokioIo::new(near)), split(far));
         let mut from_near = BufReader::with_capacity(BUFFER_BYTES, from_near);
         let mut from_far = BufReader::with_capacity(BUFFER_BYTES, from_far);
-        // The protocol has no half-closed state: the end of either side is the end.
+        // The protocol has no half-closed state: if either side closes, both are closed.
         tokio::select! {
             _ = copy_buf(&mut from_near, &mut to_far) => {}
             _ = copy_buf(&mut from_far, &mut to_near) => {}

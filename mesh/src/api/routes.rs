@@ -76,11 +76,11 @@ const BODY_BYTES_MAX: usize = PUBLICATION_BYTES_MAX;
 const SIGNED_ORDER_BYTES_MAX: usize = ORDER_BYTES_MAX + 8 * 1024;
 /// The longest time from the header of a request to the start of its answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for `remote`, which may dial the other board first, and for a test of the alerts.
+/// The timeout for `remote`, which may dial the other board first, and for a test of the alerts.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(40);
-/// The same for orders and `leave`, which wait while a service stops or gets an image. The node gives up earlier.
+/// The timeout for orders and `leave`, which wait while a service stops or gets an image. The node times out earlier.
 const ORDER_TIMEOUT: Duration = ORDER_TIME_MAX.saturating_add(ANSWER_TIMEOUT);
-/// The same for `image` and `files`: many gigabytes on a slow disk.
+/// The timeout for `image` and `files`: many gigabytes on a slow disk.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The longest path of an image, bytes.
 const PATH_BYTES_MAX: usize = 4096;
@@ -125,7 +125,7 @@ pub(super) fn router(
         .route("/v1/revocations", get(revocations))
         .route("/v1/instances", get(instances))
         .route("/v1/details", get(details))
-        .route("/v1/telemetry", get(telemetry::present))
+        .route("/v1/telemetry", get(telemetry::current))
         .route("/v1/telemetry/history", get(telemetry::history))
         .route("/v1/resolve/{service}", get(resolve))
         .route("/v1/states/{service}", get(states))
@@ -146,11 +146,11 @@ pub(super) fn router(
         .fallback(no_such_path)
         .method_not_allowed_fallback(no_such_method)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .layer(middleware::from_fn(within))
+        .layer(middleware::from_fn(with_timeout))
         .with_state(board)
 }
 
-async fn within(request: Request, next: Next) -> Response {
+async fn with_timeout(request: Request, next: Next) -> Response {
     let wait = match request.uri().path() {
         path if path.starts_with("/v1/remote/") || path == alerts::TEST => REMOTE_TIMEOUT,
         ORDER | LEAVE => ORDER_TIMEOUT,
@@ -234,7 +234,7 @@ async fn order(
     State(board): State<Board>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, Problem> {
-    let order = codec::decode(&whole(body, SIGNED_ORDER_BYTES_MAX)?).map_err(|error| {
+    let order = codec::decode(&body_bytes(body, SIGNED_ORDER_BYTES_MAX)?).map_err(|error| {
         Problem::bad_request("not-an-order", format!("the body is not an order: {error}"))
     })?;
     done(ask(&board, Command::Order(Box::new(order))).await?)
@@ -274,7 +274,7 @@ async fn update(
     State(board): State<Board>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, Problem> {
-    let request = serde_json::from_slice(&whole(body, UPDATE_BYTES_MAX)?)
+    let request = serde_json::from_slice(&body_bytes(body, UPDATE_BYTES_MAX)?)
         .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;
     if board.for_services && matches!(request, updates::Request::Import { .. }) {
         let message = "a service may not make its board read files: run the command yourself";
@@ -291,7 +291,7 @@ async fn data(
         let message = "a service may not list or remove data: run `hedgerow prune` yourself";
         return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
     }
-    let task = serde_json::from_slice(&whole(body, CONTAINERS_BYTES_MAX)?)
+    let task = serde_json::from_slice(&body_bytes(body, CONTAINERS_BYTES_MAX)?)
         .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;
     let json = board.node.data(task).await.map_err(crate::agent::AskError::from)?;
     answer(&serde_json::from_slice::<Value>(&json).map_err(|_| Problem::bug())?)
@@ -339,7 +339,7 @@ async fn revoke(
     State(board): State<Board>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, Problem> {
-    let signed = codec::decode(&whole(body, BODY_BYTES_MAX)?).map_err(|error| {
+    let signed = codec::decode(&body_bytes(body, BODY_BYTES_MAX)?).map_err(|error| {
         Problem::bad_request("not-a-revocation", format!("the body is not a revocation: {error}"))
     })?;
     done(ask(&board, Command::Revoke(signed)).await?)
@@ -355,7 +355,7 @@ async fn publish(
     }
     let too_long = |over| Problem::bad_request("topic-too-long", format!("the topic: {over}"));
     let topic = Text::try_from(topic.as_str()).map_err(too_long)?;
-    let body = Blob::try_from(whole(body, BODY_BYTES_MAX)?.to_vec()).map_err(|over| {
+    let body = Blob::try_from(body_bytes(body, BODY_BYTES_MAX)?.to_vec()).map_err(|over| {
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", format!("bytes: {over}"))
     })?;
     done(ask(&board, Command::Publish { topic, body }).await?)
@@ -384,10 +384,10 @@ fn done(reply: Reply) -> Result<Response, Problem> {
     }
 }
 
-fn whole(body: Result<Bytes, BytesRejection>, most: usize) -> Result<Bytes, Problem> {
+fn body_bytes(body: Result<Bytes, BytesRejection>, bytes_max: usize) -> Result<Bytes, Problem> {
     body.map_err(|rejection| match rejection.status() {
         StatusCode::PAYLOAD_TOO_LARGE => {
-            let message = format!("the body exceeds {most} bytes");
+            let message = format!("the body exceeds {bytes_max} bytes");
             Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", message)
         }
         status => Problem::new(status, "bad-body", rejection.body_text()),

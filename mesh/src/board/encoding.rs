@@ -3,7 +3,8 @@
 //! Editors on Windows save as UTF-16, or put a byte order mark before UTF-8. Both can be detected. Older encodings such as
 //! Latin-1 cannot, and a wrong guess could silently change a password.
 
-/// The text of a file with these bytes, without a mark of its encoding. The error is the first line that is not UTF-8.
+/// Decodes the bytes of a file, and drops a byte order mark. The error is the number of the first line that is not
+/// UTF-8.
 pub(crate) fn text_of(bytes: &[u8]) -> Result<String, usize> {
     if let Some(chars) = hedgerow_sys::text::decode_utf16(bytes) {
         return Ok(chars.map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect());

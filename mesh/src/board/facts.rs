@@ -14,7 +14,7 @@ use super::home::Home;
 const TMPFS_MAGIC: u64 = 0x0102_1994;
 const RAMFS_MAGIC: u64 = 0x8584_58f6;
 
-/// The size of a board as its settings give it. What is not given is measured.
+/// The hardware of a board according to its settings. Missing values are measured.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Hardware {
@@ -26,11 +26,11 @@ pub struct Hardware {
     pub cores: Option<u16>,
 }
 
-/// Reads the facts. A fact that cannot be read keeps its default, which is the most modest value.
-pub(crate) fn read(home: &Home, given: Hardware) -> Board {
-    let memory_bytes = given.memory_bytes.unwrap_or_else(|| memory_bytes("MemTotal"));
+/// Reads the facts. A fact that cannot be read keeps its default, which is the most conservative value.
+pub(crate) fn read(home: &Home, configured: Hardware) -> Board {
+    let memory_bytes = configured.memory_bytes.unwrap_or_else(|| memory_bytes("MemTotal"));
     let cores = std::thread::available_parallelism().map_or(1, |n| n.get());
-    let cores = given.cores.unwrap_or(u16::try_from(cores).unwrap_or(u16::MAX));
+    let cores = configured.cores.unwrap_or(u16::try_from(cores).unwrap_or(u16::MAX));
     Board {
         host: Name::capped(rustix::system::uname().nodename().to_str().unwrap_or_default()),
         macs: macs(),
@@ -41,7 +41,7 @@ pub(crate) fn read(home: &Home, given: Hardware) -> Board {
         wire: (WIRE_VERSION_MIN, WIRE_VERSION),
         memory_bytes,
         cores,
-        class: given.class.unwrap_or_else(|| Class::of(memory_bytes, cores)),
+        class: configured.class.unwrap_or_else(|| Class::of(memory_bytes, cores)),
         durable: outlives_power_cut(home.path()),
         runtimes: List::capped([
             #[cfg(not(feature = "net"))]
@@ -49,14 +49,14 @@ pub(crate) fn read(home: &Home, given: Hardware) -> Board {
             #[cfg(feature = "net")]
             (Name::capped("process"), Fidelity::AppState),
             #[cfg(feature = "containers")]
-            (Name::capped("oci"), containers_keep(home)),
+            (Name::capped("oci"), container_fidelity(home)),
         ]),
     }
 }
 
 /// Probes which parts of a container's state this board can copy.
 #[cfg(feature = "containers")]
-fn containers_keep(home: &Home) -> Fidelity {
+fn container_fidelity(home: &Home) -> Fidelity {
     use hedgerow_containers::memory::probe::{installed, probe};
     match probe(&home.path().join(super::home::RUN)) {
         Ok(()) => return Fidelity::Memory,
@@ -103,7 +103,7 @@ fn macs() -> List<[u8; 6], 4> {
 
 /// Whether files in this folder are still there after a power cut.
 pub fn outlives_power_cut(folder: &Path) -> bool {
-    // An overlay is as durable as the file system that its upper layer lies on.
+    // An overlay is as durable as the file system of its upper layer.
     let folder = overlay_upper(folder).unwrap_or_else(|| folder.to_owned());
     let kind = statfs(&folder).map(|fs| fs.f_type as u64).unwrap_or_default();
     kind != TMPFS_MAGIC && kind != RAMFS_MAGIC
@@ -114,7 +114,7 @@ pub fn temp_dir_on_disk() -> Option<std::path::PathBuf> {
     [std::env::temp_dir(), "/var/tmp".into()].into_iter().find(|it| outlives_power_cut(it))
 }
 
-/// The upper layer of the overlay that the folder lies on, if it does.
+/// The upper layer of the overlay mount that contains the folder. None: the folder is not on an overlay.
 fn overlay_upper(folder: &Path) -> Option<PathBuf> {
     let path = fs::canonicalize(folder).ok()?;
     let mounts = fs::read_to_string("/proc/self/mounts").ok()?;

@@ -11,10 +11,10 @@
 //! | `services/`, `copies/`, `hosted/`, `run/` | states, and the logs of services |
 //! | `set-aside/` | data that no service uses any more |
 //!
-//! Only the user of the node may read it: [`Home::open`] takes the rights of other users away.
+//! Only the user of the node may read it: [`Home::open`] removes the permissions of other users.
 //!
-//! A key file carries a checksum. A damaged one is reported and never replaced silently: a new key is a new
-//! board, and all promises under the old key would be forgotten.
+//! A key file has a checksum. A damaged key file is reported and never replaced silently: a new key is a new board, and
+//! all votes and other promises under the old key would be forgotten.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -32,7 +32,7 @@ use zeroize::Zeroizing;
 
 const KEY_MAGIC: &[u8; 8] = b"hedgeky1";
 const KEY_BYTES: usize = 8 + 32 + 8;
-/// The rights of the group and of all other users.
+/// The permission bits of the group and of all other users.
 const OTHERS: u32 = 0o077;
 /// Set on folders in which every user may have files.
 const STICKY: u32 = 0o1000;
@@ -176,18 +176,18 @@ impl Home {
         let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&path);
         made.map_err(|source| HomeError::Io { what: "make", path: path.clone(), source })?;
         let home = Self { path };
-        home.close_to_others();
+        home.restrict_permissions();
         Ok(home)
     }
 
-    /// Takes away the rights of other users. A program that made the folder itself may have left them.
-    fn close_to_others(&self) {
+    /// Removes the permissions of other users. A program that made the folder itself may have left them.
+    fn restrict_permissions(&self) {
         for name in FOLDERS.iter().chain(&FILES) {
-            // They matter only if the data folder is open, which is reported below.
-            let _ = close(&self.path.join(name));
+            // An error matters only if others can read the data folder, which is reported below.
+            let _ = make_private(&self.path.join(name));
         }
         let path = self.path.display();
-        match close(&self.path) {
+        match make_private(&self.path) {
             Ok(false) => {}
             Ok(true) => tracing::warn!(
                 "other users of this board could look into the data folder {path}; now they cannot"
@@ -345,7 +345,7 @@ impl Home {
         Ok(Keypair::from_seed(&seed))
     }
 
-    /// Where a key lies.
+    /// The path of a key file.
     pub fn key_path(&self, which: KeyFile) -> PathBuf {
         self.path.join(match which {
             KeyFile::Identity => "identity.key",
@@ -356,8 +356,8 @@ impl Home {
     }
 }
 
-/// Takes away the rights of other users on `path`. Returns whether they had any.
-fn close(path: &Path) -> io::Result<bool> {
+/// Removes the permissions of other users on `path`. Returns whether they had any.
+fn make_private(path: &Path) -> io::Result<bool> {
     let mode = match fs::metadata(path) {
         Ok(meta) => meta.permissions().mode(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -378,9 +378,9 @@ fn close(path: &Path) -> io::Result<bool> {
 }
 
 fn unwrap_key(bytes: &[u8]) -> Option<Zeroizing<[u8; 32]>> {
-    let whole = bytes.len() == KEY_BYTES && bytes.starts_with(KEY_MAGIC);
+    let is_well_formed = bytes.len() == KEY_BYTES && bytes.starts_with(KEY_MAGIC);
     let (content, sum) = bytes.split_at_checked(KEY_BYTES - 8)?;
-    if !whole || blake3::hash(content).as_bytes()[..8] != *sum {
+    if !is_well_formed || blake3::hash(content).as_bytes()[..8] != *sum {
         return None;
     }
     let mut seed = Zeroizing::new([0; 32]);
@@ -417,9 +417,9 @@ mod tests {
 
         let good = fs::read(&path).unwrap();
         for at in 0..good.len() {
-            let mut rotten = good.clone();
-            rotten[at] ^= 1;
-            fs::write(&path, rotten).unwrap();
+            let mut corrupt = good.clone();
+            corrupt[at] ^= 1;
+            fs::write(&path, corrupt).unwrap();
             assert!(matches!(home.identity(Some(made)), Err(HomeError::RottenKey(_))), "byte {at}");
         }
         fs::remove_file(&path).unwrap();
@@ -446,7 +446,7 @@ mod tests {
         for (path, _, narrow) in &open {
             assert_eq!(mode(path), *narrow, "{}", path.display());
         }
-        // A folder for everybody, such as `/tmp`, stays one.
+        // A shared folder, such as `/tmp`, stays shared.
         fs::set_permissions(home.path(), fs::Permissions::from_mode(0o1777)).unwrap();
         Home::open(home.path()).unwrap();
         assert_eq!(mode(home.path()), 0o1777);

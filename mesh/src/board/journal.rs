@@ -183,12 +183,12 @@ impl Journal {
     /// Starts the worker. The folder stays locked as long as the worker may write.
     pub(crate) fn spawn(self, lock: Arc<HomeLock>) -> io::Result<Worker> {
         let (records, queue) = mpsc::channel(QUEUE_MAX);
-        let (answers, heard) = mpsc::channel(QUEUE_MAX);
+        let (answers, receiver) = mpsc::channel(QUEUE_MAX);
         std::thread::Builder::new().name("hedgerow-disk".to_owned()).spawn(move || {
             self.serve(queue, &answers);
             drop(lock);
         })?;
-        Ok(Worker { records, answers: heard })
+        Ok(Worker { records, answers: receiver })
     }
 }
 

@@ -23,13 +23,13 @@ pub(crate) const CREDENTIAL: &str = "operator.credential";
 /// How long an order is valid, seconds.
 const VALID_SECONDS: u64 = 60;
 
-/// A key that may give orders, with the proof of that.
+/// A key that may give orders, with its credential.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Operator {
     /// The key.
     pub key: Keypair,
-    /// The proof.
+    /// The chain of signatures from the root key to this key.
     pub credential: Credential,
     pub(crate) mesh: MeshId,
     pub(crate) mesh_name: Name,
@@ -62,7 +62,7 @@ impl Operator {
         operator.ok_or(CredentialError::Damaged(path))
     }
 
-    /// Stores the proof that `ticket` makes `key` an operator.
+    /// Stores the credential by which `ticket` makes `key` an operator.
     pub(crate) fn store(
         home: &Home,
         key: &Keypair,
@@ -80,7 +80,7 @@ impl Operator {
         self.sign_at(Pace::Graceful, nonce, action)
     }
 
-    /// The same, with the pace of a move.
+    /// As `sign`. `pace` says whether a move stops the service gracefully or kills it.
     pub(crate) fn sign_at(
         &self,
         pace: Pace,
@@ -90,7 +90,7 @@ impl Operator {
         SignedOrder::seal_at(pace, &self.order(nonce, action), &self.key, self.credential.clone())
     }
 
-    /// The same, with the states with which new instances begin.
+    /// As `sign`, with the initial states of new instances.
     #[cfg(feature = "orders")]
     pub(crate) fn sign_with(
         &self,

@@ -139,12 +139,13 @@ impl RevisionStore {
         files.filter_map(|file| serde_json::from_slice(&self.decrypt(&file)?).ok()).collect()
     }
 
-    /// Keeps a revision whose signature is checked, and removes the oldest ones. Those of the `present` specification stay.
+    /// Stores a revision whose signature is checked, and removes the oldest ones. The newest revision of the `current`
+    /// specification stays.
     pub(crate) fn keep(
         &self,
         sealed: &Sealed,
         head: &Head,
-        present: Option<Digest16>,
+        current: Option<Digest16>,
     ) -> io::Result<()> {
         let json = serde_json::to_vec(sealed)?;
         if json.len() > REVISION_BYTES_MAX {
@@ -170,9 +171,9 @@ impl RevisionStore {
         )?;
         let mut names = names_in(&folder);
         let surplus = names.len().saturating_sub(REVISIONS_MAX);
-        let is_present =
-            |name: &String| present.is_some_and(|it| Self::has(std::slice::from_ref(name), it));
-        if let Some(newest) = names.iter().rposition(is_present) {
+        let is_current =
+            |name: &String| current.is_some_and(|it| Self::has(std::slice::from_ref(name), it));
+        if let Some(newest) = names.iter().rposition(is_current) {
             names.remove(newest);
         }
         names[..surplus].iter().try_for_each(|name| fs::remove_file(folder.join(name)))
@@ -262,11 +263,11 @@ mod tests {
     fn failed_trials_do_not_push_the_present_revision_out() {
         let home = hedgerow_testkit::temp_dir();
         Home::open(home.path()).unwrap().make_key(KeyFile::Identity).unwrap();
-        let (store, present) = (RevisionStore::of(home.path()), Digest16([1; 16]));
+        let (store, current) = (RevisionStore::of(home.path()), Digest16([1; 16]));
         for number in 1..=25 {
             let sealed = sealed(Role::Operator, number);
             let head = sealed.open(&key(1).public(), "kv").unwrap();
-            store.keep(&sealed, &head, Some(present)).unwrap();
+            store.keep(&sealed, &head, Some(current)).unwrap();
         }
         let names = store.names("kv");
         assert_eq!(names.len(), REVISIONS_MAX);

@@ -17,7 +17,7 @@ use crate::orders;
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Joined {
-    /// What it knows.
+    /// What the client knows about its mesh.
     pub profile: Profile,
     /// The board that has accepted the ticket, or why none has answered.
     pub gateway: Result<Contact, Error>,
@@ -29,7 +29,7 @@ pub struct Joined {
 /// A board refuses the ticket, and nothing was changed. Or the folder cannot be written.
 pub async fn join(home: &Path, ticket: &Ticket, options: &ConnectOptions) -> Result<Joined, Error> {
     let mut profile = Profile::of_ticket(home, ticket);
-    let with = async |key: Keypair| {
+    let try_key = async |key: Keypair| {
         let (credential, mesh_name) =
             (ticket.bind_operator(&key.public()), ticket.body().mesh_name);
         let operator = Operator { key, credential, mesh: profile.mesh(), mesh_name };
@@ -37,10 +37,10 @@ pub async fn join(home: &Path, ticket: &Ticket, options: &ConnectOptions) -> Res
     };
     let fresh = || Keypair::from_seed(&random_seed());
     let earlier = Home::at(home).key(KeyFile::Operator).ok();
-    let mut found = with(earlier.clone().unwrap_or_else(fresh)).await;
+    let mut found = try_key(earlier.clone().unwrap_or_else(fresh)).await;
     let is_revoked = earlier.is_some() && matches!(found, Err(Error::Refused { .. }));
     if is_revoked {
-        found = with(fresh()).await;
+        found = try_key(fresh()).await;
     }
     let gateway = match found {
         Ok(found) => Ok(profile.learn(&found.board, &found.welcome, true)),

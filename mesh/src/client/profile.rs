@@ -110,24 +110,25 @@ impl Profile {
         let home = Home::open(&self.home)?;
         let root = home.key(KeyFile::Root).ok().filter(|key| key.public() == self.root);
         // Commands run at the same time, and only one may make the key or the credential.
-        let _turn = root.is_some().then(|| self.lock()).transpose()?;
+        let _lock = root.is_some().then(|| self.lock()).transpose()?;
         let key = match home.key(KeyFile::Operator) {
             Err(HomeError::NoKey(_)) if root.is_some() => home.make_key(KeyFile::Operator)?,
-            Err(HomeError::NoKey(_)) => return Err(self.lacks("operator.key")),
+            Err(HomeError::NoKey(_)) => return Err(self.missing_file("operator.key")),
             key => key?,
         };
         let read = Operator::read(&home, key.clone());
-        if let Some(root) = root.filter(|_| !read.as_ref().is_ok_and(|it| self.lasts(it, &key))) {
+        if let Some(root) = root.filter(|_| !read.as_ref().is_ok_and(|it| self.is_permanent(it, &key))) {
             Operator::appoint_by_root(&home, &root, &key, &self.mesh_name)?;
             return Ok(Operator::read(&home, key)?);
         }
         match read {
-            Err(CredentialError::Missing(_)) => Err(self.lacks(CREDENTIAL)),
+            Err(CredentialError::Missing(_)) => Err(self.missing_file(CREDENTIAL)),
             read => Ok(read?),
         }
     }
 
-    /// Takes the list of the gateway, which was reached as `reached`. Returns the gateway under its current name.
+    /// Updates the known boards from the list of the gateway, which was reached as `reached`. Returns the gateway under
+    /// its current name.
     pub(super) fn learn(&mut self, reached: &Contact, welcome: &Welcome, prefer: bool) -> Contact {
         let (before, mut gateway) = (self.clone(), reached.clone());
         let listed = |node: NodeId| welcome.boards.iter().find(|it| it.node == node);
@@ -170,11 +171,11 @@ impl Profile {
     /// Commands run at the same time, so each one has a temporary file of its own.
     pub(super) fn write(&self) -> Result<(), Error> {
         let path = self.home.join(FILE);
-        let draft = self.home.join(format!("client-{}.json", std::process::id()));
+        let temp = self.home.join(format!("client-{}.json", std::process::id()));
         serde_json::to_vec_pretty(self)
             .map_err(std::io::Error::other)
-            .and_then(|json| write_durably(&draft, &json))
-            .and_then(|()| fs::rename(&draft, &path))
+            .and_then(|json| write_durably(&temp, &json))
+            .and_then(|()| fs::rename(&temp, &path))
             .map_err(|error| Error::file("write", &path, error))
     }
 
@@ -185,12 +186,12 @@ impl Profile {
         locked.map_err(|error| Error::file("lock", &self.home, error))
     }
 
-    fn lasts(&self, operator: &Operator, key: &Keypair) -> bool {
+    fn is_permanent(&self, operator: &Operator, key: &Keypair) -> bool {
         let credential = &operator.credential;
         credential.expires() == 0 && credential.verify_operator(&self.root, &key.public()).is_ok()
     }
 
-    fn lacks(&self, file: &str) -> Error {
+    fn missing_file(&self, file: &str) -> Error {
         let why = "a client needs it: repeat `hedgerow join --client` with a ticket of an operator";
         Error::file("read", &self.home.join(file), std::io::Error::other(why))
     }

@@ -1,4 +1,5 @@
-//! Finds a gateway: the last one first, then the other boards in waves, and at last the known boards on the LAN.
+//! Finds a gateway. Dials the previous gateway first, then the other boards in batches, and finally the known boards on
+//! the LAN.
 //!
 //! The client dials only keys that its ticket or a gateway has named. Each board must also show that it was admitted to the mesh.
 
@@ -27,8 +28,8 @@ const HEAD_START: Duration = Duration::from_millis(120);
 /// This many further boards are dialled at once, with this pause.
 const WAVE: usize = 4;
 const WAVE_PAUSE: Duration = Duration::from_millis(250);
-/// After a board that is cut off has answered, the others get at least this long.
-const BETTER_WAIT: Duration = Duration::from_millis(150);
+/// After an isolated board has answered, the other boards get at least this long.
+const ISOLATED_WAIT: Duration = Duration::from_millis(150);
 /// After a refusal of the operator, the others get this long: the clock of one board may be wrong.
 const REFUSED_WAIT: Duration = Duration::from_secs(1);
 /// The search on the LAN starts after this time, and lasts at least until `LAN_UNTIL`.
@@ -59,7 +60,7 @@ pub(super) struct Found {
 /// Why one board is not the gateway.
 struct Failure {
     board: Contact,
-    /// Whether it does not accept the operator.
+    /// Whether the board has refused the operator.
     is_refusal: bool,
     why: String,
 }
@@ -95,13 +96,13 @@ pub(super) async fn search(
     });
     let mut on_lan = pin!(on_lan.take(DISCOVERED_MAX).chain(stream::pending()));
     let (begun, mut waiting) = (Instant::now(), VecDeque::from(boards.clone()));
-    let ask = |board| ask(board, profile, operator, options);
-    let mut running: FuturesUnordered<_> = waiting.pop_front().into_iter().map(ask).collect();
+    let handshake = |board| handshake(board, profile, operator, options);
+    let mut running: FuturesUnordered<_> = waiting.pop_front().into_iter().map(handshake).collect();
     let longest = SEARCH_MAX + options.detour.as_ref().map_or(Duration::ZERO, |_| DETOUR_MAX);
     let (mut next_wave, mut end) = (begun + HEAD_START, begun + longest);
-    let (mut cut_off, mut failures) = (None, Vec::<Failure>::new());
+    let (mut isolated, mut failures) = (None, Vec::<Failure>::new());
     loop {
-        let has_answer = cut_off.is_some() || failures.iter().any(|it| it.is_refusal);
+        let has_answer = isolated.is_some() || failures.iter().any(|it| it.is_refusal);
         let ends_at = match running.is_empty() && waiting.is_empty() {
             true if uses_mdns && !has_answer => end.min(begun + LAN_UNTIL),
             true => break,
@@ -114,8 +115,8 @@ pub(super) async fn search(
                 match result {
                     Ok(found) if found.welcome.is_whole => return Ok(found),
                     Ok(found) => {
-                        end = end.min(now + BETTER_WAIT.max(2 * (now - begun)));
-                        cut_off.get_or_insert(found);
+                        end = end.min(now + ISOLATED_WAIT.max(2 * (now - begun)));
+                        isolated.get_or_insert(found);
                     }
                     Err(failure) => {
                         end = if failure.is_refusal { end.min(now + REFUSED_WAIT) } else { end };
@@ -124,17 +125,17 @@ pub(super) async fn search(
                 }
             }
             () = sleep_until(next_wave), if !waiting.is_empty() => {
-                running.extend(waiting.drain(..WAVE.min(waiting.len())).map(ask));
+                running.extend(waiting.drain(..WAVE.min(waiting.len())).map(handshake));
                 next_wave = Instant::now() + WAVE_PAUSE;
             }
-            Some(board) = on_lan.next(), if uses_mdns => running.push(ask(board)),
+            Some(board) = on_lan.next(), if uses_mdns => running.push(handshake(board)),
             () = sleep_until(ends_at) => break,
         }
     }
-    // A board that is cut off may not know of a revocation.
+    // An isolated board may not know of a revocation.
     match failures.iter().find(|it| it.is_refusal) {
         Some(it) => Err(Error::Refused { board: clean(&it.board.name), why: it.why.clone() }),
-        None => cut_off.ok_or_else(|| unreachable(profile, &boards, &failures)),
+        None => isolated.ok_or_else(|| unreachable(profile, &boards, &failures)),
     }
 }
 
@@ -157,19 +158,19 @@ async fn reach(
     let addresses: Vec<String> = board.addresses.iter().map(ToString::to_string).collect();
     let mut direct = pin!(dial(board.node, &addresses).map_err(ReachError::Dial));
     let Some(detour) = &options.detour else { return direct.await };
-    let mut around = pin!(async {
+    let mut indirect = pin!(async {
         sleep(DIRECT_HEAD_START).await;
         let stream =
             detour.open(profile.mesh(), board.node).await.map_err(ReachError::Federation)?;
         dial_over(board.node, stream).await.map_err(ReachError::Dial)
     });
-    let both = |direct, around| ReachError::Both(Box::new(direct), Box::new(around));
+    let both = |direct, indirect| ReachError::Both(Box::new(direct), Box::new(indirect));
     tokio::select! {
         dialled = &mut direct => match dialled {
-            Err(why) => around.await.map_err(|around| both(why, around)),
+            Err(why) => indirect.await.map_err(|indirect| both(why, indirect)),
             dialled => dialled,
         },
-        dialled = &mut around => match dialled {
+        dialled = &mut indirect => match dialled {
             Err(why) => {
                 let late = timeout(DIRECT_WAIT, direct).await;
                 late.unwrap_or(Err(ReachError::Timeout)).map_err(|direct| both(direct, why))
@@ -179,8 +180,8 @@ async fn reach(
     }
 }
 
-/// Reaches one board, and exchanges the proofs.
-async fn ask(
+/// Connects to one board, and authenticates both sides.
+async fn handshake(
     board: Contact,
     profile: &Profile,
     operator: &Operator,

@@ -80,7 +80,7 @@ pub(crate) struct Note {
     name: String,
     /// The folder that holds the data, without links. None: the data is beside the note.
     outside: Option<PathBuf>,
-    /// The [disk](disk_of) of that folder.
+    /// The [file system id](disk_of) of that folder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     disk: Option<u64>,
 }
@@ -181,12 +181,12 @@ impl Aside {
         Ok(draft.keep().sync()?)
     }
 
-    /// Copies the entries that lie in `holder` to their notes, so that `holder` can be removed.
-    pub(crate) fn bring_from(&self, holder: &Folder) -> io::Result<()> {
-        let place = path_of(holder)?;
+    /// Moves the data of entries out of `holder`, into the folders of their notes. Then `holder` can be removed.
+    pub(crate) fn move_out_of(&self, holder: &Folder) -> io::Result<()> {
+        let location = path_of(holder)?;
         for mut entry in self.entries() {
             let name = entry.note.name.clone();
-            if entry.note.outside.as_ref() != Some(&place) || !holder.has(&name) {
+            if entry.note.outside.as_ref() != Some(&location) || !holder.has(&name) {
                 continue;
             }
             let folder = Folder::open(&entry.folder)?;
@@ -266,7 +266,7 @@ impl Draft {
 impl Drop for Draft {
     fn drop(&mut self) {
         if !self.is_kept {
-            // What stays is listed, and can be pruned.
+            // If the removal fails, the entry is listed, and can be pruned.
             let _ = self.entry.remove_note();
         }
         // Closing is not enough: a child process has a copy of the descriptor until its program starts.
@@ -310,7 +310,7 @@ impl Entry {
         self.remove_note()
     }
 
-    /// Gives the data the free name `name` in `into`, and ends the entry.
+    /// Moves the data to the unused name `name` in `into`, and removes the entry.
     #[cfg(feature = "containers")]
     pub(crate) fn put_back(&self, into: &Folder, name: &str) -> io::Result<()> {
         let (holder, own) = (self.holder()?, &self.note.name);
@@ -342,13 +342,13 @@ impl Entry {
 
 /// Everything that is set aside in this data folder, oldest first.
 pub(crate) fn entries(home: &Path) -> Vec<Entry> {
-    let place = home.join(SET_ASIDE);
-    let Ok(all) = Folder::open(&place) else { return Vec::new() };
+    let location = home.join(SET_ASIDE);
+    let Ok(all) = Folder::open(&location) else { return Vec::new() };
     let read = |id: OsString| {
         let (folder, id) = (all.folder(&id).ok()?, id.into_string().ok()?);
         let note = serde_json::from_slice(&folder.read(NOTE, NOTE_BYTES_MAX).ok()?).ok()?;
         flock(folder.open_itself().ok()?, FlockOperation::NonBlockingLockShared).ok()?;
-        Some(Entry { folder: place.join(&id), id, note })
+        Some(Entry { folder: location.join(&id), id, note })
     };
     let mut found: Vec<Entry> =
         all.list().into_iter().flatten().flatten().filter_map(read).collect();
@@ -356,7 +356,8 @@ pub(crate) fn entries(home: &Path) -> Vec<Entry> {
     found
 }
 
-/// Whether `path` is the real state folder of a service, contains it, or lies in it. `lost+found` is not part of a state.
+/// Whether `path` is the real state folder of a service, contains it, or is inside it. `lost+found` is not part of a
+/// state.
 fn touches_state(home: &Path, path: &Path) -> bool {
     let real = |path: &Path| {
         Resolution::of(path).map_or_else(|_| path.to_owned(), |resolved| resolved.real)
@@ -372,7 +373,7 @@ fn touches_state(home: &Path, path: &Path) -> bool {
     })
 }
 
-/// A number for the file system of a folder. Its own id holds after a reboot, but some have only a device number.
+/// An id of the file system of a folder. The fsid survives a reboot, but some file systems have only a device number.
 fn disk_of(folder: &Folder) -> io::Result<u64> {
     match rustix::fs::fstatvfs(folder.open_itself()?)?.f_fsid {
         0 => Ok(Status::of(folder)?.device),
@@ -395,8 +396,8 @@ fn copy(from: &Folder, names: &[OsString], into: &Folder) -> io::Result<()> {
         cp.args(["-a", "--"]).args(names.iter().map(|name| source.join::<&OsStr>(name)));
         let done = cp.arg(&target).stdin(Stdio::null()).output()?;
         if !done.status.success() {
-            let said = String::from_utf8_lossy(&done.stderr);
-            return Err(io::Error::other(said.lines().next().unwrap_or("cp failed").to_owned()));
+            let stderr = String::from_utf8_lossy(&done.stderr);
+            return Err(io::Error::other(stderr.lines().next().unwrap_or("cp failed").to_owned()));
         }
     }
     Ok(rustix::fs::syncfs(into.open_itself()?)?)

@@ -1,8 +1,8 @@
 //! One capture of an ordinary folder: read it while the service runs, freeze the service, read again what may have changed,
 //! let the service continue, and only then wait for the disk.
 //!
-//! New chunks go to a file meanwhile, but nothing is synced before the service runs again. The service's own thread takes
-//! no part, since it must continue passing on extensions of the lease.
+//! New chunks go to a file meanwhile, but nothing is synced before the service runs again. The service's own thread
+//! takes no part, since it must keep forwarding extensions of the lease.
 //!
 //! A folder that [is idle](TrackedFolder::rest) needs none of this, and its service is not frozen.
 
@@ -44,7 +44,7 @@ pub(crate) trait Freezer {
     fn open_files(&self) -> OpenFiles;
     /// The files of which the service has a shared mapping, by inode number. `None` if that is unknown.
     fn shared_mappings(&self) -> Option<BTreeSet<u64>>;
-    /// Whether the freeze itself writes a part of the state, such as the memory. Then no capture can do without it.
+    /// Whether the freeze itself writes a part of the state, such as the memory. Then every capture must freeze.
     fn writes_state(&self) -> bool;
     /// Returns when the service is paused; `None` if it was not running.
     ///
@@ -125,7 +125,7 @@ pub(crate) enum CaptureFailure {
     /// The capture has panicked.
     #[error("the capture failed unexpectedly: see the log")]
     Panicked,
-    /// The mark could not be read.
+    /// The epoch marker file could not be read.
     #[error(transparent)]
     Folder(#[from] FolderError),
     /// The store could not be used.
@@ -143,7 +143,7 @@ pub(crate) enum CaptureFailure {
     /// The snapshots could not be mounted.
     #[error(transparent)]
     NoSnapshot(#[from] NoSnapshot),
-    /// The folder does not fit a state.
+    /// The folder cannot be represented as a state.
     #[error("the folder does not fit a state: {0}")]
     Manifest(#[from] ManifestError),
     /// The state could not be made durable.
@@ -172,7 +172,8 @@ pub(crate) fn capture_as(
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
     let mark = mark_of(service, id.epoch)?;
-    // While a file server runs, a state without a cut in its log would be a receipt for changes that it lacks.
+    // While a file server runs, each state must begin a new log segment. Otherwise the state would acknowledge changes
+    // that it lacks.
     if let Some(server) = worker.log_folder().control().map_err(CaptureFailure::FileServer)? {
         return logged::capture(worker, server, (id, unless), last, freezer);
     }
@@ -205,8 +206,8 @@ fn by_reading(
     };
     let folder = &mut tracked.folder;
     let known = tracked.state.as_ref().filter(|state| unless.map(ckpt) == Some(state.ckpt));
-    let may_rest = known.is_some() && !last && !freezer.writes_state();
-    if let Some(state) = known.filter(|_| may_rest && folder.is_unchanged()) {
+    let may_skip = known.is_some() && !last && !freezer.writes_state();
+    if let Some(state) = known.filter(|_| may_skip && folder.is_unchanged()) {
         return Ok(Capture { bytes: state_bytes(state), stood_ms: 0, unchanged: true });
     }
     let mut draft = store.begin(STATES)?;
@@ -218,19 +219,19 @@ fn by_reading(
     let frozen = frozen.inspect_err(|_| folder.doubt())?;
     let since = Instant::now();
     let read = scan(folder, &mut draft, freezer, true);
-    if may_rest && read.is_ok() {
+    if may_skip && read.is_ok() {
         folder.rest(wall_ns(), || freezer.shared_mappings());
     }
     let stayed_frozen = frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen());
-    let go_on = || frozen.iter().for_each(|frozen| frozen.thaw());
+    let thaw = || frozen.iter().for_each(|frozen| frozen.thaw());
     if !last || read.is_err() || !stayed_frozen {
-        go_on();
+        thaw();
     }
     drop(raised);
     let paused_for = if frozen.is_some() { since.elapsed() } else { Duration::ZERO };
-    let stood_ms = u32::try_from(paused_for.as_millis()).unwrap_or(u32::MAX);
+    let paused_ms = u32::try_from(paused_for.as_millis()).unwrap_or(u32::MAX);
     let stored = read.and_then(|()| {
-        settled(folder.report(), stayed_frozen)?;
+        check_consistent(folder.report(), stayed_frozen)?;
         if let Some(state) = known.filter(|_| !folder.has_changed()) {
             return Ok((state.clone(), true));
         }
@@ -242,7 +243,7 @@ fn by_reading(
     match stored {
         Ok((state, unchanged)) => {
             if last && frozen.as_ref().is_some_and(|frozen| !frozen.stays()) {
-                go_on();
+                thaw();
             }
             let bytes = state_bytes(&state);
             let size = StateSize::of(&state);
@@ -253,10 +254,10 @@ fn by_reading(
             if !unchanged {
                 worker.check_for_loss(id, size);
             }
-            Ok(Capture { bytes, stood_ms, unchanged })
+            Ok(Capture { bytes, stood_ms: paused_ms, unchanged })
         }
         Err(error) => {
-            go_on();
+            thaw();
             folder.doubt();
             Err(error)
         }
@@ -313,7 +314,7 @@ fn scan(
 }
 
 /// Refuses a state that may mix two moments.
-fn settled(report: &CaptureReport, stayed_frozen: bool) -> Result<(), CaptureFailure> {
+fn check_consistent(report: &CaptureReport, stayed_frozen: bool) -> Result<(), CaptureFailure> {
     match report.unsettled.first() {
         _ if !stayed_frozen => {
             let what = "it was resumed while its files were read".to_owned();

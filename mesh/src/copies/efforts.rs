@@ -9,7 +9,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_replication::delta::{Effort, Governor};
 use serde::{Deserialize, Serialize};
 
-/// The environment variable that sets one effort for all deltas.
+/// The environment variable that sets one compression level for all deltas.
 const FIXED: &str = "HEDGEROW_EFFORT";
 
 /// How the answering board packs the deltas of one service for one other board.
@@ -36,7 +36,7 @@ pub(super) type Feed = (Instance, NodeId);
 
 /// The compression levels for all receivers. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Efforts {
+pub(crate) struct Compression {
     fixed: Option<Effort>,
     feeds: Arc<Mutex<BTreeMap<Feed, Choice>>>,
 }
@@ -44,11 +44,11 @@ pub(crate) struct Efforts {
 #[derive(Clone, Copy, Debug, Default)]
 struct Choice {
     governor: Governor,
-    /// The last effort, and the measurements that led to it.
+    /// The last compression level, and the measurements that led to it.
     last: Option<(Effort, Governor)>,
 }
 
-impl Efforts {
+impl Compression {
     pub(super) fn new() -> Self {
         let name = std::env::var(FIXED).unwrap_or_default();
         let fixed = Effort::ALL.into_iter().find(|effort| effort.name() == name);
@@ -67,13 +67,13 @@ impl Efforts {
         }
     }
 
-    /// The effort for the next frame.
+    /// The compression level for the next frame.
     pub(super) fn choose(&self, feed: &Feed, is_first: bool) -> Effort {
         let mut feeds = self.feeds();
         let Some(Choice { governor, last }) = feeds.get_mut(feed) else { return Effort::default() };
         // The link is idle while the first frame is made, and a commit may wait for this frame.
-        let most = if is_first { Effort::Normal } else { Effort::Smallest };
-        last.insert((self.fixed.unwrap_or(governor.effort().min(most)), *governor)).0
+        let highest = if is_first { Effort::Normal } else { Effort::Smallest };
+        last.insert((self.fixed.unwrap_or(governor.effort().min(highest)), *governor)).0
     }
 
     pub(super) fn on_frame(
@@ -95,7 +95,7 @@ impl Efforts {
         }
     }
 
-    /// The feeds that have got a delta.
+    /// A view of each receiver that has got a delta.
     pub(crate) fn views(&self, name_of: impl Fn(&NodeId) -> String) -> Vec<DeltaView> {
         let view = |((instance, peer), choice): (&Feed, &Choice)| {
             let (effort, governor) = choice.last?;

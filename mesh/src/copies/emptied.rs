@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
 
-/// The name of the note, beside the states of the service.
+/// The name of the file that records the protected state, beside the states of the service.
 const NOTE: &str = "full-state";
 /// Only a state with at least this many files or bytes is protected.
 const FILES_MIN: u64 = 20;
@@ -48,7 +48,7 @@ impl StateSize {
     }
 
     /// Whether a state holds about as much as another one, or more.
-    fn equals(self, other: Self) -> bool {
+    fn is_as_large_as(self, other: Self) -> bool {
         self.files * 10 >= other.files * 9 && self.bytes * 10 >= other.bytes * 9
     }
 
@@ -76,15 +76,15 @@ impl StoreWorker {
         let path = self.folder().join(NOTE);
         let failed = |source| StoreWorkerError::Io { path: path.clone(), source };
         let mut kept = read(self.folder());
-        if kept.as_ref().is_some_and(|kept| now.equals(kept.had)) {
+        if kept.as_ref().is_some_and(|kept| now.is_as_large_as(kept.had)) {
             // The files are back.
             fs::remove_file(&path).map_err(failed)?;
             kept = None;
         }
         let Some((full, had)) = before.filter(|(_, had)| had.lost_most(now)) else { return Ok(()) };
-        // What a service writes after it has lost everything is not a replacement for that.
-        if let Some(kept) = kept.filter(|kept| !had.equals(kept.had))
-            && self.complete()?.contains(&kept.id)
+        // Files that a service writes after a total loss do not replace the protected state.
+        if let Some(kept) = kept.filter(|kept| !had.is_as_large_as(kept.had))
+            && self.stored_states()?.contains(&kept.id)
         {
             return Ok(());
         }
@@ -99,7 +99,7 @@ impl StoreWorker {
         &mut self,
         id: CheckpointId,
     ) -> Result<Option<(CheckpointId, StateSize)>, StoreWorkerError> {
-        let before = self.complete()?.into_iter().rfind(|other| *other < id);
+        let before = self.stored_states()?.into_iter().rfind(|other| *other < id);
         let Some(before) = before else { return Ok(None) };
         let state = self.store()?.manifest(STATES, ckpt(before));
         Ok(state.ok().map(|state| (before, StateSize::of(&state))))

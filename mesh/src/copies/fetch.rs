@@ -1,4 +1,4 @@
-//! The side that wants a state: asks for it, receives it piece by piece, and makes it durable.
+//! The receiving side of a transfer: requests a state, receives it piece by piece, and makes it durable.
 //!
 //! Frames that have arrived are kept if the stream breaks, and not asked for again. A stream is used for
 //! one transfer after another. Few streams to a peer are open at a time, and other transfers wait for their
@@ -129,7 +129,7 @@ pub(crate) struct Channel {
     used_ns: u64,
     consumed: u64,
     credited: u64,
-    /// The peer has refused newer versions of the protocol on this stream.
+    /// The protocol version on this stream. The peer has refused newer ones.
     version: u16,
 }
 
@@ -339,7 +339,7 @@ impl Channel {
         let mut piece = vec![0; READ_BYTES];
         while taken.len() < bytes {
             let limit = piece.len().min(bytes - taken.len());
-            let count = self.incoming.some(&mut piece[..limit]).await?;
+            let count = self.incoming.read_some(&mut piece[..limit]).await?;
             taken.extend_from_slice(&piece[..count]);
             self.consumed += count as u64;
             if self.consumed - self.credited >= CREDIT_STEP_BYTES {

@@ -1,12 +1,11 @@
-//! The state folder of a service, and the mark beside it that names its epoch.
+//! The state folder of a service, and the marker file ("mark") beside it that names its epoch.
 //!
 //! The mark is written when the folder is ready, and before the service runs. If the mark names an epoch, the
 //! content of the folder belongs to that epoch, even if this board crashed right after. If it does not, the
 //! folder is a leftover, and is prepared again from the store. So the next start repairs a crash at any step.
 //!
 //! The mark also names the boot. A service that commits (rule `commit-on-standby`) need not sync its files.
-//! After a power cut, its folder may be older than the acknowledged writes, and the newest state in the store
-//! counts.
+//! After a power cut, its folder may be older than the acknowledged writes. Then the newest state in the store is used.
 //!
 //! The folder may be a link to another disk, or a mount point. Its content stays there, and the service does not
 //! start while that disk is missing ([`identity`]). A link that the service has made is not followed ([`links`]).
@@ -124,7 +123,7 @@ pub(crate) fn begin(
     let link = service.join(state);
     let mark = Mark::read(service)?;
     let begun = mark.as_ref().filter(|mark| mark.epoch == epoch);
-    if let Some(why) = reach(worker, service, state, begin, begun.is_some())? {
+    if let Some(why) = make_reachable(worker, service, state, begin, begun.is_some())? {
         return Ok(Begun::Missing(why));
     }
     worker.unlink_if_dangling(&link)?;
@@ -138,13 +137,14 @@ pub(crate) fn begin(
     }
     let found = StateFolder::find(service, state)?;
     if !matches!(begin, Begin::Empty { .. }) {
-        match found.fit() {
+        match found.identify() {
             FolderMatch::Missing(why) | FolderMatch::New(why)
                 if begun.is_some() || matches!(begin, Begin::GoOn { .. }) =>
             {
                 return Ok(Begun::Missing(why));
             }
-            // The state would fill the SD card, and be hidden when the disk is back.
+            // A restore without the disk would use up the SD card, and the mount would hide the files when the disk is
+            // back.
             FolderMatch::Missing(why) => return Err(FolderError::Missing(why)),
             FolderMatch::Empty(why) if begun.is_some() && had_files(worker)? => {
                 return Ok(Begun::Missing(why));
@@ -170,9 +170,9 @@ pub(crate) fn begin(
             preserve::before_replacing(worker, (service, state), (mark.as_ref(), epoch), id)?;
             let found = StateFolder::find(service, state)?;
             let folder = found.path();
-            let above = folder.parent().unwrap_or(service);
-            if above.starts_with(service) {
-                make(service, above)?;
+            let parent = folder.parent().unwrap_or(service);
+            if parent.starts_with(service) {
+                make(service, parent)?;
             }
             put_in_place(worker, id, &link, folder)?;
             if id.is_given() {
@@ -214,7 +214,7 @@ fn finish(service: &Path, state: &str, epoch: Epoch) -> Result<Begun, FolderErro
 }
 
 /// Checks the links in the path to the state folder, and mounts its snapshots. Returns why the service must wait.
-fn reach(
+fn make_reachable(
     worker: &mut StoreWorker,
     service: &Path,
     state: &str,
@@ -241,7 +241,7 @@ fn reach(
 /// pulled out, or the program may have made the folder again. The path has no links.
 pub(crate) fn in_use(service: &Path, mark: &Mark) -> Result<PathBuf, FolderError> {
     let mut found = StateFolder::find(service, &mark.state)?;
-    if let FolderMatch::Missing(why) | FolderMatch::New(why) = found.fit() {
+    if let FolderMatch::Missing(why) | FolderMatch::New(why) = found.identify() {
         return Err(FolderError::Missing(why));
     }
     if let Some(why) = found.was_covered() {
@@ -254,7 +254,7 @@ pub(crate) fn in_use(service: &Path, mark: &Mark) -> Result<PathBuf, FolderError
 /// Whether the folder in which the service ran has no files. It fails if that folder is missing.
 pub(crate) fn is_empty_in_use(service: &Path, mark: &Mark) -> Result<bool, FolderError> {
     let found = StateFolder::find(service, &mark.state)?;
-    match found.fit() {
+    match found.identify() {
         FolderMatch::Same if found.device.is_some() => Ok(is_empty(found.path())),
         _ => Err(FolderError::Unreachable("its state folder is missing".to_owned())),
     }
@@ -272,8 +272,8 @@ fn had_files(worker: &mut StoreWorker) -> Result<bool, FolderError> {
 /// Makes an empty state folder, unless there is one.
 fn make_empty(worker: &mut StoreWorker, service: &Path, state: &str) -> Result<(), FolderError> {
     let link = service.join(state);
-    if let Some(above) = link.parent().filter(|_| Folder::open(&link).is_err()) {
-        make(service, above)?;
+    if let Some(parent) = link.parent().filter(|_| Folder::open(&link).is_err()) {
+        make(service, parent)?;
     }
     match worker.begin_empty_with_snapshots(&link) {
         true => Ok(()),
@@ -367,16 +367,16 @@ fn make(service: &Path, folder: &Path) -> Result<(), FolderError> {
         let path = path.to_owned();
         move |source| FolderError::Io { path, source }
     };
-    let (is_own, above) = (folder.starts_with(service), folder.parent().unwrap_or(folder));
+    let (is_own, parent) = (folder.starts_with(service), folder.parent().unwrap_or(folder));
     if !is_own {
         // If the folder above it is missing too, so is the disk.
-        Folder::open(above).map_err(failed(folder))?;
+        Folder::open(parent).map_err(failed(folder))?;
     }
     let real = Resolution::of(folder).map_err(failed(folder))?.real;
     Folder::open("/")
         .and_then(|root| root.make_folders(real.strip_prefix("/").unwrap_or(&real), 0o755))
         .map_err(failed(folder))?;
-    let top = if is_own { service.ancestors().nth(2).unwrap_or(service) } else { above };
+    let top = if is_own { service.ancestors().nth(2).unwrap_or(service) } else { parent };
     for path in folder.ancestors().skip(1).take_while(|path| path.starts_with(top)) {
         Folder::open(path).and_then(|path| path.sync()).map_err(failed(path))?;
     }
@@ -403,7 +403,7 @@ impl Mark {
             Err(source) => return Err(FolderError::Io { path, source }),
         };
         let text = std::str::from_utf8(&bytes).ok();
-        // The service can write the mark.
+        // The service can write the mark, so the path is validated.
         let is_inside =
             |state: &&str| state.split('/').all(|part| !matches!(part, "" | "." | ".."));
         let mark = text.and_then(|text| {

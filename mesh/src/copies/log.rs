@@ -45,12 +45,12 @@ impl LogFolder {
         &self.0
     }
 
-    /// What the file server of this board writes.
+    /// The folder with the log segments that the file server of this board writes.
     pub(crate) fn segments(&self) -> PathBuf {
         self.0.join(SEGMENTS)
     }
 
-    /// What other boards have sent.
+    /// The folder with the log segments that other boards have sent.
     pub(crate) fn inbox(&self) -> PathBuf {
         self.0.join("inbox")
     }

@@ -11,7 +11,7 @@
 //!   Consumed{bytes} … ──▶                   credit, as it reads, and at the end of each frame
 //! ```
 //!
-//! Then the next `Want` may follow. An older board asks for version 1, and refuses version 2. Version 1 answers so:
+//! Then the next `Want` may follow. An older board asks for version 1, and refuses version 2. The answer in version 1 is:
 //!
 //! ```text
 //!                                      ◀── Begin{header_bytes, all}  then the header's bytes
@@ -188,19 +188,19 @@ impl Incoming {
         match timeout(time_limit, self.stream.read(&mut length)).await {
             Err(_elapsed) => return Err(WireError::Silent),
             Ok(Ok(0)) => return Ok(None),
-            Ok(Ok(count)) => self.fill(&mut length[count..]).await?,
+            Ok(Ok(count)) => self.read_exactly(&mut length[count..]).await?,
             Ok(Err(error)) => return Err(error.into()),
         }
         let length = frame::body_len(length, MESSAGE_BYTES_MAX)
             .map_err(|error| WireError::Garbled(error.to_string()))?;
         let mut body = vec![0; length];
-        self.fill(&mut body).await?;
+        self.read_exactly(&mut body).await?;
         self.bytes += 4 + length as u64;
         Ok(Some(codec::decode(&body)?))
     }
 
     /// Receives some raw bytes, at most as many as fit.
-    pub(crate) async fn some(&mut self, into: &mut [u8]) -> Result<usize, WireError> {
+    pub(crate) async fn read_some(&mut self, into: &mut [u8]) -> Result<usize, WireError> {
         match timeout(SILENCE_TIMEOUT, self.stream.read(into)).await {
             Err(_elapsed) => Err(WireError::Silent),
             Ok(Ok(0)) => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
@@ -212,7 +212,7 @@ impl Incoming {
         }
     }
 
-    async fn fill(&mut self, into: &mut [u8]) -> Result<(), WireError> {
+    async fn read_exactly(&mut self, into: &mut [u8]) -> Result<(), WireError> {
         match timeout(SILENCE_TIMEOUT, self.stream.read_exact(into)).await {
             Err(_elapsed) => Err(WireError::Silent),
             Ok(read) => Ok(read?),

@@ -1,7 +1,7 @@
 //! A standby's plain folder with a recent, large state of a service that has the write log. A takeover then writes only what is newer.
 //!
-//! The mirror is only a cache: a state counts when it is in the store. So its updates are not synced before a takeover, and
-//! only the process that has written it trusts it.
+//! The mirror is only a cache: the store has the authoritative state. So updates of the mirror are not synced before a
+//! takeover, and only the process that has written the mirror trusts it.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -22,7 +22,7 @@ use hedgerow_sys::beneath::Folder;
 use super::capture::state_bytes;
 use super::folder::restore_options;
 use super::snapshots::{UntilStopped, is_large, is_own_folder, is_own_link};
-use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, has_less};
+use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space};
 
 /// The name in the folder of the store. The store skips names that begin with a dot.
 const NAME: &str = ".mirror";
@@ -59,13 +59,13 @@ impl StoreWorker {
     }
 
     fn begin_mirror(&mut self, link: &Path) -> Result<(), MirrorError> {
-        let (from, newest) = (self.mirrored(), self.complete()?.pop());
+        let (from, newest) = (self.mirrored(), self.stored_states()?.pop());
         let Some(id) = newest else { return Ok(()) };
         let to = self.store()?.manifest(STATES, ckpt(id))?;
-        // States come first on a small disk.
+        // On a small disk, the store has priority over the mirror.
         let needed = state_bytes(&to).saturating_mul(if from.is_some() { 1 } else { 2 });
         let fits = !is_own_link(link) && is_own_folder(&self.service, link);
-        if !is_large(&to) || !fits || has_less(self.folder(), needed) {
+        if !is_large(&to) || !fits || lacks_space(self.folder(), needed) {
             self.remove_mirror();
             return Ok(());
         }
@@ -117,17 +117,17 @@ impl StoreWorker {
         let to = store.manifest(STATES, ckpt(id))?;
         write(Some(from), &to, &store.chunks(STATES), &path)?;
         let place = Place::find(folder)?;
-        let (Some(above), Some(next)) = (place.next().parent(), place.next().file_name()) else {
+        let (Some(parent), Some(next)) = (place.next().parent(), place.next().file_name()) else {
             return Err(io::Error::from(io::ErrorKind::InvalidInput).into());
         };
-        let above = Folder::open(above)?;
+        let parent = Folder::open(parent)?;
         place.settle()?;
-        above.remove_tree(next)?;
-        own.rename(NAME, &above, next)?;
-        rustix::fs::syncfs(above.open_itself()?).map_err(io::Error::from)?;
+        parent.remove_tree(next)?;
+        own.rename(NAME, &parent, next)?;
+        rustix::fs::syncfs(parent.open_itself()?).map_err(io::Error::from)?;
         if place.put()? {
-            // The next start removes what stays.
-            let _ = above.remove_tree(next);
+            // After an error, the next start removes the old folder.
+            let _ = parent.remove_tree(next);
         }
         Ok(())
     }
@@ -136,7 +136,7 @@ impl StoreWorker {
     pub(crate) fn remove_mirror(&mut self) {
         self.mirror.iter().for_each(|mirror| mirror.stop.store(true, Ordering::Release));
         self.mirrored();
-        // Most instances have no mirror, and the next one replaces what stays.
+        // An error is ignored: most instances have no mirror, and the next mirror replaces any leftovers.
         let _ = Folder::open(self.folder()).and_then(|store| store.remove_tree(NAME));
     }
 }

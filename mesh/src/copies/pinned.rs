@@ -23,7 +23,7 @@ pub(super) struct Pins(Vec<(CheckpointId, Weak<()>)>);
 #[derive(Debug)]
 pub(crate) struct PinnedState {
     pub(crate) manifest: SealedManifest,
-    /// When it came here, unix seconds.
+    /// When the state was stored here, unix seconds.
     pub(crate) at: Option<u64>,
     queue: Queue,
     _pin: Pin,
@@ -43,14 +43,15 @@ impl Pins {
 }
 
 impl StoreWorker {
-    /// Pins a state, or the one with the highest name. None: it is not here. `queue` leads to this store.
+    /// Pins the wanted state, or by default the state with the highest id. None: the state is not here. `queue` is the
+    /// queue of this store.
     pub(crate) fn pin_state(
         &mut self,
         wanted: Option<CheckpointId>,
         queue: Queue,
     ) -> Result<Option<PinnedState>, StoreWorkerError> {
         let is_wanted = |id: &CheckpointId| wanted.is_none_or(|wanted| wanted == *id);
-        let Some(id) = self.complete()?.into_iter().rfind(is_wanted) else { return Ok(None) };
+        let Some(id) = self.stored_states()?.into_iter().rfind(is_wanted) else { return Ok(None) };
         let at = self.dates().into_iter().find(|(of, _)| *of == id).map(|(_, at)| at);
         let manifest = self.read(id, |store| store.manifest(STATES, ckpt(id)))?;
         Ok(Some(PinnedState { manifest, at, queue, _pin: self.pins.add(id) }))

@@ -19,20 +19,20 @@ use super::capture::{page_bytes, wall_ns};
 
 /// What a folder holds. All methods block.
 #[derive(Debug)]
-pub(crate) struct Earlier {
+pub(crate) struct LocalCopy {
     folder: PathBuf,
     state: Option<SealedManifest>,
-    /// For each chunk, the place of its file among the entries, and its place in the file.
+    /// For each chunk, the index of its file among the entries, and its position in the file.
     chunks: BTreeMap<ChunkId, (usize, ChunkAt)>,
 }
 
-/// Keeps nothing: only the names of the chunks are wanted.
+/// Discards all data: only the ids of the chunks are needed.
 struct NullSink;
 
-/// The chunks of the folder, and the others.
-struct Both<'a>(&'a Earlier, &'a dyn ChunkSource);
+/// Reads a chunk from the folder if it is there, and otherwise from the second source.
+struct Layered<'a>(&'a LocalCopy, &'a dyn ChunkSource);
 
-impl Earlier {
+impl LocalCopy {
     /// Reads a folder. One that is missing or cannot be read has no chunks.
     pub(crate) fn in_folder(folder: PathBuf) -> Self {
         let options = CaptureOptions {
@@ -65,7 +65,7 @@ impl Earlier {
         others: &dyn ChunkSource,
     ) -> Result<(), RestoreError> {
         let options = RestoreOptions { ignore_owners: !rustix::process::geteuid().is_root() };
-        hedgerow_replication::restore(state, &Both(self, others), &self.folder, options)
+        hedgerow_replication::restore(state, &Layered(self, others), &self.folder, options)
     }
 
     fn read(&self, (entry, at): &(usize, ChunkAt)) -> Option<Vec<u8>> {
@@ -78,7 +78,7 @@ impl Earlier {
     }
 }
 
-impl ChunkSource for Both<'_> {
+impl ChunkSource for Layered<'_> {
     fn read_chunk(&self, id: &ChunkId) -> Result<Vec<u8>, StoreError> {
         match self.0.chunks.get(id) {
             Some(place) => self.0.read(place).ok_or(StoreError::ChunkMissing { id: *id }),

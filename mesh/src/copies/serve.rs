@@ -1,4 +1,4 @@
-//! The side that has a state: one task for each bulk stream that a peer opens.
+//! The sending side of a transfer: one task for each bulk stream that a peer opens.
 //!
 //! The task checks who asks, packs the wanted state on the store's thread, and sends it as fast as the window
 //! allows ([`hedgerow_network::pace`]). After a refusal the stream stays usable. A peer that breaks a rule loses the
@@ -26,7 +26,7 @@ use hedgerow_sys::clock;
 use tokio::sync::{AcquireError, Notify, Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use super::efforts::Efforts;
+use super::efforts::Compression;
 use super::messages::{
     Incoming, Outgoing, Request, Response, SILENCE_TIMEOUT, VERSION, VERSION_OF_SEGMENTS, Want,
     WireError, halves,
@@ -84,25 +84,25 @@ impl PackError {
     }
 }
 
-/// What every such task needs.
+/// The state that all these tasks share.
 #[derive(Debug)]
 pub(super) struct Server {
     store_workers: StoreWorkers,
     /// The boards that may fetch each instance.
     served: Mutex<BTreeMap<Instance, List<NodeId, COPIES_MAX>>>,
-    turns: Semaphore,
-    pub(super) efforts: Efforts,
+    slots: Semaphore,
+    pub(super) compression: Compression,
 }
 
 impl Server {
     pub(super) fn new(store_workers: StoreWorkers) -> Self {
-        let turns = Semaphore::new(SERVED_MAX);
-        Self { store_workers, served: Mutex::default(), turns, efforts: Efforts::new() }
+        let slots = Semaphore::new(SERVED_MAX);
+        Self { store_workers, served: Mutex::default(), slots, compression: Compression::new() }
     }
 
     /// From now on, exactly these boards may fetch that instance.
     pub(super) fn allow(&self, instance: Instance, to: List<NodeId, COPIES_MAX>) {
-        self.efforts.set_feeds(&instance, &to);
+        self.compression.set_feeds(&instance, &to);
         if to.is_empty()
             && let Some(queue) = self.store_workers.known(&instance)
         {
@@ -115,7 +115,7 @@ impl Server {
         }
     }
 
-    fn may(&self, instance: &Instance, peer: &NodeId) -> bool {
+    fn may_fetch(&self, instance: &Instance, peer: &NodeId) -> bool {
         let served = self.served.lock().unwrap_or_else(PoisonError::into_inner);
         served.get(instance).is_some_and(|to| to.contains(peer))
     }
@@ -143,19 +143,19 @@ impl Server {
         }
     }
 
-    /// Waits for the turn of a request, or says why it is refused.
+    /// Checks a request, and waits for a free transfer slot.
     async fn admit<'a>(&'a self, peer: NodeId, want: &'a Want) -> Result<Sending<'a>, Refusal> {
         if want.version < VERSION_OF_SEGMENTS {
             return Err(Refusal::Version);
         }
-        if !self.may(&want.instance, &peer) {
+        if !self.may_fetch(&want.instance, &peer) {
             return Err(Refusal::NotAllowed);
         }
-        let _turn = self.turns.acquire().await?;
+        let _slot = self.slots.acquire().await?;
         let Some(queue) = self.store_workers.known(&want.instance) else {
             return Err(Refusal::NoStates);
         };
-        Ok(Sending { server: self, peer, want, queue, _turn })
+        Ok(Sending { server: self, peer, want, queue, _slot })
     }
 }
 
@@ -165,7 +165,7 @@ struct Sending<'a> {
     peer: NodeId,
     want: &'a Want,
     queue: Queue,
-    _turn: SemaphorePermit<'a>,
+    _slot: SemaphorePermit<'a>,
 }
 
 impl Sending<'_> {

@@ -13,8 +13,8 @@
 //! written for each small change. So only a large state gets snapshots, unless its service file says otherwise.
 //!
 //! A folder is never converted. A board begins with snapshots when it gets a state from the store, or when the service
-//! has none yet ([`worker`]). The states in the store are the ones that count: without its snapshots, a standby starts
-//! from those.
+//! has none yet ([`worker`]). The store is authoritative: a standby without snapshots starts from the states in the
+//! store.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -51,8 +51,9 @@ const NEXT_LINK: &str = ".hedgerow-link";
 const PLAIN: &str = ".hedgerow-plain";
 /// The beginning of the names of folders that are being removed.
 const OLD: &str = ".hedgerow-old-";
-/// A program may become another user by itself, and must then be able to enter. Only the service sees the folder.
-const OPEN: u32 = 0o755;
+/// The mode of the snapshot folder. A program may switch to another user, and must still have access. Only the service
+/// sees the folder.
+const FOLDER_MODE: u32 = 0o755;
 
 /// The free space in an image beyond what its state needs, bytes.
 const RESERVE_BYTES: u64 = 64 << 20;
@@ -65,7 +66,7 @@ pub(super) struct StateSnapshots {
     pub(super) all: Snapshots,
     /// The newest state that is a snapshot here, and in the store.
     pub(super) newest: Option<SealedManifest>,
-    /// What [`subvolume::changed_in`] said just before that.
+    /// The result of [`subvolume::changed_in`] just before that snapshot.
     pub(super) changed_in: Option<u64>,
     /// Keeps the image as large as its disk allows, from the moment that a service can write to it.
     resizer: Option<Resizer>,
@@ -116,10 +117,10 @@ pub(super) fn live_in(service: &Path) -> PathBuf {
 
 /// Whether a state folder is a link to a subvolume that this board has made.
 pub(super) fn is_own_link(link: &Path) -> bool {
-    at(link, |above, name| above.read_link(name)).is_ok_and(|target| is_in_snapshot_folder(&target))
+    at(link, |parent, name| parent.read_link(name)).is_ok_and(|target| is_in_snapshot_folder(&target))
 }
 
-/// A free place for an ordinary folder beside `link`.
+/// An unused path for an ordinary folder beside `link`.
 pub(super) fn plain_place(link: &Path) -> Result<PathBuf, NoSnapshot> {
     let plain = link.with_file_name(PLAIN);
     remove(&plain).map_err(failed(&plain))?;
@@ -163,7 +164,7 @@ impl StateSnapshots {
         let image = match support(service)? {
             Support::Image => Some(Image::open(&service.join(IMAGE), &folder, 0)?),
             Support::Native => {
-                at(&folder, |service, name| service.make_folders(name, OPEN))
+                at(&folder, |service, name| service.make_folders(name, FOLDER_MODE))
                     .map_err(failed(&folder))?;
                 None
             }
@@ -174,7 +175,7 @@ impl StateSnapshots {
     fn at(service: &Path, image: Option<Image>) -> Result<Self, NoSnapshot> {
         let folder = service.join(FOLDER);
         let all = Snapshots::open_own(&folder)?;
-        Folder::open(service).and_then(|it| it.set_mode(FOLDER, OPEN)).map_err(failed(&folder))?;
+        Folder::open(service).and_then(|it| it.set_mode(FOLDER, FOLDER_MODE)).map_err(failed(&folder))?;
         let service = service.to_owned();
         let mut this = Self { service, image, all, newest: None, changed_in: None, resizer: None };
         // The service may have outlived the last agent.
@@ -198,7 +199,7 @@ impl StateSnapshots {
         Ok(())
     }
 
-    /// Makes a state a snapshot. Of these, only the newest stays.
+    /// Writes a state as a snapshot. Only the newest snapshot is kept.
     fn put(&mut self, to: SealedManifest, chunks: &dyn ChunkSource) -> Result<(), NoSnapshot> {
         if self.newest.as_ref().is_some_and(|newest| newest.ckpt == to.ckpt) {
             return Ok(());
@@ -244,7 +245,7 @@ impl StateSnapshots {
 
     /// Gives the service a folder that is a copy of this snapshot, and lets `link` lead to it.
     fn begin_from(&mut self, id: CkptId, link: &Path) -> Result<(), NoSnapshot> {
-        // The copy has no mark, and a crash must not make it the folder of another disk.
+        // The copy has no disk mark. After a crash, it must not be mistaken for a folder on another disk.
         forget_disk(&self.service).map_err(failed(&self.service))?;
         self.all.begin_from(id)?;
         self.changed_in = None;
@@ -268,9 +269,9 @@ impl StateSnapshots {
         }
         let next = self.service.join(NEXT_LINK);
         discard(&next)?;
-        let above =
+        let depth =
             link.strip_prefix(&self.service).map_or(0, |path| path.components().count() - 1);
-        let up: PathBuf = std::iter::repeat_n("..", above).collect();
+        let up: PathBuf = std::iter::repeat_n("..", depth).collect();
         Folder::open(&self.service)?.symlink(live_in(&up), NEXT_LINK)?;
         place::put(&next, link)?;
         discard(&next)
@@ -356,7 +357,7 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> NoSnapshot {
 fn discard(path: &Path) -> io::Result<()> {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
     let old = path.with_file_name(format!("{OLD}{now}"));
-    match at(path, |above, name| above.rename(name, above, old.file_name().unwrap_or_default())) {
+    match at(path, |parent, name| parent.rename(name, parent, old.file_name().unwrap_or_default())) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         renamed => renamed.map(|()| remove_in_background(old)),
     }
@@ -369,7 +370,7 @@ fn remove_in_background(path: PathBuf) {
 
 /// Removes a file, a link, or a folder with everything in it.
 fn remove(path: &Path) -> io::Result<()> {
-    match at(path, |above, name| above.remove_tree(name)) {
+    match at(path, |parent, name| parent.remove_tree(name)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }

@@ -1,4 +1,5 @@
-//! The segments for an older board, ready to be sent: in memory if it is small, else in a file without a name.
+//! The segments of a transfer to an older board, ready to be sent: in memory if they are small, else in an unlinked
+//! file.
 //!
 //! Packing runs in one step on the store's thread, but sending takes as long as the network needs. In between, the
 //! transfer is stored here. So later changes of the store cannot break it, and the store does not wait for the network.
@@ -31,11 +32,11 @@ pub(super) struct Packed {
     pub(super) header: TransferHeader,
     /// Where each segment ends.
     ends: Vec<u64>,
-    place: Place,
+    storage: Storage,
 }
 
 #[derive(Debug)]
-enum Place {
+enum Storage {
     Memory(Vec<u8>),
     File(Arc<File>),
 }
@@ -51,7 +52,7 @@ impl Packed {
             let mut spool = Spool::new(&folder);
             let put = &mut |segment: Vec<u8>| spool.put(&segment);
             let header = encode(&manifest, &chunks, ancestor, LEVEL, put)?;
-            Ok::<_, TransferError>(Self { header, ends: spool.ends, place: spool.place })
+            Ok::<_, TransferError>(Self { header, ends: spool.ends, storage: spool.storage })
         };
         let ancestor = old.as_ref().map(|manifest| Ancestor { manifest, chunks: &chunks });
         match pack(ancestor) {
@@ -78,11 +79,11 @@ impl Packed {
     /// One segment.
     pub(super) async fn segment(&self, index: usize) -> io::Result<Vec<u8>> {
         let (start, end) = self.span(index);
-        match &self.place {
-            Place::Memory(bytes) => {
+        match &self.storage {
+            Storage::Memory(bytes) => {
                 Ok(bytes.get(start as usize..end as usize).unwrap_or_default().to_vec())
             }
-            Place::File(file) => {
+            Storage::File(file) => {
                 let file = file.clone();
                 let read = move || {
                     let mut bytes = vec![0; (end - start) as usize];
@@ -105,30 +106,30 @@ impl Packed {
 struct Spool<'a> {
     folder: &'a Path,
     ends: Vec<u64>,
-    place: Place,
+    storage: Storage,
 }
 
 impl<'a> Spool<'a> {
     fn new(folder: &'a Path) -> Self {
-        Self { folder, ends: Vec::new(), place: Place::Memory(Vec::new()) }
+        Self { folder, ends: Vec::new(), storage: Storage::Memory(Vec::new()) }
     }
 
     fn put(&mut self, segment: &[u8]) -> Result<(), TransferError> {
         let start = self.ends.last().copied().unwrap_or(0);
-        let written = match &mut self.place {
-            Place::Memory(bytes) if bytes.len() + segment.len() <= MEMORY_BYTES_MAX => {
+        let written = match &mut self.storage {
+            Storage::Memory(bytes) if bytes.len() + segment.len() <= MEMORY_BYTES_MAX => {
                 bytes.extend_from_slice(segment);
                 Ok(())
             }
-            Place::Memory(bytes) => {
-                let moved = nameless(self.folder).and_then(|file| {
+            Storage::Memory(bytes) => {
+                let moved = unlinked_file(self.folder).and_then(|file| {
                     file.write_all_at(bytes, 0)?;
                     file.write_all_at(segment, start)?;
                     Ok(file)
                 });
-                moved.map(|file| self.place = Place::File(Arc::new(file)))
+                moved.map(|file| self.storage = Storage::File(Arc::new(file)))
             }
-            Place::File(file) => file.write_all_at(segment, start),
+            Storage::File(file) => file.write_all_at(segment, start),
         };
         self.ends.push(start + segment.len() as u64);
         written.map_err(|source| {
@@ -138,7 +139,7 @@ impl<'a> Spool<'a> {
 }
 
 /// A file that the system deletes when no process uses it any more.
-fn nameless(folder: &Path) -> io::Result<File> {
+fn unlinked_file(folder: &Path) -> io::Result<File> {
     let path = folder.join(FILE);
     let mut options = OpenOptions::new();
     let file =

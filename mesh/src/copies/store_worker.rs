@@ -45,9 +45,9 @@ pub(crate) const STATES: &str = "states";
 const JOBS_MAX: usize = 64;
 /// How long the threads of a node that was just dropped may take to end.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
-/// A disk with less free space is nearly full, bytes. `status` warns at the same limit …
+/// A disk with less free space is nearly full, bytes. `status` warns at the same limit.
 const FREE_BYTES_MIN: u64 = 100 << 20;
-/// … but on a small disk, only this part of it must be free.
+/// On a small disk, the limit is the disk size divided by this number.
 const FREE_PART_MIN: u64 = 10;
 /// The interval between two reports to the node that the disk is nearly full.
 const FULL_REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -94,8 +94,8 @@ type InputSender = Arc<OnceLock<mpsc::WeakSender<Input>>>;
 pub(crate) struct Queue {
     instance: Instance,
     jobs: mpsc::Sender<Job>,
-    /// As [`StoreWorker::inbox_turn`].
-    pub(super) inbox_turn: Arc<Mutex<()>>,
+    /// As [`StoreWorker::inbox_lock`].
+    pub(super) inbox_lock: Arc<Mutex<()>>,
 }
 
 /// A store, as its jobs see it.
@@ -113,7 +113,7 @@ pub(crate) struct StoreWorker {
     /// Whether the next start from a stored state continues with the write log behind that state.
     pub(crate) replays_log: bool,
     /// Locked while the write log that this board receives is written or replayed.
-    pub(super) inbox_turn: Arc<Mutex<()>>,
+    pub(super) inbox_lock: Arc<Mutex<()>>,
     /// A folder that is prepared for this epoch does not continue the folders of other boards.
     pub(super) since: Option<Epoch>,
     /// The epoch of the folder that was set aside when the service was removed.
@@ -151,7 +151,7 @@ impl StoreWorkers {
             let path = path.to_owned();
             move |source| StoreWorkerError::Io { path, source }
         };
-        own_folder(&root).map_err(failed(&root))?;
+        create_durably(&root).map_err(failed(&root))?;
         let path = root.join(".lock");
         let lock = File::create(&path).and_then(lock_with_timeout).map_err(failed(&path))?;
         let (queues, inputs) = (Arc::default(), InputSender::default());
@@ -163,7 +163,7 @@ impl StoreWorkers {
             let name = entry.map_err(failed(&root))?.file_name();
             let Some(instance) = name.to_str().and_then(instance_of) else { continue };
             let mut worker = store_workers.worker(&instance);
-            match worker.complete() {
+            match worker.stored_states() {
                 Ok(states) if states.is_empty() => {}
                 Ok(states) => drop(held.insert(instance.clone(), states.into_iter().collect())),
                 Err(error) => tracing::error!(%instance, %error, "a store cannot be used"),
@@ -180,7 +180,7 @@ impl StoreWorkers {
         Ok((store_workers, held))
     }
 
-    /// When the states in the stores came there, for the node. Blocks.
+    /// The times at which the states were stored, as inputs for the node. Blocks.
     pub(crate) fn dates(&self) -> Vec<Input> {
         let queues: Vec<Queue> = self.all().values().cloned().collect();
         let dates = queues.into_iter().filter_map(|queue| {
@@ -228,7 +228,7 @@ impl StoreWorkers {
             engine: Engine::Auto,
             has_begun: false,
             replays_log: false,
-            inbox_turn: Arc::default(),
+            inbox_lock: Arc::default(),
             since: None,
             retired: None,
             snapshots: None,
@@ -252,7 +252,7 @@ impl StoreWorkers {
     ) -> Result<Queue, StoreWorkerError> {
         let (jobs, mut queue) = mpsc::channel::<Job>(JOBS_MAX);
         let instance = worker.instance.clone();
-        let (path, inbox_turn) = (worker.folder.clone(), worker.inbox_turn.clone());
+        let (path, inbox_lock) = (worker.folder.clone(), worker.inbox_lock.clone());
         let lock = self.lock.clone();
         let serve = move || {
             while let Some(job) = queue.blocking_recv() {
@@ -268,7 +268,7 @@ impl StoreWorkers {
             .name("hedgerow-copies".to_owned())
             .spawn(serve)
             .map_err(|source| StoreWorkerError::Io { path, source })?;
-        let queue = Queue { instance: instance.clone(), jobs, inbox_turn };
+        let queue = Queue { instance: instance.clone(), jobs, inbox_lock };
         all.insert(instance, queue.clone());
         Ok(queue)
     }
@@ -339,7 +339,7 @@ impl StoreWorker {
     }
 
     /// The complete states, oldest first.
-    pub(super) fn complete(&mut self) -> Result<Vec<CheckpointId>, StoreWorkerError> {
+    pub(super) fn stored_states(&mut self) -> Result<Vec<CheckpointId>, StoreWorkerError> {
         Ok(self.store()?.states(STATES).iter().map(|state| named(state.ckpt)).collect())
     }
 
@@ -353,9 +353,9 @@ impl StoreWorker {
         hosted::parse_version(&store.chunks(STATES).read_chunk(&chunk.id).ok()?)
     }
 
-    /// When the complete states came here by the clock of that time, unix seconds, rounded up; oldest state first.
+    /// When each complete state was stored, by the wall clock: unix seconds, rounded up. Oldest state first.
     pub(super) fn dates(&mut self) -> Vec<(CheckpointId, u64)> {
-        let states = self.complete().unwrap_or_default().into_iter();
+        let states = self.stored_states().unwrap_or_default().into_iter();
         let Some(store) = &self.store else { return Vec::new() };
         let date = |id: CheckpointId| {
             let since = store.arrived(STATES, ckpt(id))?.duration_since(UNIX_EPOCH).ok()?;
@@ -364,15 +364,15 @@ impl StoreWorker {
         states.filter_map(date).collect()
     }
 
-    /// Tells the node if the disk is nearly full, so that it removes what it needs least. Not more often than the
-    /// node's answer may take.
+    /// Tells the node if the disk is nearly full, so that the node removes the least needed states. Reports are spaced
+    /// out, so that the node has time to react.
     pub(super) fn check_free_space(&mut self) {
         let was_reported =
             self.reported_full_at.is_some_and(|at| at.elapsed() < FULL_REPORT_INTERVAL);
         // A takeover without a snapshot or a mirror writes the whole state once more.
         let next = self.size.filter(|_| self.snapshots.is_none() && self.mirror.is_none());
         let next = next.map_or(0, |(_, size)| size.bytes());
-        if was_reported || !(is_nearly_full(&self.folder) || has_less(&self.folder, next)) {
+        if was_reported || !(is_nearly_full(&self.folder) || lacks_space(&self.folder, next)) {
             return;
         }
         self.reported_full_at = Some(Instant::now());
@@ -414,9 +414,9 @@ impl StoreWorker {
         }
     }
 
-    /// Handles the states whose lists of files cannot be read. Otherwise nothing could be removed any more.
+    /// Discards the states whose manifests cannot be read. Otherwise they would block garbage collection.
     fn discard_unreadable(&mut self) -> Result<(), StoreWorkerError> {
-        for id in self.complete()? {
+        for id in self.stored_states()? {
             let read = self.store()?.manifest(STATES, ckpt(id));
             if read.is_err_and(|error| error.is_loss()) {
                 self.discard_damaged(id)?;
@@ -427,7 +427,7 @@ impl StoreWorker {
 
     /// Reads the newest state, and [discards](Self::discard_damaged) it if it is damaged.
     pub(crate) fn check_newest(&mut self) {
-        let newest = self.complete().map(|mut all| all.pop());
+        let newest = self.stored_states().map(|mut all| all.pop());
         if let Err(error) = newest.and_then(|id| id.map_or(Ok(()), |id| self.discard_damaged(id))) {
             tracing::error!(instance = %self.instance, %error, "its newest state cannot be checked");
         }
@@ -438,7 +438,7 @@ impl StoreWorker {
     pub(super) fn discard_damaged(&mut self, id: CheckpointId) -> Result<(), StoreWorkerError> {
         // Files that are unchanged since the last capture must be read again.
         self.previous = None;
-        let was_there = self.complete()?.contains(&id);
+        let was_there = self.stored_states()?.contains(&id);
         let lost: Vec<CheckpointId> =
             self.store()?.condemn(STATES, ckpt(id))?.into_iter().map(named).collect();
         if lost.is_empty() {
@@ -483,7 +483,7 @@ impl StoreWorker {
         let folder = &self.folder;
         let failed = |source| StoreWorkerError::Io { path: folder.clone(), source };
         let open = || -> Result<Store, StoreWorkerError> {
-            own_folder(folder).map_err(failed)?;
+            create_durably(folder).map_err(failed)?;
             let disk = OsVfs::new(folder).map_err(failed)?;
             Ok(Store::open(Arc::new(disk), StoreConfig::default())?)
         };
@@ -518,7 +518,7 @@ impl StoreWorker {
 /// Creates a folder, if necessary, and makes its name durable. An empty folder is created again: an earlier process may
 /// have failed to sync its name, and the next sync would still report success. Files are only put into a folder whose sync
 /// succeeded, so the name of any other folder is durable.
-fn own_folder(folder: &Path) -> io::Result<()> {
+fn create_durably(folder: &Path) -> io::Result<()> {
     // An error means that the folder is not empty, or does not exist.
     let _ = fs::remove_dir(folder);
     match fs::create_dir(folder) {
@@ -527,12 +527,12 @@ fn own_folder(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// The store's name for a state.
+/// Converts the node's id of a state to the store's id.
 pub(crate) fn ckpt(id: CheckpointId) -> CkptId {
     CkptId { epoch: id.epoch.0, seq: id.seq }
 }
 
-/// The node's name for a state.
+/// Converts the store's id of a state to the node's id.
 pub(crate) fn named(ckpt: CkptId) -> CheckpointId {
     CheckpointId { epoch: Epoch(ckpt.epoch), seq: ckpt.seq }
 }
@@ -548,7 +548,7 @@ fn instance_of(name: &str) -> Option<Instance> {
 }
 
 /// Whether the disk with this folder has less space than that. False if that cannot be found out.
-pub(super) fn has_less(folder: &Path, bytes: u64) -> bool {
+pub(super) fn lacks_space(folder: &Path, bytes: u64) -> bool {
     statvfs(folder).is_ok_and(|disk| disk.f_bavail * disk.f_frsize < bytes)
 }
 
@@ -585,13 +585,13 @@ mod tests {
     fn the_name_of_an_empty_folder_is_not_trusted_and_no_other_is_touched() {
         let scratch = hedgerow_testkit::temp_dir();
         let folder = scratch.path().join("store");
-        own_folder(&folder).unwrap();
+        create_durably(&folder).unwrap();
         // As long as the folder is open, its inode number is not used again.
         let found = File::open(&folder).unwrap();
-        own_folder(&folder).unwrap();
+        create_durably(&folder).unwrap();
         assert_ne!(found.metadata().unwrap().ino(), fs::metadata(&folder).unwrap().ino());
         fs::write(folder.join("pack"), "a state").unwrap();
-        own_folder(&folder).unwrap();
+        create_durably(&folder).unwrap();
         assert_eq!(fs::read_to_string(folder.join("pack")).unwrap(), "a state");
     }
 }

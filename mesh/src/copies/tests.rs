@@ -115,8 +115,8 @@ async fn captured(
     on(queue, move |worker| capture_as(worker, &service, (id, None), false, &NothingRuns)).await
 }
 
-async fn complete(queue: &Queue) -> Vec<CheckpointId> {
-    on(queue, |worker| worker.complete().unwrap()).await
+async fn stored_states(queue: &Queue) -> Vec<CheckpointId> {
+    on(queue, |worker| worker.stored_states().unwrap()).await
 }
 
 /// A board without a network.

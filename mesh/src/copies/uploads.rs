@@ -1,7 +1,8 @@
-//! States that an operator gives to the mesh, until the board that needs them has them.
+//! States that an operator uploads to the mesh. They are kept until the board that needs them has fetched them.
 //!
-//! An upload is a store of its own with one state, in the folder `INSTANCE~NUMBER`. The node does not know it. Its name is
-//! [given](CheckpointId::given), and the number comes from the hash of its manifest. So the row that names it names its content.
+//! An upload is a store of its own with one state, in the folder `INSTANCE~NUMBER`. The node does not know the upload.
+//! Its id comes from [`CheckpointId::given`], with a number from the hash of its manifest. So the id in a table row
+//! identifies the content.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -19,7 +20,7 @@ use hedgerow_replication::{ChunkId, CkptId, SealedManifest, Store, StoreConfig};
 use hedgerow_sys::files::sync_folder;
 
 use super::pinned::Pin;
-use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, has_less, named};
+use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space, named};
 
 /// The folder in the data folder. Its name hides it from services.
 const FOLDER: &str = ".hedgerow-uploads";
@@ -28,7 +29,7 @@ const KEPT_FOR: Duration = Duration::from_secs(6 * 3600);
 /// The disk must have space for a state this many times: as an upload, in the store of its service, and as files.
 const SPACE_FACTOR: u64 = 3;
 
-/// Why a given state is not stored.
+/// Why an uploaded state is not stored.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UploadError {
     #[error("the name of the state does not fit its content")]
@@ -63,18 +64,18 @@ pub(crate) struct Opened {
 pub(crate) struct Upload {
     pub(crate) instance: String,
     pub(crate) id: CheckpointId,
-    /// Whether its order would have come by now.
+    /// Whether the order that uses this upload is overdue.
     pub(crate) is_old: bool,
 }
 
-/// The same files under a new, given name.
+/// The same files with a new upload id.
 #[cfg(any(test, feature = "orders"))]
-pub(crate) fn as_given(state: &SealedManifest) -> Result<SealedManifest, ManifestError> {
-    let mut given = Manifest::clone(state);
-    // Each upload has a name of its own, so the table tells whether this one was used.
-    given.ancestor = Some(hedgerow_replication::ManifestHash(*hedgerow_sys::random_seed()));
-    given.ckpt = name_of(&given)?;
-    given.seal()
+pub(crate) fn with_upload_id(state: &SealedManifest) -> Result<SealedManifest, ManifestError> {
+    let mut upload = Manifest::clone(state);
+    // Each upload has a unique id, so the table shows whether this upload was used.
+    upload.ancestor = Some(hedgerow_replication::ManifestHash(*hedgerow_sys::random_seed()));
+    upload.ckpt = name_of(&upload)?;
+    upload.seal()
 }
 
 fn name_of(state: &Manifest) -> Result<CkptId, ManifestError> {
@@ -85,7 +86,7 @@ fn name_of(state: &Manifest) -> Result<CkptId, ManifestError> {
     Ok(ckpt(CheckpointId::given((number >> 1).max(1))))
 }
 
-/// Rule `given-state-or-no-start`.
+/// Checks that the id matches the content (rule `given-state-or-no-start`).
 pub(crate) fn check_name(state: &SealedManifest, id: CheckpointId) -> Result<(), UploadError> {
     let fits = state.ckpt == ckpt(id) && name_of(state) == Ok(ckpt(id));
     fits.then_some(()).ok_or(UploadError::Misnamed)
@@ -96,24 +97,25 @@ impl Uploads {
         Self(home.join(FOLDER))
     }
 
-    /// Makes the folder for a state. Earlier uploads for this instance are removed, except for the one that its row `names`.
+    /// Makes the folder for a state. Earlier uploads for this instance are removed, except for `in_use`, to which its
+    /// row refers.
     pub(crate) fn begin(
         &self,
         instance: &str,
         state: &SealedManifest,
-        names: Option<CheckpointId>,
+        in_use: Option<CheckpointId>,
     ) -> Result<NewUpload, UploadError> {
         let id = named(state.ckpt);
         check_name(state, id)?;
         let earlier = self.list().into_iter().filter(|it| it.instance == instance);
-        earlier.filter(|it| Some(it.id) != names).for_each(|it| self.remove(&it));
+        earlier.filter(|it| Some(it.id) != in_use).for_each(|it| self.remove(&it));
         let path = self.path(instance, id);
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&path);
         let made = made.and_then(|()| sync_folder(&self.0)).and_then(|()| sync_folder(&path));
         let new = NewUpload(Some(path.clone()));
         made.map_err(|source| UploadError::Io { path, source })?;
         let bytes = state.chunks().map(|(_, length)| u64::from(length)).sum::<u64>() * SPACE_FACTOR;
-        match has_less(&self.0, bytes) {
+        match lacks_space(&self.0, bytes) {
             true => Err(UploadError::NoSpace(bytes.div_ceil(1_000_000))),
             false => Ok(new),
         }
@@ -191,8 +193,8 @@ impl StoreWorker {
         Ok(chunks)
     }
 
-    /// Stores a given state. It needs the pin until the node knows it.
-    pub(crate) fn take_given(
+    /// Stores an uploaded state. The pin must be held until the node knows the state.
+    pub(crate) fn store_upload(
         &mut self,
         state: &SealedManifest,
         chunks: impl Iterator<Item = (ChunkId, Vec<u8>)>,
@@ -228,7 +230,7 @@ mod tests {
         let mut state = ManifestBuilder::new(CkptId::default(), Layer::Instance, 4096);
         let path = RelPath::new("file").unwrap();
         state.file(path, Meta::default(), b"text", &mut MemChunks::default()).unwrap();
-        let state = as_given(&state.seal().unwrap()).unwrap();
+        let state = with_upload_id(&state.seal().unwrap()).unwrap();
 
         let mut forged = Manifest::clone(&state);
         forged.root.mode = 0o777;

@@ -26,7 +26,7 @@ use crate::remote::Stream;
 const REQUEST_BYTES_MAX: u64 = 1024;
 const ANSWER_BYTES_MAX: u64 = 32 << 20;
 /// The longest time without progress.
-const STALL_MAX: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The file that is in a folder until its fetch is complete.
 const FETCHING: &str = ".fetching";
 /// What a fetch leaves free on the disk, bytes.
@@ -63,7 +63,7 @@ pub struct Copied {
 
 struct Wire(BufReader<Box<dyn Stream>>);
 
-/// Brings the copy at the other end of `stream` up to date. With `prunes`, it also loses the backups that `dir` lacks.
+/// Updates the copy at the other end of `stream`. With `prunes`, backups that `dir` lacks are removed from the copy.
 ///
 /// # Errors
 /// A disk or the connection fails, or the other cluster refuses. What was copied stays, and the next call continues.
@@ -72,18 +72,18 @@ pub async fn push(stream: Box<dyn Stream>, dir: &Path, prunes: bool) -> io::Resu
         return Err(io::Error::other("the folder is incomplete: repeat `hedgerow backup fetch`"));
     }
     let (mut wire, folder) = (Wire(BufReader::new(stream)), Folder::new(dir));
-    let (here, there) = wire.listings(&folder).await?;
+    let (local, remote) = wire.listings(&folder).await?;
     let mut copied = Copied::default();
-    for name in lacking(&here, &there) {
+    for name in lacking(&local, &remote) {
         let (file, bytes) = folder.open(name).await?;
         wire.ask::<()>(&Request::Put { name: name.clone(), bytes }).await?;
         folder::copy(file, &mut wire.0, bytes).await?;
         wire.answer::<()>().await?;
         (copied.files, copied.bytes) = (copied.files + 1, copied.bytes + bytes);
     }
-    refuse_other_sizes(&here, &there)?;
+    refuse_other_sizes(&local, &remote)?;
     let is_replaced = |name: &str| name.starts_with("keys/") || name.starts_with("inventory/");
-    let mut extra: Vec<_> = there.keys().filter(|it| !here.contains_key(*it)).collect();
+    let mut extra: Vec<_> = remote.keys().filter(|it| !local.contains_key(*it)).collect();
     extra.retain(|name| prunes || is_replaced(name));
     // A backup is removed before its packs.
     extra.sort_by_key(|name| std::cmp::Reverse(rank(name)));
@@ -100,12 +100,12 @@ pub async fn push(stream: Box<dyn Stream>, dir: &Path, prunes: bool) -> io::Resu
 /// As for [`push`], or there is no backup.
 pub async fn fetch(stream: Box<dyn Stream>, dir: &Path) -> io::Result<Copied> {
     let (mut wire, folder) = (Wire(BufReader::new(stream)), Folder::new(dir));
-    let (here, there) = wire.listings(&folder).await?;
-    if there.is_empty() {
+    let (local, remote) = wire.listings(&folder).await?;
+    if remote.is_empty() {
         return Err(io::Error::other("it has no backup of this cluster"));
     }
-    let names = lacking(&there, &here);
-    let needed = names.iter().fold(0_u64, |sum, name| sum.saturating_add(there[*name]));
+    let names = lacking(&remote, &local);
+    let needed = names.iter().fold(0_u64, |sum, name| sum.saturating_add(remote[*name]));
     let disk = rustix::fs::statvfs(dir)?;
     if needed.saturating_add(LEFT_FREE_BYTES) > disk.f_bavail.saturating_mul(disk.f_frsize) {
         let message = format!(
@@ -117,17 +117,17 @@ pub async fn fetch(stream: Box<dyn Stream>, dir: &Path) -> io::Result<Copied> {
     }
     hedgerow_sys::files::write_durably(&dir.join(FETCHING), &[])?;
     for name in &names {
-        if wire.ask::<u64>(&Request::Get((*name).clone())).await? != there[*name] {
+        if wire.ask::<u64>(&Request::Get((*name).clone())).await? != remote[*name] {
             return Err(io::Error::other(format!("{name} has changed: repeat the command")));
         }
-        folder.write(name, &mut wire.0, there[*name]).await?;
+        folder.write(name, &mut wire.0, remote[*name]).await?;
     }
     tokio::fs::remove_file(dir.join(FETCHING)).await?;
-    refuse_other_sizes(&here, &there)?;
+    refuse_other_sizes(&local, &remote)?;
     Ok(Copied { files: names.len() as u64, bytes: needed, removed: 0 })
 }
 
-/// The files that `target` lacks, in an order in which a backup that can be seen is complete.
+/// The files that `target` lacks. Their order makes sure that a backup is complete when it becomes visible.
 fn lacking<'a>(source: &'a Listing, target: &Listing) -> Vec<&'a String> {
     let mut names: Vec<_> = source.keys().filter(|name| !target.contains_key(*name)).collect();
     names.sort_by_key(|name| rank(name));
@@ -135,9 +135,9 @@ fn lacking<'a>(source: &'a Listing, target: &Listing) -> Vec<&'a String> {
 }
 
 /// No file is ever replaced, since the damaged one may be on either side.
-fn refuse_other_sizes(here: &Listing, there: &Listing) -> io::Result<()> {
-    let differs = |(name, bytes): &(&String, &u64)| there.get(*name).is_some_and(|it| it != *bytes);
-    here.iter().find(differs).map_or(Ok(()), |(name, _)| {
+fn refuse_other_sizes(local: &Listing, remote: &Listing) -> io::Result<()> {
+    let differs = |(name, bytes): &(&String, &u64)| remote.get(*name).is_some_and(|it| it != *bytes);
+    local.iter().find(differs).map_or(Ok(()), |(name, _)| {
         Err(io::Error::other(format!(
             "{name} has another size there. `hedgerow backup check` tells whether it is damaged here: remove the damaged one"
         )))
@@ -147,10 +147,10 @@ fn refuse_other_sizes(here: &Listing, there: &Listing) -> io::Result<()> {
 impl Wire {
     /// The files of this side and of the other one. A new, empty cluster must not wipe out the backups of the one that it replaces.
     async fn listings(&mut self, folder: &Folder) -> io::Result<(Listing, Listing)> {
-        let (here, there) = (folder.list().await?, self.ask::<Listing>(&Request::List).await?);
-        let are_related = here.keys().any(|name| there.contains_key(name));
-        match here.is_empty() || there.is_empty() || are_related {
-            true => Ok((here, there)),
+        let (local, remote) = (folder.list().await?, self.ask::<Listing>(&Request::List).await?);
+        let are_related = local.keys().any(|name| remote.contains_key(name));
+        match local.is_empty() || remote.is_empty() || are_related {
+            true => Ok((local, remote)),
             false => Err(io::Error::other(OTHER_BACKUPS)),
         }
     }
@@ -167,12 +167,12 @@ impl Wire {
     async fn send(&mut self, value: &impl Serialize) -> io::Result<()> {
         let mut line = serde_json::to_vec(value)?;
         line.push(b'\n');
-        timeout(STALL_MAX, self.0.write_all(&line)).await?
+        timeout(IDLE_TIMEOUT, self.0.write_all(&line)).await?
     }
 
     async fn receive<T: DeserializeOwned>(&mut self, bytes_max: u64) -> io::Result<T> {
         let (mut line, mut limited) = (Vec::new(), (&mut self.0).take(bytes_max));
-        match timeout(STALL_MAX, limited.read_until(b'\n', &mut line)).await?? {
+        match timeout(IDLE_TIMEOUT, limited.read_until(b'\n', &mut line)).await?? {
             0 => Err(folder::ended()),
             _ => Ok(serde_json::from_slice(&line)?),
         }

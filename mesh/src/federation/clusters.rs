@@ -81,7 +81,7 @@ pub struct ClusterProblem {
 /// The report that a gateway publishes as JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ClusterReport {
-    /// A [`Proof`] in Base64.
+    /// A [`MembershipProof`] in Base64.
     pub(super) proof: String,
     /// When the summary last changed, unix seconds.
     pub(super) at: u64,
@@ -90,7 +90,7 @@ pub(super) struct ClusterReport {
 
 /// Shows that a gateway is a board of a cluster (rule `gateways-prove-their-cluster`).
 #[derive(Serialize, Deserialize)]
-struct Proof {
+struct MembershipProof {
     root: PublicKey,
     credential: Credential,
     board: NodeId,
@@ -105,7 +105,7 @@ pub(super) struct Report {
     name: String,
     pub(super) cluster_report: ClusterReport,
     /// When its gateway was last up, unix seconds.
-    pub(super) heard: u64,
+    pub(super) last_seen: u64,
 }
 
 /// The proof that the board with the key `board` has the second node `gateway`.
@@ -115,11 +115,12 @@ pub(super) fn prove(
     gateway: NodeId,
 ) -> Option<String> {
     let signature = board.sign(Domain::UpdateNote, &claim(gateway));
-    let proof = Proof { root, credential, board: board.public(), signature };
+    let proof = MembershipProof { root, credential, board: board.public(), signature };
     Some(BASE64.encode(&codec::encode(&proof).ok()?))
 }
 
-/// The signed bytes are not JSON, so their signature is never valid for a note.
+/// The bytes that the board signs. They are not JSON, so their signature is never valid for a note (a control message
+/// about updates).
 fn claim(gateway: NodeId) -> Vec<u8> {
     [b"gateway ", &gateway.0[..]].concat()
 }
@@ -128,12 +129,12 @@ impl Report {
     /// None: the cluster report is malformed, or `gateway` is not a board of the cluster that it names.
     pub(super) fn of(gateway: NodeId, text: &str) -> Option<Self> {
         let cluster_report: ClusterReport = serde_json::from_str(text).ok()?;
-        let Proof { root, credential, board, signature } =
+        let MembershipProof { root, credential, board, signature } =
             codec::decode(&BASE64.decode(cluster_report.proof.as_bytes()).ok()?).ok()?;
         let grant = credential.verify_node(&root, &board).ok()?;
         board.verify(Domain::UpdateNote, &claim(gateway), &signature).then_some(())?;
         let (mesh, name) = (MeshId::of_root(&root), grant.body.mesh_name.to_string());
-        Some(Self { mesh, name, heard: cluster_report.at, cluster_report })
+        Some(Self { mesh, name, last_seen: cluster_report.at, cluster_report })
     }
 }
 
@@ -145,10 +146,10 @@ pub(super) fn list<'a>(
     let mut by_mesh = BTreeMap::<_, Vec<_>>::new();
     reports.for_each(|it| by_mesh.entry(it.1.mesh.0).or_default().push(it));
     let cluster = |all: Vec<(&NodeView, &Report)>| {
-        // Of two gateways that are up, the one that sees more of its cluster.
+        // Among the gateways that are up, prefer the one that sees most boards of its cluster.
         let (node, best) = all.iter().max_by_key(|(node, it)| {
             let Summary { boards_up, timestamp, .. } = it.cluster_report.summary;
-            (is_up(node).then_some((boards_up, timestamp)), it.heard, it.cluster_report.at)
+            (is_up(node).then_some((boards_up, timestamp)), it.last_seen, it.cluster_report.at)
         })?;
         let view = |(node, _): &(&NodeView, &Report)| GatewayView {
             name: node.name.clone(),
@@ -159,7 +160,7 @@ pub(super) fn list<'a>(
             name: best.name.clone(),
             mesh: best.mesh,
             is_up: is_up(node),
-            last_heard: (!is_up(node)).then_some(best.heard),
+            last_heard: (!is_up(node)).then_some(best.last_seen),
             gateways: all.iter().map(view).collect(),
             summary: best.cluster_report.summary.clone(),
         })

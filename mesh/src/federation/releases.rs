@@ -1,4 +1,5 @@
-//! Imports the releases that a gateway carries into its cluster. The cluster verifies them like those of an exported file.
+//! Imports the releases of the federation into the cluster of this gateway. The cluster verifies them like those of an
+//! exported file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,13 +18,13 @@ use crate::board::home::{Home, KeyFile};
 use crate::updates::{FOLDER, Refusal, Request};
 
 /// The pause after an import that failed.
-const RETRY: Duration = Duration::from_secs(30);
-/// Why a cluster is behind that has never taken a release.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+/// The reason that is shown for a cluster that has never imported a release.
 pub const NO_REPOSITORY: &str =
     "it trusts no repository yet: one of its operators must run `hedgerow update push` once";
 const OTHER_REPOSITORY: &str = "it trusts another repository than the federation does";
 
-/// What an import has given to the cluster: the metadata, unless the cluster has kept its own, and the contents.
+/// The input of an import: the metadata, unless the cluster has kept its own, and the contents.
 type LastImport = (Option<Versions>, Vec<Carried>);
 
 #[derive(Debug, thiserror::Error)]
@@ -47,44 +48,45 @@ pub(super) struct Importer {
 
 impl Importer {
     /// Whether this gateway stores the releases of the federation. Other clusters must not fill its disk.
-    pub(super) async fn carries(&mut self, shared: &Shared) -> bool {
+    pub(super) async fn stores_releases(&mut self, shared: &Shared) -> bool {
         let root = |home: &Path| tokio::fs::read(home.join(FOLDER).join("root.json"));
         let roots = (root(&shared.home).await, root(&shared.folder).await);
         self.has_same_root = matches!(roots, (Ok(own), Ok(other)) if own == other);
         self.has_same_root || Home::at(&shared.folder).key_path(KeyFile::Operator).exists()
     }
 
-    /// Returns the rollouts of the cluster afterwards, and why it lacks the metadata of the federation.
+    /// Imports new releases. Returns the rollouts of the cluster afterwards, and why the cluster lacks the metadata of
+    /// the federation.
     pub(super) async fn follow<'a>(
         &mut self,
         shared: &Shared,
-        cargo: &Cargo,
+        offered: &Cargo,
         (mesh, own): (MeshId, Status),
         rollouts_of: impl Fn(&str) -> Vec<&'a ClusterRollout>,
     ) -> (Status, String) {
-        if cargo.versions.timestamp == 0 {
+        if offered.versions.timestamp == 0 {
             return (own, String::new());
         } else if !self.has_same_root {
             let why = if own.metadata.root == 0 { NO_REPOSITORY } else { OTHER_REPOSITORY };
             return (own, why.to_owned());
         }
         let order = |it: Versions| (it.root, it.timestamp, it.snapshot);
-        let is_behind = order(own.metadata) < order(cargo.versions);
-        let held = hold(&cargo.releases, (&whole_id(mesh), &own), rollouts_of);
+        let is_behind = order(own.metadata) < order(offered.versions);
+        let held = hold(&offered.releases, (&whole_id(mesh), &own), rollouts_of);
         let held = held.filter(|_| is_behind).map(|it| explain(&it, shared));
-        let given =
-            ((is_behind && held.is_none()).then_some(cargo.versions), cargo.releases.clone());
-        let pauses = self.fault.as_ref().is_some_and(|(_, at)| at.elapsed() < RETRY);
+        let input =
+            ((is_behind && held.is_none()).then_some(offered.versions), offered.releases.clone());
+        let in_backoff = self.fault.as_ref().is_some_and(|(_, at)| at.elapsed() < RETRY_DELAY);
         let mut status = own;
-        if self.last.as_ref() != Some(&given) || self.fault.is_some() && !pauses {
-            match import(shared, &given).await {
+        if self.last.as_ref() != Some(&input) || self.fault.is_some() && !in_backoff {
+            match import(shared, &input).await {
                 Ok(after) => (status, self.fault) = (after, None),
                 Err(why) => {
                     tracing::warn!("the cluster does not take the releases: {why}");
                     self.fault = Some((why, Instant::now()));
                 }
             }
-            self.last = Some(given);
+            self.last = Some(input);
         }
         (status, held.or(self.fault.as_ref().map(|(why, _)| why.to_string())).unwrap_or_default())
     }
@@ -98,24 +100,24 @@ fn explain(held: &Held, shared: &Shared) -> String {
     }
 }
 
-async fn import(shared: &Shared, (metadata, carried): &LastImport) -> Result<Status, ImportError> {
+async fn import(shared: &Shared, (metadata, releases): &LastImport) -> Result<Status, ImportError> {
     // With its own metadata, a cluster still gets the contents of the releases that it knows.
     let source = if metadata.is_some() { &shared.folder } else { &shared.home };
     let files = read_files(source.join(FOLDER)).await?;
-    if let Some(judged) = metadata {
+    if let Some(checked) = metadata {
         // Newer metadata may have a release that was not yet checked against the canary clusters.
         let now = shared.node.updates().request(Request::Status).await?;
-        if now.metadata != *judged {
+        if now.metadata != *checked {
             return Ok(shared.board.updates().request(Request::Status).await?);
         }
     } else if !files.contains_key("timestamp.json") {
         return Ok(shared.board.updates().request(Request::Status).await?);
     }
-    let place = |it: &Carried| {
+    let location = |it: &Carried| {
         Some((it.release.content, (shared.folder.join(FOLDER).join(it.file.as_ref()?), 0)))
     };
     let files = files.into_iter().map(|(name, it)| (name, String::from_utf8_lossy(&it).into()));
-    let (files, contents) = (files.collect(), carried.iter().filter_map(place).collect());
+    let (files, contents) = (files.collect(), releases.iter().filter_map(location).collect());
     Ok(shared.board.updates().request(Request::Import { files, contents }).await?)
 }
 

@@ -18,11 +18,11 @@ use crate::remote::pipe::failed;
 use crate::remote::{CHUNK_BYTES_MAX, Channel, Stream};
 
 /// The next gateway is asked after this long. The first one may have died a moment ago.
-const NEXT_GATEWAY: Duration = Duration::from_millis(1500);
+const NEXT_GATEWAY_DELAY: Duration = Duration::from_millis(1500);
 /// The maximum number of gateways of one cluster that are asked.
-const ASKED_MAX: usize = 8;
+const GATEWAYS_MAX: usize = 8;
 /// The time for a connection from a gateway to a board of its cluster.
-const CONNECT_MAX: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The pause between two connections. A board limits the handshakes from each address, and the gateway's own board needs
 /// some.
@@ -86,21 +86,22 @@ impl Shared {
         let cluster = clusters.iter().find(|it| it.mesh == mesh);
         let cluster = cluster.ok_or(SendError::NoGateway)?;
         let mut gateways: Vec<_> = cluster.gateways.iter().filter(|it| it.is_up).collect();
-        gateways.truncate(ASKED_MAX);
+        gateways.truncate(GATEWAYS_MAX);
         gateways.reverse();
-        let (mut running, mut misses) = (FuturesUnordered::new(), Vec::new());
+        let (mut running, mut failures) = (FuturesUnordered::new(), Vec::new());
         loop {
             running.extend(gateways.pop().map(|it| self.ask(it, request)));
-            // Two gateways may keep backups, and the same one shall get them each time.
+            // Backup requests are not sent in parallel: two gateways may keep backups, and the same one must get them
+            // each time.
             let races = request != GatewayRequest::Backups && !gateways.is_empty();
             tokio::select! {
                 asked = running.next() => match asked {
                     Some(Ok(channel)) => return Ok(as_stream(channel)),
-                    Some(Err(miss)) => misses.push(miss),
-                    None if misses.is_empty() => return Err(SendError::AllDown(cluster.name.clone())),
-                    None => return Err(SendError::AllFailed(misses)),
+                    Some(Err(miss)) => failures.push(miss),
+                    None if failures.is_empty() => return Err(SendError::AllDown(cluster.name.clone())),
+                    None => return Err(SendError::AllFailed(failures)),
                 },
-                () = sleep(NEXT_GATEWAY), if races => {}
+                () = sleep(NEXT_GATEWAY_DELAY), if races => {}
             }
         }
     }
@@ -126,14 +127,14 @@ impl Shared {
             GatewayRequest::Backups => {
                 let clusters = self.clusters();
                 let own = clusters.iter().find(|it| it.gateways.iter().any(|it| it.node == from));
-                Ok(self.keeper.open(own.ok_or(ServeError::UnknownCluster)?).await?)
+                Ok(self.backup_server.open(own.ok_or(ServeError::UnknownCluster)?).await?)
             }
         }
     }
 
     async fn connect(&self, board: NodeId) -> Result<TcpStream, ServeError> {
         {
-            let _turn = self.connects.lock().await;
+            let _guard = self.connect_lock.lock().await;
             sleep(CONNECT_PAUSE).await;
         }
         let Ok(Reply::Nodes(nodes)) = self.board.ask(Command::Nodes).await else {
@@ -156,7 +157,7 @@ impl Shared {
             }
             None
         };
-        let stream = timeout(CONNECT_MAX, first).await.ok().flatten();
+        let stream = timeout(CONNECT_TIMEOUT, first).await.ok().flatten();
         stream.ok_or(ServeError::Connect(member.name))
     }
 }

@@ -19,9 +19,9 @@ use crate::board::home::{Home, KeyFile};
 use crate::updates::{GatewayCall, Request};
 
 /// The time between two rounds, and so between two cluster reports.
-const ROUND: Duration = Duration::from_secs(2);
-/// The same while releases are in transit, and until the first cluster report.
-const BUSY_ROUND: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The shorter interval while releases are in transit, and until the first cluster report.
+const BUSY_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of problems in a cluster report.
 const PROBLEMS_MAX: usize = 8;
 
@@ -30,7 +30,7 @@ struct Survey {
     me: NodeId,
     /// The last cluster report of this gateway.
     own: Option<ClusterReport>,
-    /// For each gateway: its last cluster report, and what that says. Signatures are checked once.
+    /// For each gateway: its last cluster report, as text and parsed. So signatures are checked only once.
     reports: BTreeMap<NodeId, (Arc<str>, Option<Report>)>,
     importer: Importer,
 }
@@ -40,7 +40,7 @@ pub(super) async fn run(shared: Arc<Shared>, me: NodeId) {
     let mut survey = Survey { shared, me, own, reports, importer };
     loop {
         let is_busy = survey.round().await.unwrap_or(true);
-        sleep(if is_busy { BUSY_ROUND } else { ROUND }).await;
+        sleep(if is_busy { BUSY_INTERVAL } else { INTERVAL }).await;
     }
 }
 
@@ -51,31 +51,31 @@ impl Survey {
         let status =
             shared.board.status().await.ok().filter(|it| it.view != ViewState::Starting)?;
         let updates = shared.board.updates().ask(Request::Status).await;
-        let carries = self.importer.carries(&shared).await;
-        shared.carries.store(carries, std::sync::atomic::Ordering::Relaxed);
-        let cargo =
-            shared.node.updates().exchange(GatewayCall { cluster_report: None, carries }).await?;
-        self.read(&cargo);
+        let stores_releases = self.importer.stores_releases(&shared).await;
+        shared.stores_releases.store(stores_releases, std::sync::atomic::Ordering::Relaxed);
+        let offered =
+            shared.node.updates().exchange(GatewayCall { cluster_report: None, stores_releases }).await?;
+        self.read(&offered);
         let rollouts_of = |mesh: &str| {
             let reports = self.reports.values().filter_map(|(_, report)| report.as_ref());
             let of_mesh = reports.filter(|it| whole_id(it.mesh) == mesh);
             of_mesh.flat_map(|it| &it.cluster_report.summary.releases).collect()
         };
         let (updates, why_behind) = match updates {
-            Ok(own) => self.importer.follow(&shared, &cargo, (status.mesh, own), rollouts_of).await,
+            Ok(own) => self.importer.follow(&shared, &offered, (status.mesh, own), rollouts_of).await,
             Err(why) => (Default::default(), why),
         };
         let mut summary = Summary { why_behind, ..summary(&status, &updates) };
         // If a cluster report is too long, it keeps the rollouts that other clusters may wait for.
         let is_awaited = |rollout: &ClusterRollout| {
-            let mut all = cargo.releases.iter();
+            let mut all = offered.releases.iter();
             all.any(|it| !it.canaries.is_empty() && it.release.target() == rollout.target)
         };
         summary.releases.sort_by_key(|it| !is_awaited(it));
         let cluster_report = Some(self.cluster_report(summary).await?);
-        self.read(&shared.node.updates().exchange(GatewayCall { cluster_report, carries }).await?);
+        self.read(&shared.node.updates().exchange(GatewayCall { cluster_report, stores_releases }).await?);
         self.list().await?;
-        Some(carries && cargo.releases.iter().any(|it| it.file.is_none()))
+        Some(stores_releases && offered.releases.iter().any(|it| it.file.is_none()))
     }
 
     async fn cluster_report(&mut self, summary: Summary) -> Option<String> {
@@ -100,9 +100,9 @@ impl Survey {
         }
     }
 
-    fn read(&mut self, cargo: &Cargo) {
+    fn read(&mut self, offered: &Cargo) {
         let mut earlier = std::mem::take(&mut self.reports);
-        for (id, text) in &cargo.bulletins {
+        for (id, text) in &offered.bulletins {
             let gateway = PublicKey(id.0);
             let known = earlier.remove(&gateway).filter(|(known, _)| known == text);
             let entry = known.unwrap_or_else(|| (text.clone(), Report::of(gateway, text)));
@@ -114,16 +114,16 @@ impl Survey {
         let Ok(Reply::Status(status)) = self.shared.node.ask(Command::Status).await else {
             return None;
         };
-        // A node that is cut off declares nobody down.
-        let is_cut_off = status.view != ViewState::Whole;
+        // An isolated node declares no member down.
+        let is_isolated = status.view != ViewState::Whole;
         let is_up = |it: &NodeView| {
             it.me
                 || it.board_state() == BoardState::Up
-                    && (!is_cut_off || it.link_state() != LinkState::Unlinked)
+                    && (!is_isolated || it.link_state() != LinkState::Unlinked)
         };
         for node in status.nodes.iter().filter(|it| is_up(it)) {
             if let Some((_, Some(report))) = self.reports.get_mut(&node.node) {
-                report.heard = unix_now();
+                report.last_seen = unix_now();
             }
         }
         let members = status.nodes.iter().filter(|it| it.board_state() != BoardState::Left);

@@ -179,7 +179,7 @@ impl Checkpoint {
             Place::Memory(blobs) => {
                 let bytes = Bytes::default();
                 blobs.insert(name.to_owned(), bytes.clone());
-                Box::new(Growing(bytes))
+                Box::new(MemoryWriter(bytes))
             }
         };
         self.written.insert(name.to_owned());
@@ -255,9 +255,9 @@ impl Checkpoint {
 }
 
 /// A blob in memory that is written piece by piece.
-struct Growing(Bytes);
+struct MemoryWriter(Bytes);
 
-impl Write for Growing {
+impl Write for MemoryWriter {
     fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(piece);
         Ok(piece.len())
@@ -329,7 +329,7 @@ impl Restored {
         match fs::read_dir(folder) {
             Ok(entries) => {
                 for entry in entries {
-                    // Others do not come from a checkpoint: a disk may have a folder of its own there.
+                    // Other names do not come from a checkpoint: a disk may have a folder such as `lost+found` there.
                     let name = entry.map_err(failed)?.file_name().into_string();
                     names.extend(name.ok().filter(|name| is_plain(name)));
                 }

@@ -18,7 +18,7 @@ use super::{BoxFuture, Fault, Hosted};
 pub(super) struct Tasks(UnboundedSender<BoxFuture<'static, ()>>);
 
 impl Tasks {
-    /// The queue of tasks, and its end for the one who polls them.
+    /// The queue of tasks, and its receiver for the future that polls them.
     pub(super) fn new() -> (Self, UnboundedReceiver<BoxFuture<'static, ()>>) {
         let (sender, receiver) = unbounded();
         (Self(sender), receiver)

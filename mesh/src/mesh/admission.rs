@@ -25,16 +25,16 @@ pub(super) async fn unless_refused<T>(
 /// The boards for which a refusal counts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RefusalScope {
-    /// Only a board that no member has let in yet. A member can keep working with the boards that accept it.
+    /// Only a board that no member has admitted yet. A member can keep working with the boards that accept it.
     Newcomer,
-    /// Also a member.
+    /// Any board, also one that is a member already.
     Anybody,
 }
 
 /// Waits until a board has refused this one for a reason that does not end by itself. An earlier refusal counts, too.
 pub(super) async fn refused(client: &Client, scope: RefusalScope) -> MeshError {
     let (past, mut events) = client.events_so_far();
-    let mut found = past.iter().rev().find_map(|past| lasting(&past.event, scope));
+    let mut found = past.iter().rev().find_map(|past| permanent_refusal(&past.event, scope));
     loop {
         if let Some((node, reason)) = found
             && (scope == RefusalScope::Anybody || is_newcomer(client).await)
@@ -43,7 +43,7 @@ pub(super) async fn refused(client: &Client, scope: RefusalScope) -> MeshError {
             return MeshError::NotAdmitted(format!("{node} did not let this board in: {advice}"));
         }
         found = match events.next().await {
-            Some(Observed::Event(stamped)) => lasting(&stamped.event, scope),
+            Some(Observed::Event(stamped)) => permanent_refusal(&stamped.event, scope),
             Some(Observed::Lagged(_)) => None,
             // The caller learns why the node has stopped.
             None => pending().await,
@@ -57,7 +57,7 @@ pub(super) async fn is_newcomer(client: &Client) -> bool {
     matches!(status, Ok(Reply::Status(status)) if status.view == ViewState::Joining)
 }
 
-fn lasting(event: &Event, scope: RefusalScope) -> Option<(NodeId, Refusal)> {
+fn permanent_refusal(event: &Event, scope: RefusalScope) -> Option<(NodeId, Refusal)> {
     let Event::RefusedBy { node, reason, .. } = event else { return None };
     match reason {
         Refusal::UnknownAdmitter | Refusal::Garbled => None,

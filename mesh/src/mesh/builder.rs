@@ -28,7 +28,7 @@ use crate::board::home::Home;
 use crate::runtime::hosts::{Hosts, Overrun};
 
 /// The time between two checks whether the last node in this process has released its folder.
-const FOLDER_STEP: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long the port of the last start may take to become free.
 const PORT_WAIT: Duration = Duration::from_secs(1);
@@ -251,8 +251,8 @@ impl Builder {
             let founded = found(&home, &mesh_name)?;
             self.ticket = self.ticket.or(founded);
         }
-        let is_given = self.operator.is_some();
-        if !is_given && OperatorKey::is_in(home.path()) {
+        let has_explicit_key = self.operator.is_some();
+        if !has_explicit_key && OperatorKey::is_in(home.path()) {
             self.operator = Some(OperatorKey::read(home.path())?);
         }
         let settings = Settings {
@@ -272,7 +272,7 @@ impl Builder {
         };
         let node = self.start_node(settings).await?;
         // The node has locked the folder, and has refused a ticket of another mesh.
-        if let Some(ticket) = self.ticket.as_ref().filter(|_| !is_given) {
+        if let Some(ticket) = self.ticket.as_ref().filter(|_| !has_explicit_key) {
             self.operator = OperatorKey::accept(&home, ticket, self.operator.take())?;
         }
         Mesh::start(node, self, home.path().to_owned()).await
@@ -295,9 +295,9 @@ impl Builder {
     }
 
     async fn start_node(&self, mut settings: Settings) -> Result<Node, MeshError> {
-        let port = if settings.listen.is_empty() { kept_port(&settings.home).await } else { 0 };
+        let port = if settings.listen.is_empty() { choose_port(&settings.home).await } else { 0 };
         if settings.listen.is_empty() {
-            settings.listen = everywhere(port);
+            settings.listen = all_interfaces(port);
         }
         let deadline = tokio::time::Instant::now() + self.wait_for_folder;
         loop {
@@ -307,19 +307,19 @@ impl Builder {
             {
                 Ok(node) => {
                     // The node has locked the folder, so no other node writes this file.
-                    keep_port(&settings.home, port);
+                    save_port(&settings.home, port);
                     node.client().allow_remote(self.remote.unwrap_or(Access::Read)).await;
                     return Ok(node);
                 }
                 Err(error) if tokio::time::Instant::now() >= deadline => return Err(error.into()),
-                Err(_) => tokio::time::sleep(FOLDER_STEP).await,
+                Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     }
 }
 
 /// All interfaces, over QUIC and TCP.
-fn everywhere(port: u16) -> Vec<String> {
+fn all_interfaces(port: u16) -> Vec<String> {
     ["/ip4/0.0.0.0", "/ip6/::"]
         .iter()
         .flat_map(|host| [format!("{host}/udp/{port}/quic-v1"), format!("{host}/tcp/{port}")])
@@ -327,7 +327,7 @@ fn everywhere(port: u16) -> Vec<String> {
 }
 
 /// The port of the last start, if it is free, or another one. 0: the system chooses one when the board listens.
-async fn kept_port(home: &Path) -> u16 {
+async fn choose_port(home: &Path) -> u16 {
     let last = fs::read_to_string(home.join(PORT_FILE)).ok();
     let last = last.and_then(|text| text.trim().parse().ok());
     let begun = Instant::now();
@@ -335,14 +335,14 @@ async fn kept_port(home: &Path) -> u16 {
         match last.and_then(free_port) {
             Some(port) => return port,
             // The last node in this process may still release it.
-            None if last.is_some() && begun.elapsed() < PORT_WAIT => sleep(FOLDER_STEP).await,
+            None if last.is_some() && begun.elapsed() < PORT_WAIT => sleep(RETRY_INTERVAL).await,
             None => return [0; 3].into_iter().find_map(free_port).unwrap_or_default(),
         }
     }
 }
 
 /// Keeps the port for the next start.
-fn keep_port(home: &Path, port: u16) {
+fn save_port(home: &Path, port: u16) {
     let (file, text) = (home.join(PORT_FILE), format!("{port}\n"));
     if port != 0
         && fs::read_to_string(&file).ok().as_ref() != Some(&text)
@@ -367,12 +367,12 @@ mod tests {
     async fn a_board_keeps_its_port_while_that_is_free() {
         let folder = hedgerow_testkit::temp_dir();
         let home = folder.path();
-        let first = kept_port(home).await;
-        keep_port(home, first);
-        assert_eq!(kept_port(home).await, first);
+        let first = choose_port(home).await;
+        save_port(home, first);
+        assert_eq!(choose_port(home).await, first);
         let taken = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, first)).unwrap();
-        assert_ne!(kept_port(home).await, first);
+        assert_ne!(choose_port(home).await, first);
         drop(taken);
-        assert_eq!(kept_port(home).await, first, "a start that failed changes nothing");
+        assert_eq!(choose_port(home).await, first, "a start that failed changes nothing");
     }
 }

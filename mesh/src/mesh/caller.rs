@@ -31,8 +31,8 @@ pub struct Caller {
 impl Mesh {
     /// A client of a service. It finds the board that runs the service, and the next one after a takeover.
     ///
-    /// Replicas and shards take turns by their weights. If one refuses or stays silent, the connection goes to another one. A name such as
-    /// `web.2` means one of them, and `web.0` the first.
+    /// Connections are spread over replicas and shards by their weights. If an instance refuses or does not answer, the
+    /// connection goes to another one. A name such as `web.2` means one instance, and `web.0` the first.
     ///
     /// ```no_run
     /// # async fn example(mesh: hedgerow::Mesh) -> anyhow::Result<()> {

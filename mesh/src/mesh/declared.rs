@@ -1,10 +1,10 @@
-//! Declares a service that this program hosts, in the background: the boards that decide may still be off.
+//! Declares a service that this program hosts. That happens in the background, because the voters may still be off.
 //!
-//! A [`Note`] in the data folder says which settings of this board the mesh has had. So a new release of the program changes
-//! its service once, and another board that still has the old release does not change it back. Neither does a board
-//! that hosts the service for the first time.
+//! A [`SettingsRecord`] in the data folder says which settings of this board the mesh has had. So a new release of the
+//! program changes its service once, and another board that still has the old release does not change it back. Neither
+//! does a board that hosts the service for the first time.
 //!
-//! A board without an operator's key gives no order. It watches whether the mesh has its settings, and says so if not.
+//! A board without an operator's key gives no order. It watches whether the mesh has its settings, and warns if not.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,15 +19,15 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::admission::{is_newcomer, unless_refused};
-use super::operate::{give, signed};
+use super::operate::{submit, signed};
 use super::{InstanceView, MeshError, OperatorKey, POLL_INTERVAL, RefusalCode};
 use crate::agent::services::DesiredSettings;
 use crate::agent::{AskError, Client};
 use crate::board::operator::random_nonce;
 
-/// The name of the note, in the service's folder below `hosted`.
-const NOTE: &str = "declared";
-/// The beginning of a note with the settings that this board had when it first hosted the service.
+/// The file name of the record, in the service's folder below `hosted`.
+const RECORD_FILE: &str = "declared";
+/// The prefix of a record with the settings that this board had when it first hosted the service.
 const FIRST: &str = "first ";
 /// How long a new service may take to appear in the table.
 const LISTED_MAX: Duration = Duration::from_secs(5);
@@ -37,11 +37,11 @@ const SIGNED_FOR: Duration = Duration::from_secs(30);
 const OPERATOR_FIRST: Duration = Duration::from_secs(2);
 /// How long a program on a board without a key waits to learn whether the mesh has its settings.
 const UNKNOWN_MAX: Duration = Duration::from_secs(5);
-/// The longest time between two checks for the order of a service. It arrives soon after its table, and that is not an
+/// The longest time between two polls for the order of a service. The order arrives soon after its table, and causes no
 /// event.
 const ORDER_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-/// How far the declaration of a service is. Cheap to clone.
+/// The progress of the declaration of a service. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Declared {
     client: Client,
@@ -65,22 +65,22 @@ impl Progress {
     }
 }
 
-/// What this board remembers about the settings of this program.
+/// A file with the digest of the settings that this board has last declared.
 #[derive(Debug)]
-pub(super) struct Note {
+pub(super) struct SettingsRecord {
     path: PathBuf,
     digest: String,
 }
 
-impl Note {
-    /// The note in the folder of a service. `is_first`: this board hosts the service for the first time.
+impl SettingsRecord {
+    /// The record in the folder of a service. `is_first`: this board hosts the service for the first time.
     pub(super) fn open(folder: &Path, spec: &ServiceSpec, is_first: bool) -> Self {
-        let note = Self { path: folder.join(NOTE), digest: spec.digest().to_string() };
+        let record = Self { path: folder.join(RECORD_FILE), digest: spec.digest().to_string() };
         // The program may end before the mesh answers. Its next start must not count as a new release.
         if is_first {
-            note.write(&format!("{FIRST}{}", note.digest));
+            record.write(&format!("{FIRST}{}", record.digest));
         }
-        note
+        record
     }
 
     /// Whether these settings need no order any more: the mesh has had them, or had others before this board came.
@@ -99,7 +99,7 @@ impl Note {
         !text.is_empty() && !text.starts_with(FIRST)
     }
 
-    /// Returns whether that worked.
+    /// Records that these settings need no order any more. Returns whether the write has succeeded.
     fn settle(&self) -> bool {
         self.is_settled() || self.write(&self.digest)
     }
@@ -109,11 +109,11 @@ impl Note {
     }
 
     fn write(&self, text: &str) -> bool {
-        let kept = write_durably(&self.path, text.as_bytes());
-        if let Err(error) = &kept {
+        let written = write_durably(&self.path, text.as_bytes());
+        if let Err(error) = &written {
             tracing::warn!(%error, "the next start treats the settings of this service as new");
         }
-        kept.is_ok()
+        written.is_ok()
     }
 }
 
@@ -123,7 +123,7 @@ impl Declared {
         client: Client,
         operator: Option<OperatorKey>,
         spec: ServiceSpec,
-        note: Note,
+        record: SettingsRecord,
     ) -> Self {
         let operator = operator.filter(|key| !key.has_expired());
         let desired = DesiredSettings { spec, may_declare: operator.is_some() };
@@ -132,8 +132,8 @@ impl Declared {
         let declared = Self { client: client.clone(), progress, may_declare: desired.may_declare };
         tokio::spawn(async move {
             let done = match &operator {
-                Some(operator) => declare(&client, operator, &desired, &note).await,
-                None => await_operator(&client, &desired, &note, &sender).await,
+                Some(operator) => declare(&client, operator, &desired, &record).await,
+                None => await_operator(&client, &desired, &record, &sender).await,
             };
             match done {
                 Ok(()) => drop(sender.send_replace(Progress::Done)),
@@ -186,7 +186,7 @@ impl Declared {
 async fn await_operator(
     client: &Client,
     desired: &DesiredSettings,
-    note: &Note,
+    record: &SettingsRecord,
     progress: &watch::Sender<Progress>,
 ) -> Result<(), MeshError> {
     let mut moves = client.moves();
@@ -194,16 +194,16 @@ async fn await_operator(
     {
         moves.changed().await.map_err(|_| MeshError::Gone)?;
     }
-    let (begun, mut warned, mut pause) = (Instant::now(), None, POLL_INTERVAL);
+    let (begun, mut warned, mut delay) = (Instant::now(), None, POLL_INTERVAL);
     loop {
         let known = view(client, &desired.spec.name).await?;
         let (now, warning) = match known.map(|view| desired.is_met(&view)) {
             Some(Some(true)) => {
-                note.settle();
+                record.settle();
                 return Ok(());
             }
             // The mesh has had these settings, so the current ones are those of a later release.
-            Some(_) if note.is_settled() => return Ok(()),
+            Some(_) if record.is_settled() => return Ok(()),
             _ if begun.elapsed() < OPERATOR_FIRST => (Progress::Waits, None),
             None => (Progress::Waits, Some(desired.undeclared())),
             Some(None) => (Progress::Done, None),
@@ -217,11 +217,11 @@ async fn await_operator(
             warned = Some(text);
         }
         progress.send_replace(now);
-        // The next question shows whether the node has stopped.
-        let has_moved = timeout(pause, moves.changed()).await.is_ok();
-        pause = match has_moved || begun.elapsed() < OPERATOR_FIRST {
+        // The next query shows whether the node has stopped.
+        let has_moved = timeout(delay, moves.changed()).await.is_ok();
+        delay = match has_moved || begun.elapsed() < OPERATOR_FIRST {
             true => POLL_INTERVAL,
-            false => (pause * 2).min(ORDER_INTERVAL_MAX),
+            false => (delay * 2).min(ORDER_INTERVAL_MAX),
         };
     }
 }
@@ -231,7 +231,7 @@ async fn declare(
     client: &Client,
     operator: &OperatorKey,
     desired: &DesiredSettings,
-    note: &Note,
+    record: &SettingsRecord,
 ) -> Result<(), MeshError> {
     let spec = &desired.spec;
     // Boards that declare a new service at the same time give the same order, so it is executed once.
@@ -246,13 +246,13 @@ async fn declare(
         let known = view(client, &spec.name).await?.filter(is_known);
         if let Some(view) = &known {
             let is_met = desired.is_met(view);
-            let is_first = note.is_first();
+            let is_first = record.is_first();
             if is_first {
-                note.settle();
+                record.settle();
             }
-            // If an operator has stopped it, the next start of this program checks again.
+            // If an operator has stopped the service, the next start of this program checks again.
             if is_first
-                || note.is_settled()
+                || record.is_settled()
                 || matches!(view.service_state(), ServiceState::Stopped | ServiceState::Stopping)
             {
                 if is_met == Some(false) && !has_ordered {
@@ -262,17 +262,17 @@ async fn declare(
             }
         }
         // The mesh may have executed an order with these settings, and others came later.
-        if known.is_some() || note.has_history() {
+        if known.is_some() || record.has_history() {
             nonce = random_nonce();
         }
-        // An order is valid for some minutes only, and the boards that decide may be off for longer.
+        // An order expires soon, and the voters may be off for longer.
         let order = || signed(Some(operator), nonce, Action::Run(Box::new(spec.clone())));
         loop {
-            match timeout(SIGNED_FOR, give(client, order()?)).await {
+            match timeout(SIGNED_FOR, submit(client, order()?)).await {
                 Ok(Err(error)) if was_interrupted(&error) => {
                     tokio::time::sleep(POLL_INTERVAL).await
                 }
-                Ok(given) => break given?,
+                Ok(result) => break result?,
                 Err(_) => {}
             }
         }
@@ -285,7 +285,7 @@ async fn declare(
             }
         };
         let _ = timeout(LISTED_MAX, listed).await;
-        if !note.settle() {
+        if !record.settle() {
             return Ok(());
         }
         // The service may have been removed meanwhile.
@@ -293,12 +293,13 @@ async fn declare(
     }
 }
 
-/// Whether an order was left without an answer, because its master has stopped in a rolling update. No program would repeat it.
+/// Whether an order got no answer, because its master has stopped in a rolling update. The application would not retry
+/// the order.
 fn was_interrupted(error: &MeshError) -> bool {
     matches!(error, MeshError::Refused { code, .. } if code == "unknown")
 }
 
-/// What a board remembers may have been removed meanwhile.
+/// Whether the view is current. A service that the board only remembers may have been removed meanwhile.
 fn is_known(view: &InstanceView) -> bool {
     view.service_state() != ServiceState::Unknown
 }

@@ -19,8 +19,8 @@ use crate::board::home::{Home, HomeError, KeyFile};
 use crate::board::operator::{CREDENTIAL, CredentialError, Operator};
 use crate::board::tickets::TicketEntry;
 
-/// The operator's key, with the proof that the root key of the mesh has accepted it. With this key anybody
-/// can run and stop services on every board.
+/// The operator's key, with the credential that links it to the root key of the mesh. With this key anybody can run and
+/// stop services on every board.
 #[derive(Clone)]
 pub struct OperatorKey(Operator);
 
@@ -51,7 +51,7 @@ impl OperatorKey {
         Some(self.0.credential.expires()).filter(|at| *at != 0).unwrap_or(u64::MAX)
     }
 
-    /// Makes the folder an operator's, if the ticket is of that role and lasts longer than the `known` key.
+    /// Stores an operator's key in the folder, if the ticket has that role and expires later than the `known` key.
     pub(super) fn accept(
         home: &Home,
         ticket: &Ticket,
@@ -59,8 +59,8 @@ impl OperatorKey {
     ) -> Result<Option<Self>, MeshError> {
         let body = ticket.body();
         let expires = Some(body.expires).filter(|at| *at != 0).unwrap_or(u64::MAX);
-        let to_beat = known.as_ref().map_or(0, Self::expires).max(unix_now());
-        if body.role != Role::Operator || expires <= to_beat {
+        let valid_until = known.as_ref().map_or(0, Self::expires).max(unix_now());
+        if body.role != Role::Operator || expires <= valid_until {
             return Ok(known);
         }
         Operator::store(home, &home.make_key(KeyFile::Operator)?, ticket).map_err(unusable)?;

@@ -1,4 +1,4 @@
-//! Connections of a hosted service that end with its right to run.
+//! Connections of a hosted service that end with its lease.
 //!
 //! A web framework runs each connection as a task of its own. Such a task would answer clients after another board has
 //! taken the service over. Over a guarded connection it cannot.

@@ -18,7 +18,7 @@ use crate::agent::{Client, Observed};
 /// The greatest age of the list. Addresses change without an event.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The same, while this board waits for a first answer of another one.
+/// The shorter interval while this board waits for the first answer of another board.
 const FIRST_REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// In a large mesh, a board has no connection to most members. After this time in contact with the mesh, the others would
@@ -93,7 +93,7 @@ struct Contacts {
 }
 
 impl Contacts {
-    fn note(&mut self, event: &Event) {
+    fn on_event(&mut self, event: &Event) {
         if let Event::MemberUp { node, .. } = event {
             self.reported.insert(*node);
         }
@@ -107,8 +107,8 @@ impl Contacts {
                 .filter(|view| view.link_state() == LinkState::Linked)
                 .map(|view| view.node),
         );
-        let is_whole = status.view == ViewState::Whole && !self.met.is_empty();
-        self.connected_since = is_whole.then(|| self.connected_since.unwrap_or_else(Instant::now));
+        let is_connected = status.view == ViewState::Whole && !self.met.is_empty();
+        self.connected_since = is_connected.then(|| self.connected_since.unwrap_or_else(Instant::now));
         if self.connected_since.is_some_and(|since| since.elapsed() >= ASSUMED_UP_AFTER) {
             let up = views.iter().filter(|view| view.board_state() == BoardState::Up);
             self.reported.extend(up.map(|view| view.node));
@@ -171,14 +171,14 @@ pub(super) fn keep(client: Client) -> (watch::Receiver<Members>, JoinHandle<()>)
     let (sender, members) = watch::channel(Members(Arc::new([])));
     let task = tokio::spawn(async move {
         let (past, mut events) = client.events_so_far();
-        let (mut contacts, mut pause) = (Contacts::default(), POLL_INTERVAL);
-        past.iter().for_each(|past| contacts.note(&past.event));
+        let (mut contacts, mut delay) = (Contacts::default(), POLL_INTERVAL);
+        past.iter().for_each(|past| contacts.on_event(&past.event));
         while let Ok(Reply::Status(status)) = client.ask(Command::Status).await {
             let fresh = contacts.members(status);
-            // A connection is not an event.
+            // A new connection causes no event, so the list is polled.
             let is_awaited = |member: &Member| !member.met && member.standing == Standing::Suspect;
             let waits = !members_met(&fresh) || fresh.iter().any(is_awaited);
-            pause = if waits { (pause * 2).min(FIRST_REFRESH_INTERVAL) } else { REFRESH_INTERVAL };
+            delay = if waits { (delay * 2).min(FIRST_REFRESH_INTERVAL) } else { REFRESH_INTERVAL };
             sender.send_if_modified(|known| {
                 let changed = *known != fresh;
                 *known = fresh;
@@ -187,14 +187,14 @@ pub(super) fn keep(client: Client) -> (watch::Receiver<Members>, JoinHandle<()>)
             let change = async {
                 while let Some(observed) = events.next().await {
                     if let Observed::Event(stamped) = &observed {
-                        contacts.note(&stamped.event);
+                        contacts.on_event(&stamped.event);
                     }
                     if affects_members(&observed) {
                         break;
                     }
                 }
             };
-            let _ = tokio::time::timeout(pause, change).await;
+            let _ = tokio::time::timeout(delay, change).await;
         }
     });
     (members, task)

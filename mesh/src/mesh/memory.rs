@@ -158,7 +158,7 @@ impl Meshes {
         self.cuts.push(Cut::around(boards.iter().map(|i| self.boards[*i].id)));
     }
 
-    /// Ends all cuts.
+    /// Ends all network partitions.
     pub fn heal(&mut self) {
         self.cuts.clear();
     }

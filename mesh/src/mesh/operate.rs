@@ -16,7 +16,7 @@ use crate::agent::{AskError, Client};
 use crate::board::operator::random_nonce;
 
 /// How long an order waits for a master.
-const MASTER_MAX: Duration = Duration::from_secs(30);
+const MASTER_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Mesh {
     /// The mesh as this board sees it, every service, and what is wrong with this board.
@@ -127,10 +127,10 @@ pub(super) async fn order(
     action: Action,
 ) -> Result<(), MeshError> {
     let order = signed(operator, random_nonce(), action)?;
-    timeout(MASTER_MAX, unless_refused(client, give(client, order))).await.unwrap_or_else(|_| {
+    timeout(MASTER_TIMEOUT, unless_refused(client, submit(client, order))).await.unwrap_or_else(|_| {
         let message = format!(
             "no master has answered within {} s: is a majority of the voters up?",
-            MASTER_MAX.as_secs()
+            MASTER_TIMEOUT.as_secs()
         );
         Err(RefusalCode::NoMaster.error(message))
     })
@@ -145,7 +145,7 @@ pub(super) fn signed(
 }
 
 /// Gives an order. While there is no master, waits for one.
-pub(super) async fn give(client: &Client, order: SignedOrder) -> Result<(), MeshError> {
+pub(super) async fn submit(client: &Client, order: SignedOrder) -> Result<(), MeshError> {
     loop {
         let command = Command::Order(Box::new(order.clone()));
         match client.answer(command).await {

@@ -50,8 +50,9 @@ impl fmt::Display for Resolved {
 }
 
 impl Mesh {
-    /// Returns the current address of a service. A takeover changes the address, so ask again when a connection
-    /// breaks. Replicas and shards take turns by their weights; a name such as `web.2` means one of them, and `web.0` the first.
+    /// Returns the current address of a service. A takeover changes the address, so ask again when a connection breaks.
+    /// Calls rotate over replicas and shards by their weights; a name such as `web.2` means one instance, and `web.0`
+    /// the first.
     ///
     /// # Errors
     /// [`MeshError::Refused`] with the code `not-found` or `not-serving`: try again in a moment. A service

@@ -15,7 +15,7 @@ use hedgerow_core::service::spec::{
 };
 use hedgerow_core::trust::record::Name;
 
-use super::declared::{Declared, Note, view};
+use super::declared::{Declared, SettingsRecord, view};
 use super::{Fault, Hosted, InstanceView, Mesh, MeshError, OperatorKey, Restored, operate};
 use crate::agent::Client;
 use crate::board::home::HOSTED;
@@ -36,7 +36,7 @@ pub struct ServiceBuilder<'a> {
     published: Vec<Publish>,
     addresses: Vec<FloatingAddress>,
     labels: Vec<(Name, Name)>,
-    says_ready: bool,
+    signals_ready: bool,
     shards: Option<u16>,
     scale: Option<(String, RangeInclusive<u16>)>,
 }
@@ -64,7 +64,7 @@ impl<'a> ServiceBuilder<'a> {
             published: Vec::new(),
             addresses: Vec::new(),
             labels: Vec::new(),
-            says_ready: false,
+            signals_ready: false,
             shards: None,
             scale: None,
         }
@@ -102,7 +102,7 @@ impl<'a> ServiceBuilder<'a> {
     /// [`Mesh::resolve`] finds the service only after it has called [`Active::ready`](super::Active::ready). Without this
     /// setting, it finds the service from its start on, and a caller may come before the service listens.
     pub fn resolve_when_ready(mut self) -> Self {
-        self.says_ready = true;
+        self.signals_ready = true;
         self
     }
 
@@ -197,23 +197,23 @@ impl<'a> ServiceBuilder<'a> {
         let (hosts, home) = (mesh.hosts.clone(), mesh.home.clone());
         let folder = home.join(HOSTED).join(&*name);
         let is_first = !folder.exists();
-        let (of, here, says_ready) = (name.to_string(), mesh.share(), self.says_ready);
+        let (of, here, signals_ready) = (name.to_string(), mesh.share(), self.signals_ready);
         let restore = move |state: &Restored| restore(state, here.share());
-        let register = move || hosts.register(&of, &home, &first, says_ready, restore);
+        let register = move || hosts.register(&of, &home, &first, signals_ready, restore);
         let registered = tokio::task::spawn_blocking(register);
         registered
             .await
             .unwrap_or_else(|panic| Err(panic.into()))
             .map_err(MeshError::Checkpoint)?;
         let (client, operator) = (mesh.client.clone(), mesh.operator.clone());
-        let note = Note::open(&folder, &spec, is_first);
-        let was_declared = note.is_settled();
-        let declared = Declared::start(client.clone(), operator.clone(), spec.clone(), note);
+        let record = SettingsRecord::open(&folder, &spec, is_first);
+        let was_declared = record.is_settled();
+        let declared = Declared::start(client.clone(), operator.clone(), spec.clone(), record);
         let service = Service { client, operator, name, spec: Box::new(spec), declared };
         if was_declared {
             return Ok(service);
         }
-        // Whatever takes longer waits for other boards.
+        // A longer declaration waits for other boards, and continues in the background.
         let soon =
             tokio::time::timeout(DECISION_TIMEOUT, service.declared.wait_for_own_part()).await;
         soon.unwrap_or(Ok(())).map(|()| service)

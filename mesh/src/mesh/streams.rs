@@ -78,11 +78,11 @@ impl Streams {
         streams
     }
 
-    /// Ends this stream when the instance has left this place.
-    pub(super) fn watch(&self, stream: &TcpStream, place: &ResolvedView) -> io::Result<()> {
+    /// Ends this stream when the instance no longer runs at `target`.
+    pub(super) fn watch(&self, stream: &TcpStream, target: &ResolvedView) -> io::Result<()> {
         let (number, cookie) = (stream.as_raw_fd(), socket_cookie(stream)?);
-        let ResolvedView { ordinal, node: board, epoch, .. } = *place;
-        let instance = place.service.clone();
+        let ResolvedView { ordinal, node: board, epoch, .. } = *target;
+        let instance = target.service.clone();
         self.open().insert(number, Stream { number, cookie, instance, ordinal, board, epoch });
         // The epoch may have ended while the connection was made.
         self.0.added.notify_one();
@@ -91,7 +91,7 @@ impl Streams {
 
     /// Ends the streams whose epoch is over. Returns whether one is left whose board does not answer.
     async fn end_outdated(&self, client: &Client) -> bool {
-        // Taken first: a stream must not be judged by a view that is older than the stream.
+        // The streams are listed first: a stream must not be checked against a view that is older than the stream.
         let streams: Vec<Stream> = self.open().values().cloned().collect();
         if streams.is_empty() {
             return false;
@@ -128,7 +128,7 @@ impl Streams {
 impl Stream {
     fn end(&self, all: &[InstanceView], board: Option<&NodeView>) -> Option<End> {
         let own = all.iter().find(|view| view.instance == self.instance);
-        // A board that is cut off from the mesh hears of no new epoch, and declares nobody down.
+        // An isolated board learns of no new epoch, and declares no member down.
         let is_lost = board.is_none_or(|board| {
             board.board_state() != BoardState::Up && board.link_state() == LinkState::Unlinked
         });
@@ -173,7 +173,7 @@ impl Stream {
 fn reset(socket: &OwnedFd) -> bool {
     let mut closed = [PollFd::new(socket, PollFlags::RDHUP)];
     let is_closed = poll(&mut closed, Some(&Timespec::default())) == Ok(1);
-    // A whole answer may still wait for its reader, and a reset would discard it.
+    // A complete answer may still wait for its reader, and a reset would discard it.
     if is_closed || connect_unspec(socket).is_err() {
         // An error means that the connection is over.
         let _ = shutdown(socket, Shutdown::Both);

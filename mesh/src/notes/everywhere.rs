@@ -1,14 +1,14 @@
 //! The order about a service that runs everywhere.
 //!
-//! It travels in a note, as a [`EverywhereOrder`]. The crate of updates knows no services, and a board must store and pass on an
-//! order of a newer release that it cannot read. So the note has the specification as plain JSON. Only this module writes
-//! and reads that.
+//! The order is sent as an [`EverywhereOrder`] in a note: a signed control message of the updater. The crate of updates
+//! knows no services, and a board must store and forward an order of a newer release that it cannot read. So the note
+//! has the specification as plain JSON. Only this module writes and reads that JSON.
 
 use hedgerow_core::service::spec::{ServiceSpec, SpecError};
 use hedgerow_updates::EverywhereOrder;
 use serde::Deserialize as _;
 
-/// What all boards that fit shall do with a service.
+/// What all matching boards must do with a service.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum EverywhereAction {
     Run(Box<ServiceSpec>),

@@ -51,7 +51,7 @@ pub(super) async fn find(
         return Ok(());
     }
     let engine = engine().await;
-    let present = orders.containers_of(name).await?.unwrap_or_default();
+    let current = orders.containers_of(name).await?.unwrap_or_default();
     for build in builds {
         let mut users: Vec<_> =
             containers.containers.iter_mut().filter(|it| it.image.name == build.image).collect();
@@ -71,7 +71,7 @@ pub(super) async fn find(
             _ => None,
         };
         // Another board may have taken the current image from the registry.
-        let mut running = present.containers.iter().map(|it| &it.image);
+        let mut running = current.containers.iter().map(|it| &it.image);
         let is_change =
             running.any(|it| it.name == build.image && Some(&it.digest) != local.as_ref());
         let mut digest = local.clone();
@@ -119,7 +119,7 @@ async fn keep(
     for build in builds {
         let refused = format!("{}: {}", build.at, not_pasted("`build`"));
         let refused = Error::refused(images::NOT_PASTED, refused);
-        let digest = images::as_before(orders, service, &build.image, refused).await?;
+        let digest = images::current_digest(orders, service, &build.image, refused).await?;
         let users = containers.containers.iter_mut().filter(|it| it.image.name == build.image);
         users.for_each(|it| it.image.digest.clone_from(&digest));
     }
@@ -137,7 +137,7 @@ async fn build_or_keep(
     match (engine, context.filter(|it| it.is_absolute() && !it.exists())) {
         (_, Some(context)) => {
             let missing = format!("{}: the folder {} does not exist", build.at, context.display());
-            images::as_before(orders, service, &build.image, Error::Build(missing)).await
+            images::current_digest(orders, service, &build.image, Error::Build(missing)).await
         }
         (Ok(engine), None) => run(orders, engine, build).await,
         (Err(why), None) => Err(Error::Build(format!(
@@ -186,7 +186,7 @@ async fn run(orders: &Orders, engine: &str, build: &Build) -> Result<String> {
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log.try_clone()?);
         let mut child = command.spawn()?;
         if let (Some(mut pipe), Some(input)) = (child.stdin.take(), &build.input) {
-            // A program that ends before it has read this says why.
+            // A write error is ignored: a program that exits early reports its own error.
             let _ = pipe.write_all(input.as_bytes()).await;
         }
         child.wait().await
@@ -202,7 +202,7 @@ async fn run(orders: &Orders, engine: &str, build: &Build) -> Result<String> {
         )));
     }
     // The next run must not replace this image with that of the registry.
-    images::note(orders, image, None);
+    images::save_digest(orders, image, None);
     images::saved(orders, engine, image).await?.ok_or_else(|| {
         Error::Build(format!(
             "{engine} has built {image}, but `{engine} save {image}` fails: choose a builder that keeps its images on this computer, and check the free space"

@@ -75,14 +75,14 @@ pub(super) async fn from_compose(
     for warning in &compose.warnings {
         orders.report(Progress::Warning(&warning.to_string()));
     }
-    super::networks::fit(orders, &mut compose).await?;
-    // All mistakes come before the downloads and builds, which can take minutes.
+    super::networks::adapt_to_old_boards(orders, &mut compose).await?;
+    // All checks come before the downloads and builds, which can take minutes.
     let (mut spec, is_everywhere) = with_settings(orders, &compose, run).await?;
     let path = files.first();
     let mut containers = Containers::parse(&spec.later.containers)?;
     match run.pasted() {
         Some(pasted) => pasted.check_paths(orders, (files, &compose), &containers).await?,
-        // Each version is in another slot, and the signer has chosen the name.
+        // No name check: each version of a release is in another folder, and the signer has chosen the name.
         None if run.is_release => {}
         None => imports::claim_name(orders, &compose, path).await?,
     }
@@ -122,8 +122,8 @@ async fn with_settings(orders: &Orders, file: &Compose, run: &Run) -> Result<(Se
              them, and run this file again",
         ));
     }
-    let given = file.settings.as_ref().map(|settings| compose::apply(settings, &mut spec));
-    let ExtraFlags { is_everywhere, has_interval } = given.transpose()?.unwrap_or_default();
+    let flags = file.settings.as_ref().map(|settings| compose::apply(settings, &mut spec));
+    let ExtraFlags { is_everywhere, has_interval } = flags.transpose()?.unwrap_or_default();
     // After the settings, whose `concurrency` needs to see the HTTP ports.
     if !spec.later.routing.http.is_empty() && orders.board.status().await?.wire < WIRE_ROUTES {
         orders.report(Progress::Warning(
@@ -148,7 +148,7 @@ async fn with_settings(orders: &Orders, file: &Compose, run: &Run) -> Result<(Se
 pub(super) async fn from_image(
     orders: &Orders,
     args: &ImageService,
-    given: &[String],
+    import_args: &[String],
     memory: bool,
 ) -> Result<ServiceSpec> {
     let image = args.image.clone();
@@ -182,7 +182,7 @@ pub(super) async fn from_image(
     let mut containers =
         Containers { containers: vec![container], memory, ..Containers::default() };
     images::find(orders, Some(&name), &mut containers, Path::new("")).await?;
-    imports::add(orders, &mut containers, &[], given).await?;
+    imports::add(orders, &mut containers, &[], import_args).await?;
     specification(&name, &containers, &numbers)
 }
 
@@ -194,21 +194,21 @@ pub(super) async fn with_images(
     orders: &Orders,
     mut spec: ServiceSpec,
     file: &Path,
-    given: &[String],
+    import_args: &[String],
 ) -> Result<ServiceSpec> {
     if spec.later.containers.is_empty() {
         let message = "--import fills a volume of a container, and this file has no `image`";
-        return if given.is_empty() { Ok(spec) } else { Err(Error::Usage(message.to_owned())) };
+        return if import_args.is_empty() { Ok(spec) } else { Err(Error::Usage(message.to_owned())) };
     }
     let mut containers = Containers::parse(&spec.later.containers)?;
     images::find(orders, Some(&spec.name), &mut containers, file.parent().unwrap_or(Path::new("")))
         .await?;
-    imports::add(orders, &mut containers, &[], given).await?;
+    imports::add(orders, &mut containers, &[], import_args).await?;
     spec.later.containers = Text::capped(&containers.to_json()?);
     Ok(spec)
 }
 
-/// The same service, but all its new volumes begin with the files of the image. None if that is no difference.
+/// The same service, but all its new volumes begin with the files of the image. None if that changes nothing.
 pub(super) fn without_no_copy(spec: &ServiceSpec) -> Option<ServiceSpec> {
     let (mut plain, mut all) = (spec.clone(), spec.containers()?);
     for container in &mut all.containers {

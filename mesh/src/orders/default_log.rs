@@ -1,7 +1,7 @@
 //! Which services get the write log although their file does not ask for it.
 //!
-//! The order says so, and no board decides it: all boards of a service must agree. Such an order has the log and the engine
-//! `Auto`. A file that asks for the log gives the engine `Folder`.
+//! The order contains this decision, because all boards of a service must agree. Such an order has the log and the
+//! engine `Auto`. A file that asks for the log gives the engine `Folder`.
 
 use hedgerow_core::service::spec::{Commit, Engine, Fsync, OnIsolation, ServiceSpec};
 use hedgerow_core::wire::WIRE_LOG;
@@ -10,14 +10,15 @@ use super::revisions::History;
 use super::{Orders, Progress, Result};
 
 impl Orders {
-    /// A service gets the log together with its first data. An order without the log ends that, until a file asks for it.
+    /// A service gets the log when it first has data. After an order without the log, the log stays off until a file
+    /// asks for it.
     pub(super) async fn add_default_log(
         &self,
         spec: &mut ServiceSpec,
         history: &History,
     ) -> Result<()> {
         if !gains_from_log(spec) {
-            let had_log = history.present().is_some_and(|it| it.spec.later.log.is_some());
+            let had_log = history.current().is_some_and(|it| it.spec.later.log.is_some());
             let is_lost = had_log && leaves_engine_open(spec);
             if is_lost && spec.later.placement.spare == Some(0) {
                 self.report(Progress::Note(&format!(
@@ -32,8 +33,8 @@ impl Orders {
             }
             return Ok(());
         }
-        let has_log = match history.present().map(|it| &it.spec) {
-            Some(present) if !present.may_lack_data() => present.later.log.is_some(),
+        let has_log = match history.current().map(|it| &it.spec) {
+            Some(current) if !current.may_lack_data() => current.later.log.is_some(),
             Some(_) => self.all_know_log(spec).await?,
             None => match self.find(&spec.name).await? {
                 Some(instance) => !instance.fsync.is_empty(),
@@ -61,7 +62,7 @@ fn leaves_engine_open(spec: &ServiceSpec) -> bool {
     spec.later.engine == Engine::Auto && spec.later.log.is_none()
 }
 
-/// Whether the file leaves the engine open, and a standby could keep the fsyncs of this service.
+/// Whether the file chooses no engine, and a standby could keep the fsyncs of this service.
 fn gains_from_log(spec: &ServiceSpec) -> bool {
     let keeps_more = spec.containers().is_some_and(|all| all.memory || all.disk);
     let can_wait = spec.on_isolation == OnIsolation::Fence && spec.later.placement.spare != Some(0);

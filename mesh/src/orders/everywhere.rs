@@ -81,7 +81,7 @@ pub(super) async fn run(orders: &Orders, spec: ServiceSpec, draft: Draft) -> Res
     });
     match settled.await?.0 {
         Some(it) if it.current && !it.failing => Ok(Started::Running(Box::new(it))),
-        // It waits for free capacity.
+        // The service waits for free capacity.
         Some(it) if it.service_state() == ServiceState::Stopped => Ok(Started::OnOtherBoards(name)),
         other => {
             let message = format!(
@@ -118,7 +118,7 @@ pub(super) async fn stop(orders: &Orders, name: &str) -> Result<bool> {
     order(orders, name, EverywhereAction::Stop).await.map(|()| true)
 }
 
-/// Whether a note or a release names such a service. It may be stopped, or not fit this board.
+/// Whether an order or a release names such a service. The service may be stopped, or not fit this board.
 pub(super) async fn is_known(orders: &Orders, name: &str) -> bool {
     let status = status(orders).await;
     let mut all = status.releases.iter().map(|it| &it.release);
@@ -126,13 +126,13 @@ pub(super) async fn is_known(orders: &Orders, name: &str) -> bool {
         || all.any(|it| it.name == name && it.kind == Kind::Everywhere && !it.is_removal())
 }
 
-/// The master keeps names and published ports apart, but it does not know the services that run everywhere.
+/// The master refuses duplicate names and published ports, but it does not know the services that run everywhere.
 pub(super) async fn refuse_conflicts(
     orders: &Orders,
     spec: &ServiceSpec,
     is_everywhere: bool,
 ) -> Result<()> {
-    // Without a daemon, the order itself says what is wrong.
+    // An error is ignored: without a daemon, the order itself fails and reports that.
     for other in orders.board.instances().await.unwrap_or_default() {
         let name = &other.instance;
         // The API gives each published port as `NAME=NUMBER`.

@@ -258,7 +258,7 @@ fn parse(text: &str) -> Result<ServiceFile, Mistake> {
     let mut spec = specification(file).map_err(|error| at(0..0, error.to_string()))?;
     (spec.later.placement, spec.later.job, spec.later.scaling) = (placement, job, scaling);
     if let Some(image) = image {
-        image::contain(&mut spec, image.get_ref(), &volumes, keep)
+        image::containerize(&mut spec, image.get_ref(), &volumes, keep)
             .map_err(|error| at(image.span(), error.to_string()))?;
     }
     match spec.check() {
@@ -267,7 +267,7 @@ fn parse(text: &str) -> Result<ServiceFile, Mistake> {
     }
 }
 
-/// Adds what a reader of the error needs: how ports are written, and no keys that are only planned.
+/// Improves an error message: explains how ports are written, and hides keys that are only planned.
 fn hinted(mut mistake: Mistake) -> Mistake {
     let message = &mut mistake.message;
     *message = message.replace(", `bundle`", "");
@@ -286,7 +286,7 @@ enum TooMany {
     Variables(usize),
 }
 
-/// The places of keys that are checked only together with the whole specification.
+/// The source positions of keys that are checked only together with the whole specification.
 struct Spans {
     name: Range<usize>,
     command: Range<usize>,
@@ -444,7 +444,7 @@ fn wrong_everywhere(file: &File, placement: &Keys) -> Option<(Range<usize>, Stri
         ("`secrets`", file.secrets.is_some()),
     ];
     let key = keys.iter().find(|(_, is_given)| *is_given).map(|(key, _)| (*key).to_owned());
-    let key = key.or_else(|| Some(format!("`{}`", placement.given.needs_master()?)))?;
+    let key = key.or_else(|| Some(format!("`{}`", placement.values.needs_master()?)))?;
     Some((
         everywhere.span(),
         format!("a service that runs everywhere has no {key}: remove one of the two keys"),

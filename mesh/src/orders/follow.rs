@@ -16,11 +16,11 @@ use super::{Error, Orders, POLL_INTERVAL, Progress, Result};
 const RUN_WAIT: Duration = Duration::from_secs(5);
 /// How much longer it waits at most for the first health check that the service passes.
 const GRACE_WAIT: Duration = Duration::from_secs(60);
-/// The same for a service whose images may have to be fetched.
+/// How long `run` waits for a service whose images may have to be fetched.
 pub(super) const IMAGES_WAIT: Duration = Duration::from_secs(600);
-/// How much longer one of several instances may take. The one before it must serve for some seconds, and it finishes its
-/// own clients before it stops.
-const TURN_WAIT: Duration = CLIENTS_TIME_MAX.saturating_add(Duration::from_secs(30));
+/// The extra time for each instance of a rolling update. The previous instance must serve for some seconds, and this
+/// instance finishes its clients before it stops.
+const ROLLING_WAIT: Duration = CLIENTS_TIME_MAX.saturating_add(Duration::from_secs(30));
 /// How long `run` lets a container fail. It may need another one that is not up yet.
 const CONTAINER_WAIT: Duration = Duration::from_secs(10);
 /// After this time `run` says why containers may take long.
@@ -40,7 +40,7 @@ pub(super) struct Goal {
     timeout: Duration,
     /// Whether several instances ran before the order, so that it may be a rolling update.
     may_roll: bool,
-    /// The ordinals below `count` that the order does not mean.
+    /// The ordinals below `count` that the order does not affect.
     others: Vec<u16>,
 }
 
@@ -86,7 +86,7 @@ impl Goal {
     }
 
     fn is_ordered(&self, instance: &InstanceView) -> bool {
-        self.version.zip(instance.spec).is_none_or(|(wanted, is)| wanted == is)
+        self.version.zip(instance.spec).is_none_or(|(wanted, actual)| wanted == actual)
     }
 
     fn is_met_by(&self, it: &InstanceView) -> bool {
@@ -104,7 +104,7 @@ impl Goal {
     fn behind<'a>(&self, all: &'a [InstanceView], stuck: &InstanceView) -> Vec<&'a str> {
         let later = all.iter().filter(|it| (stuck.ordinal + 1..self.count).contains(&it.ordinal));
         let is_old = |it: &&InstanceView| match it.spec.zip(self.version) {
-            Some((is, wanted)) => is != wanted,
+            Some((actual, wanted)) => actual != wanted,
             None => !it.current && !it.failing,
         };
         later
@@ -140,9 +140,9 @@ impl Orders {
         loop {
             let mut all = self.board.instances().await?;
             all.retain(|it| it.service() == goal.service);
-            let timeout = goal.timeout + if all.len() > 1 { TURN_WAIT } else { Duration::ZERO };
-            // A given state may have to come from another board.
-            let timeout = if self.given.is_empty() { timeout } else { timeout + IMAGES_WAIT };
+            let timeout = goal.timeout + if all.len() > 1 { ROLLING_WAIT } else { Duration::ZERO };
+            // An uploaded state may have to come from another board.
+            let timeout = if self.initial_states.is_empty() { timeout } else { timeout + IMAGES_WAIT };
             all.retain(|it| it.ordinal < goal.count);
             let next = goal.next(&all);
             // A service that ends at once does not count as running.
@@ -175,13 +175,13 @@ impl Orders {
                 is_update |= goal.may_roll && !goal.behind(&all, it).is_empty();
             }
             let has_failed = awaited.is_some_and(|it| {
-                let most = if it.service_state() == ServiceState::Running {
+                let limit = if it.service_state() == ServiceState::Running {
                     CONTAINER_WAIT
                 } else {
                     RUN_WAIT
                 };
                 let fails = is_failing(it) && goal.is_ordered(it);
-                fails && fails_since.get_or_insert_with(Instant::now).elapsed() > most
+                fails && fails_since.get_or_insert_with(Instant::now).elapsed() > limit
             });
             if has_failed || polls == 0 && reached_at.elapsed() > timeout {
                 let Some(stuck) = awaited else { return Ok(Vec::new()) };

@@ -56,7 +56,7 @@ pub(super) async fn find(
                 };
                 match (found, service) {
                     (Err(error), Some(service)) if is_absent(&error) => {
-                        as_before(orders, service, &image.name, error).await
+                        current_digest(orders, service, &image.name, error).await
                     }
                     (found, _) => found,
                 }
@@ -90,16 +90,16 @@ fn is_absent(error: &Error) -> bool {
 ///
 /// # Errors
 /// `missing`, if the service has no such image.
-pub(super) async fn as_before(
+pub(super) async fn current_digest(
     orders: &Orders,
     service: &str,
     name: &str,
     missing: Error,
 ) -> Result<String> {
     let history = orders.history(service, false).await.unwrap_or_default();
-    let present =
-        history.present().filter(|it| !it.is_revoked && it.written.local_images.contains(name));
-    let containers = present.and_then(|it| it.spec.containers()).unwrap_or_default().containers;
+    let current =
+        history.current().filter(|it| !it.is_revoked && it.written.local_images.contains(name));
+    let containers = current.and_then(|it| it.spec.containers()).unwrap_or_default().containers;
     let Some(same) = containers.into_iter().find(|it| it.image.name == name) else {
         return Err(missing);
     };
@@ -114,7 +114,7 @@ pub(super) fn is_archive(path: &Path) -> bool {
         .is_some_and(|end| ["tar", "gz", "tgz", "zst"].iter().any(|known| end == *known))
 }
 
-/// The name of an image without its place and version: `redis` for `ghcr.io/owner/redis:7` and `./redis.tar`.
+/// The name of an image without its registry, path and version: `redis` for `ghcr.io/owner/redis:7` and `./redis.tar`.
 pub(super) fn short_name(image: &str) -> String {
     let last = image.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     let ends: &[char] = if is_path(image) { &['.', ':', '@'] } else { &[':', '@'] };
@@ -127,12 +127,12 @@ fn saved_digests(orders: &Orders) -> BTreeMap<String, String> {
 }
 
 /// Records the digest that a registry has given for this name. None: the image is from elsewhere.
-pub(super) fn note(orders: &Orders, name: &str, digest: Option<&str>) {
+pub(super) fn save_digest(orders: &Orders, name: &str, digest: Option<&str>) {
     let mut digests = saved_digests(orders);
     let before = digests.remove(name);
     if before.as_deref() != digest {
         digests.extend(digest.map(|digest| (name.to_owned(), digest.to_owned())));
-        // Only a later run needs the note.
+        // An error is ignored: only a later run needs this file.
         let json = serde_json::json!(digests).to_string();
         let _ = write_durably(&orders.home.join(DIGESTS), json.as_bytes());
     }
@@ -158,7 +158,7 @@ pub(super) async fn newest(orders: &Orders, image: &Image, logins: &mut Logins) 
     };
     let found = spawn_blocking(resolve).await.map_err(|error| Error::Failed(error.to_string()))?;
     let (digest, needed) = found.map_err(Error::Image)?;
-    note(orders, &image.name, Some(&digest));
+    save_digest(orders, &image.name, Some(&digest));
     if digest != image.digest {
         logins.extend(needed);
         pull(orders, Image { digest: digest.clone(), ..image.clone() }, logins.clone()).await?;
@@ -177,13 +177,13 @@ async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result
             if orders.is_preview() {
                 return Ok(digest);
             }
-            note(orders, name, Some(&digest));
+            save_digest(orders, name, Some(&digest));
             let image = Image { name: name.to_owned(), digest: digest.clone() };
             return pull(orders, image, logins).await.map(|()| digest);
         }
         Err(error) => error,
     };
-    let instead = match (&error, saved_digests(orders).remove(name)) {
+    let fallback = match (&error, saved_digests(orders).remove(name)) {
         (
             ImageError::Unreachable { .. } | ImageError::NoTls { .. } | ImageError::Registry { .. },
             Some(digest),
@@ -199,7 +199,7 @@ async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result
         (_, None) if orders.is_preview() => is_in_engine(name).await.then(|| UNREAD.to_owned()),
         (_, None) => from_engine(orders, name).await?,
     };
-    instead.ok_or(Error::Image(error))
+    fallback.ok_or(Error::Image(error))
 }
 
 /// This board downloads the image. Another board may have the disk space or the processor that this board lacks, so a
@@ -278,19 +278,19 @@ impl Drop for Archive {
 /// The board imports the image in an archive or folder.
 async fn import(orders: &Orders, path: &Path) -> Result<String> {
     if orders.is_preview() {
-        return for_the_board(path).map(|_| UNREAD.to_owned());
+        return absolute_path(path).map(|_| UNREAD.to_owned());
     }
     let _step = orders.step(Progress::Began(&format!("reading {}", path.display())));
-    orders.board.import_image(for_the_board(path)?).await
+    orders.board.import_image(absolute_path(path)?).await
 }
 
 /// The absolute path of a file or folder that the board shall read.
 ///
 /// # Errors
 /// It does not exist.
-pub(super) fn for_the_board(path: &Path) -> Result<PathBuf> {
-    let whole = std::fs::metadata(path).and_then(|_| absolute(path));
-    whole.map_err(|error| Error::file("read", path, error))
+pub(super) fn absolute_path(path: &Path) -> Result<PathBuf> {
+    let resolved = std::fs::metadata(path).and_then(|_| absolute(path));
+    resolved.map_err(|error| Error::file("read", path, error))
 }
 
 #[cfg(test)]

@@ -23,9 +23,9 @@ use tokio::task::spawn_blocking;
 use super::{Error, Orders, Progress, Result, images};
 use crate::board::home::{IMAGES, ORIGINS};
 
-/// The most text that an order carries, with the names of its files, bytes.
+/// Maximum size of the text files in an order, with their names, bytes.
 const TEXTS_BYTES_MAX: usize = 12 * 1024;
-/// The folder in [`ORIGINS`] with a note for each copy of the files of a service. No service has this name.
+/// The folder in [`ORIGINS`] with a marker file for each copy of the files of a service. No service has this name.
 const COPIES: &str = ".copies";
 
 /// Packs the `imports`, and the folders and archives of `--import VOLUME=PATH`.
@@ -36,17 +36,17 @@ pub(super) async fn add(
     orders: &Orders,
     containers: &mut Containers,
     imports: &[Import],
-    given: &[String],
+    explicit: &[String],
 ) -> Result<()> {
-    let given = given.iter().map(|text| parse(containers, text)).collect::<Result<Vec<_>>>()?;
-    let beside = imports.iter().filter(|it| given.iter().all(|other| other.volume != it.volume));
+    let explicit = explicit.iter().map(|text| parse(containers, text)).collect::<Result<Vec<_>>>()?;
+    let mounted = imports.iter().filter(|it| explicit.iter().all(|other| other.volume != it.volume));
     let mut budget = TEXTS_BYTES_MAX;
-    for import in beside.chain(&given) {
+    for import in mounted.chain(&explicit) {
         let Import { volume, path } = import;
         let step = orders.step(Progress::Began(&format!("packing {}", path.display())));
         orders.previews(|preview| drop(preview.imports.insert(volume.clone(), path.clone())));
         // A file that the compose file names stays a file.
-        let unpacked = match given.contains(import) {
+        let unpacked = match explicit.contains(import) {
             true => archives::seed(orders, containers, import).await.transpose(),
             false => None,
         };
@@ -59,7 +59,7 @@ pub(super) async fn add(
             Err(error) => orders.refuse(error)?,
         }
         drop(step);
-        if !given.contains(import) {
+        if !explicit.contains(import) {
             containers.files.extend(texts(import, &mut budget).unwrap_or_default());
         }
     }
@@ -80,7 +80,7 @@ pub(super) fn explain_results(orders: &Orders, compose: &Compose) {
 
 /// A preview only finds out what the board would pack.
 async fn pack(orders: &Orders, path: &Path) -> Result<Seed> {
-    let path = images::for_the_board(path)?;
+    let path = images::absolute_path(path)?;
     if !orders.is_preview() {
         return orders.board.import_files(path).await;
     }
@@ -150,14 +150,14 @@ impl Orders {
             return Ok(());
         }
         let real = fs::canonicalize(folder).map_err(|error| Error::file("read", folder, error))?;
-        let note = copy_note(self, service, &real);
+        let marker = copy_marker(self, service, &real);
         fs::create_dir_all(self.home.join(ORIGINS).join(COPIES))
-            .and_then(|()| fs::write(&note, ""))
-            .map_err(|error| Error::file("write", &note, error))
+            .and_then(|()| fs::write(&marker, ""))
+            .map_err(|error| Error::file("write", &marker, error))
     }
 }
 
-fn copy_note(orders: &Orders, service: &str, folder: &Path) -> PathBuf {
+fn copy_marker(orders: &Orders, service: &str, folder: &Path) -> PathBuf {
     let hash = blake3::hash(folder.as_os_str().as_encoded_bytes());
     orders.home.join(ORIGINS).join(COPIES).join(format!("{service}-{hash}"))
 }
@@ -171,13 +171,13 @@ pub(super) async fn claim_name(orders: &Orders, compose: &Compose, file: &Path) 
     let name = &compose.name;
     let file = fs::canonicalize(file).map_err(|error| Error::file("read", file, error))?;
     let origins = orders.home.join(ORIGINS);
-    let note = origins.join(name);
+    let marker = origins.join(name);
     if orders.find(name).await?.is_some()
         && !compose.is_named
         && let Some(other) = origin(orders, name)
         && other != file
         && other.exists()
-        && !file.ancestors().any(|folder| copy_note(orders, name, folder).exists())
+        && !file.ancestors().any(|folder| copy_marker(orders, name, folder).exists())
     {
         orders.refuse(Error::NameTaken { name: name.clone(), other })?;
     }
@@ -185,6 +185,6 @@ pub(super) async fn claim_name(orders: &Orders, compose: &Compose, file: &Path) 
         return Ok(());
     }
     fs::create_dir_all(origins)
-        .and_then(|()| fs::write(&note, file.into_os_string().into_vec()))
-        .map_err(|error| Error::file("write", &note, error))
+        .and_then(|()| fs::write(&marker, file.into_os_string().into_vec()))
+        .map_err(|error| Error::file("write", &marker, error))
 }

@@ -66,13 +66,13 @@ impl JobKeys<'_> {
     /// None: the service is not a job.
     pub(super) fn job(&self) -> Result<Option<Job>, KeyError> {
         let Some(cron) = self.schedule else {
-            let given = [
+            let set_keys = [
                 ("time_zone", self.time_zone.is_some()),
                 ("timeout", self.timeout.is_some()),
                 ("reads", self.reads.is_some()),
             ];
-            let given = given.into_iter().find(|(_, is_given)| *is_given);
-            return given.map_or(Ok(None), |(key, _)| Err(KeyError::NoSchedule(key)));
+            let set_keys = set_keys.into_iter().find(|(_, is_given)| *is_given);
+            return set_keys.map_or(Ok(None), |(key, _)| Err(KeyError::NoSchedule(key)));
         };
         let mut job = Job::default();
         job.schedule = match cron {
@@ -164,7 +164,7 @@ impl Orders {
     /// # Errors
     /// There is no such job, it is stopped, this folder has no operator's key, or the run does not succeed.
     pub async fn run_job(&self, name: &Name) -> Result<InstanceView> {
-        self.board_speaks(WIRE_JOBS, "run a job").await?;
+        self.require_wire(WIRE_JOBS, "run a job").await?;
         let job = self.find(name).await?.and_then(|it| it.job).unwrap_or_default();
         self.order(Action::RunJob(name.clone())).await?;
         self.await_run(name, runs_of(&job) + 1).await

@@ -1,8 +1,8 @@
 //! Keeps `run` from leaving data behind by accident.
 //!
-//! The board of the service sets such data aside in any case, when the new version starts. This module only asks before. If
-//! that board cannot be asked, any board that has the current order tells which volumes a container could write to. If none
-//! answers, the last order that this board gave does.
+//! The board of the service sets such data aside in any case, when the new version starts. This module only checks
+//! before the order. If that board cannot be asked, any board that has the current order tells which volumes a
+//! container could write to. If no board answers, the last order that this board gave is used.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,13 +22,13 @@ use super::{Error, Orders, Progress, Result, Run, Started, containers, imports};
 use crate::board::home::ORIGINS;
 use crate::runtime::data::{Edited, Files, Ordered, ServiceData, VolumeData};
 
-/// How long a board may take to describe a service …
+/// How long a board may take to describe a service.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// … and to inspect its files.
+/// How long a board may take to inspect the files of a service.
 const FILES_WAIT: Duration = Duration::from_secs(60);
-/// The note with the digest and the outline of the last order that this board gave for a service.
+/// The kind of record with the digest and the outline of the last order that this board gave for a service.
 const OUTLINE: &str = "outline";
-/// The note with the new name of a service that is stopped until the one with that name runs.
+/// The kind of record with the new name of a renamed service. The old service is stopped until the new one runs.
 const RENAMED: &str = "renamed";
 
 /// What is left to do when the order was given.
@@ -41,7 +41,7 @@ pub(super) struct Checked {
 }
 
 /// A service as it is now.
-pub(super) struct Present {
+pub(super) struct Deployed {
     view: InstanceView,
     order: Ordered,
     pub(super) containers: Containers,
@@ -58,7 +58,7 @@ impl Orders {
         let mut checked = Checked { name: spec.name.to_string(), began: None, former: None };
         if !self.is_preview() {
             // A user who runs a former name again wants to keep that service.
-            let _ = fs::remove_file(self.note_of(&spec.name, RENAMED));
+            let _ = fs::remove_file(self.record_path(&spec.name, RENAMED));
         }
         if spec.state.is_none() {
             return Ok(checked);
@@ -73,25 +73,25 @@ impl Orders {
         if !run.is_release {
             checked.former = self.stopped_for(&spec.name).await?;
         }
-        self.warn_of_idle_imports(&view, run).await?;
+        self.warn_of_ignored_imports(&view, run).await?;
         if run.set_aside && !self.is_preview() {
             return Ok(checked);
         }
-        let Some(present) = self.present(view).await? else {
+        let Some(current) = self.deployed(view).await? else {
             self.report(Progress::Warning(&format!(
                 "no board could tell where {} has its data, so nothing has checked that this order keeps it",
                 spec.name
             )));
             return Ok(checked);
         };
-        let mut parts = self.left_behind(&present, spec).await;
+        let mut parts = self.left_behind(&current, spec).await;
         // Each shard has data of its own.
         for shard in self.instances_of(&spec.name).await?.into_iter().skip(1) {
             if parts.is_empty()
                 && !matches!(shard.service_state(), ServiceState::Removing | ServiceState::Unknown)
-                && let Some(present) = self.present(shard).await?
+                && let Some(current) = self.deployed(shard).await?
             {
-                parts = self.left_behind(&present, spec).await;
+                parts = self.left_behind(&current, spec).await;
             }
         }
         if !parts.is_empty() && !run.set_aside {
@@ -112,15 +112,15 @@ impl Orders {
 
     /// Warns of each `--import` into a volume that keeps its data. It is not an error, because people repeat their
     /// commands.
-    async fn warn_of_idle_imports(&self, view: &InstanceView, run: &Run) -> Result<()> {
-        let given = run.imports.iter().filter_map(|text| text.split_once('='));
-        let volumes: Vec<String> = given.map(|(volume, _)| volume.to_owned()).collect();
+    async fn warn_of_ignored_imports(&self, view: &InstanceView, run: &Run) -> Result<()> {
+        let pairs = run.imports.iter().filter_map(|text| text.split_once('='));
+        let volumes: Vec<String> = pairs.map(|(volume, _)| volume.to_owned()).collect();
         if volumes.is_empty() {
             return Ok(());
         }
-        let Some(present) = self.present(view.clone()).await? else { return Ok(()) };
+        let Some(current) = self.deployed(view.clone()).await? else { return Ok(()) };
         let paths: Vec<&String> = volumes.iter().collect();
-        let Some(files) = self.files(&present, &paths).await else { return Ok(()) };
+        let Some(files) = self.files(&current, &paths).await else { return Ok(()) };
         let (name, board, program) = (&view.instance, &view.active, &self.program);
         for (volume, _) in files.volumes.iter().filter(|(_, data)| data.ignores_imports) {
             self.report(Progress::Warning(&format!(
@@ -132,8 +132,8 @@ impl Orders {
         Ok(())
     }
 
-    /// The current order of a service, from the first board that has it, or else from the note of this board.
-    pub(super) async fn present(&self, view: InstanceView) -> Result<Option<Present>> {
+    /// The current order of a service, from the first board that has it, or else from the record on this board.
+    pub(super) async fn deployed(&self, view: InstanceView) -> Result<Option<Deployed>> {
         let status = self.board.status().await?;
         let voters = status.master.iter().flat_map(|master| &master.voters);
         let names = [&view.active, &status.name].into_iter().chain(&view.standby).chain(voters);
@@ -156,24 +156,24 @@ impl Orders {
         while let Some((board, data)) = answers.next().await {
             if let Some(ServiceData { order: Some(order), files, .. }) = data {
                 let files = files.map(|files| (board.clone(), files));
-                return Ok(Some(Present::new(view.clone(), order, files)));
+                return Ok(Some(Deployed::new(view.clone(), order, files)));
             }
         }
-        Ok(self.last_outline(&view).map(|order| Present::new(view.clone(), order, None)))
+        Ok(self.last_outline(&view).map(|order| Deployed::new(view.clone(), order, None)))
     }
 
-    /// Records an order for containers that the mesh has accepted. Without the note, a later `run` may have to warn.
+    /// Records an order for containers that the mesh has accepted. Without the record, a later `run` may have to warn.
     pub(super) fn save_outline(&self, spec: &ServiceSpec) {
         if !spec.later.containers.is_empty()
             && let Ok(json) = serde_json::to_vec(&(spec.digest().to_string(), Ordered::of(spec)))
         {
-            self.write_note(&spec.name, OUTLINE, &json);
+            self.write_record(&spec.name, OUTLINE, &json);
         }
     }
 
     /// The last order that this board gave, unless the service is known to have another one.
     fn last_outline(&self, view: &InstanceView) -> Option<Ordered> {
-        let json = fs::read(self.note_of(&view.instance, OUTLINE)).ok()?;
+        let json = fs::read(self.record_path(&view.instance, OUTLINE)).ok()?;
         let (digest, order): (String, Ordered) = serde_json::from_slice(&json).ok()?;
         view.spec.is_none_or(|it| it.to_string() == digest).then_some(order)
     }
@@ -182,45 +182,45 @@ impl Orders {
     async fn stopped_for(&self, name: &str) -> Result<Option<Name>> {
         let former = self.board.instances().await?.into_iter().find(|it| {
             matches!(it.service_state(), ServiceState::Stopped | ServiceState::Stopping)
-                && fs::read_to_string(self.note_of(&it.instance, RENAMED))
+                && fs::read_to_string(self.record_path(&it.instance, RENAMED))
                     .is_ok_and(|new| new == name)
         });
         Ok(former.map(|it| Name::capped(&it.instance)))
     }
 
-    pub(super) fn write_note(&self, service: &str, kind: &str, bytes: &[u8]) {
-        let note = self.note_of(service, kind);
+    pub(super) fn write_record(&self, service: &str, kind: &str, bytes: &[u8]) {
+        let path = self.record_path(service, kind);
         let written =
-            fs::create_dir_all(self.home.join(ORIGINS)).and_then(|()| fs::write(&note, bytes));
+            fs::create_dir_all(self.home.join(ORIGINS)).and_then(|()| fs::write(&path, bytes));
         if let Err(error) = written {
-            self.report(Progress::Warning(&format!("cannot write {}: {error}", note.display())));
+            self.report(Progress::Warning(&format!("cannot write {}: {error}", path.display())));
         }
     }
 
-    /// No name of a service begins with a dot.
-    pub(super) fn note_of(&self, service: &str, kind: &str) -> PathBuf {
+    /// The path of a record. The dot avoids conflicts: no name of a service begins with a dot.
+    pub(super) fn record_path(&self, service: &str, kind: &str) -> PathBuf {
         self.home.join(ORIGINS).join(format!(".{kind}.{service}"))
     }
 
     /// One sentence for each part of the data that `spec` would leave behind or overwrite.
-    async fn left_behind(&self, present: &Present, spec: &ServiceSpec) -> Vec<String> {
-        let (old, new) = (&present.containers, spec.containers().unwrap_or_default());
-        if let (Some(was), Some(is)) = (&present.order.state, &spec.state)
+    async fn left_behind(&self, current: &Deployed, spec: &ServiceSpec) -> Vec<String> {
+        let (old, new) = (&current.containers, spec.containers().unwrap_or_default());
+        if let (Some(was), Some(is)) = (&current.order.state, &spec.state)
             && *was != **is
         {
-            let is_empty = present.files.as_ref().is_some_and(|(_, files)| files.is_empty);
+            let is_empty = current.files.as_ref().is_some_and(|(_, files)| files.is_empty);
             let part = format!(
                 "Its state is in the folder `{was}`, and the new version has it in `{is}`: to keep it, change that back"
             );
             return if is_empty { Vec::new() } else { vec![part] };
         }
-        let dropped = present.dropped(&new);
+        let dropped = current.dropped(&new);
         let replaced = new.seeds.keys().filter(|name| !old.can_write(name));
         let paths: Vec<&String> = dropped.iter().chain(replaced).chain(new.files.keys()).collect();
-        let files = self.files(present, &paths).await;
+        let files = self.files(current, &paths).await;
         let mut parts = Vec::new();
         for name in &dropped {
-            if present.has_data(files.as_ref(), name) {
+            if current.has_data(files.as_ref(), name) {
                 let place = mounted_at(old, name).unwrap_or_default();
                 parts.push(format!(
                     "The new version does not mount the volume `{name}`{place}: to keep it, keep that mount, also beside a new mount of a folder above it"
@@ -231,19 +231,19 @@ impl Orders {
             parts.push(format!(
                 "To rename a volume with its data, stop the service, and run the file on {} with `--set-aside --import \
                  NEW=DATA_FOLDER/services/{}/volumes/OLD`",
-                present.view.active, present.view.instance
+                current.view.active, current.view.instance
             ));
         }
         let Some(files) = files else {
             if !new.files.is_empty() {
                 self.report(Progress::Warning(&format!(
                     "{} could not tell whether texts were edited in the volumes of {}: a changed text replaces its file",
-                    present.view.active, spec.name
+                    current.view.active, spec.name
                 )));
             }
             return parts;
         };
-        parts.extend(overwritten(&files, &new, &present.view));
+        parts.extend(overwritten(&files, &new, &current.view));
         parts
     }
 
@@ -252,30 +252,30 @@ impl Orders {
     async fn stop_former(&self, spec: &ServiceSpec, run: &Run) -> Result<Option<Name>> {
         let Some(files) = containers::files_of(&run.source)? else { return Ok(None) };
         // With this variable, people run one file several times.
-        let is_meant = std::env::var_os("COMPOSE_PROJECT_NAME").is_some_and(|it| !it.is_empty());
-        if run.is_release || is_meant {
+        let is_intended = std::env::var_os("COMPOSE_PROJECT_NAME").is_some_and(|it| !it.is_empty());
+        if run.is_release || is_intended {
             return Ok(None);
         }
         for view in self.board.instances().await?.into_iter().filter(|it| it.ordinal == 0) {
             let Some(former) = self.former(view, spec, files.first()).await? else { continue };
             let volumes = volumes_of(&former.containers);
             let files = self.files(&former, &volumes.iter().collect::<Vec<_>>()).await;
-            let full = volumes.iter().filter(|name| former.has_data(files.as_ref(), name));
-            let full: Vec<String> = full.map(|name| format!("`{name}`")).collect();
-            if full.is_empty() {
+            let with_data = volumes.iter().filter(|name| former.has_data(files.as_ref(), name));
+            let with_data: Vec<String> = with_data.map(|name| format!("`{name}`")).collect();
+            if with_data.is_empty() {
                 continue;
             }
             let former = former.view.instance;
             if !run.set_aside {
-                let (name, volumes) = (spec.name.to_string(), full.join(", "));
+                let (name, volumes) = (spec.name.to_string(), with_data.join(", "));
                 return Err(Error::Renamed { name, former, volumes });
             }
-            let removed = format!("The service {former} is removed, with {}", full.join(", "));
+            let removed = format!("The service {former} is removed, with {}", with_data.join(", "));
             if self.previews(|preview| preview.set_aside.push(removed)) {
                 return Ok(None);
             }
             let former = Name::capped(&former);
-            self.write_note(&former, RENAMED, spec.name.as_bytes());
+            self.write_record(&former, RENAMED, spec.name.as_bytes());
             return self.stop(&former).await.map(|_| Some(former));
         }
         Ok(None)
@@ -287,7 +287,7 @@ impl Orders {
         view: InstanceView,
         spec: &ServiceSpec,
         file: &Path,
-    ) -> Result<Option<Present>> {
+    ) -> Result<Option<Deployed>> {
         let origin = imports::origin(self, &view.instance);
         let is_same_file = origin.is_some() && origin == fs::canonicalize(file).ok();
         let has_moved = origin.as_ref().is_some_and(|origin| !origin.exists());
@@ -303,7 +303,7 @@ impl Orders {
         let names = |all: &Containers| -> BTreeSet<String> {
             all.containers.iter().map(|it| it.name.clone()).collect()
         };
-        Ok(self.present(view).await?.filter(|it| {
+        Ok(self.deployed(view).await?.filter(|it| {
             let is_alike = names(&it.containers) == names(&new)
                 && volumes_of(&it.containers) == volumes_of(&new);
             is_same_file || is_alike && it.order.published == ports
@@ -311,12 +311,12 @@ impl Orders {
     }
 
     /// What the board with the files of a service says about these volumes and texts.
-    async fn files(&self, present: &Present, paths: &[&String]) -> Option<Files> {
-        let (board, _) = present.files.as_ref()?;
+    async fn files(&self, current: &Deployed, paths: &[&String]) -> Option<Files> {
+        let (board, _) = current.files.as_ref()?;
         if paths.is_empty() {
             return Some(Files::default());
         }
-        self.inspect(board, &present.view.instance, paths).await?.files
+        self.inspect(board, &current.view.instance, paths).await?.files
     }
 
     async fn inspect(
@@ -338,7 +338,7 @@ impl Checked {
         let (name, program) = (&self.name, &orders.program);
         if let Some(former) = &self.former {
             if started.is_err() {
-                // Only its own file can start it: no board gives out the whole order.
+                // Only its own file can start the former service: no board reveals the complete order.
                 let note = format!(
                     "{former} is stopped, and still has its data. The next `run` of {name} that succeeds removes it. \
                      To go back instead, give `{program} rm {name}` if `ps` lists it, write `name: {former}` in the former \
@@ -348,7 +348,7 @@ impl Checked {
                 return started;
             }
             orders.remove(former, false).await?;
-            let _ = fs::remove_file(orders.note_of(former, RENAMED));
+            let _ = fs::remove_file(orders.record_path(former, RENAMED));
             orders.report(Progress::Note(&format!(
                 "{former} is removed, and its data is set aside: `{program} prune --dry-run {former}` lists it."
             )));
@@ -374,7 +374,7 @@ impl Checked {
     }
 }
 
-impl Present {
+impl Deployed {
     fn new(view: InstanceView, order: Ordered, files: Option<(NodeView, Files)>) -> Self {
         let containers = Containers::parse(&order.containers).unwrap_or_default();
         Self { view, order, containers, files }
@@ -383,7 +383,8 @@ impl Present {
     /// The volumes that are in use, and that `new` does not use.
     fn dropped(&self, new: &Containers) -> BTreeSet<String> {
         let (mut used, kept) = (volumes_of(&self.containers), volumes_of(new));
-        // Only the board knows the volumes that an image asks for. They are named after their container and their place.
+        // Only the board knows the volumes that an image asks for. They are named after their container and their mount
+        // point.
         let names = self.files.iter().flat_map(|(_, files)| &files.names);
         let is_lost = |name: &&String| {
             let has_it = |it: &Container| is_unnamed_volume_of(it, name);
@@ -446,7 +447,7 @@ fn mounted_at(all: &Containers, volume: &str) -> Option<String> {
     })
 }
 
-/// Whether the container would get this volume for a place at which its image expects one.
+/// Whether the container would get this anonymous volume, for a path at which its image expects a volume.
 fn is_unnamed_volume_of(container: &Container, volume: &str) -> bool {
     let Some(place) = volume.strip_prefix(&container.name).filter(|it| it.starts_with('_')) else {
         return false;

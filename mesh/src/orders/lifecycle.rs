@@ -41,7 +41,7 @@ impl Orders {
     /// # Errors
     /// As for [`Orders::stop`]; or an instance does not run in time.
     pub async fn start(&self, name: &Name) -> Result<Vec<InstanceView>> {
-        self.board_speaks(WIRE_STARTS, "start a service without its file").await?;
+        self.require_wire(WIRE_STARTS, "start a service without its file").await?;
         let mut all = self.instances_of(name).await?;
         all.retain(|it| it.service_state() != ServiceState::Removing);
         if all.iter().any(InstanceView::is_everywhere) {
@@ -54,7 +54,7 @@ impl Orders {
             )));
         }
         let _step = self.step(Progress::Began(&format!("{name} starts")));
-        // The old process would look like the new one.
+        // Wait for a stop in progress. Otherwise the old process would be mistaken for the new one.
         self.await_end(name, |it| it.service_state() == ServiceState::Stopping).await?;
         let surplus = self.surplus_shards(name, &all).await?;
         all.retain(|it| !surplus.contains(&it.ordinal));
@@ -128,7 +128,7 @@ impl Orders {
     /// As for [`Orders::remove`]; or the service cannot have this many instances, or one of them does not run.
     pub async fn scale(&self, name: &Name, count: u64) -> Result<Vec<InstanceView>> {
         let count = placing::count(count).map_err(|error| Error::Usage(error.to_string()))?;
-        self.board_speaks(WIRE_PLACES, "scale a service").await?;
+        self.require_wire(WIRE_PLACES, "scale a service").await?;
         let before = self.instances_of(name).await?;
         if before.iter().any(InstanceView::is_everywhere) {
             return Err(Error::Usage(format!(
@@ -159,7 +159,7 @@ impl Orders {
         let checked =
             || PolicyName::try_from(policy).ok().filter(|it| Scaling::check_name(it).is_ok());
         let policy = (policy != AUTO).then(|| checked().ok_or_else(wrong)).transpose()?;
-        self.board_speaks(WIRE_SCALES, "choose a policy").await?;
+        self.require_wire(WIRE_SCALES, "choose a policy").await?;
         self.order(Action::ScaleBy { service: name.clone(), policy }).await.map(drop)
     }
 

@@ -25,10 +25,10 @@ impl Orders {
         self.move_at(Pace::Graceful, name).await
     }
 
-    /// [`Orders::move_to_standby`] at that pace.
+    /// As [`Orders::move_to_standby`]. `pace` says whether the service is stopped gracefully or killed.
     ///
     /// # Errors
-    /// As there.
+    /// As for `move_to_standby`.
     pub async fn move_at(&self, pace: Pace, name: &Name) -> Result<Option<String>> {
         let active = async || Ok::<_, Error>(self.first_of(name).await?.map(|it| it.active));
         let before = active().await?;
@@ -50,7 +50,7 @@ impl Orders {
     /// # Errors
     /// As for [`Orders::stop`]; or the board does not fit, or the instance does not run there.
     pub async fn move_to(&self, pace: Pace, name: &Name, to: NodeId) -> Result<InstanceView> {
-        self.board_speaks(WIRE_PLACES, "move a service to a chosen board").await?;
+        self.require_wire(WIRE_PLACES, "move a service to a chosen board").await?;
         let nodes = self.board.status().await?.nodes;
         let board = nodes.into_iter().find(|it| it.node == to).map_or(to.short(), |it| it.name);
         let before = self.first_of(name).await?;
@@ -86,7 +86,7 @@ impl Orders {
     /// # Errors
     /// The board or the master does not answer, or the mesh has older boards.
     pub async fn plan_moves(&self) -> Result<Vec<MoveView>> {
-        self.board_speaks(WIRE_PLACES, "plan moves").await?;
+        self.require_wire(WIRE_PLACES, "plan moves").await?;
         self.board.moves().await
     }
 

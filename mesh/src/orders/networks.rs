@@ -10,7 +10,7 @@ use hedgerow_core::service::networks::OWN;
 use super::{Orders, Progress, Result};
 
 /// Lets a file run in a mesh with boards of 0.3.0 as it did with that release, and says what does not work there.
-pub(super) async fn fit(orders: &Orders, file: &mut Compose) -> Result<()> {
+pub(super) async fn adapt_to_old_boards(orders: &Orders, file: &mut Compose) -> Result<()> {
     let options = || file.containers.containers.iter().map(Container::options);
     let networks: BTreeSet<String> = options().flat_map(|it| it.networks.into_keys()).collect();
     let has_networks = networks.len() > 1 || networks.iter().any(|name| !name.starts_with(OWN));

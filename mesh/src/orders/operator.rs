@@ -1,4 +1,5 @@
-//! Signs orders and notes as the operator of the data folder, and gives them to the board.
+//! Signs orders and notes (control messages to all boards) as the operator of the data folder, and submits them to the
+//! board.
 
 use std::time::{Duration, Instant};
 
@@ -63,14 +64,15 @@ impl Orders {
     pub(super) async fn order_at(&self, pace: Pace, action: Action) -> Result<()> {
         let (operator, nonce) = (self.operator().await?, random_nonce());
         let signed = match action {
-            Action::Run(_) if !self.given.is_empty() => {
-                operator.sign_with(&self.given, nonce, action)
+            Action::Run(_) if !self.initial_states.is_empty() => {
+                operator.sign_with(&self.initial_states, nonce, action)
             }
             _ => operator.sign_at(pace, nonce, action),
         };
         let signed =
             signed.map_err(|error| Error::Failed(format!("cannot sign the order: {error}")))?;
-        // An order may have been open for long when its master changes.
+        // The wait counts from the first failure, because an order may have been pending for long when its master
+        // changes.
         let mut first_failure = None;
         loop {
             // The nonce stays the same, so the order is executed once even if it is sent several times.
@@ -90,11 +92,11 @@ impl Orders {
     ///
     /// # Errors
     /// As for [`Orders::order`].
-    pub async fn announce(&self, says: Statement) -> Result<()> {
+    pub async fn announce(&self, statement: Statement) -> Result<()> {
         let Operator { key, credential, .. } = self.operator().await?;
-        // The time orders the notes of operators who have not learned of each other.
+        // The timestamp sorts the notes of operators who have not seen each other's notes.
         let number = self.board.updates().await?.next_note.max(unix_now());
-        self.board.spread(sign_note(&Note { number, says }, &key, credential)).await
+        self.board.spread(sign_note(&Note { number, says: statement }, &key, credential)).await
     }
 
     pub(super) fn operator_key(&self) -> Result<Keypair> {
@@ -128,7 +130,7 @@ impl Orders {
 }
 
 impl Operator {
-    /// Makes the folder an operator's by a ticket of that role. A key that is there already is kept.
+    /// Stores an operator's credential in the folder, from a ticket of that role. An existing key is kept.
     ///
     /// # Errors
     /// A file cannot be written.

@@ -1,6 +1,7 @@
-//! A description that is text from the network. It gets no file, variable or local image of this computer.
+//! A service description that arrives as text over the network. It has no access to the files, variables or local
+//! images of this computer.
 //!
-//! What it names besides its own text must be in the revision that it edits.
+//! Anything else that the text refers to must be in the revision that the text edits.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -134,10 +135,10 @@ impl Pasted {
     }
 
     /// The options, whose relative paths begin in the folder of `files`.
-    pub(super) fn options(files: &Files, given: &Options) -> Options {
+    pub(super) fn options(files: &Files, options: &Options) -> Options {
         let folder = files.first().parent().unwrap_or(files.first());
-        let whole = |all: &[PathBuf]| all.iter().map(|it| folder.join(it)).collect();
-        Options { state: whole(&given.state), local: whole(&given.local) }
+        let absolute = |all: &[PathBuf]| all.iter().map(|it| folder.join(it)).collect();
+        Options { state: absolute(&options.state), local: absolute(&options.local) }
     }
 
     /// # Errors
@@ -161,8 +162,8 @@ impl Pasted {
         if !folder.starts_with(PASTED) {
             return Ok(());
         }
-        let present = orders.containers_of(&compose.name).await?.unwrap_or(before);
-        let (had, has) = (board_paths(&present), board_paths(containers));
+        let current = orders.containers_of(&compose.name).await?.unwrap_or(before);
+        let (had, has) = (board_paths(&current), board_paths(containers));
         for it in &compose.paths {
             let Ok(beside) = it.path.strip_prefix(folder) else { continue };
             if it.kept != Kept::State {

@@ -13,11 +13,11 @@ use hedgerow_core::wire::WIRE_NETWORKS;
 
 use super::{Error, Orders, Progress, Result};
 
-/// The places of docker's socket.
+/// The paths of docker's socket.
 const SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 /// The folder in which docker keeps its containers.
 const DOCKER_DATA: &str = "/var/lib/docker";
-/// The kind of the note with the paths outside of the folder that were state at the last `run` on this board.
+/// The kind of record with the paths outside of the folder that were state at the last `run` on this board.
 const STATE_PATHS: &str = "state-paths";
 
 impl Orders {
@@ -33,15 +33,15 @@ impl Orders {
         let mut known = Known::default();
         known.data_folder = Some(self.home.clone());
         known.is_client = self.board.is_gateway();
-        // Only the name counts here. No path of the board is measured, or has to exist.
+        // This first read only finds the name. No path of the board is measured, or has to exist.
         let all_local = Options { state: Vec::new(), local: vec!["/".into()] };
         let name = read(&all_local, &known)?.name;
         if let Some(view) = self.find(&name).await? {
-            let present = self.present(view).await?;
-            known.is_untold = present.is_none();
-            known.before = present.map(|it| it.containers).unwrap_or_default();
-            let note = std::fs::read(self.note_of(&name, STATE_PATHS)).unwrap_or_default();
-            known.state = serde_json::from_slice(&note).unwrap_or_default();
+            let current = self.deployed(view).await?;
+            known.is_untold = current.is_none();
+            known.before = current.map(|it| it.containers).unwrap_or_default();
+            let saved = std::fs::read(self.record_path(&name, STATE_PATHS)).unwrap_or_default();
+            known.state = serde_json::from_slice(&saved).unwrap_or_default();
         }
         let mut compose = read(options, &known)?;
         let may_be_shared =
@@ -69,7 +69,7 @@ impl Orders {
             if state != known.state
                 && let Ok(json) = serde_json::to_vec(&state)
             {
-                self.write_note(&name, STATE_PATHS, &json);
+                self.write_record(&name, STATE_PATHS, &json);
             }
             let is_plain = |it: &&Decision| it.reason == Reason::Beside || is_socket(&it.path);
             for decision in compose.paths.iter().filter(|it| !is_plain(it)) {
@@ -93,9 +93,9 @@ impl Orders {
             return Ok(spec);
         }
         let (users, socket) = (users.join(", "), SOCKETS[0]);
-        let is_given = local.iter().any(|path| is_socket(path));
-        if is_given || self.has_real_socket(&spec.name).await? {
-            let why = if is_given { "`--local` says so" } else { "the service has it already" };
+        let is_explicit = local.iter().any(|path| is_socket(path));
+        if is_explicit || self.has_real_socket(&spec.name).await? {
+            let why = if is_explicit { "`--local` says so" } else { "the service has it already" };
             self.report(Progress::Warning(&format!(
                 "docker's real socket is mounted in {users}: {why}. It controls docker on the board, and shows no container \
                  of Hedgerow"
@@ -116,13 +116,13 @@ impl Orders {
     }
 
     async fn has_real_socket(&self, name: &str) -> Result<bool> {
-        let Some(present) = self.containers_of(name).await? else {
+        let Some(current) = self.containers_of(name).await? else {
             // Boards of 0.3.0 do not reveal their orders, and have nothing but the real socket.
             return Ok(
                 self.find(name).await?.is_some() && self.board.status().await?.wire < WIRE_NETWORKS
             );
         };
-        Ok(present.containers.iter().any(|container| {
+        Ok(current.containers.iter().any(|container| {
             sockets(container).any(|mount| !container.options().docker_api.contains(&mount.target))
         }))
     }
@@ -130,13 +130,13 @@ impl Orders {
     /// The outline of the current containers of a service. None: there is no such service, or no board answers.
     pub(super) async fn containers_of(&self, name: &str) -> Result<Option<Containers>> {
         let Some(view) = self.find(name).await? else { return Ok(None) };
-        Ok(self.present(view).await?.map(|present| present.containers))
+        Ok(self.deployed(view).await?.map(|current| current.containers))
     }
 
     async fn others_than(&self, name: &str) -> Result<BTreeMap<String, Containers>> {
         let mut views = self.board.instances().await?;
         views.retain(|it| it.ordinal == 0 && it.instance != name);
-        let found = try_join_all(views.iter().map(|view| self.present(view.clone()))).await?;
+        let found = try_join_all(views.iter().map(|view| self.deployed(view.clone()))).await?;
         let named = views.into_iter().zip(found);
         Ok(named.filter_map(|(view, it)| Some((view.instance, it?.containers))).collect())
     }

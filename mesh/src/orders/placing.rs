@@ -49,14 +49,14 @@ impl Placing {
         if self.replicas.is_some() && self.shards.is_some() {
             return Err(PlacingError::Both);
         }
-        if let Some(given) = self.replicas.or(self.shards) {
-            placement.count = Some(count(given)?).filter(|it| *it > 1).unwrap_or(0);
+        if let Some(value) = self.replicas.or(self.shards) {
+            placement.count = Some(count(value)?).filter(|it| *it > 1).unwrap_or(0);
             placement.is_sharded = self.shards.is_some();
         }
-        if let Some(given) = self.spare {
-            let spare = u8::try_from(given).ok().filter(|it| *it <= SPARE_MAX);
+        if let Some(value) = self.spare {
+            let spare = u8::try_from(value).ok().filter(|it| *it <= SPARE_MAX);
             placement.spare =
-                Some(spare.ok_or(PlacementError::Spare(given))?).filter(|it| *it != 1);
+                Some(spare.ok_or(PlacementError::Spare(value))?).filter(|it| *it != 1);
         }
         if let Some(near) = &self.near {
             let name = Name::try_from(&**near).ok().filter(|it| !it.is_empty());
@@ -133,7 +133,7 @@ impl Orders {
 }
 
 /// A number of instances that a service can have.
-pub(super) fn count(given: u64) -> Result<u16, PlacementError> {
-    let count = u16::try_from(given).ok().filter(|it| (1..=COUNT_MAX).contains(it));
-    count.ok_or(PlacementError::Count(given))
+pub(super) fn count(value: u64) -> Result<u16, PlacementError> {
+    let count = u16::try_from(value).ok().filter(|it| (1..=COUNT_MAX).contains(it));
+    count.ok_or(PlacementError::Count(value))
 }

@@ -22,7 +22,7 @@ use super::run::Prepared;
 use super::{Error, Orders, Progress, Result, Revision, Run, everywhere, paths};
 use crate::runtime::calendar::Calendar;
 
-/// Stands for the digest of an image that a preview does not read.
+/// A placeholder for the digest of an image that a preview does not read.
 pub(super) const UNREAD: &str = "unread";
 /// How many due times a preview has.
 const DUE_TIMES: usize = 3;
@@ -178,7 +178,7 @@ impl Orders {
         };
         let conflicts = everywhere::refuse_conflicts(&dry, &spec, is_everywhere).await;
         conflicts.or_else(|error| dry.refuse(error))?;
-        let present = self.find(&spec.name).await?;
+        let current = self.find(&spec.name).await?;
         let has = u16::try_from(self.instances_of(&spec.name).await?.len()).unwrap_or(u16::MAX);
         let kept = if spec.later.scaling.is_some() { has } else { 0 };
         let count = spec.later.placement.instances().max(kept);
@@ -186,8 +186,8 @@ impl Orders {
         let mut preview =
             std::mem::take(&mut *found.lock().unwrap_or_else(PoisonError::into_inner));
         preview.stopped =
-            present.as_ref().is_some_and(|view| view.service_state() == ServiceState::Stopped);
-        preview.change = match present.map(|view| view.spec) {
+            current.as_ref().is_some_and(|view| view.service_state() == ServiceState::Stopped);
+        preview.change = match current.map(|view| view.spec) {
             None => "new",
             Some(None) => "unknown",
             Some(Some(digest)) if digest == ordered.digest() && has_count => "unchanged",
@@ -199,10 +199,10 @@ impl Orders {
         Ok(preview)
     }
 
-    /// Whether these orders only make a preview. If so, `note` adds to it.
-    pub(super) fn previews(&self, note: impl FnOnce(&mut Preview)) -> bool {
+    /// Whether these orders only make a preview. If so, `update` adds to it.
+    pub(super) fn previews(&self, update: impl FnOnce(&mut Preview)) -> bool {
         let Some(preview) = &self.preview else { return false };
-        note(&mut preview.lock().unwrap_or_else(PoisonError::into_inner));
+        update(&mut preview.lock().unwrap_or_else(PoisonError::into_inner));
         true
     }
 
@@ -221,10 +221,10 @@ impl Orders {
 
     /// Gives each image that a preview has not read the digest that its name has in the current order.
     pub(super) async fn assume_images(&self, service: &str, all: &mut Containers) -> Result<()> {
-        let present = self.containers_of(service).await?.unwrap_or_default().containers;
+        let current = self.containers_of(service).await?.unwrap_or_default().containers;
         let images = all.containers.iter_mut().map(|container| &mut container.image);
         for image in images.filter(|image| image.digest == UNREAD) {
-            let same = present.iter().find(|it| it.image.name == image.name);
+            let same = current.iter().find(|it| it.image.name == image.name);
             image.digest = same.map(|it| it.image.digest.clone()).unwrap_or_default();
             self.previews(|preview| preview.unchecked.extend([image.name.clone()]));
         }

@@ -16,17 +16,17 @@ pub struct ReleasedProject {
     pub spec: ServiceSpec,
     /// Whether it runs on every board.
     pub is_everywhere: bool,
-    /// Its first file, from its folder on.
+    /// The path of its first file, relative to its folder.
     pub file: String,
     /// What may differ from the signer's expectation.
     pub warnings: Vec<String>,
 }
 
 impl ReleasedProject {
-    /// Reads the project in a folder, or a compose file that stands alone, as a board will. The path has no links.
+    /// Reads the project in a folder, or a single compose file, as a board will. The path has no links.
     ///
     /// # Errors
-    /// A file is wrong, or the project needs something that the release would not carry.
+    /// A file is wrong, or the project needs something that the release would not contain.
     pub fn read(source: &Path) -> Result<Self> {
         let files = match source.is_dir() {
             true => Files::at(source, &|_| None)?,
@@ -84,7 +84,8 @@ fn read(files: &Files, options: &Options) -> Result<Compose> {
     Ok(hedgerow_compose::read_files(files, &|_| None, options, &Known::default())?)
 }
 
-/// A project that runs everywhere has no state. It mounts the files of its folder from the slot, which each board has.
+/// A project that runs everywhere has no state. It mounts its files from the folder of the installed release, which
+/// each board has.
 fn options_for(files: &Files) -> Options {
     // The next read reports an error, unless the current order of the service avoids it.
     let Ok(project) = read(files, &Options::default()) else { return Options::default() };

@@ -74,7 +74,7 @@ pub struct Revision {
     /// Whether the operator who has signed it is revoked.
     #[serde(skip)]
     pub is_revoked: bool,
-    /// Each revocation that would end the right of its signer. Empty: a board has reported it without a signature.
+    /// Each revocation that would invalidate its signer. Empty: a board has reported the revision without a signature.
     #[serde(skip)]
     pub ended_by: Vec<Revoked>,
 }
@@ -119,7 +119,7 @@ impl Orders {
         Ok(self.services_with_doubt().await?.0)
     }
 
-    /// As [`Orders::services`], and why the list may lack some.
+    /// As [`Orders::services`], with a warning if the list may be incomplete.
     ///
     /// # Errors
     /// The board does not answer.
@@ -163,7 +163,7 @@ impl Orders {
     /// # Errors
     /// As for [`Orders::revisions`], or no board has the current order.
     pub async fn present_revision(&self, service: &str) -> Result<Revision> {
-        self.known_history(service).await?.require_present(service).cloned()
+        self.known_history(service).await?.require_current(service).cloned()
     }
 
     /// Stores revisions from another mesh on the boards of their services, which must exist.
@@ -177,7 +177,8 @@ impl Orders {
         Ok(())
     }
 
-    /// As [`Orders::history`], but it has a revision. If the boards of the service are gone, its former boards are asked.
+    /// As [`Orders::history`], but the result has at least one revision. If the boards of the service are gone, its
+    /// former boards are asked.
     pub(super) async fn known_history(&self, service: &str) -> Result<History> {
         let (status, views) = (self.board.status().await?, self.views_of(service).await?);
         let mut found = self.history_on(&boards_of(&status, &views), service, &views).await;
@@ -242,8 +243,8 @@ impl Orders {
             draft.history = history;
         }
         let Draft { history, written, source, .. } = &draft;
-        let present = history.present();
-        let is_same = present.is_some_and(|it| it.digest == digest);
+        let current = history.current();
+        let is_same = current.is_some_and(|it| it.digest == digest);
         // An edit through the API needs the folder.
         let lacks_folder = |it: &Revision| {
             it.written.computer.folder.is_none() && written.computer.folder.is_some()
@@ -251,23 +252,23 @@ impl Orders {
         let is_kept = |it: &Revision| {
             it.written == *written && it.spec == *spec && !it.is_revoked && !lacks_folder(it)
         };
-        if is_same && history.derived.is_none() && present.is_some_and(is_kept) {
+        if is_same && history.derived.is_none() && current.is_some_and(is_kept) {
             return;
         }
         // A derived revision gets its files under its own number, or is kept so that `rollback` can go back to it.
         let is_replaced = is_same && history.derived.is_some();
         let is_ordered = history.derived == Some(Derived::FromOrder);
-        let earlier = present.filter(|it| !is_same && is_ordered && !it.is_revoked);
+        let earlier = current.filter(|it| !is_same && is_ordered && !it.is_revoked);
         let numbers = history.revisions.iter().map(|it| it.number).chain(source.map(|it| it.0));
-        let previous = match present {
-            Some(present) if is_replaced => present.previous,
-            Some(present) => Some(present.number),
+        let previous = match current {
+            Some(current) if is_replaced => current.previous,
+            Some(current) => Some(current.number),
             None => source.and_then(|(_, previous)| previous),
         };
         let stored = async {
-            // A number that is given twice would hide a revision.
+            // Without the history, a number could be used twice, which would hide a revision.
             if history.is_unknown {
-                return Err(silent());
+                return Err(no_answer());
             }
             let new = Revision {
                 number: numbers.max().unwrap_or(0).saturating_add((!is_replaced).into()),
@@ -320,8 +321,8 @@ impl Orders {
             channel.output().await.map_err(Error::Refused)
         };
         let all = join_all(boards.iter().map(|board| timeout(ANSWER_TIMEOUT, put(*board)))).await;
-        let results = all.into_iter().map(|it| it.unwrap_or_else(|_| Err(silent())));
-        results.reduce(Result::or).unwrap_or_else(|| Err(silent())).map(drop)
+        let results = all.into_iter().map(|it| it.unwrap_or_else(|_| Err(no_answer())));
+        results.reduce(Result::or).unwrap_or_else(|| Err(no_answer())).map(drop)
     }
 
     async fn views_of(&self, service: &str) -> Result<Vec<InstanceView>> {
@@ -359,11 +360,11 @@ impl Orders {
             Ok((board, held.map_err(garbled)?))
         };
         let mut open: FuturesUnordered<_> = boards.iter().map(|board| ask(*board)).collect();
-        let (mut answers, mut failure) = (Vec::<(NodeId, Held)>::new(), silent());
+        let (mut answers, mut failure) = (Vec::<(NodeId, Held)>::new(), no_answer());
         let mut end = Instant::now() + ANSWER_TIMEOUT;
         while let Ok(Some(answer)) = timeout_at(end, open.next()).await {
             match answer {
-                // A board that knows nothing answers first.
+                // Only an answer with the order shortens the wait, because a board that knows nothing answers fastest.
                 Ok(answer @ (_, Held { order: Some(_), .. })) => {
                     end = end.min(Instant::now() + OTHERS_WAIT);
                     answers.push(answer);
@@ -413,35 +414,35 @@ impl History {
         // The signed order tells what runs. A leaked key could store another specification under its digest.
         let runs = |it: &&mut Revision| {
             Some(it.digest) == digest
-                && running.as_ref().is_none_or(|(is, _)| is.spec.is_same_version(&it.spec))
+                && running.as_ref().is_none_or(|(actual, _)| actual.spec.is_same_version(&it.spec))
         };
         let stored = history.revisions.iter_mut().filter(runs).max_by_key(|it| !it.is_revoked);
         let is_stored = stored.map(|it| it.is_present = true).is_some();
-        let Some((mut present, ordered)) = running else { return history };
+        let Some((mut current, ordered)) = running else { return history };
         if !is_stored {
-            present.is_revoked = present.ended_by.iter().any(|it| revoked.contains(it));
-            present.previous = history.revisions.last().map(|it| it.number);
-            present.number = present.previous.unwrap_or(0).saturating_add(1);
-            history.revisions.push(present);
+            current.is_revoked = current.ended_by.iter().any(|it| revoked.contains(it));
+            current.previous = history.revisions.last().map(|it| it.number);
+            current.number = current.previous.unwrap_or(0).saturating_add(1);
+            history.revisions.push(current);
             history.derived =
                 Some(ordered.as_ref().map_or(Derived::FromBoard, |_| Derived::FromOrder));
         }
         Self { ordered, ..history }
     }
 
-    pub(super) fn present(&self) -> Option<&Revision> {
+    pub(super) fn current(&self) -> Option<&Revision> {
         self.revisions.iter().find(|it| it.is_present)
     }
 
     /// The number of shards that the last `run` or `scale` has set. The table cannot tell it: a shard that `scale` takes away
     /// stays as a stopped instance. Also None if a policy may have added shards.
     pub(super) fn shards(&self) -> Option<u16> {
-        let later = &self.present()?.spec.later;
+        let later = &self.current()?.spec.later;
         (later.placement.is_sharded && later.scaling.is_none()).then(|| later.placement.instances())
     }
 
-    pub(super) fn require_present(&self, service: &str) -> Result<&Revision> {
-        self.present().ok_or_else(|| {
+    pub(super) fn require_current(&self, service: &str) -> Result<&Revision> {
+        self.current().ok_or_else(|| {
             let message = format!(
                 "no board that is up runs {service} or stands by for it, so its present revision is unknown"
             );
@@ -556,6 +557,6 @@ fn sealed(revision: &Revision, Operator { key, credential, .. }: &Operator) -> R
     }
 }
 
-fn silent() -> Error {
+fn no_answer() -> Error {
     Error::refused("unreachable", "no board of the service answers".to_owned())
 }

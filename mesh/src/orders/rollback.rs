@@ -67,7 +67,7 @@ impl Orders {
     /// The service is stopped, or a registry does not answer. Then nothing has changed. Or as for [`Orders::run`].
     pub async fn pull(&self, service: &str) -> Result<Pulled> {
         let history = self.known_history(service).await?;
-        let mut revision = history.require_present(service)?.clone();
+        let mut revision = history.require_current(service)?.clone();
         self.check_signed(&history, &revision, false)?;
         let Some(mut all) = revision.spec.containers() else {
             return Err(Error::refused(
@@ -136,7 +136,7 @@ impl Orders {
     /// Returns whether it has done that.
     pub(super) async fn drop_trial_of_pull(&self, service: &str, count: u16) -> Result<bool> {
         let history = self.history(service, false).await?;
-        let Some(mut revision) = history.present().filter(|it| it.adds_trial).cloned() else {
+        let Some(mut revision) = history.current().filter(|it| it.adds_trial).cloned() else {
             return Ok(false);
         };
         (revision.adds_trial, revision.spec.later.update_by_move) = (false, false);
@@ -153,8 +153,8 @@ impl Orders {
     pub(super) async fn record_shards(&self, service: &str, count: u16) -> Result<()> {
         let history = self.history(service, false).await?;
         let is_changed = history.shards().is_some_and(|shards| shards != count);
-        let present = history.present().filter(|it| is_changed && !it.is_revoked).cloned();
-        let Some(Revision { mut spec, digest, written, adds_trial, .. }) = present else {
+        let current = history.current().filter(|it| is_changed && !it.is_revoked).cloned();
+        let Some(Revision { mut spec, digest, written, adds_trial, .. }) = current else {
             return Ok(());
         };
         spec.later.placement.count = count;
@@ -203,8 +203,9 @@ impl Orders {
         Ok(())
     }
 
-    /// Boards fetch the archive of an import only from its packer. If that board is gone, a board of the service takes its place,
-    /// or the packer of the same archive in another revision. After a restore, only that board may have the archive.
+    /// Boards fetch the archive of an import only from the board that packed it (its "packer"). If that board is gone,
+    /// a board of the service takes its place, or the packer of the same archive in another revision. After a restore,
+    /// only that board may have the archive.
     pub(super) async fn find_packers(
         &self,
         spec: &mut ServiceSpec,
@@ -250,9 +251,9 @@ impl Revision {
     /// The revision that ran before the current one, and that differs from it in more than its files. If none is present,
     /// the last one.
     pub fn before_present(all: &[Self]) -> Option<&Self> {
-        let Some(present) = all.iter().find(|it| it.is_present) else { return all.last() };
+        let Some(current) = all.iter().find(|it| it.is_present) else { return all.last() };
         let before = |it: &&Self| Self::numbered(all, it.previous.filter(|n| *n < it.number)?);
-        std::iter::successors(Some(present), before)
-            .find(|it| !it.spec.is_same_version(&present.spec))
+        std::iter::successors(Some(current), before)
+            .find(|it| !it.spec.is_same_version(&current.spec))
     }
 }

@@ -43,7 +43,7 @@ impl Orders {
     /// # Errors
     /// There is no such service or instance, no instance would get clients, or the order cannot be given.
     pub async fn route(&self, name: &Name, steering: Steering) -> Result<()> {
-        self.board_speaks(WIRE_ROUTES, "set weights").await?;
+        self.require_wire(WIRE_ROUTES, "set weights").await?;
         if self.instances_of(name).await?.iter().any(|it| it.is_everywhere()) {
             return Err(Error::Usage(format!(
                 "{name} runs on every board, and each board gives its clients to its own instance: it has no weights"

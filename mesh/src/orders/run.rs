@@ -29,7 +29,7 @@ pub struct Run {
     pub source: Source,
     /// Settings that replace those of the description.
     pub choices: Choices,
-    /// The same for its placement.
+    /// Placement settings that replace those of the description.
     pub placing: Placing,
     /// `VOLUME=PATH`: the folders with which new volumes begin.
     pub imports: Vec<String>,
@@ -162,7 +162,7 @@ impl Orders {
                 let base = pasted.base.iter().flat_map(|it| it.written.listings.clone());
                 written.listings = base.filter(|it| written.imports.contains_key(&it.0)).collect();
             }
-            _ => edits::add(self, run, (&mut spec, &mut written), history.present()).await?,
+            _ => edits::add(self, run, (&mut spec, &mut written), history.current()).await?,
         }
         let mut draft = match &run.source {
             Source::Revision(it) => Draft {
@@ -182,7 +182,7 @@ impl Orders {
         }
         let encrypt = |spec| Secrets::encrypt(self, spec, draft.written.has_secrets);
         if let Some(plain) = containers::without_no_copy(&spec) {
-            // The volumes of a service that runs so have begun already, and a restart would change nothing.
+            // If the service already runs without `no_copy`, its volumes exist, and a restart would change nothing.
             let digest = encrypt(plain.clone()).await?.digest();
             let found = self.find(&plain.name).await?;
             if found.is_some_and(|it| {
@@ -195,11 +195,11 @@ impl Orders {
         let encrypted;
         (spec, encrypted) = match self.unchanged(&spec, &draft).await?.filter(|_| !run.drops_trial)
         {
-            Some(present) => present,
+            Some(current) => current,
             None => (spec.clone(), encrypt(spec).await?),
         };
         draft.adds_trial |= spec.later.update_by_move && !wants_trial;
-        self.board_speaks(encrypted.wire_version(), "read this file").await?;
+        self.require_wire(encrypted.wire_version(), "read this file").await?;
         Ok((Prepared::Placed { spec, encrypted: Box::new(encrypted) }, draft))
     }
 
@@ -277,7 +277,7 @@ impl Orders {
         spec: &ServiceSpec,
         draft: &Draft,
     ) -> Result<Option<(ServiceSpec, ServiceSpec)>> {
-        let (Some(present), Some(ordered)) = (draft.history.present(), &draft.history.ordered)
+        let (Some(current), Some(ordered)) = (draft.history.current(), &draft.history.ordered)
         else {
             return Ok(None);
         };
@@ -285,9 +285,9 @@ impl Orders {
         if draft.written.has_secrets && ordered.later.secrets.is_none() {
             return Ok(None);
         }
-        let mut alike = spec.clone();
-        alike.later.update_by_move |= present.adds_trial && spec.later.placement.count <= 1;
-        if let (Some(mut all), Some(running)) = (spec.containers(), present.spec.containers()) {
+        let mut candidate = spec.clone();
+        candidate.later.update_by_move |= current.adds_trial && spec.later.placement.count <= 1;
+        if let (Some(mut all), Some(running)) = (spec.containers(), current.spec.containers()) {
             let nodes = self.board.status().await?.nodes;
             let is_up = |board| {
                 nodes.iter().any(|it| it.node == board && it.board_state() == BoardState::Up)
@@ -296,11 +296,11 @@ impl Orders {
                 let packer = running.seeds.get(volume).and_then(|it| it.packer);
                 seed.packer = packer.filter(|board| is_up(*board)).or(seed.packer);
             }
-            alike.later.containers = Text::capped(&all.to_json()?);
+            candidate.later.containers = Text::capped(&all.to_json()?);
         }
         let mut ordered = ordered.clone();
         ordered.later.placement.count = spec.later.placement.count;
-        Ok(alike.is_same_version(&present.spec).then_some((alike, ordered)))
+        Ok(candidate.is_same_version(&current.spec).then_some((candidate, ordered)))
     }
 
     /// The steps that are the same for each kind of description.
@@ -332,12 +332,12 @@ impl Orders {
         drop(preparing);
         // A service that scales keeps the instances that it has.
         let count = if spec.later.scaling.is_some() { COUNT_MAX } else { count };
-        let going = before
+        let surplus = before
             .iter()
             .filter(|it| it.ordinal >= count && it.service_state() == ServiceState::Running);
-        if let going @ 1.. = going.count() {
+        if let surplus @ 1.. = surplus.count() {
             self.report(Progress::Note(&format!(
-                "The order sets the number of instances of {name} to {count}, so the others end ({going})."
+                "The order sets the number of instances of {name} to {count}, so the others end ({surplus})."
             )));
         }
         let _step = self.step(Progress::Began(&format!("{name} is ordered")));

@@ -70,7 +70,7 @@ impl Secrets {
         for (name, secret) in &self.0 {
             let failed = |why| Error::Secrets(format!("the secret {name}: {why}"));
             let value = pasted
-                .map_or_else(|| secret.value(folder), |it| secret.kept(it))
+                .map_or_else(|| secret.value(folder), |it| secret.stored_value(it))
                 .map_err(failed)?;
             match secret {
                 Secret::Text(_) => {}
@@ -133,15 +133,15 @@ async fn encrypt_as_client(orders: &Orders, spec: ServiceSpec) -> Result<Service
 
 impl Secret {
     /// The value in the revision that a pasted file edits.
-    fn kept(&self, pasted: &Pasted) -> Result<String, SecretError> {
-        let kept = match self {
+    fn stored_value(&self, pasted: &Pasted) -> Result<String, SecretError> {
+        let stored = match self {
             Self::Text(text) => Ok(text.clone()),
             Self::File { file } => pasted.secret(file).ok_or_else(|| file.display().to_string()),
             Self::Variable { env } => {
                 pasted.variable(env).ok_or_else(|| format!("the variable {env}"))
             }
         };
-        kept.map_err(SecretError::NotPasted)
+        stored.map_err(SecretError::NotPasted)
     }
 
     fn value(&self, folder: &Path) -> Result<String, SecretError> {

@@ -34,7 +34,7 @@ pub enum StateAt {
 
 /// The boards that are up.
 struct Boards {
-    /// Those that run some instances or stand by for them, the first active first.
+    /// The boards that are active or standby for the instances. The active of the first instance comes first.
     own: Vec<NodeView>,
     /// The others, with the board behind the API first.
     others: Vec<NodeView>,
@@ -132,7 +132,7 @@ impl Orders {
         Err(failures.or(NO_PART, format!("no board of {service} that is up has the part {digest}")))
     }
 
-    /// Gives a board a task about a service. The inner error is about that board, and another one may do.
+    /// Gives a board a task about a service. The inner error is specific to that board, so another board may succeed.
     async fn task_for(
         &self,
         board: NodeId,
@@ -151,9 +151,9 @@ impl Orders {
         let mut up = self.board.status().await?.nodes;
         up.retain(|it| matches!(it.board_state(), BoardState::Up | BoardState::Suspect));
         let roles = views.iter().flat_map(|it| [Some(&it.active), it.standby.as_ref()]).flatten();
-        let place = |board: &NodeView| roles.clone().position(|name| *name == board.name);
-        up.sort_by_key(|it| (place(it), !it.me));
-        let (own, others) = up.into_iter().partition(|it| place(it).is_some());
+        let rank = |board: &NodeView| roles.clone().position(|name| *name == board.name);
+        up.sort_by_key(|it| (rank(it), !it.me));
+        let (own, others) = up.into_iter().partition(|it| rank(it).is_some());
         Ok(Boards { own, others })
     }
 

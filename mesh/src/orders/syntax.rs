@@ -1,4 +1,4 @@
-//! What all files that people write have in common: their encodings, and mistakes with a place and a suggestion.
+//! What all files that people write have in common: their encodings, and errors with a position and a suggestion.
 //!
 //! The TOML parser reports its errors only as sentences, so this module reads those to improve the wording. No decision of a
 //! board depends on that.
@@ -37,11 +37,11 @@ impl Mistake {
         let at = error.span().map_or(0, |span| span.start);
         // Without its input, the error names the key instead of printing the line.
         error.set_input(None);
-        let whole = error.to_string();
-        // The key comes behind the message, which may name it already.
-        let key = whole.strip_prefix(error.message()).unwrap_or_default().trim();
+        let full = error.to_string();
+        // The key follows the message, which may name the key already.
+        let key = full.strip_prefix(error.message()).unwrap_or_default().trim();
         let names_it = key.strip_prefix("in ").is_some_and(|key| error.message().contains(key));
-        let message = if names_it { error.message() } else { whole.trim_end() };
+        let message = if names_it { error.message() } else { full.trim_end() };
         Self::at(text, at, suggested(plainer(message.replace('\n', " "))))
     }
 

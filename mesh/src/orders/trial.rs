@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::follow::{IMAGES_WAIT, STEADY_POLLS};
 use super::{Error, Orders, Result};
 
-/// How long the order waits for a standby that is being filled.
+/// How long the order waits for a standby that is still getting its first copy.
 const READY_WAIT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 

@@ -51,7 +51,7 @@ pub(crate) async fn send(
             from.read_exact(&mut piece).map(|()| (from, piece))
         });
         let piece;
-        (from, piece) = pipe.working(read).await??.map_err(failed)?;
+        (from, piece) = pipe.keep_alive(read).await??.map_err(failed)?;
         pipe.send(&piece).await?;
     }
     Ok(())

@@ -1,8 +1,8 @@
 //! The frames of one remote command, in both directions.
 //!
-//! A frame is a u32 LE length and a value in the node's codec. Each side sends at most a window of frames that the other
-//! side has not taken. So the stream itself is always read: a stalled pager cannot fill the connection that carries
-//! leases, and each side notices at once when the other side has gone.
+//! A frame is a u32 LE length and a value in the node's codec. Each side sends at most a window of frames that the
+//! other side has not acknowledged. So the stream itself is always read: a stalled pager cannot block the connection
+//! that leases use, and each side notices at once when the other side has gone.
 //!
 //! The window is [`NARROW`], as in release 0.3.0. For a task that this release does not know, the target offers a [`WIDE`]
 //! one, and the other side answers with its own offer. A [`Pace`] decides how much of it is used, so that heartbeats do not
@@ -34,7 +34,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Frame {
-    /// One frame was taken. The channel sends and handles this frame by itself.
+    /// Acknowledges one frame. The channel sends and handles this frame by itself.
     Taken,
     /// The first frame of the target.
     Challenge(Challenge),
@@ -85,8 +85,8 @@ pub struct Channel {
     outbox: mpsc::Sender<Frame>,
     inbox: Mutex<mpsc::Receiver<Frame>>,
     flow: watch::Sender<Flow>,
-    /// Senders take turns, so that much output does not hold back an error message.
-    turn: Mutex<()>,
+    /// A fair lock for senders, so that much output does not hold back an error message.
+    send_lock: Mutex<()>,
     task: JoinHandle<()>,
 }
 
@@ -100,15 +100,15 @@ struct Flow {
     /// Whether this side answers an offer of a wide window with its own.
     answers_offer: bool,
     pace: Pace,
-    /// For each frame that is not taken yet, the bytes that were sent up to its end.
-    untaken: VecDeque<u64>,
+    /// For each unacknowledged frame, the bytes that were sent up to its end.
+    unacked: VecDeque<u64>,
 }
 
 impl Channel {
     /// Starts to read and write the stream, on the current tokio runtime.
     pub fn new(stream: impl Stream) -> Self {
         let (reader, writer) = tokio::io::split(stream);
-        // The queue holds a window of frames, as many receipts, and the offer.
+        // The queue holds a window of frames, as many acknowledgements, and the offer.
         let (outbox, mut unsent) = mpsc::channel(2 * WIDE + 1);
         let (arrived, inbox) = mpsc::channel(WIDE);
         let flow = watch::Sender::new(Flow {
@@ -116,7 +116,7 @@ impl Channel {
             window: NARROW,
             answers_offer: false,
             pace: Pace::new(),
-            untaken: VecDeque::new(),
+            unacked: VecDeque::new(),
         });
         let (shared, answers) = (flow.clone(), outbox.clone());
         let task = tokio::spawn(async move {
@@ -126,7 +126,7 @@ impl Channel {
                 Some(()) = write(writer, &mut unsent) => {}
             }
         });
-        Self { outbox, inbox: Mutex::new(inbox), flow, turn: Mutex::new(()), task }
+        Self { outbox, inbox: Mutex::new(inbox), flow, send_lock: Mutex::new(()), task }
     }
 
     /// On the target: offers the wide window, if the side that gives this task knows it.
@@ -147,15 +147,15 @@ impl Channel {
     /// # Errors
     /// The stream has ended.
     pub async fn send(&self, frame: Frame) -> Result<(), Closed> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.send_lock.lock().await;
         let mut flow = self.flow.subscribe();
         tokio::select! {
             () = async { drop(flow.wait_for(Flow::can_send).await) } => {}
             () = self.closed() => return Err(Closed),
         }
-        let place = self.outbox.reserve().await.map_err(|_| Closed)?;
+        let permit = self.outbox.reserve().await.map_err(|_| Closed)?;
         self.flow.send_modify(|flow| flow.on_sent(&frame));
-        place.send(frame);
+        permit.send(frame);
         Ok(())
     }
 
@@ -184,7 +184,7 @@ impl Drop for Channel {
 
 impl Flow {
     fn can_send(&self) -> bool {
-        self.untaken.len() < self.window && self.pace.available() > 0
+        self.unacked.len() < self.window && self.pace.available() > 0
     }
 
     fn offer(&mut self, outbox: &mpsc::Sender<Frame>) {
@@ -204,16 +204,17 @@ impl Flow {
             Frame::Input(bytes) | Frame::Output(bytes) | Frame::Errors(bytes) => bytes.len(),
             _ => 0,
         };
-        // The pace tells frames apart by their ends, so none may be empty.
+        // `Pace` identifies frames by their end offsets, so each frame counts as at least one byte.
         self.pace.on_sent(bytes.max(1) as u64, clock::now_ns());
-        self.untaken.push_back(self.pace.sent());
+        self.unacked.push_back(self.pace.sent());
     }
 
     /// Returns false if no frame was in flight.
     ///
-    /// The pace grows only by what is taken from a full window. So it learns of receipts that arrive together with the last one.
+    /// The window of `Pace` grows only by what is acknowledged while it is full. So acknowledgements that arrive
+    /// together are reported once, with the last one.
     fn on_taken(&mut self, is_last: bool) -> bool {
-        let end = self.untaken.pop_front();
+        let end = self.unacked.pop_front();
         end.is_some_and(|end| !is_last || self.pace.on_consumed(end, clock::now_ns()).is_ok())
     }
 }

@@ -1,4 +1,4 @@
-//! Messages of any length over a [`Channel`], for tasks that move states and parts.
+//! Messages of any length over a [`Channel`], for tasks that move states and blobs.
 //!
 //! A message is its length as a u32 LE and its bytes, and it begins with a new frame. An empty frame says that its sender is
 //! still at work.
@@ -17,7 +17,7 @@ use super::{CHUNK_BYTES_MAX, Channel, Closed, Frame};
 
 /// How long a board may send nothing.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a board may take no frame. Its disk may be busy.
+/// How long a board may acknowledge no frame. Its disk may be busy.
 const STALL_MAX: Duration = Duration::from_secs(120);
 /// How long a board waits for a command, which may write to a pager or read other states first.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
@@ -30,7 +30,7 @@ const JSON_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) type Result<T> = std::result::Result<T, ReplyError>;
 
-/// One end of the messages.
+/// One end of the message stream.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pipe<'a> {
     channel: &'a Channel,
@@ -94,8 +94,8 @@ impl<'a> Pipe<'a> {
     }
 
     /// Waits for `work`, and sends keep-alive frames meanwhile.
-    pub(crate) async fn working<T>(self, work: impl Future<Output = T>) -> Result<T> {
-        let signs = async {
+    pub(crate) async fn keep_alive<T>(self, work: impl Future<Output = T>) -> Result<T> {
+        let keepalives = async {
             loop {
                 tokio::time::sleep(KEEPALIVE_INTERVAL).await;
                 // If the other side is gone, the next message shows that.
@@ -104,7 +104,7 @@ impl<'a> Pipe<'a> {
         };
         tokio::select! {
             done = timeout(WORK_MAX, work) => done.map_err(|_| failed("the disk does not answer")),
-            never = signs => never,
+            never = keepalives => never,
         }
     }
 

@@ -1,4 +1,4 @@
-//! A plain stream of bytes over a [`Channel`], so that the pace of the channel holds for it.
+//! A plain stream of bytes over a [`Channel`], so that the flow control of the channel applies to it.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::{CHUNK_BYTES_MAX, Channel, Closed, Frame, Stream};
 
-/// The time in which the other side takes the last frames.
+/// How long the other side has to read the last frames.
 const LAST_FRAMES_WAIT: Duration = Duration::from_secs(20);
 
 impl Channel {
@@ -17,7 +17,7 @@ impl Channel {
         self.send(Frame::Output(Blob::default())).await
     }
 
-    /// Passes bytes in both directions. There is no half-closed state: the end of either side is the end.
+    /// Forwards bytes in both directions. There is no half-closed state: if either side closes, both are closed.
     pub(crate) async fn splice(&self, stream: impl Stream) {
         let (mut reader, mut writer) = split(stream);
         let outward = async {

@@ -1,4 +1,5 @@
-//! The tasks that move a state between a board and a command, or from the board that took it to the one that needs it.
+//! The tasks that move a state between a board and a command, or from the board that has an upload to the board that
+//! needs it.
 //!
 //! | verb | the target |
 //! |---|---|
@@ -32,7 +33,8 @@ pub(crate) struct Which {
     pub(crate) volume: Option<String>,
 }
 
-/// What precedes a manifest.
+/// The header before a manifest. `at` is when the state was stored. `doubt` is a warning: why the state may lack the
+/// newest writes.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) at: Option<u64>,

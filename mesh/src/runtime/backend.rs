@@ -57,7 +57,7 @@ pub(super) trait Backend: Debug + Send + Sync {
         Err(StartError::NoShim.into())
     }
 
-    /// Continues with a service that an earlier agent has left running under this shim.
+    /// Adopts a service that an earlier agent has left running under this shim.
     fn adopt(&self, _: &Thread, _: &instance::Instance, _: Handle) -> Exit {
         Exit::Failed { why: "its backend has no shims".to_owned() }
     }
@@ -86,7 +86,7 @@ impl FailureTimer {
     }
 }
 
-/// A service, and its place on this board.
+/// A service to run, and its folder on this board.
 #[derive(Clone)]
 pub(super) struct Job {
     pub(super) instance: Instance,
@@ -167,8 +167,8 @@ impl Backends {
     }
 
     /// The runtime that has started this shim.
-    pub(super) fn of_shim(&self, what: &instance::Instance) -> Arc<dyn Backend> {
-        let is_oci = what.command.get(1).is_some_and(|word| word == RUNS_CONTAINERS);
+    pub(super) fn of_shim(&self, config: &instance::Instance) -> Arc<dyn Backend> {
+        let is_oci = config.command.get(1).is_some_and(|word| word == RUNS_CONTAINERS);
         self.oci().filter(|_| is_oci).unwrap_or_else(|| Arc::new(Processes(self.shims.clone())))
     }
 

@@ -12,8 +12,8 @@ use hedgerow_core::state::specs::SpecHash;
 
 use super::workers::locked;
 
-/// The maximum number of versions of one instance that are checked at once: the current one, a new one, and one that was
-/// given up.
+/// The maximum number of versions of one instance that are checked at once: the current one, a new one, and an
+/// abandoned one.
 const VERSIONS_MAX: usize = 3;
 
 /// An instance, and the order with its specification.
@@ -24,7 +24,7 @@ type Version = (Instance, SpecHash);
 pub(super) struct Checks(Arc<Mutex<BTreeSet<Version>>>);
 
 /// A check that is in progress.
-struct Turn(Checks, Version);
+struct CheckGuard(Checks, Version);
 
 impl Checks {
     pub(super) fn spawn(&self, version: Version, check: impl FnOnce() + Send + 'static) {
@@ -34,10 +34,10 @@ impl Checks {
             return;
         }
         drop(all);
-        let turn = Turn(self.clone(), version);
+        let guard = CheckGuard(self.clone(), version);
         let spawned = thread::Builder::new().name("hedgerow-check".to_owned()).spawn(move || {
             check();
-            drop(turn);
+            drop(guard);
         });
         if let Err(error) = spawned {
             tracing::warn!(%error, "cannot check whether a service could be started");
@@ -45,7 +45,7 @@ impl Checks {
     }
 }
 
-impl Drop for Turn {
+impl Drop for CheckGuard {
     fn drop(&mut self) {
         locked(&self.0.0).remove(&self.1);
     }

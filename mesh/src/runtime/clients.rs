@@ -15,7 +15,7 @@ use hedgerow_shim::view::CONTAINERS;
 use super::workers::Order;
 use super::{Workloads, listeners};
 
-/// Until all boards have heard that the instance stops, they may send it new clients.
+/// Until all boards know that the instance stops, they may send it new clients.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -46,7 +46,7 @@ pub(super) struct Oci {
 impl Backend for Oci {
     fn check(&self, job: &Job) -> Option<Result<(), StartError>> {
         Some(
-            self.fitting(job)
+            self.check_needs(job)
                 .and_then(|all| self.images.check(&all, &job.swarm))
                 .map_err(Into::into),
         )
@@ -70,17 +70,17 @@ impl Backend for Oci {
         disks::forget_others(&job.folder, &all.containers);
         fallback.iter_mut().try_for_each(|it| it.choose_first(thread, run))?;
         let plan = || self.images.command(job, has_data);
-        let what = self.shims.describe(job, run, plan()?)?;
+        let config = self.shims.describe(job, run, plan()?)?;
         if need_veth(&all.containers) {
             self.firewall.wait();
         }
         loop {
             fallback::record_start(&job.folder, run);
             condition::report(thread, &Reports::of(&job.folder));
-            let Some(handle) = self.shims.start(thread, (job, run), &what, None)? else {
+            let Some(handle) = self.shims.start(thread, (job, run), &config, None)? else {
                 return Ok(Exit::Stopped);
             };
-            let exit = self.adopt(thread, &what, handle);
+            let exit = self.adopt(thread, &config, handle);
             match (&exit, Reports::of(&job.folder).failure(), &mut fallback) {
                 (Exit::Failed { .. }, Some(Failure::NotRestored(why)), Some(fallback)) => {
                     fallback.step(thread, &why)?;
@@ -95,45 +95,45 @@ impl Backend for Oci {
         let (state, all) = state.needs(thread, job, self.with_disks(job))?;
         let (state, ()) = state.needs(thread, job, self.images.check(&all, &job.swarm))?;
         state.prepare(thread, job, None, thread.launch())?;
-        // That fills new volumes, so the standby gets their files.
+        // This populates new volumes, so the standby gets their files.
         self.images.command(job, true)?;
         Plan::load(&job.folder).unwrap_or_default().remove_secrets(&job.folder);
         Ok(())
     }
 
-    fn adopt(&self, thread: &Thread, what: &Instance, handle: Handle) -> Exit {
-        let plan = Plan::load(&what.folder).unwrap_or_default();
+    fn adopt(&self, thread: &Thread, config: &Instance, handle: Handle) -> Exit {
+        let plan = Plan::load(&config.folder).unwrap_or_default();
         if plan.memory {
-            WithMemory::set(thread, &what.folder);
+            WithMemory::set(thread, &config.folder);
         }
         // A plan that cannot be read is empty, and must not be reported.
         if !plan.containers.is_empty() {
             thread.report(Report::Keeps { epoch: thread.epoch, has_data: !plan.is_without_data() });
         }
         let containers = || plan.containers.iter().map(|planned| &planned.container);
-        // An earlier release may have started it, and has recorded no disks.
-        disks::record_in_background(&what.folder, &plan);
+        // An earlier release may have started the service without recording its disks.
+        disks::record_in_background(&config.folder, &plan);
         // The supervisor accepts each connection to a port of the service. So a health check asks the container itself.
         let inside = containers().take(1).flat_map(|container| &container.ports);
-        let reports = Reports::of(&what.folder);
+        let reports = Reports::of(&config.folder);
         let target = Target {
             ports: List::capped(inside.map(|port| (Name::capped(&port.name), port.number))),
             hosts: Box::new(move || reports.address().into_iter().map(Into::into).collect()),
             command: Vec::new(),
         };
         let watched =
-            Watched { ports: ports_of(what), target, stop_grace: stop_grace(containers()) };
+            Watched { ports: ports_of(config), target, stop_grace: stop_grace(containers()) };
         let files = handle.files().clone();
         let watch = || thread.watch(handle, watched, &self.shims.tasks);
-        let watch = || condition::report_during(thread, &Reports::of(&what.folder), watch);
+        let watch = || condition::report_during(thread, &Reports::of(&config.folder), watch);
         let exit = match need_veth(containers()) {
             true => self.firewall.during(&thread.instance.to_string(), watch),
             false => watch(),
         };
         cgroup::thaw_left(&files);
-        fallback::record_end(&what.folder, &exit);
-        plan.remove_secrets(&what.folder);
-        match (exit, Reports::of(&what.folder).failure()) {
+        fallback::record_end(&config.folder, &exit);
+        plan.remove_secrets(&config.folder);
+        match (exit, Reports::of(&config.folder).failure()) {
             (Exit::Code { .. }, Some(failure)) => exit_of(failure),
             (exit, _) => exit,
         }
@@ -152,7 +152,7 @@ impl Oci {
     /// The containers of a service that is about to start. Its folders on the disks of the board are made.
     fn with_disks(&self, job: &Job) -> Result<Containers, NotRun> {
         let made = |all: Containers| disks::make(&job.folder, &all.containers).map(|()| all);
-        self.fitting(job).and_then(made).map_err(|error| match error {
+        self.check_needs(job).and_then(made).map_err(|error| match error {
             OciError::NotMounted { .. } | OciError::NoDisk { .. } => {
                 NotRun::Missing(error.to_string())
             }
@@ -162,7 +162,7 @@ impl Oci {
 
     /// The containers of a service, if this board has the devices, the paths and the CRIU that they need. It asks for
     /// their firewall rules, so that a takeover finds them in place.
-    fn fitting(&self, job: &Job) -> Result<Containers, OciError> {
+    fn check_needs(&self, job: &Job) -> Result<Containers, OciError> {
         let all = containers_of(job)?;
         disks::check(&job.folder, &all.containers)?;
         for container in &all.containers {

@@ -36,7 +36,7 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
 pub(super) struct Drills {
     home: PathBuf,
     backends: Backends,
-    /// Takes the results to the node.
+    /// Reports the results to the node.
     workers: Workers,
     schedule: Mutex<Schedule>,
     cancelled: AtomicBool,
@@ -51,7 +51,7 @@ struct Schedule {
 #[derive(Debug)]
 struct Entry {
     order: SpecHash,
-    asked: Instant,
+    checked_at: Instant,
     due: Instant,
     last: Option<Drill>,
     /// Whether a drill has failed, and the store has not checked its copy since.
@@ -64,37 +64,38 @@ impl Drills {
         // No agent adopts these shims. They end with their leases.
         backends.shims.launcher = backends.shims.launcher.below(SHIMS);
         let home = home.to_owned();
-        // An agent that was killed during a drill has left a whole state.
-        let left = Some(sandbox::scratch(&home)).filter(|left| left.exists());
-        let thread = left.and_then(|left| spawn(move || sandbox::remove(&left)));
+        // An agent that was killed during a drill has left a full copy of a state.
+        let leftover = Some(sandbox::scratch(&home)).filter(|leftover| leftover.exists());
+        let thread = leftover.and_then(|leftover| spawn(move || sandbox::remove(&leftover)));
         let schedule = Mutex::new(Schedule { thread, ..Schedule::default() });
         Arc::new(Self { home, backends, workers, schedule, cancelled: AtomicBool::new(false) })
     }
 
-    /// This board stands by for a service and could start it. Reports the last drill, and begins the next one if it is due.
-    pub(super) fn stands_by(self: &Arc<Self>, job: &Job, order: SpecHash) {
+    /// Called when this board is the standby of a service and could start it. Reports the last drill, and begins the
+    /// next one if it is due.
+    pub(super) fn on_standby_check(self: &Arc<Self>, job: &Job, order: SpecHash) {
         let Some(every) = job.spec.drill_every() else { return };
         let (Schedule { all, thread }, now) = (&mut *locked(&self.schedule), Instant::now());
         all.retain(|instance, entry| {
-            now < entry.asked + FORGOTTEN_AFTER
+            now < entry.checked_at + FORGOTTEN_AFTER
                 && (*instance != job.instance || entry.order == order)
         });
         let first = Entry {
             order,
-            asked: now,
+            checked_at: now,
             due: now + every.min(FIRST_AFTER),
             last: None,
             needs_verification: false,
         };
         let entry = all.entry(job.instance.clone()).or_insert(first);
-        entry.asked = now;
+        entry.checked_at = now;
         if let Some(last) = &entry.last {
             self.workers.report(&job.instance, Report::Drilled(last.clone()));
         }
         if entry.due <= now && thread.as_ref().is_none_or(thread::JoinHandle::is_finished) {
             self.cancelled.store(false, Ordering::Release);
             let (this, job) = (self.clone(), job.clone());
-            *thread = spawn(move || this.hold(&job, order, every));
+            *thread = spawn(move || this.run_drill(&job, order, every));
         }
     }
 
@@ -112,7 +113,7 @@ impl Drills {
         self.cancelled.store(true, Ordering::Release);
     }
 
-    fn hold(&self, job: &Job, order: SpecHash, every: Duration) {
+    fn run_drill(&self, job: &Job, order: SpecHash, every: Duration) {
         let (began, instance) = (Instant::now(), &job.instance);
         let outcome = run::drill(&self.home, self.backends.clone(), job, &self.cancelled);
         let (ended, fault, pause) = match outcome {

@@ -66,7 +66,7 @@ pub(crate) struct Wanted {
 pub(crate) enum TrialError {
     #[error("it was stopped, replaced or drained during its trial")]
     Unwanted,
-    /// It has ended, and how.
+    /// The version has ended. The text says how.
     #[error("{0}")]
     Ended(String),
 }
@@ -83,7 +83,7 @@ struct ObservedState {
     wanted: Digest16,
     /// The health of the containers of the wanted version.
     containers: Condition,
-    /// Why it does not run, if the board lacks what its command names.
+    /// Why the service does not run, if the board lacks a resource that its command refers to.
     lack: Option<&'static str>,
 }
 
@@ -92,7 +92,7 @@ struct DesiredState {
     services: BTreeMap<Name, Wanted>,
     /// None until the wanted services are known. Until then, those of an earlier agent keep running.
     swarm: Option<Swarm>,
-    /// None unless a service names them, and until they are measured.
+    /// None until the resources are measured. They are measured only if a service refers to them.
     resources: Option<Resources>,
 }
 
@@ -108,13 +108,13 @@ pub(crate) struct Everywhere {
     pub(crate) workers: Workers,
     node: NodeId,
     desired: watch::Sender<DesiredState>,
-    seen: watch::Receiver<BTreeMap<Name, ObservedState>>,
+    observed: watch::Receiver<BTreeMap<Name, ObservedState>>,
     reconciler: tokio::task::AbortHandle,
 }
 
 impl std::fmt::Debug for Everywhere {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.seen.borrow().fmt(f)
+        self.observed.borrow().fmt(f)
     }
 }
 
@@ -122,11 +122,11 @@ impl Everywhere {
     pub(super) fn start(backends: Backends, services: PathBuf) -> Self {
         let (reports, reported) = mpsc::channel(REPORTS_MAX);
         let (workers, node) = (Workers::new(reports), backends.shims.node);
-        let (desired, (sender, seen)) = (watch::Sender::default(), watch::channel(BTreeMap::new()));
+        let (desired, (sender, observed)) = (watch::Sender::default(), watch::channel(BTreeMap::new()));
         let reconciler = reconciler::Reconciler::new(backends, workers.clone(), services);
         let reconciler =
             tokio::spawn(reconciler.run(desired.subscribe(), reported, sender)).abort_handle();
-        Self { workers, node, desired, seen, reconciler }
+        Self { workers, node, desired, observed, reconciler }
     }
 
     /// These services shall run, and no others.
@@ -151,7 +151,7 @@ impl Everywhere {
     }
 
     /// Whether this service gets the free memory of the board.
-    pub(crate) fn fills_memory(&self, service: &Name) -> bool {
+    pub(crate) fn gets_free_memory(&self, service: &Name) -> bool {
         self.desired
             .borrow()
             .services
@@ -162,7 +162,7 @@ impl Everywhere {
     /// Whether a version serves.
     ///
     /// # Errors
-    /// It has ended, and how.
+    /// The version has ended, or is no longer wanted.
     pub(crate) fn works(&self, version: &Wanted) -> Result<bool, TrialError> {
         if self
             .desired
@@ -173,7 +173,7 @@ impl Everywhere {
         {
             return Err(TrialError::Unwanted);
         }
-        match self.seen.borrow().get(&version.spec.name) {
+        match self.observed.borrow().get(&version.spec.name) {
             Some(ObservedState { ended: Some((digest, why)), .. }) if *digest == version.digest => {
                 Err(TrialError::Ended(why.clone()))
             }
@@ -186,25 +186,25 @@ impl Everywhere {
 
     /// Waits for a change. False: there will be none.
     pub(crate) async fn changed(&mut self) -> bool {
-        self.seen.changed().await.is_ok()
+        self.observed.changed().await.is_ok()
     }
 
     /// The published ports. Each leads to the instance on this board.
     pub(crate) fn published(&self) -> Vec<PublishedView> {
         let mut all = Vec::new();
-        for (Wanted { spec, .. }, seen) in self.all() {
+        for (Wanted { spec, .. }, observed) in self.all() {
             let bindings = Offer::of(&spec).bindings;
             let open = spec.later.publish.iter().filter(|_| bindings.is_empty());
             let open = open.map(|it| (&it.name, it.port, None, None));
             let bound = bindings.iter().map(|it| (&it.name, it.port, Some(it.protocol), it.host));
             for (name, port, protocol, host) in open.chain(bound) {
                 let (mut scope, mut dial) = (Scope::default(), Dial::to(&spec, name));
-                (scope.protocol, scope.host, dial.ordinal) = (protocol, host, seen.ordinal);
+                (scope.protocol, scope.host, dial.ordinal) = (protocol, host, observed.ordinal);
                 let is_tcp = protocol != Some(Protocol::Udp);
                 scope.http = spec.later.routing.http_of(name).filter(|_| is_tcp);
-                // No other board has a reason to call here.
+                // No other board needs to connect to this instance.
                 scope.boards = vec![self.node];
-                let target = seen.serving.as_ref().map(|(_, ports)| {
+                let target = observed.serving.as_ref().map(|(_, ports)| {
                     let own = ports.iter().find(|it| it.0 == *name);
                     Target {
                         node: self.node,
@@ -235,8 +235,8 @@ impl Everywhere {
 
     /// The instances on this board, for `ps`.
     pub(crate) fn instances(&self) -> impl Iterator<Item = InstanceView> {
-        self.all().into_iter().map(|(Wanted { spec, digest, .. }, seen)| {
-            let ObservedState { serving, ended, containers, lack, .. } = seen;
+        self.all().into_iter().map(|(Wanted { spec, digest, .. }, observed)| {
+            let ObservedState { serving, ended, containers, lack, .. } = observed;
             let current =
                 serving.as_ref().is_some_and(|it| it.0 == digest) && !containers.is_starting;
             let failing = Some(containers.failing.to_string()).filter(|it| !it.is_empty());
@@ -280,7 +280,7 @@ impl Everywhere {
     /// The instance that gets the clients of a service, or else one that starts.
     pub(crate) fn instance(&self, name: &str) -> Option<Instance> {
         let service = Name::capped(name);
-        let serves = self.seen.borrow().get(&service)?.ordinal;
+        let serves = self.observed.borrow().get(&service)?.ordinal;
         let all = Ordinal::ALL.map(|ordinal| ordinal.instance(&service));
         all.into_iter().max_by_key(|it| (Some(it.ordinal) == serves, self.workers.has(it)))
     }
@@ -314,10 +314,10 @@ impl Everywhere {
     }
 
     fn all(&self) -> Vec<(Wanted, ObservedState)> {
-        let seen = self.seen.borrow().clone();
-        seen.into_iter()
-            .filter_map(|(name, seen)| {
-                Some((self.desired.borrow().services.get(&name)?.clone(), seen))
+        let observed = self.observed.borrow().clone();
+        observed.into_iter()
+            .filter_map(|(name, observed)| {
+                Some((self.desired.borrow().services.get(&name)?.clone(), observed))
             })
             .collect()
     }

@@ -68,11 +68,11 @@ impl Freezer for OneFreezer {
         if let Some(pause) = worker.shared.pause.get() {
             return pause.clone().freeze(self.stays.clone());
         }
-        let (answer, stands) = sync::sync_channel(1);
+        let (answer, frozen) = sync::sync_channel(1);
         if !worker.send(Order::Freeze(answer)) {
             return Err(FreezeError::Busy);
         }
-        match stands.recv_timeout(START_WAIT) {
+        match frozen.recv_timeout(START_WAIT) {
             Ok(Ok(stayed_frozen)) => {
                 let stays = self.stays.clone();
                 Ok(Some(Box::new(FrozenProcess { worker, stayed_frozen, stays })))
@@ -81,7 +81,8 @@ impl Freezer for OneFreezer {
             // The instance ended before it could be asked.
             Err(sync::RecvTimeoutError::Disconnected) => Ok(None),
             Err(sync::RecvTimeoutError::Timeout) => {
-                // If it is frozen after all, its thread finds no waiting caller, and continues it.
+                // If the freeze completes later, the thread of the instance finds no waiting caller, and resumes the
+                // service.
                 Err(FreezeError::Timeout)
             }
         }

@@ -13,10 +13,10 @@ use super::worker::Thread;
 use super::workers::{Order, Workers};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The trial fails after this time and the longest time that a container has for its start.
+/// The trial fails after this time plus the longest start period of a container.
 const TRIAL_MAX: Duration = Duration::from_secs(120);
 
-/// A report that waits is lost when this is dropped.
+/// Holds back the report `Started`. Dropping the gate discards that report.
 pub(super) struct Gate(AbortHandle);
 
 impl Gate {

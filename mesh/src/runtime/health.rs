@@ -1,8 +1,8 @@
 //! The health checks of the services that are processes.
 //!
-//! A task asks the service repeatedly, and reports to the thread of the service that the service was reached for the first
-//! time, or that it does not work any more. Nothing else waits for the answers. While the service is paused for a capture,
-//! its time to answer does not run.
+//! A task probes the service repeatedly. It tells the thread of the service when the first probe succeeds, and when the
+//! service does not work any more. Nothing else waits for the probes. While the service is paused for a capture, the
+//! timeout of a probe is paused too.
 
 mod http;
 
@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 use self::http::HttpError;
 use super::shims::Ports;
 
-/// Until it is reached for the first time, a service is asked at least this often: clients may wait for it.
+/// Until the first success, a service is probed at least this often: clients may wait for it.
 const FIRST_EVERY: Duration = Duration::from_millis(500);
 /// The steps in which the time for an answer is counted.
 const STEP: Duration = Duration::from_millis(100);
@@ -84,11 +84,11 @@ pub(super) struct Checks {
     task: AbortHandle,
 }
 
-/// The task's part.
+/// The state of the task that probes.
 struct Task {
     health: Health,
     target: Target,
-    /// The port that is asked. None: the check is a command.
+    /// The port that is probed. None: the check is a command.
     port: Option<u16>,
     is_frozen: Arc<AtomicBool>,
     verdicts: sync::SyncSender<Verdict>,
@@ -100,7 +100,7 @@ impl Checks {
     /// Begins to check a service. `None`: it has no health check. `is_frozen` is true
     /// while the service is frozen.
     pub(super) fn start(
-        backend: &Handle,
+        runtime: &Handle,
         health: &Health,
         target: Target,
         is_frozen: Arc<AtomicBool>,
@@ -118,7 +118,7 @@ impl Checks {
         // There are two verdicts at most.
         let (sender, verdicts) = sync::sync_channel(2);
         let task = Task { health: health.clone(), target, port, is_frozen, verdicts: sender, wake };
-        Some(Self { verdicts, task: backend.spawn(task.run()).abort_handle() })
+        Some(Self { verdicts, task: runtime.spawn(task.run()).abort_handle() })
     }
 
     /// The next verdict, if there is a new one.
@@ -142,7 +142,7 @@ impl Task {
             let starts = !worked && began.elapsed() < grace;
             sleep(if starts { every.min(FIRST_EVERY) } else { every }).await;
             let counts = worked || began.elapsed() >= grace;
-            match self.ask().await {
+            match self.probe().await {
                 Ok(()) => {
                     failures = 0;
                     if !worked {
@@ -167,8 +167,8 @@ impl Task {
         let _ = rustix::io::write(&self.wake, &1_u64.to_ne_bytes());
     }
 
-    /// Asks the service once, and waits as long as it may take.
-    async fn ask(&self) -> Result<(), HealthError> {
+    /// Probes the service once, with a timeout.
+    async fn probe(&self) -> Result<(), HealthError> {
         let longest = Duration::from_millis(self.health.timeout_ms.into());
         let mut left = longest;
         let mut answer = pin!(self.answer());

@@ -8,7 +8,7 @@
 //! ```text
 //! registry ([`Hosts`])  what this program can host, by name; how each begins
 //! [`Live`]              one that runs: its future, its lease, its commits
-//! thread                `workloads/in_process.rs`: starts it, watches its lease, says how it ended
+//! thread                `runtime/in_process.rs`: starts it, watches its lease, says how it ended
 //! ```
 
 mod live;
@@ -86,8 +86,8 @@ pub(crate) struct Service {
     restore: Box<Restore>,
     /// The version of the first state, which is the highest one that this program reads.
     pub(crate) version: u32,
-    /// Whether the service says when it can be reached.
-    pub(crate) says_ready: bool,
+    /// Whether the service signals its readiness itself.
+    pub(crate) signals_ready: bool,
 }
 
 impl Hosts {
@@ -107,13 +107,13 @@ impl Hosts {
         self.0.overrun
     }
 
-    /// Registers a service, which `restore` makes from its state. Its first state is the current content of `first`.
+    /// Registers a service, which `restore` makes from its state. Its initial state is a checkpoint of `first`.
     pub(crate) fn register<T: Hosted>(
         &self,
         name: &str,
         home: &Path,
         first: &T,
-        says_ready: bool,
+        signals_ready: bool,
         restore: impl Fn(&Restored) -> Result<T, Fault> + Send + Sync + 'static,
     ) -> Result<(), Fault> {
         if self.is_closing() {
@@ -130,7 +130,7 @@ impl Hosts {
             Ok(service)
         };
         let service =
-            Service { first: folder.join(STATE), restore: Box::new(restore), version, says_ready };
+            Service { first: folder.join(STATE), restore: Box::new(restore), version, signals_ready };
         let mut services = locked(&self.0.services);
         // A service may hold its `Mesh`, which holds this value. `crash` has cleared the map.
         if self.has_crashed() {
@@ -186,7 +186,7 @@ impl Hosts {
     }
 
     /// Records that a service runs.
-    pub(crate) fn note(&self, live: &Arc<Live>) {
+    pub(crate) fn track(&self, live: &Arc<Live>) {
         let mut running = locked(&self.0.running);
         running.retain(|one| one.strong_count() > 0);
         running.push(Arc::downgrade(live));

@@ -58,8 +58,8 @@ impl Backend for InProcess {
         let queue = state.queue(job)?;
         // Nothing freezes the service before it runs: it is launched below.
         state.prepare(thread, job, None, || ())?;
-        let (says_ready, version, folder) =
-            (service.says_ready, service.version, job.folder.clone());
+        let (signals_ready, version, folder) =
+            (service.signals_ready, service.version, job.folder.clone());
         let service = queue.wait(move |_| service.begin(&folder))??;
         let ports = ports_of(&job.spec).map_err(StartError::NoPort)?;
         let bound = u64::try_from(run.kill_bound.as_nanos()).unwrap_or(u64::MAX);
@@ -73,18 +73,18 @@ impl Backend for InProcess {
             run_id: thread.run_id,
             folder: job.folder.clone(),
             ports: ports.clone(),
-            says_ready,
+            signals_ready,
             version,
             valid_until,
             reports: thread.reports.clone(),
             wake: thread.wake.clone(),
         };
         let live = Live::start(service, start, &self.tasks);
-        hosts.note(&live);
+        hosts.track(&live);
         let _first = thread.shared.pause.set(live.clone());
         let _first = thread.shared.ports.set(ports.clone());
         thread.launch()();
-        let when_ready = report_start(thread, run.epoch, ports, says_ready);
+        let when_ready = report_start(thread, run.epoch, ports, signals_ready);
         let keeper = keep_addresses(thread, job, &live);
         let watch = Watch { thread, live: &live, hosts, bound, first: run.until.0, keeper };
         Ok(finish(&live, hosts, &queue, watch.watch(when_ready)))
@@ -118,15 +118,16 @@ fn keep_addresses(thread: &Thread, job: &Job, live: &Arc<Live>) -> Option<Keeper
     keeper.inspect_err(|error| thread.report_address(&error.to_string())).ok()
 }
 
-/// Reports that the service runs. Returns what to report when it says that it can be reached, if it will say so.
+/// Reports that the service runs. If the service signals its readiness itself, returns the report to send at that
+/// moment.
 fn report_start(
     thread: &Thread,
     epoch: Epoch,
     ports: List<(Name, u16), PORTS_MAX>,
-    says_ready: bool,
+    signals_ready: bool,
 ) -> Option<Report> {
     let started = Report::Started { epoch, ports };
-    if says_ready {
+    if signals_ready {
         thread.report(Report::Prepares { epoch });
         return Some(started);
     }
@@ -178,7 +179,7 @@ struct Ending {
 }
 
 impl Watch<'_> {
-    /// Watches the service until it ends. `when_ready` is what to report when it says that it can be reached.
+    /// Watches the service until it ends. `when_ready` is the report to send when the service signals its readiness.
     fn watch(mut self, mut when_ready: Option<Report>) -> Exit {
         let mut timer = clock::Timer::new().ok();
         let mut ending = Ending::default();

@@ -75,9 +75,9 @@ pub(crate) enum Host {
 /// Where the path of a copy is resolved.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Root {
-    /// The folder of the service, and the name of the container. It counts if that container runs.
+    /// The folder of the service, and the name of the container. Used if that container runs.
     container: Option<(PathBuf, String)>,
-    /// Otherwise a folder of the board counts. It has no links in its path, and comes with the path inside of it.
+    /// Used otherwise: a folder of the board without links in its path, and the path inside that folder.
     folder: Result<(PathBuf, String), Refusal>,
     /// The user who reads and writes, if it is not that of the agent.
     owner: Option<Owner>,
@@ -141,11 +141,11 @@ impl Workloads {
     /// An instance on this board. `spec` is its order in the table.
     pub(crate) fn site(&self, instance: &Instance, spec: Option<ServiceSpec>) -> Site {
         let launcher = &self.backends.shims.launcher;
-        let turns =
+        let everywhere =
             Ordinal::ALL.map(|it| (it.instance(&instance.service), &self.everywhere.workers));
         let shim = [(instance.clone(), &self.workers)]
             .into_iter()
-            .chain(turns)
+            .chain(everywhere)
             .find_map(|(it, all)| launcher.files(&it.service, it.ordinal).ok().zip(all.shim(&it)));
         let (name, folder) = (instance.to_string(), self.folder(instance));
         Site { name, folder, spec, shim, program: launcher.program().to_owned() }
@@ -340,8 +340,8 @@ fn in_volume(
     Ok((state.join(volume), format!("{part}{inside}")))
 }
 
-/// The rest of `path` after the folder `top`. It is empty or begins with `/`, and keeps a `/` or `/.` at its end. None:
-/// `path` lies elsewhere, or leaves `top` through `..`.
+/// The rest of `path` after the folder `top`. The rest is empty or begins with `/`, and keeps a `/` or `/.` at its end.
+/// None: `path` is outside of `top`, or leaves `top` through `..`.
 fn below(path: &str, top: &str) -> Option<String> {
     let inside = Path::new("/").join(path);
     let inside = inside.strip_prefix(Path::new("/").join(top)).ok()?;

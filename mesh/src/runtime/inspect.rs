@@ -59,8 +59,8 @@ impl Home {
         snapshots::describe(&self.path().join(SERVICES).join(service))
     }
 
-    /// Gives back what this board has outside of this folder, so that the folder can be removed: mounted state folders, the
-    /// folder with the sockets of services, and the firewall rules for containers. Call it when the board has ended
+    /// Releases what this board holds outside of this folder, so that the folder can be removed: mounted state folders,
+    /// the folder with the sockets of services, and the firewall rules for containers. Call it when the board has ended
     /// permanently. Returns false, and does nothing, while a service still runs.
     pub fn release(&self) -> bool {
         let run = self.path().join(RUN);

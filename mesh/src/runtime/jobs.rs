@@ -24,7 +24,7 @@ use super::error::StartError;
 use super::state::State;
 use super::worker::{Thread, exit_of};
 
-/// The end of the name of the variable with the number of a run.
+/// The suffix of the variable with the number of a run.
 const NUMBER: &str = "RUN";
 
 impl Workloads {
@@ -33,7 +33,7 @@ impl Workloads {
         self.reader = Some(reader);
     }
 
-    /// Reports the due times of a job. The node repeats a question that is lost.
+    /// Reports the due times of a job. The node repeats a request that is lost.
     pub(crate) fn report_due_times(&self, instance: Instance, question: Question) {
         let workers = self.workers();
         // The time zone is a file on a disk that may hang.
@@ -44,13 +44,13 @@ impl Workloads {
     }
 
     /// Reports how the last run of a job has ended, in case that the agent before this one has not seen it.
-    pub(super) fn report_last_run(&self, what: &instance::Instance, ended: &wire::Exit) {
+    pub(super) fn report_last_run(&self, config: &instance::Instance, ended: &wire::Exit) {
         let number =
-            what.env.get(&format!("{JOB_VARIABLES}{NUMBER}")).and_then(|it| it.parse().ok());
-        let Some(number) = number.filter(|_| is_service_name(&what.service)) else { return };
-        let instance = Instance { service: Name::capped(&what.service), ordinal: what.ordinal };
+            config.env.get(&format!("{JOB_VARIABLES}{NUMBER}")).and_then(|it| it.parse().ok());
+        let Some(number) = number.filter(|_| is_service_name(&config.service)) else { return };
+        let instance = Instance { service: Name::capped(&config.service), ordinal: config.ordinal };
         let (exit, at) = (exit_of(&ended.how, ended.cause), ended.at_unix_ms / 1000);
-        self.workers.report(&instance, Report::Ran { epoch: Epoch(what.epoch), number, exit, at });
+        self.workers.report(&instance, Report::Ran { epoch: Epoch(config.epoch), number, exit, at });
     }
 }
 
@@ -64,7 +64,7 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), StartError> {
 
 /// One start of a job.
 pub(super) struct JobStart {
-    /// None: the job is only prepared.
+    /// The run to execute. None: the job is only prepared.
     pub(super) turn: Option<Turn>,
     pub(super) reader: Option<Reader>,
     pub(super) tasks: tokio::runtime::Handle,

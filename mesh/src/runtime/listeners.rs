@@ -17,7 +17,8 @@ pub(super) fn has_clients(ports: &[u16]) -> bool {
     !sockets_on(ports, &OPEN).is_empty()
 }
 
-/// Whether a process below this shim listens on the TCP port. It is assumed of a process whose files cannot be listed. Blocks.
+/// Whether a process below this shim listens on the TCP port. A process whose files cannot be listed counts as
+/// listening. Blocks.
 pub(super) fn is_below(shim: Pid, port: u16) -> bool {
     let sockets = sockets_on(&[port], &[LISTEN]);
     tree::below(shim).unwrap_or_default().iter().any(|process| {

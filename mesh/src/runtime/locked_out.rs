@@ -16,7 +16,7 @@ use crate::copies::folder::{Mark, links};
 
 const WRITE: u32 = 0o2;
 const ENTER: u32 = 0o1;
-/// The bit of `CAP_DAC_OVERRIDE`: modes do not hold for this process.
+/// The bit of `CAP_DAC_OVERRIDE`: file permissions do not apply to this process.
 const OVERRIDES: u64 = 1 << 1;
 const ACCESS_LIST: &str = "system.posix_acl_access";
 
@@ -25,7 +25,7 @@ const ACCESS_LIST: &str = "system.posix_acl_access";
 struct Rights {
     uid: u32,
     groups: Vec<u32>,
-    everywhere: bool,
+    overrides_modes: bool,
 }
 
 /// Why no process of a service can write its state, and what to do. `None` if one can, or if that is unknown.
@@ -38,7 +38,7 @@ pub(super) fn find(shim: Pid, service: &Path, hidden: Option<&Path>) -> Option<S
     let state = Mark::read(service).ok()??.state;
     links::resolve(service, &state).ok()?;
     let state = service.join(state);
-    // The first one is the init, which is not part of the service.
+    // The first process is the init, which is not part of the service.
     let processes =
         tree::below(shim).ok()?.into_iter().skip(1).filter(|process| !process.is_dead());
     let all: Vec<Rights> = processes.filter_map(|process| Rights::of(process.pid)).collect();
@@ -79,13 +79,13 @@ impl Rights {
             line.map(str::split_ascii_whitespace)
         };
         let number = |word: &str| word.parse::<u32>().ok();
-        // Of the four numbers, the last one counts for files.
+        // Of the four ids, the last one applies to file access.
         let gid = words("Gid:")?.next_back().and_then(number)?;
         let capabilities = u64::from_str_radix(words("CapEff:")?.next()?, 16).ok()?;
         Some(Self {
             uid: words("Uid:")?.next_back().and_then(number)?,
             groups: words("Groups:")?.filter_map(number).chain([gid]).collect(),
-            everywhere: capabilities & OVERRIDES != 0,
+            overrides_modes: capabilities & OVERRIDES != 0,
         })
     }
 
@@ -106,7 +106,7 @@ impl Rights {
             false => mode,
         };
         // An access control list may give the right to single users.
-        self.everywhere || class & right != 0 || lgetxattr(folder, ACCESS_LIST, &mut [0; 0]).is_ok()
+        self.overrides_modes || class & right != 0 || lgetxattr(folder, ACCESS_LIST, &mut [0; 0]).is_ok()
     }
 }
 
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn the_first_closed_folder_is_found() {
         let rights = Rights::parse(STATUS).unwrap();
-        assert_eq!(rights, Rights { uid: 102, groups: vec![4, 106, 106], everywhere: false });
+        assert_eq!(rights, Rights { uid: 102, groups: vec![4, 106, 106], overrides_modes: false });
         let root = Rights::parse(&STATUS.replace("0000\n", "01ff\n")).unwrap();
         let scratch = hedgerow_testkit::temp_dir();
         let home = scratch.path().to_owned();

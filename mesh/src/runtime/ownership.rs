@@ -52,7 +52,8 @@ fn chown_one(folder: &Folder, path: &Path, owner: Option<&Owner>) -> Result<(), 
     }
 }
 
-/// Opens the folder of a service that ran here under a release that closed it, so that its user can be tried.
+/// Opens the folder of a service to all users, if an earlier release made it private. Then a check can run as the
+/// service's user.
 pub(super) fn open_old(folder: &Path) {
     if let Ok(folder) = Folder::open(folder)
         && let Ok(found) = Status::of(&folder)
@@ -81,10 +82,10 @@ pub(super) fn hand_over(
         resolved => resolved?,
     };
     let own = Folder::open(service).map_err(failed)?;
-    for above in Path::new(state).ancestors().skip(1).filter(|it| !it.as_os_str().is_empty()) {
+    for parent in Path::new(state).ancestors().skip(1).filter(|it| !it.as_os_str().is_empty()) {
         // Files behind a link to another disk do not belong to the service.
-        if let Ok(folder) = own.folder(above) {
-            chown_one(&folder, &service.join(above), owner)?;
+        if let Ok(folder) = own.folder(parent) {
+            chown_one(&folder, &service.join(parent), owner)?;
         }
     }
     let folder = Folder::open_real(resolved.real).map_err(failed)?;
@@ -151,9 +152,9 @@ fn change(
     Ok(())
 }
 
-fn chown_result(folder: &Path, owner: &Owner, given: io::Result<()>) -> Result<(), StartError> {
+fn chown_result(folder: &Path, owner: &Owner, result: io::Result<()>) -> Result<(), StartError> {
     let user = owner.name();
-    match given {
+    match result {
         // Root is refused where files have no owners, as on FAT, or where another computer decides, as with NFS.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             tracing::warn!(%error, "{} cannot be given to user `{user}` on this file system", folder.display());
@@ -168,7 +169,7 @@ fn chown_result(folder: &Path, owner: &Owner, given: io::Result<()>) -> Result<(
 }
 
 fn open(folder: &Folder, found: &Status) {
-    // Another user has chosen the mode.
+    // If another user owns the folder, that user has chosen its mode.
     if found.uid == geteuid().as_raw() && found.mode & OPEN != OPEN {
         // Some file systems have no modes.
         let _ = folder.set_mode("", found.mode | OPEN);
@@ -187,7 +188,7 @@ mod tests {
 
     use super::*;
 
-    /// A service's folder with a state of this owner, which has a program with a special right.
+    /// A service's folder with a state of this owner, which has a setuid program.
     fn service(of: (u32, u32)) -> (tempfile::TempDir, std::path::PathBuf) {
         let scratch = hedgerow_testkit::temp_dir();
         let service = scratch.path().join("service");

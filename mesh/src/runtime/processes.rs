@@ -51,9 +51,9 @@ impl Backend for Processes {
         // A service with containers may have had this name.
         let _ = Folder::open(&job.folder).and_then(|folder| folder.remove_tree(CONTAINERS));
         let command = job.spec.command.iter().map(ToString::to_string).collect();
-        let what = self.0.describe(job, run, command)?;
-        let started = self.0.start(thread, (job, run), &what, owner)?;
-        Ok(started.map_or(Exit::Stopped, |handle| self.adopt(thread, &what, handle)))
+        let config = self.0.describe(job, run, command)?;
+        let started = self.0.start(thread, (job, run), &config, owner)?;
+        Ok(started.map_or(Exit::Stopped, |handle| self.adopt(thread, &config, handle)))
     }
 
     fn prepare_job(&self, thread: &Thread, job: &Job, state: State) -> Result<(), NotRun> {
@@ -63,8 +63,8 @@ impl Backend for Processes {
         Ok(self.check(job).unwrap_or(Ok(()))?)
     }
 
-    fn adopt(&self, thread: &Thread, what: &Instance, handle: Handle) -> Exit {
-        let ports = ports_of(what);
+    fn adopt(&self, thread: &Thread, config: &Instance, handle: Handle) -> Exit {
+        let ports = ports_of(config);
         let command = self.0.launcher.health_command(&handle);
         let target = Target { command, ..Target::on_board(ports.clone()) };
         thread.watch(handle, Watched { ports, target, stop_grace: Duration::ZERO }, &self.0.tasks)

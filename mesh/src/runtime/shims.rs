@@ -51,7 +51,7 @@ impl Shims {
             let number = if port.port == 0 { free.next().unwrap_or_default() } else { port.port };
             (port.name.to_string(), number)
         });
-        let given = job.spec.env.iter().map(|(name, value)| (name.to_string(), value.to_string()));
+        let own_env = job.spec.env.iter().map(|(name, value)| (name.to_string(), value.to_string()));
         let used = job.spec.later.access.uses.iter().map(|(name, port)| {
             let variable = format!("{name}_{port}").to_ascii_uppercase().replace(['-', '.'], "_");
             (variable, entrance(&job.instance.to_string(), (name, *port)).to_string())
@@ -63,7 +63,7 @@ impl Shims {
             spec: run.digest.to_string(),
             node: self.node.to_string(),
             command,
-            env: given.chain(used).chain(job.variables.clone()).collect(),
+            env: own_env.chain(used).chain(job.variables.clone()).collect(),
             ports: ports.collect(),
             folder: job.folder.clone(),
             kill_bound_ms: u32::try_from(run.kill_bound.as_millis()).unwrap_or(u32::MAX),
@@ -85,7 +85,7 @@ impl Shims {
         &self,
         thread: &Thread,
         (job, run): (&Job, &Run),
-        what: &instance::Instance,
+        config: &instance::Instance,
         owner: Option<Owner>,
     ) -> Result<Option<Handle>, StartError> {
         if thread.was_stopped() {
@@ -101,11 +101,11 @@ impl Shims {
         let launcher = launcher.with_containers(labelled.map(|it| it.name.clone()).collect());
         // The preparation may have taken a while. By now the lease may be longer, or over.
         let until = run.until.0.max(thread.until());
-        let handle = launcher.start(what, until)?;
+        let handle = launcher.start(config, until)?;
         thread.report(match later.health.is_given() {
             // Clients are routed to the instance once it has passed its first check.
             true => Report::Prepares { epoch },
-            false => Report::Started { epoch, ports: ports_of(what) },
+            false => Report::Started { epoch, ports: ports_of(config) },
         });
         Ok(Some(handle))
     }
@@ -123,6 +123,6 @@ pub(super) fn refuse_taken_ports(
     }
 }
 
-pub(super) fn ports_of(what: &instance::Instance) -> Ports {
-    List::capped(what.ports.iter().map(|(name, port)| (Name::capped(name), *port)))
+pub(super) fn ports_of(config: &instance::Instance) -> Ports {
+    List::capped(config.ports.iter().map(|(name, port)| (Name::capped(name), *port)))
 }

@@ -14,7 +14,8 @@ use crate::copies::store_worker::{Queue, StoreWorker, StoreWorkers};
 
 /// The state with which a run begins.
 pub(super) enum State {
-    /// The node has chosen it. The stores must not stay open while a service runs, so this is used up at the start.
+    /// The node has chosen the state. The stores must not stay open while a service runs, so the start consumes this
+    /// value.
     Chosen {
         stores: StoreWorkers,
         epoch: Epoch,
@@ -26,7 +27,7 @@ pub(super) enum State {
         taken_over: bool,
         replays_log: bool,
     },
-    /// It is in the folder already, and no store knows about the run.
+    /// The state is in the folder already, and no store knows about the run.
     InPlace,
 }
 

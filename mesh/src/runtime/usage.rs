@@ -28,12 +28,12 @@ use crate::board::facts::bytes_in;
 const INTERVAL: Duration = Duration::from_secs(10);
 /// A report may be early or late by this time, so that it shares its sample with telemetry.
 const TIME_TOLERANCE: Duration = Duration::from_secs(1);
-/// A PSS is read again if the resident size differs by this fraction …
+/// A PSS is read again if the resident size differs by this fraction.
 const TOLERANCE_DIVISOR: u64 = 32;
-/// … or after this time, since other programs begin and cease to share pages.
+/// A PSS is also read again after this time, since other programs start and stop sharing pages.
 const PSS_AGE_MAX: Duration = Duration::from_secs(300);
-/// The pages of a process cannot be read while it waits for one, as on a board that swaps. The other values matter most
-/// then.
+/// The PSS of a process cannot be read while the process waits for a page, as on a board that swaps. The other metrics
+/// matter most then, so they must not wait.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The names that the processes of a shim give themselves.
 const SHIM_NAMES: [&str; 4] = ["hedgerow-shim", "hedgerow-init", "hedgerow-writer", "hedgerow-lan"];
@@ -64,14 +64,14 @@ pub(crate) type Measurement = BTreeMap<Instance, InstanceUsage>;
 /// What an instance with a shim uses.
 pub(crate) struct InstanceUsage {
     epoch: Epoch,
-    pub(crate) whole: Usage,
+    pub(crate) total: Usage,
     pub(crate) containers: BTreeMap<String, Usage>,
 }
 
 /// What an instance or a container uses.
 #[derive(Clone, Copy)]
 pub(crate) struct Usage {
-    /// It differs for each run. The CPU times of two runs cannot be compared.
+    /// An id that differs for each run. The CPU times of two runs cannot be compared.
     pub(crate) run: u64,
     /// When the CPU time was read.
     pub(crate) at: Instant,
@@ -111,13 +111,13 @@ impl Meter {
 
     /// Reports the memory of each instance repeatedly. `with_others`: that of other programs, too.
     pub(crate) fn start(mut self, with_others: bool) -> io::Result<Metering> {
-        let ((sender, others), (ask, asked)) = (mpsc::channel(1), sync::sync_channel(1));
+        let ((sender, others), (ask, requests)) = (mpsc::channel(1), sync::sync_channel(1));
         let gauge = Gauge(ask);
         thread::Builder::new().name("hedgerow-usage".to_owned()).spawn(move || {
             let mut reported = Instant::now();
             loop {
                 let wait = (INTERVAL + TIME_TOLERANCE).saturating_sub(reported.elapsed());
-                let answer = match asked.recv_timeout(wait) {
+                let answer = match requests.recv_timeout(wait) {
                     Err(RecvTimeoutError::Disconnected) => return,
                     answer => answer.ok(),
                 };
@@ -140,7 +140,7 @@ impl Meter {
     fn report(&self, measurement: &Measurement, others: Option<&mpsc::Sender<u64>>) {
         let _ = others.and_then(|others| others.try_send(others_beside(measurement)?).ok());
         for (instance, used) in placed(measurement) {
-            let (epoch, bytes) = (used.epoch, used.whole.memory_bytes);
+            let (epoch, bytes) = (used.epoch, used.total.memory_bytes);
             self.workers.report(instance, Report::Memory { epoch, bytes });
         }
     }
@@ -152,10 +152,10 @@ impl Meter {
         // Only an instance whose group lacks a value needs the walk through all processes.
         let below = LazyCell::new(|| tree::below_each(&shims).ok());
         let (before, mut measurement) = (std::mem::take(&mut self.trees), Measurement::new());
-        for (place, (instance, epoch, shim)) in all.into_iter().enumerate() {
+        for (index, (instance, epoch, shim)) in all.into_iter().enumerate() {
             let group = self.group(&instance);
             let processes =
-                || Some(below.as_ref()?[place].iter().map(|it| it.pid).chain([shim]).collect());
+                || Some(below.as_ref()?[index].iter().map(|it| it.pid).chain([shim]).collect());
             let mut measure = |container, run, group: Option<&Cgroup>, processes: Processes| {
                 let in_group = group.and_then(Cgroup::memory_bytes).map(|bytes| (bytes, 0));
                 let (memory_bytes, shim_bytes) = in_group.or_else(|| {
@@ -169,14 +169,14 @@ impl Meter {
                 Some(Usage { run, at: Instant::now(), cpu_time, memory_bytes, shim_bytes })
             };
             let run = shim.as_raw_nonzero().get().unsigned_abs().into();
-            let whole = measure(None, run, group.as_ref(), &processes)?;
+            let total = measure(None, run, group.as_ref(), &processes)?;
             let containers = group.iter().flat_map(Cgroup::containers);
             let containers = containers.filter_map(|(name, (run, group))| {
                 let processes = || Some(group.processes()).filter(|all| !all.is_empty());
                 Some((name.clone(), measure(Some(name), run, Some(&group), &processes)?))
             });
             let containers = containers.collect();
-            measurement.insert(instance, InstanceUsage { epoch, whole, containers });
+            measurement.insert(instance, InstanceUsage { epoch, total, containers });
         }
         Some(measurement)
     }
@@ -226,7 +226,7 @@ pub(crate) fn others_beside(measurement: &Measurement) -> Option<u64> {
     // The pages of this program's file count as available.
     let own = bytes_in(&read(getpid(), "status")?, "RssAnon")?;
     Some(used.saturating_sub(
-        own + placed(measurement).map(|(_, it)| it.whole.memory_bytes).sum::<u64>(),
+        own + placed(measurement).map(|(_, it)| it.total.memory_bytes).sum::<u64>(),
     ))
 }
 

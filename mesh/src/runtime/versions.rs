@@ -22,10 +22,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The last check of each service that this program hosts.
 #[derive(Debug, Default)]
-pub(super) struct Versions(Mutex<BTreeMap<Instance, Asked>>);
+pub(super) struct Versions(Mutex<BTreeMap<Instance, LastCheck>>);
 
 #[derive(Debug)]
-struct Asked {
+struct LastCheck {
     order: SpecHash,
     spec: ServiceSpec,
     /// The epoch of the last state that caused a check, and the time of that check.
@@ -44,8 +44,8 @@ impl Workloads {
         let service = spec.and_then(|_| self.backends.hosts.registered(&instance.service));
         if let Some(spec) = spec.filter(|_| service.is_some()) {
             let mut all = locked(&self.versions.0);
-            let fetched = all.get(instance).and_then(|asked| asked.fetched);
-            all.insert(instance.clone(), Asked { order, spec: spec.clone(), fetched });
+            let fetched = all.get(instance).and_then(|last| last.fetched);
+            all.insert(instance.clone(), LastCheck { order, spec: spec.clone(), fetched });
         }
         let found = service.and_then(|it| Some((it, self.store_workers.known(instance)?)));
         move || {
@@ -59,13 +59,13 @@ impl Workloads {
     /// A state of this epoch has arrived. Repeats the check of a hosted service, since the state may have another version.
     pub(crate) fn on_fetched(&self, instance: &Instance, epoch: Epoch, swarm: &Swarm) {
         let mut all = locked(&self.versions.0);
-        let Some(asked) = all.get_mut(instance) else { return };
-        if asked.fetched.is_some_and(|(known, at)| known == epoch && at.elapsed() < CHECK_INTERVAL)
+        let Some(last) = all.get_mut(instance) else { return };
+        if last.fetched.is_some_and(|(known, at)| known == epoch && at.elapsed() < CHECK_INTERVAL)
         {
             return;
         }
-        asked.fetched = Some((epoch, Instant::now()));
-        let (order, spec) = (asked.order, asked.spec.clone());
+        last.fetched = Some((epoch, Instant::now()));
+        let (order, spec) = (last.order, last.spec.clone());
         drop(all);
         self.check(instance.clone(), order, Some(spec), None, swarm);
     }

@@ -1,8 +1,8 @@
 //! The thread between one shim and the parts of the agent that use it.
 //!
-//! It never waits for a disk, nor for an answer of the shim. It sends each request at once, and takes the
-//! answers as they come. So it passes on an extension of the lease while the service is being frozen or
-//! captured, or waits for its commits.
+//! The thread never waits for a disk, nor for an answer of the shim. It sends each request at once, and handles the
+//! answers as they come. So it forwards an extension of the lease even while the service is being frozen or captured,
+//! or waits for its commits.
 
 use std::cell::Cell;
 use std::os::fd::OwnedFd;
@@ -29,7 +29,7 @@ use crate::copies::capture::FreezeError;
 /// How long a service may take to end by itself after `SIGTERM`.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 const SIGKILL: i32 = 9;
-/// The low bits of a ticket are the shim's own number of a commit.
+/// The low bits of a commit's id (`ticket`) are the shim's own number of the commit.
 const TICKET_BITS: u32 = 32;
 
 /// The thread's side of the queues.
@@ -47,14 +47,14 @@ pub(super) struct Thread {
 
 /// What this thread has asked of its shim.
 #[derive(Default)]
-struct Asked {
+struct ShimState {
     /// The end of the lease that was last sent to the shim.
     until: u64,
     /// The request to freeze the service, and the caller that waits for the answer.
     freeze: Option<(u64, sync::SyncSender<FreezeResult>)>,
     /// True as long as the service is frozen; shared with the caller that froze it.
     stayed_frozen: Option<Arc<AtomicBool>>,
-    /// The same for the health checks.
+    /// True as long as the service is frozen; shared with the health checks.
     is_frozen: Arc<AtomicBool>,
     /// The health checks, until the service is asked to end.
     checks: Option<Checks>,
@@ -123,7 +123,7 @@ impl Thread {
         stopped
     }
 
-    /// Passes orders and reports on, until the shim has ended.
+    /// Forwards orders and reports, until the shim has ended.
     pub(super) fn watch(
         &self,
         mut handle: Handle,
@@ -135,22 +135,22 @@ impl Thread {
         let is_frozen = self.shared.is_frozen.clone();
         let checks = Checks::start(tasks, &health, target, is_frozen.clone(), self.wake.clone());
         let stop_grace = stop_grace.max(STOP_GRACE);
-        let mut asked = Asked { checks, is_frozen, stop_grace, ..Asked::default() };
+        let mut state = ShimState { checks, is_frozen, stop_grace, ..ShimState::default() };
         let _first = self.shared.ports.set(ports.clone());
         self.shared.shim.store(handle.shim_pid(), Ordering::Relaxed);
         // The answer says what this service can reach. If there is none, the shim is gone.
         let _ = handle.connection().send(Request::Status);
         loop {
-            if let Err(error) = self.pass_on(&mut handle, &mut asked) {
+            if let Err(error) = self.send_requests(&mut handle, &mut state) {
                 // If the shim is gone, the next report says so.
                 tracing::debug!(instance = %self.instance, %error, "the shim cannot be asked");
             }
-            match asked.checks.as_ref().and_then(Checks::verdict) {
+            match state.checks.as_ref().and_then(Checks::verdict) {
                 Some(Verdict::Works) => {
                     self.report(Report::Started { epoch: self.epoch, ports: ports.clone() });
                 }
                 Some(Verdict::Fails(why)) => {
-                    asked.unhealthy = Some(why);
+                    state.unhealthy = Some(why);
                     let _ = handle.connection().send(Request::Kill);
                 }
                 None => {}
@@ -163,18 +163,18 @@ impl Thread {
                             self.instance
                         );
                     }
-                    return match asked.unhealthy {
+                    return match state.unhealthy {
                         Some(why) if exit.cause == Cause::Killed => Exit::Unhealthy { why },
                         _ => exit_of(&exit.how, exit.cause),
                     };
                 }
                 Ok(Some(Message::Notice(notice))) => {
-                    self.note(&notice);
+                    self.on_notice(&notice);
                     continue;
                 }
                 Ok(Some(Message::Reply { id, reply })) => {
-                    if self.on_reply(&mut asked, id, &reply) {
-                        asked.mark_thawed();
+                    if self.on_reply(&mut state, id, &reply) {
+                        state.mark_thawed();
                         let _ = handle.connection().send(Request::Thaw);
                     }
                     continue;
@@ -193,40 +193,40 @@ impl Thread {
     }
 
     /// Sends all new requests to the shim. The lease comes first.
-    fn pass_on(&self, handle: &mut Handle, asked: &mut Asked) -> Result<(), ClientError> {
+    fn send_requests(&self, handle: &mut Handle, state: &mut ShimState) -> Result<(), ClientError> {
         let connection = handle.connection();
         connection.flush()?;
         let until = self.until();
-        if until > asked.until {
+        if until > state.until {
             connection.extend(until)?;
-            asked.until = until;
+            state.until = until;
         }
         while let Ok(order) = self.orders.try_recv() {
             match order {
                 Order::Freeze(answer) => match connection.send(Request::Freeze) {
-                    Ok(call) => asked.freeze = Some((call, answer)),
+                    Ok(call) => state.freeze = Some((call, answer)),
                     Err(error) => drop(answer.try_send(Err(FreezeError::Shim(error)))),
                 },
                 Order::Thaw => {
-                    asked.mark_thawed();
+                    state.mark_thawed();
                     connection.send(Request::Thaw)?;
                 }
                 Order::Finish => {
-                    asked.mark_thawed();
+                    state.mark_thawed();
                     // A check would count as a client, and a failed one would kill the service.
-                    asked.checks = None;
+                    state.checks = None;
                     connection.send(Request::Thaw)?;
                 }
                 Order::Stop => {
-                    asked.mark_thawed();
+                    state.mark_thawed();
                     // A service that is about to end need not answer.
-                    asked.checks = None;
-                    let grace_ms = u32::try_from(asked.stop_grace.as_millis()).unwrap_or(u32::MAX);
+                    state.checks = None;
+                    let grace_ms = u32::try_from(state.stop_grace.as_millis()).unwrap_or(u32::MAX);
                     connection.send(Request::Stop { grace_ms })?;
                 }
                 Order::Kill => drop(connection.send(Request::Kill)?),
                 Order::Unhealthy(why) => {
-                    asked.unhealthy = Some(why);
+                    state.unhealthy = Some(why);
                     connection.send(Request::Kill)?;
                 }
                 Order::Commit { ticket, outcome } => {
@@ -241,7 +241,7 @@ impl Thread {
     }
 
     /// Returns true if the service is frozen now, but no caller waits for that any more.
-    fn on_reply(&self, asked: &mut Asked, id: u64, reply: &Reply) -> bool {
+    fn on_reply(&self, state: &mut ShimState, id: u64, reply: &Reply) -> bool {
         if let Reply::Refused(refusal) = reply {
             tracing::debug!(instance = %self.instance, %refusal, "the shim refused");
         }
@@ -257,25 +257,25 @@ impl Thread {
                 }
             }
         }
-        let Some((_, answer)) = asked.freeze.take_if(|(call, _)| *call == id) else {
+        let Some((_, answer)) = state.freeze.take_if(|(call, _)| *call == id) else {
             return false;
         };
-        let stands = match reply {
+        let result = match reply {
             Reply::Ok => {
                 let stayed_frozen = Arc::new(AtomicBool::new(true));
-                asked.stayed_frozen = Some(stayed_frozen.clone());
-                asked.is_frozen.store(true, Ordering::Release);
+                state.stayed_frozen = Some(stayed_frozen.clone());
+                state.is_frozen.store(true, Ordering::Release);
                 Ok(stayed_frozen)
             }
             Reply::Refused(refusal) => Err(FreezeError::Refused(refusal.clone())),
             other => Err(FreezeError::Unexpected(Box::new(other.clone()))),
         };
-        let frozen = stands.is_ok();
+        let frozen = result.is_ok();
         // The caller may not wait any more.
-        answer.try_send(stands).is_err() && frozen
+        answer.try_send(result).is_err() && frozen
     }
 
-    fn note(&self, notice: &Notice) {
+    fn on_notice(&self, notice: &Notice) {
         let instance = &self.instance;
         match notice {
             Notice::CommitRequested { id } => match ticket_of(*id, self.run_id) {
@@ -306,7 +306,7 @@ pub(super) fn report_address(
     let _ = reports.blocking_send((instance.clone(), Report::Address { epoch, why }));
 }
 
-impl Asked {
+impl ShimState {
     /// Marks the service as no longer frozen, also for a caller that relies on the freeze.
     fn mark_thawed(&mut self) {
         if let Some(stayed_frozen) = self.stayed_frozen.take() {

@@ -34,7 +34,7 @@ const ORDERS_MAX: usize = 64;
 pub(crate) struct Workers {
     all: Arc<Mutex<BTreeMap<Instance, Worker>>>,
     reports: mpsc::Sender<Reported>,
-    /// Shims number their commits from one. With this number in front, no two commits of one agent are alike.
+    /// Shims number their commits from one. With the run id as a prefix, all commit ids of one agent are unique.
     run_ids: Arc<AtomicU32>,
     /// Services that stay frozen after their last capture, until they are thawed.
     last: Arc<Mutex<BTreeMap<Instance, Arc<AtomicBool>>>>,
@@ -53,7 +53,7 @@ pub(super) struct Worker {
 /// The facts that a thread and its handle share.
 #[derive(Debug, Default)]
 pub(super) struct Shared {
-    /// The newest end of the lease. It is not an order, since an order could be lost in a full queue.
+    /// The newest end of the lease. It is not an `Order`, since an order could be lost in a full queue.
     pub(super) until: AtomicU64,
     /// Whether the service may be running: from then on it can be frozen.
     pub(super) launched: AtomicBool,

@@ -11,7 +11,8 @@ use crate::copies::snapshots::is_own_folder;
 const ON_OWN_DISK: &str =
     "its state folder is a link or has a mounted disk: set `replicate.engine` to \"log\"";
 
-/// Fails if this board cannot keep what the service is promised. Any other service rather runs without the log than not at all.
+/// Fails if the service has `fsync = "strict"` and this board cannot write the log. Any other service runs without the
+/// log instead.
 pub(super) fn check(spec: &ServiceSpec) -> Result<(), StartError> {
     match spec.later.log {
         Some(Fsync::Strict) => hedgerow_files::check().map_err(StartError::NoLog),

@@ -78,10 +78,10 @@ impl History {
         Self { memory: Mutex::default(), ring: Mutex::new(Ring::new(home)) }
     }
 
-    /// Records a sample at the unix second `now`. `passed` is the time since the one before, by a clock that does not jump.
-    pub(crate) fn record(&self, now: u64, passed: Duration, sample: &BTreeMap<Subject, Readings>) {
+    /// Records a sample at the unix second `now`. `elapsed` is the time since the one before, by a clock that does not jump.
+    pub(crate) fn record(&self, now: u64, elapsed: Duration, sample: &BTreeMap<Subject, Readings>) {
         let memory = &mut *self.memory();
-        let expected = now.saturating_sub(passed.as_secs());
+        let expected = now.saturating_sub(elapsed.as_secs());
         // The first sample comes within a second, and a cell needs a whole one.
         let start = expected.min(now.saturating_sub(1));
         let (mut first, mut last) = memory.sampled.unwrap_or((start, start));

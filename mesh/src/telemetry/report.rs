@@ -109,12 +109,12 @@ fn bound(readings: &mut Readings) {
 /// Keeps the first entries that are valid.
 pub(super) fn keep<T>(
     all: &mut BTreeMap<String, T>,
-    most: usize,
-    mut is_sound: impl FnMut(&str, &mut T) -> bool,
+    max: usize,
+    mut is_valid: impl FnMut(&str, &mut T) -> bool,
 ) {
     let mut kept = 0;
     all.retain(|name, it| {
-        let stays = kept < most && is_sound(name, it);
+        let stays = kept < max && is_valid(name, it);
         kept += usize::from(stays);
         stays
     });

@@ -31,7 +31,7 @@ struct Counters {
     /// Bytes in and out.
     network: Sensed<[u64; 2]>,
     written_bytes: Sensed<u64>,
-    /// For each package of the processor: microjoules, and the count at which they begin again.
+    /// For each package of the processor: microjoules, and the value at which the counter wraps.
     energy: Sensed<Vec<[u64; 2]>>,
 }
 
@@ -160,8 +160,8 @@ impl Sensors {
     fn written_bytes(&self) -> Sensed<u64> {
         let read = || {
             let device = self.device()?;
-            let whole = if device.join("partition").exists() { device.join("..") } else { device };
-            word(&whole.join("stat")).split_whitespace().nth(6)?.parse::<u64>().ok()
+            let disk = if device.join("partition").exists() { device.join("..") } else { device };
+            word(&disk.join("stat")).split_whitespace().nth(6)?.parse::<u64>().ok()
         };
         let sectors = read().ok_or("the data folder is not on a block device")?;
         Ok(sectors.saturating_mul(SECTOR_BYTES))
@@ -173,13 +173,13 @@ impl Sensors {
         if device.exists() {
             return Some(device);
         }
-        // The number of a btrfs is that of no device. Its mount names one.
+        // btrfs reports a virtual device number. Its mount entry names the real device.
         let (home, mounts) = (fs::canonicalize(&self.home).ok()?, self.text("proc/self/mounts"));
         let mounts = mounts.lines().filter_map(|line| {
             let mut fields = line.split(' ');
-            fields.next().zip(fields.next()).filter(|(_, place)| home.starts_with(place))
+            fields.next().zip(fields.next()).filter(|(_, point)| home.starts_with(point))
         });
-        let source = mounts.max_by_key(|(_, place)| place.len())?.0.strip_prefix("/dev/")?;
+        let source = mounts.max_by_key(|(_, point)| point.len())?.0.strip_prefix("/dev/")?;
         let source = self.root.join("dev").join(source);
         let source = fs::canonicalize(&source).unwrap_or(source);
         Some(self.root.join("sys/class/block").join(source.file_name()?))

@@ -14,7 +14,7 @@ pub(super) const PERCENTILES: [(&str, f64); 3] =
     [("latency_p50", 0.5), ("latency_p95", 0.95), ("latency_p99", 0.99)];
 /// The last bucket has no upper bound.
 pub(super) const BUCKETS: usize = LATENCY_BOUNDS_US.len() + 1;
-/// The metric of a bucket is this and its number.
+/// The prefix of the metric of a bucket. The number of the bucket follows.
 const BUCKET: &str = "bucket_";
 
 /// Requests in each bucket.
@@ -33,7 +33,7 @@ pub(crate) fn rates(
         let was = before.get(&(&now.service, &now.instance, &now.port)).copied().unwrap_or(&none);
         let values = &mut all.entry(now.service.clone()).or_default().values;
         let mut add = |metric: String, now: u64, was: u64| {
-            // A counter that has become smaller has begun again.
+            // A counter that has become smaller was reset.
             *values.entry(metric).or_default() +=
                 now.checked_sub(was).unwrap_or(now) as f64 / seconds;
         };

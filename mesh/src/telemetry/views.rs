@@ -57,7 +57,7 @@ pub struct Telemetry {
 }
 
 impl Telemetry {
-    /// Stands for the board in the topics of services.
+    /// The placeholder for the board name in the topics of services.
     pub const MESH: &str = "@mesh";
 
     /// The metrics of the topics `telemetry:@mesh:SERVICE/METRIC`.

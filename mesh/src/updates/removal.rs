@@ -16,7 +16,7 @@ impl Job<'_> {
             Step::Trial if is_ordered => self.remove_service(),
             Step::Commit => Ok(slots.erase()?),
             Step::Rollback if is_ordered => {
-                // A rollback that never ends would keep out the next release.
+                // The error is only logged: a rollback that never ends would block the next release.
                 if let Err(why) = self.run_service(slots.path(old.slot).join(&old.release.path)) {
                     tracing::error!("update: {} was not removed, but: {why}", old.release.name);
                 }

@@ -64,10 +64,10 @@ impl Job<'_> {
         let file = Arc::new(file);
         // The step does not depend on its log.
         let log = move |line: &str| drop(writeln!(&*file, "{}", clean(line)));
-        let note = log.clone();
+        let log_progress = log.clone();
         let orders = Orders::new(self.board.home.clone(), agent.clone(), move |progress| {
             if let Progress::Warning(line) | Progress::Note(line) = progress {
-                note(line);
+                log_progress(line);
             }
         })
         .suggesting(format!("hedgerow --home {}", quoted(&self.board.home)));

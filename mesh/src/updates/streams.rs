@@ -22,7 +22,7 @@ const QUEUE_MAX: usize = 128;
 /// An open stream keeps its link open, so an idle one is closed.
 const IDLE_MAX: Duration = Duration::from_secs(2);
 /// The longest time for one message.
-const MESSAGE_MAX: Duration = Duration::from_secs(120);
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(120);
 
 type Queued = (Vec<u8>, OwnedSemaphorePermit);
 
@@ -56,10 +56,10 @@ async fn send(swarm: Swarm, to: NodeId, mut queued: mpsc::Receiver<Queued>) -> i
         match timeout(IDLE_MAX, queued.recv()).await {
             Ok(Some((message, _permits))) => {
                 let frame = frame::encode(&message);
-                timeout(MESSAGE_MAX, stream.write_all(&frame)).await??;
-                timeout(MESSAGE_MAX, stream.flush()).await??;
+                timeout(MESSAGE_TIMEOUT, stream.write_all(&frame)).await??;
+                timeout(MESSAGE_TIMEOUT, stream.flush()).await??;
             }
-            Ok(None) => return timeout(MESSAGE_MAX, stream.close()).await?,
+            Ok(None) => return timeout(MESSAGE_TIMEOUT, stream.close()).await?,
             Err(_idle) => queued.close(),
         }
     }
@@ -70,12 +70,12 @@ pub(super) async fn receive(
     mut stream: BulkStream,
     events: sync::SyncSender<Event>,
 ) -> Option<()> {
-    // One message of a stream waits at a time, so the neighbours take turns.
-    let turn = Arc::new(Semaphore::new(1));
+    // Only one message of a stream is queued at a time, so all neighbours are served fairly.
+    let slot = Arc::new(Semaphore::new(1));
     loop {
-        let turn = turn.clone().acquire_owned().await.ok()?;
+        let slot = slot.clone().acquire_owned().await.ok()?;
         let message =
-            timeout(MESSAGE_MAX, read_frame(&mut stream, MESSAGE_BYTES_MAX)).await.ok()?.ok()?;
-        events.try_send(Event::Message(from, message, turn)).ok()?;
+            timeout(MESSAGE_TIMEOUT, read_frame(&mut stream, MESSAGE_BYTES_MAX)).await.ok()?.ok()?;
+        events.try_send(Event::Message(from, message, slot)).ok()?;
     }
 }

@@ -176,7 +176,8 @@ impl Job<'_> {
         let (release, slot) = (&self.new.release, self.slots.path(self.new.slot));
         match release.kind {
             Kind::Program => {
-                // The numbers of releases say nothing about a package that came later.
+                // The version of the release cannot be compared with a program that was installed later, so both
+                // programs are asked.
                 let new = self.version("the new program", &slot)?;
                 if !new.is_empty()
                     && new < self.version("the installed program", &self.program.installed)?
@@ -197,8 +198,8 @@ impl Job<'_> {
     /// The numbers in `hedgerow 1.2.3`.
     fn version(&self, what: &str, program: &Path) -> Outcome<Vec<u64>> {
         self.command(what, Command::new(program).arg("--version"))?;
-        let said = std::fs::read_to_string(self.log())?;
-        let version = said.split_whitespace().nth(1).unwrap_or_default();
+        let output = std::fs::read_to_string(self.log())?;
+        let version = output.split_whitespace().nth(1).unwrap_or_default();
         Ok(version.split(['.', '-', '+']).map_while(|it| it.parse().ok()).collect())
     }
 
@@ -268,7 +269,7 @@ impl Job<'_> {
             }
             None => Ok(()),
         };
-        // A rollback that never ends would keep out the release that fixes the fault.
+        // The error is only logged: a rollback that never ends would block the release that fixes the fault.
         if let Err(why) = activated {
             tracing::error!(
                 "update: {}: the old version is back, but: {why}",

@@ -38,7 +38,7 @@ pub(super) struct Board {
     pub(super) handle: Handle,
     pub(super) request_snapshot: mpsc::Sender<oneshot::Sender<MeshSnapshot>>,
     pub(super) runtime: tokio::runtime::Handle,
-    /// It takes the orders that releases of services give.
+    /// Receives the orders that come from releases of services.
     #[cfg(feature = "orders")]
     pub(super) agent: std::sync::OnceLock<Arc<dyn crate::orders::Board>>,
 }
@@ -68,7 +68,7 @@ struct Worker {
     snapshot: MeshSnapshot,
     next_snapshot_ms: u64,
     /// On a gateway: whether it fetches all releases, or none.
-    carries: Option<bool>,
+    stores_releases: Option<bool>,
     trust: watch::Sender<Trust>,
     outbox: Outbox,
     services: Services,
@@ -112,7 +112,7 @@ impl Worker {
         let disk = Arc::new(OsVfs::new(board.home.join(FOLDER))?);
         File::open(&board.home)?.sync_all()?;
         let open = if board.is_gateway { Updater::open_gateway } else { Updater::open };
-        let carries = board.is_gateway.then_some(false);
+        let stores_releases = board.is_gateway.then_some(false);
         let updater = open(Id(board.identity.public().0), disk, Box::new(keys), now())?;
         let (outbox, services, tasks) = Default::default();
         Ok(Self {
@@ -120,7 +120,7 @@ impl Worker {
             updater,
             snapshot,
             next_snapshot_ms: 0,
-            carries,
+            stores_releases,
             trust,
             outbox,
             services,
@@ -134,7 +134,7 @@ impl Worker {
                 self.request_snapshot()?;
             }
             match event {
-                Some(Event::Message(from, message, _turn)) => {
+                Some(Event::Message(from, message, _permit)) => {
                     self.updater.receive(now(), Id(from.0), &message)
                 }
                 Some(Event::Request(request, reply)) => {
@@ -144,7 +144,7 @@ impl Worker {
                     self.updater.done(now(), &name, result.map_err(|why| why.to_string()))
                 }
                 Some(Event::Gateway(call, reply)) => {
-                    self.carries = Some(call.carries);
+                    self.stores_releases = Some(call.stores_releases);
                     call.cluster_report
                         .iter()
                         .for_each(|text| self.updater.post_cluster_report(text));
@@ -156,9 +156,9 @@ impl Worker {
             if now().ms >= self.updater.tick_ms() {
                 self.updater.tick(now());
             }
-            // First, since a trial waits for its service.
+            // This comes before the effects, since a trial waits for its service.
             self.services.follow(&self.board, &self.updater, &self.snapshot);
-            self.updater.effects().into_iter().for_each(|effect| self.carry_out(effect));
+            self.updater.effects().into_iter().for_each(|effect| self.execute(effect));
             let pause = Duration::from_millis(self.updater.tick_ms().saturating_sub(now().ms));
             event = inbox.recv_timeout(pause).ok();
         }
@@ -182,8 +182,8 @@ impl Worker {
         }
         let free_bytes = rustix::fs::statvfs(home)
             .map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-        let free_bytes = if self.carries == Some(false) { 0 } else { free_bytes };
-        self.snapshot.fleet.carries_all |= self.carries == Some(true);
+        let free_bytes = if self.stores_releases == Some(false) { 0 } else { free_bytes };
+        self.snapshot.fleet.carries_all |= self.stores_releases == Some(true);
         let abilities = Abilities { kinds, free_bytes: free_bytes.saturating_sub(RESERVE_BYTES) };
         self.updater.see(std::mem::take(&mut self.snapshot.fleet), abilities);
         self.updater.see_outdated(std::mem::take(&mut self.snapshot.outdated));
@@ -219,7 +219,7 @@ impl Worker {
         Ok(status)
     }
 
-    fn carry_out(&mut self, effect: Effect) {
+    fn execute(&mut self, effect: Effect) {
         match effect {
             Effect::Send(to, message) => self.outbox.send(
                 &self.board.runtime,

@@ -15,9 +15,9 @@ use super::AskError;
 use crate::agent::Client;
 
 /// A ping without an answer within this time is lost.
-const PING_MAX: Duration = Duration::from_secs(3);
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long `why` waits for the other board's view.
-const ASK_MAX: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The paths of one board, a part of [`Status`](super::Status).
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -80,12 +80,12 @@ impl Client {
         if member.me {
             return Ok(Pings { node, name, path: "self".into(), rtt_us: vec![0], lost: 0 });
         }
-        let _lost_below = swarm.reach(node).await;
+        let _ping_reports_failure = swarm.reach(node).await;
         if swarm.plan().contacts.get(&node).is_some_and(|contact| contact.is_old) {
             let message = format!("{name} runs a version of Hedgerow without `ping`; update it");
             return Err(refused("update-first", message));
         }
-        let answer = timeout(PING_MAX, swarm.ping(node)).await.ok().and_then(Result::ok);
+        let answer = timeout(PING_TIMEOUT, swarm.ping(node)).await.ok().and_then(Result::ok);
         let path = swarm.seen().routes.get(&node).map_or("-".into(), |it| label(it.path, &nodes));
         let rtt_us = answer.iter().map(|(rtt, _)| rtt.as_micros() as u64).collect();
         Ok(Pings { node, name, path, rtt_us, lost: answer.is_none().into() })
@@ -119,7 +119,8 @@ impl Client {
         }
     }
 
-    /// Boards that seem to be down may only be out of reach. The operator must know that before a `recover`.
+    /// A warning that boards which seem to be down may only be unreachable. The operator must know that before a
+    /// `recover`.
     pub(super) fn cut_off(&self, nodes: &[NodeView]) -> Option<String> {
         let misses_boards = nodes.iter().any(|member| member.board_state() == BoardState::Down);
         (misses_boards && has_no_relay(&self.tunnels.swarm().seen()))
@@ -138,10 +139,10 @@ impl Client {
             seen.routes.get(&member.node).filter(|_| member.link_state() == LinkState::Linked)
         else {
             let is_cut_off = has_no_relay(&seen);
-            let must_call = member.board_state() == BoardState::Down
+            let must_dial = member.board_state() == BoardState::Down
                 && plan.has_relays()
                 && !plan.relays.contains(&member.node);
-            let hints = [is_cut_off.then_some(NO_RELAY), must_call.then_some(MUST_CALL)];
+            let hints = [is_cut_off.then_some(NO_RELAY), must_dial.then_some(MUST_DIAL)];
             let unlinked = (member.board_state() == BoardState::Up).then(|| {
                 format!(
                     "this board has no link to it now: `{} ping {name}` makes one, and shows its path", self.terms.hedgerow
@@ -160,7 +161,7 @@ impl Client {
             all.push("its link is metered".to_owned());
         }
         if let Path::Relay(_) = route.path {
-            let answer = timeout(ASK_MAX, swarm.ping(member.node)).await.ok().and_then(Result::ok);
+            let answer = timeout(QUERY_TIMEOUT, swarm.ping(member.node)).await.ok().and_then(Result::ok);
             all.extend(tried(route));
             all.extend(obstacle("this board", seen.nat));
             all.extend(answer.and_then(|(_, nat)| obstacle(name, nat)));
@@ -182,7 +183,7 @@ impl Client {
     }
 }
 
-const MUST_CALL: &str = "if it is behind another NAT, it must connect to a relay by itself: check its power and its uplink";
+const MUST_DIAL: &str = "if it is behind another NAT, it must connect to a relay by itself: check its power and its uplink";
 const UNKNOWN_NAT: &str = "the kind of a NAT shows only when two members in other networks see the board directly. \
                            The usual obstacle is a symmetric NAT, as in mobile networks";
 const NO_FIREWALL: &str = "both NATs should allow a hole punch. On a Linux router it fails if the router itself accepts \

@@ -24,8 +24,8 @@ const KEPT_BYTES_MAX: usize = 256 << 10;
 /// A longer line is not kept, bytes. The texts of the node are shorter.
 const LINE_BYTES_MAX: usize = 8 << 10;
 /// How many events of one kind about one subject are kept, so that a service that keeps failing displaces nothing else.
-const ALIKE_MAX: usize = 20;
-/// An event repeats itself quickly if that many come within this time.
+const SIMILAR_MAX: usize = 20;
+/// An event counts as a frequent repeat if `SIMILAR_MAX` similar events come within this time.
 const REPEATED_MS: u64 = 3_600_000;
 
 /// One line of `GET /v1/events` and of `hedgerow events`.
@@ -94,7 +94,7 @@ impl EventLine {
         Self { at_ms: unix_ms(), event: event.to_owned(), text, fields: fields.collect() }
     }
 
-    /// Events without a name are alike whoever caused them, because non-members can choose any id.
+    /// Similar events have the same key. The key has no node id, because non-members can choose any id.
     fn key(&self) -> String {
         let subject = ["instance", "name", "package"].iter().find_map(|it| self.fields.get(*it));
         format!("{} {}", self.event, subject.and_then(Value::as_str).unwrap_or_default())
@@ -114,7 +114,8 @@ impl Default for History {
 }
 
 impl History {
-    /// Takes an event of the node, and returns its number. `is_planned`: its cause belongs to each planned move.
+    /// Records an event of the node, and returns its number. `is_planned`: the event is a normal step of a planned
+    /// move.
     pub(super) fn record(&self, stamped: &Stamped, is_planned: bool) -> u64 {
         let mut lines = self.lines();
         if !is_planned && is_notable(&stamped.event) {
@@ -129,7 +130,7 @@ impl History {
         lines.count
     }
 
-    /// Takes an event that does not come from the node.
+    /// Records an event that does not come from the node.
     pub(crate) fn add(&self, line: EventLine) {
         self.lines().keep(&line);
     }
@@ -164,10 +165,10 @@ impl Lines {
         if json.len() > LINE_BYTES_MAX {
             return;
         }
-        let mut alike = self.kept.iter().enumerate().filter(|(_, old)| old.key == key);
-        let oldest = alike.next().map(|(place, _)| place);
-        let displaced = oldest.filter(|_| alike.count() + 1 >= ALIKE_MAX);
-        let displaced = displaced.and_then(|place| self.kept.remove(place));
+        let mut similar = self.kept.iter().enumerate().filter(|(_, old)| old.key == key);
+        let oldest = similar.next().map(|(index, _)| index);
+        let displaced = oldest.filter(|_| similar.count() + 1 >= SIMILAR_MAX);
+        let displaced = displaced.and_then(|index| self.kept.remove(index));
         self.bytes = self.bytes + json.len() - displaced.as_ref().map_or(0, |old| old.json.len());
         self.kept.push_back(Line { number: self.count, at_ms: line.at_ms, key, json });
         while self.bytes > KEPT_BYTES_MAX {
@@ -182,7 +183,7 @@ impl Lines {
     }
 }
 
-/// The lines of the history, with the routine ones among the `recent` events of the node in their places.
+/// The lines of the history, merged in order with the routine events from `recent`.
 #[cfg(any(feature = "control", test))]
 pub(super) fn merged(mut lines: Numbered, recent: super::Kept) -> Vec<Arc<str>> {
     for (number, stamped) in recent {

@@ -1,7 +1,7 @@
 //! Rate limits for log lines that peers can trigger. Without them, a non-member could slowly fill an SD card.
 //!
-//! The first lines of each kind are written. Further ones are counted, and a summary follows: after a minute, and ever more
-//! rarely while they continue.
+//! The first lines of each kind are written. Further lines are only counted. The first summary follows after a minute,
+//! and the interval grows while such lines continue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -20,7 +20,8 @@ const SUMMARY_MAX: Duration = Duration::from_secs(3600);
 /// Maximum number of boards that are counted separately.
 const BOARDS_MAX: usize = 1000;
 
-/// What a line is about. Members are limited in number, so each has its own lines. Non-members are not.
+/// The category of a line. Each member has its own limit. Non-members share one limit, because their number is
+/// unbounded.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Kind {
     /// This board did not admit others.
@@ -45,11 +46,11 @@ pub(crate) struct Rate(BTreeMap<Kind, Lines>);
 struct Lines {
     bucket: Bucket,
     /// The lines that were suppressed since the last summary.
-    hidden: u64,
+    suppressed: u64,
     boards: BTreeSet<NodeId>,
     last: String,
     summary_at: Instant,
-    pause: Duration,
+    summary_delay: Duration,
 }
 
 impl Kind {
@@ -72,20 +73,20 @@ impl Rate {
     pub(crate) fn allows(&mut self, kind: Kind, by: NodeId, text: &str, now: Instant) -> bool {
         let new = || Lines {
             bucket: Bucket::default(),
-            hidden: 0,
+            suppressed: 0,
             boards: BTreeSet::new(),
             last: String::new(),
             summary_at: now,
-            pause: SUMMARY_MIN,
+            summary_delay: SUMMARY_MIN,
         };
         let lines = self.0.entry(kind).or_insert_with(new);
         if lines.bucket.try_charge(REFILL, REFILL * BURST, now) {
             return true;
         }
-        if lines.hidden == 0 {
-            lines.summary_at = now + lines.pause;
+        if lines.suppressed == 0 {
+            lines.summary_at = now + lines.summary_delay;
         }
-        lines.hidden += 1;
+        lines.suppressed += 1;
         if lines.boards.len() < BOARDS_MAX {
             lines.boards.insert(by);
         }
@@ -95,10 +96,10 @@ impl Rate {
 
     /// The summaries that are due.
     pub(crate) fn summaries(&mut self, now: Instant) -> Vec<String> {
-        let due = |lines: &&mut Lines| lines.hidden > 0 && now >= lines.summary_at;
+        let due = |lines: &&mut Lines| lines.suppressed > 0 && now >= lines.summary_at;
         let summaries = self.0.values_mut().filter(due).map(Lines::summary).collect();
         // After a long quiet period, the limit starts over.
-        self.0.retain(|_, lines| lines.hidden > 0 || !lines.bucket.is_full(now));
+        self.0.retain(|_, lines| lines.suppressed > 0 || !lines.bucket.is_full(now));
         summaries
     }
 }
@@ -110,10 +111,10 @@ impl Lines {
             BOARDS_MAX.. => format!(", about {BOARDS_MAX} boards or more"),
             count => format!(", about {count} boards"),
         };
-        let text = format!("{} more lines like this one{boards}: {}", self.hidden, self.last);
-        self.hidden = 0;
+        let text = format!("{} more lines like this one{boards}: {}", self.suppressed, self.last);
+        self.suppressed = 0;
         self.boards.clear();
-        self.pause = (self.pause * 2).min(SUMMARY_MAX);
+        self.summary_delay = (self.summary_delay * 2).min(SUMMARY_MAX);
         text
     }
 }

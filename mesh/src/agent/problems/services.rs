@@ -10,19 +10,19 @@ use hedgerow_core::interface::views::{BoardState, ServiceState};
 use hedgerow_core::service::exit::ExitKind;
 use hedgerow_core::words::Explain as _;
 
-use super::{Examined, Facts, Impact, MeshProblem, Remark, Verdict, span};
+use super::{Examined, Facts, Impact, MeshProblem, Remark, Diagnosis, duration_text};
 
 /// A start, a stop or a first copy that takes longer is stuck. The download of images and the longest grace period are shorter.
 const TRANSITION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// A commit waits for some seconds whenever the agent of the standby restarts.
 const COMMIT_WAIT_SECONDS_MAX: u64 = 10;
 
-/// The recent past of an instance.
+/// The recent history of an instance.
 #[derive(Clone, Default, Debug)]
 pub(in crate::agent) struct Record {
     /// How long the instance has been [in transition](is_in_transition).
     pub(in crate::agent) in_transition: Duration,
-    /// Whether it has ended repeatedly until a moment ago. It may run between two failures.
+    /// Whether the instance has exited repeatedly in the recent past. It may run between two failures.
     pub(in crate::agent) keeps_failing: bool,
 }
 
@@ -57,23 +57,23 @@ pub(in crate::agent) fn is_in_transition(it: &Examined) -> bool {
 }
 
 impl Facts<'_> {
-    pub(super) fn services(&self) -> (Verdict, Impacts) {
-        let (mut verdict, mut impacts) = (Verdict::default(), Impacts::default());
+    pub(super) fn services(&self) -> (Diagnosis, Impacts) {
+        let (mut diagnosis, mut impacts) = (Diagnosis::default(), Impacts::default());
         let has_master = self.status.master.is_some() && self.no_master().is_none();
         for it in self.instances {
-            self.instance(it, has_master, &mut verdict, &mut impacts);
-            for Remark { code, is_wrong, text } in &it.remarks {
-                verdict.add(*is_wrong, entry(code, &it.view, text));
+            self.instance(it, has_master, &mut diagnosis, &mut impacts);
+            for Remark { code, is_problem, text } in &it.remarks {
+                diagnosis.add(*is_problem, entry(code, &it.view, text));
             }
         }
-        (verdict, impacts)
+        (diagnosis, impacts)
     }
 
     fn instance(
         &self,
         it: &Examined,
         has_master: bool,
-        verdict: &mut Verdict,
+        diagnosis: &mut Diagnosis,
         impacts: &mut Impacts,
     ) {
         let (view, assessment) = (&it.view, assess(it));
@@ -95,14 +95,14 @@ impl Facts<'_> {
             Assessment::Unprotected => {
                 // Without a master, no standby is replaced.
                 if let Some(board) = self.dead_standby(view) {
-                    return impacts.by_board.entry(board).or_default().exposed.push(name);
+                    return impacts.by_board.entry(board).or_default().unprotected.push(name);
                 } else if !has_master {
                     return;
                 }
             }
             _ => {}
         }
-        self.own_fault(it, assessment, verdict);
+        self.own_fault(it, assessment, diagnosis);
         // Containers and jobs may fail for months, and must not hide another fault.
         if let Reason::Service(
             ServiceReason::ContainersFail { also: Some(also), .. }
@@ -111,12 +111,12 @@ impl Facts<'_> {
         {
             let view = InstanceView { failing: false, ..view.clone() };
             let also = Examined { view, reason: (**also).clone().into(), remarks: Vec::new() };
-            self.instance(&also, has_master, verdict, impacts);
+            self.instance(&also, has_master, diagnosis, impacts);
         }
     }
 
     /// Adds the entry for a fault that no board and no master explains.
-    fn own_fault(&self, it: &Examined, assessment: Assessment<'_>, verdict: &mut Verdict) {
+    fn own_fault(&self, it: &Examined, assessment: Assessment<'_>, diagnosis: &mut Diagnosis) {
         let view = &it.view;
         let record = self.records.get(&view.instance).cloned().unwrap_or_default();
         let sentence = match &it.reason {
@@ -128,27 +128,27 @@ impl Facts<'_> {
             let next = if ExitKind::decode(how) == ExitKind::NotStarted { "why" } else { "logs" };
             entry("service-failing", view, how).with_next(about(next))
         };
-        let wrong = |code, text: &str| entry(code, view, text).with_next(about("why"));
-        let (is_wrong, new) = match assessment {
+        let problem = |code, text: &str| entry(code, view, text).with_next(about("why"));
+        let (is_problem, new) = match assessment {
             Assessment::Fails(how) => (true, failing(how)),
             _ if record.keeps_failing => (true, failing("it has ended repeatedly")),
             Assessment::Healthy => return,
             Assessment::InTransition if record.in_transition > TRANSITION_TIMEOUT => {
-                let time = span(record.in_transition.as_secs());
-                (true, wrong("service-stuck", &format!("{sentence}, for {time}")))
+                let time = duration_text(record.in_transition.as_secs());
+                (true, problem("service-stuck", &format!("{sentence}, for {time}")))
             }
             Assessment::InTransition => (false, entry("under-way", view, sentence)),
             Assessment::Unprotected if self.boards_for_services() < 2 => return,
             // Another replica serves, or an operator has taken a board away for a while.
             Assessment::Unprotected => {
-                let is_wrong = self.status.survives != Some(true) && self.drained.is_empty();
-                (is_wrong, wrong("unprotected", &sentence))
+                let is_problem = self.status.survives != Some(true) && self.drained.is_empty();
+                (is_problem, problem("unprotected", &sentence))
             }
-            Assessment::Down | Assessment::NeedsMaster => (true, wrong("service-down", &sentence)),
-            Assessment::Problem(code) => (true, wrong(code, &sentence)),
+            Assessment::Down | Assessment::NeedsMaster => (true, problem("service-down", &sentence)),
+            Assessment::Problem(code) => (true, problem(code, &sentence)),
             Assessment::Notice(code) => (false, entry(code, view, sentence)),
         };
-        verdict.add(is_wrong, new);
+        diagnosis.add(is_problem, new);
     }
 
     /// The board with this name that is down. Without a name: any such board.
@@ -203,7 +203,7 @@ fn assessment(reason: &ServiceReason) -> Assessment<'_> {
     use ServiceReason as R;
     match reason {
         R::Stopped { .. } => Assessment::Healthy,
-        // The view is marked as failing, and has the sentence.
+        // `assess` finds this failure in the view, which also has the message.
         R::JobWentWrong { .. } => Assessment::Healthy,
         R::Removing(_)
         | R::Stopping

@@ -74,10 +74,10 @@ impl Fixture {
         let Self { status, instances, drained, records } = self;
         let (halted, terms) = (&BTreeMap::new(), Terms::COMMANDS);
         let facts =
-            Facts { status, instances, drained, records, own: &[], passed: &[], halted, terms };
+            Facts { status, instances, drained, records, own: &[], exceeded: &[], halted, terms };
         let describe =
             |it: MeshProblem| [vec![it.code, it.subject], it.instances].concat().join(" ");
-        facts.judge().problems.into_iter().map(describe).collect()
+        facts.diagnose().problems.into_iter().map(describe).collect()
     }
 }
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::{MeshProblem, span};
+use super::{MeshProblem, duration_text};
 use crate::telemetry::Readings;
 
 const DISK_PERCENT: f64 = 90.0;
@@ -63,7 +63,7 @@ pub(in crate::agent) struct LastCopy {
 #[derive(Default, Debug)]
 pub(in crate::agent) struct Gauges {
     limits: Thresholds,
-    /// The values that are too high, by code and instance, with the time at which each one is more than a peak.
+    /// The values that are too high, by code and instance. The time is when the value stops counting as a short peak.
     high: BTreeMap<(&'static str, String), Instant>,
     /// Whether the board has had values before.
     has_measured: bool,
@@ -102,11 +102,11 @@ impl Gauges {
         let before = std::mem::take(&mut self.high);
         let Self { limits, high, problems, has_measured } = self;
         problems.clear();
-        // A value that is high from the start has been high before, so a restart does not end its problem.
+        // A value that is high at the first measurement counts as lasting, so a restart does not clear its problem.
         let peak_end = if *has_measured { now + PEAK_MAX } else { now };
         *has_measured |= !board.values.is_empty();
-        // Whether the value is more than a peak. None: it is not too high.
-        let mut passed = |code, instance: &str, value: f64, limit: f64, margin: f64| {
+        // Whether the value has been too high for longer than a peak. None: the value is not too high.
+        let mut exceeded = |code, instance: &str, value: f64, limit: f64, margin: f64| {
             let key = (code, instance.to_owned());
             let end = before.get(&key).filter(|_| value > limit - margin).copied();
             let end = end.or((value >= limit).then_some(peak_end))?;
@@ -122,7 +122,7 @@ impl Gauges {
             && let Some(limit) =
                 limits.disk.or(DISK_PERCENT.max(100.0 - 100.0 * DISK_FREE_BYTES / total))
             && let margin = DISK_MARGIN.min((100.0 - limit) / 2.0)
-            && passed("disk", "", 100.0 * used / total, limit, margin).is_some()
+            && exceeded("disk", "", 100.0 * used / total, limit, margin).is_some()
         {
             let (percent, free) = (100.0 * used / total, (total - used) / GIB);
             let text = format!(
@@ -132,7 +132,7 @@ impl Gauges {
         }
         if let Some((used, total)) = value("memory").zip(value("memory_total"))
             && let Some(limit) = limits.memory.or(MEMORY_PERCENT)
-            && let Some(has_lasted) = passed("memory", "", 100.0 * used / total, limit, MARGIN)
+            && let Some(has_lasted) = exceeded("memory", "", 100.0 * used / total, limit, MARGIN)
             && lasts(limits.memory, has_lasted)
         {
             let percent = 100.0 * used / total;
@@ -140,7 +140,7 @@ impl Gauges {
             add("memory", text, "`hedgerow stats` shows which service uses it");
         }
         if let Some((degrees, limit)) = value("temperature").zip(limits.temperature.or(TEMPERATURE))
-            && let Some(has_lasted) = passed("temperature", "", degrees, limit, MARGIN)
+            && let Some(has_lasted) = exceeded("temperature", "", degrees, limit, MARGIN)
             && lasts(limits.temperature, has_lasted)
         {
             let text = format!("its temperature is {degrees:.0} °C (threshold: {limit:.0} °C)");
@@ -149,8 +149,8 @@ impl Gauges {
         let Some(limit) = limits.copy_age.or(COPY_AGE_SECONDS) else { return };
         for LastCopy { service, instance, age, every } in copies {
             let late = age.saturating_sub(*every).as_secs_f64();
-            if passed("copy-old", instance, late, limit, limit / 2.0).is_some() {
-                let text = format!("its newest copy is {} old", span(age.as_secs()));
+            if exceeded("copy-old", instance, late, limit, limit / 2.0).is_some() {
+                let text = format!("its newest copy is {} old", duration_text(age.as_secs()));
                 let problem = MeshProblem::new("copy-old", service, text)
                     .with_next(format!("`hedgerow why {instance}`"));
                 problems.push(MeshProblem { instances: vec![instance.clone()], ..problem });

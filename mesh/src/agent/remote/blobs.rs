@@ -15,7 +15,7 @@ use crate::remote::pipe::{NO_PART, Pipe, error, failed};
 use crate::remote::states::chunks::blocking;
 use crate::remote::states::on_thread;
 
-/// The messages that have arrived and wait for the disk.
+/// Capacity of the queue of received pieces that are not written yet.
 const WAITING_MAX: usize = 4;
 
 /// The pieces of a blob, for the store of images.
@@ -23,18 +23,18 @@ struct Pieces(Mutex<mpsc::Receiver<Vec<u8>>>);
 
 pub(super) async fn get(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
     let Which { digest, is_list } = details(task)?;
-    let lacks = error(NO_PART, format!("it has no part {digest} of {}", task.service));
+    let missing = error(NO_PART, format!("it has no part {digest} of {}", task.service));
     let (images, swarm) = (client.images().map_err(failed)?, client.tunnels.swarm());
     let containers = client.containers_of(&task.service).await?;
-    let containers = containers.ok_or_else(|| lacks.clone())?;
+    let containers = containers.ok_or_else(|| missing.clone())?;
     if is_list {
-        let parts = blocking(move || images.blobs_of(&containers, &digest)).await?.ok_or(lacks)?;
+        let parts = blocking(move || images.blobs_of(&containers, &digest)).await?.ok_or(missing)?;
         let parts: Vec<Part> = parts.into_iter().map(|it| Part::new(it.digest, it.bytes)).collect();
         pipe.send_json(&parts).await?;
         return Ok(0);
     }
     let opened = on_thread(move || images.open_blob(&containers, &digest, &swarm));
-    let file = pipe.working(opened).await??.ok_or(lacks)?;
+    let file = pipe.keep_alive(opened).await??.ok_or(missing)?;
     let bytes = file.metadata().map_err(failed)?.len();
     pipe.send_json(&bytes).await?;
     send(pipe, Box::new(file), bytes).await?;
@@ -59,7 +59,7 @@ pub(super) async fn put(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> 
         }
     }
     drop(to);
-    pipe.working(stored).await??.map_err(failed)?;
+    pipe.keep_alive(stored).await??.map_err(failed)?;
     Ok(0)
 }
 

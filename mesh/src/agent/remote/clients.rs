@@ -30,22 +30,22 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::session::{Failure, authorize, operator_ends};
+use super::session::{Failure, authorize, until_unauthorized};
 use super::{IncomingRequest, Principal};
 use crate::agent::Client;
 use crate::remote::{Closed, Stream};
 
 /// The maximum number of boards that a client knows.
 pub(crate) const CONTACTS_MAX: usize = 32;
-/// The largest proof of a client, bytes: as for the hello of a board.
-const PROOF_BYTES_MAX: usize = hedgerow_core::wire::hello::HELLO_BYTES_MAX;
-/// The time for the proof.
-const PROOF_WAIT: Duration = Duration::from_secs(10);
+/// Maximum size of a client's signed request, bytes. The hello of a board has the same limit.
+const AUTH_BYTES_MAX: usize = hedgerow_core::wire::hello::HELLO_BYTES_MAX;
+/// How long a client may take to authenticate.
+const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time in which a client reads its refusal.
 const REFUSAL_WAIT: Duration = Duration::from_secs(2);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The answer to the proof of a client.
+/// The answer to a client's signed request.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Verdict {
     Refused { code: Text<32>, message: Text<512> },
@@ -95,16 +95,16 @@ pub(crate) fn challenge(random: &[u8], peer: &NodeId) -> Challenge {
 
 impl ClientConnection {
     pub(super) async fn serve(self, line: Line) {
-        if let Err(Failure { message, .. }) = self.talk(line).await {
+        if let Err(Failure { message, .. }) = self.run_session(line).await {
             tracing::debug!(peer = %self.peer.short(), why = message, "a client has ended");
         }
         self.swarm.disconnect(self.peer);
     }
 
-    async fn talk(&self, mut line: Line) -> Result<(), Failure> {
-        let asked = timeout(PROOF_WAIT, self.ask_for_proof(&mut line)).await;
-        let asked = asked.ok().flatten().ok_or(Closed)?;
-        let (welcome, control) = match self.admit(&asked).await {
+    async fn run_session(&self, mut line: Line) -> Result<(), Failure> {
+        let request = timeout(AUTH_TIMEOUT, self.send_challenge(&mut line)).await;
+        let request = request.ok().flatten().ok_or(Closed)?;
+        let (welcome, control) = match self.admit(&request).await {
             Ok(admitted) => admitted,
             Err(failure) => {
                 let (code, message) = (Text::capped(failure.code), Text::capped(&failure.message));
@@ -122,30 +122,30 @@ impl ClientConnection {
             let session = line.into_session();
             tokio::select! {
                 _ = send_heartbeats(&session) => {}
-                _ = pass_on(&session, control) => {}
+                _ = forward_streams(&session, control) => {}
                 () = control.closed() => {}
             }
             Ok(())
         };
         tokio::select! {
             ended = work => ended,
-            failure = operator_ends(&self.node, &asked) => Err(failure),
+            failure = until_unauthorized(&self.node, &request) => Err(failure),
         }
     }
 
-    async fn ask_for_proof(&self, line: &mut Line) -> Option<IncomingRequest> {
+    async fn send_challenge(&self, line: &mut Line) -> Option<IncomingRequest> {
         let random = *random_seed();
         line.send(&random).await.ok()?;
-        let signed = codec::decode(&line.receive(PROOF_BYTES_MAX).await.ok()?).ok()?;
+        let signed = codec::decode(&line.receive(AUTH_BYTES_MAX).await.ok()?).ok()?;
         let challenge = challenge(&random, &self.peer);
         Some(IncomingRequest { from: self.peer, challenge, by: Principal::Operator(signed) })
     }
 
     async fn admit(
         &self,
-        asked: &IncomingRequest,
+        request: &IncomingRequest,
     ) -> Result<(Welcome, &mpsc::Sender<Box<dyn Stream>>), Failure> {
-        if authorize(&self.node, asked).await? != Task::Control {
+        if authorize(&self.node, request).await? != Task::Control {
             return Err(Failure::new("refused", RequestError::Replayed));
         }
         let control = self.control.as_ref().filter(|it| !it.is_closed());
@@ -202,7 +202,7 @@ async fn send_heartbeats(session: &Session) -> Option<()> {
     }
 }
 
-async fn pass_on(session: &Session, control: &mpsc::Sender<Box<dyn Stream>>) -> Option<()> {
+async fn forward_streams(session: &Session, control: &mpsc::Sender<Box<dyn Stream>>) -> Option<()> {
     loop {
         control.send(Box::new(session.accept().await?)).await.ok()?;
     }

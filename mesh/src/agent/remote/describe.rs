@@ -34,8 +34,8 @@ impl Client {
         let mut all = self.instances().await?;
         all.retain(|it| service.is_none_or(|name| it.service() == name));
         let boards = nodes.iter().filter(|board| board.board_state() == BoardState::Up);
-        let asked = boards.map(|board| timeout(BOARD_TIMEOUT, self.details_of(board, &all)));
-        Ok(join_all(asked).await.into_iter().flatten().flatten().flatten().collect())
+        let requests = boards.map(|board| timeout(BOARD_TIMEOUT, self.details_of(board, &all)));
+        Ok(join_all(requests).await.into_iter().flatten().flatten().flatten().collect())
     }
 
     /// The details from the first board of a service that has any. It waits for a slow board, but not for one that is down.
@@ -44,11 +44,11 @@ impl Client {
         let nodes = self.boards_to_describe().await?;
         let mut all = self.instances().await?;
         all.retain(|it| service.is_none_or(|name| it.service() == name));
-        let mut asked = FuturesUnordered::new();
+        let mut requests = FuturesUnordered::new();
         for board in &nodes {
-            asked.push(timeout(SLOW_BOARD_TIMEOUT, self.details_unless_down(board, &all)));
+            requests.push(timeout(SLOW_BOARD_TIMEOUT, self.details_unless_down(board, &all)));
         }
-        while let Some(answer) = asked.next().await {
+        while let Some(answer) = requests.next().await {
             if let Some(details) = answer.ok().flatten().filter(|it| !it.is_empty()) {
                 return Ok(details);
             }
@@ -84,19 +84,19 @@ impl Client {
 
     /// One request is about all instances of a board, because a board serves few streams at a time.
     async fn details_of(&self, board: &NodeView, all: &[InstanceView]) -> Option<Details> {
-        let is_there = |it: &&InstanceView| match it.is_everywhere() {
+        let is_hosted = |it: &&InstanceView| match it.is_everywhere() {
             true => board.me,
             false => it.active == board.name,
         };
-        let there: Vec<&str> = all.iter().filter(is_there).map(|it| &*it.instance).collect();
-        let task = service_task(there.first()?, Verb::Describe, &()).ok()?;
+        let hosted: Vec<&str> = all.iter().filter(is_hosted).map(|it| &*it.instance).collect();
+        let task = service_task(hosted.first()?, Verb::Describe, &()).ok()?;
         let channel = Channel::new(self.open_remote(board.node).await.ok()?);
         channel.begin(board.node, Asker::Member, task).await.ok()?;
         let json = channel.output_up_to(ANSWER_BYTES_MAX).await.ok()?;
         let mut details: Details = serde_json::from_slice(&json).ok()?;
         // A board may report only its own instances.
         details
-            .retain(|name, it| there.contains(&&**name) && it.containers.len() <= CONTAINERS_MAX);
+            .retain(|name, it| hosted.contains(&&**name) && it.containers.len() <= CONTAINERS_MAX);
         Some(details)
     }
 }

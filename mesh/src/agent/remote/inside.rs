@@ -21,9 +21,9 @@ use crate::agent::Client;
 use crate::remote::{CHUNK_BYTES_MAX, Channel, Frame};
 use crate::runtime::inside::{ExecDetails, HelperMessage, Refusal, Work};
 
-/// Programs in the background may hold the output open. After the end of the program, it is read for this time at most.
+/// Background processes may hold the output open. So after the program exits, the output is read for this time at most.
 const LINGER: Duration = Duration::from_secs(2);
-/// The most output after that time: no pipe holds more.
+/// Maximum bytes that are still read after `LINGER`. No pipe buffers more.
 const LEFT_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of a helper's error output.
 const STDERR_BYTES_MAX: u64 = 512;
@@ -36,7 +36,7 @@ pub(super) async fn run(
 ) -> Result<u8, Failure> {
     let (mut site, home) =
         (client.site(task.service.clone()).await.map_err(failed)?, client.home.clone());
-    // This reads the disk, and may ask a server for a user.
+    // This blocks: it reads the disk, and the lookup of a user may query a server.
     let started = tokio::task::spawn_blocking(move || {
         let work = match task.verb {
             Verb::Exec => match details::<ExecDetails>(&task)? {
@@ -60,7 +60,7 @@ pub(super) async fn run(
     match answer.await {
         Ok((HelperMessage::Started, end)) => {
             let has_terminal = matches!(&work, Work::Exec(it, _) if it.terminal.is_some());
-            pass_on((&helper, child), end, has_terminal, channel).await
+            forward_io((&helper, child), end, has_terminal, channel).await
         }
         Ok((HelperMessage::Failed(refusal), _)) => Err(refusal.into()),
         _ => {
@@ -68,13 +68,13 @@ pub(super) async fn run(
             if let Some(errors) = child.stderr.take() {
                 let _ = errors.take(STDERR_BYTES_MAX).read_to_string(&mut why).await;
             }
-            Err(if why.is_empty() { ended_first() } else { failed(why.trim()) })
+            Err(if why.is_empty() { service_ended() } else { failed(why.trim()) })
         }
     }
 }
 
-/// `end` is the other end of the terminal, or of the input.
-async fn pass_on(
+/// Forwards input and output until the program exits. `end` is this side of the program's terminal or input pipe.
+async fn forward_io(
     (helper, mut child): (&SupervisorSocket, Child),
     end: Option<OwnedFd>,
     has_terminal: bool,
@@ -102,12 +102,12 @@ async fn pass_on(
     };
     let (message, ..) = tokio::select! {
         ended = output => ended?,
-        failure = take_input(input, terminal, helper, channel) => return Err(failure),
+        failure = forward_input(input, terminal, helper, channel) => return Err(failure),
     };
     match message {
         Ok((HelperMessage::Ended(code), _)) => Ok(code),
         Ok((HelperMessage::Failed(refusal), _)) => Err(refusal.into()),
-        _ => Err(ended_first()),
+        _ => Err(service_ended()),
     }
 }
 
@@ -139,8 +139,8 @@ async fn send_output(
     Ok(())
 }
 
-/// Passes input, sizes and signals on until the channel closes.
-async fn take_input(
+/// Forwards input, terminal sizes and signals until the channel closes.
+async fn forward_input(
     mut input: Option<pipe::Sender>,
     terminal: Option<OwnedFd>,
     helper: &SupervisorSocket,
@@ -159,7 +159,7 @@ async fn take_input(
                 let size = Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
                 let _ = terminal.as_ref().map(|it| tcsetwinsize(it, size));
             }
-            // The helper may have ended, and says so itself.
+            // A send error is ignored: `forward_io` notices if the helper has exited.
             (Ok(Frame::Signal(number)), _) => drop(helper.send(&number, None).await),
             (Ok(_), _) => {}
             (Err(closed), _) => return closed.into(),
@@ -167,7 +167,7 @@ async fn take_input(
     }
 }
 
-fn ended_first() -> Failure {
+fn service_ended() -> Failure {
     Failure::new("ended", "the service has ended before the command did")
 }
 

@@ -1,7 +1,7 @@
 //! The output of a service on this board.
 //!
-//! A reader gets [`Batch`]es. Each one ends with the file positions that it has reached. A reader that comes back with
-//! those marks gets each further line once, whatever has happened to the connection, the agent or the clock.
+//! A reader gets [`Batch`]es. Each batch has the file positions that were reached, called marks. A reader that resumes
+//! from those marks gets each further line once, whatever has happened to the connection, the agent or the clock.
 
 mod cursor;
 #[cfg(test)]
@@ -35,7 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// A batch ends after this many bytes of the files.
 const BATCH_BYTES: u64 = 128 * 1024;
 
-/// The streams that may wait for further lines. A board serves 24 streams of a peer, and other commands need some of them.
+/// Maximum number of streams that follow a log. A board serves 24 streams of a peer, and other commands need some of
+/// them.
 const FOLLOWERS_MAX: usize = 16;
 
 static FOLLOWERS: Semaphore = Semaphore::const_new(FOLLOWERS_MAX);
@@ -45,15 +46,15 @@ static FOLLOWERS: Semaphore = Semaphore::const_new(FOLLOWERS_MAX);
 #[serde(default)]
 #[non_exhaustive]
 pub struct Query {
-    /// Only those with this label.
+    /// Only the lines of this container.
     pub container: Option<String>,
-    /// The first time, as [`utc`] writes it.
+    /// The start of the time range (inclusive), as [`utc`] writes it.
     pub since: Option<String>,
-    /// The time after the last one.
+    /// The end of the time range (exclusive).
     pub until: Option<String>,
     /// Begin with this many of the last lines of each log.
     pub tail: Option<usize>,
-    /// Begin so long ago by the clock of the board, which may differ from that of the reader.
+    /// Begin this many milliseconds ago by the clock of the board, which may differ from the reader's clock.
     pub ago_ms: Option<u64>,
     /// Continue after these marks, in place of `tail` and `ago_ms`.
     pub marks: Option<Marks>,
@@ -119,12 +120,12 @@ pub enum Holds {
     One,
     /// The lines of the supervisor, and lines that an earlier release wrote.
     Rest,
-    /// All: those of a single container, which have no label, or those of an earlier release.
+    /// All lines of the instance: those of a single container, which have no label, or those of an earlier release.
     All,
 }
 
 impl Query {
-    /// Whether a line has the time and the container that are wanted.
+    /// Whether a line matches the time range and the container of the query.
     pub fn admits(&self, line: &str, holds: Holds) -> bool {
         let line = Line::of(line);
         let is_of = |name: &String| match (holds, line.label()) {
@@ -179,7 +180,7 @@ impl Reader {
         for log in self.folders.iter().flat_map(|folder| self.logs(folder)) {
             let mark = batch.marks.0.get(&log.key).copied();
             let (mut cursor, has_gap) = Cursor::open(&log.path, mark, self.query.joins)?;
-            // Each log with a line gets a mark. So one without a mark was empty, and its first file may be gone.
+            // Each log with a line gets a mark. So a log without a mark was empty, and its first file may be gone.
             let was_empty = mark.is_none() && self.query.marks.is_some();
             let has_gap = has_gap || was_empty && older(&log.path, FILES_MAX - 1).exists();
             batch.marks.0.extend(cursor.start().map(|start| (log.key.clone(), start)));
@@ -206,7 +207,7 @@ impl Reader {
         Ok(batch)
     }
 
-    /// The places at which a reader without marks begins.
+    /// The positions at which a reader without marks begins.
     fn first_marks(&self) -> io::Result<Marks> {
         let Query { tail, ago_ms, joins, .. } = self.query;
         let from = ago_ms.map(|ms| utc(unix_ms().saturating_sub(ms))).unwrap_or_default();
@@ -242,9 +243,9 @@ impl Reader {
         let mut own = containers_in(folder);
         let common = if own.is_empty() { Holds::All } else { Holds::Rest };
         own.retain(|name| self.query.container.as_ref().is_none_or(|wanted| wanted == name));
-        let place = self.folders.iter().position(|it| it == folder).unwrap_or_default();
+        let index = self.folders.iter().position(|it| it == folder).unwrap_or_default();
         let log = |name: Option<&str>| Log {
-            key: format!("{place}/{}", name.unwrap_or_default()),
+            key: format!("{index}/{}", name.unwrap_or_default()),
             path: path_of(folder, name),
             holds: name.map_or(common, |_| Holds::One),
         };
@@ -267,7 +268,7 @@ pub fn log_files(home: &Path, service: &str) -> Vec<PathBuf> {
     (0..FILES_MAX).rev().map(|age| older(&newest, age)).collect()
 }
 
-/// A service that runs everywhere has two instances, which take turns.
+/// The folders that may have logs of a service. A service that runs everywhere alternates between two instances.
 fn folders(home: &Path, service: &str) -> Vec<PathBuf> {
     let ordinals = Ordinal::ALL.map(Ordinal::number).into_iter().chain([0]);
     let further = further_instance(service).map(|_| service.to_owned());
@@ -275,7 +276,7 @@ fn folders(home: &Path, service: &str) -> Vec<PathBuf> {
     names.map(|name| home.join(RUN).join(name)).collect()
 }
 
-/// The folder that has got a line last.
+/// The folder whose logs were written most recently.
 fn newest(folders: &[PathBuf]) -> PathBuf {
     let written = |folder: &&PathBuf| {
         let own = containers_in(folder);

@@ -18,8 +18,8 @@ use crate::agent::{AskError, Client};
 use crate::remote::{Channel, Frame};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A service that ends at once does not count as running.
-const STEADY: Duration = Duration::from_millis(500);
+/// A service counts as running after this time, so that an immediate exit is noticed.
+const UPTIME_MIN: Duration = Duration::from_millis(500);
 /// How long the service may keep failing. It may need a container that is not up yet.
 const FAILING_MAX: Duration = Duration::from_secs(10);
 /// More than the longest grace period, the time for clients, and a slow start.
@@ -60,10 +60,10 @@ pub(super) async fn serve(
     let (mut runs_since, mut fails_since) = (None, None);
     while began.elapsed() < RESTART_MAX {
         sleep(POLL_INTERVAL).await;
-        let seen = before.compare(&find(client, &task.service).await?).await;
+        let progress = before.compare(&find(client, &task.service).await?).await;
         let since = |at: &mut Option<Instant>| at.get_or_insert_with(Instant::now).elapsed();
-        match seen {
-            Progress::Runs if since(&mut runs_since) >= STEADY => return Ok(0),
+        match progress {
+            Progress::Runs if since(&mut runs_since) >= UPTIME_MIN => return Ok(0),
             Progress::Runs => {}
             Progress::Fails(why) if since(&mut fails_since) > FAILING_MAX => {
                 return Err(Failure::new(
@@ -82,7 +82,7 @@ pub(super) async fn serve(
 }
 
 async fn find(client: &Client, name: &str) -> Result<LocalInstance, Failure> {
-    let found = client.here(|it| it.instance == name).await.map_err(failed)?.pop();
+    let found = client.local_instances(|it| it.instance == name).await.map_err(failed)?.pop();
     match found {
         Some(it)
             if matches!(
@@ -97,9 +97,9 @@ async fn find(client: &Client, name: &str) -> Result<LocalInstance, Failure> {
     }
 }
 
-async fn begin(here: &LocalInstance, container: Option<String>) -> Result<PreviousRun, Failure> {
-    let (instance, run_id) = (&here.view.instance, here.run_id());
-    let names: Vec<&str> = here.containers.iter().map(|it| &*it.name).collect();
+async fn begin(local: &LocalInstance, container: Option<String>) -> Result<PreviousRun, Failure> {
+    let (instance, run_id) = (&local.view.instance, local.run_id());
+    let names: Vec<&str> = local.containers.iter().map(|it| &*it.name).collect();
     match container {
         Some(name) if !names.contains(&&*name) => {
             let has = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
@@ -108,7 +108,7 @@ async fn begin(here: &LocalInstance, container: Option<String>) -> Result<Previo
                 format!("{instance} has no container `{name}`; it has {has}"),
             ))
         }
-        Some(name) if names.len() > 1 => match here.ask(Operation::Restart(name.clone())).await {
+        Some(name) if names.len() > 1 => match local.ask(Operation::Restart(name.clone())).await {
             Ok(Some(restarts)) => Ok(PreviousRun::Container { name, restarts, run_id }),
             Ok(None) => Err(failed(format!(
                 "{instance} still starts, or an older release has started it: restart the whole service"
@@ -116,8 +116,8 @@ async fn begin(here: &LocalInstance, container: Option<String>) -> Result<Previo
             Err(why) => Err(failed(format!("cannot restart {instance}/{name}: {why}"))),
         },
         _ => {
-            here.restart().await.map_err(|error: AskError| Failure::new("busy", error))?;
-            let needs_endpoints = here.is_checked || !here.view.endpoints.is_empty();
+            local.restart().await.map_err(|error: AskError| Failure::new("busy", error))?;
+            let needs_endpoints = local.is_checked || !local.view.endpoints.is_empty();
             Ok(PreviousRun::Instance { run_id, needs_endpoints })
         }
     }
@@ -131,7 +131,7 @@ impl PreviousRun {
                 Progress::Waits
             }
             Self::Instance { .. } if view.failing => Progress::Fails(view.why.clone()),
-            // It has endpoints when it has passed its health check.
+            // The instance has endpoints when it has passed its health check.
             Self::Instance { needs_endpoints: true, .. } if view.endpoints.is_empty() => {
                 Progress::Waits
             }

@@ -18,7 +18,7 @@ pub(super) async fn get(
     answer(&client.held_revisions(task.service, wanted).await.map_err(failed)?, channel).await
 }
 
-/// The input is one sealed revision.
+/// The input is one signed revision.
 pub(super) async fn put(
     task: ServiceTask,
     client: &Client,

@@ -1,4 +1,4 @@
-//! Passes each task about a service to the module that carries it out.
+//! Dispatches each task about a service to the module that executes it.
 
 use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::trust::remote::{ServiceTask, Verb};
@@ -23,7 +23,7 @@ pub(super) async fn run(task: ServiceTask, client: &Client, channel: &Channel) -
         Verb::GetTelemetry => match details(&task)? {
             Request::Present => answer(&client.report_here().await.map_err(failed)?, channel).await,
             Request::Past(past) => {
-                answer(&client.past_here(past).await.map_err(failed)?, channel).await
+                answer(&client.local_history(past).await.map_err(failed)?, channel).await
             }
         },
         Verb::Logs => super::logs::serve(&task, &client.home, channel).await,

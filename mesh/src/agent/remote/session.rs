@@ -35,13 +35,13 @@ impl From<Closed> for Failure {
 pub(super) async fn serve(client: Client, from: NodeId, channel: Channel) {
     let challenge = *random_seed();
     let Ok(Ok(first)) = timeout(TIMEOUT, first_frame(challenge, &channel)).await else { return };
-    let asked = |by| IncomingRequest { from, challenge, by };
+    let incoming = |by| IncomingRequest { from, challenge, by };
     let ended = match first {
         Frame::Request(signed) => {
-            carry_out(&client, &asked(Principal::Operator(signed)), &channel).await
+            execute(&client, &incoming(Principal::Operator(signed)), &channel).await
         }
         Frame::OfMember(task) => {
-            carry_out(&client, &asked(Principal::Member(*task)), &channel).await
+            execute(&client, &incoming(Principal::Member(*task)), &channel).await
         }
         #[cfg(feature = "control")]
         Frame::Errand(request) => super::gateway::run(&client, from, &request, &channel).await,
@@ -65,25 +65,25 @@ async fn first_frame(challenge: Challenge, channel: &Channel) -> Result<Frame, C
     channel.receive().await
 }
 
-async fn carry_out(
+async fn execute(
     client: &Client,
-    asked: &IncomingRequest,
+    incoming: &IncomingRequest,
     channel: &Channel,
 ) -> Result<u8, Failure> {
-    let task = authorize(client, asked).await?;
+    let task = authorize(client, incoming).await?;
     channel.offer_window(&task);
-    let id = data_encoding::HEXLOWER.encode(&asked.challenge[..4]);
-    // Boards ask each other often, and only for data that the table assigns to them.
+    let id = data_encoding::HEXLOWER.encode(&incoming.challenge[..4]);
+    // Requests of boards are not logged: they are frequent, and only for data that the table assigns to the board.
     let operator =
-        if let Principal::Operator(signed) = &asked.by { Some(signed.operator) } else { None };
+        if let Principal::Operator(signed) = &incoming.by { Some(signed.operator) } else { None };
     if let Some(operator) = operator {
         // This is not an event, because services may read events, and a command line may hold a password.
         let task = without_secrets(task.clone());
-        tracing::info!(%id, %operator, from = %asked.from.short(), ?task, "remote command");
+        tracing::info!(%id, %operator, from = %incoming.from.short(), ?task, "remote command");
     }
     let ended = tokio::select! {
         ended = tasks::run(task, client, channel) => ended,
-        failure = operator_ends(client, asked) => Err(failure),
+        failure = until_unauthorized(client, incoming) => Err(failure),
         () = channel.closed() => Err(Closed.into()),
     };
     match &ended {
@@ -107,18 +107,18 @@ fn without_secrets(mut task: Task) -> Task {
 }
 
 /// Returns when the operator is revoked, its ticket expires, or the member loses its right.
-pub(super) async fn operator_ends(client: &Client, asked: &IncomingRequest) -> Failure {
+pub(super) async fn until_unauthorized(client: &Client, incoming: &IncomingRequest) -> Failure {
     loop {
         sleep(REAUTHORIZE_INTERVAL).await;
-        if let Err(failure) = authorize(client, asked).await {
+        if let Err(failure) = authorize(client, incoming).await {
             return failure;
         }
     }
 }
 
-pub(super) async fn authorize(client: &Client, asked: &IncomingRequest) -> Result<Task, Failure> {
+pub(super) async fn authorize(client: &Client, incoming: &IncomingRequest) -> Result<Task, Failure> {
     client
-        .call(|answer| Call::Authorize(Box::new(asked.clone()), answer))
+        .call(|answer| Call::Authorize(Box::new(incoming.clone()), answer))
         .await
         .map_err(|_| Closed)?
 }

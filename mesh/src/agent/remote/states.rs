@@ -16,19 +16,19 @@ use crate::remote::states::{Head, Which, on_thread};
 
 pub(super) async fn get(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
     let Which { state, volume } = details(task)?;
-    let Some((pinned, doubt)) = pipe.working(client.pin_state(&task.service, state)).await?? else {
+    let Some((pinned, warning)) = pipe.keep_alive(client.pin_state(&task.service, state)).await?? else {
         pipe.send_json(&None::<Head>).await?;
         return Ok(0);
     };
-    let whole = pinned.manifest.clone();
+    let full = pinned.manifest.clone();
     let manifest = match volume {
-        None => whole,
+        None => full,
         Some(volume) => {
-            let lacks = error(NO_VOLUME, format!("{} has no volume {volume}", task.service));
-            blocking(move || volume_of(&whole, &volume)).await?.ok_or(lacks)?
+            let missing = error(NO_VOLUME, format!("{} has no volume {volume}", task.service));
+            blocking(move || volume_of(&full, &volume)).await?.ok_or(missing)?
         }
     };
-    pipe.send_json(&Head { at: pinned.at, doubt }).await?;
+    pipe.send_json(&Head { at: pinned.at, doubt: warning }).await?;
     let pinned = &pinned;
     let read = |ids: Vec<ChunkId>| async move {
         pinned.read(move |chunks| pack(chunks, &ids)).await.map_err(failed)
@@ -39,25 +39,25 @@ pub(super) async fn get(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> 
 
 pub(super) async fn put(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
     let state = chunks::manifest(pipe).await?;
-    let named = client.base_of(&task.service).await?;
+    let base = client.base_of(&task.service).await?;
     let (of, service, uploads) = (state.clone(), task.service.clone(), Uploads::at(&client.home));
-    let begin = move || uploads.begin(&service, &of, named).map(|new| (new, distinct(&of)));
-    let (upload, wanted) = pipe.working(blocking(begin)).await??.map_err(failed)?;
+    let begin = move || uploads.begin(&service, &of, base).map(|new| (new, distinct(&of)));
+    let (upload, wanted) = pipe.keep_alive(blocking(begin)).await??.map_err(failed)?;
     let (to, batches) = chunks::queue();
     let stored = on_thread(move || {
         let arriving = Arriving::new(batches);
         upload.store(&state, std::iter::from_fn(|| arriving.next()))
     });
     chunks::fetch(pipe, &wanted, to).await?;
-    pipe.working(stored).await??.map_err(failed)?;
+    pipe.keep_alive(stored).await??.map_err(failed)?;
     Ok(0)
 }
 
 pub(super) async fn get_upload(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
-    let named = client.base_of(&task.service).await?;
+    let base = client.base_of(&task.service).await?;
     let (service, uploads) = (task.service.clone(), Uploads::at(&client.home));
-    let opened = blocking(move || named.map(|id| uploads.open(&service, id)).transpose());
-    let opened = pipe.working(opened).await??.map_err(failed)?.flatten();
+    let opened = blocking(move || base.map(|id| uploads.open(&service, id)).transpose());
+    let opened = pipe.keep_alive(opened).await??.map_err(failed)?.flatten();
     let uploads::Opened { store, manifest } =
         opened.ok_or_else(|| error(NO_STATE, "this board has no such upload"))?;
     pipe.send_json(&Head::default()).await?;

@@ -82,7 +82,7 @@ async fn exec(mut program: Program, channel: &Channel) -> Result<u8, Failure> {
     Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX))
 }
 
-/// Passes the input on until the channel closes.
+/// Forwards the input until the channel closes.
 async fn feed(mut pipe: Option<ChildStdin>, channel: &Channel) -> Failure {
     while let Some(open) = &mut pipe {
         match channel.receive().await {
@@ -120,5 +120,5 @@ impl Drop for Program {
     }
 }
 
-/// The agent's other variables are settings of the agent and of its systemd unit.
+/// The variables that a program inherits. All others are settings of the agent and of its systemd unit.
 const INHERITED: [&str; 5] = ["PATH", "HOME", "USER", "LANG", "TZ"];

@@ -11,12 +11,12 @@ use hedgerow_core::trust::record::Name;
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::agent::problems::{Examined, Gauges, LastCopy, Thresholds, Verdict};
+use crate::agent::problems::{Examined, Gauges, LastCopy, Thresholds, Diagnosis};
 use crate::agent::{AskError, Client, MeshProblem};
 
 /// The topic on which boards agree about alerts. Services may not publish on it.
 pub const ALERTS_TOPIC: &str = ".hedgerow:alerts";
-/// The calls of the API that wait for the program.
+/// Capacity of the queue of API calls for the program.
 const CALLS_MAX: usize = 8;
 
 /// A call of the API about alerts.
@@ -27,7 +27,7 @@ pub struct AlertCall {
     pub test: bool,
     /// Whether every board that has the target sends one.
     pub all: bool,
-    /// Takes the list of the targets.
+    /// Receives the list of the targets.
     pub answer: oneshot::Sender<Value>,
 }
 
@@ -38,23 +38,23 @@ pub(in crate::agent) struct Alerts(Arc<Mutex<Shared>>);
 #[derive(Default, Debug)]
 struct Shared {
     gauges: Gauges,
-    added: Verdict,
+    added: Diagnosis,
     calls: Option<mpsc::Sender<AlertCall>>,
 }
 
 impl Alerts {
     /// The exceeded thresholds of this board. The entries carry the given board name.
-    pub(super) fn passed(&self, board: &str) -> Vec<MeshProblem> {
+    pub(super) fn exceeded(&self, board: &str) -> Vec<MeshProblem> {
         let mut all = self.shared().gauges.problems.clone();
         all.iter_mut().filter(|it| it.subject.is_empty()).for_each(|it| it.subject = board.into());
         all
     }
 
     /// Adds the entries of the program that this board has not found itself.
-    pub(super) fn complete(&self, verdict: &mut Verdict) {
+    pub(super) fn complete(&self, diagnosis: &mut Diagnosis) {
         let added = &self.shared().added;
         let lists =
-            [(&mut verdict.problems, &added.problems), (&mut verdict.notices, &added.notices)];
+            [(&mut diagnosis.problems, &added.problems), (&mut diagnosis.notices, &added.notices)];
         for (list, more) in lists {
             for new in more {
                 if !list.iter().any(|it| it.code == new.code && it.subject == new.subject) {
@@ -81,7 +81,7 @@ impl Client {
 
     /// Adds these entries to the status. They replace the entries of the previous call.
     pub fn add_to_status(&self, problems: Vec<MeshProblem>, notices: Vec<MeshProblem>) {
-        self.services.alerts.shared().added = Verdict { problems, notices };
+        self.services.alerts.shared().added = Diagnosis { problems, notices };
     }
 
     /// The calls of the API about alerts, from now on.
@@ -101,7 +101,7 @@ impl Client {
     }
 
     pub(super) async fn measure_thresholds(&self, all: &[Examined]) -> Result<(), AskError> {
-        // Without a standby that is ready, a service has another problem, or none.
+        // Without a ready standby, the age is not checked. A missing standby is reported separately.
         let is_copied = |it: &&InstanceView| {
             it.service_state() == ServiceState::Running && it.ready && it.copy_age_ms.is_some()
         };

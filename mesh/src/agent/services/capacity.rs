@@ -1,7 +1,8 @@
-//! Measures the free capacity of this board, while a service that runs everywhere names it.
+//! Measures the free capacity of this board, while the settings of a service that runs everywhere refer to that
+//! capacity.
 //!
-//! Placement counts such a service among the other programs, and by a value that is five minutes old. So its free memory
-//! would shrink by what the service itself uses, and cannot serve here.
+//! The free memory that placement computes does not fit here. Placement counts such a service among the other programs,
+//! with a value that is five minutes old. So the free memory would shrink by what the service itself uses.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ struct Reservations {
     address: String,
     free_slots: u64,
     memory_bytes: u64,
-    /// The instances that the board runs or stands by for, with their `reserve` in bytes.
+    /// The instances for which the board is active or standby, with their `reserve` in bytes.
     reserves: Vec<(Instance, u64)>,
 }
 
@@ -53,12 +54,12 @@ impl Client {
 
 /// The memory of other programs in bytes, without the services that get the free memory.
 fn others(measurement: &Measurement, everywhere: &Everywhere) -> Option<u64> {
-    let filling = measurement.iter().filter(|(instance, _)| {
-        Ordinal::of(instance).is_some() && everywhere.fills_memory(&instance.service)
+    let excluded = measurement.iter().filter(|(instance, _)| {
+        Ordinal::of(instance).is_some() && everywhere.gets_free_memory(&instance.service)
     });
     Some(
         others_beside(measurement)?
-            .saturating_sub(filling.map(|(_, it)| it.whole.memory_bytes).sum()),
+            .saturating_sub(excluded.map(|(_, it)| it.total.memory_bytes).sum()),
     )
 }
 
@@ -88,7 +89,7 @@ impl Reservations {
 
     fn resources(self, measurement: &Measurement, others_bytes: u64) -> Resources {
         let counts = |(instance, reserve): &(Instance, u64)| {
-            measurement.get(instance).map_or(0, |it| it.whole.memory_bytes).max(*reserve)
+            measurement.get(instance).map_or(0, |it| it.total.memory_bytes).max(*reserve)
         };
         let taken = self.reserves.iter().map(counts).chain([SYSTEM_BYTES, others_bytes]);
         let memory_mib = taken.fold(self.memory_bytes, u64::saturating_sub) >> 20;

@@ -12,15 +12,15 @@ use tokio::sync::oneshot;
 
 use crate::agent::Client;
 use crate::agent::error::Gone;
-use crate::copies::efforts::Efforts;
+use crate::copies::efforts::Compression;
 use crate::runtime::{Images, NO_CONTAINERS, Workers};
 
 /// Connects a [`Client`] to the services.
 #[derive(Clone, Debug)]
 pub(in crate::agent) struct Handle {
     pub(super) workers: Workers,
-    pub(super) efforts: Efforts,
-    /// They are closed when the node stops. None if this program is built without containers.
+    pub(super) compression: Compression,
+    /// Weak, so that the image store closes when the node stops. None if this program is built without containers.
     pub(super) images: Option<Weak<Images>>,
     #[cfg(feature = "containers")]
     pub(super) firewall: crate::runtime::firewall::Firewall,

@@ -256,8 +256,8 @@ pub(super) fn needed_containers(node: &Node) -> Option<Vec<String>> {
     for row in node.directory().newest()?.table.rows.iter() {
         if [Some(row.active), row.standby, row.fill].contains(&Some(node.id())) {
             let instance = row.instance();
-            let whole = node.ordered(&instance).and_then(|(it, _)| node.decrypt(&instance, it));
-            all.extend(whole.map(|it| it.later.containers.to_string()).filter(|it| !it.is_empty()));
+            let decrypted = node.ordered(&instance).and_then(|(it, _)| node.decrypt(&instance, it));
+            all.extend(decrypted.map(|it| it.later.containers.to_string()).filter(|it| !it.is_empty()));
         }
     }
     Some(all)

@@ -16,7 +16,7 @@ use hedgerow_core::words::plain::{clean, date};
 use hedgerow_sys::clock::unix_now;
 use tokio::task::spawn_blocking;
 
-use crate::agent::problems::{Examined, Facts, Remark, Verdict};
+use crate::agent::problems::{Examined, Facts, Remark, Diagnosis};
 use crate::agent::{AskError, Client};
 use crate::board::faults;
 use crate::board::home::Home;
@@ -39,7 +39,7 @@ fn nearly_full(members: usize) -> Option<Remark> {
 impl Client {
     /// How this board packs the deltas for these members.
     pub(in crate::agent) fn deltas(&self, nodes: &[NodeView]) -> Vec<DeltaView> {
-        self.services.efforts.views(|peer| {
+        self.services.compression.views(|peer| {
             let node = nodes.iter().find(|node| node.node == *peer);
             node.map_or_else(|| peer.short(), |node| node.name.clone())
         })
@@ -58,12 +58,12 @@ impl Client {
         Ok(all.map(|(reason, view)| Examined { view, reason, remarks: Vec::new() }).collect())
     }
 
-    /// The same, with what only this board sees.
+    /// As `coded_instances`, plus the findings that only this board has.
     pub(in crate::agent) async fn examined(&self) -> Result<Vec<Examined>, AskError> {
         let mut all = self.coded_instances().await?;
         let locked_out = self.locked_out_with_timeout().await;
         for Examined { view, remarks, .. } in &mut all {
-            *remarks = self.seen_here(view, &locked_out);
+            *remarks = self.local_remarks(view, &locked_out);
             let known = Some(&*view.why).filter(|why| !why.is_empty());
             let all: Vec<&str> =
                 known.into_iter().chain(remarks.iter().map(|it| &*it.text)).collect();
@@ -82,11 +82,11 @@ impl Client {
     }
 
     /// Every instance, and what is wrong with the mesh. `cut_off`: why boards that seem to be down may run.
-    pub(in crate::agent) async fn judge(
+    pub(in crate::agent) async fn diagnose(
         &self,
         status: &StatusView<Reason>,
         cut_off: Option<String>,
-    ) -> Result<(Vec<InstanceView>, Verdict), AskError> {
+    ) -> Result<(Vec<InstanceView>, Diagnosis), AskError> {
         let drained = self.query(|_, node| Some(node.directory().newest()?.table.drained.clone()));
         let drained = drained.await?.unwrap_or_default();
         let instances = self.examined().await?;
@@ -125,13 +125,13 @@ impl Client {
             drained: &drained,
             records: &records,
             own: &own,
-            passed: &self.services.alerts.passed(&status.name),
+            exceeded: &self.services.alerts.exceeded(&status.name),
             halted: &halted,
             terms: self.terms,
         };
-        let mut verdict = facts.judge();
-        self.services.alerts.complete(&mut verdict);
-        Ok((views, verdict))
+        let mut diagnosis = facts.diagnose();
+        self.services.alerts.complete(&mut diagnosis);
+        Ok((views, diagnosis))
     }
 
     /// The writable paths of the board in each instance whose order this board has.
@@ -159,10 +159,10 @@ impl Client {
         let mut findings = Vec::new();
         if let Reply::Instances(all) = self.answer(Command::Instances).await? {
             let locked_out = self.locked_out_with_timeout().await;
-            let of_it = all.iter().filter(|it| it.instance == name);
-            for it in of_it {
-                findings.extend(reach(it));
-                findings.extend(self.seen_here(it, &locked_out).into_iter().map(|it| it.text));
+            let matching = all.iter().filter(|it| it.instance == name);
+            for it in matching {
+                findings.extend(stable_addresses(it));
+                findings.extend(self.local_remarks(it, &locked_out).into_iter().map(|it| it.text));
             }
             findings.extend(Home::at(&self.home).engine_of_state(name));
             findings.extend((Home::at(&self.home).set_aside(Some(name)) > 0).then(|| {
@@ -173,7 +173,7 @@ impl Client {
     }
 
     /// What this board sees of a service that the node's own answers do not contain.
-    fn seen_here(&self, view: &InstanceView, locked_out: &BTreeMap<String, String>) -> Vec<Remark> {
+    fn local_remarks(&self, view: &InstanceView, locked_out: &BTreeMap<String, String>) -> Vec<Remark> {
         let (name, home) = (&view.instance, Home::at(&self.home));
         let problem = |code| move |text: String| Remark::problem(code, text);
         let notice = |code| move |text: String| Remark::notice(code, text);
@@ -249,7 +249,7 @@ fn written_paths(containers: &str) -> BTreeSet<String> {
 }
 
 /// The addresses for clients that do not know which board runs the service.
-fn reach(view: &InstanceView) -> Vec<String> {
+fn stable_addresses(view: &InstanceView) -> Vec<String> {
     let ports = view.published.iter().filter_map(|port| port.split_once('='));
     let ports = ports
         .map(|(name, port)| format!("every board answers on port {port} for its port `{name}`"));
@@ -280,7 +280,7 @@ fn update(update: &Update) -> Remark {
     }
 }
 
-/// What the write log of a running service cannot do now.
+/// A remark if the write log of a running service is blocked or off.
 fn fsyncs(view: &InstanceView) -> Option<Remark> {
     let runs_here = view.starts.is_some();
     match view.fsync_state()? {

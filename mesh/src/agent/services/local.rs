@@ -54,13 +54,13 @@ impl Client {
     pub(in crate::agent) async fn details_here(
         &self,
     ) -> Result<BTreeMap<String, Detail>, AskError> {
-        let all = self.here(|_| true).await?;
+        let all = self.local_instances(|_| true).await?;
         let details = join_all(all.iter().map(LocalInstance::detail)).await;
         Ok(all.into_iter().map(|it| it.view.instance).zip(details).collect())
     }
 
-    /// The instances on this board that are wanted.
-    pub(in crate::agent) async fn here(
+    /// The instances on this board that match the filter.
+    pub(in crate::agent) async fn local_instances(
         &self,
         is_wanted: impl Fn(&InstanceView) -> bool,
     ) -> Result<Vec<LocalInstance>, AskError> {
@@ -116,7 +116,7 @@ impl LocalInstance {
         self.client.answer(Command::Restart(self.instance.clone())).await.map(drop)
     }
 
-    /// The answer of its supervisor. None: it has none.
+    /// Sends a request to the container supervisor of the instance. None: the instance has no supervisor.
     pub(in crate::agent) async fn ask<T: DeserializeOwned>(
         &self,
         request: Operation,

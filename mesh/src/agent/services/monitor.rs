@@ -42,17 +42,17 @@ struct Past {
     halted: BTreeMap<String, String>,
 }
 
-/// The recent past of one instance.
+/// The recent history of one instance.
 #[derive(Default, Debug)]
 struct InstanceHistory {
     in_transition_since: Option<Instant>,
     /// The first and the last failure, with no recovery between them.
     failed: Option<(Instant, Instant)>,
-    /// Whether the instance as a whole had ended at that last time.
+    /// Whether the entire instance had exited at the last failure.
     had_ended: bool,
-    /// Whether it had ended at the last check.
+    /// Whether the instance had exited at the last check.
     is_ended: bool,
-    /// Its number of starts at the first of these failures. Only its own board knows.
+    /// The number of starts at the first of these failures. Only the board of the instance knows that number.
     first_starts: Option<u64>,
     /// Whether the instance has ended twice. A single exit followed by a slow start also looks like a long failure.
     has_ended_again: bool,
@@ -72,7 +72,7 @@ impl Monitor {
 }
 
 impl InstanceHistory {
-    fn note(&mut self, it: &Examined, now: Instant) {
+    fn observe(&mut self, it: &Examined, now: Instant) {
         self.in_transition_since =
             is_in_transition(it).then(|| self.in_transition_since.unwrap_or(now));
         let state = it.view.service_state();
@@ -80,7 +80,7 @@ impl InstanceHistory {
         if self.failed.is_none() {
             (self.first_starts, self.has_ended_again) = (it.view.starts, false);
         } else {
-            // A short run may lie between two checks.
+            // The instance may start and exit between two checks.
             let starts = self.first_starts.zip(it.view.starts);
             self.has_ended_again |= is_ended && !self.is_ended && self.had_ended
                 || starts.is_some_and(|(first, last)| last.saturating_sub(first) > 1);
@@ -99,12 +99,12 @@ impl InstanceHistory {
     }
 
     fn record(&self, now: Instant) -> Record {
-        let goes_on = |(first, last)| last - first >= FAILING_MIN && now - last < RECOVERY_TIME;
+        let persists = |(first, last)| last - first >= FAILING_MIN && now - last < RECOVERY_TIME;
         Record {
             in_transition: self.in_transition_since.map_or(Duration::ZERO, |since| now - since),
             keeps_failing: self.had_ended
                 && self.has_ended_again
-                && self.failed.is_some_and(goes_on),
+                && self.failed.is_some_and(persists),
         }
     }
 }
@@ -143,10 +143,10 @@ impl Client {
             // The failures of the former version say nothing about the new one.
             before.retain(|name, _| !replaced.contains(name));
             for it in &instances {
-                let mut course = before.remove(&it.view.instance).unwrap_or_default();
-                course.note(it, now);
-                changes.of_instance(it, course.failed.is_some(), &mut events);
-                past.instances.insert(it.view.instance.clone(), course);
+                let mut history = before.remove(&it.view.instance).unwrap_or_default();
+                history.observe(it, now);
+                changes.of_instance(it, history.failed.is_some(), &mut events);
+                past.instances.insert(it.view.instance.clone(), history);
             }
             changes.retain(|name| past.instances.contains_key(name));
         }
@@ -176,12 +176,12 @@ mod tests {
 
     #[test]
     fn a_service_that_runs_between_two_failures_keeps_failing_until_it_has_recovered() {
-        let (begun, mut course) = (Instant::now(), InstanceHistory::default());
+        let (begun, mut history) = (Instant::now(), InstanceHistory::default());
         let mut at = |second, state, failing| {
             let view = InstanceView { state, failing, ..InstanceView::default() };
             let now = begun + Duration::from_secs(second);
-            course.note(&Examined { view, reason: Reason::Nothing, remarks: Vec::new() }, now);
-            course.record(now).keeps_failing
+            history.observe(&Examined { view, reason: Reason::Nothing, remarks: Vec::new() }, now);
+            history.record(now).keeps_failing
         };
         assert!(!at(0, "starting", true) && !at(1, "running", false), "one failure is over");
         assert!(at(5, "starting", true) && at(6, "running", false) && at(34, "running", false));

@@ -11,25 +11,25 @@ use tokio::sync::broadcast;
 use crate::agent::Client;
 use crate::agent::addresses::Interfaces;
 
-/// Switches that wait for their listeners. The master orders a lost one again.
+/// Capacity of the queue of power commands. The master repeats a command that is lost.
 pub(super) const SWITCHES_MAX: usize = 64;
 /// The usual port for Wake-on-LAN. A network card looks at every packet, whatever its port.
 const DISCARD_PORT: u16 = 9;
 
 impl Client {
-    /// The hooks that this board is to run from now on.
+    /// Subscribes to the power commands for this board. Each one names a hook to run.
     pub fn switches(&self) -> broadcast::Receiver<Switch> {
         self.services.switches.subscribe()
     }
 
     /// Reports a power event to the node. Returns false if the node has stopped.
-    pub async fn tell_power(&self, mut news: PowerNews) -> bool {
-        if let PowerNews::Abilities(abilities) = &mut news
+    pub async fn tell_power(&self, mut event: PowerNews) -> bool {
+        if let PowerNews::Abilities(abilities) = &mut event
             && abilities.wake_mac.is_some()
         {
             abilities.wake_network = Interfaces::read().await.main_network();
         }
-        self.ask_for_codes(Command::Power(news)).await.is_ok()
+        self.ask_for_codes(Command::Power(event)).await.is_ok()
     }
 
     /// Sends the magic packets that the node asks for, until the node stops.

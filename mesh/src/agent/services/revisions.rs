@@ -23,14 +23,14 @@ use crate::board::revisions::{Held, REVISIONS_MAX, RevisionStore, Sealed, Wanted
 use crate::remote::{Asker, Channel, service_task};
 use crate::runtime::Images;
 
-/// The pause before the first request. The revision mostly comes from its command within this time.
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
-/// The pause doubles while the current revision is missing, up to this time. Then boards compare their revisions at this
-/// interval.
-const LAST_PAUSE: Duration = Duration::from_secs(3600);
+/// The delay before the first request. The command that gave the order usually delivers the revision within this time.
+const DELAY_MIN: Duration = Duration::from_millis(500);
+/// The delay doubles while the current revision is missing, up to this time. Then boards compare their revisions at
+/// this interval.
+const DELAY_MAX: Duration = Duration::from_secs(3600);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of other boards that are asked for one service.
-const ASKED_MAX: usize = 3;
+const PEERS_MAX: usize = 3;
 /// A revision may come before the table that names its service.
 const TABLE_WAIT: Duration = Duration::from_secs(600);
 
@@ -49,7 +49,7 @@ struct Assignment {
 }
 
 impl Assignments {
-    /// Starts the task. It ends with this value.
+    /// Starts the task, which ends when `self` is dropped.
     pub(super) fn start(&self, client: Client) {
         tokio::spawn(follow(client, self.services.subscribe()));
     }
@@ -64,7 +64,7 @@ impl Assignments {
             let (mine, mut others): (Vec<_>, Vec<_>) =
                 boards.flatten().partition(|board| *board == node.id());
             let mut seen = BTreeSet::new();
-            others.retain(|board| seen.len() < ASKED_MAX && seen.insert(*board));
+            others.retain(|board| seen.len() < PEERS_MAX && seen.insert(*board));
             let assignment =
                 (!mine.is_empty()).then_some(Assignment { order: rows[0].spec, others });
             (rows[0].service.clone(), assignment)
@@ -79,7 +79,7 @@ async fn follow(client: Client, mut services: watch::Receiver<BTreeMap<Name, Opt
     let mut due: BTreeMap<Name, (Instant, Duration)> = BTreeMap::new();
     loop {
         let next = due.iter().min_by_key(|(_, (at, _))| *at).map(|(name, it)| (name.clone(), *it));
-        let at = next.as_ref().map_or_else(|| Instant::now() + LAST_PAUSE, |(_, (at, _))| *at);
+        let at = next.as_ref().map_or_else(|| Instant::now() + DELAY_MAX, |(_, (at, _))| *at);
         tokio::select! {
             changed = services.changed() => {
                 let Ok(()) = changed else { return };
@@ -87,7 +87,7 @@ async fn follow(client: Client, mut services: watch::Receiver<BTreeMap<Name, Opt
                 due.retain(|name, _| matches!(now.get(name), Some(Some(_))));
                 for (name, assignment) in &now {
                     if assignment.is_some() && known.get(name) != Some(assignment) {
-                        due.insert(name.clone(), (Instant::now() + FIRST_PAUSE, FIRST_PAUSE));
+                        due.insert(name.clone(), (Instant::now() + DELAY_MIN, DELAY_MIN));
                     }
                 }
                 forget(&client, &known, &now).await;
@@ -97,7 +97,7 @@ async fn follow(client: Client, mut services: watch::Receiver<BTreeMap<Name, Opt
                 let Some((name, (_, pause))) = next else { continue };
                 let Some(Some(assignment)) = known.get(&name) else { continue };
                 let Ok(is_complete) = client.fetch_revisions(&name, &assignment.others).await else { return };
-                let pause = if is_complete { LAST_PAUSE } else { (2 * pause).min(LAST_PAUSE) };
+                let pause = if is_complete { DELAY_MAX } else { (2 * pause).min(DELAY_MAX) };
                 due.insert(name, (Instant::now() + pause, pause));
             }
         }
@@ -143,14 +143,14 @@ impl Client {
         service: Name,
         revisions: Vec<Sealed>,
     ) -> Result<io::Result<()>, Gone> {
-        let present = self.present_digest(&service).await?;
+        let current = self.current_digest(&service).await?;
         let (store, root) =
             (RevisionStore::of(&self.home), self.query(|_, node| node.root()).await?);
         on_thread(move || {
             revisions.iter().take(2 * REVISIONS_MAX).try_for_each(|sealed| {
                 let forged =
                     || io::Error::other("no operator of this mesh has signed the revision");
-                store.keep(sealed, &sealed.open(&root, &service).ok_or_else(forged)?, present)
+                store.keep(sealed, &sealed.open(&root, &service).ok_or_else(forged)?, current)
             })
         })
         .await
@@ -172,8 +172,8 @@ impl Client {
                 Err(error) => tracing::warn!(%service, %error, "cannot keep its revisions"),
             }
         }
-        let (present, names) = (self.present_digest(service).await?, names().await?);
-        Ok(is_answered && present.is_some_and(|digest| RevisionStore::has(&names, digest)))
+        let (current, names) = (self.current_digest(service).await?, names().await?);
+        Ok(is_answered && current.is_some_and(|digest| RevisionStore::has(&names, digest)))
     }
 
     async fn ask_for_revisions(&self, board: NodeId, of: &str, wanted: &Wanted) -> Option<Held> {
@@ -185,7 +185,7 @@ impl Client {
         serde_json::from_slice(&channel.output().await.ok()?).ok()
     }
 
-    async fn present_digest(&self, service: &Name) -> Result<Option<Digest16>, Gone> {
+    async fn current_digest(&self, service: &Name) -> Result<Option<Digest16>, Gone> {
         let first = Instance { service: service.clone(), ordinal: 0 };
         self.query(move |_, node| node.ordered(&first).map(|(spec, _)| spec.digest())).await
     }

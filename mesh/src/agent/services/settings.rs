@@ -51,7 +51,7 @@ impl DesiredSettings {
             && addresses.eq(view.addresses.iter().cloned())
     }
 
-    /// Says that the mesh has other settings, and what to do.
+    /// The warning that the mesh has other settings, with advice.
     pub(crate) fn unmet(&self) -> String {
         let name = &self.spec.name;
         let advice = match self.may_declare {
@@ -61,7 +61,7 @@ impl DesiredSettings {
         format!("the mesh has other settings for `{name}` than the program on this board. {advice}")
     }
 
-    /// Says that the mesh does not have the service, and what to do.
+    /// The warning that the mesh does not have the service, with advice.
     pub(crate) fn undeclared(&self) -> String {
         let name = &self.spec.name;
         format!("the program on this board hosts `{name}`, but no board has declared it. {NO_KEY}")
@@ -77,7 +77,7 @@ impl Client {
         self.hosted_settings().insert(desired.spec.name.to_string(), desired);
     }
 
-    /// Says so if the mesh has other settings for this service than this program.
+    /// A warning if the mesh has other settings for this service than this program.
     pub(super) fn unmet_settings(&self, view: &InstanceView) -> Option<String> {
         let hosted_settings = self.hosted_settings();
         hosted_settings

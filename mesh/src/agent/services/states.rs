@@ -18,7 +18,7 @@ use crate::agent::error::Gone;
 use crate::agent::{AskError, Client};
 use crate::copies::folder::adopt_after_reboot;
 use crate::copies::pinned::PinnedState;
-use crate::copies::previous::Earlier;
+use crate::copies::previous::LocalCopy;
 use crate::remote::pipe::{NO_STATE, NO_VOLUME, error, failed};
 use crate::remote::states::{StateReader, Which, on_thread};
 use crate::remote::{Asker, Channel, service_task};
@@ -90,7 +90,7 @@ impl Client {
         let of = instance.clone();
         let adopt = self.query(move |services, node| {
             let (spec, epoch) = node.ordered(&of)?;
-            // For the others, the next start would not take the folder as it is.
+            // With other settings, the next start would not use the folder unchanged.
             let keeps_memory = spec.containers().is_some_and(|all| all.memory);
             let is_plain = spec.replicate.commit == Commit::Async && !keeps_memory;
             let queue = services.copies.store(&of).filter(|_| is_plain)?;
@@ -151,16 +151,16 @@ impl Client {
             let boards = row.into_iter().flat_map(|row| [Some(row.active), row.standby]).flatten();
             with_names(node, boards)
         });
-        let mut first = None;
+        let mut first_error = None;
         for (board, name) in boards.await.map_err(failed)? {
             match self.open_state((board, &name), instance, Verb::GetState, &which).await {
                 Ok(Some(reader)) => return put_into(reader, into).await,
                 Ok(None) => return Err(error(NO_STATE, format!("{instance} has no state yet"))),
                 Err(why) if why.code == NO_VOLUME => return Err(why),
-                Err(why) => drop(first.get_or_insert((name, why))),
+                Err(why) => drop(first_error.get_or_insert((name, why))),
             }
         }
-        Err(match first {
+        Err(match first_error {
             Some((board, why)) => error(&why.code, format!("{board}: {}", why.message)),
             None => error(NO_STATE, format!("no board that is up has a state of {instance}")),
         })
@@ -194,7 +194,7 @@ impl Client {
 }
 
 async fn put_into(reader: StateReader, into: PathBuf) -> Result<Option<String>> {
-    let earlier = on_thread(move || Earlier::in_folder(into)).await?;
+    let earlier = on_thread(move || LocalCopy::in_folder(into)).await?;
     let state = reader.manifest().clone();
     let wanted: Vec<_> = state.chunks().filter(|(id, _)| !earlier.has(id)).collect();
     let put =
@@ -207,7 +207,7 @@ pub(super) fn row_of<'a>(node: &'a Node, instance: &Instance) -> Option<&'a Row>
     node.directory().newest()?.table.row(instance)
 }
 
-/// Those of these boards that are up, with their names.
+/// The given boards that are up, with their names.
 pub(super) fn with_names(
     node: &Node,
     boards: impl Iterator<Item = NodeId>,

@@ -1,9 +1,9 @@
 //! Forgets the former identities of boards whose data folder is on a tmpfs
 //! (docs/design/membership.md#boards-without-a-disk).
 //!
-//! Such a board joins with a new key after each reboot. A board with an operator's key then does what a person would do:
-//! `hedgerow forget`. The master checks that order as any other, and a board that returns is a member again. So a mistake
-//! here costs no safety.
+//! Such a board joins with a new key after each reboot. A board with an operator's key then does what a person would
+//! do: `hedgerow forget`. The master checks that order like any other, and a board that returns is a member again. So a
+//! mistake here is safe.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl Client {
                 let board = format!("{} ({})", clean(&name), node.short());
                 match orders.order(Action::Forget { node, incarnation }).await {
                     Ok(_) => tracing::info!("{board} is forgotten: it has joined with a new key"),
-                    // Its services may not have moved yet. The log gets a persistent reason once.
+                    // The board's services may not have moved yet. A repeated reason is logged only once.
                     Err(why) if refusal != why.to_string() => {
                         refusal = why.to_string();
                         tracing::info!("the earlier {board} stays for now: {}", clean(&refusal));
@@ -54,13 +54,13 @@ fn former_identities(node: &Node) -> Vec<NodeRecord> {
     let members = node.members();
     let down = members.iter().filter(|(_, it)| it.standing == Standing::Down);
     down.map(|(_, it)| &it.record)
-        .filter(|old| members.up().any(|(_, new)| succeeds(&new.record, old)))
+        .filter(|old| members.up().any(|(_, new)| is_successor(&new.record, old)))
         .cloned()
         .collect()
 }
 
 /// Boards that boot one image may share a name, so a network card must be the same, too.
-fn succeeds(new: &NodeRecord, old: &NodeRecord) -> bool {
+fn is_successor(new: &NodeRecord, old: &NodeRecord) -> bool {
     let (cards, old_cards) = (&new.board.macs, &old.board.macs);
     !old.board.durable
         && new.name == old.name
@@ -94,9 +94,9 @@ mod tests {
     #[test]
     fn only_the_same_computer_succeeds_a_board_and_only_one_without_a_disk() {
         let new = record("pi", &[1, 2], false);
-        assert!(succeeds(&new, &record("pi", &[2, 3], false)));
-        assert!(!succeeds(&new, &record("pi", &[3], false)));
-        assert!(!succeeds(&new, &record("other", &[1, 2], false)));
-        assert!(!succeeds(&new, &record("pi", &[1, 2], true)));
+        assert!(is_successor(&new, &record("pi", &[2, 3], false)));
+        assert!(!is_successor(&new, &record("pi", &[3], false)));
+        assert!(!is_successor(&new, &record("other", &[1, 2], false)));
+        assert!(!is_successor(&new, &record("pi", &[1, 2], true)));
     }
 }

@@ -71,7 +71,7 @@ impl Sweeper {
         }
     }
 
-    /// Call it before an effect is executed: it may replace a folder, or delete a store.
+    /// Call this before an effect is executed, because the effect may replace a folder or delete a store.
     pub(super) fn before(&self, effect: &Effect, node: &Node) {
         match effect {
             Effect::Start { instance, .. } | Effect::Stop { instance, .. } => {
@@ -80,19 +80,19 @@ impl Sweeper {
             Effect::Keep { instance, states } if states.is_empty() => {
                 self.before_forgetting(instance, node);
             }
-            Effect::KeepAside { .. } => self.expect_note(),
+            Effect::KeepAside { .. } => self.schedule_sweep(),
             _ => {}
         }
     }
 
-    fn expect_note(&self) {
+    fn schedule_sweep(&self) {
         self.is_due.store(true, Ordering::Relaxed);
     }
 
     fn before_change(&self, instance: &Instance, node: &Node) {
         let Some((epoch, base)) = node.goes_back(instance) else { return };
-        self.expect_note();
-        self.put(instance, move |worker| worker.go_back(epoch, base));
+        self.schedule_sweep();
+        self.put(instance, move |worker| worker.before_restore(epoch, base));
     }
 
     fn before_forgetting(&self, instance: &Instance, node: &Node) {
@@ -109,7 +109,7 @@ impl Sweeper {
             stores: self.stores.clone(),
             workers: self.workers.clone(),
             epochs: table.rows.iter().map(|row| (row.instance(), row.epoch)).collect(),
-            // Each new epoch is a new table, and a new service begins above the number of its table.
+            // An upper bound: each new epoch needs a new table, and a new service begins above the number of its table.
             last: Epoch(table.version.generation.first_epoch().0 + table.version.number),
             is_due: self.is_due.clone(),
         })
@@ -119,7 +119,7 @@ impl Sweeper {
         let Some(sweep) = self.sweep(node) else { return };
         let thread = std::thread::Builder::new().name("hedgerow-sweep".to_owned());
         if thread.spawn(move || sweep.run()).is_err() {
-            self.expect_note();
+            self.schedule_sweep();
         }
     }
 
@@ -141,7 +141,7 @@ impl Sweeper {
 }
 
 impl Sweep {
-    /// Blocks until all that can be set aside now is listed.
+    /// Sets aside all data that is ready for that, and records it in the list. Blocks.
     pub(super) fn run(&self) {
         let stores = Folder::open(self.home.join(COPIES));
         for instance in self.folders() {
@@ -192,8 +192,8 @@ impl Sweep {
         names.filter_map(|name| self.owner(&name)).collect()
     }
 
-    /// The instance to which the folder with this name belongs. `web.2` may be a service or an instance of `web`, and the table
-    /// has at most one of them. If it has neither, the one that this board has dealt with is meant.
+    /// The instance that owns the folder with this name. `web.2` may be a service or an instance of `web`, and the
+    /// table has at most one of them. If the table has neither, the one with a worker or a store on this board wins.
     pub(super) fn owner(&self, name: &str) -> Option<Instance> {
         shown_as(name).max_by_key(|it| {
             let has_siblings = self.epochs.keys().any(|known| known.service == it.service);

@@ -61,7 +61,7 @@ impl UploadFetcher {
                 let (client, instance) = (client.clone(), instance.clone());
                 self.tasks.spawn(async move {
                     // An error means that the node has stopped.
-                    let _ = bring(&client, &instance, id).await;
+                    let _ = fetch_with_retries(&client, &instance, id).await;
                     client.services.waiting.set(&instance, None);
                 })
             });
@@ -84,8 +84,8 @@ impl Waiting {
 }
 
 /// Retries as long as the node waits for the state.
-async fn bring(client: &Client, instance: &Instance, id: CheckpointId) -> Result<(), Gone> {
-    let (mut pause, mut stored) = (RETRY_DELAY_MIN, None::<(Queue, Pin)>);
+async fn fetch_with_retries(client: &Client, instance: &Instance, id: CheckpointId) -> Result<(), Gone> {
+    let (mut delay, mut stored) = (RETRY_DELAY_MIN, None::<(Queue, Pin)>);
     loop {
         let of = instance.clone();
         let awaits = client.query(move |_, node| node.awaited_states().any(|it| it == (&of, id)));
@@ -100,11 +100,11 @@ async fn bring(client: &Client, instance: &Instance, id: CheckpointId) -> Result
                 client.services.waiting.set(instance, Some(why));
             }
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(RETRY_DELAY_MAX);
+        sleep(delay).await;
+        delay = (delay * 2).min(RETRY_DELAY_MAX);
     }
     if let Some((queue, pin)) = stored {
-        // Removals that the node has ordered before it knew the state come first.
+        // Unpins through the queue, after the removals that the node ordered before it knew the state.
         let _ = queue.run(move |_| drop(pin)).await;
     }
     Ok(())
@@ -126,12 +126,12 @@ async fn fetch(
     let (queue, name, which) = (queue.map_err(failed)?, instance.to_string(), Which::default());
     let mut failure = failed("no board that is up has it. Start that board, or restore it again");
     for (from, board) in boards {
-        let taken = match client.open_state((from, &board), &name, Verb::GetUpload, &which).await {
-            Ok(Some(reader)) => take(&queue, &reader, id).await,
+        let result = match client.open_state((from, &board), &name, Verb::GetUpload, &which).await {
+            Ok(Some(reader)) => download(&queue, &reader, id).await,
             Err(error) if error.code != NO_STATE && error.code != "refused" => Err(error),
             Ok(None) | Err(_) => continue,
         };
-        match taken {
+        match result {
             Ok((pin, cost)) => {
                 let instance = instance.clone();
                 let fetched = Input::Fetched { instance, id, from, result: Ok(cost) };
@@ -143,7 +143,7 @@ async fn fetch(
     Err(failure)
 }
 
-async fn take(
+async fn download(
     queue: &Queue,
     reader: &StateReader,
     id: CheckpointId,
@@ -156,13 +156,13 @@ async fn take(
     let wire_bytes = wanted.iter().map(|(_, length)| u64::from(*length)).sum();
     let state_bytes = state.files().map(|(_, body)| body.size).sum();
     let stored = reader.feed(&wanted, |arriving| {
-        queue.run(move |worker| worker.take_given(&state, std::iter::from_fn(|| arriving.next())))
+        queue.run(move |worker| worker.store_upload(&state, std::iter::from_fn(|| arriving.next())))
     });
     let pin = stored.await?.map_err(failed)?.map_err(failed)?;
     Ok((pin, Transferred { wire_bytes, state_bytes, full: true }))
 }
 
-/// Removes the uploads with which a service runs, and the old ones for which none waits.
+/// Removes the uploads from which a service has started, and the old uploads for which no service waits.
 async fn clean_up(client: &Client) -> Result<(), Gone> {
     let uploads = Uploads::at(&client.home);
     let listed = uploads.clone();
@@ -170,13 +170,13 @@ async fn clean_up(client: &Client) -> Result<(), Gone> {
     if all.is_empty() {
         return Ok(());
     }
-    let spent = client.query(move |_, node| {
+    let obsolete = client.query(move |_, node| {
         all.retain(|upload| is_obsolete(node, upload));
         all
     });
-    let spent = spent.await?;
+    let obsolete = obsolete.await?;
     // The next check tries again.
-    let _ = on_thread(move || spent.iter().for_each(|upload| uploads.remove(upload))).await;
+    let _ = on_thread(move || obsolete.iter().for_each(|upload| uploads.remove(upload))).await;
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! The CPU that all instances of a service use together, as a metric in the master's history.
 //!
-//! The sum of all boards' histories would lack the boards that sleep, and those carried the last peak.
+//! The sum of all boards' histories would lack the boards that sleep, and those boards served the last peak.
 
 use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use hedgerow_core::policy::scaling::History;
 use hedgerow_sys::clock::unix_now;
 
-use super::history::Past;
+use super::history::HistoryQuery;
 use crate::agent::{AskError, Client};
 use crate::telemetry::Readings;
 use crate::telemetry::history::{SECONDS_MAX, Subject};
@@ -17,7 +17,7 @@ use crate::telemetry::history::{SECONDS_MAX, Subject};
 const METRIC: &str = "demand";
 /// An older value is from a leadership term that has ended.
 const AGE_MAX: Duration = Duration::from_secs(6);
-/// A week in one answer would have steps of half an hour.
+/// Each query covers one day, because a week in one answer would have steps of half an hour.
 const DAY: u64 = 86_400;
 
 /// The last value of each service in thousandths of a core, and their time.
@@ -43,9 +43,9 @@ impl Client {
         let (boards, now) = (self.boards().await?, unix_now());
         let (mut history, mut all) = (History::default(), Vec::new());
         for back in (0..SECONDS_MAX / DAY).rev().map(|days| days * DAY) {
-            let past =
-                Past { subject: Subject::Service(service.to_owned()), seconds: DAY, now, back };
-            let mut day = self.collect_past(&boards, past).await;
+            let query =
+                HistoryQuery { subject: Subject::Service(service.to_owned()), seconds: DAY, now, back };
+            let mut day = self.collect_history(&boards, query).await;
             if all.is_empty() {
                 (history.start, history.step) = (day.start, day.step);
             }

@@ -24,7 +24,7 @@ const SKEW_MAX: u64 = 30;
 
 /// A request for the history of a subject.
 #[derive(Clone, Serialize, Deserialize)]
-pub(in crate::agent) struct Past {
+pub(in crate::agent) struct HistoryQuery {
     pub(super) subject: Subject,
     pub(super) seconds: u64,
     /// The clock of the board that asks, unix seconds.
@@ -34,7 +34,7 @@ pub(in crate::agent) struct Past {
     pub(super) back: u64,
 }
 
-impl Past {
+impl HistoryQuery {
     fn window(&self, now: u64) -> Window {
         Window::before(now.saturating_sub(self.back), self.seconds)
     }
@@ -57,7 +57,8 @@ impl Client {
         Err(AskError::Refused(ReplyError { code: code.to_owned(), message: message.to_owned() }))
     }
 
-    /// The last `seconds` of a service or its containers. Each board may have run it, or have had its clients.
+    /// The last `seconds` of a service or its containers. All boards are queried: each may have run the service, or
+    /// forwarded its clients.
     pub(crate) async fn history_of(
         &self,
         subject: Subject,
@@ -72,15 +73,15 @@ impl Client {
         subject: Subject,
         seconds: u64,
     ) -> TelemetryHistory {
-        self.collect_past(boards, Past { subject, seconds, now: unix_now(), back: 0 }).await
+        self.collect_history(boards, HistoryQuery { subject, seconds, now: unix_now(), back: 0 }).await
     }
 
-    pub(super) async fn collect_past(&self, boards: &[NodeView], past: Past) -> TelemetryHistory {
+    pub(super) async fn collect_history(&self, boards: &[NodeView], query: HistoryQuery) -> TelemetryHistory {
         let (window, mut points, mut silent) =
-            (past.window(past.now), Points::default(), Vec::new());
-        let asked =
-            boards.iter().map(|board| self.past_at(board, past.clone()).map(move |it| (board, it)));
-        let mut answers: FuturesUnordered<_> = asked.collect();
+            (query.window(query.now), Points::default(), Vec::new());
+        let requests =
+            boards.iter().map(|board| self.query_history(board, query.clone()).map(move |it| (board, it)));
+        let mut answers: FuturesUnordered<_> = requests.collect();
         while let Some((board, answer)) = answers.next().await {
             match answer {
                 Ok(part) => points.add(window, part),
@@ -96,11 +97,11 @@ impl Client {
         }
     }
 
-    async fn past_at(&self, board: &NodeView, past: Past) -> Result<Points, QueryError> {
+    async fn query_history(&self, board: &NodeView, query: HistoryQuery) -> Result<Points, QueryError> {
         if board.me {
-            self.past_here(past).await
+            self.local_history(query).await
         } else if board.board_state() == BoardState::Up {
-            self.ask_board(board.node, &Request::Past(past), BOARD_TIMEOUT).await
+            self.ask_board(board.node, &Request::Past(query), BOARD_TIMEOUT).await
         } else {
             Err(QueryError::NoAnswer)
         }
@@ -108,14 +109,14 @@ impl Client {
 
     /// This board's part of a history. If the clocks of the two boards differ, the window is relative to this board's
     /// clock.
-    pub(in crate::agent) async fn past_here(&self, past: Past) -> Result<Points, QueryError> {
+    pub(in crate::agent) async fn local_history(&self, query: HistoryQuery) -> Result<Points, QueryError> {
         let (shared, now) = (self.shared().clone(), unix_now());
-        let now = if past.now.abs_diff(now) <= SKEW_MAX { past.now } else { now };
+        let now = if query.now.abs_diff(now) <= SKEW_MAX { query.now } else { now };
         let read = async {
-            let turn = shared.reading.clone().acquire_owned().await.ok()?;
+            let permit = shared.reading.clone().acquire_owned().await.ok()?;
             on_thread(move || {
-                let _turn = turn;
-                shared.history.read(&past.subject, past.window(now))
+                let _permit = permit;
+                shared.history.read(&query.subject, query.window(now))
             })
             .await
         };

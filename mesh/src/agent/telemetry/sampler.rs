@@ -26,7 +26,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two writes of the history.
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// A counter that is read for the first time is read again after this time. So the first request already gets a rate.
-const FIRST_RATE: Duration = Duration::from_millis(300);
+const FIRST_RATE_DELAY: Duration = Duration::from_millis(300);
 /// The variable that names a folder with `proc` and `sys`, in place of `/`.
 const SENSORS_ROOT: &str = "HEDGEROW_SENSORS_ROOT";
 const NOT_RUNNING: &str = "it does not run";
@@ -62,11 +62,11 @@ impl Sampler {
         let (shared, mut saved) = (self.client.shared().clone(), Instant::now());
         let root = std::env::var_os(SENSORS_ROOT).unwrap_or_else(|| "/".into());
         let (mut sensors, mut board);
-        (sensors, _) = sense(Sensors::new(root.into(), &self.client.home)).await?;
-        sleep(FIRST_RATE).await;
+        (sensors, _) = read_sensors(Sensors::new(root.into(), &self.client.home)).await?;
+        sleep(FIRST_RATE_DELAY).await;
         loop {
             shared.own.send_if_modified(CachedReport::begin_asking);
-            (sensors, board) = sense(sensors).await?;
+            (sensors, board) = read_sensors(sensors).await?;
             let report = self.sample(board).await;
             shared.own.send_modify(|own| own.take(Ok(report)));
             if saved.elapsed() >= SAVE_INTERVAL {
@@ -85,20 +85,20 @@ impl Sampler {
     }
 
     async fn sample(&mut self, board: Readings) -> Report {
-        let here = self
+        let local = self
             .client
-            .here(|it| !matches!(it.service_state(), ServiceState::Stopped | ServiceState::Idle))
+            .local_instances(|it| !matches!(it.service_state(), ServiceState::Stopped | ServiceState::Idle))
             .await
             .unwrap_or_default();
         let (details, usage) =
-            tokio::join!(join_all(here.iter().map(LocalInstance::detail)), self.measure());
-        let instances = here.iter().zip(&details).map(|(here, detail)| {
-            (here.view.instance.clone(), self.instance(here, detail, usage.as_ref()))
+            tokio::join!(join_all(local.iter().map(LocalInstance::detail)), self.measure());
+        let instances = local.iter().zip(&details).map(|(local, detail)| {
+            (local.view.instance.clone(), self.instance(local, detail, usage.as_ref()))
         });
         let (instances, traffic) = (instances.collect(), self.client.tunnels.traffic());
         let (at_ns, now) = (now_ns(), unix_now());
-        let passed = Duration::from_nanos(at_ns.saturating_sub(self.at_ns).max(1));
-        let clients = traffic::rates(&self.traffic, &traffic, passed.as_secs_f64());
+        let elapsed = Duration::from_nanos(at_ns.saturating_sub(self.at_ns).max(1));
+        let clients = traffic::rates(&self.traffic, &traffic, elapsed.as_secs_f64());
         (self.usage, self.traffic, self.at_ns) =
             (usage.unwrap_or_default(), traffic.clone(), at_ns);
 
@@ -106,8 +106,8 @@ impl Sampler {
         let history = &self.client.shared().history;
         let mut sample = subjects(&report);
         self.client.add_demand(&mut sample);
-        history.record(now, passed, &sample);
-        // Two seconds have too few requests for a percentile.
+        history.record(now, elapsed, &sample);
+        // One sample of two seconds has too few requests for a percentile, so the latencies come from the history.
         for (service, clients) in &mut report.clients {
             clients.values.retain(|metric, _| traffic::bucket_of(metric).is_none());
             clients.values.extend(history.latencies(service, now));
@@ -128,18 +128,18 @@ impl Sampler {
         if !has_new {
             return Some(first);
         }
-        sleep(FIRST_RATE).await;
+        sleep(FIRST_RATE_DELAY).await;
         self.gauge.read().await.map(flat)
     }
 
     fn instance(
         &self,
-        here: &LocalInstance,
+        local: &LocalInstance,
         detail: &Detail,
         usage: Option<&Usages>,
     ) -> InstanceTelemetry {
         let used = |container: Option<&String>, why_not| {
-            let key = (here.instance.clone(), container.cloned());
+            let key = (local.instance.clone(), container.cloned());
             let now = usage.ok_or(NO_PROCESSES).and_then(|all| all.get(&key).ok_or(why_not));
             let mut readings = Readings::default();
             readings
@@ -157,9 +157,9 @@ impl Sampler {
             readings.put("restarts", restarts.ok_or(NO_SUPERVISOR));
             (it.name.clone(), readings)
         };
-        let view = &here.view;
+        let view = &local.view;
         let mut readings =
-            match view.service_state() == ServiceState::Running && here.run_id().is_some() {
+            match view.service_state() == ServiceState::Running && local.run_id().is_some() {
                 true => used(None, "it has no process of its own"),
                 false => used(None, NOT_RUNNING),
             };
@@ -181,7 +181,7 @@ impl Sampler {
     }
 }
 
-async fn sense(mut sensors: Sensors) -> Option<(Sensors, Readings)> {
+async fn read_sensors(mut sensors: Sensors) -> Option<(Sensors, Readings)> {
     let read = move || {
         let readings = sensors.read(Instant::now());
         (sensors, readings)
@@ -194,7 +194,7 @@ fn flat(measurement: Measurement) -> Usages {
     for (instance, used) in measurement {
         let containers = used.containers.into_iter();
         all.extend(containers.map(|(name, usage)| ((instance.clone(), Some(name)), usage)));
-        all.insert((instance, None), used.whole);
+        all.insert((instance, None), used.total);
     }
     all
 }

@@ -37,7 +37,7 @@ use tokio::time::timeout;
 
 use super::{
     DATA, FILES, IMAGE, LEAVE, NodeClient, Problem, UPDATE_BYTES_MAX, UPDATES, answer,
-    service_name, whole,
+    service_name, body_bytes,
 };
 use crate::api::schema::{DerivedKey, Imported};
 use crate::board::home::{Home, KeyFile};
@@ -48,20 +48,20 @@ const UPLOAD_BYTES_MAX: u64 = 32 << 30;
 /// What an upload leaves free on the disk, bytes.
 const LEFT_FREE_BYTES: u64 = 64 << 20;
 /// An upload ends after this time without a byte.
-const STALL_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 struct Gateway {
     home: Home,
     node: NodeClient,
     /// Uploads run one at a time, so that the free space that was measured for one is still there.
-    turn: Arc<Semaphore>,
+    upload_slot: Arc<Semaphore>,
 }
 
 /// An upload in a file without a name, which not even a crash leaves behind.
 struct Upload {
     file: File,
-    _turn: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// The routes for clients. Streams end when `stopped` is true.
@@ -70,7 +70,7 @@ pub(in crate::api) fn router(
     node: NodeClient,
     stopped: watch::Receiver<bool>,
 ) -> Router {
-    // The setting `remote` decides about data, so clients ask for that as a remote command.
+    // The setting `remote` controls access to data, so clients must use a remote command instead of `DATA`.
     let refused = [IMAGE, FILES, DATA, LEAVE].into_iter();
     refused
         .fold(Router::new(), |router, path| router.route(path, any(async || not_for_clients())))
@@ -80,7 +80,7 @@ pub(in crate::api) fn router(
         .route("/v1/upload/update", post(upload_update))
         .route("/v1/secrets-key/{service}/{id}", post(secrets_key))
         .fallback_service(super::router(node.clone(), stopped, false))
-        .with_state(Gateway { home, node, turn: Arc::new(Semaphore::new(1)) })
+        .with_state(Gateway { home, node, upload_slot: Arc::new(Semaphore::new(1)) })
 }
 
 fn not_for_clients() -> Problem {
@@ -96,7 +96,7 @@ async fn update(
     State(gateway): State<Gateway>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, Problem> {
-    match serde_json::from_slice(&whole(body, UPDATE_BYTES_MAX)?).map_err(bad_body)? {
+    match serde_json::from_slice(&body_bytes(body, UPDATE_BYTES_MAX)?).map_err(bad_body)? {
         Request::Import { .. } => Err(not_for_clients()),
         request => gateway.ask_updater(request).await,
     }
@@ -112,7 +112,7 @@ async fn upload_image(State(gateway): State<Gateway>, body: Body) -> Result<Resp
 }
 
 async fn upload_files(State(gateway): State<Gateway>, body: Body) -> Result<Response, Problem> {
-    let Upload { file, _turn } = gateway.receive(body).await?;
+    let Upload { file, _permit } = gateway.receive(body).await?;
     let seed = gateway.node.take_files(file).await;
     answer(&seed.map_err(|why| Problem::bad_request("import", why.to_string()))?)
 }
@@ -133,8 +133,8 @@ async fn upload_update(State(gateway): State<Gateway>, body: Body) -> Result<Res
         }
     }
     // The updater opens the path later, so the file must stay open even if the client goes away.
-    let asked = tokio::spawn(async move { (gateway.ask_updater(request).await, upload).0 });
-    asked.await.map_err(|_| Problem::bug())?
+    let task = tokio::spawn(async move { (gateway.ask_updater(request).await, upload).0 });
+    task.await.map_err(|_| Problem::bug())?
 }
 
 async fn secrets_key(
@@ -162,10 +162,10 @@ impl Gateway {
                 format!("an upload must declare its length, at most {UPLOAD_BYTES_MAX} bytes");
             Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", message)
         })?;
-        let turn = self.turn.clone().acquire_owned().await.map_err(|_| Problem::bug())?;
+        let permit = self.upload_slot.clone().acquire_owned().await.map_err(|_| Problem::bug())?;
         let folder = self.home.path().to_owned();
         let (file, free) = blocking(move || make_file(&folder)).await?;
-        // The store makes a copy of its own.
+        // Twice the size, because the store makes a copy of its own.
         let needed = 2 * bytes + LEFT_FREE_BYTES;
         if free < needed {
             let (free, needed) = (free / 1_000_000, needed.div_ceil(1_000_000));
@@ -176,11 +176,11 @@ impl Gateway {
             return Err(Problem::new(StatusCode::INSUFFICIENT_STORAGE, "no-room", message));
         }
         let (mut file, mut pieces) = (tokio::fs::File::from_std(file), body.into_data_stream());
-        while let Some(piece) = timeout(STALL_MAX, pieces.next()).await.map_err(bad_body)? {
+        while let Some(piece) = timeout(IDLE_TIMEOUT, pieces.next()).await.map_err(bad_body)? {
             file.write_all(&piece.map_err(bad_body)?).await.map_err(disk_fault)?;
         }
         file.flush().await.and(file.rewind().await).map_err(disk_fault)?;
-        Ok(Upload { file: file.into_std().await, _turn: turn })
+        Ok(Upload { file: file.into_std().await, _permit: permit })
     }
 }
 

@@ -82,7 +82,7 @@ async fn guard(
     next: Next,
 ) -> Result<Response, Problem> {
     let path = request.uri().path();
-    if path == UPLOAD && !federation.gateway().is_some_and(|it| it.carries()) {
+    if path == UPLOAD && !federation.gateway().is_some_and(|it| it.stores_releases()) {
         return Err(refused("this gateway stores no releases of that repository: push on the hub"));
     } else if !FOR_CLIENTS.iter().any(|it| path.starts_with(it)) {
         return Err(refused("a federation runs nothing: name a cluster with --mesh"));

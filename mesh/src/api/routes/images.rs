@@ -14,7 +14,7 @@ use futures::stream;
 use hedgerow_core::service::containers::CONTAINERS_BYTES_MAX;
 use tokio::sync::watch;
 
-use super::{Board, PATH_BYTES_MAX, Problem, answer, clean, ndjson, whole};
+use super::{Board, PATH_BYTES_MAX, Problem, answer, clean, ndjson, body_bytes};
 use crate::api::schema::{Imported, Pull, Pulled};
 
 type BodyResult = Result<Bytes, BytesRejection>;
@@ -41,14 +41,14 @@ pub(super) async fn pull(
     body: BodyResult,
 ) -> Result<Response, Problem> {
     refuse_services(&board)?;
-    let Pull { image, logins } = serde_json::from_slice(&whole(body, CONTAINERS_BYTES_MAX)?)
+    let Pull { image, logins } = serde_json::from_slice(&body_bytes(body, CONTAINERS_BYTES_MAX)?)
         .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;
     // A slow reader gets only the newest line, and the download continues without a reader.
     let (sender, receiver) = watch::channel(Pulled::default());
     tokio::spawn(async move {
-        let meanwhile = sender.clone();
+        let progress_sender = sender.clone();
         let progress =
-            move |bytes, of| drop(meanwhile.send_replace(Pulled { bytes, of, error: None }));
+            move |bytes, of| drop(progress_sender.send_replace(Pulled { bytes, of, error: None }));
         let pulled = board.node.pull_image(image, logins, progress).await;
         sender.send_modify(|last| last.error = pulled.err());
     });
@@ -61,7 +61,7 @@ pub(super) async fn pull(
 
 fn path(board: &Board, body: BodyResult) -> Result<PathBuf, Problem> {
     refuse_services(board)?;
-    let path = PathBuf::from(OsString::from_vec(whole(body, PATH_BYTES_MAX)?.to_vec()));
+    let path = PathBuf::from(OsString::from_vec(body_bytes(body, PATH_BYTES_MAX)?.to_vec()));
     if !path.is_absolute() {
         return Err(Problem::bad_request("not-a-path", "the body is not an absolute path"));
     }

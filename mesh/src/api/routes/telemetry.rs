@@ -11,7 +11,7 @@ use super::{Board, Problem, answer};
 use crate::telemetry::history::{SECONDS_MAX, Subject};
 
 /// The length of a history if the caller names none.
-const SECONDS: u64 = 3600;
+const DEFAULT_SECONDS: u64 = 3600;
 /// No container has a longer name, bytes.
 const CONTAINER_BYTES_MAX: usize = 200;
 
@@ -23,7 +23,7 @@ pub(super) struct Wanted {
     seconds: Option<u64>,
 }
 
-pub(super) async fn present(State(board): State<Board>) -> Result<Response, Problem> {
+pub(super) async fn current(State(board): State<Board>) -> Result<Response, Problem> {
     refuse_services(&board)?;
     answer(&board.node.telemetry().await?)
 }
@@ -35,7 +35,7 @@ pub(super) async fn history(
     refuse_services(&board)?;
     let bad = |why: &str| Problem::bad_request("bad-query", why);
     let Query(wanted) = wanted.map_err(|rejection| bad(&rejection.body_text()))?;
-    let seconds = wanted.seconds.unwrap_or(SECONDS);
+    let seconds = wanted.seconds.unwrap_or(DEFAULT_SECONDS);
     if !(1..=SECONDS_MAX).contains(&seconds) {
         return Err(bad(&format!("`seconds` must be from 1 to {SECONDS_MAX}")));
     }

@@ -24,7 +24,7 @@ impl Aside {
             {
                 continue;
             }
-            // The rename was its last change.
+            // The ctime is the time of the rename.
             let mut draft = self.draft_at(status.changed.0.try_into().unwrap_or(0), &name, why)?;
             draft.name(&name, Some(holder))?;
             draft.keep();

@@ -15,7 +15,7 @@ use hedgerow_replication::{CkptId, Layer, SealedManifest};
 use hedgerow_sys::beneath::Folder;
 
 use super::priority::Raised;
-use super::{CaptureFailure, Freezer, Frozen, Tracked, page_bytes, settled, state_bytes};
+use super::{CaptureFailure, Freezer, Frozen, Tracked, page_bytes, check_consistent, state_bytes};
 use crate::copies::emptied::StateSize;
 use crate::copies::folder::links;
 use crate::copies::log::{LogFolder, scratch_segment};
@@ -23,9 +23,9 @@ use crate::copies::store_worker::{STATES, StoreWorker, ckpt};
 
 /// Maximum number of scans while the service keeps writing. Each scan reads what has changed during the previous one.
 const OPEN_SCANS_MAX: u32 = 4;
-/// Flushes of a frozen service, until one finds nothing new.
+/// Maximum number of flushes of a frozen service. They end when one finds no new change.
 const FLUSHES_MAX: u32 = 120;
-/// After a scan that was shorter, the next one is the last.
+/// If a scan takes less time than this, the next scan is the last.
 const SHORT_SCAN: Duration = Duration::from_millis(10);
 
 /// As [`super::capture_as`], for a service with this file server.
@@ -57,7 +57,7 @@ pub(super) fn capture(
     let paused_for = scans.until_cut(ckpt(id), end, &mut draft, last.then_some(freezer));
     let frozen = scans.end();
     let stored = paused_for.and_then(|paused_for| {
-        settled(folder.report(), frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen()))?;
+        check_consistent(folder.report(), frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen()))?;
         let ancestor = state.as_ref().map(SealedManifest::hash);
         let sealed = folder.seal(ckpt(id), Layer::Instance, ancestor)?;
         let _durable = draft.commit(&sealed)?;
@@ -72,10 +72,11 @@ pub(super) fn capture(
     tracing::debug!(epoch = id.epoch.0, id.seq, bytes, stood_us, all_us, "captured by the log");
     *state = Some(sealed);
     worker.check_for_loss(id, size);
-    // This state has all that the board has received as a standby. What stays is removed after the next one.
+    // This state includes the whole log that the board received as a standby. After an error, the next capture removes
+    // that log.
     let _ = log::remove_before(&worker.log_folder().inbox(), ckpt(id));
-    let stood_ms = u32::try_from(paused_for.as_millis()).unwrap_or(u32::MAX);
-    Ok(Capture { bytes, stood_ms, unchanged: false })
+    let paused_ms = u32::try_from(paused_for.as_millis()).unwrap_or(u32::MAX);
+    Ok(Capture { bytes, stood_ms: paused_ms, unchanged: false })
 }
 
 /// The scans of one capture.

@@ -11,12 +11,12 @@ use std::sync::{Mutex, PoisonError};
 use rustix::process::{getpriority_process, setpriority_process};
 use rustix::thread::gettid;
 
-/// Ten steps give nine times the share of a busy program. More would starve the threads that renew leases.
+/// Ten nice levels give nine times the share of a busy program. More would starve the threads that renew leases.
 const STEPS: i32 = 10;
 const NICE_MIN: i32 = -20;
 const AUTOGROUP: &str = "/proc/self/autogroup";
 
-/// The number of captures that are raised, and the nice value that the session gets back after the last one.
+/// The number of captures with a raised priority, and the nice value that the session gets back after the last one.
 static SESSION: Mutex<(usize, Option<i32>)> = Mutex::new((0, None));
 
 /// A higher priority for this thread, and for the threads that it starts, until this is dropped.

@@ -1,5 +1,5 @@
-//! One capture of a state folder of which there can be snapshots: write to the disk what waits in memory, freeze the
-//! service, take a snapshot, let the service continue, and only then read what has changed.
+//! One capture of a state folder that supports snapshots: flush it to the disk, freeze the service, take a snapshot,
+//! resume the service, and only then read what has changed.
 
 use std::time::{Duration, Instant};
 
@@ -33,9 +33,9 @@ pub(super) fn capture(
     let since = Instant::now();
     let taken = snapshots.all.take(ckpt(id));
     let stayed_frozen = frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen());
-    let go_on = || frozen.iter().for_each(|frozen| frozen.thaw());
+    let thaw = || frozen.iter().for_each(|frozen| frozen.thaw());
     if !last || taken.is_err() || !stayed_frozen {
-        go_on();
+        thaw();
     }
     drop(raised);
     let paused_for = if frozen.is_some() { since.elapsed() } else { Duration::ZERO };
@@ -68,11 +68,11 @@ pub(super) fn capture(
         Ok(_) => {
             snapshots.changed_in = changed_in;
             if last && frozen.as_ref().is_some_and(|frozen| !frozen.stays()) {
-                go_on();
+                thaw();
             }
         }
         Err(error) => {
-            go_on();
+            thaw();
             // Snapshots that belong to no state waste space. An image may be full, or the previous state unreadable.
             match error {
                 CaptureFailure::Btrfs(_) | CaptureFailure::Snapshot(SnapshotError::Btrfs(_)) => {
@@ -86,8 +86,8 @@ pub(super) fn capture(
 }
 
 fn capture_of(state: &SealedManifest, paused_for: Duration, unchanged: bool) -> Capture {
-    let stood_ms = u32::try_from(paused_for.as_millis()).unwrap_or(u32::MAX);
-    Capture { bytes: super::state_bytes(state), stood_ms, unchanged }
+    let paused_ms = u32::try_from(paused_for.as_millis()).unwrap_or(u32::MAX);
+    Capture { bytes: super::state_bytes(state), stood_ms: paused_ms, unchanged }
 }
 
 fn is_same(one: &SealedManifest, other: &SealedManifest) -> bool {

@@ -17,7 +17,7 @@ const NAMED_MAX: usize = 3;
 /// The folder is on another disk, which is missing. For users.
 pub(crate) fn can_hold(service: &Path, state: &str) -> Result<(), FolderError> {
     let found = StateFolder::find(service, state)?;
-    match found.fit() {
+    match found.identify() {
         // An image that is missing or broken is made again.
         FolderMatch::Missing(_) if is_in_snapshot_folder(found.path()) => Ok(()),
         FolderMatch::Missing(why) => Err(FolderError::Unreachable(why)),
@@ -41,7 +41,7 @@ pub(crate) fn fault(service: &Path) -> Option<String> {
         Err(FolderError::Link(why)) => return Some(format!("on this board, {why}")),
         found => found.ok()?,
     };
-    if let FolderMatch::Missing(why) = found.fit() {
+    if let FolderMatch::Missing(why) = found.identify() {
         return Some(format!("on this board, {why}"));
     }
     if !is_empty(found.path()) {
@@ -55,7 +55,7 @@ pub(crate) fn fault(service: &Path) -> Option<String> {
     ))
 }
 
-/// The files in the service's folder that have changed since the service began to run here. Others may be its
+/// The files in the service's folder that have changed since the service began to run here. Unchanged files may be its
 /// program.
 fn written_beside(service: &Path, state: &str) -> Option<String> {
     let service = Folder::open(service).ok()?;

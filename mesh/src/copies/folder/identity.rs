@@ -1,15 +1,16 @@
 //! Whether a state folder is still the one in which its service ran.
 //!
-//! After a power cut, the disk with the state may be missing. Its mount point is an empty folder then, and that must never
-//! replace the state. So the folder carries a mark, and a note beside it says which mark it had.
+//! After a power cut, the disk with the state may be missing. Its mount point is an empty folder then, and that must
+//! never replace the state. So the folder has an id (its "mark"), and a metadata file beside the folder (the "note")
+//! records that id.
 //!
-//! The mark is an attribute of the folder itself ([`MARK`]). A missing, another or an empty disk does not have it. It stays
-//! when a program replaces all files, and `mv` and `cp -a` take it along to another disk. A file in the folder would do
-//! neither, and would break programs that require an empty folder. The UUID of a file system is not a replacement: a user
-//! may not be able to read it, and it changes when data moves to a new disk.
+//! The mark is an extended attribute of the folder itself ([`MARK`]). A missing, another or an empty disk does not have
+//! it. The attribute stays when a program replaces all files, and `mv` and `cp -a` copy it to another disk. A file in
+//! the folder would do neither, and would break programs that require an empty folder. The UUID of a file system is not
+//! a replacement: a user may not be able to read it, and it changes when data moves to a new disk.
 //!
-//! Some file systems, such as exFAT, have no attributes. There it counts whether the folder is on another disk than
-//! the folder of the service, as it was, and whether it is empty.
+//! Some file systems, such as exFAT, have no extended attributes. There, two things are checked: whether the state
+//! folder is still on another disk than the folder of the service, and whether the state folder is empty.
 
 use std::ffi::OsStr;
 use std::io;
@@ -33,14 +34,14 @@ const NOTE: &str = ".hedgerow-disk";
 struct Note {
     /// The first word of the folder's mark.
     id: String,
-    /// The second word. It grows when the folder has got to another disk. So a copy that was left behind at the
-    /// mount point is too old.
+    /// The second word of the mark. It grows when the folder has moved to another disk. So a copy that was left behind
+    /// at the mount point has an outdated mark.
     number: u64,
-    /// Whether the file system took the mark.
+    /// Whether the file system has accepted the extended attribute.
     marked: bool,
     /// Whether the folder is on another disk than the service's folder.
     elsewhere: bool,
-    /// The device number of its disk, which holds during one boot only.
+    /// The device number of the folder's disk, which is valid during one boot only.
     device: u64,
     boot: String,
 }
@@ -76,7 +77,7 @@ impl StateFolder {
         let (path, real) = (service.join(state), links::resolve(service, state)?.real);
         let place =
             Place::find(&path).map_err(|source| FolderError::Io { path: path.clone(), source })?;
-        // Without a note, any folder fits. Earlier releases wrote none, and an operator may remove it.
+        // Without a note, any folder is accepted. Earlier releases wrote no note, and an operator may remove it.
         let note = notes::read(service, NOTE)
             .map_err(|source| FolderError::Io { path: service.join(NOTE), source })?
             .and_then(|text| serde_json::from_slice(&text).ok());
@@ -89,9 +90,9 @@ impl StateFolder {
     }
 
     /// Whether the service ran in this folder last.
-    pub(crate) fn fit(&self) -> FolderMatch {
+    pub(crate) fn identify(&self) -> FolderMatch {
         let Some(note) = &self.note else { return FolderMatch::Same };
-        if note.is_now(self.device) || self.has_mark(note) {
+        if note.is_current(self.device) || self.has_mark(note) {
             return FolderMatch::Same;
         }
         let empty = is_empty(self.path());
@@ -136,13 +137,13 @@ impl StateFolder {
     pub(crate) fn keep(&mut self) -> Result<(), FolderError> {
         let folder = self.place.folder();
         let failed = |source| FolderError::Io { path: folder.to_owned(), source };
-        let held = Folder::open_real(&self.real);
-        self.device = held.as_ref().ok().and_then(|held| Some(Status::of(held).ok()?.device));
-        let (Ok(held), Some(device)) = (held, self.device) else { return Ok(()) };
-        if let Some(note) = self.note.as_ref().filter(|note| note.is_now(self.device)) {
+        let opened = Folder::open_real(&self.real);
+        self.device = opened.as_ref().ok().and_then(|opened| Some(Status::of(opened).ok()?.device));
+        let (Ok(opened), Some(device)) = (opened, self.device) else { return Ok(()) };
+        if let Some(note) = self.note.as_ref().filter(|note| note.is_current(self.device)) {
             if note.marked && !self.has_mark(note) {
                 // The program has made the folder again. The next note makes this mark durable.
-                let _ = set_mark(&held, note);
+                let _ = set_mark(&opened, note);
             }
             return Ok(());
         }
@@ -150,10 +151,10 @@ impl StateFolder {
         let (id, number) = known.unwrap_or_else(|| (new_id(), 1));
         let elsewhere = self.device != device_of(Folder::open(&self.service));
         let mut note = Note { id, number, marked: true, elsewhere, device, boot: super::boot() };
-        note.marked = set_mark(&held, &note).is_ok();
+        note.marked = set_mark(&opened, &note).is_ok();
         if note.marked {
-            // The folder may be newer than the note, and never older.
-            held.sync().map_err(failed)?;
+            // The mark is synced first: it may be newer than the note, but never older.
+            opened.sync().map_err(failed)?;
         }
         let path = self.service.join(NOTE);
         let text = serde_json::to_vec(&note).map_err(|error| failed(error.into()))?;
@@ -179,12 +180,12 @@ impl StateFolder {
 
 impl Note {
     /// Whether the folder is on the disk of the note, and that disk was there all the time.
-    fn is_now(&self, device: Option<u64>) -> bool {
+    fn is_current(&self, device: Option<u64>) -> bool {
         device == Some(self.device) && self.boot == super::boot() && !self.boot.is_empty()
     }
 }
 
-/// Forgets in which folder the service ran, so that any folder fits.
+/// Forgets in which folder the service ran, so that any folder is accepted.
 pub(crate) fn forget_disk(service: &Path) -> io::Result<()> {
     notes::remove(service, NOTE)
 }

@@ -1,7 +1,7 @@
 //! Decides which links in the path of a state folder are followed: the operator's links, but never the service's.
 //!
 //! Both may be the same user, so the owner of a link says little. The time decides: the operator makes a link while the
-//! service does not run here. Two files that no service sees keep track of that:
+//! service does not run here. Two marker files ("marks") that no service sees keep track of that:
 //!
 //! | file in `services/.marks` | is written | says |
 //! |---|---|---|
@@ -42,12 +42,12 @@ struct End {
     /// Whether the folder was there, and in its right place.
     in_order: bool,
     /// The first link in the path to it.
-    link: Option<Seen>,
+    link: Option<LinkId>,
 }
 
-/// A link is the same one as long as its place and its time are. `cp -a` and `chown` keep both.
+/// The identity of a link: its path and its mtime. `cp -a` and `chown` keep both.
 #[derive(PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct Seen {
+struct LinkId {
     path: String,
     modified: (i64, u32),
 }
@@ -90,14 +90,14 @@ pub(crate) fn resolve(service: &Path, state: &str) -> Result<Resolution, FolderE
     if is_operators { Ok(resolved) } else { Err(LinkError::Foreign { link, target }.into()) }
 }
 
-/// The service is about to start. From now on, no link may lead to another place than now.
+/// Call this before the service starts. From then on, links may lead only to the current target.
 pub(crate) fn starts(service: &Path, state: Option<&str>) -> Result<(), FolderError> {
     let known = Start::read(service)?;
     let start = match state {
         Some(state) => Start::at(state, &resolve(service, state)?),
         None => known.clone().unwrap_or_default(),
     };
-    let (path, end) = place(service, END);
+    let (path, end) = mark_path(service, END);
     let written = (|| {
         if known.as_ref() != Some(&start) {
             start.write(service)?;
@@ -135,7 +135,7 @@ pub(super) fn unmount(service: &Path) {
     }
 }
 
-/// No process of the service is left. Links that come from now on are the operator's. A further call does nothing.
+/// Call this when no process of the service is left. Later links are the operator's. A further call does nothing.
 pub(crate) fn ended(service: &Path) {
     unmount(service);
     let Ok(Some(Start { state, .. })) = Start::read(service) else { return };
@@ -147,10 +147,10 @@ pub(crate) fn ended(service: &Path) {
             .is_ok_and(|resolved| Folder::open_real(resolved.real).is_ok()),
         link: trace(service, &state)
             .ok()
-            .and_then(|(_, resolved)| resolved.links.first().map(Seen::of)),
+            .and_then(|(_, resolved)| resolved.links.first().map(LinkId::of)),
     };
-    let (path, name) = place(service, END);
-    // The node waits for this, so it is not synced. If it is lost, the next agent writes it.
+    let (path, name) = mark_path(service, END);
+    // The node waits for this write, so the file is not synced. If the file is lost, the next agent writes it.
     let written = Folder::open(path).and_then(|marks| {
         marks.remove_tree(&name)?;
         Ok(serde_json::to_writer(io::BufWriter::new(marks.create(&name, 0o600)?), &end)?)
@@ -160,7 +160,7 @@ pub(crate) fn ended(service: &Path) {
     }
 }
 
-/// An agent starts. Brings the marks of all services in the folder `services` up to date.
+/// Updates the marks of all services in the folder `services`. Called when the agent starts.
 pub(crate) fn review(services: &Path, may_run: impl Fn(&str) -> bool) {
     let names = Folder::open(services).and_then(|services| services.list());
     for name in names.into_iter().flatten().flatten() {
@@ -189,7 +189,7 @@ fn adopt(service: &Path, runs: bool) -> Result<(), FolderError> {
         None if runs => Start::default(),
         None => return Ok(()),
     };
-    let path = place(service, START).0;
+    let path = mark_path(service, START).0;
     start.write(service).map_err(|source| FolderError::Io { path, source })
 }
 
@@ -201,15 +201,15 @@ fn trace(service: &Path, state: &str) -> Result<(PathBuf, Resolution), FolderErr
     Ok((own, resolved))
 }
 
-/// `was_seen`: the end mark is about the path that `link` is on.
+/// Whether `link` was made after the service had ended. `was_seen`: the end mark describes the path that `link` is on.
 fn came_after_the_end(service: &Path, link: &Link, was_seen: bool) -> bool {
     let Some((end, mark)) = End::read(service) else { return false };
     // Clocks jump, so the times count only where nothing else is known.
     (was_seen && end.in_order)
-        || (end.link != Some(Seen::of(link)) && link.status.changed > mark.changed)
+        || (end.link != Some(LinkId::of(link)) && link.status.changed > mark.changed)
 }
 
-/// Whether `link` is of root or of the agent's user, or leads only to what its owner has anyway.
+/// Whether `link` belongs to root or to the agent's user, or leads to a folder that has the same owner as the link.
 fn grants_nothing(link: &Link, target: &Path) -> bool {
     let owner = link.status.uid;
     [0, geteuid().as_raw()].contains(&owner)
@@ -237,13 +237,13 @@ impl Start {
 
     /// A damaged mark allows no link.
     fn read(service: &Path) -> Result<Option<Self>, FolderError> {
-        let (path, name) = place(service, START);
+        let (path, name) = mark_path(service, START);
         let bytes = notes::read(&path, &name).map_err(|source| FolderError::Io { path, source })?;
         Ok(bytes.map(|bytes| serde_json::from_slice(&bytes).unwrap_or_default()))
     }
 
     fn write(&self, service: &Path) -> io::Result<()> {
-        let (path, name) = place(service, START);
+        let (path, name) = mark_path(service, START);
         let services = Folder::open(service.parent().unwrap_or(service))?;
         if !services.has(MARKS) {
             services.make_folders(MARKS, 0o700)?;
@@ -255,20 +255,20 @@ impl Start {
 
 impl End {
     fn read(service: &Path) -> Option<(Self, Status)> {
-        let (path, name) = place(service, END);
+        let (path, name) = mark_path(service, END);
         let end = serde_json::from_slice(&notes::read(&path, &name).ok()??).ok()?;
         Some((end, Folder::open(path).ok()?.status(name).ok()?))
     }
 }
 
-impl Seen {
+impl LinkId {
     fn of(link: &Link) -> Self {
         Self { path: text(&link.path), modified: link.status.modified }
     }
 }
 
 /// The folder and the name of a mark.
-fn place(service: &Path, kind: &str) -> (PathBuf, String) {
+fn mark_path(service: &Path, kind: &str) -> (PathBuf, String) {
     let name = service.file_name().unwrap_or_default().to_string_lossy();
     (service.with_file_name(MARKS), format!("{name}.{kind}"))
 }

@@ -1,7 +1,8 @@
 //! Notes: small metadata files that the agent keeps in the folder of a service.
 //!
-//! Earlier releases read them there, and an update can be rolled back. The service can replace them, so they decide only
-//! about its own data. What it must not decide is in [`links`](super::links).
+//! The notes are in that folder because earlier releases read them there, and an update can be rolled back. The service
+//! can replace the notes, so they affect only its own data. Metadata that the service must not control is in
+//! [`links`](super::links).
 
 use std::io;
 use std::path::Path;

@@ -2,7 +2,7 @@
 //!
 //! A start may replace a folder only if that is an older version of the state with which the service continues.
 //!
-//! | the folder is not, because | this board knows it from |
+//! | the folder is not an older version, because | this board knows it from |
 //! |---|---|
 //! | its service was removed | the table, see [`StoreWorker::retire`] |
 //! | an operator has chosen an older state, or it was written in isolation | a note beside the folder, see [`Superseded`] |
@@ -25,10 +25,11 @@ use super::{FolderError, MARK, Mark, forget_disk, restore_to};
 use crate::copies::aside::{Aside, Why};
 use crate::copies::capture::state_bytes;
 use crate::copies::snapshots::{self, is_own_link};
-use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, has_less};
+use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space};
 
-/// An attribute of the state folder, which travels with its states: the epoch in which the service began empty, or in which
-/// an operator let it begin on another board. A folder of an earlier epoch is not an older version of such a state.
+/// An extended attribute of the state folder, which is replicated with its states: the epoch in which the service began
+/// empty, or in which an operator let it begin on another board. A folder of an earlier epoch is not an older version
+/// of such a state.
 const SINCE: &str = "user.hedgerow.since";
 /// A state is unpacked only if the disk has this much extra free space, bytes.
 const RESERVE_BYTES: u64 = 128 << 20;
@@ -99,28 +100,29 @@ impl OpenState {
     pub(crate) fn take(&self, path: &Path, why: Why) -> io::Result<()> {
         let holder = || match self.found.place.is_fixed() && !self.is_subvolume {
             true => self.folder.folder(crate::copies::aside::LOST_AND_FOUND),
-            false => above(self.found.path()),
+            false => open_parent(self.found.path()),
         };
         self.aside.take((&self.folder, path), holder, why)
     }
 }
 
 impl StoreWorker {
-    /// An operator lets the service begin `epoch` with the older state `base`. Keeps what this board has of the time after it.
-    pub(crate) fn go_back(&mut self, epoch: Epoch, base: CheckpointId) -> Result<(), FolderError> {
+    /// Prepares a restore: the service begins `epoch` with the older state `base`. Preserves this board's data that is
+    /// newer than `base`.
+    pub(crate) fn before_restore(&mut self, epoch: Epoch, base: CheckpointId) -> Result<(), FolderError> {
         let service = self.service.clone();
-        let ran = Mark::read(&service)?.map(|mark| mark.epoch);
-        if ran >= Some(epoch) {
+        let last_run = Mark::read(&service)?.map(|mark| mark.epoch);
+        if last_run >= Some(epoch) {
             return Ok(());
         }
-        if ran.is_none_or(|ran| ran.0 + 1 != epoch.0) {
+        if last_run.is_none_or(|last_run| last_run.0 + 1 != epoch.0) {
             self.since = Some(epoch);
         }
-        if let Some(ran) = ran.filter(|ran| *ran >= base.epoch) {
-            Superseded::Restored.note(&service, ran).map_err(failed(&service))?;
+        if let Some(last_run) = last_run.filter(|last_run| *last_run >= base.epoch) {
+            Superseded::Restored.note(&service, last_run).map_err(failed(&service))?;
         }
-        let newest = self.complete()?.into_iter().rfind(|id| id.epoch < epoch);
-        match newest.filter(|id| *id > base && Some(id.epoch) > ran) {
+        let newest = self.stored_states()?.into_iter().rfind(|id| id.epoch < epoch);
+        match newest.filter(|id| *id > base && Some(id.epoch) > last_run) {
             Some(id) => self.unpack(id, Superseded::Restored.why()),
             None => Ok(()),
         }
@@ -171,9 +173,9 @@ impl StoreWorker {
     /// only ones: a board that has just died still counts as up.
     pub(crate) fn retire_store(&mut self) -> Result<(), FolderError> {
         let has_state = |mark: &Mark| has_files(&self.service.join(&mark.state)).unwrap_or(false);
-        let ran = Mark::read(&self.service)?.filter(has_state).map(|mark| mark.epoch);
-        let (ran, all) = (ran.max(self.retired), self.complete()?);
-        let newest = all.last().copied().filter(|id| Some(id.epoch) > ran);
+        let last_run = Mark::read(&self.service)?.filter(has_state).map(|mark| mark.epoch);
+        let (last_run, all) = (last_run.max(self.retired), self.stored_states()?);
+        let newest = all.last().copied().filter(|id| Some(id.epoch) > last_run);
         let full = self.full_state().filter(|id| all.contains(id));
         let why =
             Why::new("removed", "a copy of the removed service, which may lack the last writes");
@@ -195,10 +197,10 @@ impl StoreWorker {
             return;
         }
         let aside = Aside::of(&self.service);
-        let brought = snapshots::open_image(&self.service).map_or(Ok(()), |image| {
-            aside.adopt(&image, "").and_then(|()| aside.bring_from(&image))
+        let moved = snapshots::open_image(&self.service).map_or(Ok(()), |image| {
+            aside.adopt(&image, "").and_then(|()| aside.move_out_of(&image))
         });
-        if let Err(error) = brought {
+        if let Err(error) = moved {
             tracing::warn!(instance = %self.instance, %error, "data that is set aside stays in its image");
         }
     }
@@ -211,7 +213,7 @@ impl StoreWorker {
         if state.entries.is_empty() || aside.entries().iter().any(|it| it.note.why == why) {
             return Ok(());
         }
-        if has_less(&place, state_bytes(&state) + RESERVE_BYTES) {
+        if lacks_space(&place, state_bytes(&state) + RESERVE_BYTES) {
             return Err(failed(&place)(ErrorKind::StorageFull.into()));
         }
         let write = |to: &Path| restore_to(self, id, to).map_err(io::Error::other);
@@ -230,7 +232,7 @@ pub(super) fn before_replacing(
     let Ok(stored) = worker.store()?.manifest(STATES, ckpt(id)) else { return Ok(()) };
     let since = stored.root.xattrs.iter().find(|it| it.name.0 == SINCE.as_bytes());
     let since = since.and_then(|it| std::str::from_utf8(&it.value.0).ok()?.parse().ok());
-    // No folder of this mesh is an older version of a state that an operator has given.
+    // No folder of this mesh is an older version of a state that an operator has uploaded.
     let since = if id.is_given() { Some(epoch.0) } else { since };
     let why = match mark.filter(|mark| mark.state == state) {
         Some(mark) if (Epoch(since.unwrap_or(0))..=epoch).contains(&mark.epoch) => return Ok(()),
@@ -270,7 +272,7 @@ pub(super) fn set_aside(
         return Ok(false);
     }
     let (link, found) = (service.join(state), StateFolder::find(service, state)?);
-    if let FolderMatch::Missing(why) = found.fit() {
+    if let FolderMatch::Missing(why) = found.identify() {
         return Err(FolderError::Missing(why));
     }
     let (aside, folder) = (Aside::of(service), found.path());
@@ -298,26 +300,27 @@ pub(super) fn set_aside(
     done.map(|()| true).map_err(|source| FolderError::SetAside { path: folder.to_owned(), source })
 }
 
-/// Sets a folder aside. On another disk, it stays beside its place.
+/// Sets a folder aside. A folder on another disk is only renamed within its parent.
 fn take(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
-    let (above, name) = (above(folder)?, folder.file_name().unwrap_or_default());
-    aside.take((&above, Path::new(name)), || above.try_clone(), why)
+    let (parent, name) = (open_parent(folder)?, folder.file_name().unwrap_or_default());
+    aside.take((&parent, Path::new(name)), || parent.try_clone(), why)
 }
 
-/// The new folder gets the mark of the old one. Without it, its disk would count as another one.
+/// Sets a folder aside, and creates an empty one with the same disk mark. Without the mark, the disk would not be
+/// recognized.
 fn take_and_recreate(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
-    let (above, name) = (above(folder)?, folder.file_name().unwrap_or_default());
-    let (old, status) = (above.folder(name)?.open_itself()?, above.status(name)?);
+    let (parent, name) = (open_parent(folder)?, folder.file_name().unwrap_or_default());
+    let (old, status) = (parent.folder(name)?.open_itself()?, parent.status(name)?);
     let mut mark = [0; 256];
     let length = fgetxattr(old, place::MARK, mark.as_mut_slice());
     take(aside, folder, why)?;
-    let new = above.make_folders(name, status.mode)?;
+    let new = parent.make_folders(name, status.mode)?;
     // Some disks have no owners.
     let _ = new.set_owner("", Some(status.uid), Some(status.gid));
     if let Ok(length) = length {
         fsetxattr(new.open_itself()?, place::MARK, &mark[..length], XattrFlags::empty())?;
     }
-    new.sync().and_then(|()| above.sync())
+    new.sync().and_then(|()| parent.sync())
 }
 
 /// Lists what earlier releases have set aside for the service in this folder.
@@ -327,7 +330,7 @@ pub(crate) fn adopt_earlier(service: &Path) {
     let found = state.and_then(|mark| StateFolder::find(service, &mark.state).ok());
     let beside = found.map(|found| {
         let name = found.path().file_name().unwrap_or_default();
-        (above(found.path()), format!("{}~", name.display()))
+        (open_parent(found.path()), format!("{}~", name.display()))
     });
     let image = snapshots::open_image(service).map(|image| (Ok(image), String::new()));
     let all = [Some((Folder::open(service), String::new())), beside, image];
@@ -338,7 +341,7 @@ pub(crate) fn adopt_earlier(service: &Path) {
     }
 }
 
-fn above(folder: &Path) -> io::Result<Folder> {
+fn open_parent(folder: &Path) -> io::Result<Folder> {
     Folder::open(folder.parent().unwrap_or(folder))
 }
 

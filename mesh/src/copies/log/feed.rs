@@ -32,13 +32,15 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 /// Older segments are removed beyond this size, even if a board lacks them. That board then continues from a newer state.
 const KEPT_BYTES_MAX: u64 = log::SEGMENT_BYTES_MAX;
 
-/// The logs of the instances whose active is this board. Only the driver calls it, so each call holds before its next effect.
+/// The outgoing logs of the instances whose active is this board. Only the driver calls the methods, so each change
+/// applies before the driver's next effect.
 pub(crate) struct Feeds {
     stores: StoreWorkers,
     inputs: mpsc::Sender<Input>,
     swarm: watch::Sender<Option<Swarm>>,
     by_instance: BTreeMap<Instance, Entry>,
-    /// The node names targets and reports starts also for instances without a log, and before it names a need.
+    /// Kept apart from `by_instance`: the node sets targets and reports starts also for instances without a log, and
+    /// before it calls `need`.
     targets: BTreeMap<Instance, Vec<NodeId>>,
     running: BTreeSet<Instance>,
 }
@@ -60,9 +62,9 @@ pub(super) struct Feed {
     /// The end of the log, for the streams.
     pub(super) end: watch::Sender<Option<Position>>,
     shared: Mutex<Shared>,
-    /// The report may have changed.
+    /// Notified when the report may have changed.
     changed: Notify,
-    /// There may be a file server to connect to.
+    /// Notified when there may be a file server to connect to.
     started: Notify,
 }
 
@@ -185,7 +187,8 @@ impl Feed {
         self.update(|shared| shared.ledger.set_stuck(board, is_stuck));
     }
 
-    /// Makes a change, and answers the fsyncs that it frees. One lock covers both, so no answer follows an older need.
+    /// Makes a change, and answers the fsyncs that it unblocks. One lock covers both, so no answer is based on an
+    /// outdated `FsyncNeed`.
     fn update(&self, change: impl FnOnce(&mut Shared)) {
         let mut shared = self.shared();
         change(&mut shared);
@@ -223,12 +226,12 @@ impl Feed {
                     if let Some(CkptId { epoch, seq }) =
                         self.end.send_replace(None).map(|it| it.state)
                     {
-                        // The next server has greater numbers, and removes what stays now.
+                        // The next server has higher segment numbers, and removes any segments that are left now.
                         let (segments, next) =
                             (self.folder.segments(), CkptId { epoch, seq: seq + 1 });
                         drop(spawn_blocking(move || log::remove_before(&segments, next)));
                     }
-                    // The server may keep running, and its fsyncs would wait forever.
+                    // Reconnect: the server may still run, and its fsyncs would wait forever.
                     tokio::select! {
                         () = sleep(RECONNECT_DELAY) => {}
                         () = self.started.notified() => {}
@@ -269,7 +272,7 @@ impl Feed {
                 let segments = ledger.end().map(|end| (ledger.oldest_needed(targets), end.state));
                 (LogReport { off, ..ledger.report(Instant::now()) }, segments, unsent.is_some())
             };
-            let ages = report.waits_ms > 0 || report.behind.iter().any(|(_, ms)| *ms > 0);
+            let has_ages = report.waits_ms > 0 || report.behind.iter().any(|(_, ms)| *ms > 0);
             if report != reported {
                 reported = report.clone();
                 let input =
@@ -281,7 +284,7 @@ impl Feed {
                 cleaned = segments;
                 let feed = self.clone();
                 drop(spawn_blocking(move || {
-                    // What stays is removed after the next state.
+                    // After an error, the cleanup for the next state removes the segments.
                     let _ = remove_old(&feed.folder, needed, open);
                     let free =
                         statvfs(feed.folder.path()).map_or(0, |it| it.f_bavail * it.f_frsize);
@@ -291,7 +294,7 @@ impl Feed {
             sleep(REPORT_EVERY).await;
             if has_unsent {
                 self.update(|_| ());
-            } else if !ages {
+            } else if !has_ages {
                 self.changed.notified().await;
             }
         }

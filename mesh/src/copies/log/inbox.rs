@@ -1,7 +1,7 @@
 //! The target's side: one thread for each instance writes the log that arrives, and syncs it.
 //!
-//! The driver opens and closes a session in the same turn in which the node decides. So a receipt never names a state that
-//! the node does not know, and none follows the decision to take over.
+//! The driver opens and closes a session in the same loop iteration in which the node decides. So a receipt (an
+//! acknowledgement) never names a state that the node does not know, and no receipt follows the decision to take over.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -43,7 +43,7 @@ pub(crate) struct Inboxes {
     warned: Arc<Mutex<Option<Instant>>>,
 }
 
-/// One stream from the active, for as long as its receipts count.
+/// One stream from the active. Its receipts are valid until the session is closed.
 #[derive(Debug)]
 pub(crate) struct Session {
     epoch: u64,
@@ -95,11 +95,11 @@ impl Inboxes {
         let mailbox = Mutex::new(Mailbox { held, ..Mailbox::default() });
         let (posted, receipt) = Default::default();
         let session = Arc::new(Session { epoch, mailbox, posted, receipt });
-        let turn = self.stores.of(instance).map_err(io::Error::other)?.inbox_turn;
+        let lock = self.stores.of(instance).map_err(io::Error::other)?.inbox_lock;
         let folder = self.stores.log_folder(instance);
         let (own, of, warned) = (session.clone(), instance.clone(), self.warned.clone());
         let write = move || {
-            let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
+            let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
             if let Err(error) = own.write(&folder) {
                 let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
                 if warned.is_none_or(|at| at.elapsed() > WARN_EVERY) {
@@ -123,7 +123,7 @@ impl Inboxes {
         }
     }
 
-    /// No receipt for this instance leaves from now on, until the node allows a new session.
+    /// Closes the session. No receipt for this instance is sent until the node allows a new session.
     pub(crate) fn close(&self, instance: &Instance) {
         if let Some(session) = self.sessions().remove(instance) {
             session.close();
@@ -142,7 +142,7 @@ impl Drop for Inboxes {
 }
 
 impl Session {
-    /// Ask this after a receipt was read, and before it is sent.
+    /// Check this after a receipt was read, and before the receipt is sent.
     pub(super) fn is_closed(&self) -> bool {
         self.mailbox().is_closed
     }
@@ -171,7 +171,7 @@ impl Session {
         fits
     }
 
-    /// A small amount of credit waits for the next receipt.
+    /// Gives the sender flow-control credit. A small amount waits for the next receipt.
     fn credit(&self, mailbox: &mut Mailbox) {
         if mailbox.waiting_bytes <= WAITING_BYTES {
             let is_due = mailbox.read - mailbox.credited >= CREDIT_STEP_BYTES;
@@ -187,7 +187,7 @@ impl Session {
         self.mailbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All records that wait share one sync.
+    /// Writes records until the session is closed. All queued records share one sync.
     fn write(&self, folder: &LogFolder) -> Result<(), InboxError> {
         let (mut inbox, mut known) = (None::<Inbox>, None);
         loop {
@@ -210,7 +210,7 @@ impl Session {
                 None => inbox.insert(open_inbox(folder, held)?),
             };
             inbox.skip_to(held);
-            // If the newest state cannot be read, the one before and its log remain.
+            // The previous state and its log are kept, in case the newest state cannot be read.
             if let Some(before) = known.replace(held).filter(|before| *before != held) {
                 let older =
                     log::segments(&folder.inbox())?.into_iter().filter(|(id, _)| *id < held);
@@ -252,7 +252,7 @@ pub(crate) fn replay(
     root: &Path,
     options: RestoreOptions,
 ) -> Result<(), LogError> {
-    let _turn = worker.inbox_turn.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = worker.inbox_lock.lock().unwrap_or_else(PoisonError::into_inner);
     let replayed = log::replay(&worker.log_folder().inbox(), ckpt(id), root, options)?;
     tracing::debug!(instance = %worker.instance, ?replayed, "replayed the write log");
     if replayed.dropped_bytes > 0 {

@@ -10,12 +10,12 @@ use hedgerow_files::wire::Progress;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::Position;
 
-/// A longer segment asks for a new state. That bounds the disk space of the log, and the replay at a takeover.
+/// A longer segment triggers a new capture. That bounds the disk space of the log, and the replay at a takeover.
 const SEGMENT_BYTES: u64 = 32 << 20;
-/// While a board still gets the log of a burst, a state would take half of the link. So it waits until the segment is this
-/// long, …
+/// While a board still receives the log of a write burst, a state would take half of the bandwidth. So the capture
+/// waits until the segment is this long.
 const BURST_BYTES_MAX: u64 = 768 << 20;
-/// … or takes this fraction of the free space.
+/// The capture also stops waiting when the segment takes this fraction of the free space.
 const BURST_DISK_DIVISOR: u64 = 16;
 /// A board that lacks more than this is getting a burst.
 const LAG_BYTES: u64 = 4 << 20;
@@ -23,7 +23,7 @@ const LAG_BYTES: u64 = 4 << 20;
 const SLOW_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Changes within this time share one timestamp.
 const AGE_STEP: Duration = Duration::from_millis(20);
-/// Entries in each list. Beyond that, the newest entry grows.
+/// Maximum entries in each list. Beyond that, entries are merged.
 const ENTRIES_MAX: usize = 4096;
 
 /// What is known about the log of one instance, and about the boards that get it.
@@ -36,7 +36,7 @@ pub(super) struct Ledger {
     server: Option<Server>,
     /// The boards with an open stream, and the position up to which each can reproduce the folder.
     receipts: BTreeMap<NodeId, Position>,
-    /// When the receipt of each of them has advanced last.
+    /// When the receipt of each of these boards has advanced last.
     advanced: BTreeMap<NodeId, Instant>,
     /// The boards at whose position the log does not continue.
     stuck: BTreeSet<NodeId>,
@@ -46,11 +46,11 @@ pub(super) struct Ledger {
 struct Server {
     /// None while the log is broken.
     end: Option<Position>,
-    /// The newest state at which the log was cut.
+    /// The newest state at which the log began a new segment (a "cut").
     cut: CkptId,
     /// The newest segment that has become too long to be sent.
     full: Option<CkptId>,
-    /// The newest fsync that was seen.
+    /// The sequence number of the newest fsync that was seen.
     ticket: u64,
     waiting: VecDeque<Waiting>,
     /// Ends of the log that some board lacks, each with the time of its oldest change.
@@ -61,7 +61,7 @@ struct Server {
 #[derive(Debug)]
 struct Waiting {
     ticket: u64,
-    /// None: the changes are in no log, so the next state must carry them.
+    /// The log position that these fsyncs need. None: the changes are in no log, so the next state must contain them.
     at: Option<Position>,
     since: Instant,
 }

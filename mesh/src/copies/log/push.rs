@@ -1,4 +1,4 @@
-//! Sends the log of one instance to one target, and passes its receipts on.
+//! Sends the log of one instance to one target, and forwards the target's receipts (acknowledgements).
 
 use std::convert::Infallible;
 use std::io;
@@ -20,9 +20,9 @@ use super::reader::Reader;
 use crate::copies::messages::{Incoming, Outgoing, SILENCE_TIMEOUT, WireError, halves};
 use crate::copies::serve::paced;
 
-/// The pause before the second attempt to open a stream. The target may not know its role yet. The pause doubles …
+/// The first delay of the exponential backoff for opening a stream. The target may not know its role yet.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
-/// … up to this time.
+/// The longest delay of that backoff.
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// Keeps a stream open to one target, until this is dropped.
@@ -54,23 +54,23 @@ impl Push {
 }
 
 async fn push(feed: &Feed, to: NodeId, swarms: &watch::Receiver<Option<Swarm>>) {
-    let mut pause = RETRY_DELAY_MIN;
+    let mut backoff = RETRY_DELAY_MIN;
     loop {
         let (began, swarm) = (Instant::now(), swarms.borrow().clone());
         if let Some(swarm) = swarm {
             let Err(error) = Stream { feed, to }.run(&swarm).await;
             tracing::debug!(instance = %feed.instance, to = %to.short(), %error, "a stream of the log ended");
         }
-        pause = if began.elapsed() > RETRY_DELAY_MAX {
+        backoff = if began.elapsed() > RETRY_DELAY_MAX {
             RETRY_DELAY_MIN
         } else {
-            (pause * 2).min(RETRY_DELAY_MAX)
+            (backoff * 2).min(RETRY_DELAY_MAX)
         };
-        sleep(pause).await;
+        sleep(backoff).await;
     }
 }
 
-/// One stream. Its receipts count until it is dropped.
+/// One stream. Its receipts are valid until it is dropped.
 struct Stream<'a> {
     feed: &'a Feed,
     to: NodeId,

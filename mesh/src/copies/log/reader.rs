@@ -62,7 +62,7 @@ impl Reader {
     }
 }
 
-/// A new access time could wait for the disk.
+/// Opens without atime updates, which could wait for the disk.
 fn open(segments: &Path, id: CkptId) -> Option<File> {
     let flags = OFlags::RDONLY | OFlags::NOATIME | OFlags::CLOEXEC;
     rustix::fs::open(segments.join(id.to_string()), flags, Mode::empty()).ok().map(File::from)

@@ -26,7 +26,7 @@ pub(crate) async fn receive<F: Future<Output = Option<Arc<Session>>>>(
         outgoing.close().await;
         return Ok(());
     };
-    let _open = Open(&session);
+    let _guard = CloseOnDrop(&session);
     tokio::select! {
         ended = send_receipts(&mut outgoing, &session) => ended,
         Err(error) = read_records(&mut incoming, &session) => Err(error),
@@ -34,9 +34,9 @@ pub(crate) async fn receive<F: Future<Output = Option<Arc<Session>>>>(
 }
 
 /// Closes a session with its stream.
-struct Open<'a>(&'a Session);
+struct CloseOnDrop<'a>(&'a Session);
 
-impl Drop for Open<'_> {
+impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         self.0.close();
     }
@@ -50,7 +50,7 @@ async fn send_receipts(outgoing: &mut Outgoing, session: &Session) -> Result<(),
             return Ok(());
         }
         outgoing.send(&receipt).await?;
-        // The session has the sender.
+        // This cannot fail: the session owns the sender.
         let _ = receipts.changed().await;
     }
 }
@@ -67,7 +67,7 @@ async fn read_records(incoming: &mut Incoming, session: &Session) -> Result<Infa
         }
         let (mut bytes, mut filled) = (vec![0; length], 0);
         while filled < length {
-            filled += incoming.some(&mut bytes[filled..]).await?;
+            filled += incoming.read_some(&mut bytes[filled..]).await?;
             session.on_read(incoming.bytes);
         }
         if !session.post(records, bytes) {

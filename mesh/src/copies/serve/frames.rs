@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! make ──frames──▶ write ───frames in flight───▶ confirm
-//!   ▲ effort                                        │ speed of the link
-//!   └──────────────────── Efforts ◀─────────────────┘
+//!   ▲ level                                         │ speed of the link
+//!   └────────────────── Compression ◀───────────────┘
 //! ```
 
 use std::sync::Mutex;
@@ -16,7 +16,7 @@ use rustix::thread::sched_getaffinity;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{Notify, mpsc};
 
-use super::super::efforts::{Efforts, Feed};
+use super::super::efforts::{Compression, Feed};
 use super::super::messages::{
     Incoming, Outgoing, Request, Response, SILENCE_TIMEOUT, Want, WireError,
 };
@@ -35,10 +35,10 @@ impl Sending<'_> {
         outgoing: &mut Outgoing,
         pace: &mut Pace,
     ) -> Result<(), WireError> {
-        let (want, efforts, feed) = (self.want.clone(), self.server.efforts.clone(), self.feed());
+        let (want, compression, feed) = (self.want.clone(), self.server.compression.clone(), self.feed());
         let begun = self.pack(move |worker| {
             let encoder = begin(worker, &want)?;
-            next_frame(worker, encoder, &efforts, &feed, true)
+            next_frame(worker, encoder, &compression, &feed, true)
         });
         let (mut encoder, mut first) = match while_waiting(outgoing, begun).await? {
             Ok((encoder, frame)) => (encoder, Some(frame)),
@@ -77,10 +77,10 @@ impl Sending<'_> {
             let _ = made.send(Ok(first)).await;
         }
         while !encoder.is_done() {
-            let (efforts, feed) = (self.server.efforts.clone(), self.feed());
-            let next = match self.server.may(&self.want.instance, &self.peer) {
+            let (compression, feed) = (self.server.compression.clone(), self.feed());
+            let next = match self.server.may_fetch(&self.want.instance, &self.peer) {
                 true => {
-                    self.pack(move |worker| next_frame(worker, encoder, &efforts, &feed, false))
+                    self.pack(move |worker| next_frame(worker, encoder, &compression, &feed, false))
                         .await
                 }
                 false => Err(Refusal::NotAllowed),
@@ -124,7 +124,7 @@ impl Sending<'_> {
                 credited(incoming, pace, credit, span).await?;
                 let busy = began.max(free_since).elapsed();
                 free_since = Instant::now();
-                self.server.efforts.on_delivered(&self.feed(), bytes, busy);
+                self.server.compression.on_delivered(&self.feed(), bytes, busy);
             }
             Ok(())
         };
@@ -147,21 +147,21 @@ fn begin(worker: &mut StoreWorker, want: &Want) -> Result<Encoder, PackError> {
 fn next_frame(
     worker: &mut StoreWorker,
     mut encoder: Encoder,
-    efforts: &Efforts,
+    compression: &Compression,
     feed: &Feed,
     is_first: bool,
 ) -> Result<(Encoder, Vec<u8>), PackError> {
     let (store, index) = worker.store_and_index()?;
-    let (effort, cpu, began) = (efforts.choose(feed, is_first), thread_cpu(), Instant::now());
-    let frame = encoder.frame(index, &store.chunks(STATES), effort)?;
+    let (level, cpu, began) = (compression.choose(feed, is_first), thread_cpu(), Instant::now());
+    let frame = encoder.frame(index, &store.chunks(STATES), level)?;
     let cpu = thread_cpu().saturating_sub(cpu);
     // The agent may have priority. Time that it takes from other programs is not spare.
     let wall = began.elapsed().max(cpu.mul_f64(threads_per_core().unwrap_or(1.0)));
-    efforts.on_frame(feed, effort, frame.len(), cpu, wall);
+    compression.on_frame(feed, level, frame.len(), cpu, wall);
     Ok((encoder, frame))
 }
 
-/// The threads of all programs that want a core at this moment, for each core.
+/// The number of runnable threads of all programs, divided by the number of cores.
 fn threads_per_core() -> Option<f64> {
     let load = std::fs::read_to_string("/proc/loadavg").ok()?;
     let running: u32 = load.split([' ', '/']).nth(3)?.parse().ok()?;

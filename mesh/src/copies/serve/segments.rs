@@ -31,8 +31,8 @@ impl Sending<'_> {
         let header = packed.header.bytes();
         let header_bytes = u32::try_from(header.len()).unwrap_or(u32::MAX);
         // For a small transfer it is not worth asking first which segments the peer has already.
-        let whole = header.len() as u64 + packed.header.packed_bytes();
-        let all = whole <= WINDOW_BYTES_MIN;
+        let total_bytes = header.len() as u64 + packed.header.packed_bytes();
+        let all = total_bytes <= WINDOW_BYTES_MIN;
         outgoing.send(&Response::Begin { header_bytes, all }).await?;
         if all {
             let indices: Vec<usize> = (0..packed.count()).collect();
@@ -83,7 +83,7 @@ impl Sending<'_> {
                 paced(outgoing, &pace, &credit, first).await?;
             }
             for index in indices {
-                if !self.server.may(&self.want.instance, &self.peer) {
+                if !self.server.may_fetch(&self.want.instance, &self.peer) {
                     return Err(io::Error::other(Refusal::NotAllowed).into());
                 }
                 let segment = packed.segment(*index).await?;

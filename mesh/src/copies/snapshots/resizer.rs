@@ -9,7 +9,7 @@ use hedgerow_replication::btrfs::Image;
 
 /// Must be so short that other programs cannot fill the space that an image leaves free on its disk.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// An attempt that fails can have moved much data.
+/// A long delay, because even a failed attempt may move much data.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The thread has ended when this is dropped, so the image can be unmounted.
@@ -20,7 +20,7 @@ pub(super) struct Resizer {
 }
 
 impl Resizer {
-    /// The image has its size when this returns. None: there is no thread, and the image keeps its size.
+    /// The first resize is done when this returns. None: the thread cannot be started, and the image keeps its size.
     pub(super) fn start(image: Image) -> Option<Self> {
         let (stop, stopped) = sync_channel(1);
         let (running, is_sized) = sync_channel::<()>(0);
@@ -48,7 +48,7 @@ impl Drop for Resizer {
     }
 }
 
-/// Returns whether it has worked. Only the first failure in a row is logged.
+/// Resizes the image once, and returns whether that succeeded. Only the first failure in a row is logged.
 fn follow(image: &Image, has_worked: bool) -> bool {
     let followed = image.follow_disk();
     if let (Err(error), true) = (&followed, has_worked) {

@@ -24,17 +24,17 @@ use super::{
     open_image, remove, unmount_service,
 };
 
-/// A state is large from this size on, bytes …
+/// A state with at least this many bytes is large.
 const LARGE_BYTES: u64 = 64 << 20;
-/// … or from this number of entries on.
+/// A state with at least this many entries is large, too.
 const LARGE_ENTRIES: usize = 10_000;
 /// How often a standby brings its snapshot up to date. A takeover writes what is missing.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a board does without snapshots after it could not make one.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
-/// A snapshot with much that is new, such as the first one. A dedicated thread writes it: on a slow disk that takes
-/// minutes, and the store must confirm states meanwhile.
+/// A background job for a snapshot with much new data, such as the first one. A dedicated thread writes the snapshot:
+/// on a slow disk that takes minutes, and the store must confirm states meanwhile.
 #[derive(Debug)]
 pub(crate) struct SnapshotJob {
     id: CheckpointId,
@@ -68,15 +68,15 @@ pub(in crate::copies) fn is_large(state: &SealedManifest) -> bool {
 
 /// Whether the state folder `link` is one that this board has made. A user's disk or link stays what it is.
 pub(crate) fn is_own_folder(service: &Path, link: &Path) -> bool {
-    let parents = link.parent().and_then(|above| above.strip_prefix(service).ok());
-    let [service, above] = [Some(service), link.parent()]
+    let parents = link.parent().and_then(|parent| parent.strip_prefix(service).ok());
+    let [service, parent] = [Some(service), link.parent()]
         .map(|path| path.and_then(|path| Some(Resolution::of(path).ok()?.real)));
-    let is_inside = match (service, above, parents) {
-        (Some(service), Some(above), Some(relative)) => above == service.join(relative),
-        // It is not there yet.
+    let is_inside = match (service, parent, parents) {
+        (Some(service), Some(parent), Some(relative)) => parent == service.join(relative),
+        // The folder does not exist yet.
         _ => true,
     };
-    let is_link = at(link, |above, name| above.status(name)).is_ok_and(|it| it.is_link());
+    let is_link = at(link, |parent, name| parent.status(name)).is_ok_and(|it| it.is_link());
     let is_plain = !is_link && Place::find(link).is_ok_and(|place| !place.is_fixed());
     is_inside && (is_own_link(link) || is_plain) && mount_below(link).is_none()
 }
@@ -100,7 +100,7 @@ impl StoreWorker {
 
     /// A state has arrived on this standby. Makes it a snapshot periodically, or mirrors it, so that a takeover has little
     /// to write.
-    pub(crate) fn fill(&mut self, spec: &ServiceSpec) {
+    pub(crate) fn prepare_takeover(&mut self, spec: &ServiceSpec) {
         let Some(state) = &spec.state else { return };
         if spec.later.log.is_some() {
             return self.mirror_newest(&self.service.join(&**state));
@@ -108,7 +108,7 @@ impl StoreWorker {
         if self.mirror.is_some() {
             self.remove_mirror();
         }
-        let writes = |fill: &SnapshotJob| fill.thread.as_ref().is_some_and(|it| !it.is_finished());
+        let writes = |job: &SnapshotJob| job.thread.as_ref().is_some_and(|it| !it.is_finished());
         if self.snapshot_job.as_ref().is_some_and(writes) {
             return;
         }
@@ -126,7 +126,7 @@ impl StoreWorker {
     }
 
     fn refresh_now(&mut self, link: &Path, engine: Engine) -> Result<(), NoSnapshot> {
-        let Some(id) = self.complete()?.last().copied() else { return Ok(()) };
+        let Some(id) = self.stored_states()?.last().copied() else { return Ok(()) };
         let state = self.state(id)?;
         if !self.wants_snapshots(&state, link, engine)? {
             return Ok(());
@@ -153,9 +153,9 @@ impl StoreWorker {
 
     /// Waits for the thread that writes the first snapshot. `stop`: it need not finish.
     pub(in crate::copies) fn end_snapshot_job(&mut self, stop: bool) {
-        let Some(mut first) = self.snapshot_job.take() else { return };
-        first.stop.store(stop, Ordering::Release);
-        match first.thread.take().map(JoinHandle::join) {
+        let Some(mut job) = self.snapshot_job.take() else { return };
+        job.stop.store(stop, Ordering::Release);
+        match job.thread.take().map(JoinHandle::join) {
             Some(Ok(Ok(snapshots))) => self.snapshots = Some(snapshots),
             Some(Ok(Err(error))) if !stop => self.suspend_snapshots(&error),
             // The panic hook has already printed the panic.
@@ -225,7 +225,7 @@ impl StoreWorker {
     /// Gives a service that has no state yet an empty folder of which there can be snapshots, if its service file asks
     /// for that.
     pub(in crate::copies) fn begin_empty_with_snapshots(&mut self, link: &Path) -> bool {
-        if self.engine != Engine::Snapshots || at(link, |above, name| above.status(name)).is_ok() {
+        if self.engine != Engine::Snapshots || at(link, |parent, name| parent.status(name)).is_ok() {
             return false;
         }
         let made = self.snapshots().map(|found| found.is_some()).and_then(|found| {
@@ -246,7 +246,7 @@ impl StoreWorker {
         link: &Path,
         plain: &Path,
     ) -> Result<(), NoSnapshot> {
-        // Otherwise an ordinary folder would be one on the wrong disk.
+        // Otherwise the new, ordinary folder would be mistaken for a folder on the wrong disk.
         forget_disk(&self.service).map_err(failed(&self.service))?;
         place::put(plain, link).and_then(|_| remove(plain)).map_err(failed(link))?;
         self.free_snapshots();
@@ -283,9 +283,9 @@ impl StoreWorker {
     }
 
     fn unlink(&self, link: &Path) -> Result<(), NoSnapshot> {
-        // Otherwise an ordinary folder would be one on the wrong disk.
+        // Otherwise a new, ordinary folder would be mistaken for a folder on the wrong disk.
         forget_disk(&self.service).map_err(failed(&self.service))?;
-        at(link, |above, name| above.remove_file(name)).map_err(failed(link))
+        at(link, |parent, name| parent.remove_file(name)).map_err(failed(link))
     }
 
     /// Removes the snapshots, unless they hold the folder of a service, or one that was set aside.
@@ -331,7 +331,7 @@ impl StoreWorker {
     /// The state from which the next snapshot is made. The store must keep it.
     pub(in crate::copies) fn snapshot_state(&self) -> Option<CheckpointId> {
         let newest = self.snapshots.as_ref().and_then(|snapshots| snapshots.newest.as_ref());
-        let filling = self.snapshot_job.as_ref().map(|fill| fill.id);
-        newest.map(|state| named(state.ckpt)).or(filling)
+        let in_progress = self.snapshot_job.as_ref().map(|job| job.id);
+        newest.map(|state| named(state.ckpt)).or(in_progress)
     }
 }

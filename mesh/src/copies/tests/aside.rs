@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use hedgerow_sys::beneath::Folder;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
-use super::folders::{Disk, moved_on};
+use super::folders::{Disk, with_newer_folder};
 use super::snapshots::{standby, with_mounts};
 use super::*;
 use crate::copies::aside::{Aside, LOST_AND_FOUND, Why, entries};
@@ -32,7 +32,7 @@ fn prune(home: &Home) {
 async fn the_store_of_a_removed_service_is_kept_only_if_no_folder_has_its_state() {
     for (has_folder, kept) in [(true, ["newer"]), (false, ["old"])] {
         let home = Home::new();
-        let (_stores, queue) = moved_on(&home).await;
+        let (_stores, queue) = with_newer_folder(&home).await;
         if !has_folder {
             fs::remove_dir_all(home.service()).unwrap();
         }
@@ -44,7 +44,7 @@ async fn the_store_of_a_removed_service_is_kept_only_if_no_folder_has_its_state(
 #[tokio::test]
 async fn a_board_that_has_missed_a_removal_keeps_the_files_when_the_new_service_comes() {
     let (home, other) = (Home::new(), Home::new());
-    let (_stores, queue) = moved_on(&home).await;
+    let (_stores, queue) = with_newer_folder(&home).await;
     assert_eq!(begin(&queue, &other.service(), 9, FRESH).await, Begun::Ready);
     fs::write(other.state().join("orders"), "of the new service").unwrap();
     captured(&queue, &other.service(), id(9, 1)).await.unwrap();
@@ -64,8 +64,8 @@ async fn data_on_the_disk_of_an_operator_is_set_aside_on_that_disk() {
     mount("none", mounted.state(), "tmpfs", MountFlags::empty(), None).unwrap();
     fs::create_dir(mounted.state().join(LOST_AND_FOUND)).unwrap();
     for (home, disk) in [(&linked, disk.0.clone()), (&mounted, mounted.state())] {
-        let (_stores, queue) = moved_on(home).await;
-        on(&queue, |worker| worker.go_back(Epoch(4), id(3, 1))).await.unwrap();
+        let (_stores, queue) = with_newer_folder(home).await;
+        on(&queue, |worker| worker.before_restore(Epoch(4), id(3, 1))).await.unwrap();
         assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
         removed(&queue).await;
         assert_eq!(begin(&queue, &home.service(), 101, FRESH).await, Begun::Ready);
@@ -84,7 +84,7 @@ async fn a_removed_service_leaves_plain_files_and_no_image() {
     let (_stores, queue) = standby(&home).await;
     assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
     fs::write(home.state().join("orders"), "newer").unwrap();
-    on(&queue, |worker| worker.go_back(Epoch(5), id(3, 1))).await.unwrap();
+    on(&queue, |worker| worker.before_restore(Epoch(5), id(3, 1))).await.unwrap();
     assert_eq!(begin(&queue, &home.service(), 5, Begin::From(id(3, 1))).await, Begun::Ready);
     removed(&queue).await;
     assert!(!home.service().join(".hedgerow-snapshots").exists());
@@ -130,7 +130,7 @@ fn a_mounted_disk_gets_no_new_folder_and_its_notes_outlast_an_unmount() {
 #[tokio::test]
 async fn data_that_is_linked_as_a_state_again_is_not_pruned() {
     let home = Home::new();
-    let (_stores, _queue) = moved_on(&home).await;
+    let (_stores, _queue) = with_newer_folder(&home).await;
     let former = home.service().join("state~former");
     fs::create_dir(&former).unwrap();
     folder::preserve::adopt_earlier(&home.service());

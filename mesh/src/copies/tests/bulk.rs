@@ -154,7 +154,7 @@ async fn a_first_state_arrives_in_full_and_the_next_one_as_a_delta_on_the_same_s
             assert!(!next.full && next.wire_bytes < 8192, "{next:?}");
             assert_eq!(streams, 0, "the stream is used again");
         }
-        assert_eq!(complete(&b.queue).await.last(), Some(&id(1, 4)));
+        assert_eq!(stored_states(&b.queue).await.last(), Some(&id(1, 4)));
         begin(&b.queue, &b.home.service(), 2, Begin::From(id(1, 4))).await;
         let db = |board: &Board| fs::read(board.home.state().join("db")).unwrap();
         assert!(db(&a) == db(&b));
@@ -171,7 +171,7 @@ async fn a_damaged_state_is_reported_when_a_service_should_start_from_it() {
     });
     assert!(begun.await.unwrap_err().to_string().contains("rotten"));
     assert!(matches!(a.outcome().await, Input::Spoilt { states, .. } if states[..] == [id(1, 1)]));
-    assert_eq!(complete(&a.queue).await, []);
+    assert_eq!(stored_states(&a.queue).await, []);
 }
 
 /// Flips a bit of the first state.
@@ -210,8 +210,8 @@ async fn segments_that_arrived_before_a_stream_broke_are_not_sent_again() {
     let (mut incoming, mut outgoing) = halves(a.stream().await);
     incoming.receive::<Request>(TIMEOUT).await.unwrap();
     outgoing.send(&Response::Refused(Text::capped(ONLY_SEGMENTS))).await.unwrap();
-    let Some(Request::Want(asked)) = incoming.receive(TIMEOUT).await.unwrap() else { panic!() };
-    assert_eq!(*asked, want(1));
+    let Some(Request::Want(wanted)) = incoming.receive(TIMEOUT).await.unwrap() else { panic!() };
+    assert_eq!(*wanted, want(1));
     let packed = on(&a.queue, move |worker| Packed::of(worker, &want(1)).unwrap()).await;
     let header = packed.header.bytes();
     let header_bytes = header.len() as u32;
@@ -227,7 +227,7 @@ async fn segments_that_arrived_before_a_stream_broke_are_not_sent_again() {
         outgoing.raw(&packed.segment(part).await.unwrap()[..100]).await.unwrap();
     };
     let end = header.len() as u64 + (0..part).map(|index| packed.len(index)).sum::<u64>();
-    let hear = async {
+    let receive = async {
         loop {
             match incoming.receive(TIMEOUT).await.unwrap() {
                 Some(Request::Consumed(total)) if total >= end - (16 << 10) => break,
@@ -236,16 +236,16 @@ async fn segments_that_arrived_before_a_stream_broke_are_not_sent_again() {
             }
         }
     };
-    tokio::join!(send, hear);
+    tokio::join!(send, receive);
     drop((incoming, outgoing));
     let broke = b.fetched().await.unwrap_err();
     assert!(broke.why.contains("the stream broke"), "{broke}");
-    assert!(complete(&b.queue).await.is_empty(), "a part is not a state");
+    assert!(stored_states(&b.queue).await.is_empty(), "a part is not a state");
 
     let (again, _) = fetch_with(&mut a, &mut b, 1, Fault::OldSender).await;
     let again = again.unwrap();
     assert!(again.full && again.wire_bytes < BYTES as u64 / 2, "{again:?}");
-    assert_eq!(complete(&b.queue).await, [id(1, 1)]);
+    assert_eq!(stored_states(&b.queue).await, [id(1, 1)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -290,7 +290,7 @@ async fn a_fetch_in_progress_is_restarted_when_its_board_has_come_back() {
     let stream = a.stream().await;
     a.copies.on_stream(b.id, stream);
     b.fetched().await.unwrap();
-    assert_eq!(complete(&b.queue).await, [id(1, 1)]);
+    assert_eq!(stored_states(&b.queue).await, [id(1, 1)]);
 }
 
 /// Sends these messages to the board that has the state. Returns what it reports about them.
@@ -309,8 +309,8 @@ async fn report_after(a: &mut Board, b: &Board, messages: Vec<Vec<u8>>) -> Input
     outcome
 }
 
-pub(super) fn message(ask: &impl serde::Serialize) -> Vec<u8> {
-    let body = hedgerow_core::base::codec::encode(ask).unwrap();
+pub(super) fn message(value: &impl serde::Serialize) -> Vec<u8> {
+    let body = hedgerow_core::base::codec::encode(value).unwrap();
     [&(body.len() as u32).to_le_bytes()[..], &body].concat()
 }
 
@@ -385,7 +385,7 @@ async fn a_sender_that_breaks_a_rule_changes_nothing() {
     let error = answered(&mut a, &mut b, vec![begins(header.len(), true)], &bytes).await;
     assert!(error.contains("its hash is"), "{error}");
 
-    assert!(complete(&b.queue).await.is_empty());
+    assert!(stored_states(&b.queue).await.is_empty());
     assert!(fetch(&mut a, &mut b, 1).await.0.is_ok());
 }
 

@@ -8,7 +8,7 @@ use crate::copies::capture::FreezeError;
 /// A service that records what is done to it.
 #[derive(Clone)]
 struct Service {
-    did: Arc<Mutex<Vec<&'static str>>>,
+    calls: Arc<Mutex<Vec<&'static str>>>,
     packs: PathBuf,
     stayed_frozen: bool,
     stays: bool,
@@ -18,11 +18,11 @@ struct Service {
 impl Service {
     fn new(home: &Home) -> Self {
         let packs = home.0.join("copies/shop.0/states");
-        Self { did: Arc::default(), packs, stayed_frozen: true, stays: true, writes_state: false }
+        Self { calls: Arc::default(), packs, stayed_frozen: true, stays: true, writes_state: false }
     }
 
-    fn did(&self) -> Vec<&'static str> {
-        self.did.lock().unwrap().clone()
+    fn calls(&self) -> Vec<&'static str> {
+        self.calls.lock().unwrap().clone()
     }
 
     /// Whether a state is in the store under its final name.
@@ -46,7 +46,7 @@ impl Freezer for Service {
     }
 
     fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, FreezeError> {
-        self.did.lock().unwrap().push("freeze");
+        self.calls.lock().unwrap().push("freeze");
         Ok(Some(Box::new(self.clone())))
     }
 }
@@ -62,7 +62,7 @@ impl Frozen for Service {
 
     fn thaw(&self) {
         let what = if self.is_durable() { "thaw after the disk" } else { "thaw" };
-        self.did.lock().unwrap().push(what);
+        self.calls.lock().unwrap().push(what);
     }
 }
 
@@ -78,7 +78,7 @@ async fn capture(
     let result =
         on(&queue, move |worker| capture_as(worker, &folder, (id(3, 1), None), last, &freezer))
             .await;
-    (result, complete(&queue).await)
+    (result, stored_states(&queue).await)
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn a_service_continues_before_the_disk_is_waited_for() {
     let service = Service::new(&home);
     let (result, states) = capture(&home, &service, false).await;
     assert_eq!((result.unwrap().bytes, states), (12, vec![id(3, 1)]));
-    assert_eq!(service.did(), ["freeze", "thaw"]);
+    assert_eq!(service.calls(), ["freeze", "thaw"]);
 }
 
 #[tokio::test]
@@ -95,11 +95,11 @@ async fn after_its_last_capture_a_service_stays_frozen_unless_it_was_thawed_mean
     let home = Home::new();
     let service = Service::new(&home);
     capture(&home, &service, true).await.0.unwrap();
-    assert_eq!(service.did(), ["freeze"]);
+    assert_eq!(service.calls(), ["freeze"]);
     let home = Home::new();
     let service = Service { stays: false, ..Service::new(&home) };
     capture(&home, &service, true).await.0.unwrap();
-    assert_eq!(service.did(), ["freeze", "thaw after the disk"]);
+    assert_eq!(service.calls(), ["freeze", "thaw after the disk"]);
 }
 
 #[tokio::test]
@@ -110,7 +110,7 @@ async fn a_service_that_was_not_frozen_all_the_time_is_not_captured() {
         let (result, states) = capture(&home, &service, last).await;
         assert!(matches!(result, Err(CaptureFailure::Moved(_))), "{result:?}");
         assert!(states.is_empty());
-        assert!(service.did().contains(&"thaw"));
+        assert!(service.calls().contains(&"thaw"));
     }
 }
 
@@ -127,7 +127,7 @@ async fn a_service_continues_after_a_capture_that_failed() {
             on(&queue, move |worker| capture_as(worker, &folder, (id(3, 1), None), last, &freezer))
                 .await;
         assert!(matches!(captured, Err(CaptureFailure::Capture(_))), "{captured:?}");
-        assert_ne!(service.did().last(), Some(&"freeze"));
+        assert_ne!(service.calls().last(), Some(&"freeze"));
     }
 }
 
@@ -154,12 +154,12 @@ async fn a_state_without_changes_is_not_stored_again() {
     };
     assert!(!capture(1).await.unwrap().unchanged);
     assert!(capture(2).await.is_ok_and(|capture| capture.unchanged && capture.bytes == 12));
-    assert_eq!(complete(&queue).await, [id(3, 1)]);
-    // The node does not have the state any more that this one is equal to.
+    assert_eq!(stored_states(&queue).await, [id(3, 1)]);
+    // The node no longer has the state that equals this capture.
     assert!(!capture(3).await.unwrap().unchanged);
     fs::write(home.state().join("orders"), "other  bytes").unwrap();
     assert!(!capture(4).await.unwrap().unchanged);
-    assert_eq!(complete(&queue).await, [id(3, 1), id(3, 3), id(3, 4)]);
+    assert_eq!(stored_states(&queue).await, [id(3, 1), id(3, 3), id(3, 4)]);
 }
 
 #[tokio::test]
@@ -177,7 +177,7 @@ async fn an_idle_service_is_not_frozen_unless_the_freeze_writes_its_state() {
         let (folder, freezer, ids) =
             (home.service(), service.clone(), (id(3, seq), Some(id(3, 1))));
         let captured = on(&queue, move |worker| capture_as(worker, &folder, ids, last, &freezer));
-        (captured.await.unwrap().unchanged, service.did().contains(&"freeze"))
+        (captured.await.unwrap().unchanged, service.calls().contains(&"freeze"))
     };
     assert_eq!(capture(1, false, false).await, (false, true));
     for (last, writes_state) in [(true, false), (false, true)] {
@@ -202,7 +202,7 @@ async fn the_last_full_state_is_kept_until_an_operator_lets_it_go() {
     let store = home.0.join("copies/shop.0");
     let describe = || super::super::emptied::describe(&store, "shop", true);
     assert_eq!(describe(), None);
-    // Most is gone. What the service writes from now on is not a replacement.
+    // Most files are gone. Later writes of the service do not replace the protected state.
     for (seq, files) in [(2, 0), (3, 30), (4, 1), (5, 2), (6, 3)] {
         fs::remove_dir_all(home.state()).unwrap();
         fs::create_dir(home.state()).unwrap();
@@ -210,7 +210,7 @@ async fn the_last_full_state_is_kept_until_an_operator_lets_it_go() {
         captured(&queue, &home.service(), id(3, seq)).await.unwrap();
         on(&queue, move |worker| worker.keep(&[id(3, seq)])).await.unwrap();
     }
-    assert_eq!(complete(&queue).await, [id(3, 1), id(3, 5), id(3, 6)]);
+    assert_eq!(stored_states(&queue).await, [id(3, 1), id(3, 5), id(3, 6)]);
     let why = describe().unwrap();
     assert!(
         why.contains("had 50 files") && why.contains("hedgerow restore shop --at 3.1"),
@@ -218,7 +218,7 @@ async fn the_last_full_state_is_kept_until_an_operator_lets_it_go() {
     );
     fs::remove_file(store.join("full-state")).unwrap();
     on(&queue, |worker| worker.keep(&[id(3, 6)])).await.unwrap();
-    assert_eq!(complete(&queue).await, [id(3, 5), id(3, 6)]);
+    assert_eq!(stored_states(&queue).await, [id(3, 5), id(3, 6)]);
 
     // After a restart of the agent, the store tells how much there was. The message ends when the files are back.
     write(50);

@@ -80,8 +80,8 @@ async fn ten_cuts_in_20_mb_send_less_than_a_twentieth_twice() {
         assert!(cut.unwrap_err().why.contains("the stream broke"));
         sum += bytes;
     }
-    let (whole, bytes) = fetch_with(&mut a, &mut b, 2, Fault::None).await;
-    whole.unwrap();
+    let (result, bytes) = fetch_with(&mut a, &mut b, 2, Fault::None).await;
+    result.unwrap();
     let twice = sum + bytes - BYTES;
     println!("sent twice: {:.1} %", twice as f64 * 100.0 / BYTES as f64);
     assert!(twice < BYTES / 20);
@@ -131,7 +131,7 @@ async fn a_corrupt_chunk_on_the_standby_is_named_and_the_whole_state_is_fetched(
     capture_db(&a, 2, &random_bytes(1, 2_000_000)[5..]).await;
     let why = fetch(&mut a, &mut b, 2).await.0.unwrap_err().why;
     assert!(why.contains(".pack is rotten"), "{why}");
-    assert_eq!(on(&b.queue, |worker| worker.complete().unwrap()).await, []);
+    assert_eq!(on(&b.queue, |worker| worker.stored_states().unwrap()).await, []);
     fetch_with(&mut a, &mut b, 2, Fault::CutAt(1_500_000)).await.0.unwrap_err();
     let rest = fetch(&mut a, &mut b, 2).await.0.unwrap();
     assert!(rest.full && rest.wire_bytes < 1_000_000, "{rest:?}");

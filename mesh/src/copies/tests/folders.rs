@@ -3,7 +3,7 @@
 use super::*;
 
 /// A store with a state of epoch 3 whose file says `old`, and a folder that has newer content.
-pub(super) async fn moved_on(home: &Home) -> (StoreWorkers, Queue) {
+pub(super) async fn with_newer_folder(home: &Home) -> (StoreWorkers, Queue) {
     let (store_workers, queue) = stores(home);
     assert_eq!(begin(&queue, &home.service(), 3, FRESH).await, Begun::Ready);
     fs::write(home.state().join("orders"), "old").unwrap();
@@ -19,7 +19,7 @@ fn orders(home: &Home) -> String {
 #[tokio::test]
 async fn a_service_continues_only_in_the_epoch_in_which_it_began() {
     let home = Home::new();
-    let (_stores, queue) = moved_on(&home).await;
+    let (_stores, queue) = with_newer_folder(&home).await;
     assert_eq!(begin(&queue, &home.service(), 3, RESUME).await, Begun::Ready);
     assert_eq!(begin(&queue, &home.service(), 4, RESUME).await, Begun::Lost);
     fs::remove_dir_all(home.state()).unwrap();
@@ -30,7 +30,7 @@ async fn a_service_continues_only_in_the_epoch_in_which_it_began() {
 #[tokio::test]
 async fn a_new_epoch_begins_with_the_stored_state_and_the_same_epoch_does_not_go_back_to_it() {
     let home = Home::new();
-    let (_stores, queue) = moved_on(&home).await;
+    let (_stores, queue) = with_newer_folder(&home).await;
     fs::write(home.state().join("stray"), "of the former right").unwrap();
     assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
     assert_eq!(orders(&home), "old");
@@ -70,7 +70,7 @@ async fn the_next_start_repairs_what_a_crash_left() {
     ];
     for (number, leave) in leftovers.iter().enumerate() {
         let home = Home::new();
-        let (_stores, queue) = moved_on(&home).await;
+        let (_stores, queue) = with_newer_folder(&home).await;
         leave(&home);
         let begun = begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await;
         assert_eq!((begun, orders(&home).as_str()), (Begun::Ready, "old"), "leftover {number}");
@@ -82,7 +82,7 @@ async fn the_next_start_repairs_what_a_crash_left() {
 #[tokio::test]
 async fn a_missing_state_leaves_the_folder_and_its_mark_unchanged() {
     let home = Home::new();
-    let (_stores, queue) = moved_on(&home).await;
+    let (_stores, queue) = with_newer_folder(&home).await;
     let service = home.service();
     let begun = on(&queue, move |worker| {
         folder::begin(worker, &service, "state", Epoch(4), Begin::From(id(3, 9)))
@@ -95,7 +95,7 @@ async fn a_missing_state_leaves_the_folder_and_its_mark_unchanged() {
 #[tokio::test]
 async fn a_state_folder_that_was_renamed_in_the_service_file_is_set_aside() {
     let home = Home::new();
-    let (_stores, queue) = moved_on(&home).await;
+    let (_stores, queue) = with_newer_folder(&home).await;
     let service = home.service();
     let begun = on(&queue, move |worker| folder::begin(worker, &service, "data", Epoch(3), RESUME));
     assert_eq!(begun.await.unwrap(), Begun::Ready);
@@ -105,7 +105,7 @@ async fn a_state_folder_that_was_renamed_in_the_service_file_is_set_aside() {
 #[tokio::test]
 async fn a_store_is_found_again_and_a_broken_one_is_replaced() {
     let home = Home::new();
-    drop(moved_on(&home).await);
+    drop(with_newer_folder(&home).await);
     let (store_workers, held) = StoreWorkers::open(&home.0).unwrap();
     assert_eq!(held[&shop()].iter().copied().collect::<Vec<_>>(), [id(3, 1)]);
     drop(store_workers);
@@ -121,13 +121,13 @@ async fn a_store_is_found_again_and_a_broken_one_is_replaced() {
     assert!(fs::read_dir(home.0.join("copies")).unwrap().any(aside));
     let queue = store_workers.of(&shop()).unwrap();
     captured(&queue, &home.service(), id(3, 2)).await.unwrap();
-    assert_eq!(complete(&queue).await, [id(3, 2)]);
+    assert_eq!(stored_states(&queue).await, [id(3, 2)]);
 }
 
 #[tokio::test]
 async fn a_forgotten_instance_leaves_nothing_and_can_start_fresh() {
     let home = Home::new();
-    let (_stores, queue) = moved_on(&home).await;
+    let (_stores, queue) = with_newer_folder(&home).await;
     on(&queue, |worker| worker.keep(&[])).await.unwrap();
     assert!(!home.0.join("copies/shop.0").exists());
     captured(&queue, &home.service(), id(3, 2)).await.unwrap();
@@ -136,15 +136,15 @@ async fn a_forgotten_instance_leaves_nothing_and_can_start_fresh() {
         captured(&queue, &home.service(), id(3, seq)).await.unwrap();
     }
     on(&queue, |worker| worker.keep(&[id(3, 3)])).await.unwrap();
-    assert_eq!(complete(&queue).await, [id(3, 3), id(3, 5), id(3, 6)]);
+    assert_eq!(stored_states(&queue).await, [id(3, 3), id(3, 5), id(3, 6)]);
 }
 
 #[tokio::test]
 async fn the_folder_of_a_removed_service_is_set_aside_for_a_new_one_of_that_name() {
     let home = Home::new();
-    let (_stores, queue) = moved_on(&home).await;
-    let handed_on = Begin::Empty { anew: false };
-    assert_eq!(begin(&queue, &home.service(), 8, handed_on).await, Begun::Ready);
+    let (_stores, queue) = with_newer_folder(&home).await;
+    let same_service = Begin::Empty { anew: false };
+    assert_eq!(begin(&queue, &home.service(), 8, same_service).await, Begun::Ready);
     assert_eq!(orders(&home), "newer", "the same service, which never ran: brought along");
     for epoch in [9, 10] {
         assert_eq!(begin(&queue, &home.service(), epoch, FRESH).await, Begun::Ready);
@@ -157,7 +157,7 @@ async fn the_folder_of_a_removed_service_is_set_aside_for_a_new_one_of_that_name
 #[tokio::test]
 async fn after_a_power_cut_a_service_that_commits_continues_from_the_store() {
     let home = Home::new();
-    let (_stores, queue) = moved_on(&home).await;
+    let (_stores, queue) = with_newer_folder(&home).await;
     let committed = Begin::GoOn { after_power_cut: Some(id(3, 1)) };
     assert_eq!(begin(&queue, &home.service(), 3, committed).await, Begun::Ready);
     assert_eq!(orders(&home), "newer", "power was never lost");
@@ -183,7 +183,7 @@ async fn after_a_power_cut_a_service_that_commits_continues_from_the_store() {
 #[tokio::test]
 async fn a_state_that_was_written_in_isolation_is_kept_when_another_epoch_begins() {
     let home = Home::new();
-    let (_stores, queue) = moved_on(&home).await;
+    let (_stores, queue) = with_newer_folder(&home).await;
     folder::preserve::Superseded::Split.note(&home.service(), Epoch(3)).unwrap();
     assert_eq!(begin(&queue, &home.service(), 3, RESUME).await, Begun::Ready);
     assert_eq!(orders(&home), "newer", "the same epoch goes on");
@@ -243,7 +243,7 @@ pub(super) fn reboot(home: &Home) {
 async fn data_behind_a_link_stays_there_and_a_missing_disk_is_no_empty_state() {
     let home = Home::new();
     let Some(disk) = Disk::behind_a_link(&home) else { return };
-    let (_stores, queue) = moved_on(&home).await;
+    let (_stores, queue) = with_newer_folder(&home).await;
     assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
     assert_eq!(fs::read_to_string(disk.0.join("data/orders")).unwrap(), "old");
     assert!(home.state().is_symlink());
@@ -254,12 +254,12 @@ async fn data_behind_a_link_stays_there_and_a_missing_disk_is_no_empty_state() {
     let missing =
         |begun: &Begun| matches!(begun, Begun::Missing(why) if why.contains("disk is not mounted"));
     // The folder is not there. Then it is the empty one of the mount point.
-    let spot = home.0.join("mount-point");
+    let mount_point = home.0.join("mount-point");
     for exists in [false, true] {
         if exists {
-            fs::create_dir(&spot).unwrap();
+            fs::create_dir(&mount_point).unwrap();
             fs::remove_file(home.state()).unwrap();
-            std::os::unix::fs::symlink(&spot, home.state()).unwrap();
+            std::os::unix::fs::symlink(&mount_point, home.state()).unwrap();
         }
         let begun = begin(&queue, &home.service(), 4, RESUME).await;
         assert!(missing(&begun), "{begun:?}");
@@ -275,7 +275,7 @@ async fn data_behind_a_link_stays_there_and_a_missing_disk_is_no_empty_state() {
         assert!(folder::can_hold(&home.service(), "state").is_err());
         assert!(folder::fault(&home.service()).unwrap().contains("disk is not mounted"));
     }
-    assert_eq!(fs::read_dir(&spot).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(&mount_point).unwrap().count(), 0);
 
     fs::remove_file(home.state()).unwrap();
     std::os::unix::fs::symlink(disk.0.join("data"), home.state()).unwrap();
@@ -290,12 +290,12 @@ async fn data_behind_a_link_stays_there_and_a_missing_disk_is_no_empty_state() {
 async fn a_disk_that_is_pulled_out_is_not_captured_as_an_empty_state() {
     let home = Home::new();
     let Some(disk) = Disk::behind_a_link(&home) else { return };
-    let (_stores, queue) = moved_on(&home).await;
+    let (_stores, queue) = with_newer_folder(&home).await;
     // The mount point is left.
-    let spot = home.0.join("mount-point");
-    fs::create_dir(&spot).unwrap();
+    let mount_point = home.0.join("mount-point");
+    fs::create_dir(&mount_point).unwrap();
     fs::remove_file(home.state()).unwrap();
-    std::os::unix::fs::symlink(&spot, home.state()).unwrap();
+    std::os::unix::fs::symlink(&mount_point, home.state()).unwrap();
     let error = captured(&queue, &home.service(), id(3, 2)).await.unwrap_err();
     assert!(error.to_string().contains("disk is not mounted"), "{error}");
     drop(disk);
@@ -304,7 +304,7 @@ async fn a_disk_that_is_pulled_out_is_not_captured_as_an_empty_state() {
 #[tokio::test]
 async fn data_that_its_user_moves_to_another_disk_is_known_again() {
     let home = Home::new();
-    let (_stores, queue) = moved_on(&home).await;
+    let (_stores, queue) = with_newer_folder(&home).await;
     reboot(&home);
     let left = home.0.join("left");
     fs::rename(home.state(), &left).unwrap();
@@ -332,7 +332,7 @@ async fn data_that_its_user_moves_to_another_disk_is_known_again() {
 #[tokio::test]
 async fn an_emptied_folder_is_no_state_after_a_reboot_but_a_restored_one_is() {
     let home = Home::new();
-    let (_stores, queue) = moved_on(&home).await;
+    let (_stores, queue) = with_newer_folder(&home).await;
     reboot(&home);
     fs::remove_dir_all(home.state()).unwrap();
     fs::create_dir(home.state()).unwrap();
@@ -371,5 +371,5 @@ async fn a_disk_that_is_mounted_while_the_service_runs_is_not_copied() {
     std::os::unix::fs::symlink(disk.0.join("data"), home.state()).unwrap();
     let refused = captured(&queue, &home.service(), id(3, 2)).await.unwrap_err();
     assert!(refused.to_string().contains("while it runs"), "{refused}");
-    assert_eq!(complete(&queue).await, [id(3, 1)]);
+    assert_eq!(stored_states(&queue).await, [id(3, 1)]);
 }

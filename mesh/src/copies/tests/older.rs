@@ -1,4 +1,4 @@
-//! States that are kept for long: when they came, and what happens if one is corrupted.
+//! States that are kept for long: their timestamps, and what happens if one is corrupted.
 
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, UNIX_EPOCH};
@@ -39,7 +39,7 @@ async fn a_node_that_starts_learns_when_its_states_came() {
 async fn a_list_of_files_that_is_corrupt_does_not_keep_the_other_states_from_being_removed() {
     let home = Home::new();
     let (_store_workers, queue, packs) = with_states(&home, 5).await;
-    // The list follows the only chunk. Each record has 36 bytes before its content.
+    // The manifest follows the only chunk. Each record has 36 bytes before its content.
     let at = (8 + 36 + "order 1".len() + 36 + 10) as u64;
     let pack = fs::File::options().read(true).write(true).open(&packs[0]).unwrap();
     let mut byte = [0];
@@ -47,7 +47,7 @@ async fn a_list_of_files_that_is_corrupt_does_not_keep_the_other_states_from_bei
     pack.write_all_at(&[byte[0] ^ 4], at).unwrap();
     let keep = |worker: &mut StoreWorker| worker.keep(&[id(3, 1), id(3, 3), id(3, 5)]).unwrap();
     on(&queue, keep).await;
-    assert_eq!(complete(&queue).await, [id(3, 2), id(3, 3), id(3, 4), id(3, 5)]);
+    assert_eq!(stored_states(&queue).await, [id(3, 2), id(3, 3), id(3, 4), id(3, 5)]);
     on(&queue, keep).await;
-    assert_eq!(complete(&queue).await, [id(3, 3), id(3, 4), id(3, 5)]);
+    assert_eq!(stored_states(&queue).await, [id(3, 3), id(3, 4), id(3, 5)]);
 }

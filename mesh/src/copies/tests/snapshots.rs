@@ -45,7 +45,7 @@ pub(super) fn with_mounts() -> Option<Board> {
     Some(Board(home))
 }
 
-fn wants(engine: Engine) -> ServiceSpec {
+fn spec_with(engine: Engine) -> ServiceSpec {
     ServiceSpec {
         name: Text::capped("kv"),
         command: List::capped([Text::capped("./kv")]),
@@ -62,10 +62,10 @@ fn wants(engine: Engine) -> ServiceSpec {
     }
 }
 
-async fn filled(queue: &Queue, engine: Engine) {
+async fn refresh_snapshot(queue: &Queue, engine: Engine) {
     on(queue, move |worker| {
         (worker.engine, worker.refresh_at) = (engine, None);
-        worker.fill(&wants(engine));
+        worker.prepare_takeover(&spec_with(engine));
         worker.end_snapshot_job(false);
     })
     .await;
@@ -80,7 +80,7 @@ pub(super) async fn standby(home: &Home) -> (StoreWorkers, Queue) {
     fs::write(active.state().join("orders"), "old").unwrap();
     fs::write(active.state().join("large"), random_bytes(1, 3 << 20)).unwrap();
     captured(&queue, &active.service(), id(3, 1)).await.unwrap();
-    filled(&queue, Engine::Snapshots).await;
+    refresh_snapshot(&queue, Engine::Snapshots).await;
     (store_workers, queue)
 }
 
@@ -165,7 +165,7 @@ async fn the_next_state_gets_an_ordinary_folder_if_the_service_file_asks_for_tha
     let Some(home) = with_mounts() else { return };
     let (_stores, queue) = standby(&home).await;
     assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
-    filled(&queue, Engine::Folder).await;
+    refresh_snapshot(&queue, Engine::Folder).await;
     assert_eq!(begin(&queue, &home.service(), 5, Begin::From(id(3, 1))).await, Begun::Ready);
     assert!(!home.state().is_symlink());
     assert_eq!(orders(&home), "old");
@@ -263,8 +263,8 @@ async fn after_a_restart_only_what_has_changed_is_written_to_the_snapshot() {
         captured(&queue, &active.service(), id(3, seq)).await.unwrap();
         on(&queue, move |worker| worker.keep(&[id(3, seq)])).await.unwrap();
     }
-    assert_eq!(complete(&queue).await, [id(3, 1), id(3, 4), id(3, 5)]);
-    filled(&queue, Engine::Auto).await;
+    assert_eq!(stored_states(&queue).await, [id(3, 1), id(3, 4), id(3, 5)]);
+    refresh_snapshot(&queue, Engine::Auto).await;
     assert_eq!(snapshots(&home), ["3.5"]);
 }
 

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::STALL_MAX;
+use super::IDLE_TIMEOUT;
 
 /// The maximum number of files in a folder: 4 TiB of packs.
 pub(super) const FILES_MAX: usize = 1 << 18;
@@ -47,13 +47,13 @@ impl Folder {
 
     pub(super) async fn list(&self) -> io::Result<Listing> {
         let root = self.0.clone();
-        spawn_blocking(move || list(&root).map_err(named("list", &root))).await?
+        spawn_blocking(move || list(&root).map_err(with_context("list", &root))).await?
     }
 
     /// The file and its size.
     pub(super) async fn open(&self, name: &str) -> io::Result<(File, u64)> {
         let path = self.path(name)?;
-        let file = File::open(&path).await.map_err(named("read", &path))?;
+        let file = File::open(&path).await.map_err(with_context("read", &path))?;
         let bytes = file.metadata().await?.len();
         Ok((file, bytes))
     }
@@ -76,7 +76,7 @@ impl Folder {
         };
         if let Err(error) = written.await {
             let _ = fs::remove_file(&draft).await;
-            return Err(named("write", &path)(error));
+            return Err(with_context("write", &path)(error));
         }
         // Network shares make their names durable by themselves, and some refuse the call.
         let depth = name.split('/').count();
@@ -87,9 +87,9 @@ impl Folder {
 
     pub(super) async fn remove(&self, name: &str) -> io::Result<()> {
         let path = self.path(name)?;
-        fs::remove_file(&path).await.map_err(named("remove", &path))?;
+        fs::remove_file(&path).await.map_err(with_context("remove", &path))?;
         if let Some(parent) = path.parent().filter(|_| name.starts_with("data/")) {
-            // It fails unless that was the last pack.
+            // This fails unless the removed file was the last pack in the folder.
             let _ = fs::remove_dir(parent).await;
         }
         Ok(())
@@ -117,12 +117,12 @@ pub(super) async fn copy(
 ) -> io::Result<()> {
     let (mut source, mut buffer) = (source.take(bytes), vec![0; 64 << 10]);
     while source.limit() > 0 {
-        match timeout(STALL_MAX, source.read(&mut buffer)).await?? {
+        match timeout(IDLE_TIMEOUT, source.read(&mut buffer)).await?? {
             0 => return Err(ended()),
-            count => timeout(STALL_MAX, target.write_all(&buffer[..count])).await??,
+            count => timeout(IDLE_TIMEOUT, target.write_all(&buffer[..count])).await??,
         }
     }
-    timeout(STALL_MAX, target.flush()).await?
+    timeout(IDLE_TIMEOUT, target.flush()).await?
 }
 
 pub(super) fn ended() -> io::Error {
@@ -140,12 +140,12 @@ fn list(root: &Path) -> io::Result<Listing> {
         };
         for entry in entries {
             let entry = entry?;
-            let (name, about) =
+            let (name, metadata) =
                 (format!("{folder}/{}", entry.file_name().to_string_lossy()), entry.metadata()?);
-            if about.is_dir() && folder == "data" {
+            if metadata.is_dir() && folder == "data" {
                 folders.push(name);
-            } else if about.is_file() && rank(&name).is_some() {
-                files.insert(name, about.len());
+            } else if metadata.is_file() && rank(&name).is_some() {
+                files.insert(name, metadata.len());
             }
             if files.len() + folders.len() > FILES_MAX {
                 return Err(io::Error::other(format!("it has more than {FILES_MAX} files")));
@@ -155,6 +155,6 @@ fn list(root: &Path) -> io::Result<Listing> {
     Ok(files)
 }
 
-fn named(what: &str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+fn with_context(what: &str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("cannot {what} {}: {error}", path.display()))
 }

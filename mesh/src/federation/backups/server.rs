@@ -20,10 +20,10 @@ use crate::remote::Stream;
 
 /// The file in the folder of the second node.
 const FILE: &str = "backups.json";
-/// Each file counts as this many bytes more: a block for its end, and one for its folder.
+/// The disk overhead that is counted for each file: its last block, and a block for its folder.
 const FILE_COST_BYTES: u64 = 8192;
-/// The time in which the last session of a cluster ends.
-const TURN_WAIT: Duration = Duration::from_secs(5);
+/// How long a new session waits for the end of the cluster's previous session.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The permission of one cluster to store backups here.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -42,8 +42,8 @@ pub struct Kept {
 #[derive(Debug)]
 pub(in crate::federation) struct BackupServer {
     folder: PathBuf,
-    /// One session at a time for each folder, so that two sessions cannot pass the limit together.
-    turns: Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<()>>>>,
+    /// One session at a time for each folder, so that two sessions cannot exceed the limit together.
+    locks: Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 /// Why a cluster gets no access to its backups.
@@ -77,7 +77,7 @@ pub fn kept(folder: &Path) -> io::Result<Vec<Kept>> {
     }
 }
 
-/// Replaces the permissions. They count from the next session on.
+/// Replaces the permissions. They apply from the next session on.
 ///
 /// # Errors
 /// The file cannot be written.
@@ -87,26 +87,26 @@ pub fn set_kept(folder: &Path, all: &[Kept]) -> io::Result<()> {
 
 impl BackupServer {
     pub(in crate::federation) fn new(folder: &Path) -> Self {
-        Self { folder: folder.to_owned(), turns: Mutex::default() }
+        Self { folder: folder.to_owned(), locks: Mutex::default() }
     }
 
     /// Begins the session of a cluster.
     pub(in crate::federation) async fn open(
         &self,
-        of: &Cluster,
+        cluster: &Cluster,
     ) -> Result<Box<dyn Stream>, OpenError> {
         let all = kept(&self.folder).map_err(OpenError::Permissions)?;
         let kept =
-            all.into_iter().find(|it| it.mesh == of.mesh).ok_or(OpenError::NotAllowed(of.mesh))?;
-        let turn = {
-            let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
-            turns.entry(kept.folder.clone()).or_default().clone()
+            all.into_iter().find(|it| it.mesh == cluster.mesh).ok_or(OpenError::NotAllowed(cluster.mesh))?;
+        let lock = {
+            let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+            locks.entry(kept.folder.clone()).or_default().clone()
         };
-        let turn = timeout(TURN_WAIT, turn.lock_owned()).await;
-        let turn = turn.map_err(|_| OpenError::Busy)?;
+        let lock = timeout(LOCK_TIMEOUT, lock.lock_owned()).await;
+        let lock = lock.map_err(|_| OpenError::Busy)?;
         let (near, far) = tokio::io::duplex(64 << 10);
         tokio::spawn(
-            async move { (serve(Box::new(far), &kept.folder, kept.bytes_max).await, turn) },
+            async move { (serve(Box::new(far), &kept.folder, kept.bytes_max).await, lock) },
         );
         Ok(Box::new(near))
     }
@@ -125,7 +125,7 @@ pub(super) async fn serve(stream: Box<dyn Stream>, path: &Path, bytes_max: u64) 
     let Err::<(), io::Error>(error) = served.await else { return Ok(()) };
     wire.send(&Err::<(), _>(error.to_string())).await?;
     // The other side may still send a file, and reads the answer only after that.
-    timeout(super::STALL_MAX, tokio::io::copy(&mut wire.0, &mut tokio::io::sink())).await?.map(drop)
+    timeout(super::IDLE_TIMEOUT, tokio::io::copy(&mut wire.0, &mut tokio::io::sink())).await?.map(drop)
 }
 
 async fn answer(

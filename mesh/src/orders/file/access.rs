@@ -70,7 +70,7 @@ pub(super) fn of(file: &File) -> Access {
     access
 }
 
-/// Keys that do not fit the others.
+/// Finds a key that conflicts with other keys. Returns its position and the error message.
 pub(super) fn wrong(file: &File) -> Option<(Range<usize>, String)> {
     let special = file.port.iter().find(|it| it.get_ref().loopback || it.get_ref().proxy_protocol);
     let is_everywhere = file.everywhere.as_ref().is_some_and(|it| *it.get_ref());

@@ -14,11 +14,11 @@ use super::placement::Keys;
 use super::{File, Spans, hinted, specification, wrong_everywhere};
 use crate::orders::syntax::Mistake;
 
-/// What the settings say beside the specification.
+/// The settings that are not part of the specification.
 #[derive(Default)]
 pub(in crate::orders) struct ExtraFlags {
     pub(in crate::orders) is_everywhere: bool,
-    /// Whether they name the time between two copies.
+    /// Whether the settings name the time between two copies.
     pub(in crate::orders) has_interval: bool,
 }
 
@@ -45,10 +45,10 @@ pub(in crate::orders) fn apply(
 
 fn parse(text: &str, spec: &mut ServiceSpec) -> Result<ExtraFlags, Mistake> {
     let file: File = toml::from_str(text).map_err(|error| hinted(Mistake::of(text, error)))?;
-    // No key begins at the end of the text, so this place stands for all of them.
-    let whole = |message: String| Mistake::at(text, text.len(), message);
+    // No key begins at the end of the text, so this position means the settings as a whole.
+    let general = |message: String| Mistake::at(text, text.len(), message);
     let at = |(span, message): (Range<usize>, String)| match span.is_empty() {
-        true => whole(message),
+        true => general(message),
         false => Mistake::at(text, span.start, message),
     };
     let (keys, mut containers) = (Keys::of(&file), spec.containers().unwrap_or_default());
@@ -61,17 +61,17 @@ fn parse(text: &str, spec: &mut ServiceSpec) -> Result<ExtraFlags, Mistake> {
     if let Some(wrong) = wrong.or_else(|| super::routing::wrong(&file, !http.is_empty())) {
         return Err(at(wrong));
     }
-    let given = ExtraFlags {
+    let flags = ExtraFlags {
         is_everywhere: everywhere.is_some(),
         has_interval: file.replicate.as_ref().is_some_and(|it| it.get_ref().every.is_some()),
     };
     (containers.disk, containers.memory) = (file.keep == Keep::Disk, file.keep == Keep::Memory);
-    let json = containers.to_json().map_err(|error| whole(error.to_string()))?;
+    let json = containers.to_json().map_err(|error| general(error.to_string()))?;
     let mut placement = keys.placement(spec.later.placement.clone()).map_err(at)?;
     let scaling = super::scaling::of(&file, &mut placement).map_err(at)?;
     let job = super::job::of(&file).map_err(at)?;
     let spans = Spans::new(&file, keys);
-    let own = specification(file).map_err(|error| whole(error.to_string()))?;
+    let own = specification(file).map_err(|error| general(error.to_string()))?;
     let ServiceSpec { name, command, state, ports, later, .. } = spec.clone();
     let later = Later {
         publish: later.publish,
@@ -83,7 +83,7 @@ fn parse(text: &str, spec: &mut ServiceSpec) -> Result<ExtraFlags, Mistake> {
         ..own.later
     };
     *spec = ServiceSpec { name, command, state, ports, later, ..own };
-    spec.check().map(|()| given).map_err(|error| at((spans.of(&error), error.to_string())))
+    spec.check().map(|()| flags).map_err(|error| at((spans.of(&error), error.to_string())))
 }
 
 /// The ports of a compose file have generated names, and may belong to any container.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, de};
 use crate::orders::amount::Millis;
 
 /// The names of this board in a URL.
-const HERE: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
+const LOCAL_HOSTS: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 
 #[derive(Deserialize, Debug)]
 #[serde(try_from = "Table")]
@@ -78,12 +78,12 @@ impl TryFrom<String> for Url {
     fn try_from(text: String) -> Result<Self, UrlError> {
         let wrong = || UrlError::Elsewhere(text.clone());
         let rest = text.strip_prefix("http://").ok_or_else(wrong)?;
-        let (place, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-        let (host, port) = match place.rsplit_once(':') {
-            Some(parts) if !place.ends_with(']') => parts,
-            _ => (place, "80"),
+        let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+        let (host, port) = match authority.rsplit_once(':') {
+            Some(parts) if !authority.ends_with(']') => parts,
+            _ => (authority, "80"),
         };
-        let port = local_port(port).filter(|_| HERE.contains(&host)).ok_or_else(wrong)?;
+        let port = local_port(port).filter(|_| LOCAL_HOSTS.contains(&host)).ok_or_else(wrong)?;
         if path.contains("${") {
             return Err(UrlError::Variable(text));
         }

@@ -48,7 +48,7 @@ pub(in crate::orders) enum ContainerError {
 /// Gives the container a mount, from a text such as `data:/data` or `/dev/dri:/dev/dri:ro`.
 ///
 /// # Errors
-/// The text is not a mount. The text is for users.
+/// The text is not a mount. The message is for users.
 pub(in crate::orders) fn add_mount(
     container: &mut Container,
     text: &str,
@@ -95,7 +95,7 @@ fn with_ports(word: &str, spec: &ServiceSpec) -> String {
 ///
 /// # Errors
 /// A key does not fit. The text is for users.
-pub(super) fn contain(
+pub(super) fn containerize(
     spec: &mut ServiceSpec,
     image: &str,
     volumes: &[String],

@@ -8,7 +8,7 @@ use toml::Spanned;
 use super::File;
 use crate::orders::jobs::{JobKeys, KeyError};
 
-/// The job of a file, if it is one. An error has its place.
+/// The job of a file, if the file describes one. An error has its position in the file.
 pub(super) fn of(file: &File) -> Result<Option<Job>, (Range<usize>, String)> {
     let keys = JobKeys {
         schedule: file.schedule.as_ref().map(|it| it.get_ref().as_str()),
@@ -19,16 +19,16 @@ pub(super) fn of(file: &File) -> Result<Option<Job>, (Range<usize>, String)> {
     let mut job =
         keys.job().map_err(|error| (Spans::of(file).of_key(error.key()), error.to_string()))?;
     match (&mut job, &file.reads_all) {
-        (Some(job), Some(given)) => job.reads_all = *given.get_ref(),
-        (None, Some(given)) => {
-            return Err((given.span(), KeyError::NoSchedule("reads_all").to_string()));
+        (Some(job), Some(value)) => job.reads_all = *value.get_ref(),
+        (None, Some(value)) => {
+            return Err((value.span(), KeyError::NoSchedule("reads_all").to_string()));
         }
         (_, None) => {}
     }
     Ok(job)
 }
 
-/// The places of the keys.
+/// The positions of the keys in the file.
 pub(super) struct Spans([(&'static str, Option<Range<usize>>); 4]);
 
 impl Spans {

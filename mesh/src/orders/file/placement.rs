@@ -1,4 +1,4 @@
-//! The keys of a service file that steer placement, and their places in the file.
+//! The keys of a service file that control placement, and their positions in the file.
 
 use std::ops::Range;
 
@@ -18,7 +18,7 @@ pub(super) struct ReserveTable {
 
 /// The keys as the file has them.
 pub(super) struct Keys {
-    pub(super) given: Placing,
+    pub(super) values: Placing,
     count: Range<usize>,
     spare: Range<usize>,
     near: Range<usize>,
@@ -31,7 +31,7 @@ impl Keys {
         let (near, constraints) = (file.place.near.as_ref(), &file.place.constraints);
         let count = file.shards.as_ref().or(file.replicas.as_ref());
         Self {
-            given: Placing {
+            values: Placing {
                 replicas: number(&file.replicas),
                 shards: number(&file.shards),
                 reserve: file.reserve.as_ref().map(|it| it.memory),
@@ -52,7 +52,7 @@ impl Keys {
         &self,
         mut placement: Placement,
     ) -> Result<Placement, (Range<usize>, String)> {
-        self.given.apply(&mut placement).map(|()| placement).map_err(|error| {
+        self.values.apply(&mut placement).map(|()| placement).map_err(|error| {
             let span = match &error {
                 PlacingError::Both => self.count.clone(),
                 PlacingError::Constraints(_) => {
@@ -69,7 +69,7 @@ impl Keys {
             PlacementError::Spare(_) | PlacementError::NeedsStandby(_) => self.spare.clone(),
             PlacementError::Near(_) => self.near.clone(),
             PlacementError::Constraint(text) => {
-                let mut all = self.given.constraints.iter().zip(&self.constraints);
+                let mut all = self.values.constraints.iter().zip(&self.constraints);
                 all.find(|(it, _)| *it == text).map(|(_, span)| span.clone()).unwrap_or_default()
             }
             _ => self.count.clone(),

@@ -83,7 +83,7 @@ pub(super) fn log(file: &File) -> Option<Fsync> {
     }
 }
 
-/// Keys that do not fit the write log.
+/// Finds a key that conflicts with the write log. Returns its position and the error message.
 pub(super) fn wrong(file: &File) -> Option<(Range<usize>, String)> {
     let (fsync, table) = log(file).zip(file.replicate.as_ref())?;
     let message = if matches!(table.get_ref().engine, EngineWord::Folder | EngineWord::Snapshots) {

@@ -1,4 +1,4 @@
-//! The keys of a service file that steer clients: `route`, and `protocol` and `concurrency` of a port.
+//! The keys of a service file for load balancing: `route`, and `protocol` and `concurrency` of a port.
 
 use std::num::NonZeroU16;
 use std::ops::Range;
@@ -24,7 +24,7 @@ pub(super) enum Protocol {
 #[serde(deny_unknown_fields, default, expecting = "keys such as `policy` and `concurrency`")]
 pub(super) struct RouteTable {
     policy: Policy,
-    /// For each HTTP port that has none of its own.
+    /// The default for each HTTP port without its own `concurrency`.
     concurrency: Option<NonZeroU16>,
 }
 
@@ -44,7 +44,7 @@ pub(super) fn of(file: &File) -> Routing {
     routing
 }
 
-/// Keys that do not fit the others. `has_http`: a port of the compose file speaks HTTP.
+/// Finds a key that conflicts with other keys. `has_http`: a port of the compose file speaks HTTP.
 pub(super) fn wrong(file: &File, has_http: bool) -> Option<(Range<usize>, String)> {
     let of_port = file.port.iter().find_map(|entry| {
         let port = entry.get_ref();

@@ -12,7 +12,7 @@ use super::File;
 use crate::orders::amount::Millis;
 use crate::orders::placing::count;
 
-/// The least and the most `cores`.
+/// The valid range of `cores`.
 const CORES: std::ops::RangeInclusive<f64> = 0.01..=256.0;
 
 #[derive(Deserialize, Debug)]
@@ -41,7 +41,7 @@ enum ScaleError {
     NoRetireProgram,
 }
 
-/// In thousandths. A compose file gives a fraction as a text.
+/// Thousandths of a core. A compose file gives a fraction as a string.
 #[derive(Clone, Copy, Debug)]
 struct Cores(u32);
 
@@ -105,12 +105,12 @@ impl ScaleTable {
         let millis = |time: Option<Millis>, default| time.map_or(default, |time| time.0);
         it.policy = self.policy.clone().unwrap_or(it.policy);
         it.millicores = self.cores.map_or(0, |cores| cores.0);
-        it.above_percent = self.above.map_or(it.above_percent, |given| given.0);
-        it.below_percent = self.below.map_or(it.below_percent, |given| given.0);
+        it.above_percent = self.above.map_or(it.above_percent, |value| value.0);
+        it.below_percent = self.below.map_or(it.below_percent, |value| value.0);
         it.grow_after_ms = millis(self.grow_after, it.grow_after_ms);
         it.shrink_after_ms = millis(self.shrink_after, it.shrink_after_ms);
         it.retire = self.retire.clone().unwrap_or_default();
-        it.retire_below_percent = self.retire_below.map_or(it.below_percent, |given| given.0);
+        it.retire_below_percent = self.retire_below.map_or(it.below_percent, |value| value.0);
         it.retire_within_ms = millis(self.retire_within, it.retire_within_ms);
         Ok(it)
     }

@@ -6,7 +6,7 @@ use hedgerow_core::service::spec::{Commit, Fsync, Replicate};
 
 use super::*;
 
-const WHOLE: &str = r#"
+const FULL_EXAMPLE: &str = r#"
 name = "sensor-api"
 command = ["./sensor-api", "--data", "state", "--port", "${PORT_HTTP}"]
 state = "state"
@@ -34,7 +34,7 @@ fn error_of(text: &str) -> String {
 
 #[test]
 fn the_file_of_the_design_is_understood() {
-    let spec = parsed(WHOLE).unwrap();
+    let spec = parsed(FULL_EXAMPLE).unwrap();
     assert_eq!((&*spec.name, spec.command.len()), ("sensor-api", 5));
     assert_eq!(spec.ports[0], Port { name: Name::capped("http"), port: 0 });
     assert_eq!(
@@ -48,9 +48,9 @@ fn the_file_of_the_design_is_understood() {
 
     assert_eq!(&*parsed(&with("user = \"mosquitto\"")).unwrap().later.user, "mosquitto");
     assert_eq!(&*parsed(&with("group = 1000")).unwrap().later.group, "1000");
-    let least = parsed(&with("")).unwrap();
-    assert_eq!((least.on_isolation, least.restart.max), (OnIsolation::Fence, 3));
-    assert_eq!(least.replicate.every_ms, 1_000);
+    let minimal = parsed(&with("")).unwrap();
+    assert_eq!((minimal.on_isolation, minimal.restart.max), (OnIsolation::Fence, 3));
+    assert_eq!(minimal.replicate.every_ms, 1_000);
 }
 
 #[test]
@@ -170,14 +170,14 @@ fn a_health_check_asks_a_port_of_the_services_own_board() {
     let port = "port = [{ name = \"http\" }]";
     let named = LocalPort::Named(Name::capped("http"));
     let short = health(&format!("health = {{ tcp = \"${{PORT_HTTP}}\" }}\n{port}"));
-    let given = Health {
+    let expected = Health {
         check: Check::Tcp(named.clone()),
         every_ms: 5_000,
         timeout_ms: 3_000,
         fail_after: 3,
         grace_ms: 30_000,
     };
-    assert_eq!(short, given);
+    assert_eq!(short, expected);
     let http = |url: &str| match health(&format!("health = {{ http = \"{url}\" }}\n{port}")).check {
         Check::Http { port, path } => (port, path.to_string()),
         other => panic!("{other:?}"),

@@ -16,7 +16,7 @@ use super::super::{Error, OpenPart, Orders, Part, Progress, Result};
 /// The task that takes a blob needs the name of a service, and the blob belongs to none yet.
 const NO_SERVICE: &str = "import";
 
-/// The files with which a volume begins. None: the path is a folder, or a file that shall stay one.
+/// The initial files of a volume. None: the path is a folder, or a file that must not be unpacked.
 ///
 /// # Errors
 /// The archive is damaged or lacks the volume, or the board does not take the files.
@@ -51,7 +51,7 @@ pub(super) async fn seed(
     let board = orders.board.status().await?.nodes.into_iter().find(|it| it.me);
     let board = board.ok_or_else(|| Error::Failed("the board does not list itself".to_owned()))?;
     if !orders.is_preview() {
-        orders.board_speaks(WIRE_PLACES, "import an archive").await?;
+        orders.require_wire(WIRE_PLACES, "import an archive").await?;
         let part = Part::new(packed.digest.clone(), packed.bytes);
         orders.put_part(&board, NO_SERVICE, &part, &opener(archive)).await?;
     }

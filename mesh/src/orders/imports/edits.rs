@@ -1,7 +1,8 @@
 //! Brings the user's edits into a volume that has data, and warns about edits that are not applied.
 //!
-//! The first order carries the configuration files of such a folder. Later orders carry the same files, so the board sees which
-//! of them the user has changed, and whether the program has changed them, too. The board removes none of them.
+//! The first order includes the configuration files ("texts") of such a folder. Later orders include the same files, so
+//! the board sees which of them the user has changed, and whether the program has changed them, too. The board removes
+//! none of them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,9 +17,9 @@ use super::origin;
 use crate::orders::left_behind::volumes_of;
 use crate::orders::{Orders, Progress, Result, Revision, Run, Written};
 
-/// How much text of folders with data an order takes on, with the names of the files, bytes …
-const TAKEN_BYTES_MAX: usize = 16 * 1024;
-/// … and how far edits may let it grow.
+/// Maximum size of the text files that a first order includes from folders with data, with their names, bytes.
+const INITIAL_BYTES_MAX: usize = 16 * 1024;
+/// The size to which later edits may grow these files, bytes.
 const GROWN_BYTES_MAX: usize = 32 * 1024;
 /// The maximum number of files that a revision names, in all its folders.
 const LISTED_MAX: usize = 2048;
@@ -37,18 +38,18 @@ struct Before {
     listing: Option<Listing>,
 }
 
-/// The order whose volumes are looked at.
+/// The order whose volumes are checked for edits.
 struct Edits<'a> {
     orders: &'a Orders,
     service: &'a str,
     all: Containers,
-    present: Option<&'a Revision>,
-    /// The containers of `present`.
+    current: Option<&'a Revision>,
+    /// The containers of `current`.
     old: Containers,
     exists: bool,
     /// `cp` does not reach a job between its runs.
     is_job: bool,
-    /// Whether the order may carry texts of folders with data.
+    /// Whether the order may include text files of folders with data.
     can_send: bool,
     /// The size of those texts.
     used: usize,
@@ -62,17 +63,17 @@ pub(in crate::orders) async fn add(
     orders: &Orders,
     run: &Run,
     (spec, written): (&mut ServiceSpec, &mut Written),
-    present: Option<&Revision>,
+    current: Option<&Revision>,
 ) -> Result<()> {
     let Some(all) = spec.containers().filter(|all| !all.seeds.is_empty()) else { return Ok(()) };
     // A further shard begins empty, and a few files would make a database think that it is set up.
     let can_send = !run.is_release
         && !spec.later.placement.is_sharded
         && orders.board.status().await?.wire >= WIRE_NETWORKS;
-    let (old, exists) = (containers(present), orders.find(&spec.name).await?.is_some());
+    let (old, exists) = (containers(current), orders.find(&spec.name).await?.is_some());
     let is_job = spec.later.job.is_some();
     let mut edits =
-        Edits { orders, service: &spec.name, all, present, old, exists, is_job, can_send, used: 0 };
+        Edits { orders, service: &spec.name, all, current, old, exists, is_job, can_send, used: 0 };
     let mut paths = written.import_paths();
     for (volume, path) in run.imports.iter().filter_map(|text| text.split_once('=')) {
         paths.remove(volume);
@@ -114,10 +115,10 @@ pub(in crate::orders) async fn add(
 
 impl Edits<'_> {
     fn before(&self, volume: &str) -> Before {
-        let Some(present) = self.present else {
+        let Some(current) = self.current else {
             return Before { is_new: !self.exists, ..Before::default() };
         };
-        let listing = present.listing(volume);
+        let listing = current.listing(volume);
         let is_kept = self.old.can_write(volume) || listing.as_ref().is_some_and(|it| it.is_kept);
         let is_replaced = !is_kept && self.old.seeds.contains_key(volume);
         Before {
@@ -127,7 +128,7 @@ impl Edits<'_> {
         }
     }
 
-    /// The texts that the order carries for a volume that keeps its data.
+    /// The text files that the order includes for a volume that keeps its data.
     fn texts(&mut self, tree: &Tree, before: &Before, listing: &Listing) -> Texts {
         if !self.can_send {
             return Texts::new();
@@ -142,18 +143,18 @@ impl Edits<'_> {
             }
         }
         // The board replaces nothing in a volume that has had no texts. It cannot check a file that the import has brought.
-        let is_open = |name: &String| {
+        let may_add = |name: &String| {
             let is_added = |it: &Listing| {
                 it.rest.is_empty() && !it.files.contains_key(name) && !it.gone.contains_key(name)
             };
             before.is_new || !texts.is_empty() && before.listing.as_ref().is_some_and(is_added)
         };
-        let names = listing.files.keys().filter(|it| is_configuration(it) && is_open(it));
+        let names = listing.files.keys().filter(|it| is_configuration(it) && may_add(it));
         let names = names.filter(|name| !texts.contains_key(*name));
-        let read = |name: &String| Some((name.clone(), tree.text(name, TAKEN_BYTES_MAX)?));
+        let read = |name: &String| Some((name.clone(), tree.text(name, INITIAL_BYTES_MAX)?));
         let mut further: Vec<_> = names.filter_map(read).collect();
         further.sort_by_key(|(name, text)| (name.matches('/').count(), text.len()));
-        let bytes_max = if before.is_new { TAKEN_BYTES_MAX } else { GROWN_BYTES_MAX };
+        let bytes_max = if before.is_new { INITIAL_BYTES_MAX } else { GROWN_BYTES_MAX };
         for (name, text) in further {
             if self.used + size(&name, &text) <= bytes_max {
                 self.used += size(&name, &text);
@@ -169,7 +170,7 @@ impl Edits<'_> {
         let note = match self.before(volume).is_new {
             _ if !self.all.can_write(volume) => return,
             true => format!("The volume {volume} begins with a copy of {path}."),
-            false if self.present.is_some() => return,
+            false if self.current.is_some() => return,
             false => format!("If the volume {volume} is new, it begins with a copy of {path}."),
         };
         self.orders.report(Progress::Note(&note));
@@ -197,15 +198,15 @@ impl Edits<'_> {
             }
             return;
         };
-        let here = |name: &str| shown(&tree.file.as_ref().map_or(path.join(name), |_| path.into()));
+        let local_path = |name: &str| shown(&tree.file.as_ref().map_or(path.join(name), |_| path.into()));
         let sent = Listing::of_texts(texts).files;
         let unsent = listing.changed_since(earlier);
         let mut unsent: Vec<&str> =
             unsent.filter(|it| sent.get(*it) != listing.files.get(*it)).collect();
         unsent.sort_by_key(|name| (!is_configuration(name), name.matches('/').count()));
         for name in unsent.iter().take(WARNED_MAX) {
-            let (file, mut how) = (here(name), "No container mounts it".to_owned());
-            if let Some((target, is_alone)) = self.place_of(&format!("{volume}/{name}")) {
+            let (file, mut how) = (local_path(name), "No container mounts it".to_owned());
+            if let Some((target, is_alone)) = self.cp_target(&format!("{volume}/{name}")) {
                 let stop = if is_alone || self.is_job { "stop the service, and " } else { "" };
                 let (file, target) = (quoted(&file), quoted(&target));
                 how = format!(
@@ -223,13 +224,13 @@ impl Edits<'_> {
             |name: &&String| listing.rest.is_empty() && !listing.files.contains_key(*name);
         let gone = earlier.files.keys().filter(is_gone).filter(|name| is_configuration(name));
         for name in gone.take(WARNED_MAX) {
-            let file = here(name);
+            let file = local_path(name);
             self.warn(format!("{file} is gone, but stays in the volume {volume}: `{program} exec` can remove it there"));
         }
     }
 
     /// A file of a volume as `cp` names it, and whether it is mounted by itself.
-    fn place_of(&self, file: &str) -> Option<(String, bool)> {
+    fn cp_target(&self, file: &str) -> Option<(String, bool)> {
         let mounts = self.all.containers.iter().flat_map(|container| {
             container.mounts.iter().filter_map(move |mount| {
                 let Mounted::Volume(source) = &mount.source else { return None };
@@ -267,18 +268,18 @@ impl Orders {
     pub async fn changed_files(&self, service: &str) -> Vec<String> {
         let Some(file) = origin(self, service) else { return Vec::new() };
         let history = self.history(service, false).await.unwrap_or_default();
-        let (Some(present), Some(folder)) = (history.present(), file.parent()) else {
+        let (Some(current), Some(folder)) = (history.current(), file.parent()) else {
             return Vec::new();
         };
-        let (imports, mut changed) = (&present.written.imports, Vec::new());
+        let (imports, mut changed) = (&current.written.imports, Vec::new());
         for (volume, path) in imports {
             let path = folder.join(path);
-            let (Some(tree), Some(before)) = (Tree::open(&path), present.listing(volume)) else {
+            let (Some(tree), Some(before)) = (Tree::open(&path), current.listing(volume)) else {
                 continue;
             };
             let now = tree.list(LISTED_MAX / imports.len());
-            let whole = |name| tree.file.as_ref().map_or(path.join(name), |_| path.clone());
-            changed.extend(now.changed_since(&before).map(|name| shown(&whole(name))));
+            let full_path = |name| tree.file.as_ref().map_or(path.join(name), |_| path.clone());
+            changed.extend(now.changed_since(&before).map(|name| shown(&full_path(name))));
         }
         changed
     }
@@ -303,8 +304,8 @@ fn size(name: &str, text: &str) -> usize {
 
 /// A path as a user in the current folder types it.
 pub(super) fn shown(path: &Path) -> String {
-    let here = std::env::current_dir().unwrap_or_default();
-    let inside = path.strip_prefix(here).map(|it| Path::new(".").join(it));
+    let cwd = std::env::current_dir().unwrap_or_default();
+    let inside = path.strip_prefix(cwd).map(|it| Path::new(".").join(it));
     inside.unwrap_or_else(|_| PathBuf::from(path)).display().to_string()
 }
 

@@ -8,32 +8,32 @@ use std::path::{Path, PathBuf};
 use hedgerow_sys::beneath::{Folder, Resolution, Status};
 use serde::{Deserialize, Serialize};
 
-/// The size and the time of a larger file stand for its content.
+/// A larger file is not read: its size and mtime serve as its fingerprint.
 const READ_BYTES_MAX: u64 = 256 * 1024;
 /// How the names of configuration files end.
 const ENDINGS: [&str; 10] =
     ["cfg", "cnf", "conf", "ini", "json", "properties", "toml", "xml", "yaml", "yml"];
 
 /// A fingerprint for the content of each file, by its path in the volume.
-pub(in crate::orders) type Marks = BTreeMap<String, String>;
+pub(in crate::orders) type Fingerprints = BTreeMap<String, String>;
 
 /// The files of a mounted folder that is more than a few texts.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::orders) struct Listing {
     /// The files nearest to the top.
-    pub(in crate::orders) files: Marks,
+    pub(in crate::orders) files: Fingerprints,
     /// One fingerprint for all other files. Empty: there are none.
     pub(in crate::orders) rest: String,
     /// The files that earlier orders have listed, and that are gone. They are still in the volume.
-    pub(super) gone: Marks,
+    pub(super) gone: Fingerprints,
     /// Whether the volume keeps its data. If not, each order replaces it.
     pub(super) is_kept: bool,
 }
 
 /// A mounted file or folder on this computer.
 pub(super) struct Tree {
-    above: Folder,
+    parent_folder: Folder,
     last: PathBuf,
     /// The name that a single file has in its volume.
     pub(super) file: Option<String>,
@@ -43,17 +43,17 @@ impl Tree {
     pub(super) fn open(path: &Path) -> Option<Self> {
         // The operator has chosen `path`. A program may change what is below it.
         let real = Resolution::of(path).ok()?.real;
-        let (above, last) = (Folder::open_real(real.parent()?).ok()?, real.file_name()?.into());
-        let file = match above.status(&last).ok()?.is_folder() {
+        let (parent_folder, last) = (Folder::open_real(real.parent()?).ok()?, real.file_name()?.into());
+        let file = match parent_folder.status(&last).ok()?.is_folder() {
             true => None,
             false => Some(path.file_name()?.to_str()?.to_owned()),
         };
-        Some(Self { above, last, file })
+        Some(Self { parent_folder, last, file })
     }
 
     /// The content of a file, if it is a text of at most `bytes_max`.
     pub(super) fn text(&self, name: &str, bytes_max: usize) -> Option<String> {
-        let text = self.above.read_to_string(self.path(name), bytes_max as u64).ok()?;
+        let text = self.parent_folder.read_to_string(self.path(name), bytes_max as u64).ok()?;
         (!text.contains('\0')).then_some(text)
     }
 
@@ -63,9 +63,9 @@ impl Tree {
         let mut waiting = VecDeque::from([PathBuf::from(self.file.clone().unwrap_or_default())]);
         while let Some(name) = waiting.pop_front() {
             let path = self.path(&name);
-            let Ok(found) = self.above.status(&path) else { continue };
+            let Ok(found) = self.parent_folder.status(&path) else { continue };
             if found.is_folder() {
-                let names = self.above.folder(&path).and_then(|it| it.list());
+                let names = self.parent_folder.folder(&path).and_then(|it| it.list());
                 if names.is_err() {
                     rest.update(by_time(&found).as_bytes());
                 }
@@ -74,9 +74,9 @@ impl Tree {
                 waiting.extend(names.into_iter().map(|it| name.join(it)));
             } else if found.is_file() {
                 if let Some(name) = name.to_str().filter(|_| listing.files.len() < files_max) {
-                    let content = self.above.read(&path, READ_BYTES_MAX);
-                    let mark = content.map_or_else(|_| by_time(&found), |it| mark(&it));
-                    listing.files.insert(name.to_owned(), mark);
+                    let content = self.parent_folder.read(&path, READ_BYTES_MAX);
+                    let fingerprint = content.map_or_else(|_| by_time(&found), |it| fingerprint(&it));
+                    listing.files.insert(name.to_owned(), fingerprint);
                 } else {
                     rest.update(name.as_os_str().as_encoded_bytes());
                     rest.update(by_time(&found).as_bytes());
@@ -84,7 +84,7 @@ impl Tree {
             }
         }
         if rest.count() > 0 {
-            listing.rest = mark(rest.finalize().as_bytes());
+            listing.rest = fingerprint(rest.finalize().as_bytes());
         }
         listing
     }
@@ -99,15 +99,15 @@ impl Tree {
 impl Listing {
     /// The listing of a folder that has only these texts.
     pub(super) fn of_texts(texts: &BTreeMap<String, String>) -> Self {
-        let files = texts.iter().map(|(name, text)| (name.clone(), mark(text.as_bytes())));
+        let files = texts.iter().map(|(name, text)| (name.clone(), fingerprint(text.as_bytes())));
         Self { files: files.collect(), ..Self::default() }
     }
 
     /// The files that are new or have another content than in `before`.
     pub(super) fn changed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a str> {
-        let is_changed = |(name, mark): &(&String, &String)| {
+        let is_changed = |(name, fingerprint): &(&String, &String)| {
             let earlier = before.files.get(*name).or(before.gone.get(*name));
-            earlier.map_or(before.rest.is_empty(), |earlier| earlier != *mark)
+            earlier.map_or(before.rest.is_empty(), |earlier| earlier != *fingerprint)
         };
         self.files.iter().filter(is_changed).map(|(name, _)| &**name)
     }
@@ -119,11 +119,11 @@ pub(in crate::orders) fn is_configuration(name: &str) -> bool {
     !is_hidden && name.rsplit_once('.').is_some_and(|(_, ending)| ENDINGS.contains(&ending))
 }
 
-fn mark(content: &[u8]) -> String {
+fn fingerprint(content: &[u8]) -> String {
     blake3::hash(content).to_hex()[..16].to_owned()
 }
 
-/// An archive has only the seconds of a time.
+/// A fingerprint from the size and the mtime. It uses whole seconds, because an archive stores no fractions.
 fn by_time(file: &Status) -> String {
     format!("{}@{}", file.len, file.modified.0)
 }

@@ -37,13 +37,13 @@ impl Revision {
                 let names =
                     [before, after, &texts[0], &texts[1]].into_iter().flat_map(|it| it.keys());
                 for name in names.collect::<BTreeSet<_>>() {
-                    let marks = [before.get(name), after.get(name)];
+                    let fingerprints = [before.get(name), after.get(name)];
                     let text = texts.each_ref().map(|it| it.get(name));
-                    let has_both = (0..2).all(|at| text[at].is_some() || marks[at].is_none());
+                    let has_both = (0..2).all(|at| text[at].is_some() || fingerprints[at].is_none());
                     let path = if is_file { path.clone() } else { path.join(name) };
                     let lines = |at: usize| hiders[at].mounted(name, text[at].map_or("", |it| it));
                     let lines = (has_both && text[0] != text[1]).then(|| [0, 1].map(lines));
-                    if lines.is_some() || marks[0] != marks[1] {
+                    if lines.is_some() || fingerprints[0] != fingerprints[1] {
                         // An empty file has no line that could differ.
                         let real = |all: &[(String, String)]| {
                             Vec::from_iter(all.iter().map(|it| it.0.clone()))

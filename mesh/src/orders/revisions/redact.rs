@@ -15,7 +15,7 @@ pub(in crate::orders) const HIDDEN: &str = "<hidden>";
 /// A name with one of these words in it names a secret.
 const WORDS: [&str; 10] =
     ["auth", "content", "creds", "dsn", "key", "pass", "pin", "psk", "pw", "salt"];
-/// The same, also inside a longer word.
+/// A name that contains one of these, also inside a longer word, names a secret.
 const STEMS: [&str; 10] = [
     "apikey",
     "authkey",
@@ -31,7 +31,7 @@ const STEMS: [&str; 10] = [
 /// In a mounted text, also the ends of names such as `accessKey` and `bindpw`.
 const ENDS: [&str; 3] = ["key", "pass", "pw"];
 /// A name with one of these suffixes gives the location of a secret, and not its value.
-const PLACES: [&str; 3] = ["file", "path", "dir"];
+const LOCATIONS: [&str; 3] = ["file", "path", "dir"];
 /// A shorter value is hidden only beside its name. Elsewhere it is mostly something else.
 const VALUE_CHARS_MIN: usize = 4;
 /// A word of this many letters and digits counts as a key.
@@ -66,7 +66,7 @@ impl Hider {
         let is_secret = |name: &str| is_secret_name(name) || hider.names.contains(name);
         let secret = env.iter().filter(|(name, _)| is_secret(name)).map(|(_, value)| *value);
         let logins = all.logins.values().map(|(_, password)| &**password);
-        // A flag and its value are two words, which may stand in two lines.
+        // A flag and its value are two words, which may be on two lines.
         let commands = all.containers.iter().flat_map(|it| {
             let check = it.health.as_ref().map(|health| &health.command);
             [it.command.as_ref(), it.entrypoint.as_ref(), check].into_iter().flatten().flatten()
@@ -101,8 +101,8 @@ impl Hider {
         };
         // The indentation of the key whose value may continue in the next lines.
         let mut open: Option<usize> = None;
-        let lines = text.split_inclusive('\n').map(|whole| {
-            let line = whole.trim_end_matches(['\r', '\n']);
+        let lines = text.split_inclusive('\n').map(|raw| {
+            let line = raw.trim_end_matches(['\r', '\n']);
             let depth = line.len() - line.trim_start().len();
             let shown = match file.kind {
                 _ if line.trim().is_empty() => line.to_owned(),
@@ -115,7 +115,7 @@ impl Hider {
                     self.line(line)
                 }
             };
-            shown + &whole[line.len()..]
+            shown + &raw[line.len()..]
         });
         lines.collect()
     }
@@ -123,9 +123,9 @@ impl Hider {
     /// The lines of a mounted text, as they are and hidden. Its syntax is unknown, so a secret name hides its whole line and the
     /// indented lines below. Any file but a configuration file may be a secret as a whole.
     pub(super) fn mounted(&self, name: &str, text: &str) -> Vec<(String, String)> {
-        let ends_so = |word: &str| ENDS.iter().any(|end| word.to_ascii_lowercase().ends_with(end));
+        let has_suffix = |word: &str| ENDS.iter().any(|end| word.to_ascii_lowercase().ends_with(end));
         let has_secret = |text: &str| {
-            text.split(|c| !is_in_name(c)).any(|word| is_secret_name(word) || ends_so(word))
+            text.split(|c| !is_in_name(c)).any(|word| is_secret_name(word) || has_suffix(word))
         };
         let is_secret = !is_configuration(name) || has_secret(name);
         let (mut open, mut is_secret_section) = (None, false);
@@ -258,7 +258,7 @@ fn is_secret_name(name: &str) -> bool {
     let words: Vec<&str> = name.split(['_', '-', '.']).collect();
     let is_secret =
         |word: &&str| WORDS.contains(word) || STEMS.iter().any(|stem| word.contains(stem));
-    words.iter().any(is_secret) && words.last().is_none_or(|last| !PLACES.contains(last))
+    words.iter().any(is_secret) && words.last().is_none_or(|last| !LOCATIONS.contains(last))
 }
 
 /// Whether a value only says where a secret is, or is a switch.
@@ -268,8 +268,8 @@ fn is_harmless(value: &str) -> bool {
     let is_variable = name.is_some_and(|it| {
         it.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_')
     });
-    let is_place = ["{ file", "{file", "{ env", "{env"].iter().any(|it| value.starts_with(it));
-    is_variable || is_place || ["", "true", "false", "|", "|-", ">", ">-"].contains(&value)
+    let is_location = ["{ file", "{file", "{ env", "{env"].iter().any(|it| value.starts_with(it));
+    is_variable || is_location || ["", "true", "false", "|", "|-", ">", ">-"].contains(&value)
 }
 
 /// Hides the password in `scheme://user:password@host`.

@@ -25,7 +25,7 @@ impl Revision {
             let words = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
             let is_public = match public.is_empty() {
                 true => path.last().is_some_and(|last| last == "command"),
-                // A short value such as `true` may stand anywhere in a file.
+                // The name must match too: a short value such as `true` may appear anywhere in a file.
                 false if path.len() > 1 && path[path.len() - 2] == "env" => {
                     let (name, value) = (&path[path.len() - 1], value.as_str().unwrap_or_default());
                     public.iter().any(|file| assigns(file, name, value))

@@ -16,13 +16,13 @@ const OF_THE_COMPUTER: [&str; 2] = ["HOME", "PWD"];
 #[serde(default)]
 #[non_exhaustive]
 pub struct Written {
-    /// The files that were read, the first one first.
+    /// The files that were read. The main file comes first.
     pub files: Vec<WrittenFile>,
     /// The variables of the shell that the files use.
     pub variables: BTreeMap<String, String>,
     /// The mounted file or folder with which each volume begins.
     pub imports: BTreeMap<String, PathBuf>,
-    /// The files of each of these, unless the order has all of them as texts.
+    /// A listing of each import, unless the order contains all its files as texts.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(in crate::orders) listings: BTreeMap<String, Listing>,
     /// The options of `run`, each with its value: `--keep=disk`.
@@ -86,7 +86,7 @@ pub enum FileKind {
 
 impl Written {
     pub(in crate::orders) fn add_file(&mut self, path: &Path, kind: FileKind, text: String) {
-        // JSON has only texts.
+        // JSON strings must be UTF-8.
         self.files.push(WrittenFile {
             path: path.to_string_lossy().into_owned().into(),
             kind,
@@ -100,13 +100,13 @@ impl Written {
         (files, compose): (&Files, &Compose),
         variables: BTreeMap<String, String>,
     ) {
-        let given: Vec<PathBuf> = files.paths().iter().map(|path| plain(path)).collect();
-        let folder = given[0].parent().unwrap_or(&given[0]);
+        let named: Vec<PathBuf> = files.paths().iter().map(|path| plain(path)).collect();
+        let folder = named[0].parent().unwrap_or(&named[0]);
         let mut sources: Vec<_> = compose.sources.iter().collect();
         sources
-            .sort_by_key(|it| given.iter().position(|path| *path == it.path).unwrap_or(usize::MAX));
+            .sort_by_key(|it| named.iter().position(|path| *path == it.path).unwrap_or(usize::MAX));
         for source in sources {
-            let kind = match (source.is_env, given.contains(&source.path)) {
+            let kind = match (source.is_env, named.contains(&source.path)) {
                 (true, _) => FileKind::Variables,
                 (false, true) => FileKind::Compose,
                 (false, false) => FileKind::Included,
@@ -148,8 +148,8 @@ impl std::fmt::Debug for WrittenFile {
 
 /// The absolute path without `.` and `..`, as the reader of compose files makes it.
 fn plain(path: &Path) -> PathBuf {
-    let whole = std::path::absolute(Path::new(".").join(path)).unwrap_or_else(|_| path.to_owned());
-    whole.components().fold(PathBuf::new(), |mut plain, part| {
+    let absolute = std::path::absolute(Path::new(".").join(path)).unwrap_or_else(|_| path.to_owned());
+    absolute.components().fold(PathBuf::new(), |mut plain, part| {
         match part {
             Component::ParentDir => drop(plain.pop()),
             part => plain.push(part),
@@ -158,10 +158,10 @@ fn plain(path: &Path) -> PathBuf {
     })
 }
 
-/// The relative path from `folder` to `path`. A path that lies neither in the folder nor beside it stays absolute.
+/// The relative path from `folder` to `path`. A path that is neither in the folder nor beside it stays absolute.
 fn relative(path: &Path, folder: &Path) -> PathBuf {
-    let above = folder.parent().filter(|above| above.parent().is_some());
-    let beside = || Some(Path::new("..").join(path.strip_prefix(above?).ok()?));
+    let parent = folder.parent().filter(|parent| parent.parent().is_some());
+    let beside = || Some(Path::new("..").join(path.strip_prefix(parent?).ok()?));
     path.strip_prefix(folder)
         .map(Path::to_owned)
         .ok()

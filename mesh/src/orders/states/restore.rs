@@ -24,7 +24,7 @@ use super::super::follow::{Goal, IMAGES_WAIT};
 use super::super::{Channel, Error, Orders, Progress, Result, Revision, Run, Started};
 use super::{Boards, Failures, Part, of_board, refused};
 use crate::copies::store_worker::named;
-use crate::copies::uploads::as_given;
+use crate::copies::uploads::with_upload_id;
 use crate::remote::blobs;
 use crate::remote::pipe::{self, Pipe, failed};
 use crate::remote::states::chunks::{blocking, offer, pack};
@@ -37,7 +37,7 @@ const UNREADABLE: &str = "unreadable";
 /// Opens the bytes of a blob. It is called on a thread that may block, and perhaps once for each of several boards.
 pub type OpenPart = Arc<dyn Fn(&Part) -> io::Result<Box<dyn Read + Send>> + Send + Sync>;
 
-/// The state with which one instance begins.
+/// The initial state of one instance, which the caller uploads to the mesh.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct GivenState {
@@ -87,17 +87,17 @@ impl Orders {
         let mut before = self.instances_of(&name).await?;
         before.retain(|it| it.service() == &*name);
         if !before.is_empty() && !with.states.is_empty() {
-            fit_for_replacing(&mut revision.spec, with)?;
+            drop_missing_archives(&mut revision.spec, with)?;
         }
         if let Some((parts, open)) = &with.parts {
             self.put_parts(&mut revision.spec, parts, open).await?;
         }
-        let (mut given, mut replaced) = (Vec::new(), Vec::new());
+        let (mut initial_states, mut replaced) = (Vec::new(), Vec::new());
         for state in &with.states {
-            let present = before.iter().find(|it| it.ordinal == state.ordinal);
-            let id = self.put_state(&name, state, present).await?;
-            given.push((state.ordinal, id));
-            replaced.extend(present.map(|it| (it.instance.clone(), id)));
+            let current = before.iter().find(|it| it.ordinal == state.ordinal);
+            let id = self.put_state(&name, state, current).await?;
+            initial_states.push((state.ordinal, id));
+            replaced.extend(current.map(|it| (it.instance.clone(), id)));
         }
         let goal = Goal::of_scale(&name, revision.spec.later.placement.instances(), &[]);
         // A trial on the current data may fail, and would bring the current version back. A stopped service has no trial.
@@ -112,7 +112,7 @@ impl Orders {
         let run = Run::of_revision(revision, "restore".to_owned());
         let run = Run { set_aside: !replaced.is_empty(), ..run };
         // An instance that is removed meanwhile is new for the master, so the order names all states.
-        let started = Orders { given, ..self.clone() }.run(&run).await;
+        let started = Orders { initial_states, ..self.clone() }.run(&run).await;
         match started {
             // The program of the revision need not work with the state that is about to be replaced.
             Ok(_) | Err(Error::NotRunning { .. }) if !replaced.is_empty() => {}
@@ -162,13 +162,13 @@ impl Orders {
         &self,
         service: &Name,
         state: &GivenState,
-        present: Option<&InstanceView>,
+        current: Option<&InstanceView>,
     ) -> Result<CheckpointId> {
         let instance = Instance { service: service.clone(), ordinal: state.ordinal }.to_string();
         let _step = self.step(Progress::Began(&format!("sending the state of {instance}")));
-        let manifest = as_given(&state.manifest).map_err(|it| Error::Failed(it.to_string()))?;
+        let manifest = with_upload_id(&state.manifest).map_err(|it| Error::Failed(it.to_string()))?;
         let mut boards = self.boards_for(&[]).await?.others;
-        boards.retain(|board| present.is_none_or(|it| it.active == board.name));
+        boards.retain(|board| current.is_none_or(|it| it.active == board.name));
         let mut failures = Failures::default();
         for board in boards.iter().take(TRIES_MAX) {
             let sent = match self.task_for(board.node, &instance, Verb::PutState, &()).await? {
@@ -236,7 +236,7 @@ impl Orders {
         let epoch = loop {
             let epoch = self.find(instance).await?.map_or(0, |it| it.epoch);
             match self.order(Action::Restore { service: Name::capped(instance), at }).await {
-                // An instance that fails is passed from board to board.
+                // Retry: a failing instance moves from board to board, which conflicts with this order.
                 Err(error) if error.code() == "conflict" && tries < TRIES_MAX => tries += 1,
                 ordered => break ordered.map(|()| epoch)?,
             }
@@ -245,9 +245,10 @@ impl Orders {
     }
 }
 
-/// In a service that exists, the revision first runs on the current data. The board fetches each archive before that, so an
-/// archive that is gone would keep the states out, which have its files.
-fn fit_for_replacing(spec: &mut ServiceSpec, with: &Restored) -> Result<()> {
+/// Drops the missing import archives whose files are in the restored states. In a service that exists, the revision
+/// first runs on the current data. The board fetches each archive before that, so a missing archive would block the
+/// restore.
+fn drop_missing_archives(spec: &mut ServiceSpec, with: &Restored) -> Result<()> {
     let Some(mut all) = spec.containers() else { return Ok(()) };
     let has_state = |ordinal| with.states.iter().any(|it| it.ordinal == ordinal);
     let each_has_state = (0..spec.later.placement.instances()).all(has_state);

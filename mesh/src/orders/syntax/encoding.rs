@@ -7,7 +7,7 @@ use hedgerow_core::words::shell::quoted;
 use crate::board::encoding::text_of;
 use crate::orders::{Error, Result};
 
-/// The text of a file with these bytes, without a mark of its encoding. Messages call the file `shown`.
+/// Decodes the bytes of a file, and drops a byte order mark. Messages call the file `shown`.
 ///
 /// # Errors
 /// The encoding is unknown. The message has the line, and says how to convert the file.

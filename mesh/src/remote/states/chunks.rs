@@ -54,16 +54,16 @@ pub(crate) async fn offer<F: Future<Output = Result<Vec<u8>>>>(
         known.sort_unstable();
         zstd::bulk::compress(of.bytes(), LEVEL).map(|packed| (packed, known))
     };
-    let (manifest, known) = pipe.working(blocking(prepare)).await??.map_err(failed)?;
+    let (manifest, known) = pipe.keep_alive(blocking(prepare)).await??.map_err(failed)?;
     pipe.send(&manifest).await?;
     drop(manifest);
-    while let Some(question) = pipe.receive(BATCH_MAX * HASH_BYTES).await? {
-        let (hashes, []) = question.as_chunks::<HASH_BYTES>() else { return Err(garbled()) };
+    while let Some(request) = pipe.receive(BATCH_MAX * HASH_BYTES).await? {
+        let (hashes, []) = request.as_chunks::<HASH_BYTES>() else { return Err(garbled()) };
         let ids: Vec<ChunkId> = hashes.iter().copied().map(ChunkId).collect();
         if let Some(id) = ids.iter().find(|id| known.binary_search(id).is_err()) {
             return Err(failed(format!("the chunk {id:.12} is not part of the state")));
         }
-        pipe.send(&pipe.working(read(ids)).await??).await?;
+        pipe.send(&pipe.keep_alive(read(ids)).await??).await?;
     }
     Ok(())
 }

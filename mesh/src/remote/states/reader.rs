@@ -23,7 +23,7 @@ pub struct StateReader {
 }
 
 impl StateReader {
-    /// Takes the answer of `board` to a task that asks for a state. None: the instance has no state.
+    /// Reads the answer of `board` to a task that asks for a state. None: the instance has no state.
     pub(crate) async fn open(channel: Channel, board: &str) -> Result<Option<Self>> {
         let pipe = Pipe::of_asker(&channel);
         let Some(mut head) = pipe.expect_json::<Option<Head>>().await? else { return Ok(None) };
@@ -47,7 +47,7 @@ impl StateReader {
         &self.board
     }
 
-    /// Why the state may lack the newest writes, for users. For example, it comes from the standby.
+    /// A warning for users: why the state may lack the newest writes. For example, it comes from the standby.
     pub fn doubt(&self) -> Option<&str> {
         self.head.doubt.as_deref()
     }
@@ -72,7 +72,7 @@ impl StateReader {
         };
         let fetched = async {
             let fetched = chunks::fetch(Pipe::of_asker(&self.channel), &wanted, to).await;
-            fetched.map_err(|error| self.named(error))
+            fetched.map_err(|error| self.with_context(error))
         };
         tokio::try_join!(fetched, taken).map(drop)
     }
@@ -99,20 +99,20 @@ impl StateReader {
         let (to, batches) = chunks::queue();
         let fetched = chunks::fetch(Pipe::of_asker(&self.channel), wanted, to);
         let (fetched, done) = tokio::join!(fetched, work(Arriving::new(batches)));
-        fetched.map(|()| done).map_err(|error| self.named(error))
+        fetched.map(|()| done).map_err(|error| self.with_context(error))
     }
 
     fn with_lengths(&self, ids: &[ChunkId]) -> Result<Vec<Wanted>> {
         let mut all: Vec<Wanted> = self.manifest.chunks().collect();
         all.sort_unstable();
         let find = |id: &ChunkId| match all.binary_search_by_key(id, |(id, _)| *id) {
-            Ok(place) => Ok(all[place]),
+            Ok(index) => Ok(all[index]),
             Err(_) => Err(failed(format!("the chunk {id:.12} is not part of the state"))),
         };
         ids.iter().map(find).collect()
     }
 
-    fn named(&self, ReplyError { code, message }: ReplyError) -> ReplyError {
+    fn with_context(&self, ReplyError { code, message }: ReplyError) -> ReplyError {
         ReplyError {
             code,
             message: format!("cannot read the state from {}: {message}", self.board),

@@ -10,8 +10,8 @@
 //!   Consumed{bytes} … ──▶                  credit, as for a state
 //! ```
 //!
-//! Each request has a stream of its own. Only members can open one. The blobs have the same pace as states, so heartbeats
-//! do not wait behind them. This module gives blobs, and [`fetch`] gets them.
+//! Each request has a stream of its own. Only members can open one. Blobs have the same flow control as states, so
+//! heartbeats do not wait behind them. This module serves blobs, and [`fetch`] fetches them.
 
 pub(crate) mod fetch;
 mod promise;
@@ -76,7 +76,7 @@ pub(crate) enum Found {
 
 /// Answers one request. `find` looks for the blob, and may block.
 pub(super) async fn serve(
-    turns: &Semaphore,
+    slots: &Semaphore,
     stream: BulkStream,
     find: impl FnOnce(&str) -> Found + Send + 'static,
 ) -> Result<(), WireError> {
@@ -89,18 +89,18 @@ pub(super) async fn serve(
         None => return Ok(()),
     };
     let found = spawn_blocking(move || find(&digest)).await.map_err(io::Error::from)?;
-    let (answer, file) = match (found, turns.try_acquire()) {
+    let (answer, file) = match (found, slots.try_acquire()) {
         (Found::Nothing, _) => (Answer::No, None),
         (Found::Some(bytes), _) => (Answer::Later(bytes), None),
         (Found::All(_), Err(_)) => (Answer::Later(BUSY), None),
-        (Found::All(file), Ok(turn)) => (Answer::Here(file.metadata()?.len()), Some((file, turn))),
+        (Found::All(file), Ok(slot)) => (Answer::Here(file.metadata()?.len()), Some((file, slot))),
     };
     outgoing.send(&answer).await?;
-    if let (Answer::Here(bytes), Some((file, _turn))) = (answer, file) {
+    if let (Answer::Here(bytes), Some((file, _slot))) = (answer, file) {
         match incoming.receive(SILENCE_TIMEOUT).await {
             Ok(Some(BlobRequest::Send)) => send(&mut incoming, &mut outgoing, file, bytes).await?,
             Ok(Some(_)) => return Err(WireError::Garbled("a second question".to_owned())),
-            // Another board sends it.
+            // The peer gets the blob from another board.
             Ok(None) | Err(WireError::Io(_)) => return Ok(()),
             Err(error) => return Err(error),
         }

@@ -1,4 +1,4 @@
-//! Passes on to the node what the supervisor says about its containers. The node tells all members.
+//! Forwards the supervisor's reports about its containers to the node. The node tells all members.
 
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread;

@@ -1,10 +1,12 @@
 //! Whether the paths of the board that containers mount are still on their disks.
 //!
-//! After a reboot, a disk may come late or not at all. Its mount point is an empty folder then, and no container may get that
-//! folder. So a note in the service's folder says below which mount point each path was seen. The service waits for that mount
-//! as it waits for the disk of its state. These folders belong to the operator, so they get no mark, and any disk counts.
+//! After a reboot, a disk may be mounted late or not at all. Its mount point is an empty folder then, and no container
+//! may get that folder. So a record in the service's folder says below which mount point each path was seen. The
+//! service waits for that mount as it waits for the disk of its state. These folders belong to the operator, so they
+//! get no id attribute, and any disk is accepted.
 //!
-//! An order can ask for a missing folder to be made. That waits, too, if the note or `/etc/fstab` expects a disk above it.
+//! An order can ask for a missing folder to be made. That waits, too, if the record or `/etc/fstab` expects a disk
+//! above the folder.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -23,13 +25,13 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use crate::runtime::error::OciError;
 use crate::runtime::ownership;
 
-/// The name of the note in the service's folder, which no container can reach.
-const NOTE: &str = ".hedgerow-mounts";
-/// The paths of many orders.
-const NOTE_BYTES_MAX: u64 = 1 << 20;
+/// The file name of the record in the service's folder, which no container can reach.
+const RECORD: &str = ".hedgerow-mounts";
+/// Enough for the paths of many orders.
+const RECORD_BYTES_MAX: u64 = 1 << 20;
 
 /// The mount point of each path that is not on the root file system.
-type Note = BTreeMap<String, PathBuf>;
+type MountPoints = BTreeMap<String, PathBuf>;
 
 /// Records the mount points of the paths, unless one is missing. A standby does this, too.
 pub(super) fn check(service: &Path, all: &[Container]) -> Result<(), OciError> {
@@ -112,13 +114,14 @@ fn points_of_fstab() -> Vec<PathBuf> {
     points.map(|point| fs::canonicalize(&point).unwrap_or(point)).collect()
 }
 
-/// Records the mount points for a service that runs. It returns at once: the caller passes on the lease, and a disk can hang.
+/// Records the mount points for a service that runs. Returns at once: the caller must forward lease extensions, and a
+/// disk can hang.
 pub(super) fn record_in_background(service: &Path, plan: &Plan) {
     let (service, running) = (service.to_owned(), containers_of(plan));
-    let note = move || {
+    let record = move || {
         let _ = check_beside(&service, &running, &running);
     };
-    if let Err(error) = thread::Builder::new().name("hedgerow-disks".to_owned()).spawn(note) {
+    if let Err(error) = thread::Builder::new().name("hedgerow-disks".to_owned()).spawn(record) {
         tracing::warn!(%error, "cannot record the disks of a service");
     }
 }
@@ -131,17 +134,17 @@ fn containers_of(plan: &Plan) -> Vec<Container> {
 fn check_beside(service: &Path, all: &[Container], running: &[Container]) -> Result<(), OciError> {
     let shared = shared_sources(running);
     let is_disk = |point: &PathBuf| !shared.iter().any(|source| point.starts_with(source));
-    let noted = read(service);
-    let mut seen = noted.clone();
+    let recorded = read(service);
+    let mut seen = recorded.clone();
     for (container, path) in paths(all) {
-        if let Some(point) = noted.get(path).filter(|point| !is_mount_point(point)) {
+        if let Some(point) = recorded.get(path).filter(|point| !is_mount_point(point)) {
             let (container, path, point) = (container.clone(), path.clone(), point.clone());
-            return Err(OciError::NotMounted { container, path, point, note: service.join(NOTE) });
+            return Err(OciError::NotMounted { container, path, point, note: service.join(RECORD) });
         }
         let point = mount_point_of(Path::new(path)).filter(is_disk);
         seen.extend(point.map(|point| (path.clone(), point)));
     }
-    if seen != noted {
+    if seen != recorded {
         write(service, &seen);
     }
     Ok(())
@@ -149,10 +152,10 @@ fn check_beside(service: &Path, all: &[Container], running: &[Container]) -> Res
 
 /// Forgets the paths of other versions of the service. Call it for the version that starts.
 pub(super) fn forget_others(service: &Path, all: &[Container]) {
-    let noted = read(service);
-    let mut kept = noted.clone();
-    kept.retain(|noted, _| paths(all).any(|(_, path)| path == noted));
-    if kept != noted {
+    let recorded = read(service);
+    let mut kept = recorded.clone();
+    kept.retain(|recorded, _| paths(all).any(|(_, path)| path == recorded));
+    if kept != recorded {
         write(service, &kept);
     }
 }
@@ -210,18 +213,18 @@ fn mount_of(folder: &Path) -> Option<(u64, u64)> {
     Some((device, found.map_or(0, |it| it.stx_mnt_id)))
 }
 
-fn read(service: &Path) -> Note {
-    let text = Folder::open(service).and_then(|it| it.read(NOTE, NOTE_BYTES_MAX));
+fn read(service: &Path) -> MountPoints {
+    let text = Folder::open(service).and_then(|it| it.read(RECORD, RECORD_BYTES_MAX));
     serde_json::from_slice(&text.unwrap_or_default()).unwrap_or_default()
 }
 
 /// A full disk must not stop the service.
-fn write(service: &Path, note: &Note) {
-    let path = service.join(NOTE);
+fn write(service: &Path, record: &MountPoints) {
+    let path = service.join(RECORD);
     // On a standby, the folder may not exist yet.
     let _ = ownership::make(service, None);
-    let text = serde_json::to_vec(note).map_err(Into::into);
-    if let Err(error) = text.and_then(|text| Folder::open(service)?.replace(NOTE, &text, 0o600)) {
+    let text = serde_json::to_vec(record).map_err(Into::into);
+    if let Err(error) = text.and_then(|text| Folder::open(service)?.replace(RECORD, &text, 0o600)) {
         tracing::warn!(%error, "cannot write {}", path.display());
     }
 }

@@ -1,7 +1,7 @@
 //! Chooses the memory with which containers start.
 //!
-//! A run that was cut off on this board continues from its last copy, as it would on the standby. If memory cannot be restored,
-//! the next try takes the state before, and then the newest state without its memory.
+//! A run that was interrupted on this board continues from its last copy, as it would on the standby. If memory cannot
+//! be restored, the next attempt takes the previous state, and then the newest state without its memory.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -25,17 +25,17 @@ use crate::copies::store_worker::{Queue, ckpt};
 use crate::runtime::backend::{Job, Run};
 use crate::runtime::error::{OciError, StartError};
 
-/// The note that names the run which has started last.
-const NOTE: &str = "run";
-/// No valid note is longer.
-const NOTE_BYTES_MAX: u64 = 1024;
+/// The marker file that names the run which has started last.
+const MARKER: &str = "run";
+/// No valid marker is longer.
+const MARKER_BYTES_MAX: u64 = 1024;
 
 pub(super) struct Fallback<'a> {
     job: &'a Job,
     /// The state that the node has chosen, and its store. None: the service continues in its own folder.
     newest: Option<(CheckpointId, Queue)>,
-    /// Whether the state before is still to be tried.
-    may_go_back: bool,
+    /// Whether the previous state is still to be tried.
+    may_roll_back: bool,
     lost_power: bool,
     /// The store, if the service continues in its own folder and may lose its newest writes.
     own_store: Option<Queue>,
@@ -51,12 +51,12 @@ impl<'a> Fallback<'a> {
         };
         let mark = Mark::read(&job.folder).ok().flatten();
         let lost_power = newest.is_none() && mark.is_some_and(|mark| mark.lost_power());
-        // The state before lacks the newest writes. Only a crash may lose writes, and only those without a commit.
+        // The previous state lacks the newest writes. Only a crash may lose writes, and only those without a commit.
         let may_lose = job.spec.replicate.commit != Commit::Standby;
-        let may_go_back = may_lose && *taken_over;
-        let goes_on = may_lose && matches!(begin, Begin::GoOn { .. });
-        let own_store = goes_on.then(|| state.queue(job)).transpose()?;
-        Ok(Some(Self { job, newest, may_go_back, lost_power, own_store }))
+        let may_roll_back = may_lose && *taken_over;
+        let resumes = may_lose && matches!(begin, Begin::GoOn { .. });
+        let own_store = resumes.then(|| state.queue(job)).transpose()?;
+        Ok(Some(Self { job, newest, may_roll_back, lost_power, own_store }))
     }
 
     /// Call it when the state is prepared, and before the plan is written.
@@ -65,18 +65,18 @@ impl<'a> Fallback<'a> {
         if self.lost_power {
             self.discard()?;
         }
-        let Some(copy) = self.last_copy_of_cut_off(run) else { return Ok(()) };
+        let Some(copy) = self.copy_of_interrupted(run) else { return Ok(()) };
         thread
             .remark(format!("it was cut off, and continues from its last copy, {}", ckpt(copy.0)));
         self.newest = Some(copy);
         self.put_newest()
     }
 
-    fn last_copy_of_cut_off(&mut self, run: &Run) -> Option<(CheckpointId, Queue)> {
-        let (queue, notes) = (self.own_store.take()?, notes_in(&self.job.folder).ok()?);
-        let was_cut_off = notes.read_to_string(NOTE, NOTE_BYTES_MAX).ok()? == name_of(run)
+    fn copy_of_interrupted(&mut self, run: &Run) -> Option<(CheckpointId, Queue)> {
+        let (queue, folder) = (self.own_store.take()?, marker_folder(&self.job.folder).ok()?);
+        let interrupted = folder.read_to_string(MARKER, MARKER_BYTES_MAX).ok()? == name_of(run)
             && Reports::of(&self.job.folder).failure().is_none();
-        let (seconds, nanos) = notes.status(NOTE).ok().filter(|_| was_cut_off)?.modified;
+        let (seconds, nanos) = folder.status(MARKER).ok().filter(|_| interrupted)?.modified;
         let began = UNIX_EPOCH.checked_add(Duration::new(seconds.try_into().ok()?, nanos))?;
         let id = queue.wait(move |worker| fallback::recent(worker, began)).ok()??;
         (id.epoch == run.epoch).then_some((id, queue))
@@ -84,7 +84,7 @@ impl<'a> Fallback<'a> {
 
     /// Prepares the state folder for the next try, and tells the operator.
     pub(super) fn step(&mut self, thread: &Thread, why: &str) -> Result<(), StartError> {
-        let instead = match self.go_back() {
+        let instead = match self.roll_back() {
             Some(before) => format!("it continues from the state before, {}", ckpt(before)),
             None => {
                 self.put_newest()?;
@@ -96,15 +96,15 @@ impl<'a> Fallback<'a> {
         Ok(())
     }
 
-    fn go_back(&mut self) -> Option<CheckpointId> {
+    fn roll_back(&mut self) -> Option<CheckpointId> {
         let (newest, queue) =
-            self.newest.clone().filter(|_| std::mem::take(&mut self.may_go_back))?;
+            self.newest.clone().filter(|_| std::mem::take(&mut self.may_roll_back))?;
         let folder = self.job.folder.clone();
-        let went = queue.wait(move |worker| {
+        let restored = queue.wait(move |worker| {
             let before = fallback::shortly_before(worker, newest)?;
             fallback::begin_from(worker, &folder, VOLUMES, before).ok().map(|()| before)
         });
-        went.ok().flatten()
+        restored.ok().flatten()
     }
 
     fn put_newest(&self) -> Result<(), StartError> {
@@ -119,19 +119,19 @@ impl<'a> Fallback<'a> {
     }
 }
 
-/// Without this note, the next start on this board has no memory.
+/// Writes the marker of a run. Without it, the next start on this board restores no memory.
 pub(super) fn record_start(service: &Path, run: &Run) {
-    let _ = notes_in(service).and_then(|notes| notes.replace(NOTE, name_of(run).as_bytes(), 0o600));
+    let _ = marker_folder(service).and_then(|folder| folder.replace(MARKER, name_of(run).as_bytes(), 0o600));
 }
 
 /// A program that has crashed or hangs must not get its memory back.
 pub(super) fn record_end(service: &Path, exit: &Exit) {
     if *exit != Exit::Fenced {
-        let _ = notes_in(service).and_then(|notes| notes.remove_file(NOTE));
+        let _ = marker_folder(service).and_then(|folder| folder.remove_file(MARKER));
     }
 }
 
-fn notes_in(service: &Path) -> io::Result<Folder> {
+fn marker_folder(service: &Path) -> io::Result<Folder> {
     Folder::open(service)?.folder(FOLDER)
 }
 

@@ -1,8 +1,8 @@
 //! The board's firewall rules for containers: they allow outbound connections, and no inbound ones.
 //!
-//! One thread of the agent keeps them, from the first service with containers on. The rules are the same for any number of
-//! services and agents, and they outlive the agent. Whatever must be remembered is in the kernel, so agents that share a network
-//! come to the same result.
+//! One thread of the agent maintains the rules, from the first service with containers on. The rules are the same for
+//! any number of services and agents, and they outlive the agent. All state is in the kernel, so agents that share a
+//! network namespace come to the same result.
 //!
 //! | module | job |
 //! |---|---|
@@ -67,8 +67,8 @@ enum FirewallError {
     Start { program: &'static str, source: io::Error },
     #[error("`{program}` did not end within {within:?}")]
     Timeout { program: &'static str, within: Duration },
-    #[error("`{program}` says: {said}")]
-    Refused { program: &'static str, said: String },
+    #[error("`{program}` says: {stderr}")]
+    Refused { program: &'static str, stderr: String },
     #[error("the list of rules from `nft` cannot be read ({0})")]
     List(#[from] serde_json::Error),
     #[error("net.ipv4.ip_forward cannot be set ({0})")]
@@ -82,9 +82,9 @@ impl Firewall {
         let this = Self::default();
         if geteuid().is_root() {
             locked(&this.0.0).runs = true;
-            let (keeper, had_containers) = (this.clone(), had_containers(home));
+            let (handle, had_containers) = (this.clone(), had_containers(home));
             let thread = std::thread::Builder::new().name("hedgerow-rules".to_owned());
-            if let Err(error) = thread.spawn(move || keeper.keep(had_containers)) {
+            if let Err(error) = thread.spawn(move || handle.maintain(had_containers)) {
                 tracing::error!(%error, "cannot keep the firewall rules for containers");
                 this.stop();
             }
@@ -115,8 +115,8 @@ impl Firewall {
         self.change(|state| state.users.push(instance.to_owned()));
         let result = watch();
         self.change(|state| {
-            let place = state.users.iter().position(|user| user == instance);
-            place.map(|place| state.users.swap_remove(place));
+            let index = state.users.iter().position(|user| user == instance);
+            index.map(|index| state.users.swap_remove(index));
         });
         result
     }
@@ -136,8 +136,8 @@ impl Firewall {
         self.0.1.notify_all();
     }
 
-    fn keep(&self, had_containers: bool) {
-        // Forwarding that an earlier agent has turned on needs its guard, also without containers.
+    fn maintain(&self, had_containers: bool) {
+        // IP forwarding that an earlier agent has turned on needs its protective rules, also without containers.
         if had_containers && repair::has_traces() {
             self.want();
         }
@@ -154,12 +154,12 @@ impl Firewall {
             woken.is_due = false;
             drop(woken);
             if let Some(result) = repairer.check(|| locked(state).runs) {
-                self.note(result.err());
+                self.set_fault(result.err());
             }
         }
     }
 
-    fn note(&self, fault: Option<Fault>) {
+    fn set_fault(&self, fault: Option<Fault>) {
         let known = locked(&self.0.0).fault.clone();
         match &fault {
             _ if fault == known => {}

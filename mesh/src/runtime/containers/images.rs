@@ -51,15 +51,15 @@ pub(crate) struct Images {
     store: Mutex<Option<Store>>,
     fetcher: BlobFetcher,
     /// Limits the blobs that are sent to other boards at the same time.
-    turns: Semaphore,
+    slots: Semaphore,
     /// When images were removed last.
     cleaned_at: Mutex<Instant>,
 }
 
-/// The boards of a swarm, for the store. With a third field: only that board.
-struct Others<'a>(&'a BlobFetcher, &'a Swarm, Option<NodeId>);
+/// Other boards as a source of blobs for the store. If the third field is set, only that board is asked.
+struct Peers<'a>(&'a BlobFetcher, &'a Swarm, Option<NodeId>);
 
-impl Blobs for Others<'_> {
+impl Blobs for Peers<'_> {
     fn copy(&self, digest: &str, size: u64, to: &mut File) -> io::Result<bool> {
         let Self(fetcher, swarm, only) = *self;
         fetcher.copy(swarm, Wanted { digest, size, only }, to)
@@ -80,7 +80,7 @@ impl Images {
             folder: home.join(IMAGES),
             store: Mutex::default(),
             fetcher: BlobFetcher::default(),
-            turns: Semaphore::new(blobs::SENT_MAX),
+            slots: Semaphore::new(blobs::SENT_MAX),
             cleaned_at: Mutex::new(Instant::now()),
         }))
     }
@@ -127,7 +127,7 @@ impl Images {
             store.with_logins(logins).load(
                 &image.name,
                 &image.digest,
-                &Others(&self.fetcher, swarm, None),
+                &Peers(&self.fetcher, swarm, None),
                 &progress,
             )
         };
@@ -141,7 +141,7 @@ impl Images {
         stream: BulkStream,
     ) -> Result<(), WireError> {
         let images = self.clone();
-        blobs::serve(&self.turns, stream, move |digest| images.find(digest, &peer)).await
+        blobs::serve(&self.slots, stream, move |digest| images.find(digest, &peer)).await
     }
 
     /// The digests among these whose blobs are here. Blocks.
@@ -212,10 +212,10 @@ impl Images {
         let volumes = has_data.then(|| Volumes::open(folder)).transpose()?;
         let new = volumes.as_ref().map(|it| it.set_aside(&containers, &plan)).transpose();
         let new = new.map_err(OciError::SetAside)?.unwrap_or_default();
-        seeds::fill(&containers, &folder.join(VOLUMES), &store, |packer| {
-            Others(&self.fetcher, swarm, packer)
+        seeds::populate(&containers, &folder.join(VOLUMES), &store, |packer| {
+            Peers(&self.fetcher, swarm, packer)
         })?;
-        if let Some(Err(source)) = volumes.map(|it| it.record_filled(&containers, &new)) {
+        if let Some(Err(source)) = volumes.map(|it| it.record_imports(&containers, &new)) {
             return Err(OciError::Write { path: folder.join(VOLUMES), source });
         }
         for (read, place) in crate::runtime::jobs::reads::places(job) {
@@ -298,7 +298,7 @@ impl Images {
         for (name, seed) in containers.seeds.iter().filter(|(name, _)| is_due(name)) {
             let packed = Packed { digest: seed.digest.clone(), bytes: seed.bytes };
             let fetched =
-                self.store()?.fetch_files(&packed, &Others(&self.fetcher, swarm, seed.packer));
+                self.store()?.fetch_files(&packed, &Peers(&self.fetcher, swarm, seed.packer));
             fetched
                 .map_err(|source| OciError::Seed { name: name.clone(), source: source.into() })?;
         }
@@ -325,7 +325,7 @@ impl Images {
             let progress = |progress: Progress| tracing::debug!(image = image.name, ?progress);
             store
                 .with_logins(&containers.logins)
-                .fetch(&image.name, &image.digest, &Others(&self.fetcher, swarm, None), &progress)
+                .fetch(&image.name, &image.digest, &Peers(&self.fetcher, swarm, None), &progress)
                 .map_err(OciError::Image)
         };
         containers.containers.iter().map(one).collect()
@@ -346,7 +346,8 @@ fn digests_of(containers: &[String]) -> Option<Vec<String>> {
 fn planned(containers: &Containers, images: &[Image]) -> Vec<Planned> {
     let planned = containers.in_order().into_iter().map(|container| {
         let image = images.iter().find(|image| image.digest == container.image.digest)?;
-        // Docker stops no container for its check. Therefore many images have one that fails with other settings.
+        // Docker does not stop a container whose health check fails. So many images have a check that fails with
+        // non-default settings. It is used only if another container waits for it.
         let is_awaited = containers::is_awaited(&containers.containers, container);
         let health = image.health.as_ref().filter(|_| is_awaited).map(health_of);
         Some(Planned {

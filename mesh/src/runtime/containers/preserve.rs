@@ -17,20 +17,20 @@ use hedgerow_core::service::containers::{CONTAINERS_BYTES_MAX, Containers, VOLUM
 use hedgerow_sys::beneath::{Access, Folder};
 use serde::{Deserialize, Serialize};
 
-use super::images::seeds::{NOTES, WRITABLE};
+use super::images::seeds::{MARKERS, WRITABLE};
 use crate::copies::aside::{Entry, LOST_AND_FOUND, Why, walk};
 use crate::copies::folder::preserve::OpenState;
 use crate::copies::folder::{FolderError, Mark};
 use crate::runtime::data::{Edited, VolumeData};
 
-/// The notes of texts keep those of earlier orders, too.
+/// The size limit of the record of text files, which also keeps those of earlier orders.
 const TEXT_NOTES_BYTES_MAX: u64 = 4 << 20;
-/// A larger file is not a text of an order. Its size and its time stand for its content.
+/// A larger file cannot be a text file of an order, and is not read.
 const TEXT_BYTES_MAX: u64 = CONTAINERS_BYTES_MAX as u64;
 /// The file in the folder of the service that names the order which ran last.
 const LAST_ORDER: &str = ".hedgerow-order";
-/// No other note is longer.
-const NOTE_BYTES_MAX: u64 = 1024;
+/// No marker file is longer.
+const MARKER_BYTES_MAX: u64 = 1024;
 
 /// The volumes of a service.
 pub(in crate::runtime) struct Volumes {
@@ -40,12 +40,12 @@ pub(in crate::runtime) struct Volumes {
     texts: BTreeMap<String, String>,
 }
 
-/// What a volume held when it was filled.
+/// What a volume contained right after its import.
 #[derive(Serialize, Deserialize)]
-struct Filled {
+struct Imported {
     /// The digest of the archive.
     seed: String,
-    /// The [sum](Volumes::sum) of its files. None: all of them were texts of the order.
+    /// The [checksum](Volumes::sum) of its files. None: all of them were texts of the order.
     sum: Option<u128>,
 }
 
@@ -64,18 +64,18 @@ impl Volumes {
 
     /// What a volume holds.
     pub(in crate::runtime) fn inspect(&self, name: &str) -> VolumeData {
-        let seed = self.note(name).filter(|noted| noted != WRITABLE);
-        let filled = self.note(&filled_note(name));
-        let filled = filled.and_then(|text| serde_json::from_str::<Filled>(&text).ok());
-        let filled = filled.filter(|it| seed.as_ref().is_none_or(|seed| *seed == it.seed));
-        let is_as_imported = match filled.as_ref().and_then(|filled| filled.sum) {
+        let seed = self.marker(name).filter(|recorded| recorded != WRITABLE);
+        let imported = self.marker(&import_marker(name));
+        let imported = imported.and_then(|text| serde_json::from_str::<Imported>(&text).ok());
+        let imported = imported.filter(|it| seed.as_ref().is_none_or(|seed| *seed == it.seed));
+        let is_as_imported = match imported.as_ref().and_then(|imported| imported.sum) {
             Some(sum) => self.sum(name).is_ok_and(|found| found == sum),
             None => self.has_only_texts(name),
         };
-        // Nothing records what an earlier release has filled a read-only volume with.
-        let is_sure = filled.is_some() || seed.is_none() || self.has_edited_texts(name);
-        let ignores_imports = match self.note(name) {
-            Some(noted) => noted == WRITABLE,
+        // Nothing records what an earlier release has imported into a read-only volume.
+        let is_sure = imported.is_some() || seed.is_none() || self.has_edited_texts(name);
+        let ignores_imports = match self.marker(name) {
+            Some(recorded) => recorded == WRITABLE,
             None => self.state.folder.folder(name).is_ok_and(|it| !is_empty(&it)),
         };
         VolumeData { has_data: !is_as_imported, is_sure, seed, ignores_imports }
@@ -92,21 +92,21 @@ impl Volumes {
         (found.is_none() || found != ordered).then_some(Edited { ordered, found })
     }
 
-    /// Sets aside what the start of these containers would leave behind or overwrite. Returns the volumes that are about to
-    /// be filled. No container may run.
+    /// Sets aside what the start of these containers would leave behind or overwrite. Returns the volumes that are
+    /// about to be imported. No container may run.
     pub(super) fn set_aside(&self, all: &Containers, plan: &Plan) -> io::Result<Vec<String>> {
         self.change_volumes(all, plan)?;
         let mut new = Vec::new();
         for (name, seed) in &all.seeds {
-            let noted = self.note(name);
+            let recorded = self.marker(name);
             let wanted = if all.can_write(name) { WRITABLE } else { &seed.digest };
-            let is_replaced = noted.as_ref().is_some_and(|it| it != WRITABLE && it != wanted);
+            let is_replaced = recorded.as_ref().is_some_and(|it| it != WRITABLE && it != wanted);
             if is_replaced && self.inspect(name).has_data {
                 let about = format!("the read-only volume `{name}`, which new files have replaced");
                 self.drop_volume(name, Why::new("volume", about))?;
             }
             let is_empty = || self.state.folder.folder(name).map_or(true, |it| is_empty(&it));
-            if is_replaced || noted.is_none() && is_empty() {
+            if is_replaced || recorded.is_none() && is_empty() {
                 new.push(name.clone());
             }
         }
@@ -128,7 +128,7 @@ impl Volumes {
         let (service, names) = (Folder::open(&self.service)?, self.names());
         let epoch = Mark::read(&self.service).map_err(io::Error::other)?.map(|mark| mark.epoch);
         let order = Edited::hash(&serde_json::to_vec(&(epoch, all.clone().outline(), &all.seeds))?);
-        let last = service.read_to_string(LAST_ORDER, NOTE_BYTES_MAX).ok();
+        let last = service.read_to_string(LAST_ORDER, MARKER_BYTES_MAX).ok();
         let key = |order: &str, volume: &str| format!("{order} {volume}");
         for name in mounted
             .difference(&names)
@@ -145,20 +145,20 @@ impl Volumes {
             let mut why =
                 Why::new("volume", format!("the volume `{name}`, which no container mounts"));
             why.belongs_to = last.as_ref().map(|last| key(last, name));
-            // It is safe where it is, so the service need not wait for free disk space.
+            // The volume is safe where it is, so the service need not wait for free disk space.
             if let Err(error) = self.drop_volume(name, why) {
                 tracing::warn!(%error, "service {}: the unused volume {name} stays", plan.service);
             }
         }
         if last.as_ref() != Some(&order) {
-            // Without the note, a volume only stays set aside.
+            // If this write fails, a rollback only leaves its volumes set aside.
             let _ = service.replace(LAST_ORDER, order.as_bytes(), 0o600);
         }
         Ok(())
     }
 
-    /// Records what these volumes hold right after they were filled.
-    pub(super) fn record_filled(&self, all: &Containers, names: &[String]) -> io::Result<()> {
+    /// Records what these volumes contain right after their import.
+    pub(super) fn record_imports(&self, all: &Containers, names: &[String]) -> io::Result<()> {
         for (name, seed) in all.seeds.iter().filter(|(name, _)| names.contains(name)) {
             let has_texts = all.files.keys().any(|it| it.split('/').next() == Some(name));
             let is_other =
@@ -166,21 +166,22 @@ impl Volumes {
             let has_only_texts = has_texts && !self.has_files(Path::new(name), is_other);
             // Without a sum, the files count as data.
             let sum = (!has_only_texts).then(|| self.sum(name).ok()).flatten();
-            let note = serde_json::to_vec(&Filled { seed: seed.digest.clone(), sum })?;
-            self.state.folder.replace(Path::new(NOTES).join(filled_note(name)), &note, 0o600)?;
+            let marker = serde_json::to_vec(&Imported { seed: seed.digest.clone(), sum })?;
+            self.state.folder.replace(Path::new(MARKERS).join(import_marker(name)), &marker, 0o600)?;
         }
         Ok(())
     }
 
-    /// Its notes are removed first, so that a later volume of this name is filled.
+    /// Removes a volume, or sets it aside. Its markers are removed first, so that a later volume of this name gets its
+    /// import.
     fn drop_volume(&self, name: &str, why: Why) -> io::Result<()> {
         let (folder, found) = (&self.state.folder, self.inspect(name));
         // Only texts in a read-only volume surely come from files beside the compose file, and not from `--import`.
         let is_spare = found.seed.is_some() && self.has_only_texts(name);
         let is_kept =
             found.has_data || !is_spare && !folder.folder(name).is_ok_and(|it| is_empty(&it));
-        for note in [name, &filled_note(name)] {
-            folder.remove_tree(Path::new(NOTES).join(note))?;
+        for marker in [name, &import_marker(name)] {
+            folder.remove_tree(Path::new(MARKERS).join(marker))?;
         }
         if is_kept { self.state.take(Path::new(name), why) } else { folder.remove_tree(name) }
     }
@@ -191,8 +192,8 @@ impl Volumes {
         let about = format!("the file `{name}`, which was edited in its volume");
         let last = name.rsplit('/').next().unwrap_or(name);
         self.state.aside.write(last, Why::new("text", about), |to| {
-            let above = Folder::open(to.parent().unwrap_or(to))?;
-            let mut copy = above.create(to.file_name().unwrap_or_default(), 0o600)?;
+            let parent = Folder::open(to.parent().unwrap_or(to))?;
+            let mut copy = parent.create(to.file_name().unwrap_or_default(), 0o600)?;
             io::copy(&mut pinned.open(Access::Read)?, &mut copy)?;
             copy.sync_all()
         })?;
@@ -205,7 +206,7 @@ impl Volumes {
     fn set_layers_aside(&self, all: &Containers) -> io::Result<()> {
         let Ok(layers) = self.state.folder.folder(LAYERS) else { return Ok(()) };
         for name in names_in(&layers).collect::<Vec<_>>() {
-            let image = layers.read_to_string(Path::new(&name).join("image"), NOTE_BYTES_MAX).ok();
+            let image = layers.read_to_string(Path::new(&name).join("image"), MARKER_BYTES_MAX).ok();
             let container = all.containers.iter().find(|it| it.name == name);
             let fits = container.is_some_and(|it| image.is_none_or(|was| was == it.image.digest));
             if fits && (all.disk || all.memory) {
@@ -240,7 +241,7 @@ impl Volumes {
         self.texts.keys().filter(move |name| name.split('/').next() == Some(volume))
     }
 
-    /// Whether a file below `path` counts, by its path and length. What cannot be read counts.
+    /// Whether `counts` accepts a file below `path`, by its path and length. Also true if the files cannot be read.
     fn has_files(&self, path: &Path, counts: impl Fn(&Path, u64) -> bool) -> bool {
         let found = walk::files(&self.state.folder, path, |path, status| {
             if counts(path, status.len) {
@@ -254,7 +255,7 @@ impl Volumes {
         })
     }
 
-    /// A number for the names, sizes and times of the files in a volume. A move to another board leaves it as it is.
+    /// A checksum of the names, sizes and mtimes of the files in a volume. A move to another board does not change it.
     fn sum(&self, volume: &str) -> io::Result<u128> {
         let mut sum = 0_u128;
         walk::files(&self.state.folder, Path::new(volume), |path, status| {
@@ -271,13 +272,13 @@ impl Volumes {
         Ok(sum)
     }
 
-    fn note(&self, name: &str) -> Option<String> {
-        self.state.folder.read_to_string(Path::new(NOTES).join(name), NOTE_BYTES_MAX).ok()
+    fn marker(&self, name: &str) -> Option<String> {
+        self.state.folder.read_to_string(Path::new(MARKERS).join(name), MARKER_BYTES_MAX).ok()
     }
 }
 
-/// No volume has a name that begins with a dot.
-fn filled_note(volume: &str) -> String {
+/// The name of the marker with the `Imported` record. No volume has a name that begins with a dot.
+fn import_marker(volume: &str) -> String {
     format!(".filled.{volume}")
 }
 

@@ -1,5 +1,5 @@
-//! One drill. The runtime starts the service as it does in a takeover. This module stands in for the node: it extends the lease
-//! and reads the reports.
+//! One drill. The runtime starts the service as it does in a takeover. This module plays the role of the node: it
+//! extends the lease and reads the reports.
 
 use std::error::Error;
 use std::io;

@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::super::state::State;
 use super::super::{Reported, Workers};
-use super::resources::{Assigned, Named, Resources};
+use super::resources::{Assigned, Variables, Resources};
 use super::{DesiredState, ObservedState, Order, Ordinal, Ports, Wanted};
 use crate::runtime::backend::{Backends, Job, Run};
 use crate::runtime::error::StartError;
@@ -34,8 +34,8 @@ const KILL_BOUND: Duration = Duration::from_secs(1);
 /// The time in which an old version finishes its requests.
 const DRAIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause before a service is started again doubles up to this time.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The backoff before a service is started again doubles up to this time.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of bytes of the log that become a part of a reason.
 const TAIL_BYTES: usize = 120;
 
@@ -51,12 +51,12 @@ pub(super) struct Reconciler {
 #[derive(Default)]
 struct Running {
     digest: Option<Digest16>,
-    /// Set once it serves.
+    /// Set once the instance serves.
     ports: Option<Ports>,
-    /// The ports with which an earlier agent has started it.
+    /// The ports with which an earlier agent has started the instance.
     found: Option<Ports>,
     containers: Condition,
-    given: Assigned,
+    assigned: Assigned,
     stop_at: Option<Instant>,
     is_stopping: bool,
 }
@@ -65,7 +65,7 @@ struct Ended {
     digest: Digest16,
     why: String,
     at: Instant,
-    pause: Duration,
+    backoff: Duration,
 }
 
 impl Reconciler {
@@ -78,7 +78,7 @@ impl Reconciler {
         mut self,
         mut desired: watch::Receiver<DesiredState>,
         mut reported: mpsc::Receiver<Reported>,
-        seen: watch::Sender<BTreeMap<Name, ObservedState>>,
+        observed: watch::Sender<BTreeMap<Name, ObservedState>>,
     ) {
         loop {
             // The memory of a process that ends counts as that of other programs. So its successor gets the resource values
@@ -107,8 +107,8 @@ impl Reconciler {
                 self.stop_outdated(&services);
                 services.values().for_each(|wanted| self.start(wanted, &swarm));
                 let now: BTreeMap<_, _> =
-                    services.iter().map(|(name, it)| (name.clone(), self.seen(it))).collect();
-                seen.send_if_modified(|known| std::mem::replace(known, now) != *known);
+                    services.iter().map(|(name, it)| (name.clone(), self.observed(it))).collect();
+                observed.send_if_modified(|known| std::mem::replace(known, now) != *known);
             }
         }
     }
@@ -117,14 +117,14 @@ impl Reconciler {
         match report {
             Report::Found(found) => {
                 let files = self.backends.shims.launcher.files(&instance.service, instance.ordinal);
-                let what = files.ok().and_then(|files| instance::Instance::load(&files).ok());
-                let given = Assigned::new(Named(what.map(|it| it.env).unwrap_or_default()));
+                let config = files.ok().and_then(|files| instance::Instance::load(&files).ok());
+                let assigned = Assigned::new(Variables(config.map(|it| it.env).unwrap_or_default()));
                 self.running.insert(
                     instance,
                     Running {
                         digest: found.spec,
                         found: Some(found.ports),
-                        given,
+                        assigned,
                         ..Running::default()
                     },
                 );
@@ -146,8 +146,8 @@ impl Reconciler {
                     return;
                 }
                 let recent =
-                    self.ended.get(&instance.service).filter(|it| it.at.elapsed() < 2 * PAUSE_MAX);
-                let pause = recent.map_or(POLL_INTERVAL / 2, |it| (it.pause * 2).min(PAUSE_MAX));
+                    self.ended.get(&instance.service).filter(|it| it.at.elapsed() < 2 * BACKOFF_MAX);
+                let backoff = recent.map_or(POLL_INTERVAL / 2, |it| (it.backoff * 2).min(BACKOFF_MAX));
                 // `logs` shows the instance that wrote last, and that may be the old version.
                 let log = self.backends.shims.disk.join(instance.to_string()).join(Files::LOG);
                 let why = match last_line(&log) {
@@ -156,7 +156,7 @@ impl Reconciler {
                 };
                 tracing::warn!("service {}: {why}", instance.service);
                 self.ended
-                    .insert(instance.service, Ended { digest, why, at: Instant::now(), pause });
+                    .insert(instance.service, Ended { digest, why, at: Instant::now(), backoff });
             }
             Report::Commit { ticket } => {
                 let outcome = hedgerow_core::interface::io::CommitOutcome::Unprotected;
@@ -168,7 +168,7 @@ impl Reconciler {
 
     fn stop_others(&mut self, services: &BTreeMap<Name, Wanted>) {
         let (now, serves) = (Instant::now(), |it: &&Wanted| {
-            self.seen(it).serving.is_some_and(|(digest, _)| digest == it.digest)
+            self.observed(it).serving.is_some_and(|(digest, _)| digest == it.digest)
         });
         let replaced: Vec<&Name> =
             services.values().filter(serves).map(|it| &it.spec.name).collect();
@@ -199,26 +199,26 @@ impl Reconciler {
     fn stop_outdated(&mut self, services: &BTreeMap<Name, Wanted>) {
         for (instance, running) in self.running.iter_mut().filter(|(_, it)| !it.is_stopping) {
             let Some(wanted) = services.get(&instance.service) else { continue };
-            let Some(present) = Named::by(&wanted.spec, self.resources.as_ref()) else { continue };
+            let Some(current) = Variables::by(&wanted.spec, self.resources.as_ref()) else { continue };
             let must_end = match running.digest == Some(wanted.digest) {
-                true => running.given.is_outdated(&present, Instant::now()),
+                true => running.assigned.is_outdated(&current, Instant::now()),
                 // An old version would wait without success for the new one.
-                false => present.lack().is_some(),
+                false => current.lack().is_some(),
             };
             if must_end && self.workers.send(instance, Order::Stop) {
-                tracing::info!("service {}: the board now has {present}", instance.service);
+                tracing::info!("service {}: the board now has {current}", instance.service);
                 running.is_stopping = true;
             }
         }
     }
 
     fn start(&mut self, wanted: &Wanted, swarm: &Swarm) {
-        let named = Named::by(&wanted.spec, self.resources.as_ref());
+        let named = Variables::by(&wanted.spec, self.resources.as_ref());
         let Some(named) = named.filter(|it| it.lack().is_none()) else { return };
         let Wanted { spec, digest, folder, .. } = wanted.clone();
         let conflicts = |it: &Running| it.digest == Some(digest) || has_fixed_port(wanted);
         if self.of(&spec.name).any(conflicts)
-            || self.ended.get(&spec.name).is_some_and(|it| it.at.elapsed() < it.pause)
+            || self.ended.get(&spec.name).is_some_and(|it| it.at.elapsed() < it.backoff)
         {
             return;
         }
@@ -239,7 +239,7 @@ impl Reconciler {
             variables: named.0.clone(),
         };
         let running =
-            Running { digest: Some(digest), given: Assigned::new(named), ..Running::default() };
+            Running { digest: Some(digest), assigned: Assigned::new(named), ..Running::default() };
         self.running.insert(instance.clone(), running);
         self.workers.spawn((instance, run.epoch), false, move |thread| {
             // Containers need a folder for their volumes, although nothing copies it.
@@ -252,7 +252,7 @@ impl Reconciler {
         });
     }
 
-    fn seen(&self, wanted: &Wanted) -> ObservedState {
+    fn observed(&self, wanted: &Wanted) -> ObservedState {
         let own = self
             .running
             .iter()
@@ -263,7 +263,7 @@ impl Reconciler {
         let (serving, ordinal) =
             serving.max_by_key(|((digest, _), _)| *digest == wanted.digest).unzip();
         let running = self.of(&wanted.spec.name).find(|it| it.digest == Some(wanted.digest));
-        let named = Named::by(&wanted.spec, self.resources.as_ref());
+        let named = Variables::by(&wanted.spec, self.resources.as_ref());
         ObservedState {
             lack: named.filter(|_| running.is_none()).and_then(|it| it.lack()),
             containers: running.map(|it| it.containers.clone()).unwrap_or_default(),

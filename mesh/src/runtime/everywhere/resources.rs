@@ -31,12 +31,12 @@ pub(crate) struct Resources {
 
 /// The resource values that one service names, as its variables.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(super) struct Named(pub(super) BTreeMap<String, String>);
+pub(super) struct Variables(pub(super) BTreeMap<String, String>);
 
 /// The resource values with which an instance runs.
 #[derive(Default)]
 pub(super) struct Assigned {
-    named: Named,
+    named: Variables,
     differs_since: Option<Instant>,
 }
 
@@ -55,7 +55,7 @@ fn names(spec: &ServiceSpec, variable: &str) -> bool {
     spec.later.containers.is_empty() && spec.command.iter().any(|word| word.contains(&named))
 }
 
-impl Named {
+impl Variables {
     /// None: the service names a resource value, and the board has not measured yet.
     pub(super) fn by(spec: &ServiceSpec, resources: Option<&Resources>) -> Option<Self> {
         if !names_any(spec) {
@@ -88,14 +88,14 @@ impl Named {
         self.0.get(variable)?.parse().ok()
     }
 
-    fn differs_from(&self, present: &Self) -> bool {
-        let memory = self.number(MEMORY).zip(present.number(MEMORY));
-        memory.is_some_and(|(given, present)| given.abs_diff(present) > given / TOLERANCE_DIVISOR)
-            || [ADDRESS, SLOTS].iter().any(|it| self.0.get(*it) != present.0.get(*it))
+    fn differs_from(&self, current: &Self) -> bool {
+        let memory = self.number(MEMORY).zip(current.number(MEMORY));
+        memory.is_some_and(|(assigned, current)| assigned.abs_diff(current) > assigned / TOLERANCE_DIVISOR)
+            || [ADDRESS, SLOTS].iter().any(|it| self.0.get(*it) != current.0.get(*it))
     }
 }
 
-impl fmt::Display for Named {
+impl fmt::Display for Variables {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let all: Vec<_> = self.0.iter().map(|(name, value)| format!("{name}={value}")).collect();
         f.write_str(&all.join(" "))
@@ -103,13 +103,13 @@ impl fmt::Display for Named {
 }
 
 impl Assigned {
-    pub(super) fn new(named: Named) -> Self {
+    pub(super) fn new(named: Variables) -> Self {
         Self { named, differs_since: None }
     }
 
     /// Whether the instance must end. Call it repeatedly.
-    pub(super) fn is_outdated(&mut self, present: &Named, now: Instant) -> bool {
-        let differs = self.named.differs_from(present);
+    pub(super) fn is_outdated(&mut self, current: &Variables, now: Instant) -> bool {
+        let differs = self.named.differs_from(current);
         self.differs_since = differs.then(|| self.differs_since.unwrap_or(now));
         self.differs_since.is_some_and(|since| now.duration_since(since) >= DIFFERS_FOR)
     }
@@ -119,22 +119,22 @@ impl Assigned {
 mod tests {
     use super::*;
 
-    fn named(slots: u64, memory_mib: u64) -> Named {
-        Named::all(&Resources { address: "10.0.0.1".to_owned(), slots, memory_mib })
+    fn named(slots: u64, memory_mib: u64) -> Variables {
+        Variables::all(&Resources { address: "10.0.0.1".to_owned(), slots, memory_mib })
     }
 
-    /// What an instance that began with two slots and 800 MiB answers at each of these seconds.
-    fn outdated<const N: usize>(samples: [(u64, Named); N]) -> [bool; N] {
-        let (mut given, start) = (Assigned::new(named(2, 800)), Instant::now());
-        samples.map(|(at, present)| given.is_outdated(&present, start + Duration::from_secs(at)))
+    /// Whether an instance that began with two slots and 800 MiB is outdated at each of these seconds.
+    fn outdated<const N: usize>(samples: [(u64, Variables); N]) -> [bool; N] {
+        let (mut assigned, start) = (Assigned::new(named(2, 800)), Instant::now());
+        samples.map(|(at, current)| assigned.is_outdated(&current, start + Duration::from_secs(at)))
     }
 
     #[test]
     fn resources_must_differ_for_a_whole_minute() {
         let lasting = [(5, named(1, 800)), (64, named(0, 800)), (65, named(1, 800))];
         assert_eq!(outdated(lasting), [false, false, true]);
-        let passing = [(5, named(1, 800)), (30, named(2, 800)), (65, named(1, 800))];
-        assert_eq!(outdated(passing), [false; 3]);
+        let transient = [(5, named(1, 800)), (30, named(2, 800)), (65, named(1, 800))];
+        assert_eq!(outdated(transient), [false; 3]);
     }
 
     #[test]
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn another_address_restarts_too() {
         let moved =
-            Named::all(&Resources { address: "10.0.0.2".into(), slots: 2, memory_mib: 800 });
+            Variables::all(&Resources { address: "10.0.0.2".into(), slots: 2, memory_mib: 800 });
         assert_eq!(outdated([(0, moved.clone()), (60, moved)]), [false, true]);
     }
 }

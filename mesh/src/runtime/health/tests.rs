@@ -40,13 +40,13 @@ fn answers(all: &'static [&'static str]) -> u16 {
     thread::spawn(move || {
         for answer in all {
             let (mut client, _) = listener.accept().unwrap();
-            let (mut asked, mut bytes) = (Vec::new(), [0; 512]);
-            while !asked.ends_with(b"\r\n\r\n") {
+            let (mut request, mut bytes) = (Vec::new(), [0; 512]);
+            while !request.ends_with(b"\r\n\r\n") {
                 let count = client.read(&mut bytes).unwrap();
                 assert!(count > 0, "the request is whole");
-                asked.extend_from_slice(&bytes[..count]);
+                request.extend_from_slice(&bytes[..count]);
             }
-            assert!(asked.starts_with(b"GET /healthz?deep=1 HTTP/1.1\r\n"), "{asked:?}");
+            assert!(request.starts_with(b"GET /healthz?deep=1 HTTP/1.1\r\n"), "{request:?}");
             client.write_all(answer.as_bytes()).unwrap();
         }
     });
@@ -55,8 +55,8 @@ fn answers(all: &'static [&'static str]) -> u16 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_works_until_it_has_failed_several_times_in_a_row() {
-    let (well, ill) = ("HTTP/1.1 204 No Content\r\n\r\n", "HTTP/1.1 503 Overloaded\r\n\r\n");
-    let port = answers(Box::leak(Box::new([ill, well, ill, well, ill, ill])));
+    let (healthy, unhealthy) = ("HTTP/1.1 204 No Content\r\n\r\n", "HTTP/1.1 503 Overloaded\r\n\r\n");
+    let port = answers(Box::leak(Box::new([unhealthy, healthy, unhealthy, healthy, unhealthy, unhealthy])));
     let checks = start(&health(http(port)), &Arc::default());
     assert_eq!(verdict(&checks), Verdict::Works);
     let Verdict::Fails(why) = verdict(&checks) else { panic!("it works") };
@@ -100,7 +100,7 @@ async fn the_time_of_a_service_that_is_frozen_does_not_run() {
     let frozen = Arc::new(AtomicBool::new(true));
     let checks = start(&Health { fail_after: 1, ..health(http(port)) }, &frozen);
     let (_client, _) = listener.accept().unwrap();
-    // Without the rule, the verdict would come after 0.2 s.
+    // If frozen time counted, the verdict would come after 0.2 s.
     let early = checks.verdicts.recv_timeout(Duration::from_secs(1));
     assert!(early.is_err(), "{early:?}");
     frozen.store(false, Ordering::Release);
@@ -137,18 +137,18 @@ async fn a_status_line_is_enough_even_if_the_rest_is_not_http() {
 async fn a_status_line_is_enough_even_if_the_connection_stays_open() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-    let asked = tokio::spawn(http::get(stream, 80, "/"));
+    let task = tokio::spawn(http::get(stream, 80, "/"));
     let mut client = listener.accept().unwrap().0;
     client.read_exact(&mut [0; 3]).unwrap();
     client.write_all(b"HTTP/1.1 200 OK\n").unwrap();
-    tokio::time::timeout(TIMEOUT, asked).await.unwrap().unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, task).await.unwrap().unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_request_has_these_bytes() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-    let asked = tokio::spawn(http::get(stream, 80, "/a%20b?q={\"x\"}<[|^\\]>`"));
+    let task = tokio::spawn(http::get(stream, 80, "/a%20b?q={\"x\"}<[|^\\]>`"));
     let expected = "GET /a%20b?q={%22x%22}%3C[|^\\]%3E%60 HTTP/1.1\r\nHost: 127.0.0.1:80\r\n\
                     User-Agent: hedgerow\r\nAccept: */*\r\nConnection: close\r\n\r\n";
     let (mut client, mut request) = (listener.accept().unwrap().0, vec![0; expected.len()]);
@@ -156,5 +156,5 @@ async fn the_request_has_these_bytes() {
     client.read_exact(&mut request).unwrap();
     assert_eq!(String::from_utf8_lossy(&request), expected);
     drop(client);
-    assert!(matches!(asked.await.unwrap(), Err(HttpError::NoAnswer)));
+    assert!(matches!(task.await.unwrap(), Err(HttpError::NoAnswer)));
 }

@@ -1,8 +1,8 @@
 //! One running hosted service: its future, its lease, its commits.
 //!
-//! The future lies behind a lock that is held while the future is polled. So a thread that holds the lock
-//! knows that no code of the service runs. That is how the service is frozen and stopped, from any thread and
-//! however busy the runtime is.
+//! A lock protects the future, and is held while the future is polled. So a thread that holds the lock knows that no
+//! code of the service runs. That is how the service is frozen and stopped, from any thread and however busy the
+//! runtime is.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,7 +29,7 @@ use super::{HostError, locked};
 use crate::copies::capture::{FreezeError, Frozen};
 use crate::hosted::{BoxFuture, Checkpoint, CommitError, Fault, Hosted, Right, perform};
 
-/// The low bits of a ticket are the number of a commit within one run.
+/// The low bits of a commit's id (`ticket`) are the number of the commit within one run.
 const TICKET_BITS: u32 = 32;
 
 /// The parameters of a start.
@@ -40,8 +40,8 @@ pub(crate) struct Start {
     pub(crate) run_id: u32,
     pub(crate) folder: PathBuf,
     pub(crate) ports: List<(Name, u16), PORTS_MAX>,
-    /// Whether the service says when it can be reached.
-    pub(crate) says_ready: bool,
+    /// Whether the service signals its readiness itself.
+    pub(crate) signals_ready: bool,
     /// The highest version of a state that this program reads.
     pub(crate) version: u32,
     pub(crate) valid_until: u64,
@@ -85,7 +85,7 @@ pub(crate) enum End {
 
 impl Live {
     /// Starts the service on this runtime.
-    pub(crate) fn start(service: Arc<dyn Hosted>, start: Start, backend: &Handle) -> Arc<Self> {
+    pub(crate) fn start(service: Arc<dyn Hosted>, start: Start, runtime: &Handle) -> Arc<Self> {
         let live = Arc::new(Self {
             valid_until: AtomicU64::new(start.valid_until),
             start,
@@ -98,12 +98,12 @@ impl Live {
             commits: Mutex::default(),
             next_commit: AtomicU32::new(1),
         });
-        let _inside = backend.enter();
+        let _inside = runtime.enter();
         match catch_unwind(AssertUnwindSafe(|| perform(service, live.clone()))) {
             Ok(future) => locked(&live.slot).future = Some(future),
             Err(_) => live.finish(End::Failed("it panicked".to_owned())),
         }
-        backend.spawn(Driven(live.clone()));
+        runtime.spawn(Driven(live.clone()));
         live
     }
 
@@ -157,7 +157,7 @@ impl Live {
         self.resume();
     }
 
-    /// Whether the service has said that it can be reached.
+    /// Whether the service has signalled that it is ready.
     pub(crate) fn is_ready(&self) -> bool {
         self.is_ready.load(Ordering::Acquire)
     }
@@ -178,7 +178,7 @@ impl Live {
             known.get_or_insert(end);
             is_first
         });
-        // Callers that still wait for a commit hear that its outcome is unknown.
+        // Callers that still wait for a commit learn that its outcome is unknown.
         locked(&self.commits).clear();
         self.wake();
     }
@@ -296,7 +296,7 @@ impl Right for Live {
     }
 
     fn ready(&self) {
-        let became_ready = self.start.says_ready && !self.is_ready.swap(true, Ordering::AcqRel);
+        let became_ready = self.start.signals_ready && !self.is_ready.swap(true, Ordering::AcqRel);
         if became_ready {
             self.wake();
         }

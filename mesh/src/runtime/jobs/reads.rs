@@ -104,7 +104,7 @@ impl Reader {
         let (begun, mut best) = (Instant::now(), None);
         loop {
             let copied = self.0(read.clone(), into.clone()).await;
-            // A failure leaves the copy before it in place.
+            // A failure leaves the previous copy in place.
             best = copied.clone().ok().or(best);
             if copied == Ok(None) || begun.elapsed() > TIMEOUT {
                 return best.map_or(copied, Ok);

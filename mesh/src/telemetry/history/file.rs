@@ -82,7 +82,7 @@ impl Ring {
             let bytes = self.bytes(hour);
             let wanted = records(&bytes).filter(|it| it.hour == hour && it.subject == subject);
             let bodies =
-                wanted.filter(Record::is_whole).flat_map(|it| codec::decode::<Body>(it.body));
+                wanted.filter(Record::is_intact).flat_map(|it| codec::decode::<Body>(it.body));
             for (metric, cells) in bodies.flatten() {
                 for (second, seconds, mean) in cells {
                     let from = hour * HOUR + u64::from(second);
@@ -134,7 +134,7 @@ impl<'a> Record<'a> {
         Some((Self { hour, subject: *subject, hash: *hash, body }, rest))
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_intact(&self) -> bool {
         hash(self.body) == self.hash
     }
 }
@@ -144,7 +144,7 @@ fn records(mut bytes: &[u8]) -> impl Iterator<Item = Record<'_>> {
         while !bytes.is_empty() {
             // A partly written record would take the start of the next one for its own end.
             let ends_well =
-                |(it, rest): &(Record, &[u8])| rest.starts_with(&MAGIC) || it.is_whole();
+                |(it, rest): &(Record, &[u8])| rest.starts_with(&MAGIC) || it.is_intact();
             if let Some((record, rest)) = Record::parse(bytes).filter(ends_well) {
                 bytes = rest;
                 return Some(record);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::file::{FILE_BYTES_MAX, FILES, NAME};
 use super::*;
 
-/// A whole hour.
+/// A time on the full hour.
 const NOON: u64 = 1_800_000_000;
 const TEN: Duration = Duration::from_secs(10);
 
@@ -77,12 +77,12 @@ fn damage_costs_only_the_records_that_it_hits() {
         history.save().unwrap();
     }
     let file = files(home.path()).remove(0);
-    let whole = fs::read(&file).unwrap();
-    let third = whole.len() / 3;
+    let intact = fs::read(&file).unwrap();
+    let third = intact.len() / 3;
     for at in third..2 * third {
-        let mut flipped = whole.clone();
+        let mut flipped = intact.clone();
         flipped[at] ^= 0x55;
-        for damaged in [flipped, [&whole[..at], &whole[2 * third..]].concat()] {
+        for damaged in [flipped, [&intact[..at], &intact[2 * third..]].concat()] {
             fs::write(&file, damaged).unwrap();
             assert_eq!(values(&[&history], NOON + 180, 3600), [1.0, 3.0], "at byte {at}");
         }

@@ -49,9 +49,9 @@ fn the_report_of_a_broken_board_is_cut_down() {
         "traffic": [{"service": "web", "connections": u64::MAX}, {"service": "web", "latency": vec![0; 99]}],
     }));
     received.bound();
-    let sound =
+    let valid =
         json!({"board": {"values": {"cpu": 0.5}}, "clients": {"web": {"values": {"requests": 1}}}});
-    assert_eq!(received, report(sound));
+    assert_eq!(received, report(valid));
 
     received.board.values.extend((0..999).map(|it| (format!("m{it}"), 1.0)));
     received.bound();

@@ -66,10 +66,10 @@ impl Writer {
         // After an error, the lines that were read before it still count.
         let _ =
             File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-        let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-        let lines = bytes[..whole].split(|byte| *byte == b'\n');
+        let valid_len = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        let lines = bytes[..valid_len].split(|byte| *byte == b'\n');
         lines.filter_map(|line| serde_json::from_slice(line).ok()).for_each(|it| history.add(it));
-        Self { path, valid_bytes: whole as u64, written: history.lines().count }
+        Self { path, valid_bytes: valid_len as u64, written: history.lines().count }
     }
 
     /// After an error, the next call tries the same lines again.

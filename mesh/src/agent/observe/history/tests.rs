@@ -7,7 +7,7 @@ use super::file::{FILE_BYTES_MAX, NAME, Writer};
 use super::*;
 use crate::agent::observe::{EVENTS_KEPT, Observer};
 
-fn about(instance: &str) -> EventLine {
+fn event_about(instance: &str) -> EventLine {
     EventLine::now("moved", instance.to_owned(), &[("instance", instance)])
 }
 
@@ -32,7 +32,7 @@ fn neither_routine_nor_repeated_events_displace_a_notable_one() {
     }
     let lines = observer.watcher().all_and_subscribe().0;
     let shown = lines.iter().filter(|line| !line.contains(r#""routine":true"#)).cloned().collect();
-    assert_eq!(texts(shown), [vec!["notable"], vec!["repeated"; ALIKE_MAX]].concat());
+    assert_eq!(texts(shown), [vec!["notable"], vec!["repeated"; SIMILAR_MAX]].concat());
     assert_eq!(texts(lines[lines.len() - 2..].to_vec()), ["routine", "repeated"]);
 }
 
@@ -45,38 +45,38 @@ fn what_non_members_repeat_does_not_wake_the_writer() {
         let event = Event::Misbehaved { node, what: String::new() };
         history.record(&Stamped { at_ms: seed.into(), event, text: String::new() }, false);
     }
-    assert_eq!(woken.try_iter().count(), ALIKE_MAX);
+    assert_eq!(woken.try_iter().count(), SIMILAR_MAX);
 }
 
 #[test]
 fn a_file_that_ends_anywhere_gives_its_whole_lines_and_continues() {
     let (home, history) = (hedgerow_testkit::temp_dir(), History::default());
     let mut writer = Writer::open(home.path(), &history);
-    history.add(about("one"));
-    history.add(about("two"));
+    history.add(event_about("one"));
+    history.add(event_about("two"));
     writer.write(&history).unwrap();
-    let whole = fs::read(home.path().join(NAME)).unwrap();
-    for end in 0..=whole.len() {
-        // After a power cut, zeros may stand in place of the rest.
-        fs::write(home.path().join(NAME), [&whole[..end], &[0; 300]].concat()).unwrap();
+    let content = fs::read(home.path().join(NAME)).unwrap();
+    for end in 0..=content.len() {
+        // After a power cut, the rest of the file may be zeros.
+        fs::write(home.path().join(NAME), [&content[..end], &[0; 300]].concat()).unwrap();
         let history = History::default();
         let mut writer = Writer::open(home.path(), &history);
-        history.add(about("three"));
+        history.add(event_about("three"));
         writer.write(&history).unwrap();
-        let complete = whole[..end].iter().filter(|byte| **byte == b'\n').count();
+        let complete = content[..end].iter().filter(|byte| **byte == b'\n').count();
         assert_eq!(after_restart(home.path()), [&["one", "two"][..complete], &["three"]].concat());
     }
 }
 
 #[test]
 fn lines_that_the_disk_refused_are_written_later() {
-    let (place, history) = (hedgerow_testkit::temp_dir(), History::default());
-    let home = place.path().join("missing");
+    let (temp, history) = (hedgerow_testkit::temp_dir(), History::default());
+    let home = temp.path().join("missing");
     let mut writer = Writer::open(&home, &history);
-    history.add(about("one"));
+    history.add(event_about("one"));
     assert!(writer.write(&history).is_err());
     fs::create_dir(&home).unwrap();
-    history.add(about("two"));
+    history.add(event_about("two"));
     writer.write(&history).unwrap();
     assert_eq!(after_restart(&home), ["one", "two"]);
 }
@@ -86,7 +86,7 @@ fn the_file_is_bounded_and_has_the_newest_lines() {
     let (home, history) = (hedgerow_testkit::temp_dir(), History::default());
     let mut writer = Writer::open(home.path(), &history);
     for number in 0..600 {
-        history.add(about(&format!("{number:1000}")));
+        history.add(event_about(&format!("{number:1000}")));
         writer.write(&history).unwrap();
         assert!(fs::metadata(home.path().join(NAME)).unwrap().len() <= FILE_BYTES_MAX);
     }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 const TIME_BYTES: usize = 24;
 /// The time and the name of the stream, without its `+`.
 const HEAD_BYTES: usize = TIME_BYTES + " out".len();
-/// Further pieces stay lines of their own.
+/// Maximum size of a joined line. Further pieces are returned as separate lines.
 const JOINED_BYTES_MAX: usize = 64 * 1024;
 /// Maximum attempts to open the files if rotations interfere.
 const TRIES_MAX: usize = 16;
@@ -22,7 +22,7 @@ const TRIES_MAX: usize = 16;
 pub(super) struct Mark(u64, u64);
 
 pub(super) struct Cursor {
-    /// The newest file first, each with the place up to which it is read.
+    /// The newest file first, each with its read position.
     files: Vec<(BufReader<File>, Mark)>,
     joins: bool,
     /// A piece that was read to see whether it continues a line.
@@ -43,7 +43,7 @@ impl Cursor {
         Err(io::Error::other("its files are rotated all the time"))
     }
 
-    /// The place before the first line, as long as none is read. None: the log is empty.
+    /// The position before the first line. Only valid before the first read. None: the log is empty.
     pub(super) fn start(&self) -> Option<Mark> {
         self.files.last().map(|(_, mark)| *mark)
     }
@@ -53,15 +53,15 @@ impl Cursor {
         let Some((mut line, mut mark)) = self.piece()? else { return Ok(None) };
         let mut is_cut = line.len() > HEAD_BYTES + LINE_BYTES_MAX;
         while self.joins && is_cut && line.len() < JOINED_BYTES_MAX {
-            let Some((piece, behind)) = self.piece()? else { break };
+            let Some((piece, piece_end)) = self.piece()? else { break };
             let stream = &line[TIME_BYTES..HEAD_BYTES];
             let rest = piece.get(TIME_BYTES..).and_then(|it| it.strip_prefix(stream));
             let Some(rest) = rest.and_then(|it| it.strip_prefix(b"+ ")) else {
-                self.ahead = Some((piece, behind));
+                self.ahead = Some((piece, piece_end));
                 break;
             };
             line.extend_from_slice(rest);
-            (mark, is_cut) = (behind, rest.len() >= LINE_BYTES_MAX);
+            (mark, is_cut) = (piece_end, rest.len() >= LINE_BYTES_MAX);
         }
         Ok(Some((String::from_utf8_lossy(&line).into_owned(), mark)))
     }
@@ -73,9 +73,9 @@ impl Cursor {
         while let [newer @ .., (file, mark)] = &mut self.files[..] {
             let mut piece = Vec::new();
             let count = file.take(FILE_BYTES_MAX).read_until(b'\n', &mut piece)? as u64;
-            let is_whole = piece.pop_if(|last| *last == b'\n').is_some() || count == FILE_BYTES_MAX;
+            let is_complete = piece.pop_if(|last| *last == b'\n').is_some() || count == FILE_BYTES_MAX;
             // The shim may be writing the last line of the newest file.
-            if is_whole || count > 0 && !newer.is_empty() {
+            if is_complete || count > 0 && !newer.is_empty() {
                 mark.1 += count;
                 return Ok(Some((piece, *mark)));
             }
@@ -87,8 +87,8 @@ impl Cursor {
 
 type Opened = (BufReader<File>, Mark);
 
-/// The files from the newest one back to that of the mark, and whether that was found. A rotation moves them in the same
-/// direction, so one may be met twice, but none is missed.
+/// Opens the files from the newest one back to the file of the mark, and returns whether that file was found. A
+/// rotation moves files in the same direction, so a file may be seen twice, but none is missed.
 fn open_files(newest: &Path, mark: Option<Mark>) -> io::Result<(Vec<Opened>, bool)> {
     let mut files: Vec<Opened> = Vec::new();
     for age in 0..FILES_MAX {
@@ -109,7 +109,8 @@ fn open_files(newest: &Path, mark: Option<Mark>) -> io::Result<(Vec<Opened>, boo
     Ok((files, false))
 }
 
-/// A new file often gets the inode of the oldest one, so the time of its first line counts, too. None: it has no line yet.
+/// The id of a file: its inode combined with the time of its first line, because inodes are reused. None: the file has
+/// no line yet.
 fn number_of(file: &File) -> io::Result<Option<u64>> {
     let (mut time, mut hash) = ([0; TIME_BYTES], [0; 8]);
     if file.read_at(&mut time, 0)? < TIME_BYTES {

@@ -32,7 +32,7 @@ pub(super) struct Changes {
 /// The table, with the names of boards.
 #[derive(Default, Debug)]
 pub(super) struct Placed {
-    /// Whether this board is the master that announced it.
+    /// Whether this board is the master that announced the table.
     is_own: bool,
     rows: BTreeMap<String, (Row, String)>,
     drained: BTreeSet<String>,
@@ -197,22 +197,22 @@ impl Changes {
 /// What an order or a takeover has done to one row. Each row comes with the name of its active.
 fn row_changes(name: &str, old: Option<&(Row, String)>, new: &(Row, String)) -> Vec<EventLine> {
     let (row, board) = new;
-    let here = |kind, text| EventLine::now(kind, text, &[("instance", name), ("board", board)]);
+    let event = |kind, text| EventLine::now(kind, text, &[("instance", name), ("board", board)]);
     let Some((old, from)) = old else {
-        return vec![here("ordered", format!("{name} was ordered, and placed on {board}"))];
+        return vec![event("ordered", format!("{name} was ordered, and placed on {board}"))];
     };
     let mut events = Vec::new();
     if row.spec != old.spec {
-        events.push(here("changed", format!("{name} was ordered in another version")));
+        events.push(event("changed", format!("{name} was ordered in another version")));
     }
     match (old.retiring, row.retiring) {
         (false, true) if !row.removing => {
-            events.push(here("stopped", format!("{name} was stopped")))
+            events.push(event("stopped", format!("{name} was stopped")))
         }
-        (true, false) => events.push(here("resumed", format!("{name} was started again"))),
+        (true, false) => events.push(event("resumed", format!("{name} was started again"))),
         _ => {}
     }
-    let goes_back = row.previous == Epoch::default() && !row.is_first();
+    let is_restore = row.previous == Epoch::default() && !row.is_first();
     if row.active != old.active {
         let (kind, text) = match row.released || row.previous == Epoch::default() {
             true => ("moved", format!("{name} moved from {from} to {board}")),
@@ -221,9 +221,9 @@ fn row_changes(name: &str, old: Option<&(Row, String)>, new: &(Row, String)) -> 
         let fields = [("instance", name), ("board", board), ("from", from)];
         events.push(EventLine::now(kind, text, &fields));
     }
-    if row.epoch != old.epoch && goes_back {
+    if row.epoch != old.epoch && is_restore {
         let state = format!("{}.{}", row.base.epoch.0, row.base.seq);
-        events.push(here("restored", format!("{name} went back to its state {state}")));
+        events.push(event("restored", format!("{name} went back to its state {state}")));
     }
     events
 }

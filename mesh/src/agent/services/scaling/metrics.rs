@@ -19,7 +19,7 @@ const HISTORY_KEPT: Duration = Duration::from_secs(3600);
 pub(super) struct Histories(BTreeMap<String, (Instant, watch::Sender<History>)>);
 
 impl Histories {
-    /// Gives the services the last history that has come. It waits for no board.
+    /// Gives each service its cached history, and refreshes old entries in the background.
     pub(super) fn fill<'a>(
         &mut self,
         client: &Client,
@@ -27,17 +27,17 @@ impl Histories {
     ) {
         let mut before = std::mem::take(&mut self.0);
         for service in services {
-            let (asked, known) = before.remove(&service.name).unzip();
-            let known = known.unwrap_or_default();
-            let asked = asked.filter(|at| at.elapsed() < HISTORY_KEPT).unwrap_or_else(|| {
-                let (client, name, known) = (client.clone(), service.name.clone(), known.clone());
+            let (asked_at, cached) = before.remove(&service.name).unzip();
+            let cached = cached.unwrap_or_default();
+            let asked_at = asked_at.filter(|at| at.elapsed() < HISTORY_KEPT).unwrap_or_else(|| {
+                let (client, name, cached) = (client.clone(), service.name.clone(), cached.clone());
                 tokio::spawn(async move {
-                    client.past_demand(&name).await.map(|history| known.send_replace(history))
+                    client.past_demand(&name).await.map(|history| cached.send_replace(history))
                 });
                 Instant::now()
             });
-            service.history = known.borrow().clone();
-            self.0.insert(service.name.clone(), (asked, known));
+            service.history = cached.borrow().clone();
+            self.0.insert(service.name.clone(), (asked_at, cached));
         }
     }
 }
@@ -61,10 +61,10 @@ pub(super) fn measure(view: &mut View, telemetry: &Telemetry) {
 }
 
 fn measure_board(board: &mut BoardLoad, readings: &Readings) {
-    let fill = |used, total| {
+    let usage = |used, total| {
         Some(Fill { used: scaled(readings, used, 1.0)?, total: scaled(readings, total, 1.0)? })
     };
-    (board.memory, board.disk) = (fill("memory", "memory_total"), fill("disk", "disk_total"));
+    (board.memory, board.disk) = (usage("memory", "memory_total"), usage("disk", "disk_total"));
     board.cpu = scaled(readings, "cores", 1e3)
         .and_then(|total| Some(Fill { used: scaled(readings, "cpu", total as f64)?, total }));
 }

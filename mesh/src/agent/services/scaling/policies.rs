@@ -44,10 +44,10 @@ pub(crate) struct Policies(BTreeMap<String, Factory>);
 
 /// Asks one policy. Its thread ends when this is dropped, unless it hangs.
 pub(super) struct Runner {
-    make: Option<Factory>,
+    factory: Option<Factory>,
     thread: Option<mpsc::SyncSender<Request>>,
     /// The pending request, and when it was sent. There is at most one.
-    open: Option<(Instant, oneshot::Receiver<Vec<Proposal>>)>,
+    pending: Option<(Instant, oneshot::Receiver<Vec<Proposal>>)>,
     panicked_at: Option<Instant>,
     wants_history: Arc<AtomicBool>,
 }
@@ -56,12 +56,12 @@ impl Policies {
     pub(crate) fn add<P: Policy + 'static>(
         &mut self,
         name: &str,
-        make: impl Fn() -> P + Send + Sync + 'static,
+        factory: impl Fn() -> P + Send + Sync + 'static,
     ) {
-        self.0.insert(name.to_owned(), Arc::new(move || Box::new(make())));
+        self.0.insert(name.to_owned(), Arc::new(move || Box::new(factory())));
     }
 
-    /// Checks that a file could name each policy, and that none hides one of Hedgerow.
+    /// Checks that each name is valid in a service file, and is not the name of a built-in policy.
     pub(crate) fn check(&self) -> Result<(), ScalingError> {
         self.0.keys().try_for_each(|name| {
             if name == MANUAL || built_in(name).is_some() {
@@ -84,13 +84,13 @@ impl Runner {
             let name = name.to_owned();
             Arc::new(move || built_in(&name).expect("it was found before")) as Factory
         });
-        let make = own.or_else(|| policies.0.get(name).cloned());
-        Self { make, thread: None, open: None, panicked_at: None, wants_history: Arc::default() }
+        let factory = own.or_else(|| policies.0.get(name).cloned());
+        Self { factory, thread: None, pending: None, panicked_at: None, wants_history: Arc::default() }
     }
 
     /// Whether its thread works on a request. A second thread for the same policy might hang, too.
     pub(super) fn is_busy(&self) -> bool {
-        self.open.as_ref().is_some_and(|(_, answer)| answer.is_empty())
+        self.pending.as_ref().is_some_and(|(_, answer)| answer.is_empty())
     }
 
     pub(super) fn wants_history(&self) -> bool {
@@ -102,12 +102,12 @@ impl Runner {
         if self.panicked_at.is_some_and(|at| at.elapsed() < RESTART_AFTER) {
             return Err(PolicyError::Panicked);
         }
-        let (asked, mut answer) = match self.open.take() {
-            Some(open) => open,
+        let (asked_at, mut answer) = match self.pending.take() {
+            Some(pending) => pending,
             None => (Instant::now(), self.send(view)?),
         };
         let answered = timeout(ANSWER_TIMEOUT, &mut answer).await;
-        let is_late = asked.elapsed() > ANSWER_MAX;
+        let is_late = asked_at.elapsed() > ANSWER_MAX;
         let proposals = match answered {
             Ok(Ok(proposals)) => proposals,
             Ok(Err(_)) => {
@@ -115,7 +115,7 @@ impl Runner {
                 return Err(PolicyError::Panicked);
             }
             Err(_) => {
-                self.open = Some((asked, answer));
+                self.pending = Some((asked_at, answer));
                 Vec::new()
             }
         };
@@ -126,11 +126,11 @@ impl Runner {
         let thread = match self.thread.take() {
             Some(thread) => thread,
             None => {
-                spawn(self.make.clone().ok_or(PolicyError::Unknown)?, self.wants_history.clone())?
+                spawn(self.factory.clone().ok_or(PolicyError::Unknown)?, self.wants_history.clone())?
             }
         };
         let (sender, answer) = oneshot::channel();
-        // If the thread has ended, the missing answer says so.
+        // If the thread has ended, the receiver of the answer gets an error.
         let _ = thread.try_send((view, sender));
         self.thread = Some(thread);
         Ok(answer)
@@ -138,12 +138,12 @@ impl Runner {
 }
 
 fn spawn(
-    make: Factory,
+    factory: Factory,
     wants_history: Arc<AtomicBool>,
 ) -> Result<mpsc::SyncSender<Request>, PolicyError> {
     let (sender, requests) = mpsc::sync_channel::<Request>(1);
     let work = move || {
-        let mut policy = make();
+        let mut policy = factory();
         wants_history.store(policy.wants_history(), Ordering::Relaxed);
         for (view, answer) in requests {
             let proposals = policy.decide(Time(now_ns()), &view).into_iter();

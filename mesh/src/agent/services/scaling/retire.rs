@@ -117,7 +117,7 @@ async fn run(site: Site, retiring: Retiring) -> Result<(), RetireError> {
     });
     let (work, (helper, mut child)) = started.await??;
     let output =
-        [tokio::spawn(end_of(child.stderr.take())), tokio::spawn(end_of(child.stdout.take()))];
+        [tokio::spawn(tail_of(child.stderr.take())), tokio::spawn(tail_of(child.stdout.take()))];
     let ended = async {
         helper.send(&work, None).await?;
         match helper.receive().await?.0 {
@@ -142,8 +142,8 @@ async fn run(site: Site, retiring: Retiring) -> Result<(), RetireError> {
     })
 }
 
-/// Reads all, so that the command never waits for its pipe.
-async fn end_of(source: Option<impl AsyncRead + Unpin>) -> Vec<u8> {
+/// Returns the last bytes of the output. Reads all of it, so that the command never blocks on a full pipe.
+async fn tail_of(source: Option<impl AsyncRead + Unpin>) -> Vec<u8> {
     let (mut end, mut buffer) = (Vec::new(), [0; 4096]);
     let Some(mut source) = source else { return end };
     while let Ok(count @ 1..) = source.read(&mut buffer).await {

@@ -1,7 +1,8 @@
 //! Gets blobs of images from other boards.
 //!
-//! The members with the cheapest paths are asked first, and one that has the blob sends it. If a board is about to have it,
-//! that board is asked again, so that a registry or an uplink carries each blob once.
+//! The members with the cheapest paths are asked first, and one that has the blob sends it. A board that is still
+//! getting the blob reports its progress (a "promise"), and is asked again. So each blob is downloaded only once from a
+//! registry or over an uplink.
 //!
 //! A board that is slow, dies, or sends something else costs a limited time, and then the next one is asked.
 
@@ -25,11 +26,11 @@ use crate::copies::fetch::Channel;
 use crate::copies::messages::{WireError, halves};
 
 /// The longest time for an answer. A board that needs more is not asked again for this blob.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Boards that are asked at the same time.
 const ASKED_MAX: usize = 16;
 /// Searches and transfers at the same time. The other boards accept a few more streams.
-const TURNS: usize = 2;
+const CONCURRENT_MAX: usize = 2;
 /// The pause before a board is asked again that is about to have the blob.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A board that has not delivered a promised blob is not waited for during this time, for any blob.
@@ -38,9 +39,9 @@ const UNRELIABLE_FOR: Duration = Duration::from_secs(600);
 /// Looks for blobs on other boards.
 #[derive(Debug)]
 pub(crate) struct BlobFetcher {
-    turns: Semaphore,
+    slots: Semaphore,
     /// The blobs that are looked for now.
-    sought: Mutex<BTreeMap<String, Stage>>,
+    searches: Mutex<BTreeMap<String, Stage>>,
     /// The boards that have broken a promise, and when.
     unreliable: Mutex<BTreeMap<NodeId, Instant>>,
 }
@@ -60,7 +61,7 @@ pub(crate) struct Wanted<'a> {
     pub(crate) digest: &'a str,
     /// The maximum number of bytes that it can have.
     pub(crate) size: u64,
-    /// No other board may hear the digest. None: all members are asked.
+    /// The only board that may learn the digest. None: all members are asked.
     pub(crate) only: Option<NodeId>,
 }
 
@@ -82,8 +83,8 @@ enum FetchError {
 impl Default for BlobFetcher {
     fn default() -> Self {
         Self {
-            turns: Semaphore::new(TURNS),
-            sought: Mutex::default(),
+            slots: Semaphore::new(CONCURRENT_MAX),
+            searches: Mutex::default(),
             unreliable: Mutex::default(),
         }
     }
@@ -94,7 +95,7 @@ impl BlobFetcher {
     ///
     /// Two boards that ask each other would wait for each other. So a board that waits makes a promise only if it `leads`.
     pub(crate) fn promise(&self, digest: &str, downloaded: u64, leads: bool) -> Found {
-        match self.sought().get(digest) {
+        match self.searches().get(digest) {
             None => Found::Some(downloaded),
             Some(Stage::Waits(_)) if !leads => Found::Nothing,
             Some(Stage::Waits(bytes) | Stage::Receives(bytes)) => Found::Some(*bytes),
@@ -112,14 +113,14 @@ impl BlobFetcher {
         to: &mut File,
     ) -> io::Result<bool> {
         // The runtime of the board may end before this thread.
-        let backend = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-        let found = backend.block_on(self.search(swarm, wanted, to));
-        self.sought().remove(wanted.digest);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+        let found = runtime.block_on(self.search(swarm, wanted, to));
+        self.searches().remove(wanted.digest);
         Ok(found)
     }
 
-    fn sought(&self) -> MutexGuard<'_, BTreeMap<String, Stage>> {
-        self.sought.lock().unwrap_or_else(PoisonError::into_inner)
+    fn searches(&self) -> MutexGuard<'_, BTreeMap<String, Stage>> {
+        self.searches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The boards that have broken a promise lately.
@@ -146,36 +147,36 @@ impl BlobFetcher {
         {
             return false;
         }
-        let (useless, promises) = Default::default();
-        let mut search = Search { fetcher: self, swarm, wanted, useless, promises };
-        let note = |stage| self.sought().insert(digest.to_owned(), stage);
+        let (excluded, promises) = Default::default();
+        let mut search = Search { fetcher: self, swarm, wanted, excluded, promises };
+        let set_stage = |stage| self.searches().insert(digest.to_owned(), stage);
         let mut waited = 0;
-        note(Stage::Waits(waited));
+        set_stage(Stage::Waits(waited));
         loop {
-            let Ok(turn) = self.turns.acquire().await else { return false };
+            let Ok(slot) = self.slots.acquire().await else { return false };
             let (peer, channel, bytes) = match search.ask_all().await {
                 Offer::Here(peer, channel, bytes) => (peer, channel, bytes),
                 Offer::Nothing => return false,
                 Offer::Coming(bytes) => {
-                    note(Stage::Waits(bytes));
+                    set_stage(Stage::Waits(bytes));
                     if bytes != BUSY {
                         waited = bytes.min(wanted.size);
                     }
-                    drop(turn);
+                    drop(slot);
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
             };
-            let progress = |received| _ = note(Stage::Receives(waited + received));
+            let progress = |received| _ = set_stage(Stage::Receives(waited + received));
             let Err(error) = receive(*channel, digest, bytes, to, progress).await else {
                 tracing::debug!(peer = %peer.short(), digest, bytes, "a board gave a part of an image");
                 return true;
             };
             tracing::warn!(peer = %peer.short(), digest, %error, "a board does not give a part of an image");
-            search.useless.insert(peer);
+            search.excluded.insert(peer);
             self.unreliable().insert(peer, Instant::now());
             search.promises.clear();
-            note(Stage::Waits(waited));
+            set_stage(Stage::Waits(waited));
         }
     }
 }
@@ -186,7 +187,7 @@ struct Search<'a> {
     swarm: &'a Swarm,
     wanted: Wanted<'a>,
     /// These boards are not asked again.
-    useless: BTreeSet<NodeId>,
+    excluded: BTreeSet<NodeId>,
     promises: BTreeMap<NodeId, Promise>,
 }
 
@@ -205,7 +206,7 @@ impl Search<'_> {
         let unreliable = self.fetcher.unreliable();
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for (peer, cost) in self.swarm.sources() {
-            if !self.useless.contains(&peer) && self.wanted.only.is_none_or(|only| only == peer) {
+            if !self.excluded.contains(&peer) && self.wanted.only.is_none_or(|only| only == peer) {
                 // An unreliable board is the last choice, but it may be the only one with the blob.
                 groups.entry((unreliable.contains_key(&peer), cost)).or_default().push(peer);
             }
@@ -247,10 +248,10 @@ impl Search<'_> {
                     }
                 }
                 Ok((_, Answer::No)) => {}
-                Ok((_, Answer::Here(_))) => drop(self.useless.insert(peer)),
+                Ok((_, Answer::Here(_))) => drop(self.excluded.insert(peer)),
                 Err(error) => {
                     tracing::debug!(peer = %peer.short(), %error, "a board does not say which parts of images it has");
-                    self.useless.insert(peer);
+                    self.excluded.insert(peer);
                 }
             }
         }
@@ -266,11 +267,11 @@ async fn ask(
     let answer = async {
         let mut channel = Channel::new(halves(swarm.open_parts(peer).await?));
         channel.outgoing.send(request).await?;
-        let answer = channel.incoming.receive(ANSWER_MAX).await?;
+        let answer = channel.incoming.receive(ANSWER_TIMEOUT).await?;
         let end = || WireError::Io(io::ErrorKind::UnexpectedEof.into());
         Ok((channel, answer.ok_or_else(end)?))
     };
-    timeout(ANSWER_MAX, answer).await?
+    timeout(ANSWER_TIMEOUT, answer).await?
 }
 
 async fn receive(
@@ -294,7 +295,7 @@ async fn receive(
         received += length;
         promise.reached(received, Instant::now());
     }
-    // The blob is complete, even if the other board does not hear that.
+    // The blob is complete, even if this acknowledgement is lost.
     let _ = channel.credit().await;
     match format!("sha256:{}", HEXLOWER.encode(&hash.finalize())) == digest {
         true => Ok(()),

@@ -1,4 +1,5 @@
-//! How long a board is waited for that has promised a blob: as long as the blob grows fast enough.
+//! The timeout for a board that is downloading or sending a blob. The wait continues as long as the blob grows fast
+//! enough.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ const SLOWEST: u64 = 8 << 10;
 /// The longest wait for a board that has the blob, and sends to others first.
 const BUSY_MAX: Duration = Duration::from_secs(600);
 
-/// A blob that another board gets or sends.
+/// The progress of a blob that another board gets or sends.
 pub(super) struct Promise {
     bytes: u64,
     began: Instant,
@@ -35,7 +36,7 @@ impl Promise {
         self.deadline = self.deadline.max((now + GRACE).min(self.began + BUSY_MAX));
     }
 
-    /// The promise counts as broken from this time on.
+    /// The time at which the wait ends, unless the blob grows.
     pub(super) fn deadline(&self) -> Instant {
         self.deadline
     }

@@ -75,10 +75,10 @@ impl Board {
     /// Answers all requests with what `find` finds.
     fn serve(mut self, find: impl Fn() -> Found + Clone + Send + 'static) {
         tokio::spawn(async move {
-            let turns = Arc::new(Semaphore::new(SENT_MAX));
+            let slots = Arc::new(Semaphore::new(SENT_MAX));
             loop {
-                let (stream, find, turns) = (self.stream().await, find.clone(), turns.clone());
-                tokio::spawn(async move { serve(&turns, stream, move |_| find()).await });
+                let (stream, find, slots) = (self.stream().await, find.clone(), slots.clone());
+                tokio::spawn(async move { serve(&slots, stream, move |_| find()).await });
             }
         });
     }
@@ -112,10 +112,10 @@ async fn wanted_of(only: Option<NodeId>, swarm: &Swarm, content: &[u8]) -> Optio
     let (swarm, digest, size) = (swarm.clone(), digest(content), content.len() as u64);
     let copy = spawn_blocking(move || {
         let to = Blob::new(b"");
-        let given = BlobFetcher::default()
+        let is_found = BlobFetcher::default()
             .copy(&swarm, Wanted { digest: &digest, size, only }, &mut to.open())
             .unwrap();
-        given.then(|| fs::read(&to.0).unwrap())
+        is_found.then(|| fs::read(&to.0).unwrap())
     });
     timeout(TIMEOUT, copy).await.expect("in time").unwrap()
 }
@@ -193,7 +193,7 @@ async fn a_blob_that_is_larger_than_the_image_says_is_not_received() {
 /// What a board does with these messages of another one.
 async fn response_to(
     talk: impl AsyncFnOnce(&mut Incoming, &mut Outgoing),
-    turns: usize,
+    slots: usize,
 ) -> Result<(), WireError> {
     let (swarm, _events, mut others) = mesh(1).await;
     let mut other = others.pop().unwrap();
@@ -202,7 +202,7 @@ async fn response_to(
     let (opened, stream) = tokio::join!(swarm.open_parts(id), other.stream());
     let blob = Blob::new(b"part");
     let served = tokio::spawn(async move {
-        serve(&Semaphore::new(turns), stream, move |_| Found::All(blob.open())).await
+        serve(&Semaphore::new(slots), stream, move |_| Found::All(blob.open())).await
     });
     let (mut incoming, mut outgoing) = halves(opened.unwrap());
     talk(&mut incoming, &mut outgoing).await;
@@ -223,7 +223,7 @@ async fn messages_that_break_a_rule_end_the_stream() {
         to.send(&BlobRequest::Send).await.unwrap();
         to.send(&Request::Consumed(5)).await.unwrap();
         // Waits for the end.
-        while from.some(&mut [0; 8]).await.is_ok() {}
+        while from.read_some(&mut [0; 8]).await.is_ok() {}
     };
     garbled(response_to(too_much, 1).await);
 }

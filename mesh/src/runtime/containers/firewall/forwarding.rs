@@ -1,8 +1,8 @@
 //! The kernel's switch for forwarding, and who has turned it on.
 //!
-//! Each value but 0 turns it on. Hedgerow writes 2, and Docker, VPNs and administrators write 1. So the value tells whether
-//! somebody else wants forwarding, even if they come later. This note lasts exactly as long as the setting does: it survives the
-//! agent and a flush of the firewall, and ends with a reboot.
+//! Each value but 0 turns forwarding on. Hedgerow writes 2, and Docker, VPNs and administrators write 1. So the value
+//! tells whether somebody else wants forwarding, even if they come later. This information lasts exactly as long as the
+//! setting does: it survives the agent and a flush of the firewall, and ends with a reboot.
 
 use std::fs;
 use std::io;
@@ -30,11 +30,11 @@ const SETTINGS: [&str; 8] = [
 ];
 const SETTINGS_FILES_MAX: usize = 256;
 
-/// The switches of this network.
+/// The forwarding settings of this network namespace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Forwarding {
     value: String,
-    /// The interfaces for which somebody else has turned it on, if they have not done so for all.
+    /// The interfaces for which somebody else has turned forwarding on, if they have not done so for all.
     pub(super) interfaces: Vec<String>,
 }
 
@@ -64,8 +64,8 @@ impl Forwarding {
         !self.is_off() && !self.is_ours()
     }
 
-    /// Release 0.3.0 writes 1 and keeps no note. If its table is there and nothing else asks for forwarding, it has turned it
-    /// on, and the value is corrected.
+    /// Release 0.3.0 writes 1, like other programs. If its table is there and nothing else asks for forwarding, that
+    /// release has turned forwarding on. Then the value is changed to 2.
     pub(super) fn inherit(rules: &Ruleset) -> Result<(), FirewallError> {
         if !rules.has(table::OLD)
             || !Self::read().is_for_others()

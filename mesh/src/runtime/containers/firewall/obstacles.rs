@@ -23,11 +23,11 @@ const JUMPS_MAX: usize = 16;
 /// Rules that are read for one packet and one base chain.
 const STEPS_MAX: usize = 10_000;
 
-/// Fails with the first chain that drops, among those that `counts` accepts.
-pub(super) fn check(rules: &Ruleset, counts: impl Fn(&Chain) -> bool) -> Result<(), Fault> {
+/// Fails with the first chain that drops the packets, among the chains that `filter` accepts.
+pub(super) fn check(rules: &Ruleset, filter: impl Fn(&Chain) -> bool) -> Result<(), Fault> {
     let uplink = default_interface().unwrap_or_default();
     let is_foreign = |chain: &&Chain| chain.filters_forwarding() && chain.table() != table::OURS;
-    let mut foreign = rules.chains.iter().filter(is_foreign).filter(|chain| counts(chain));
+    let mut foreign = rules.chains.iter().filter(is_foreign).filter(|chain| filter(chain));
     let Some(chain) = foreign.find(|chain| drops(rules, chain, &uplink)) else { return Ok(()) };
     let (family, table) = chain.table();
     let (table, chain) = (format!("{family} {}", clean(table)), clean(&chain.name));

@@ -1,4 +1,5 @@
-//! Openings in the firewalls of other programs. A drop in any table is final, so an accept in ours does not help there.
+//! Accept rules in the firewalls of other programs. A drop in any table is final, so an accept in Hedgerow's table is
+//! not enough.
 
 use std::fs;
 
@@ -18,8 +19,8 @@ const OLD_RULES: [&str; 2] = ["-s 198.19.0.0/16 -j ACCEPT", "-d 198.19.0.0/16 -j
 /// A zone of our own would need a reload, which discards what others have set at run time.
 const ZONE: &str = "--zone=trusted";
 
-/// Makes the openings that are missing. Returns whether it has changed something. Without `rules`, which `nft` may fail to
-/// list, each program is asked itself.
+/// Adds the accept rules that are missing. Returns whether something has changed. Without `rules`, which `nft` may fail
+/// to list, each firewall program is queried.
 pub(super) fn open(rules: Option<&Ruleset>) -> Result<bool, FirewallError> {
     let changed = set_iptables(rules, &RULES);
     let runs = || run("firewall-cmd", &["--state"]).is_ok();

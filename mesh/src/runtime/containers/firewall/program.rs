@@ -11,7 +11,7 @@ use hedgerow_core::words::plain::clean;
 use super::FirewallError;
 
 /// `firewall-cmd` needs seconds on a small board.
-const RUN_MAX: Duration = Duration::from_secs(30);
+const RUN_TIMEOUT: Duration = Duration::from_secs(30);
 const OUTPUT_BYTES_MAX: u64 = 16 << 20;
 const ERROR_BYTES_MAX: u64 = 4096;
 
@@ -23,20 +23,20 @@ pub(super) fn run(program: &'static str, words: &[&str]) -> Result<String, Firew
     let mut child = command.spawn().map_err(not_started)?;
     let (out, err, (done, ended)) = (child.stdout.take(), child.stderr.take(), sync_channel(1));
     let read = move || done.send((text(out, OUTPUT_BYTES_MAX), text(err, ERROR_BYTES_MAX)));
-    // Without a thread, the channel is closed.
+    // If the thread cannot start, the channel closes, which counts as a timeout below.
     let _ = thread::Builder::new().name("hedgerow-rules".to_owned()).spawn(read);
-    let Ok((out, err)) = ended.recv_timeout(RUN_MAX) else {
+    let Ok((out, err)) = ended.recv_timeout(RUN_TIMEOUT) else {
         let _ = child.kill();
         let _ = child.wait();
-        return Err(FirewallError::Timeout { program, within: RUN_MAX });
+        return Err(FirewallError::Timeout { program, within: RUN_TIMEOUT });
     };
     let status = child.wait().map_err(not_started)?;
     if status.success() {
         return Ok(out);
     }
-    let said = err.lines().find(|line| !line.is_empty() && !line.starts_with('#'));
-    let said = said.map_or_else(|| status.to_string(), clean);
-    Err(FirewallError::Refused { program, said })
+    let stderr = err.lines().find(|line| !line.is_empty() && !line.starts_with('#'));
+    let stderr = stderr.map_or_else(|| status.to_string(), clean);
+    Err(FirewallError::Refused { program, stderr })
 }
 
 fn text(pipe: Option<impl Read>, bytes_max: u64) -> String {

@@ -14,7 +14,7 @@ use crate::board::faults::Fault;
 /// The polling interval for settings without a generation number, and the longest delay after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Each user can take the lock, so nothing waits for it longer than this.
-const TURN_WAIT_MAX: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The kernel removes a veth interface a moment after its containers have ended.
 const VETH_REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -52,7 +52,7 @@ impl Repairer {
         {
             return None;
         }
-        let _turn = lock_namespace();
+        let _lock = lock_namespace();
         if !is_running() {
             return None;
         }
@@ -94,10 +94,10 @@ impl Repairer {
         if must_write {
             table::replace(&text)?;
         }
-        // The guard is in place before the first packet is forwarded.
+        // The table comes first, so that its guard chain is in place before the first packet is forwarded.
         Forwarding::read().turn_on()?;
         if must_write {
-            // The error of the listing is the one to report, and the other firewalls need their openings anyway.
+            // The error of the listing is the one to report, and the other firewalls need their accept rules anyway.
             rules = Ruleset::read().inspect_err(|_| drop(others::open(None)))?;
             self.written = Some((text, ours(&rules)));
         }
@@ -113,13 +113,13 @@ pub(super) fn has_traces() -> bool {
 
 /// Removes everything, unless the containers of another agent need it.
 pub(super) fn remove() -> Result<(), FirewallError> {
-    if !has_traces() || !within(VETH_REMOVAL_TIMEOUT, || !has_veths()) {
+    if !has_traces() || !wait_until(VETH_REMOVAL_TIMEOUT, || !has_veths()) {
         return Ok(());
     }
-    let _turn = lock_namespace();
+    let _lock = lock_namespace();
     let rules = Ruleset::read().ok();
     Forwarding::inherit(rules.as_ref().unwrap_or(&Ruleset::default()))?;
-    // The guard stays for as long as packets are forwarded.
+    // Forwarding is turned off first: the guard chain must stay as long as packets are forwarded.
     Forwarding::read().turn_off()?;
     table::replace("")?;
     others::close(rules.as_ref())
@@ -135,13 +135,13 @@ fn ours(rules: &Ruleset) -> Listed {
 /// Keeps two agents from adding the same rule. They lock the network namespace that they share.
 fn lock_namespace() -> Option<File> {
     let network = File::open("/proc/thread-self/ns/net").ok()?;
-    within(TURN_WAIT_MAX, || flock(&network, FlockOperation::NonBlockingLockExclusive).is_ok());
+    wait_until(LOCK_TIMEOUT, || flock(&network, FlockOperation::NonBlockingLockExclusive).is_ok());
     Some(network)
 }
 
-fn within(time: Duration, is_so: impl Fn() -> bool) -> bool {
+fn wait_until(time: Duration, condition: impl Fn() -> bool) -> bool {
     let start = Instant::now();
-    while !is_so() {
+    while !condition() {
         if start.elapsed() > time {
             return false;
         }

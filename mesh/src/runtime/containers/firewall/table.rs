@@ -65,7 +65,7 @@ pub(super) fn is_without_guard(rules: &Ruleset) -> bool {
     rules.has(OURS) && !rules.chains_of(OURS).any(|chain| chain.name == GUARD)
 }
 
-/// Puts `text` in place of both tables. It is one transaction, so no packet meets a part of it.
+/// Replaces both tables with `text` in one transaction, so no packet sees a partial ruleset.
 pub(super) fn replace(text: &str) -> Result<(), FirewallError> {
     // Only a table that exists can be deleted.
     let delete =

@@ -6,7 +6,7 @@ use hedgerow_core::service::containers::Containers;
 use hedgerow_images::{Blobs, ImageError, Packed};
 use hedgerow_network::swarm::Swarm;
 
-use super::{Images, Others};
+use super::{Images, Peers};
 
 /// Why a blob is not stored.
 #[derive(Debug, thiserror::Error)]
@@ -35,8 +35,8 @@ impl Images {
         let store = self.store().ok()?;
         if let Some(seed) = containers.seeds.values().find(|seed| seed.digest == digest) {
             let packed = Packed { digest: seed.digest.clone(), bytes: seed.bytes };
-            // Without it, the blob is missing below.
-            let _ = store.fetch_files(&packed, &Others(&self.fetcher, swarm, seed.packer));
+            // After an error, the blob is reported as missing below.
+            let _ = store.fetch_files(&packed, &Peers(&self.fetcher, swarm, seed.packer));
         } else {
             let images = containers.containers.iter().map(|it| &it.image.digest);
             images.filter_map(|it| store.parts_of(it)).flatten().find(|it| it.digest == digest)?;

@@ -1,7 +1,7 @@
 //! Initializes volumes with the files that `hedgerow run` has imported.
 //!
-//! A note in the state records which files a volume got. So a board that takes over needs neither the files nor the board
-//! that packed them.
+//! A marker file in the state records which files a volume got. So a board that takes over needs neither the files nor
+//! the board that packed them.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -16,16 +16,18 @@ use hedgerow_sys::beneath::Folder;
 
 use crate::runtime::error::OciError;
 
-/// The folder of the notes, beside the volumes. No volume has a name that begins with a dot.
-pub(in crate::runtime::containers) const NOTES: &str = ".hedgerow-seeds";
-/// The note of a volume into which a container could write at some time. All other notes are the digest of the files.
+/// The folder of the markers, beside the volumes. No volume has a name that begins with a dot.
+pub(in crate::runtime::containers) const MARKERS: &str = ".hedgerow-seeds";
+/// The marker of a volume into which a container could write at some time. All other markers contain the digest of the
+/// files.
 pub(in crate::runtime::containers) const WRITABLE: &str = "writable";
-const NOTE_BYTES_MAX: u64 = 1024;
-/// A volume has this name among the notes until it is complete.
+const MARKER_BYTES_MAX: u64 = 1024;
+/// The temporary name of a volume in the folder of the markers, until the volume is complete.
 const NEW: &str = ".new";
 
-/// Fills the volumes that are new, and the read-only volumes whose files have changed. No container may run. Blocks.
-pub(super) fn fill<B: Blobs>(
+/// Populates the volumes that are new, and the read-only volumes whose files have changed. No container may run.
+/// Blocks.
+pub(super) fn populate<B: Blobs>(
     containers: &Containers,
     volumes: &Path,
     store: &Store,
@@ -35,32 +37,32 @@ pub(super) fn fill<B: Blobs>(
         let packed = Packed { digest: seed.digest.clone(), bytes: seed.bytes };
         let wanted = if containers.can_write(name) { WRITABLE } else { &seed.digest };
         let packer = source(seed.packer);
-        fill_one(volumes, name, wanted, |into| Ok(store.unpack_files(&packed, &packer, into)?))
+        populate_one(volumes, name, wanted, |into| Ok(store.unpack_files(&packed, &packer, into)?))
             .map_err(|source| OciError::Seed { name: name.clone(), source })?;
     }
     // A volume may have become writable in an order without its files.
-    let Ok(notes) = Folder::open(volumes).and_then(|it| it.folder(NOTES)) else { return Ok(()) };
-    let names = notes.list().into_iter().flatten().flatten();
+    let Ok(markers) = Folder::open(volumes).and_then(|it| it.folder(MARKERS)) else { return Ok(()) };
+    let names = markers.list().into_iter().flatten().flatten();
     for name in names.filter(|name| containers.can_write(&name.to_string_lossy())) {
-        if notes.read_to_string(&name, NOTE_BYTES_MAX).is_ok_and(|noted| noted != WRITABLE) {
-            let path = volumes.join(NOTES).join(&name);
-            let written = notes.replace(&name, WRITABLE.as_bytes(), 0o600);
+        if markers.read_to_string(&name, MARKER_BYTES_MAX).is_ok_and(|recorded| recorded != WRITABLE) {
+            let path = volumes.join(MARKERS).join(&name);
+            let written = markers.replace(&name, WRITABLE.as_bytes(), 0o600);
             written.map_err(|source| OciError::Write { path, source })?;
         }
     }
     Ok(())
 }
 
-fn fill_one(
+fn populate_one(
     volumes: &Path,
     name: &str,
     wanted: &str,
     unpack: impl FnOnce(&Path) -> Result<(), Box<dyn Error + Send + Sync>>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     let state = Folder::open(volumes)?;
-    let notes = state.make_folders(NOTES, 0o700)?;
-    let is_due = match if_there(notes.read_to_string(name, NOTE_BYTES_MAX))? {
-        Some(noted) if noted == wanted || noted == WRITABLE => return Ok(()),
+    let markers = state.make_folders(MARKERS, 0o700)?;
+    let is_due = match if_there(markers.read_to_string(name, MARKER_BYTES_MAX))? {
+        Some(recorded) if recorded == wanted || recorded == WRITABLE => return Ok(()),
         Some(_) => true,
         None => match if_there(state.folder(name))? {
             Some(volume) => volume.list()?.next().is_none(),
@@ -69,17 +71,17 @@ fn fill_one(
     };
     if is_due {
         // The volume gets its name when it is complete and on the disk.
-        notes.remove_tree(NEW)?;
-        let new = notes.make_folders(NEW, 0o755)?;
-        // No container runs, so this path stays what it is.
-        unpack(&volumes.join(NOTES).join(NEW)).inspect_err(|_| drop(notes.remove_tree(NEW)))?;
+        markers.remove_tree(NEW)?;
+        let new = markers.make_folders(NEW, 0o755)?;
+        // No container runs, so nothing can replace a part of this path with a link.
+        unpack(&volumes.join(MARKERS).join(NEW)).inspect_err(|_| drop(markers.remove_tree(NEW)))?;
         rustix::fs::syncfs(new.open_itself()?)?;
         state.remove_tree(name)?;
-        notes.rename(NEW, &state, name)?;
+        markers.rename(NEW, &state, name)?;
         state.sync()?;
     }
-    let note = if is_due { wanted } else { WRITABLE };
-    Ok(notes.replace(name, note.as_bytes(), 0o600)?)
+    let marker = if is_due { wanted } else { WRITABLE };
+    Ok(markers.replace(name, marker.as_bytes(), 0o600)?)
 }
 
 fn if_there<T>(result: io::Result<T>) -> io::Result<Option<T>> {
@@ -101,17 +103,17 @@ mod tests {
         let scratch = hedgerow_testkit::temp_dir();
         let volumes = scratch.path().to_owned();
         let after = |name: &str, wanted: &str, text: &str| {
-            fill_one(&volumes, name, wanted, |into| Ok(fs::write(into.join("file"), text)?))
+            populate_one(&volumes, name, wanted, |into| Ok(fs::write(into.join("file"), text)?))
                 .unwrap();
             fs::read_to_string(volumes.join(name).join("file")).unwrap()
         };
         let broken =
             |into: &Path| Err(format!("{:?}", fs::write(into.join("file"), "half")).into());
-        assert!(fill_one(&volumes, "data", WRITABLE, broken).is_err());
+        assert!(populate_one(&volumes, "data", WRITABLE, broken).is_err());
         assert_eq!(after("data", WRITABLE, "first"), "first");
         assert_eq!(after("data", WRITABLE, "second"), "first");
         assert_eq!(after("data", "digest", "second"), "first", "it was writable once");
-        fs::remove_dir_all(volumes.join(NOTES)).unwrap();
+        fs::remove_dir_all(volumes.join(MARKERS)).unwrap();
         assert_eq!(after("data", "digest", "second"), "first", "it began without an import");
 
         assert_eq!(after("pages", "one", "first"), "first");
