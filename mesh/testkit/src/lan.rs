@@ -6,7 +6,7 @@ use std::process::{Child, Command, Output, Stdio};
 use anyhow::Result;
 
 use crate::process::run;
-use crate::{Board, Namespace, form_mesh, has_programs, has_root, skip};
+use crate::{Board, Namespace, form_mesh, has_programs, has_root, skip, until_formed};
 
 /// Hosts are numbered from 0. The interface of each host is called `cable`.
 pub struct Lan {
@@ -124,7 +124,7 @@ impl Lan {
         self.hosts[host].enter_network().args(["sh", "-c", line]).output().unwrap()
     }
 
-    /// Starts a mesh of three boards, `pi-0` to `pi-2`, on the first hosts.
+    /// Starts a mesh of three boards, `pi-0` to `pi-2`, on the first hosts. Waits until all three vote.
     pub fn mesh(&self, program: impl AsRef<Path>, preset: &str, options: &[&str]) -> Vec<Board> {
         self.mesh_through(program, preset, &[], options)
     }
@@ -138,9 +138,11 @@ impl Lan {
         options: &[&str],
     ) -> Vec<Board> {
         let options = [&["--preset", preset], options].concat();
-        form_mesh(program, 3, |board, host| {
+        let boards = form_mesh(program, 3, |board, host| {
             self.up_through(board, host, &format!("pi-{host}"), wrapper, &options);
-        })
+        });
+        until_formed(&boards);
+        boards
     }
 
     /// Starts the daemon of a board on a host.

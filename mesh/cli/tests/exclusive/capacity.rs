@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-use hedgerow_testkit::{Board, TIMEOUT, finish_within, until};
+use hedgerow_testkit::{Board, TIMEOUT, finish_within, until, until_formed};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -94,7 +94,7 @@ fn three_boards_run_24_services_and_a_death_restarts_only_those_of_the_dead_boar
     let Some(_network) = own_network() else { return };
     let mut boards = Vec::new();
     (0..3).for_each(|_| add_board(&mut boards, &PI_4));
-    until("three boards vote", || boards[0].status().unwrap()["master"]["voters_up"] == 3);
+    until_formed(&boards);
     let folder = boards[0].home.parent().unwrap().to_owned();
     let script = "trap exit TERM; echo started >> /data/starts; /bin/busybox sleep 86400 & wait";
     save_image_with(&folder, &folder.join("small.tar"), script);

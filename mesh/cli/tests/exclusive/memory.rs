@@ -134,11 +134,6 @@ fn memory_survives_a_lost_lease_on_the_same_board() {
     let Some(home) = Home::new("lan", "criu") else { return };
     home.run_shell(MANUAL_COPIES);
     home.replicate("copied", "true");
-    until("three boards vote", || {
-        home.boards
-            .iter()
-            .all(|it| it.status().unwrap()["master"]["voters"].as_array().unwrap().len() == 3)
-    });
     let (active, standby) = (home.active(), home.board_of(0, "standby"));
     let third = &home.boards[3 - active - standby];
     home.boards[standby].signal(Signal::STOP);

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use hedgerow_testkit::{
-    Board, Lan, Outcome, Running, TempDir, finish_within, has_programs, temp_dir, until_formed,
+    Board, Lan, Outcome, Running, TempDir, finish_within, has_programs, temp_dir,
     until_within,
 };
 use serde_json::Value;
@@ -55,7 +55,6 @@ impl Site {
         let wrapper = ["env", "HEDGEROW_LOG=info,hedgerow::net::copies::capture=debug", &logins];
         let program = program.unwrap_or(HEDGEROW.into());
         self.boards = self.lan.mesh_through(program, preset, &wrapper, &["--listen", listen]);
-        until_formed(&self.boards);
     }
 
     /// A path in the folder in which all commands run.

@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use data_encoding::HEXLOWER;
 use futures::future::join_all;
 use hedgerow::proto::ticket::Ticket;
-use hedgerow_testkit::{Board, TempDir, temp_dir, until};
+use hedgerow_testkit::{Board, TempDir, temp_dir, until, until_formed};
 use hedgerow_tuf::author::{Key, Repository, Signer as _};
 use hedgerow_tuf::{Files, Target, canonical};
 use hedgerow_updates::message::{Head, Versions};
@@ -142,6 +142,7 @@ impl Fixture {
             board.joins(&ticket);
             board.up(name);
         }
+        until_formed(&boards);
         let keys = [0, 1, 2, 3, 4].map(|seed| Key::from_seed([seed; 32]));
         let mut repository = Repository::single(&keys[OFFLINE], &[]);
         repository.set_keys("all", &CHANNEL.map(|at| keys[at].public()), 2).unwrap();

@@ -146,7 +146,6 @@ fn only_requests_in_flight_on_a_dead_board_fail_and_none_in_a_rolling_update() {
         return skip("python3 is not installed");
     }
     let mut boards = lan.mesh(HEDGEROW, "sd", &["--listen", "/ip4/0.0.0.0/tcp/0"]);
-    until("three boards decide", || boards[0].status().unwrap()["master"]["voters_up"] == 3);
     run(&boards[0], "one");
     until("each replica is protected", || count(&boards[0], |it| it["ready"] == true) == 3);
     let on_victim = |replica: &Value| replica["active"] == format!("pi-{VICTIM}");

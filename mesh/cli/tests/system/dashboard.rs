@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;
 use std::time::Duration;
 
-use hedgerow_testkit::{Board, Running, finish_within, has_programs, skip, until};
+use hedgerow_testkit::{Board, Running, finish_within, has_programs, skip};
 use serde_json::{Value, json};
 
 use crate::harness::containers::{Home, PHONE};
@@ -29,7 +29,6 @@ fn a_browser_runs_moves_and_removes_a_container_and_sees_a_board_die() {
     let settings = home.dir.path().join("registry.yml");
     let args = ["docker-registry", "serve", settings.to_str().unwrap()];
     let _registry = Running(home.lan.spawn(PHONE, &args));
-    until("all three vote", || home.boards[0].status().unwrap()["master"]["voters_up"] == 3);
 
     let laptop = home.boards[0].client();
     let mut dashboard = laptop.command(&["dashboard", "-o", "json"]);

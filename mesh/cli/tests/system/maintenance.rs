@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use hedgerow_testkit::{Board, until};
+use hedgerow_testkit::{Board, until, until_formed};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use serde_json::Value;
 
@@ -38,7 +38,7 @@ fn boards(names: &[&str]) -> Vec<Board> {
         start(&mut guest, name);
         boards.push(guest);
     }
-    until("three decide", || voter_count(&boards[0]) == 3);
+    until_formed(&boards);
     boards
 }
 
@@ -112,6 +112,7 @@ fn an_older_state_is_restored_a_board_is_drained_and_a_lost_majority_is_replaced
     boards[0].json(&["undrain", drained]);
     assert!(lines(wait_until_protected(&boards, epoch)).len() > again, "a move loses nothing");
 
+    until_formed(&boards);
     boards[0].ask(&["recover", "--dead", "pi-1"]).failure(2, "not-forced");
     boards[0].ask(&["recover", "--dead", "pi-1", "--force"]).failure(1, "not-recovered");
     for gone in &mut boards[1..] {

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use hedgerow_testkit::{Board, TIMEOUT, finish, skip, temp_dir, until};
+use hedgerow_testkit::{Board, TIMEOUT, finish, skip, temp_dir, until, until_formed};
 use rustix::process::{Signal, geteuid};
 use serde_json::json;
 
@@ -61,7 +61,9 @@ fn boards(number: Option<u32>) -> [Board; 2] {
     guest.joins(&founder.ticket());
     up(&mut guest, "sensor-2", number);
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
-    [founder, guest]
+    let boards = [founder, guest];
+    until_formed(&boards);
+    boards
 }
 
 fn run(board: &Board, text: &str) {

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use hedgerow_testkit::{Board, Lan, skip, until};
+use hedgerow_testkit::{Board, Lan, skip, until, until_formed};
 use rustix::process::Signal;
 
 use crate::harness::program::HEDGEROW;
@@ -42,6 +42,7 @@ fn boards() -> Vec<Board> {
         up(&mut guest, number);
         boards.push(guest);
     }
+    until_formed(&boards);
     boards
 }
 

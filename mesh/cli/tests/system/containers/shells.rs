@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use hedgerow_testkit::{Board, Lan, Outcome, TempDir, finish, skip, temp_dir, until};
+use hedgerow_testkit::{Board, Lan, Outcome, TempDir, finish, skip, temp_dir, until, until_formed};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -58,6 +58,9 @@ impl Shells {
             let options = ["--preset", "sd", "--listen", "/ip4/0.0.0.0/tcp/0"];
             all.lan.up_through(&mut board, host, &format!("pi-{host}"), &wrapper, &options);
             all.boards.push(board);
+        }
+        if count > 1 {
+            until_formed(&all.boards);
         }
         Some(all)
     }
